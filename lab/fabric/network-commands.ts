@@ -59,12 +59,11 @@ export function addressBatches(plan: LabPlan): Batch[] {
 
 const LOOPBACK_UP = "link set lo up";
 
-/** `srcport`: only 4789, so that the relay can use one connected socket. */
 function vxlan(port: WanPort): string {
   const { relayAddress, port: udp } = UNDERLAY;
   return (
     `link add name wan0 netns ${port.namespace} address ${port.mac} mtu 1500 ` +
-    `type vxlan id ${port.vni} remote ${relayAddress} dstport ${udp} srcport ${udp} ${udp + 1} nolearning`
+    `type vxlan id ${port.vni} remote ${relayAddress} dstport ${udp} nolearning`
   );
 }
 

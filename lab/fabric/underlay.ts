@@ -6,7 +6,7 @@ export const UNDERLAY = {
   fabricAddress: "10.200.0.1",
   relayAddress: "10.200.0.2",
   prefix: 24,
-  /** The port that VXLAN has at IANA; source and destination of every packet. */
+  /** The port that VXLAN has at IANA; the destination of every packet. */
   port: 4789,
   /** Room for 1500 inside and 50 of Ethernet, VXLAN, UDP and IP headers. */
   mtu: 1600,

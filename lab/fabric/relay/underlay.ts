@@ -20,10 +20,10 @@ export async function openUnderlay(
   /** As the kernel was told last. */
   let segmentedBy = 0;
 
+  // Not connected: the kernel chooses the source port of each flow, and kernels differ in how they read a range for it.
   const socket = await Bun.udpSocket({
     hostname: UNDERLAY.relayAddress,
     port: UNDERLAY.port,
-    connect: { hostname: UNDERLAY.fabricAddress, port: UNDERLAY.port },
     socket: {
       data: gather(receive),
       drain: () => push(),
@@ -50,7 +50,7 @@ export async function openUnderlay(
       segmentInto(fd, segmentBytes);
       segmentedBy = segmentBytes;
     }
-    return socket.send(bytes);
+    return socket.send(bytes, UNDERLAY.port, UNDERLAY.fabricAddress);
   }
 
   return { send, unsent: () => unsent, receiveBufferBytes: growBuffers(fd, BUFFER_BYTES) };
