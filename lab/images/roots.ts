@@ -23,7 +23,8 @@ export function onRoots(scenario: Scenario, roots: readonly string[]): Scenario 
   return { ...scenario, hosts };
 }
 
-function releaseOf(dir: string): "pve8" | "pve9" {
+/** Proxmox VE 8 stands on Debian 12, 9 on 13. Throws E_LAB_IMAGE. */
+export function releaseOf(dir: string): "pve8" | "pve9" {
   const file = join(dir, "etc/os-release");
   try {
     const version = /^VERSION_ID="?(\d+)/m.exec(readFileSync(file, "utf8"))?.[1];

@@ -1,8 +1,8 @@
 import { existsSync } from "node:fs";
-import { readFile } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { UserError } from "../../src/errors.ts";
 import { takeDown } from "../down.ts";
+import { releaseOf } from "../images/roots.ts";
 import { projectDir } from "../paths.ts";
 import type { LabPlan } from "../plan.ts";
 import type { Progress } from "../progress.ts";
@@ -14,7 +14,8 @@ import { STATES, type State } from "./states.ts";
 
 /** Boots hosts from a root with Proxmox's own programs, and writes down what they answer. Gives the folder. */
 export async function record(name: string, rootfs: string, progress: Progress): Promise<string> {
-  const release = await releaseOf(rootfs);
+  assertHasProxmox(rootfs);
+  const release = releaseOf(rootfs);
   const folder = join(projectDir, "test/recordings", release);
   const plan = await labUp(name, recordedHosts(name, { release, rootfs: resolve(rootfs) }), { progress });
   try {
@@ -52,12 +53,8 @@ export async function recordStates(
   }
 }
 
-/** Proxmox VE 8 stands on Debian 12, 9 on 13. Throws E_USAGE where its programs are not there. */
-async function releaseOf(rootfs: string): Promise<"pve8" | "pve9"> {
-  const debian = await readFile(join(rootfs, "etc/debian_version"), "utf8").catch(() => "");
-  if (existsSync(join(rootfs, "usr/share/perl5/PVE")) && /^1[23]\./.test(debian)) {
-    return debian.startsWith("12") ? "pve8" : "pve9";
-  }
+function assertHasProxmox(rootfs: string): void {
+  if (existsSync(join(rootfs, "usr/share/perl5/PVE"))) return;
   throw new UserError("E_USAGE", `${rootfs} has no Proxmox VE 8 or 9`, {
     likely: "it is another folder, or holds Debian alone",
     fix: "npm run lab -- image --proxmox DIR makes one",
