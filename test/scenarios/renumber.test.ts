@@ -72,8 +72,6 @@ describeLab("a stopped VM of a standalone host gets another number", () => {
     });
     const text = (await built.outputs[0]?.text()) ?? "";
     await writeHostFile(fixture.plan, fixture.host("pve1"), "/root/renumber.js", text, 0o600);
-    // The one host of this lab is up before its /etc/pve is.
-    await untilUp();
     await sh(`set -e; ${GUESTS}`);
     [disks, config] = [await digests(), await sh("cat /etc/pve/qemu-server/105.conf")];
     await fixture.keep("guests");

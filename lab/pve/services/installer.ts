@@ -16,7 +16,8 @@ const DONE = "/var/lib/lab-pve/installed";
 export async function installerMain(): Promise<number> {
   const node = await openNode();
   if (await exists(node, DONE)) return 0;
-  for (let waited = 0; !(await isQuorate(node)); waited++) {
+  // pmxcfs answers programs later than it shows its files: who gets a new lab may use both at once.
+  for (let waited = 0; !((await isQuorate(node)) && (await node.pmxcfs.answers())); waited++) {
     if (waited > 600) throw new PveError("no /etc/pve to install into after 60 s");
     await Bun.sleep(100);
   }
