@@ -7,29 +7,41 @@ import { cacheDir, projectDir } from "./paths.ts";
 /** The lab's one Go module: lab/go.mod pins all versions. */
 export const labModule = join(projectDir, "lab");
 
-/**
- * `go build -trimpath` with these arguments, in the lab's module, with all that Go keeps under .cache.
- * Throws E_LAB_NO_GO, E_LAB_GO_DOWNLOAD, E_LAB_GO_BUILD.
- */
-export async function goBuild(
-  argv: readonly string[],
-  options: { readonly cgo?: boolean } = {},
-): Promise<void> {
+interface GoOptions {
+  readonly cgo?: boolean;
+}
+
+/** `go build` with these arguments. Throws E_LAB_NO_GO, E_LAB_GO_DOWNLOAD, E_LAB_GO_BUILD. */
+export async function goBuild(argv: readonly string[], options: GoOptions = {}): Promise<void> {
   await requireGo();
-  // No stamp of the commit: under sudo git distrusts the user's checkout, and a commit changes no program.
-  const built = await run(["go", "build", "-trimpath", "-buildvcs=false", ...argv], {
-    cwd: labModule,
-    env: { ...goEnvironment, CGO_ENABLED: options.cgo ? "1" : "0" },
-    timeoutMs: 30 * 60_000,
-  });
+  const built = await go(["build", ...argv], options);
   if (built.exitCode !== 0) throw buildError(built);
 }
 
-/** Everything stays under .cache; GOTOOLCHAIN=local, or an old Go would download another. */
+/** Runs Go in the lab's module. Always through here: with other flags it would compile every package once more. */
+export function go(argv: readonly string[], { cgo }: GoOptions = {}): Promise<RunResult> {
+  return run(["go", ...argv], {
+    cwd: labModule,
+    env: { ...goEnvironment, CGO_ENABLED: cgo ? "1" : "0" },
+    timeoutMs: 30 * 60_000,
+  });
+}
+
 const goEnvironment = {
   GOMODCACHE: join(cacheDir, "go", "mod"),
   GOCACHE: join(cacheDir, "go", "build"),
-  GOFLAGS: "-modcacherw",
+  GOFLAGS: [
+    "-modcacherw",
+    "-trimpath",
+    // Under sudo git distrusts the user's checkout, and a commit changes no program.
+    "-buildvcs=false",
+    // Only a debugger reads it.
+    "-gcflags=all=-dwarf=false",
+  ].join(" "),
+  // The compiler spends much of its time collecting garbage, unless it may use more memory.
+  GOGC: "400",
+  GOMEMLIMIT: "1500MiB",
+  // An old Go would download another.
   GOTOOLCHAIN: "local",
 };
 

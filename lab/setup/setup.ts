@@ -39,7 +39,11 @@ export async function ensureSetup(
       ),
       // Only these need more of Debian than their image has.
       ...(hosts.some(({ plain }) => plain) ? [ensureDebianRepository(note)] : []),
-      ensureStandIn(note).then(() => Promise.all(releases.map((release) => ensureImage(release, note)))),
+      ...releases.map(async (release) => {
+        // Debian's part does not need the stand-in, and downloads while the compilers keep the cores busy.
+        await Promise.all([ensureImage(release, note, { layer: [] }), ensureStandIn(note)]);
+        await ensureImage(release, note);
+      }),
     ]);
   });
 }

@@ -3,11 +3,11 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { takeDown } from "../../../lab/down.ts";
+import { goBuild } from "../../../lab/go-build.ts";
 import { bootHost } from "../../../lab/machines/boot.ts";
 import { hostExec } from "../../../lab/machines/exec.ts";
 import { isRunning, runningInit } from "../../../lab/machines/machine.ts";
 import { crashHost } from "../../../lab/machines/power.ts";
-import { cacheDir, projectDir } from "../../../lab/paths.ts";
 import { runOk } from "../../../src/host/run.ts";
 import { describeLab } from "../../lab-only.ts";
 import { hostsOf, planOf, script, start } from "./lab-of.ts";
@@ -87,17 +87,7 @@ describeLab("a power cut", () => {
   test("ends a FUSE file system whose users wait for ever", async () => {
     const dir = await mkdtemp(join(tmpdir(), "tailmox-hangfs-"));
     const hangfs = join(dir, "hangfs");
-    await runOk(["go", "build", "-o", hangfs, "./machines/powercut/testdata/hangfs"], {
-      cwd: join(projectDir, "lab"),
-      timeoutMs: 120_000,
-      env: {
-        CGO_ENABLED: "0",
-        GOMODCACHE: join(cacheDir, "go/mod"),
-        GOCACHE: join(cacheDir, "go/build"),
-        GOTOOLCHAIN: "local",
-        GOFLAGS: "-modcacherw",
-      },
-    });
+    await goBuild(["-o", hangfs, "./machines/powercut/testdata/hangfs"]);
     const init = await runningInit(plan, pve1);
     await runOk(["cp", hangfs, `/proc/${init}/root/root/hangfs`]);
     await rm(dir, { recursive: true });
