@@ -9,13 +9,13 @@ import { progressOnStderr } from "../lab/progress.ts";
 import { FOR_TESTS } from "../lab/setup/debian-packages.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
 import { messageOf } from "../src/errors.ts";
-import { inLanes, sampleOf, testFiles } from "./sample.ts";
+import { nameOf, readSeed, sampleOf, scheduleOf, testFiles } from "./sample.ts";
 
 /**
  * `npm test`: sets up what the tests need, runs them, and closes with the one line that counts. What needs no lab runs
- * always; of the rest a seeded sample that fits into a quarter of an hour, and with `--all` (npm run test:long) all.
+ * always; of the rest a seeded sample that fits into `--minutes`, and with `--all` (npm run test:long) all.
  * `npm test -- standin scenarios/up` runs a group and a file, and nothing else; `--fail-on-skip` makes a skipped test a
- * failure. `--rootfs DIR` boots the scenarios' hosts from a root with Proxmox's own programs, and prints a table.
+ * failure. `--rootfs DIR` boots the scenarios' hosts from a root with Proxmox's own programs.
  */
 const QUICK = ["static", "unit"] as const;
 /** Keeps all cores busy for a minute: alone, so that nothing is late for it. */
@@ -23,6 +23,8 @@ const BUSY = ["install"] as const;
 const IN_LAB = ["lab", "contract", "standin", "cluster", "scenarios"] as const;
 /** What tests the lab itself or its stand-in says nothing there; what the stand-in cannot play is tested there alone. */
 const ON_ROOTS = ["scenarios", "real"] as const;
+/** Its VMs are hosts of the lab, which only the stand-in can start. */
+const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
 interface Counts {
   passed: number;
@@ -35,19 +37,23 @@ const QUICK_LIMIT = "--timeout=300000";
 /** What of a failure is said again at the end. */
 const LINES_OF_A_FAILURE = 40;
 
-const { flags, names } = readArgs();
+const { flags, names, minutes } = readArgs();
 const roots = flags.rootfs ?? [];
 const named = names.map((name) => `test/${name}`);
-const groups = roots.length > 0 ? ON_ROOTS : [...QUICK, ...BUSY, ...IN_LAB];
-const unknown = named.find((name) => !testFiles(groups).some((file) => file.startsWith(name)));
+const forLab =
+  roots.length > 0 ? testFiles(ON_ROOTS).filter((file) => file !== NOT_ON_ROOTS) : testFiles(IN_LAB);
+const known = roots.length > 0 ? forLab : [...testFiles([...QUICK, ...BUSY]), ...forLab];
+const unknown = named.find((name) => !known.some((file) => file.startsWith(name)));
 if (unknown !== undefined) {
-  console.error(`There is no test whose path begins with ${unknown}.`);
+  console.error(
+    `There is no test${roots.length > 0 ? " for --rootfs" : ""} whose path begins with ${unknown}.`,
+  );
   process.exit(2);
 }
 const isNamed = (file: string) => named.length === 0 || named.some((name) => file.startsWith(name));
 const quick = testFiles(roots.length > 0 ? [] : QUICK).filter(isNamed);
 const busy = testFiles(roots.length > 0 ? [] : BUSY).filter(isNamed);
-const inLab = testFiles(roots.length > 0 ? ON_ROOTS : IN_LAB).filter(isNamed);
+const inLab = forLab.filter(isNamed);
 
 const missing = inLab.length > 0 ? await missingForLab() : [];
 if (missing.length > 0) {
@@ -66,8 +72,15 @@ if (missing.length > 0) {
 const total: Counts = { passed: 0, failed: 0, skipped: 0 };
 /** Each failure with what was printed before it: said again at the end, since of a long log often only that is kept. */
 const failures: string[] = [];
-if (roots.length > 0) await testOnRoots(inLab);
+/** A line for each file that ran in the lab. */
+const rows: string[] = [];
+// Proxmox's own programs keep two cores busy.
+if (roots.length > 0) await testInTurn(inLab);
 else await testOnImages();
+if (rows.length > 0) {
+  console.log(`\n== on ${roots.join(" and ") || "the stand-in"}`);
+  console.log(`${"".padEnd(34)}  passed  failed skipped seconds\n${rows.sort().join("\n")}`);
+}
 if (failures.length > 0) console.log(`\n== what failed\n${failures.join("\n")}`);
 console.log(`\n${total.passed} passed, ${total.failed} failed, ${total.skipped} skipped`);
 process.exitCode = total.failed > 0 || (total.skipped > 0 && flags["fail-on-skip"]) ? 1 : 0;
@@ -77,38 +90,29 @@ async function testOnImages(): Promise<void> {
   if (quick.length > 0)
     await testAll(QUICK.join(" and "), quick, [QUICK_LIMIT, `--parallel=${3 * availableParallelism()}`]);
   if (busy.length > 0) await testAll(BUSY.join(), busy, [QUICK_LIMIT]);
-  const files = await chosen();
-  // What measures the times of the emulated internet has the machine to itself; the rest mostly waits.
-  const measuring = files.filter((file) => file.startsWith("test/lab/fabric/"));
-  if (measuring.length > 0) await testAll("lab", measuring);
-  const lanes = inLanes(
-    files.filter((file) => !measuring.includes(file)),
-    2,
-  );
-  await Promise.all(lanes.map((lane, index) => testAll(`lane ${index + 1}`, lane)));
+  const { alone, lanes } = scheduleOf(await chosen());
+  await testInTurn(alone);
+  await Promise.all(lanes.map(testInTurn));
 }
 
-/** One file after the other, since Proxmox's own programs keep two cores busy; then which held, and how long each took. */
-async function testOnRoots(files: readonly string[]): Promise<void> {
-  const rows: string[] = [];
+/** One file after the other, each with a time limit of its own. */
+async function testInTurn(files: readonly string[]): Promise<void> {
   for (const file of files) {
-    const name = file.replace(/^test\//, "").replace(/\.test\.ts$/, "");
+    const name = nameOf(file);
     const since = performance.now();
     const { passed, failed, skipped } = await testAll(name, [file]);
     const seconds = Math.round((performance.now() - since) / 1_000);
     const figures = [passed, failed, skipped, seconds].map((figure) => String(figure).padStart(8));
     rows.push(`${name.padEnd(34)}${figures.join("")}`);
   }
-  console.log(`\n== on ${roots.join(" and ")}`);
-  console.log(`${"".padEnd(34)}  passed  failed skipped seconds\n${rows.join("\n")}`);
 }
 
 async function chosen(): Promise<readonly string[]> {
   if (flags.all || named.length > 0) return inLab;
-  const { files, left, seed } = await sampleOf(inLab);
-  console.log(
-    `\n== in the lab: the sample of TAILMOX_SEED=${seed}; npm run test:long also runs\n   ${left.join("\n   ")}`,
-  );
+  const seed = await readSeed();
+  const files = sampleOf(inLab, seed, minutes * 60);
+  console.log(`\n== in the lab: ${files.length} of ${inLab.length} files; npm run test:long runs all`);
+  console.log(`   the same again: TAILMOX_SEED=${seed.slice(0, 7)} npm test -- --minutes ${minutes}`);
   return files;
 }
 
@@ -168,11 +172,14 @@ function readArgs() {
       options: {
         all: { type: "boolean" },
         "fail-on-skip": { type: "boolean" },
+        minutes: { type: "string", default: "4.5" },
         rootfs: { type: "string", multiple: true },
       },
       allowPositionals: true,
     });
-    return { flags: values, names: positionals };
+    const minutes = Number(values.minutes);
+    if (!(minutes > 0)) throw new Error(`--minutes takes a number above 0, not "${values.minutes}".`);
+    return { flags: values, names: positionals, minutes };
   } catch (error) {
     console.error(messageOf(error));
     process.exit(2);

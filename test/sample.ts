@@ -52,38 +52,21 @@ const SECONDS: Readonly<Record<string, number>> = {
   "standin/pmxcfs-cluster": 90,
   "standin/pmxcfs-go": 100,
   "standin/qm": 70,
+  "standin/recordings": 80,
 };
 
-/** The first user's path, and what follows from it in other tests, is run every time. */
-const ALWAYS = "test/scenarios/up.test.ts";
+/** Run every time: the first user's path, and what says whether the stand-in may be believed. */
+const ALWAYS = ["test/scenarios/up.test.ts", "test/standin/recordings.test.ts"];
 
-/** Of all files of a run together, which two lanes share: with the quick tests under a quarter of an hour. */
-const BUDGET_S = 1_100;
-
-export interface Sample {
-  readonly seed: string;
-  readonly files: readonly string[];
-  readonly left: readonly string[];
-}
-
-/**
- * What of the files that need a lab one run takes: the main scenario, and others as they fit, chosen by the commit (or
- * TAILMOX_SEED) so that a failure can be repeated. `npm run test:long` runs all of them.
- */
-export async function sampleOf(files: readonly string[]): Promise<Sample> {
-  const seed = process.env.TAILMOX_SEED ?? (await head());
+/** Of the files that need a lab: those that always run, and others in the order of the seed, as they fit into the time. */
+export function sampleOf(files: readonly string[], seed: string, seconds: number): string[] {
   const random = seededRandom(Number.parseInt(seed.slice(0, 7), 16) || 0);
-  const shuffled = files
-    .map((file) => ({ file, place: file === ALWAYS ? -1 : random() }))
-    .sort((a, b) => a.place - b.place);
-  let left = BUDGET_S;
-  const taken = shuffled.filter(({ file }) => {
-    const fits = secondsOf(file) <= left;
-    if (fits) left -= secondsOf(file);
-    return fits;
-  });
-  const chosen = taken.map(({ file }) => file).sort();
-  return { seed, files: chosen, left: files.filter((file) => !chosen.includes(file)) };
+  const shuffled = files.map((file) => ({ file, place: random() })).sort((a, b) => a.place - b.place);
+  const taken = files.filter((file) => ALWAYS.includes(file));
+  for (const { file } of shuffled) {
+    if (!taken.includes(file) && scheduleOf([...taken, file]).seconds <= seconds) taken.push(file);
+  }
+  return taken.sort();
 }
 
 /** The files of these folders under test/. */
@@ -91,23 +74,40 @@ export function testFiles(groups: readonly string[]): string[] {
   return groups.flatMap((group) => [...new Glob(`test/${group}/**/*.test.ts`).scanSync(projectDir)]).sort();
 }
 
-/** Files in `count` lanes that take about as long: the longest first, each to the lane that has least. */
-export function inLanes(files: readonly string[], count: number): string[][] {
-  const lanes = Array.from({ length: count }, () => ({ files: [] as string[], seconds: 0 }));
-  for (const file of [...files].sort((a, b) => secondsOf(b) - secondsOf(a))) {
-    const [least] = lanes.toSorted((a, b) => a.seconds - b.seconds);
-    least?.files.push(file);
-    if (least) least.seconds += secondsOf(file);
+interface Schedule {
+  /** What measures the times of the emulated internet has the machine to itself. */
+  readonly alone: readonly string[];
+  /** The rest mostly waits: two lanes side by side, which take about as long. */
+  readonly lanes: readonly (readonly string[])[];
+  readonly seconds: number;
+}
+
+export function scheduleOf(files: readonly string[]): Schedule {
+  const alone = files.filter((file) => file.startsWith("test/lab/fabric/"));
+  const others = files.filter((file) => !alone.includes(file));
+  const left: string[] = [];
+  const right: string[] = [];
+  for (const file of others.sort((a, b) => secondsOf([b]) - secondsOf([a]))) {
+    (secondsOf(left) <= secondsOf(right) ? left : right).push(file);
   }
-  return lanes.map((lane) => lane.files).filter((lane) => lane.length > 0);
+  return {
+    alone,
+    lanes: [left, right],
+    seconds: secondsOf(alone) + Math.max(secondsOf(left), secondsOf(right)),
+  };
 }
 
-function secondsOf(file: string): number {
-  return SECONDS[file.replace(/^test\//, "").replace(/\.test\.ts$/, "")] ?? 60;
+/** As `npm test -- NAME` takes it. */
+export function nameOf(file: string): string {
+  return file.replace(/^test\//, "").replace(/\.test\.ts$/, "");
 }
 
-/** "0" outside of a git checkout. */
-async function head(): Promise<string> {
+function secondsOf(files: readonly string[]): number {
+  return files.reduce((sum, file) => sum + (SECONDS[nameOf(file)] ?? 60), 0);
+}
+
+/** The commit, or TAILMOX_SEED, so that a failure can be repeated; "0" outside of a git checkout. */
+export async function readSeed(): Promise<string> {
   const { exitCode, stdout } = await run(["git", "-C", projectDir, "rev-parse", "HEAD"]);
-  return exitCode === 0 ? stdout.trim() : "0";
+  return process.env.TAILMOX_SEED ?? (exitCode === 0 ? stdout.trim() : "0");
 }
