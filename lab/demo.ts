@@ -36,6 +36,7 @@ try {
   const plan = await labUp(name, scenario, { progress });
 
   await clusterHosts(plan, { chapter, line: console.log });
+  say(`The cluster stands after ${secondsSoFar()} s.`);
 
   chapter("What pve1 says of it now");
   await tailmoxOn(plan, plan.hosts[0], ["status"], console.log);
@@ -49,7 +50,7 @@ try {
   chapter("One host cut off, and back again");
   await cutAndReturn(plan, progress);
 
-  say(`Done after ${((performance.now() - began) / 1000).toFixed(0)} s.`);
+  say(`Done after ${secondsSoFar()} s.`);
   if (keep) {
     say("It keeps running. Look around:");
     for (const line of ["status", "shell pve2", "cut pve1 pve3", "heal", "crash pve3", "boot pve3", "down"]) {
@@ -66,6 +67,10 @@ try {
   if (labExists(name))
     console.error("  The wreck is there to look at: npm run lab -- --name demo status  (then: down)");
   process.exitCode = error.exitCode;
+}
+
+function secondsSoFar(): string {
+  return ((performance.now() - began) / 1000).toFixed(0);
 }
 
 function chapter(title: string): void {
