@@ -1,11 +1,19 @@
 import { get } from "./questions.ts";
 import type { Words } from "./recorder.ts";
 
-/** What is not there, and values that are none: said on pve3, a member with VM 100. */
+/** What is not there, and values that are none: said on pve3, a member with VM 100 and the template 103. */
 export const REFUSED: readonly (string | Words)[] = [
   "ha-manager crm-command nonsense",
   "pvecm create second --link0 address=100.64.0.3 --nodeid 10",
+  "pvecm create sixteen-chars-xy",
+  "pvecm create under_score",
+  "pvecm add --use_ssh 100.64.0.1",
+  "pvecm dance",
   "pvecm delnode nowhere",
+  "pvecm delnode pve3",
+  "pvecm expected 1",
+  "pvecm nodes --colour",
+  "pvecm nodes more",
   // With three members.
   "pvecm qdevice setup 100.64.0.9",
   "pvenode cert delete --restart 1",
@@ -22,12 +30,17 @@ export const REFUSED: readonly (string | Words)[] = [
   "qm create 1 --name x",
   "qm delsnapshot 100 nowhere",
   "qm disk import 999 /tmp/image.raw local --format qcow2",
+  "qm destroy 100",
+  "qm disk import 100 /nowhere local",
   "qm guest exec 999 --timeout 5 -- true",
   "qm rollback 100 nowhere",
   "qm set 999 --description x",
   "qm shutdown 999 --timeout 90 --forceStop 1",
   "qm snapshot 999 clean --description x",
+  "qm snapshot 103 other",
+  "qm start 103",
   "qm start 999",
+  "qm status 999",
   "qm stop 999",
   "qm unlock 999",
 ];

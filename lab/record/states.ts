@@ -210,6 +210,8 @@ async function removeMember(lab: Recorder): Promise<void> {
 async function loseQuorum(lab: Recorder): Promise<void> {
   await lab.sh("pve1", "systemctl stop corosync");
   await lab.until("pve2", "corosync-quorumtool -s | grep -q '^Quorate: *No'", 60);
+  // A corosync that stops says goodbye: its link counts as down only some seconds later.
+  await lab.until("pve2", "corosync-cmapctl -m stats | grep -q 'node10.link0.connected .* = 0'", 60);
   await lab.say("pve1", "pvecm status", { variant: "corosync-down" });
   await lab.look("pve2");
   await lab.say("pve2", "mkdir /etc/pve/priv/lock/file-storage_cfg");

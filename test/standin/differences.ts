@@ -20,9 +20,9 @@ interface Folders {
 }
 
 /**
- * By success, by which stream says something, and by the shape of JSON. Which number a failure has is what errno happened
- * to be: the real programs end otherwise from one run to the next (docs/facts/proxmox.md#exit-codes-lie). What a success
- * says on stderr nobody reads.
+ * By success, by which stream says something, by its words, and by the shape of JSON. Which number a failure
+ * has is what errno happened to be: the real programs end otherwise from one run to the next
+ * (docs/facts/proxmox.md#exit-codes-lie). What a success says on stderr nobody reads.
  */
 function compare(real: Recording, ours: Recording): string[] {
   const [shape, other] = [shapeOf(parseJson(real.stdout)), shapeOf(parseJson(ours.stdout))];
@@ -30,6 +30,7 @@ function compare(real: Recording, ours: Recording): string[] {
   const isComparable = shape.size > 0 && other.size > 0;
   const streams = real.exitCode === 0 ? (["stdout"] as const) : (["stdout", "stderr"] as const);
   const more = isComparable ? [...other].filter((key) => !shape.has(key)) : [];
+  const said = linesOf(`${real.stdout}\n${real.stderr}`);
   return [
     ...((real.exitCode === 0) === (ours.exitCode === 0) ? [] : [`ends with ${ours.exitCode}`]),
     ...streams.flatMap((stream) => {
@@ -38,7 +39,25 @@ function compare(real: Recording, ours: Recording): string[] {
     }),
     // It may say less: what tailmox reads of it, its own tests hold.
     ...more.map((key) => `has ${key}`),
+    ...wordsOf(ours)
+      .filter((line) => !said.includes(line))
+      .map((line) => `says "${line}"`),
   ];
+}
+
+/** Of a refusal the reason, without the usage behind it; and all that pvecm prints, which tailmox reads as text. */
+function wordsOf({ argv: [program], exitCode, stdout, stderr }: Recording): string[] {
+  const [reason = ""] = exitCode === 0 ? [] : stderr.split(new RegExp(`^(?:USAGE: )?${program} `, "m"));
+  return linesOf(`${reason}\n${program === "pvecm" ? stdout : ""}`);
+}
+
+/** Without what differs from one run to the next: times, and which of two files Perl opens first. */
+function linesOf(text: string): string[] {
+  const lines = text
+    .replace(/\d{6,}/g, "NUMBER")
+    .replace(/\w+\.pem/g, "FILE")
+    .split("\n");
+  return lines.filter((line) => line !== "" && !/^(Date:|Ring ID:|waiting for quorum)/.test(line));
 }
 
 /** Each key with the type of its value, such as "[].vmid number"; of all members of a list together. */

@@ -77,23 +77,11 @@ describeLab("virtual machines of a stand-in host", () => {
     );
 
   test("with nothing behind them are created, imported into, and listed", async () => {
-    expect(await on("qm status 100")).toEqual({
-      exitCode: 2,
-      stdout: "",
-      stderr: "Configuration file 'nodes/pve1/qemu-server/100.conf' does not exist\n",
-    });
     const created = await well(
       "qm create 100 --name web --memory 1024 --scsi0 local-zfs:4 --tags B,a --agent 1",
     );
     expect(created).toBe("scsi0: successfully created disk 'local-zfs:vm-100-disk-0,size=4G'\n");
-    expect(await on("qm create 100")).toMatchObject({
-      exitCode: 255,
-      stderr: "unable to create VM 100 - VM 100 already exists on node 'pve1'\n",
-    });
     expect(await well("qm config 100")).toMatch(/^agent: 1\nboot: order=scsi0\n[\s\S]*\ntags: a;b\n/);
-    expect((await on("qm disk import 100 /no/such local-zfs")).stderr).toBe(
-      "/no/such: non-existent or non-regular file\n",
-    );
     expect((await on(`qm disk import 100 ${TEMPLATE_IMAGE} local`)).stderr).toBe(
       "storage local does not support vm images\n",
     );
@@ -125,7 +113,6 @@ describeLab("virtual machines of a stand-in host", () => {
       exitCode: 255,
       stderr: "VM quit/powerdown failed - got timeout\n",
     });
-    expect((await on("qm destroy 100")).stderr).toBe("VM 100 is running - destroy failed\n");
     expect(await on("qm stop 100")).toEqual({ exitCode: 0, stdout: "", stderr: "" });
     expect(await on("qm stop 100")).toEqual({ exitCode: 0, stdout: "", stderr: "" });
     expect((await on("qm guest exec 100 -- true")).stderr).toBe("VM 100 is not running\n");
@@ -135,10 +122,6 @@ describeLab("virtual machines of a stand-in host", () => {
     await well("qm start 100");
     expect(await well("qm snapshot 100 first --description clean")).toContain("snapshotting 'drive-scsi0'");
     await well("qm snapshot 100 second");
-    expect(await on("qm snapshot 100 first")).toMatchObject({
-      exitCode: 255,
-      stderr: "snapshot name 'first' already used\n",
-    });
     expect(await well("qm listsnapshot 100")).toMatch(
       /^`-> first .* clean\n `-> second .* no-description\n {2}`-> current /,
     );
@@ -148,7 +131,6 @@ describeLab("virtual machines of a stand-in host", () => {
       stderr: "can't rollback, 'first' is not most recent snapshot on 'local-zfs:vm-100-disk-0'\n",
     });
     expect(await well("qm status 100")).toBe("status: running\n");
-    expect((await on("qm rollback 100 third")).stderr).toBe("snapshot 'third' does not exist\n");
     await well("qm rollback 100 second");
     expect(await well("qm status 100")).toBe("status: stopped\n");
     await well("qm delsnapshot 100 second");
@@ -172,10 +154,6 @@ describeLab("virtual machines of a stand-in host", () => {
   });
 
   test("become templates by a task whose failure nobody sees", async () => {
-    expect((await on("qm start 9000")).stderr).toBe("you can't start a vm if it's a template\n");
-    expect((await on("qm snapshot 9000 other")).stderr).toBe(
-      "you can't take a snapshot if it's a template\n",
-    );
     await well("rm /var/lib/lab-pve/volumes/local-zfs/vm-100-disk-0.json");
     expect(await on("qm template 100")).toMatchObject({
       exitCode: 0,

@@ -22,8 +22,7 @@ const KNOWN: Readonly<Record<string, string>> = {
   " pct ": "it has no containers",
   " pvesr status": "replication jobs are only deleted there",
   " qm start 100": "a VM needs no KVM, and runs from the first try",
-  " pvecm updatecerts": "it waits for pmxcfs, where the real one gives up at once",
-  " disarm-ha": "without quorum it refuses, where the real one says nothing for two minutes",
+  " pvecm qdevice ": "tailmox sets up a third vote without it",
   "removed qm list": "that VM was made in the state in-use, which the stand-in skips",
 };
 
@@ -45,7 +44,7 @@ describeLab("the stand-in against the real Proxmox VE 9", () => {
     await rm(played, { recursive: true, force: true });
   });
 
-  test("answers by the same stream, exit status and shape", () => {
+  test("answers by the same stream, exit status, shape and words", () => {
     const real = join(import.meta.dir, "../recordings/pve9");
     const found = differencesOf(PLAYED, { real, played });
     const reasons = Object.keys(KNOWN);

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { PveError } from "../errors.ts";
 import { readSections, readText, setContents } from "../node/files.ts";
 import type { PveNode } from "../node/pve-node.ts";
-import { assertQuorate, isQuorate } from "../node/quorum.ts";
+import { isQuorate } from "../node/quorum.ts";
 import { openUp } from "./open-up.ts";
 import { runCommand } from "./program.ts";
 import { say } from "./say.ts";
@@ -17,7 +17,7 @@ export async function haManagerMain(argv: readonly string[]): Promise<number> {
     const node = await openUp();
     // The older release does not know the command.
     if (node.release.name === "pve8") throw new PveError("ERROR: unknown command 'ha-manager crm-command'");
-    await assertQuorate(node);
+    if (!(await isQuorate(node))) throw new PveError("cfs-lock 'domain-ha' error: no quorum!");
     await setContents(node, STATUS, JSON.stringify({ state, since: Date.now() }));
     return 0;
   };

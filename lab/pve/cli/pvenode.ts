@@ -53,8 +53,8 @@ async function showCertificates(params: Params): Promise<number> {
 /** Certificate and key are files; the key may follow as a second argument. */
 async function setCertificate(params: Params): Promise<number> {
   const node = await openUp();
-  const chain = await readPem(String(params.certificates), "certificates");
-  const key = params.key === undefined ? undefined : await readPem(String(params.key), "key");
+  const chain = await readPem(String(params.certificates));
+  const key = params.key === undefined ? undefined : await readPem(String(params.key));
   const print = (line: string) => writeAll(1, line);
   await setCustomCertificate(node, {
     chain,
@@ -85,10 +85,10 @@ function show(data: unknown, params: Params): number {
   return 0;
 }
 
-async function readPem(path: string, name: string): Promise<string> {
+async function readPem(path: string): Promise<string> {
   try {
     return await readFile(path, "utf8");
   } catch {
-    throw new PveError(`${name}: unable to open file '${path}' - No such file or directory`, { exitCode: 2 });
+    throw new PveError(`can't open '${path}' - No such file or directory`, { exitCode: 2 });
   }
 }

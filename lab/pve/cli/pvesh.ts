@@ -67,7 +67,7 @@ function methodFor(command: string, verb: string, path: string): ReturnType<type
   try {
     return mustFindMethod(verb, path);
   } catch {
-    throw new PveError(`no '${command}' handler for '${path}'`);
+    throw new PveError(`No '${command}' handler defined for '${path}'`);
   }
 }
 

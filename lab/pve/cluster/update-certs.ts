@@ -1,5 +1,6 @@
 import { PveError, textOf } from "../errors.ts";
 import { remoteNodeAddress } from "../node/addresses.ts";
+import { exists } from "../node/files.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import { isQuorate } from "../node/quorum.ts";
 import { atLeast } from "../node/release.ts";
@@ -34,6 +35,7 @@ export async function updateCerts(
   output: TaskOutput,
   options: { force: boolean; unmergeKnownHosts: boolean },
 ): Promise<void> {
+  if (!(await exists(node, "/etc/pve/.members"))) await node.pmxcfs.assertUp();
   await ensureRootKey(node, { ...output, print: () => undefined });
   const seconds = atLeast(node.release.pveCluster, "8.1.1") ? 80 : 30;
   for (let waited = 0; !(await isQuorate(node)); waited++) {

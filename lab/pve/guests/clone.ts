@@ -14,6 +14,7 @@ import { type Drive, drivesOf, formatDrive, isDriveName } from "./drives.ts";
 import { withMac, withUuid } from "./identity.ts";
 import { EMPTY_CONFIG, type Section, without } from "./vm-config.ts";
 import {
+  assertThere,
   assertUnlocked,
   isTemplate,
   loadVm,
@@ -36,6 +37,7 @@ export async function planClone(node: PveNode, params: Params): Promise<ClonePla
   const storage = params.storage === undefined ? undefined : String(params.storage);
   if (storage !== undefined) assertTakesImages(await mustFindStorage(node, storage));
   await assertQuorate(node);
+  await assertThere(node, vmid);
   const config = await loadVm(node, vmid);
   assertUnlocked(config);
   const snapname = params.snapname === undefined ? undefined : String(params.snapname);

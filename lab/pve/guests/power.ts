@@ -8,7 +8,7 @@ import { bootDrive } from "./drives.ts";
 import { askHypervisor } from "./hypervisor.ts";
 import { killProcess, markPaused, runningVm, startProcess } from "./running.ts";
 import { EMPTY_CONFIG, type VmConfig, without } from "./vm-config.ts";
-import { assertUnlocked, isTemplate, loadVm, withVmLock, writeVm } from "./vm-files.ts";
+import { assertThere, assertUnlocked, isTemplate, loadVm, withVmLock, writeVm } from "./vm-files.ts";
 
 /** The task `qmstart`. Throws for a template, a locked VM and one that runs. */
 export async function startVm(node: PveNode, params: Params, _output: TaskOutput): Promise<void> {
@@ -84,12 +84,6 @@ export async function resumeVm(node: PveNode, params: Params, _output: TaskOutpu
     await askHypervisor(node, { do: "resume", vmid });
     await markPaused(node, vmid, false);
   });
-}
-
-/** Before its lock, and in other words than all else that needs the file. */
-async function assertThere(node: PveNode, vmid: number): Promise<void> {
-  if (await exists(node, `/etc/pve/nodes/${node.name}/qemu-server/${vmid}.conf`)) return;
-  throw new PveError(`unable to find configuration file for VM ${vmid} on node '${node.name}'`);
 }
 
 async function applyPending(node: PveNode, vmid: number): Promise<void> {

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { rename, rm } from "node:fs/promises";
 import { PveError } from "../errors.ts";
-import { makeFolder, readText, setContents } from "../node/files.ts";
+import { exists, makeFolder, readText, setContents } from "../node/files.ts";
 import { withFileLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import { formatVmConfig, parseVmConfig, type Section, type VmConfig, without } from "./vm-config.ts";
@@ -9,6 +9,12 @@ import { formatVmConfig, parseVmConfig, type Section, type VmConfig, without } f
 /** A VM of this node as its file says. Throws `Configuration file 'nodes/...' does not exist` with status 2. */
 export async function loadVm(node: PveNode, vmid: number): Promise<VmConfig> {
   return parseVmConfig(await mustReadVm(node, vmid));
+}
+
+/** Some commands look before they lock the file, and miss it in other words than `loadVm`. */
+export async function assertThere(node: PveNode, vmid: number): Promise<void> {
+  if (await exists(node, vmPath(node, vmid))) return;
+  throw new PveError(`unable to find configuration file for VM ${vmid} on node '${node.name}'`);
 }
 
 /** SHA-1 of the file: what `digest` parameters are held against. */

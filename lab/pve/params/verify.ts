@@ -57,6 +57,8 @@ function verifyValue(value: unknown, schema: ParamSchema, name: string): ParamVa
   if (Array.isArray(value)) return verifyValue(value.join(","), schema, name);
   const text = value === true ? "1" : value === false ? "0" : String(value ?? "");
   const typeError = { error: `type check ('${schema.type}') failed - got '${text}'` };
+  const wrong = typeof schema.format === "string" && checkFormat(schema.format, text);
+  if (wrong) return { error: `invalid format - ${wrong}` };
   switch (schema.type) {
     case "boolean": {
       const truth = parseBoolean(text);
@@ -93,10 +95,6 @@ function verifyText(text: string, schema: ParamSchema, name: string): string | {
   }
   if (schema.pattern !== undefined && !perlPattern(schema.pattern).test(text)) {
     return { error: "value does not match the regex pattern" };
-  }
-  if (typeof schema.format === "string") {
-    const wrong = checkFormat(schema.format, text);
-    if (wrong) return { error: wrong };
   }
   if (typeof schema.format === "object") {
     const wrong = checkProperties(text, schema.format, name);

@@ -22,7 +22,7 @@ export function halfJoins({ plan, pve1, pve3, fingerprint }: ClusterStory): void
     expect((await pve1.sh("grep -c 'name: pve3' /etc/pve/corosync.conf")).stdout).toBe("0\n");
   };
 
-  test("15.3 a join whose packets are dropped waits for ever; interrupted, it leaves half a member, which can be restored", async () => {
+  test("a join whose packets are dropped waits for ever; interrupted, it leaves half a member, which can be restored", async () => {
     await pve3.sh("echo 'user:mine@pve:1:0:::::' >> /etc/pve/user.cfg");
     const before = await pve3.sh("cat /etc/pve/user.cfg | sha256sum");
     await pve3.sh(
@@ -76,7 +76,7 @@ export function halfJoins({ plan, pve1, pve3, fingerprint }: ClusterStory): void
     expect((await pve1.run(["pvecm", "delnode", "pve3"])).exitCode).toBe(0);
   });
 
-  test("15.3 the hang can be switched on; left to itself the node is a member, and updatecerts does what is missing", async () => {
+  test("the hang can be switched on; left to itself the node is a member, and updatecerts does what is missing", async () => {
     await pve3.sh("echo HANG_JOIN=1 > /etc/default/lab-pve");
     const { stdout, stderr } = await joinThird(10);
     expect(stdout).toEndWith("waiting for quorum...");

@@ -4,7 +4,7 @@ import type { ClusterStory } from "./fixture.ts";
 
 /** pve2 becomes a member, by the API. */
 export function joinByPassword({ pve1, pve2, fingerprint, join }: ClusterStory): void {
-  test("15.3 and 15.9 a join by password from a pipe ends with the success line, and the cluster's /etc/pve", async () => {
+  test("a join by password from a pipe ends with the success line, and the cluster's /etc/pve", async () => {
     await pve1.sh(
       `echo 'user:audit@pve:1:0:::::' >> /etc/pve/user.cfg; echo 'ssh-ed25519 AAAA cluster-key' >> /etc/pve/priv/authorized_keys`,
     );
@@ -59,7 +59,7 @@ successfully added node 'pve2' to cluster.
   });
 }
 
-/** pve3 becomes a member, by ssh. */
+/** The join by ssh that works is in the recordings. */
 export function joinBySsh({ pve1, pve3 }: ClusterStory): void {
   test("a join by ssh needs a known host key and an accepted key, else it ends with exit 0 and nothing changed", async () => {
     const argv = [
@@ -78,18 +78,5 @@ export function joinBySsh({ pve1, pve3 }: ClusterStory): void {
       stderr: "unable to copy ssh ID: exit code 1\n",
       exitCode: 0,
     });
-    const key = (
-      await pve3.sh(
-        `ssh-keyscan ${pve1.address} >> /root/.ssh/known_hosts 2>/dev/null; cat /root/.ssh/id_rsa.pub`,
-      )
-    ).stdout;
-    await pve1.sh("cat >> /etc/pve/priv/authorized_keys", { input: key });
-    const joined = await pve3.run(argv, { timeoutMs: 120_000 });
-    expect(joined.stderr).toBe("");
-    expect(joined.stdout).toStartWith("copy corosync auth key\nstopping pve-cluster service\n");
-    expect(joined.stdout).toEndWith("successfully added node 'pve3' to cluster.\n");
-    const nodes = (await pve3.run(["pvecm", "nodes"])).stdout;
-    for (const row of ["10          1 pve1", "15          1 pve3 (local)", "20          1 pve2"])
-      expect(nodes).toContain(row);
   });
 }

@@ -4,20 +4,16 @@ import type { ClusterStory } from "./fixture.ts";
 
 /** Two members: votes, addresses, configurations. */
 export function twoMembers({ pve1, pve2 }: ClusterStory): void {
-  test("15.2 two of two: quorate, both listed, expected below the present votes is refused", async () => {
+  test("a member logs in to another by the host key in /etc/pve", async () => {
     await untilReady(pve1);
     await untilReady(pve2);
-    expect((await pve1.run(["pvecm", "status"])).stdout).toMatch(/^Total votes: {6}2$/m);
-    const refused = await pve1.run(["pvecm", "expected", "1"]);
-    expect(refused.exitCode).toBe(1);
-    expect(refused.stdout + refused.stderr).toContain("Unable to set expected votes: CS_ERR_INVALID_PARAM");
     const ssh = await pve1.sh(
       `ssh -e none -o BatchMode=yes -o HostKeyAlias=pve2 -o UserKnownHostsFile=/etc/pve/nodes/pve2/ssh_known_hosts -o GlobalKnownHostsFile=none root@${pve2.address} hostname`,
     );
     expect(ssh.stdout).toBe("pve2\n");
   });
 
-  test("15.10 a node's own hosts file decides its published address, when its pmxcfs starts", async () => {
+  test("a node's own hosts file decides its published address, when its pmxcfs starts", async () => {
     const published = async () =>
       JSON.parse((await pve1.sh("cat /etc/pve/.members")).stdout).nodelist.pve2.ip;
     expect(await published()).toBe(pve2.lan.address);
@@ -31,7 +27,7 @@ export function twoMembers({ pve1, pve2 }: ClusterStory): void {
     await untilReady(pve2);
   });
 
-  test("15.12 a configuration with a lower version is ignored by corosync's copy, a higher one is taken", async () => {
+  test("a configuration with a lower version is ignored by corosync's copy, a higher one is taken", async () => {
     const change = (from: string, to: string) =>
       `sed 's/config_version: ${from}/config_version: ${to}/' /etc/pve/corosync.conf > /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`;
     const version = async (host: TestHost) =>
@@ -51,7 +47,7 @@ export function twoMembers({ pve1, pve2 }: ClusterStory): void {
     }
   });
 
-  test("15.5 a member whose corosync is stopped exits 1, and the other does not list it", async () => {
+  test("a member whose corosync is stopped exits 1, and the other does not list it", async () => {
     await pve2.run(["systemctl", "stop", "corosync"]);
     const own = await pve2.run(["pvecm", "status"]);
     expect(own.exitCode).toBe(1);

@@ -3,7 +3,7 @@ import type { ClusterStory } from "./fixture.ts";
 
 /** Joins that end with nothing changed, each with its own words, and most with exit status 0. */
 export function refusedJoins({ pve1, pve2, pve3, fingerprint, join }: ClusterStory): void {
-  test("15.3 a join without a password on stdin ends with EOF, exit 0", async () => {
+  test("a join without a password on stdin ends with EOF, exit 0", async () => {
     const { stdout, stderr, exitCode } = await pve2.run(["pvecm", "add", pve1.address]);
     expect({ stdout, stderr, exitCode }).toEqual({
       stdout: "",
@@ -12,7 +12,7 @@ export function refusedJoins({ pve1, pve2, pve3, fingerprint, join }: ClusterSto
     });
   });
 
-  test("15.3 a wrong password takes 3 s and ends with 401, exit 0, and the task's log says the same", async () => {
+  test("a wrong password takes 3 s and ends with 401, exit 0, and the task's log says the same", async () => {
     const result = await pve2.run(["pvecm", "add", pve1.address, "--fingerprint", fingerprint()], {
       input: "wrong\n",
     });
@@ -34,7 +34,7 @@ export function refusedJoins({ pve1, pve2, pve3, fingerprint, join }: ClusterSto
     expect((await pve2.sh("grep -rl wrong /var/log/pve || true")).stdout).toBe("");
   });
 
-  test("15.4 a wrong fingerprint is answered with the actual one", async () => {
+  test("a wrong fingerprint is answered with the actual one", async () => {
     const wrong = Array(32).fill("AA").join(":");
     const { stderr, exitCode } = await join("--fingerprint", wrong);
     expect({ stderr, exitCode }).toEqual({
@@ -43,7 +43,7 @@ export function refusedJoins({ pve1, pve2, pve3, fingerprint, join }: ClusterSto
     });
   });
 
-  test("15.4 without a fingerprint it asks, and yes does not help when the address is not in the certificate", async () => {
+  test("without a fingerprint it asks, and yes does not help when the address is not in the certificate", async () => {
     const asked = await join();
     expect(asked.stdout).toContain(`The authenticity of host '${pve1.address}' can't be established.
 X509 SHA256 key fingerprint is ${fingerprint()}.
@@ -102,7 +102,7 @@ Are you sure you want to continue connecting (yes/no)? `);
     expect((await pve2.sh("ls /etc/pve/corosync.conf /etc/corosync/authkey")).exitCode).not.toBe(0);
   });
 
-  test("15.3 a password that is typed on a terminal shows stars; a terminal of somebody else ends with 25", async () => {
+  test("a password that is typed on a terminal shows stars; a terminal of somebody else ends with 25", async () => {
     const typed = (command: string) =>
       pve3.sh(`(sleep 2; printf '${pve1.password}x\\177\\r'; sleep 4) | script -qec "${command}" /dev/null`);
     const add = `pvecm add ${pve1.address} --link0 ${pve3.address}`;

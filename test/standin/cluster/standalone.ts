@@ -3,8 +3,8 @@ import { eventually } from "../hosts.ts";
 import type { ClusterStory } from "./fixture.ts";
 
 /** What a host says before there is a cluster, and what it refuses. */
-export function standaloneHosts({ pve1, pve2, pve3 }: ClusterStory): void {
-  test("15.1 pveversion says what the host is, in both releases, and dpkg knows the packages", async () => {
+export function standaloneHosts({ pve1, pve3 }: ClusterStory): void {
+  test("pveversion says what the host is, in both releases, and dpkg knows the packages", async () => {
     expect((await pve1.run(["pveversion"])).stdout).toMatch(
       /^pve-manager\/9\.1\.2\/9d436f37a0ac4172 \(running kernel: \S+\)\n$/,
     );
@@ -20,7 +20,7 @@ export function standaloneHosts({ pve1, pve2, pve3 }: ClusterStory): void {
     expect((await pve3.run(query)).stdout).toBe("8.1.0");
   });
 
-  test("15.1 a standalone host has /etc/pve, writable, without corosync.conf", async () => {
+  test("a standalone host has /etc/pve, writable, without corosync.conf", async () => {
     expect((await pve1.sh("ls /etc/pve")).stdout).not.toContain("corosync.conf");
     expect((await pve1.sh("stat -c '%A %N' /etc/pve/local")).stdout).toBe(
       "lrwxr-xr-x '/etc/pve/local' -> 'nodes/pve1'\n",
@@ -51,32 +51,9 @@ export function standaloneHosts({ pve1, pve2, pve3 }: ClusterStory): void {
     expect(await pve1.sh(copy("/root"))).toMatchObject({ exitCode: 0 });
   });
 
-  test("15.5 pvecm status and nodes of a standalone host fail with a text of their own", async () => {
-    for (const command of ["status", "nodes"]) {
-      const { exitCode, stderr, stdout } = await pve1.run(["pvecm", command]);
-      expect(exitCode).not.toBe(0);
-      expect(stdout).toBe("");
-      expect(stderr).toBe(
-        "Error: Corosync config '/etc/pve/corosync.conf' does not exist - is this node part of a cluster?\n",
-      );
-    }
-  });
-
-  test("a command line that makes no sense is answered with 400 and the usage", async () => {
-    const long = await pve1.run(["pvecm", "create", "sixteen-chars-xy"]);
-    expect(long.stderr).toContain(
-      "400 Parameter verification failed.\nclustername: value may only be 15 characters long\n",
-    );
-    expect(long.exitCode).not.toBe(0);
-    expect((await pve1.run(["pvecm", "create", "under_score"])).stderr).toContain(
-      "clustername: value does not look like a valid node name\n",
-    );
+  test("pvecm create of Proxmox VE 8 knows no token coefficient", async () => {
     const older = await pve3.run(["pvecm", "create", "c", "--token-coefficient", "125"]);
     expect(older.stderr).toContain("Unknown option: token-coefficient\n400 unable to parse option\n");
-    expect((await pve2.run(["pvecm", "add", "--use_ssh", pve1.address])).stderr).toContain(
-      "400 not enough arguments\n",
-    );
-    expect((await pve1.run(["pvecm", "dance"])).stderr).toContain("unknown command 'pvecm dance'");
   });
 
   test("what fails inside pvecm create is a line on stderr, exit 0: a lock that is held, a name that is not known", async () => {

@@ -48,16 +48,9 @@ describe("the command line of Proxmox's programs", () => {
     expect(parse("h", "--force", "--use_ssh", "1")).toMatchObject({ force: 1, use_ssh: 1 });
   });
 
-  test("lets a bare boolean swallow the argument that follows it", () => {
-    expect(() => parse("--use_ssh", "100.64.0.1")).toThrow("400 not enough arguments");
-    expect(() => parse("--use_ssh", "100.64.0.1", "h")).toThrow("400 unable to parse boolean option");
-  });
-
-  test("says what it does not know, lacks or has too much of", () => {
-    expect(() => parse("h", "--token-coefficient", "1")).toThrow("Unknown option: token-coefficient");
+  test("refuses an option without its value, and a boolean that is none", () => {
     expect(() => parse("h", "--nodeid")).toThrow("Option nodeid requires an argument");
-    expect(() => parse()).toThrow("400 not enough arguments");
-    expect(() => parse("h", "i")).toThrow("400 too many arguments");
+    expect(() => parse("--use_ssh", "100.64.0.1", "h")).toThrow("400 unable to parse boolean option");
   });
 
   test("has eight links and no ninth", () => {

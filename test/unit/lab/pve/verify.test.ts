@@ -22,12 +22,6 @@ describe("parameters are checked against the published schema", () => {
   });
 
   test("with the reasons that people know", () => {
-    expect(errorsOf({ clustername: "sixteen-chars-xy" })).toEqual({
-      clustername: "value may only be 15 characters long",
-    });
-    expect(errorsOf({ clustername: "under_score" })).toEqual({
-      clustername: "value does not look like a valid node name",
-    });
     expect(errorsOf({ nodeid: 0 })).toEqual({
       nodeid: "value must have a minimum value of 1",
       clustername: "property is missing and it is not optional",
