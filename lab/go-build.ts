@@ -14,9 +14,14 @@ interface GoOptions {
 /** `go build` with these arguments. Throws E_LAB_NO_GO, E_LAB_GO_DOWNLOAD, E_LAB_GO_BUILD. */
 export async function goBuild(argv: readonly string[], options: GoOptions = {}): Promise<void> {
   await requireGo();
-  const built = await go(["build", ...argv], options);
+  const building = lastBuild.then(() => go(["build", ...argv], options));
+  lastBuild = building.catch(() => undefined);
+  const built = await building;
   if (built.exitCode !== 0) throw buildError(built);
 }
+
+/** One build keeps all cores busy, and two at once would each compile the packages that they share. */
+let lastBuild: Promise<unknown> = Promise.resolve();
 
 /** Runs Go in the lab's module. Always through here: with other flags it would compile every package once more. */
 export function go(argv: readonly string[], { cgo }: GoOptions = {}): Promise<RunResult> {
