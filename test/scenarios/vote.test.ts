@@ -139,7 +139,12 @@ async function logInWitness(fixture: Fixture): Promise<void> {
     const ownKey = (await fixture.sh(host, "cat /root/.ssh/id_rsa.pub")).trim();
     await fixture.sh("witness", `mkdir -p /root/.ssh; echo '${ownKey}' >> /root/.ssh/authorized_keys`);
     await fixture.sh(host, `printf 'Host witness\\n  HostName ${address}\\n' >> /root/.ssh/config`);
-    await fixture.sh(host, "ssh -o StrictHostKeyChecking=accept-new root@witness true");
+    // The members hear of a new device a moment after its login.
+    await fixture.sh(
+      host,
+      "until ssh -o StrictHostKeyChecking=accept-new root@witness true; do sleep 1; done",
+      60_000,
+    );
   }
 }
 
