@@ -24,7 +24,7 @@ const progress = progressOn((text) => process.stdout.write(text), process.stdout
 
 try {
   say(`tailmox demo: ${scenario.summary}`);
-  say("Usually 2 to 3 minutes; the first run some 7, most of it building images and programs.");
+  say("Usually 2 minutes; the first run some 6, most of it building images and programs.");
   if (labExists(name)) {
     say("A demo was there already (kept, or interrupted): it is taken down first.");
     await takeDown(planLab(name, scenario));
