@@ -3,11 +3,13 @@ import { endUnits, isOff, putBack } from "../guard/restore.ts";
 import type { Host, Writer } from "../host/host.ts";
 import { DATABASE } from "../host/pve-database.ts";
 import { orFail, poll } from "../host/run.ts";
+import { PROXMOX_MS } from "../proxmox/ask.ts";
 import { forgetCreated, readPlace } from "../proxmox/place.ts";
 import { ringState, untilStandalone } from "../steps/dissolve-cluster.ts";
 import { syncDisk, untilProxmoxAnswers } from "../steps/publish-address.ts";
 import type { Leaving } from "./leave-facts.ts";
 import { makeOwnDatabase, OWN_DATABASE } from "./own-database.ts";
+import { keysOf } from "./own-part.ts";
 
 /**
  * Makes this host standalone, with its own part of /etc/pve. Its guests run on. Can be repeated after any interruption;
@@ -50,6 +52,10 @@ export async function isStandalone(host: Host): Promise<boolean> {
 export async function makeKeys(host: Host, node: string): Promise<void> {
   await host.change({ what: `make certificates for ${node}`, undo: "nothing" }, async (writer) => {
     await untilProxmoxAnswers(writer);
+    // A pveproxy that has waited for quorum since the boot makes them right now, and Proxmox takes a key that is not
+    // written yet, or never will be, for a whole one (docs/facts/proxmox.md#leaving-a-cluster).
+    await writer.run(["pidwait", "--full", "/pvecm updatecerts"], { timeoutMs: PROXMOX_MS });
+    await must(writer, ["rm", "-f", "--", ...keysOf(node).map((path) => `/etc/pve/${path}`)]);
     await must(writer, ["pvecm", "updatecerts", "--force"]);
     // As Proxmox does after a join. The others see by themselves that /etc/pve is another one (its Cluster.pm).
     await Promise.all([

@@ -55,7 +55,7 @@ export function ownPart(files: readonly PveFile[], node: string, rootKeys: reado
       path,
       all.map(({ id }) => id),
     );
-    if (BONDS.some((bond) => bond.test(path))) return false;
+    if (BONDS.some((bond) => bond.test(path)) || keysOf(node).includes(path)) return false;
     if ([...others].some((other) => path.startsWith(`nodes/${other}/`))) return false;
     if (firewallOf !== undefined) return guests.has(firewallOf);
     return secretOf === undefined || storages.has(secretOf);
@@ -76,16 +76,24 @@ export function ownPart(files: readonly PveFile[], node: string, rootKeys: reado
 
 const GUEST = /\/(?:qemu-server|lxc)\/(\d+)\.conf$/;
 
-/** The cluster itself, what only it needs, and its keys: `pvecm updatecerts` makes new ones. */
+/** The keys and certificates in /etc/pve that a node shares with its cluster: `pvecm updatecerts` makes new ones. */
+export function keysOf(node: string): string[] {
+  return [
+    ...["priv/authkey.key", "authkey.pub", "authkey.pub.old", "pve-www.key"],
+    ...["priv/pve-root-ca.key", "priv/pve-root-ca.srl", "pve-root-ca.pem"],
+    ...[`nodes/${node}/pve-ssl.key`, `nodes/${node}/pve-ssl.pem`],
+  ];
+}
+
+/** The cluster itself, and what only it needs. */
 const BONDS = [
   /^corosync\.conf/,
   /^ha\//,
   /^replication\.cfg$/,
   /^tailmox-(?:tune\.json|ha-disarmed)$/,
   /^priv\/lock\//,
-  /^priv\/(?:authkey\.key|pve-root-ca\.(?:key|srl)|known_hosts)$/,
-  /^(?:authkey\.pub(?:\.old)?|pve-root-ca\.pem|pve-www\.key)$/,
-  /^nodes\/[^/]+\/(?:pve-ssl\.(?:pem|key)|lrm_status.*)$/,
+  /^priv\/known_hosts$/,
+  /^nodes\/[^/]+\/lrm_status/,
 ];
 
 function ownStorages(text: string, node: string): string {

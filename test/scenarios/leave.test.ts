@@ -58,14 +58,18 @@ describeLab("tailmox leave", () => {
     expect((await fixture.tailmox("pve3", "leave", "--yes")).exitCode).toBe(0);
     await waitForVotes(fixture.plan, [fixture.host("pve1")], { quorate: true, votes: 1 });
     expect(await fixture.sh("pve1", "touch /etc/pve/writable && ls /etc/pve/nodes")).toBe("pve1\n");
-    // The last member, and a host that was removed while it was off.
+    // The last member, cut while a key is made.
+    await Promise.all([fixture.tailmox("pve1", "leave", "--yes"), fixture.sh("pve1", CUT_IN_KEYS)]);
     expect((await fixture.tailmox("pve1", "leave", "--yes")).exitCode).toBe(0);
+    await fixture.sh("pve1", VERIFY_CERTIFICATE);
     expect(await fixture.sh("pve1", "ls /etc/pve/nodes; ls /etc/corosync")).not.toContain("corosync.conf");
+    // A host that was removed while it was off, with its pveproxy still waiting for quorum.
     await bootHost(fixture.plan, fixture.host("pve2"));
     const removed = await fixture.tailmox("pve2", "leave", "--yes");
     expect(removed.text).toContain("E_RISK, exit 3");
     expect((await fixture.tailmox("pve2", "leave", "--yes", "--accept-risk", "alone")).exitCode).toBe(0);
     expect(await fixture.sh("pve2", "ls /etc/pve/nodes; ls /etc/pve/qemu-server")).toBe("pve2\n200.conf\n");
+    await fixture.sh("pve2", VERIFY_CERTIFICATE);
   });
 
   test.each([
@@ -129,6 +133,12 @@ describeLab("tailmox leave", () => {
     expect(await fixture.sh("pve3", web)).toMatch(/^(200|50\d|401)$/);
   }
 });
+
+const VERIFY_CERTIFICATE = "openssl verify -CAfile /etc/pve/pve-root-ca.pem /etc/pve/local/pve-ssl.pem";
+
+const CUT_IN_KEYS = `until grep -q 'make certificates for pve1' /var/log/tailmox.log; do sleep 0.02; done
+pkill -KILL -x 'tailmox|pvecm|openssl'
+rm -f /etc/pve/pve-root-ca.pem; : > /etc/pve/priv/pve-root-ca.key`;
 
 /** On pve3: HA, replication both ways, and a storage of its own. */
 const LIVED_IN = `set -e
