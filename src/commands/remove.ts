@@ -17,9 +17,9 @@ export const removeCommand = defineCommand({
     ...apiFlags,
     ...changeFlags,
   },
-  help: `Its guests go to a member that has their disks, on a shared storage or by
-replication. HA first takes over and starts its own, some 4 min after the host
-died; no others are started. All of /etc/pve from before is kept in
+  help: `Its guests go to a member that has their disks, on a shared storage or as the
+newest replica. HA first takes over and starts its own, some 4 min after the
+host died; no others are started. All of /etc/pve from before is kept in
 /var/lib/tailmox/backups, with the configuration of guests whose disks are lost.
 
 With an API token it also deletes the host's device in the tailnet (scope:

@@ -326,6 +326,7 @@ const READING: readonly Argv[] = [
   ["uname", "-n"],
   ["uname", "-r"],
   ["who"],
+  ["zfs", "list"],
   [PROGRAM, "--version"],
   [PROGRAM, "attach"],
   [PROGRAM, "up", "--dry-run"],

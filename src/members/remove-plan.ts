@@ -116,9 +116,7 @@ export function planRemoval(facts: RemovalFacts, { copies, votes, plane }: PlanC
       ...(guests.length > 0
         ? [`${node} must be off, and not only cut off: its guests would run twice once you start them.`]
         : []),
-      ...moving
-        .filter(({ copied }) => copied)
-        .map((guest) => `${guestName(guest)} loses what it wrote after its last replication.`),
+      ...moving.filter(({ copied }) => copied).map(lossOfCopy),
       ...lost.map(
         (guest) =>
           `${guestName(guest)} goes with ${node}: no member has its disk ${guest.missing.join(", ")}. ` +
@@ -133,6 +131,14 @@ export function planRemoval(facts: RemovalFacts, { copies, votes, plane }: PlanC
       ...keyWarnings(keys, going),
     ],
   };
+}
+
+function lossOfCopy(guest: StrandedGuest): string {
+  const { copiedAt, uncompared } = guest;
+  const time = copiedAt && new Date(copiedAt * 1_000).toISOString().slice(0, 16).replace("T", " ");
+  const loss = `${guestName(guest)} loses what it wrote after its last replication${time ? `, ${time} UTC` : ""}.`;
+  if (uncompared.length === 0) return loss;
+  return `${loss} The copy on ${uncompared.join(", ")} could not be read: it may be newer, and the next replication overwrites it.`;
 }
 
 export function copyState(copies: string): Step {

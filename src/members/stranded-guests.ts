@@ -2,7 +2,7 @@ import { z } from "zod";
 import { listOf, parseSections, type Section, setting } from "../cluster/section-file.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
-import { pveshGet } from "../proxmox/ask.ts";
+import { PROXMOX_MS, pveshGet } from "../proxmox/ask.ts";
 
 type GuestKind = "qemu-server" | "lxc";
 
@@ -16,11 +16,15 @@ export interface StrandedGuest {
   readonly home: string | undefined;
   /** They are copies that replication made, and not the disks themselves. */
   readonly copied: boolean;
+  /** When its home's copy was made, in seconds since 1970; undefined where that is not known. */
+  readonly copiedAt: number | undefined;
+  /** Other members that it was copied to, whose copies may be newer: they did not tell. */
+  readonly uncompared: readonly string[];
   /** Its disks that no member has. */
   readonly missing: readonly string[];
 }
 
-/** Members by name, or why they cannot be asked for their volumes; the first that has all disks gets the guest. */
+/** Members by name, or why they cannot be asked for their volumes; of equals the first gets the guest. */
 type Members = ReadonlyMap<string, Reader | string>;
 
 /**
@@ -48,7 +52,7 @@ export async function strandedGuests(here: Reader, node: string, members: Member
   return Promise.all(
     guests.map(async ({ id, kind, text }) => {
       const name = /^(?:name|hostname):[ \t]*(\S+)/m.exec(text.split(/^\[/m)[0] ?? "")?.[1] ?? "";
-      return { id, kind, name, ...(await homeOf({ id, disks: disksOf(text) }, [...members.keys()], known)) };
+      return { id, kind, name, ...(await homeOf({ id, disks: disksOf(text) }, members, known)) };
     }),
   );
 }
@@ -95,34 +99,87 @@ interface Known {
 /** By volume id, or why the member does not say which it has. */
 type Volumes = ReadonlySet<string> | string;
 
+interface Guest {
+  readonly id: string;
+  readonly disks: readonly string[];
+}
+
+/** What one member has of a guest. */
+interface Holding extends Pick<StrandedGuest, "copied" | "copiedAt" | "missing"> {
+  readonly member: string;
+  /** Why it does not say whether it has the missing disks. */
+  readonly silent: readonly string[];
+}
+
+/** The newest copy wins: replication goes on from the new home, and overwrites all others. */
 async function homeOf(
-  { id, disks }: { readonly id: string; readonly disks: readonly string[] },
-  members: readonly string[],
-  { storages, jobs, volumes }: Known,
-): Promise<Pick<StrandedGuest, "home" | "copied" | "missing">> {
-  let missing = disks;
-  const silent: string[] = [];
-  for (const member of members) {
-    const isCopied = jobs.some(
-      (job) => job.id.replace(/-\d+$/, "") === id && setting(job, "target") === member,
-    );
-    const seen = disks.map(async (disk): Promise<"shared" | "copied" | undefined> => {
-      const storage = storages.find((one) => one.id === disk.split(":")[0]);
-      if (!storage || !isFor(member, storage)) return undefined;
-      const shared = isShared(storage);
-      if (!shared && !isCopied) return undefined;
-      const there = await volumes(member, storage.id);
-      if (typeof there === "string") silent.push(`${member}, storage ${storage.id}: ${there}`);
-      if (typeof there === "string" || !there.has(disk)) return undefined;
-      return shared ? "shared" : "copied";
-    });
-    const places = await Promise.all(seen);
-    const absent = disks.filter((_, index) => places[index] === undefined);
-    if (absent.length === 0) return { home: member, copied: places.includes("copied"), missing: [] };
-    if (absent.length < missing.length) missing = absent;
+  guest: Guest,
+  members: Members,
+  known: Known,
+): Promise<Omit<StrandedGuest, "id" | "kind" | "name">> {
+  const all: Holding[] = [];
+  for (const [member, reader] of members) {
+    const holding = await holdingOf(guest, member, reader, known);
+    all.push(holding);
+    if (holding.missing.length === 0 && !holding.copied) break;
   }
-  if (silent.length > 0) throw unknownDisks(id, [...new Set(silent)]);
-  return { home: undefined, copied: false, missing };
+  const [best, ...others] = all.toSorted(
+    (a, b) => a.missing.length - b.missing.length || (b.copiedAt ?? 0) - (a.copiedAt ?? 0),
+  );
+  if (best?.missing.length === 0) {
+    const mayBeNewer = ({ member, missing, silent, copiedAt }: Holding) =>
+      isCopiedTo(member, guest, known) && (missing.length === 0 ? copiedAt === undefined : silent.length > 0);
+    const uncompared = best.copied ? others.filter(mayBeNewer).map(({ member }) => member) : [];
+    return { home: best.member, copied: best.copied, copiedAt: best.copiedAt, uncompared, missing: [] };
+  }
+  const silent = all.flatMap((holding) => holding.silent);
+  if (silent.length > 0) throw unknownDisks(guest.id, [...new Set(silent)]);
+  const missing = best?.missing ?? guest.disks;
+  return { home: undefined, copied: false, copiedAt: undefined, uncompared: [], missing };
+}
+
+async function holdingOf(
+  guest: Guest,
+  member: string,
+  reader: Reader | string,
+  known: Known,
+): Promise<Holding> {
+  const silent: string[] = [];
+  const datasets: string[] = [];
+  const absent = guest.disks.map(async (disk) => {
+    const storage = known.storages.find((one) => one.id === disk.split(":")[0]);
+    if (!storage || !isFor(member, storage)) return [disk];
+    if (!isShared(storage) && !isCopiedTo(member, guest, known)) return [disk];
+    const there = await known.volumes(member, storage.id);
+    if (typeof there === "string") silent.push(`${member}, storage ${storage.id}: ${there}`);
+    if (typeof there === "string" || !there.has(disk)) return [disk];
+    // A linked clone's id has its base before a slash; its dataset has not.
+    if (!isShared(storage)) datasets.push(`${setting(storage, "pool") ?? ""}/${disk.split(/[:/]/).at(-1)}`);
+    return [];
+  });
+  const missing = (await Promise.all(absent)).flat();
+  const copied = datasets.length > 0;
+  const copiedAt = copied && typeof reader !== "string" ? await lastReplication(reader, datasets) : undefined;
+  return { member, missing, silent, copied, copiedAt };
+}
+
+function isCopiedTo(member: string, { id }: Guest, { jobs }: Known): boolean {
+  return jobs.some((job) => job.id.replace(/-\d+$/, "") === id && setting(job, "target") === member);
+}
+
+/**
+ * Of the disk that is furthest behind. By the snapshots, since the jobs' state is on the host that is off
+ * (docs/facts/proxmox.md#migration-and-replication).
+ */
+async function lastReplication(reader: Reader, datasets: readonly string[]): Promise<number | undefined> {
+  const list = ["zfs", "list", "-Hp", "-t", "snapshot", "-o", "name,creation", "--", ...datasets] as const;
+  const { exitCode, stdout } = await reader.run(list, { timeoutMs: PROXMOX_MS });
+  if (exitCode !== 0) return undefined;
+  const snapshots = [...stdout.matchAll(/^(.+)@__replicate_\S+\t(\d+)$/gm)];
+  const newest = datasets.map((dataset) =>
+    Math.max(0, ...snapshots.filter(([, of]) => of === dataset).map(([, , time]) => Number(time))),
+  );
+  return Math.min(...newest) || undefined;
 }
 
 function isFor(member: string, storage: Section): boolean {

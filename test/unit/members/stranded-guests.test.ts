@@ -66,6 +66,40 @@ test("a volume of the same name is no copy where no job made it, nor a job a cop
   expect(guests[2]?.missing).toEqual(["data:vm-312-disk-0"]);
 });
 
+test.each([
+  ["the newer one", [100, 100], [200, 200], { home: "pve2", copiedAt: 200, uncompared: [] }],
+  ["the first of equals", [200, 200], [200, 200], { home: "pve1", copiedAt: 200, uncompared: [] }],
+  ["the one whose older disk is newer", [300, 100], [200, 200], { home: "pve2", copiedAt: 200 }],
+  ["the one that came whole", [300], [200, 200], { home: "pve2", uncompared: ["pve1"] }],
+  [
+    "the one that is there, with a word of the other",
+    [100, 100],
+    "it is off",
+    { home: "pve1", uncompared: ["pve2"] },
+  ],
+] as const)("of two copies a guest gets %s", async (_, first, second, expected) => {
+  const disks = ["tank:base-900-disk-0/vm-340-disk-0", "tank:vm-340-disk-1"];
+  const files = {
+    "/etc/pve/storage.cfg": STORAGES,
+    "/etc/pve/replication.cfg": "local: 340-0\n\ttarget pve1\n\nlocal: 340-1\n\ttarget pve2\n\n",
+    "/etc/pve/nodes/pve3/qemu-server/340.conf": disks.map((disk, n) => `scsi${n}: ${disk}\n`).join(""),
+  };
+  const member = (times: readonly number[]) =>
+    fakeHost(files, {
+      "pvesh get": JSON.stringify(disks.map((volid) => ({ volid }))),
+      "zfs list": times
+        .map(
+          (time, n) =>
+            `tank/vm-340-disk-${n}@__replicate_340-0_${time}__\t${time}\ntank/vm-340-disk-${n}@daily\t999\n`,
+        )
+        .join(""),
+    }).transport;
+  const members = { pve1: member(first), pve2: typeof second === "string" ? second : member(second) };
+  expect(await strandedGuests(members.pve1, "pve3", new Map(Object.entries(members)))).toMatchObject([
+    expected,
+  ]);
+});
+
 test("disks are those of now, not of a snapshot; a CD and what cloud-init makes are none", () => {
   const text = `boot: order=scsi0
 efidisk0: tank:vm-1-disk-1,size=4M
@@ -101,6 +135,7 @@ function stranded(configs: Readonly<Record<string, string>>, answers: Answers = 
     "pvesh get /nodes/pve1/storage/tank": volumes("tank:vm-310-disk-0"),
     "pvesh get /nodes/pve2/storage/tank": volumes("tank:vm-301-disk-0", "tank:subvol-302-disk-0"),
     "pvesh get": "[]",
+    "zfs list": "",
   });
   const members = new Map(["pve1", "pve2"].map((name) => [name, transport]));
   return strandedGuests(transport, "pve3", members);

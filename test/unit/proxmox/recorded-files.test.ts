@@ -48,6 +48,8 @@ describe.each(RELEASES)("files of %s", (release) => {
   test("guests of a host that is off, with their disks", async () => {
     const [web] = (await strandedGuests(at("removed"), "pve3", new Map())).filter(({ id }) => id === "100");
     expect(web).toEqual({
+      copiedAt: undefined,
+      uncompared: [],
       ...{ id: "100", kind: "qemu-server", name: "web", home: undefined, copied: false },
       missing: ["local:100/vm-100-disk-0.qcow2"],
     });
