@@ -25,7 +25,7 @@ export interface ImageParts {
 
 /**
  * The root that plays a Proxmox release, as lower directories of an overlay: Debian below, the stand-in above.
- * Made when missing (about 40 s) or when its recipe changed (the stand-in's layer alone: under 1 s), repaired
+ * Made when missing (about 20 s) or when its recipe changed (the stand-in's layer alone: under 1 s), repaired
  * when its making was interrupted. Do not write to it: hosts run on it.
  * Throws E_LAB_NO_SPACE, E_LAB_IMAGE, E_LAB_BUSY.
  */
@@ -45,8 +45,8 @@ export async function ensureImage(
     join(images, `${release}.lock`),
     async () => {
       if (!existsSync(base)) {
-        progress(`${recipe.suite} root with debootstrap: ${whyAbsent(base)} (usually 40 s)`);
-        await bootstrap(recipe, base, join(cacheDir, "debs", recipe.suite), progress);
+        progress(`${recipe.suite} root: ${whyAbsent(base)} (usually 20 s)`);
+        await bootstrap(recipe, base, progress);
       }
       if (layer.length > 0 && !existsSync(upper)) await makeLayer(upper, layer, base);
       await pruneImages(images, release, lowers, progress);

@@ -33,7 +33,7 @@ export function baseRecipe(release: Release): Recipe {
     release,
     suite: SUITES[release],
     packages: PACKAGES,
-    arguments: ["--variant=minbase", "--components=main"],
+    arguments: ["--variant=minbase", "--components=main", ...(release === "pve8" ? [MERGED_USR] : [])],
     files: [...MASKED.map(masked), COROSYNC_CONDITION, MACHINE_ID],
     remove: [
       // Debian's example: Proxmox ships none, and a host that has one looks clustered.
@@ -60,6 +60,9 @@ export function recipeDigest(recipe: object, digestOf: (file: string) => string 
 }
 
 const SUITES: Readonly<Record<Release, string>> = { pve8: "bookworm", pve9: "trixie" };
+
+/** Without it Debian 12 installs all of Perl, only to move /bin into /usr. */
+const MERGED_USR = "--hook-dir=/usr/share/mmdebstrap/hooks/merged-usr";
 
 const PACKAGES: readonly string[] = [
   ...["systemd", "systemd-sysv", "dbus", "procps", "psmisc"],

@@ -6,7 +6,7 @@ type Packages = Readonly<Record<string, string>>;
 
 /** What a lab needs of this machine. Go, Node and npm are the user's to bring. */
 export const FOR_LABS: Packages = {
-  debootstrap: "makes the hosts' Debian roots",
+  mmdebstrap: "makes the hosts' Debian roots",
   "systemd-container": "boots the hosts (systemd-nspawn)",
   iproute2: "makes the lab's networks",
   ethtool: "switches offloads off on emulated links",

@@ -23,7 +23,7 @@ describeLab("an image", () => {
     const child = spawn(process.execPath, [join(import.meta.dir, "make-image.ts"), dir], { stdio: "ignore" });
     const ended = once(child, "exit");
     const partial = async () => (await readdir(dir)).find((name) => name.endsWith(".partial"));
-    while (!(await partial()) || !existsSync(join(dir, (await partial()) ?? "", "debootstrap"))) {
+    while (!(await partial()) || !existsSync(join(dir, (await partial()) ?? "", "usr/bin/dpkg"))) {
       await Bun.sleep(50);
     }
     child.kill("SIGKILL");
@@ -36,7 +36,6 @@ describeLab("an image", () => {
     expect(await readFile(join(root, "etc/debian_version"), "utf8")).toMatch(/^12\./);
     expect(await readFile(join(root, "etc/machine-id"), "utf8")).toBe("");
     expect(await readdir(join(root, "proc"))).toEqual([]);
-    expect(existsSync(join(root, "debootstrap"))).toBe(false);
   });
 
   test("is used again when it is there, by two at once", async () => {
