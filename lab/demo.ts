@@ -12,8 +12,8 @@ import { labExists } from "./store.ts";
 import { labUp } from "./up.ts";
 
 /**
- * `npm run demo [-- --keep] [-- --scenario NAME]`: three hosts at three places, bare of Tailscale, become one
- * quorate cluster; then what it looks like, and what happens when one is cut off.
+ * `npm run demo -- [--keep] [--cut] [--scenario NAME]`: three hosts at three places, bare of Tailscale, become one
+ * quorate cluster; then what it looks like, and with --cut what happens when one is cut off.
  */
 const keep = process.argv.includes("--keep");
 const scenarioName = process.argv[process.argv.indexOf("--scenario") + 1] ?? "demo";
@@ -24,7 +24,7 @@ const progress = progressOn((text) => process.stdout.write(text), process.stdout
 
 try {
   say(`tailmox demo: ${scenario.summary}`);
-  say("Usually 2 minutes; the first run some 6, most of it building images and programs.");
+  say("Usually under 2 minutes; the first run about 5, most of it building images and programs.");
   if (labExists(name)) {
     say("A demo was there already (kept, or interrupted): it is taken down first.");
     await takeDown(planLab(name, scenario));
@@ -47,8 +47,12 @@ try {
   chapter("A file written to /etc/pve on one host, read on another");
   await writeAndRead(plan, console.log);
 
-  chapter("One host cut off, and back again");
-  await cutAndReturn(plan, progress);
+  if (process.argv.includes("--cut")) {
+    chapter("One host cut off, and back again");
+    await cutAndReturn(plan, progress);
+  } else {
+    say("To see a host cut off and come back (30 s more): npm run demo -- --cut");
+  }
 
   say(`Done after ${secondsSoFar()} s.`);
   if (keep) {
