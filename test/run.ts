@@ -172,7 +172,7 @@ function readArgs() {
       options: {
         all: { type: "boolean" },
         "fail-on-skip": { type: "boolean" },
-        minutes: { type: "string", default: "4.5" },
+        minutes: { type: "string", default: "4" },
         rootfs: { type: "string", multiple: true },
       },
       allowPositionals: true,

@@ -9,6 +9,8 @@ import { run } from "../src/host/run.ts";
  */
 const SECONDS: Readonly<Record<string, number>> = {
   "cluster/tune/tune": 430,
+  // With the build of its kernel.
+  "lab/machines/zfs": 700,
   "scenarios/admit-cut-short": 256,
   "scenarios/attach": 130,
   "scenarios/bandwidth": 530,
@@ -43,7 +45,8 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 150,
   "scenarios/undo-cut-short": 176,
-  "scenarios/up": 266,
+  "scenarios/up": 150,
+  "scenarios/up-headscale": 150,
   "scenarios/vote": 640,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,
@@ -56,7 +59,11 @@ const SECONDS: Readonly<Record<string, number>> = {
 };
 
 /** Run every time: the first user's path, and what says whether the stand-in may be believed. */
-const ALWAYS = ["test/scenarios/up.test.ts", "test/standin/recordings.test.ts"];
+const ALWAYS = [
+  "test/scenarios/up.test.ts",
+  "test/scenarios/up-headscale.test.ts",
+  "test/standin/recordings.test.ts",
+];
 
 /** Of the files that need a lab: those that always run, and others in the order of the seed, as they fit into the time. */
 export function sampleOf(files: readonly string[], seed: string, seconds: number): string[] {

@@ -18,5 +18,9 @@ test("a seed repeats its sample, and another seed draws other files", () => {
 });
 
 test("the main scenario and the recordings run however short the time is", () => {
-  expect(sampleOf(files, "1", 1)).toEqual(["test/scenarios/up.test.ts", "test/standin/recordings.test.ts"]);
+  expect(sampleOf(files, "1", 1)).toEqual([
+    "test/scenarios/up-headscale.test.ts",
+    "test/scenarios/up.test.ts",
+    "test/standin/recordings.test.ts",
+  ]);
 });
