@@ -22,6 +22,7 @@ export interface HostPlan {
   /** Debian alone, without Proxmox. */
   readonly plain: boolean;
   readonly tailscale: boolean;
+  readonly zfs: boolean;
   /** The host whose VM moves in here; absent for a host that the lab boots itself. */
   readonly bayOf?: string;
   readonly namespace: string;
@@ -105,6 +106,7 @@ export function planLab(name: string, scenario: Scenario): LabPlan {
       release: host.release,
       ...(host.rootfs && { rootfs: host.rootfs }),
       plain: host.plain ?? false,
+      zfs: host.zfs ?? false,
       tailscale: host.tailscale ?? false,
       ...(host.bayOf && { bayOf: host.bayOf }),
       namespace: namespace(host.name),

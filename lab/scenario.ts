@@ -36,6 +36,8 @@ const host = z.object({
   rootfs: z.string().optional(),
   /** true: the tailscale package is installed (not logged in) before the first boot. */
   tailscale: z.boolean().optional(),
+  /** true: a real ZFS pool, rpool, of 4 GiB (docs/lab.md#zfs). */
+  zfs: z.boolean().optional(),
   /** A bay: room for a VM of the host named here. Its network stands ready; its disk comes with the VM. */
   bayOf: name.optional(),
 });

@@ -21,6 +21,7 @@ import { startControl } from "./tailnet/control.ts";
 import { hostFiles } from "./tailnet/host-files.ts";
 import { installTailscale } from "./tailnet/install.ts";
 import { startInternet } from "./tailnet/internet.ts";
+import { zfsFiles } from "./zfs/install.ts";
 
 export interface UpOptions {
   readonly progress?: Progress;
@@ -66,7 +67,9 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
     step(`tailnet (${plan.scenario.tailnet})`, "usually 2 s", () => startControl(plan)),
     step(`disks of ${hosts.length} hosts`, "usually 3 s", async () => {
       const files = await filesFor(plan);
-      await Promise.all(hosts.map((host) => prepareHost(plan, host, { files })));
+      await Promise.all(
+        hosts.map((host) => prepareHost(plan, host, { files: host.zfs ? [...files, ...zfsFiles()] : files })),
+      );
     }),
     startHypervisor(plan),
   ]);

@@ -47,6 +47,7 @@ function contradictions({ sites, hosts, links }: Scenario): string[] {
     const owner = hosts.find(({ name }) => name === host.bayOf);
     if (host.bayOf !== undefined && (!owner || owner.bayOf !== undefined))
       problems.push(`host ${host.name}: "${host.bayOf}" is no host that could have bays`);
+    if (host.zfs && host.bayOf !== undefined) problems.push(`host ${host.name}: a bay cannot have ZFS`);
     if (host.name === "control" || host.name === "internet")
       problems.push(`host ${host.name}: the name is taken`);
   }

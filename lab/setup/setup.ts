@@ -6,9 +6,8 @@ import type { Scenario } from "../scenario.ts";
 import { ensureDebianRepository } from "../tailnet/debian-repository.ts";
 import { ensurePrograms } from "../tailnet/programs.ts";
 import { ensureVendorRepository } from "../tailnet/vendor-repository.ts";
+import { ensureZfs } from "../zfs/install.ts";
 import { ensureDebianPackages, FOR_LABS, missingPackages } from "./debian-packages.ts";
-
-type Release = "pve8" | "pve9";
 
 /** What plays the control server, and what belongs to it. */
 const SERVERS = { headscale: ["headscale"], hosted: ["testcontrol", "pebble"], none: [] } as const;
@@ -19,7 +18,7 @@ const SERVERS = { headscale: ["headscale"], hosted: ["testcontrol", "pebble"], n
  */
 export async function ensureSetup(
   { step, note }: Progress,
-  hosts: readonly { release: Release; rootfs?: string | undefined; plain?: boolean | undefined }[],
+  hosts: readonly Pick<Scenario["hosts"][number], "release" | "rootfs" | "plain" | "zfs">[],
   {
     tailnets = ["headscale", "hosted"],
     packages = FOR_LABS,
@@ -31,7 +30,7 @@ export async function ensureSetup(
     );
   }
   const releases = [...new Set(hosts.filter((host) => !host.rootfs).map((host) => host.release))];
-  await step("set-up", "first time about 5 min, later 1 s", async () => {
+  await step("set-up", "first time 3 to 5 min, later 1 s", async () => {
     await Promise.all([
       ensureExecutable(),
       ensurePrograms(["tailscale", "tailscaled", ...tailnets.flatMap((kind) => SERVERS[kind])], note).then(
@@ -39,6 +38,7 @@ export async function ensureSetup(
       ),
       // Only these need more of Debian than their image has.
       ...(hosts.some(({ plain }) => plain) ? [ensureDebianRepository(note)] : []),
+      ...(hosts.some(({ zfs }) => zfs) ? [ensureZfs(note)] : []),
       ...releases.map(async (release) => {
         // Debian's part does not need the stand-in, and downloads while the compilers keep the cores busy.
         await Promise.all([ensureImage(release, note, { layer: [] }), ensureStandIn(note)]);

@@ -1,0 +1,136 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Runs the kernel and the way to it, until one of them ends.
+func hostKernel(argv []string) error {
+	kernel := exec.Command(argv[0], argv[1:]...)
+	kernel.Stdout, kernel.Stderr = os.Stdout, os.Stderr
+	ended := make(chan error)
+	go func() { ended <- fmt.Errorf("the kernel has ended: %v", kernel.Run()) }()
+	go func() { ended <- serve("unix", socket, forward) }()
+	return <-ended
+}
+
+func forward(caller net.Conn) {
+	kernel, err := net.DialTimeout("tcp", kernelAddress, 30*time.Second)
+	if err != nil {
+		return
+	}
+	defer kernel.Close()
+	go func() {
+		io.Copy(kernel, caller)
+		kernel.Close()
+	}()
+	io.Copy(caller, kernel)
+}
+
+func waitForKernel() error {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		if err := showVolumes(); err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
+
+var (
+	// Others must leave the input alone: `pvesm import` runs `zfs list` while the stream waits there.
+	readInput     = []string{"recv", "receive", "load-key", "change-key"}
+	changeVolumes = []string{"recv", "receive", "create", "clone", "rename", "destroy"}
+)
+
+// Is `zfs`, `zpool` or `zfs-exec` to whoever calls it.
+func command(argv []string) (int, error) {
+	isOneOf := func(verbs []string) bool { return len(argv) > 1 && slices.Contains(verbs, argv[1]) }
+	asksForKey := slices.ContainsFunc(argv, func(word string) bool { return strings.HasPrefix(word, "keyformat=") })
+	var stdin io.Reader = strings.NewReader("")
+	if argv[0] == "zfs-exec" || isOneOf(readInput) || asksForKey {
+		stdin = os.Stdin
+	}
+	// Proxmox VE 9.2 sends with -U, which Debian's OpenZFS lacks. It matters only for encrypted datasets.
+	if at := slices.Index(argv, "-RpvU"); at >= 0 {
+		argv[at] = "-Rpv"
+	}
+	status, err := call(argv, stdin, os.Stdout)
+	if err == nil && isOneOf(changeVolumes) {
+		err = showVolumes()
+	}
+	return status, err
+}
+
+func call(argv []string, stdin io.Reader, stdout io.Writer) (int, error) {
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		return 0, fmt.Errorf("the kernel with ZFS does not run: %w", err)
+	}
+	defer conn.Close()
+	go func() {
+		writeFrame(conn, argvFrame, []byte(strings.Join(argv, "\x00")))
+		writeFrames(conn, stdinFrame, stdin)
+		writeFrame(conn, endOfInputFrame, nil)
+	}()
+	buffer := make([]byte, largestFrame)
+	for {
+		k, data, err := readFrame(conn, buffer)
+		if err != nil {
+			return 0, fmt.Errorf("the kernel with ZFS does not answer: %w", err)
+		}
+		switch k {
+		case statusFrame:
+			return int(data[0]), nil
+		case stderrFrame:
+			os.Stderr.Write(data)
+		case stdoutFrame:
+			if _, err := stdout.Write(data); err != nil {
+				return 0, err
+			}
+		}
+	}
+}
+
+// Proxmox waits for a block device /dev/zvol/VOLUME. These lead nowhere: with ZFS's own device number they would be
+// the volumes of the machine that runs the lab.
+func showVolumes() error {
+	// One at a time, or an older list would take away what a newer one has shown.
+	lock, err := os.Open(filepath.Dir(socket))
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return err
+	}
+	var listed strings.Builder
+	if _, err := call([]string{"zfs", "list", "-Ho", "name", "-t", "volume"}, strings.NewReader(""), &listed); err != nil {
+		return err
+	}
+	var devices []string
+	for name := range strings.Lines(listed.String()) {
+		devices = append(devices, filepath.Join("/dev/zvol", strings.TrimSpace(name)))
+	}
+	filepath.WalkDir("/dev/zvol", func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() && !slices.Contains(devices, path) {
+			os.Remove(path)
+		}
+		return nil
+	})
+	for _, device := range devices {
+		os.MkdirAll(filepath.Dir(device), 0o755)
+		if err := syscall.Mknod(device, syscall.S_IFBLK|0o600, 0); err != nil && !os.IsExist(err) {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,30 @@
+import { join } from "node:path";
+import { goBuild } from "../go-build.ts";
+import type { ImageFile } from "../images/recipe.ts";
+import { binDir } from "../paths.ts";
+import { ensureKernel, kernelDir } from "./kernel.ts";
+
+const ON_HOST = "/usr/lib/lab-zfs";
+const AGENT = join(binDir, "zfs-agent");
+const UNIT = "/usr/lib/systemd/system/lab-zfs.service";
+
+/** Builds what `zfsFiles` names. Throws what `ensureKernel` and `goBuild` throw. */
+export async function ensureZfs(progress: (line: string) => void): Promise<void> {
+  await Promise.all([ensureKernel(progress), goBuild(["-o", AGENT, "./zfs/agent"])]);
+}
+
+/**
+ * What gives a host real ZFS. The kernel is one of the host's services, and its disk a file of the host: so power cuts
+ * and snapshots of the lab reach the pool without knowing of it.
+ */
+export function zfsFiles(): ImageFile[] {
+  const program = (name: string, from: string) => ({ path: join(ON_HOST, name), mode: 0o755, from });
+  return [
+    ...["linux", "initramfs"].map((name) => program(name, join(kernelDir(), name))),
+    program("boot.sh", join(import.meta.dir, "boot.sh")),
+    program("agent", AGENT),
+    ...["zfs", "zpool", "zfs-exec"].map((name) => ({ path: `/usr/sbin/${name}`, link: `${ON_HOST}/agent` })),
+    { path: UNIT, from: join(import.meta.dir, "lab-zfs.service") },
+    { path: "/etc/systemd/system/multi-user.target.wants/lab-zfs.service", link: UNIT },
+  ];
+}
