@@ -129,6 +129,11 @@ none_of_ours() {
   [ -s "$pve" ] || return 1
   for conf in old new back; do ! same "$pve" "$dir/$conf.conf" || return 1; done
 }
+# A member that returns from a power cut can put /etc/pve back to the old file, while corosync keeps the later one.
+to_take_back() {
+  same "$pve" "$dir/new.conf" && return
+  same "$pve" "$dir/old.conf" && { same "$own" "$dir/new.conf" || same "$own" "$dir/back.conf"; }
+}
 confirmed() { timeout 5 grep -q "\"id\": \"$id\"" "$record" 2>/dev/null; }
 # A change of /etc/pve that all agreed to: what is read after it is what all have, and not what this host last knew.
 agreed() {
@@ -152,7 +157,7 @@ publish() {
   [ -n "$wanted" ] || wanted=$now
   [ $((now - wanted)) -ge $((rank * 5)) ] || return 0
   timeout -k 1 30 cp "$dir/back.conf" "$pve.tailmox-$rank" || return 0
-  if confirmed || ! same "$pve" "$dir/new.conf"; then
+  if confirmed || ! to_take_back; then
     timeout -k 1 10 rm -f "$pve.tailmox-$rank"
     return 0
   fi
@@ -186,15 +191,10 @@ while :; do
       leave "confirmed"
     elif same "$pve" "$dir/back.conf"; then
       if same "$own" "$dir/back.conf"; then leave "the old settings are back"; fi
-    elif same "$pve" "$dir/new.conf"; then
+    elif to_take_back; then
       if [ -n "$over" ] || [ -e "$dir/alone" ]; then publish; fi
     elif same "$pve" "$dir/old.conf"; then
-      if [ -e "$dir/alone" ] && agreed && same "$pve" "$dir/old.conf"; then
-        echo "only this member had taken the settings back, and nothing had changed: following the others"
-        put "$pve"
-        leave "nothing was changed"
-      fi
-      if [ -n "$over" ] && [ ! -e "$dir/alone" ]; then leave "nothing was changed"; fi
+      if [ -n "$over" ]; then leave "nothing was changed"; fi
     elif [ -n "$over" ] && agreed && none_of_ours; then
       leave "somebody else has changed corosync.conf since: left alone"
     fi

@@ -16,6 +16,7 @@ import {
   type GuardTexts,
   guardFolder,
   isGuarded,
+  LOCAL_CONF,
   MASTER_CONF,
   TUNE_RECORD,
 } from "./tune-guard.ts";
@@ -105,6 +106,7 @@ async function tuneUnderLock(
     const confirming = display.step("4 of 4", "confirming", "usually 5 s");
     const last = faults(await Promise.all(all.map(readMember)), { conf: texts.new, settings: settings.new });
     if (last[0] !== undefined) throw new Worse(last[0]);
+    if ((await here.text(MASTER_CONF)) !== texts.new) throw new Worse(`${MASTER_CONF} no longer has them`);
     if (performance.now() > deadline + MARGIN_MS / 2) throw new Worse("they were not confirmed in time");
     await confirm(here, { id, by: here.name, old: edits.old, new: edits.new });
     const left = await guardsLeft(all, 40_000);
@@ -164,12 +166,15 @@ async function takeBack(
 ): Promise<UserError> {
   const shown = display.step("4 of 4", "restoring the old settings", "usually 5 s, without quorum 40 s");
   const why = messageOf(cause);
-  const isUnchanged = (await here.text(MASTER_CONF).catch(() => undefined)) === texts.old;
+  const isOld = (await here.text(MASTER_CONF).catch(() => undefined)) === texts.old;
+  // /etc/pve may have lost a change that corosync has (docs/facts/proxmox.md#corosync-conf).
+  const own = isOld ? await Promise.all(all.map((host) => host.text(LOCAL_CONF).catch(() => undefined))) : [];
+  const isUnchanged = isOld && !own.includes(texts.new) && !own.includes(texts.back);
   try {
     if (isUnchanged) await Promise.all(all.map(disarmTuneGuard));
     else {
       const what = `the old settings, tune ${id} was not confirmed`;
-      await publishConf(here, texts.new, texts.back, { what, undo: "tailmox tune" });
+      await publishConf(here, isOld ? texts.old : texts.new, texts.back, { what, undo: "tailmox tune" });
       // Timers that follow from the token lag one reload up to corosync 3.1.10.
       await Bun.sleep(3_000);
       await reloadAll(here);

@@ -60,7 +60,8 @@ export async function watchRing(
       };
     }
     const backOn = members.find(({ conf }) => conf === spec.back);
-    if (backOn) return { kind: "bad", why: `${backOn.name} had no quorum for 20 s` };
+    if (backOn)
+      return { kind: "bad", why: `${backOn.name} had no quorum for 20 s, or a member was restarted` };
     if (stopAsked()) return { kind: "bad", why: "you stopped it" };
     if (now > spec.deadline) {
       return {

@@ -214,6 +214,22 @@ describe("the guard of a tuning", () => {
     expect(await read("etc/pve/corosync.conf")).toBe("old\n");
   });
 
+  test.each(["new", "back"])(
+    "where /etc/pve has lost the change and corosync has %s.conf, all get the old settings",
+    async (own) => {
+      await Promise.all([isQuorate(true), master("old\n"), local(`${own}\n`)]);
+      if (own === "back") await writeFile(at(`var/lib/tailmox/tune/${id}/alone`), "");
+      await start();
+      await until(async () => (await read(`var/lib/tailmox/tune/${id}/armed`)) === "boot-1 1000\n");
+      await pass(90);
+      await until(async () => (await hasLeft()) || (await read("etc/pve/corosync.conf")) === "back\n");
+      expect(await read("etc/pve/corosync.conf")).toBe("back\n");
+      await local("back\n");
+      await until(hasLeft);
+      expect(await read("systemctl")).not.toContain("restart");
+    },
+  );
+
   test("a file that somebody else has edited is left alone", async () => {
     await Promise.all([isQuorate(true), master("theirs\n"), local("theirs\n")]);
     await start();
