@@ -115,6 +115,19 @@ function oldConf(facts: ClusterFacts): Finding[] {
 /** Another text with the same version, or a higher one than the cluster's: nothing ever levels that. */
 function otherConf(facts: ClusterFacts): Finding[] {
   const newest = newestConf(facts);
+  const [running, ...differing] = new Set(facts.members.map(({ conf }) => conf));
+  if (newest !== undefined && differing.length === 0 && versionOf(running) > versionOf(newest)) {
+    return [
+      {
+        id: "other-conf",
+        level: "danger",
+        members: facts.members.map(({ name }) => name),
+        what: `all members have version ${versionOf(running)} of corosync.conf, but /etc/pve has ${versionOf(newest)}`,
+        why: "A power cut right after a change can do that. The next join or removal would start from the old file.",
+        fix: `on one member: cp ${CONF} /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`,
+      },
+    ];
+  }
   return facts.members
     .filter(({ conf }) => conf !== undefined && newest !== undefined && conf !== newest)
     .filter((member) => !isOlder(member, facts))

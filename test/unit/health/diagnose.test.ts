@@ -126,6 +126,16 @@ test("another text with the same version, and another cluster's name, are found"
   expect(renamed?.what).toContain('is that of a cluster "office", not of "tailmox"');
 });
 
+test("an /etc/pve that is behind all members is one finding, with the command that mends it", () => {
+  const ahead = { conf: confOf(6) };
+  expect(diagnose(clusterOf({ pve1: ahead, pve2: ahead, pve3: ahead }))).toMatchObject([
+    {
+      what: "all members have version 6 of corosync.conf, but /etc/pve has 5",
+      fix: expect.stringContaining("cp /etc/corosync/corosync.conf /etc/pve/corosync.conf.new"),
+    },
+  ]);
+});
+
 test("another key is found on the member that differs from the most", () => {
   expect(diagnose(clusterOf({ pve1: { keyDigest: "b2" } }))).toMatchObject([
     { id: "other-key", members: ["pve1"] },
