@@ -55,6 +55,7 @@ export async function startFixture(name: string, parts: Partial<ScenarioInput> =
   await Promise.all(hosts.slice(0, 1).map(logIn));
   await Promise.all(hosts.slice(1).map(logIn));
   await fixture.keep("staged");
+  await Promise.all(hosts.map((host) => untilSeen(fixture, host.name, hosts.length - 1)));
   return fixture;
 }
 
@@ -143,8 +144,11 @@ export async function expectOnDisk(
 }
 
 /** Until a host that has just booted answers Proxmox's tools and sees all others in the tailnet. */
-async function untilSeen(fixture: Fixture, name: string): Promise<void> {
-  const others = fixture.plan.hosts.length - 1;
+async function untilSeen(
+  fixture: Fixture,
+  name: string,
+  others = fixture.plan.hosts.length - 1,
+): Promise<void> {
   const script = `pvesh get /version >/dev/null && tailscale status --json | grep -c '"Online": true' | grep -qx ${others + 1}`;
   const seen = await poll(180_000, 500, async () => ((await fixture.holds(name, script)) ? true : undefined));
   if (!seen) throw new Error(`${name} does not see ${others} others in the tailnet`);
