@@ -20,7 +20,6 @@ const PLAYED = [
 /** Where the stand-in answers otherwise, by a part of what `differencesOf` says, and why it may. */
 const KNOWN: Readonly<Record<string, string>> = {
   " pct ": "it has no containers",
-  " pvesr status": "replication jobs are only deleted there",
   " qm start 100": "a VM needs no KVM, and runs from the first try",
   " pvecm qdevice ": "tailmox sets up a third vote without it",
   "removed qm list": "that VM was made in the state in-use, which the stand-in skips",

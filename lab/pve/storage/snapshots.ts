@@ -1,6 +1,7 @@
 import { PveError } from "../errors.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import { deleteContentSnapshot, rollbackContent, snapshotContent } from "./content.ts";
+import { onDataset } from "./datasets.ts";
 import { mustFindStorage, type StorageEntry } from "./storages.ts";
 import {
   isThick,
@@ -46,6 +47,7 @@ export async function snapshotVolume(node: PveNode, volid: string, name: string)
     const held = isThick(entry, volume) ? volume.used : 0;
     const free = await room(node, entry);
     if (held > free || (entry.type === "lvmthin" && free <= 0)) throw noRoom(entry, volume, name);
+    await onDataset(node, entry, (pool) => ["snapshot", `${pool}/${volume.name}@${name}`]);
     await snapshotContent(node, volid, name);
     return { ...volume, snapshots: [...volume.snapshots, { name, held }] };
   });
@@ -53,7 +55,8 @@ export async function snapshotVolume(node: PveNode, volid: string, name: string)
 
 /** Forgets a volume's snapshot. */
 export async function deleteVolumeSnapshot(node: PveNode, volid: string, name: string): Promise<void> {
-  await change(node, volid, async (_entry, volume) => {
+  await change(node, volid, async (entry, volume) => {
+    await onDataset(node, entry, (pool) => ["destroy", `${pool}/${volume.name}@${name}`]);
     await deleteContentSnapshot(node, volid, name);
     return { ...volume, snapshots: volume.snapshots.filter((snapshot) => snapshot.name !== name) };
   });
@@ -73,10 +76,11 @@ export async function assertRollbackPossible(node: PveNode, volid: string, name:
 
 /** Puts a volume's data back to a snapshot. */
 export async function rollbackVolume(node: PveNode, volid: string, name: string): Promise<void> {
-  await change(node, volid, async (_entry, volume) => {
+  await change(node, volid, async (entry, volume) => {
     if (!volume.snapshots.some((snapshot) => snapshot.name === name)) {
       throw new PveError(`can't rollback, snapshot '${name}' does not exist on '${volid}'`);
     }
+    await onDataset(node, entry, (pool) => ["rollback", `${pool}/${volume.name}@${name}`]);
     await rollbackContent(node, volid, name);
     return volume;
   });

@@ -4,6 +4,7 @@ import { PveError } from "../errors.ts";
 import { exists } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import { copyContent, freeContent, renameContent } from "./content.ts";
+import { onDataset } from "./datasets.ts";
 import { mustFindStorage, type StorageEntry, spaceOf } from "./storages.ts";
 import {
   forgetVolume,
@@ -96,6 +97,8 @@ export async function makeBase(node: PveNode, volid: string): Promise<string> {
     const old = await mustFindVolume(node, volid);
     if (isBase(old)) throw new PveError("create_base not possible with base image");
     const base = { ...old, name: old.name.replace(/^vm-/, "base-") };
+    await onDataset(node, entry, (pool) => ["rename", `${pool}/${old.name}`, `${pool}/${base.name}`]);
+    await onDataset(node, entry, (pool) => ["snapshot", `${pool}/${base.name}@__base__`]);
     await writeVolume(node, storage, base);
     await forgetVolume(node, { storage, name: old.name });
     if (entry.type === "dir") {
@@ -129,6 +132,7 @@ export async function renameVolume(
       await mkdir(dirname(at(node, paths[1])), { recursive: true });
       await rename(at(node, paths[0]), at(node, paths[1]));
     }
+    await onDataset(node, entry, (pool) => ["rename", `${pool}/${old.name}`, `${pool}/${name}`]);
     await renameRecord(node, storage, old.name, name);
     const id = volidOf(entry, renamed);
     await renameContent(node, volid, id);
@@ -145,6 +149,7 @@ export async function freeVolume(node: PveNode, volid: string): Promise<void> {
     const clone = (await listVolumes(node, storage)).find(({ base }) => base === name);
     if (clone) throw new PveError(`base volume '${name}' is still in use (use by '${clone.name}')`);
     if (entry.type === "dir") await rm(at(node, volumePath(entry, old)), { force: true });
+    await onDataset(node, entry, (pool) => ["destroy", "-r", `${pool}/${name}`]);
     await forgetVolume(node, { storage, name });
     await freeContent(node, volid);
   });
@@ -212,6 +217,11 @@ async function keep(node: PveNode, entry: StorageEntry, made: Volume): Promise<s
     const file = await open(path, "wx", 0o640);
     await file.truncate(made.size).finally(() => file.close());
   }
+  const create = ["create", isThick(entry, made) ? "-V" : "-sV", `${Math.ceil(made.size / 2 ** 20)}M`];
+  await onDataset(node, entry, (pool) => [
+    ...(made.base === undefined ? create : ["clone", `${pool}/${made.base}@__base__`]),
+    `${pool}/${made.name}`,
+  ]);
   await writeVolume(node, entry.storage, made);
   return volidOf(entry, made);
 }

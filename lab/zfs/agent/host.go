@@ -59,9 +59,15 @@ func command(argv []string) (int, error) {
 	if argv[0] == "zfs-exec" || isOneOf(readInput) || asksForKey {
 		stdin = os.Stdin
 	}
-	// Proxmox VE 9.2 sends with -U, which Debian's OpenZFS lacks. It matters only for encrypted datasets.
+	// Proxmox VE 9.2 sends with -U, which Debian's OpenZFS lacks. An encrypted dataset is sent in the clear
+	// without it, too, if all properties are left out.
 	if at := slices.Index(argv, "-RpvU"); at >= 0 {
+		var key strings.Builder
+		call([]string{"zfs", "get", "-Ho", "value", "keystatus", argv[len(argv)-1]}, strings.NewReader(""), &key)
 		argv[at] = "-Rpv"
+		if strings.Contains(key.String(), "available") {
+			argv[at] = "-v"
+		}
 	}
 	status, err := call(argv, stdin, os.Stdout)
 	if err == nil && isOneOf(changeVolumes) {
