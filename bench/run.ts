@@ -15,6 +15,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   demo: async () => (await import("./demo.ts")).benchDemo,
   monitor: async () => (await import("./monitor.ts")).benchMonitor,
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
+  copy: async () => (await import("./copy.ts")).benchCopy,
 };
 
 const asked = process.argv.slice(2);

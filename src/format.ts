@@ -62,3 +62,22 @@ export function seconds(ms: number): string {
 export function lastLines(text: string, most = 1): string {
   return text.trim().split("\n").slice(-most).join("\n");
 }
+
+/** "12 min", "3 h 20 min", "2 days 5 h"; never less than a minute. */
+export function longTime(ms: number): string {
+  const minutes = Math.max(1, Math.round(ms / 60_000));
+  if (minutes < 60) return `${minutes} min`;
+  if (minutes < 600) return `${Math.floor(minutes / 60)} h${minutes % 60 > 0 ? ` ${minutes % 60} min` : ""}`;
+  const hours = Math.round(minutes / 60);
+  const days = Math.floor(hours / 24);
+  if (days === 0) return `${hours} h`;
+  return `${days} ${days === 1 ? "day" : "days"}${hours % 24 > 0 ? ` ${hours % 24} h` : ""}`;
+}
+
+/** In powers of ten, as lines are sold: "57 kB", "1.2 GB". */
+export function size(bytes: number): string {
+  const units = ["kB", "MB", "GB", "TB"];
+  const power = units.findLastIndex((_, at) => at === 0 || bytes >= 999.5 * 1000 ** at);
+  const value = bytes / 1000 ** (power + 1);
+  return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${units[power]}`;
+}

@@ -6,6 +6,7 @@ import { admitCommand } from "./commands/admit.ts";
 import { attachCommand } from "./commands/attach.ts";
 import { bandwidthCommands } from "./commands/bandwidth.ts";
 import { checkCommand } from "./commands/check.ts";
+import { copyCommand } from "./commands/copy.ts";
 import { deviceCommands } from "./commands/devices.ts";
 import { doctorCommand } from "./commands/doctor.ts";
 import { forecastCommand } from "./commands/forecast.ts";
@@ -56,6 +57,7 @@ export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)
     monitorCommands,
     tuneCommand,
     bandwidthCommands,
+    copyCommand,
     voteCommands,
     spareCommand,
     recoverCommand,

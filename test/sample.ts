@@ -16,6 +16,9 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/bandwidth": 530,
   "scenarios/beacon": 88,
   "scenarios/concurrent-hosts": 293,
+  // These two with the build of the kernel for ZFS.
+  "scenarios/copy": 1100,
+  "scenarios/copy-faults": 1300,
   "scenarios/disk-full": 1600,
   "scenarios/dissolve-cut-short": 1100,
   "scenarios/doctor": 700,

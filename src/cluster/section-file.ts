@@ -19,9 +19,9 @@ export function setting({ settings }: Section, key: string): string | undefined 
   return settings.find(([name]) => name === key)?.[1];
 }
 
-/** Whether a switch is set, in the words that Proxmox takes for it. */
+/** Whether a switch is set, in the words that Proxmox takes for it; `disable` it writes without any. */
 export function isOn(section: Section, key: string): boolean {
-  return /^(?:1|on|yes|true)$/i.test(setting(section, key) ?? "");
+  return /^(?:1|on|yes|true)?$/i.test(setting(section, key) ?? "0");
 }
 
 /** With this value, in its place where the key is there already; undefined removes it. */

@@ -1,3 +1,4 @@
+import copies from "../../docs/copies.md" with { type: "text" };
 import errors from "../../docs/errors.md" with { type: "text" };
 import guide from "../../docs/guide.md" with { type: "text" };
 import lines from "../../docs/lines.md" with { type: "text" };
@@ -16,6 +17,7 @@ import { alignColumns, wrap } from "../format.ts";
 export const TOPICS: Readonly<Record<string, string>> = {
   guide,
   trouble,
+  copies,
   lines,
   monitor,
   vote,

@@ -10,7 +10,15 @@ import type { ClusterFacts } from "./facts.ts";
 import type { Check, Finding } from "./finding.ts";
 
 /** What keeps guests and their data safe: /etc/pve on the disk, copies on other members, and HA. */
-export const dataChecks: readonly Check[] = [lostLogs, failedCopies, lateCopies, haRisk, haDisarmed, haStuck];
+export const dataChecks: readonly Check[] = [
+  lostLogs,
+  failedCopies,
+  lateCopies,
+  stalledCopies,
+  haRisk,
+  haDisarmed,
+  haStuck,
+];
 
 /** Also of a host in no cluster (docs/facts/proxmox.md#the-database). */
 export function lostLogs({ members }: ClusterFacts): Finding[] {
@@ -69,6 +77,16 @@ function lateCopies({ members }: ClusterFacts): Finding[] {
       why: "If the host dies, everything since then is lost. A copy hangs, or nobody starts them.",
       fix: `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`,
     })),
+  );
+}
+
+function stalledCopies({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, firstCopies = [] }) =>
+    firstCopies.flatMap(({ guest, target, words, fix }): Finding[] => {
+      if (fix === null) return [];
+      const what = `the first copy of guest ${guest} from ${name} to ${target} does not go on`;
+      return [{ id: "first-copy", level: "danger", members: [name], what, why: `It is at ${words}.`, fix }];
+    }),
   );
 }
 

@@ -18,7 +18,14 @@ import { type PvecmStatus, parseMembers, parsePvecmStatus } from "../proxmox/pla
 import { parseSpareHosts, SPARE_HOSTS_FILE } from "../proxmox/spare-hosts.ts";
 import { daysLeft } from "../proxmox/web-certificate.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailscale/tailnet.ts";
-import { type FailedCopy, failedCopies, type LateCopy, lateCopies } from "./replication.ts";
+import { type CopyProgress, firstCopies, QUEUE_FILE } from "./first-copies.ts";
+import {
+  type FailedCopy,
+  failedCopies,
+  type LateCopy,
+  lateCopies,
+  REPLICATION_STATE,
+} from "./replication.ts";
 
 /** What was seen on one member. Whatever is undefined is unknown: it did not answer, or not in time. */
 export interface MemberFacts {
@@ -90,6 +97,7 @@ export interface MemberFacts {
   readonly certificateDays: number | undefined;
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
+  readonly firstCopies?: readonly CopyProgress[];
   readonly usesHa: boolean;
   /** tailmox has disarmed HA, and not armed it again yet. */
   readonly hasHaNote: boolean;
@@ -197,7 +205,8 @@ const PROBES = {
   addresses: { argv: ["ip", "-json", "address", "show"], seconds: 6 },
   // Not all of the file: it may have the password of a proxy, and the monitor passes on what it reads.
   datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
-  copies: file("/var/lib/pve-manager/pve-replication-state.json"),
+  copies: file(REPLICATION_STATE),
+  firstCopies: file(QUEUE_FILE),
   copyJobs: file("/etc/pve/replication.cfg"),
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file("/etc/pve/priv/authorized_keys"),
@@ -315,6 +324,7 @@ export function factsOf(
     lans: lansOf(addresses).map(({ network }) => network),
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
+    firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { parseSections, setting } from "../cluster/section-file.ts";
+import { isOn, parseSections, setting } from "../cluster/section-file.ts";
 import { line, parseJson } from "../host/json.ts";
 
 /** A guest that was not replicated to another member when it should have been. */
@@ -20,7 +20,10 @@ export interface LateCopy extends Pick<FailedCopy, "guest" | "target" | "lastMs"
   readonly schedule: string;
 }
 
-/** From /var/lib/pve-manager/pve-replication-state.json (docs/facts/proxmox.md#migration-and-replication). */
+/** How the jobs of a host went (docs/facts/proxmox.md#migration-and-replication). */
+export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.json";
+
+/** From the text of that file. */
 export function failedCopies(state: string): FailedCopy[] {
   return copiesIn(state).flatMap(({ guest, target, fail_count: times, error, last_sync: last }) =>
     times === 0 ? [] : [{ guest, target, times, error, lastMs: last * 1000 }],
@@ -33,7 +36,7 @@ export function lateCopies(state: string, jobs: string, nowMs: number): LateCopy
   return copiesIn(state).flatMap(({ guest, target, fail_count: times, last_sync: last, duration }) => {
     const job = all.find((one) => one.id.split("-")[0] === guest && setting(one, "target") === target);
     // One that never ran may be new, and one that fails is said to fail.
-    if (!job || setting(job, "disable") === "1" || times > 0 || last === 0) return [];
+    if (!job || isOn(job, "disable") || times > 0 || last === 0) return [];
     const schedule = setting(job, "schedule") ?? "*/15";
     const pause = longestPauseMs(schedule);
     const lastMs = last * 1000;
@@ -73,11 +76,20 @@ const copiesJson = z.record(
 const DAY_MINUTES = 1_440;
 const DAYS = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
+/** The longest time between two runs of a schedule; undefined as for `runsOf`. */
+export function longestPauseMs(schedule: string): number | undefined {
+  const runs = runsOf(schedule) ?? [];
+  const [first] = runs;
+  if (first === undefined) return undefined;
+  const pauses = runs.map((run, index) => (runs[index + 1] ?? first + 7 * DAY_MINUTES) - run);
+  return Math.max(...pauses) * 60_000;
+}
+
 /**
- * The longest time between two runs of a schedule in Proxmox's form: [WEEKDAYS] [HOURS:]MINUTES, each a list of
+ * The minutes of the week, from Monday on, of a schedule in Proxmox's form: [WEEKDAYS] [HOURS:]MINUTES, each a list of
  * values, ranges (8..17) and steps (0/15). Undefined for one with dates or other words.
  */
-export function longestPauseMs(schedule: string): number | undefined {
+function runsOf(schedule: string): number[] | undefined {
   const words = schedule.trim().toLowerCase().split(/\s+/);
   const days = /^[a-z]/.test(words[0] ?? "")
     ? valuesOf(words.shift() ?? "", DAYS)
@@ -87,13 +99,9 @@ export function longestPauseMs(schedule: string): number | undefined {
   const [hour = "", minute = ""] = time.includes(":") ? time.split(":") : ["*", time];
   const [hours, minutes] = [valuesOf(hour, 24), valuesOf(minute, 60)];
   if (!days || !hours || !minutes || rest.length > 0) return undefined;
-  const runs = days
+  return days
     .flatMap((day) => hours.flatMap((at) => minutes.map((past) => day * DAY_MINUTES + at * 60 + past)))
     .sort((a, b) => a - b);
-  const [first] = runs;
-  if (first === undefined) return undefined;
-  const pauses = runs.map((run, index) => (runs[index + 1] ?? first + 7 * DAY_MINUTES) - run);
-  return Math.max(...pauses) * 60_000;
 }
 
 /** "*", "8..17/2,22", "mon..fri"; `of` is how many values there are, or their names. */

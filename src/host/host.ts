@@ -4,6 +4,7 @@ import { uninterrupted } from "./interrupt.ts";
 import { type Journal, redact } from "./log.ts";
 import { FIND_OTHER_COPIES } from "./other-copies.ts";
 import { ASK_DATABASE, FIND_LOST_LOG } from "./pve-database.ts";
+import { READ_GUESTS } from "./read-guests.ts";
 import type { RunOptions, RunResult } from "./run.ts";
 import { RECEIVE_STREAM, SEND_STREAM } from "./stream-programs.ts";
 
@@ -327,6 +328,7 @@ const READING: readonly Argv[] = [
   ["uname", "-r"],
   ["who"],
   ["zfs", "list"],
+  ["zfs", "send", "-nP"],
   [PROGRAM, "--version"],
   [PROGRAM, "attach"],
   [PROGRAM, "up", "--dry-run"],
@@ -335,6 +337,7 @@ const READING: readonly Argv[] = [
   FIND_LOST_LOG,
   FIND_OTHER_COPIES,
   UDP_ECHO,
+  READ_GUESTS,
   READ_PVE,
   RECEIVE_STREAM,
   SEND_STREAM,

@@ -40,6 +40,19 @@ export function sshTransport(
 }
 
 /**
+ * The ssh that runs a command with hours of input. On a connection of its own, so that short questions do not wait behind
+ * the data, and with patience for 30 s of silence. Of an option that is given twice ssh takes the first.
+ */
+export function streamingSsh(address: string, hostKey: HostKey, argv: Argv): Argv {
+  const own = ["BatchMode=yes", "ControlPath=none", "ServerAliveCountMax=6"].flatMap((option) => [
+    "-o",
+    option,
+  ]);
+  const line = argv.map(quote).join(" ");
+  return ["ssh", ...own, ...sshOptions(address, hostKey), `root@${address}`, "--", `LC_ALL=C ${line}`];
+}
+
+/**
  * Another member of the cluster, from one that is reached already: by root's key and the host key that Proxmox keeps
  * for logins between members (docs/facts/proxmox.md#ssh-between-members).
  */

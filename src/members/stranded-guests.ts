@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { listOf, parseSections, type Section, setting } from "../cluster/section-file.ts";
+import { isOn, listOf, parseSections, type Section, setting } from "../cluster/section-file.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { PROXMOX_MS, pveshGet } from "../proxmox/ask.ts";
@@ -160,7 +160,16 @@ async function holdingOf(
   const missing = (await Promise.all(absent)).flat();
   const copied = datasets.length > 0;
   const copiedAt = copied && typeof reader !== "string" ? await lastReplication(reader, datasets) : undefined;
+  if (copied && copiedAt === undefined && typeof reader !== "string")
+    missing.push(...(await unfinished(reader, datasets)));
   return { member, missing, silent, copied, copiedAt };
+}
+
+/** Proxmox lists the half of a first copy like any other volume (docs/facts/zfs.md#resuming). */
+async function unfinished(reader: Reader, datasets: readonly string[]): Promise<string[]> {
+  const list = ["zfs", "list", "-Ho", "name,receive_resume_token", "--", ...datasets] as const;
+  const { stdout } = await reader.run(list, { timeoutMs: PROXMOX_MS });
+  return [...stdout.matchAll(/^(.+)\t\d+-\S+$/gm)].map(([, dataset = ""]) => dataset);
 }
 
 function isCopiedTo(member: string, { id }: Guest, { jobs }: Known): boolean {
@@ -182,16 +191,16 @@ async function lastReplication(reader: Reader, datasets: readonly string[]): Pro
   return Math.min(...newest) || undefined;
 }
 
-function isFor(member: string, storage: Section): boolean {
+export function isFor(member: string, storage: Section): boolean {
   const nodes = listOf(setting(storage, "nodes"));
-  return setting(storage, "disable") !== "1" && (nodes.length === 0 || nodes.includes(member));
+  return !isOn(storage, "disable") && (nodes.length === 0 || nodes.includes(member));
 }
 
 /** Types that are one and the same on every node, without saying so. */
 const SHARED = ["nfs", "cifs", "cephfs", "rbd", "glusterfs", "iscsi", "iscsidirect", "zfs", "pbs"];
 
 export function isShared(storage: Section): boolean {
-  return SHARED.includes(storage.type ?? "") || setting(storage, "shared") === "1";
+  return SHARED.includes(storage.type ?? "") || isOn(storage, "shared");
 }
 
 /** All volumes of a storage on a member, asked once. */

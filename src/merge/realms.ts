@@ -1,5 +1,12 @@
 import { isIP } from "node:net";
-import { parseSections, putSections, type Section, setting, withSetting } from "../cluster/section-file.ts";
+import {
+  isOn,
+  parseSections,
+  putSections,
+  type Section,
+  setting,
+  withSetting,
+} from "../cluster/section-file.ts";
 import { isOneForAll } from "./same-storage.ts";
 
 interface MergedRealms {
@@ -32,7 +39,7 @@ export function mergeRealms(own: string, cluster: string, before = ""): MergedRe
     return [[realm.id, isSame]];
   });
   const others = known.flatMap(([id, isSame]) => (isSame ? [] : [id]));
-  const proposed = added.filter((realm) => setting(realm, "default") === "1");
+  const proposed = added.filter((realm) => isOn(realm, "default"));
   return {
     text: putSections(
       cluster,

@@ -2,6 +2,7 @@ import { z } from "zod";
 import { copiesIn } from "../health/replication.ts";
 import type { Gathered, Probe } from "../host/gather.ts";
 import { line } from "../host/json.ts";
+import { READ_GUESTS } from "../host/read-guests.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
@@ -9,37 +10,8 @@ import type { ClusterView } from "./view.ts";
  * (docs/facts/proxmox.md#backups). A template does not change, so it needs none.
  */
 export function guestsProbe(node: string): Probe {
-  return { argv: ["perl", "-e", READ, `/etc/pve/nodes/${node}`, "/var/log/vzdump"], seconds: 6 };
+  return { argv: [...READ_GUESTS, `/etc/pve/nodes/${node}`, "/var/log/vzdump"], seconds: 6 };
 }
-
-/** Prints "guest ID NAME" and "backup ID SECONDS ok|failed|running KIND|ARCHIVE". */
-const READ = `use strict;
-my ($own, $logs) = @ARGV;
-for my $kind ("qemu-server", "lxc") {
-  opendir my $folder, "$own/$kind" or next;
-  for my $id (map { /^(\\d+)\\.conf$/ } readdir $folder) {
-    open my $file, "<", "$own/$kind/$id.conf" or next;
-    my ($name, $template) = ("", 0);
-    while (<$file>) {
-      last if /^\\[/;
-      $name = $1 if /^(?:name|hostname): *(\\S+)/;
-      $template = 1 if /^template: *1/;
-    }
-    print "guest $id $name\\n" if !$template;
-  }
-}
-opendir my $folder, $logs or exit;
-for my $log (readdir $folder) {
-  my ($id) = $log =~ /^(?:qemu|lxc)-(\\d+)\\.log$/ or next;
-  open my $file, "<", "$logs/$log" or next;
-  my ($place, $end) = ("|", "running");
-  while (<$file>) {
-    $place = "$1|$2" if / INFO: creating (.+) archive '([^']*)'/;
-    $end = "ok" if / INFO: Finished Backup of VM /;
-    $end = "failed" if / ERROR: Backup of VM \\d+ failed/;
-  }
-  print "backup $id ", (stat $file)[9], " $end $place\\n";
-}`;
 
 interface Backup {
   readonly guest: string;

@@ -154,6 +154,9 @@ export function viewOf(
       .map((finding): FindingReport => reportOf(finding))
       .map((finding) => ({ ...finding, members: [...finding.members] })),
     ...copiesOf(answers),
+    firstCopies: facts.members.flatMap(({ name: node, firstCopies = [] }) =>
+      firstCopies.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
+    ),
   };
 }
 

@@ -99,6 +99,10 @@ export const clusterView = z.object({
       ok: z.boolean(),
     }),
   ),
+  /** Those of `tailmox copy` that are not whole yet. Older monitors tell none. */
+  firstCopies: z
+    .array(z.object({ guest: line, node: member, target: member, words: line, ok: z.boolean() }))
+    .default([]),
   /** Guests of which no member knows a backup. */
   notSaved: z.array(guest),
   /** Newest first. */

@@ -24,14 +24,19 @@ export async function reachHost(
   { gate, journal }: { gate: Gate; journal: Journal },
 ): Promise<Reached> {
   if (isHere) return { kind: "host", host: here };
-  const pinned = await here.text(`/etc/pve/nodes/${name}/ssh_known_hosts`);
-  const key = (pinned && parseKnownHost(pinned, name)) || (await presentedHostKey(here, address));
+  const key = await memberKey(here, name, address);
   if (!key) return { kind: "not reached", why: "its sshd does not answer" };
   const host = openHost(sshTransport(name, address, key), gate, journal);
   const hello = await host.run(["true"], { timeoutMs: 15_000 });
   if (hello.exitCode === 0) return { kind: "host", host };
   const words = lastLines(hello.stderr);
   return { kind: "not reached", why: `ssh as root: ${words || "no answer"}` };
+}
+
+/** As `reachHost` finds it. */
+export async function memberKey(here: Host, name: string, address: string): Promise<HostKey | undefined> {
+  const pinned = await here.text(`/etc/pve/nodes/${name}/ssh_known_hosts`);
+  return (pinned && parseKnownHost(pinned, name)) || presentedHostKey(here, address);
 }
 
 /** The key of a node in the file that Proxmox keeps for it: `<node> ssh-rsa AAAA...`. */

@@ -2,6 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
+import { copy, untilQueue } from "../scenarios/copies.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
@@ -41,8 +42,15 @@ describeLab("guests on ZFS keep their data", () => {
 
   test("remove gives a VM to the member with its newest copy, and the other copy follows", async () => {
     await addJob("pve3", "101-0", "pve1");
+    await fillVolume(fixture, "pve3", "vm-101-disk-0");
+    // A second copy of the same guest, whose first job goes on meanwhile.
+    await copy(fixture, "101 pve2 --rate 2mbit --schedule 3:07");
+    await untilQueue(fixture, ([first]) => first?.sent.length, "pve3");
+    await runJob("pve3", "101-0");
+    await untilQueue(fixture, (copies) => copies.length === 0, "pve3");
+    await runJob("pve3", "101-0");
     const newest = await fillVolume(fixture, "pve3", "vm-101-disk-0");
-    await addJob("pve3", "101-1", "pve2");
+    await runJob("pve3", "101-1");
     await crashHost(fixture.plan, fixture.host("pve3"));
     await waitForVotes(fixture.plan, ["pve1", "pve2"].map(fixture.host), { quorate: true, votes: 2 });
     expect((await fixture.tailmox("pve1", "remove", "pve3", "--yes")).exitCode).toBe(0);

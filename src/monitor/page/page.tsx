@@ -27,7 +27,12 @@ function Page() {
               <Ring view={view} />
               <Findings findings={view.findings} />
             </div>
-            <Copies copies={view.copies} notSaved={view.notSaved} now={view.time} />
+            <Copies
+              copies={view.copies}
+              firstCopies={view.firstCopies}
+              notSaved={view.notSaved}
+              now={view.time}
+            />
             <History />
             <Events events={view.events} now={view.time} />
           </>

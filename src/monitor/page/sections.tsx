@@ -78,9 +78,10 @@ export function Findings({ findings }: { findings: ClusterView["findings"] }) {
 /** Copies that failed first, then by guest. */
 export function Copies({
   copies,
+  firstCopies,
   notSaved,
   now,
-}: Pick<ClusterView, "copies" | "notSaved"> & { now: number }) {
+}: Pick<ClusterView, "copies" | "firstCopies" | "notSaved"> & { now: number }) {
   const rows = copies
     .toSorted((a, b) => Number(a.ok) - Number(b.ok) || Number(a.guest) - Number(b.guest))
     .map(({ guest, name, node, kind, place, time, ok }) => (
@@ -119,6 +120,11 @@ export function Copies({
           )}
         </Fold>
       )}
+      {firstCopies.map(({ guest, node, target, words, ok }) => (
+        <p key={`${guest} ${target}`}>
+          <Sign level={ok ? "advice" : "danger"} /> First copy of {guest} from {node} to {target}: {words}.
+        </p>
+      ))}
       {notSaved.length > 0 && (
         <p>
           No known backup:{" "}

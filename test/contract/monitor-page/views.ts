@@ -52,6 +52,9 @@ export function healthy(count: number): ClusterView {
       copy("102", "homeassistant", "home", "replica", "parents", 14 * 60),
       copy("104", "mail", "vps", "backup", "nas", 10 * HOUR),
     ],
+    firstCopies: [
+      { guest: "102", node: "home", target: "parents", words: "41 % of 32 GB, needs about 5 h", ok: true },
+    ],
     notSaved: [{ guest: "102", name: "homeassistant", node: "home" }],
     events: [
       { time: NOW - 12 * DAY, level: "good", text: "parents is back; all members are there" },

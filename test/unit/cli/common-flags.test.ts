@@ -13,6 +13,7 @@ const CHANGING = [
   "vote remove",
   "spare",
   "remove",
+  "copy",
   "leave",
   "recover",
   "doctor",

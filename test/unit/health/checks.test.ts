@@ -211,6 +211,7 @@ test("a copy is late when its schedule, a long run and an hour have passed, and 
   expect(late(26, job, { duration: 2 * hour })).toEqual([]);
   expect(late(25.1)).toMatchObject([{ guest: "100", target: "pve2", job: "100-0", schedule: "22:30" }]);
   expect(late(25.1, `${job}\tdisable 1\n`)).toEqual([]);
+  expect(late(25.1, `${job}\tdisable\n`)).toEqual([]);
   expect(late(25.1, job, { fail_count: 2 })).toEqual([]);
   expect(late(25.1, "")).toEqual([]);
   const [found] = find({ pve1: { lateCopies: late(48) } });

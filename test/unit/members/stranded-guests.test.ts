@@ -100,6 +100,13 @@ test.each([
   ]);
 });
 
+test("half a first copy is no disk", async () => {
+  const half = { "zfs list -Ho": "tank/vm-301-disk-0\t1-d9f0a3c21-f8-789c6360\n" };
+  expect(await stranded({ "qemu-server/301.conf": "scsi0: tank:vm-301-disk-0\n" }, half)).toMatchObject([
+    { home: undefined },
+  ]);
+});
+
 test("disks are those of now, not of a snapshot; a CD and what cloud-init makes are none", () => {
   const text = `boot: order=scsi0
 efidisk0: tank:vm-1-disk-1,size=4M

@@ -1,0 +1,208 @@
+import { resolve } from "node:path";
+import { z } from "zod";
+import { rateFlag } from "../bandwidth/lines.ts";
+import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { envelope } from "../cli/report-error.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
+import { planByDisk, planFromDisk } from "../copies/by-disk.ts";
+import { type ClusterFiles, readClusterFiles } from "../copies/facts.ts";
+import { listCopies, listLines } from "../copies/list.ts";
+import { findCopies, foundLines, planCopies } from "../copies/plan.ts";
+import { serve } from "../copies/service.ts";
+import { planStop } from "../copies/stop.ts";
+import { UserError } from "../errors.ts";
+import { QUEUE_FILE, timeWindow } from "../health/first-copies.ts";
+import { longestPauseMs } from "../health/replication.ts";
+import { closedGate, openGate } from "../host/host.ts";
+import { type Journal, noJournal, plain } from "../host/log.ts";
+import { quote } from "../host/ssh.ts";
+import { applySteps, type Plan } from "../steps/step.ts";
+import { agreed } from "../ui.ts";
+import { ownHost } from "./tune-plan.ts";
+
+/** Only what Proxmox takes for sure: it is asked days later, when nobody watches. */
+const SCHEDULE =
+  /^(?:(?:(?:mon|tue|wed|thu|fri|sat|sun)(?:,|\.\.| ))+(?<= ))?(?:[\d*][\d*,./]*:)?[\d*][\d*,./]*$/;
+
+const schedule = z
+  .string()
+  .refine(
+    (text) => SCHEDULE.test(text) && longestPauseMs(text) !== undefined,
+    'such as "*/15", "2:30" or "mon..fri 8..17:00"',
+  );
+
+const folder = z
+  .string()
+  .min(1)
+  .transform((path) => resolve(path));
+
+const copyFlags = {
+  all: ["--all", "instead of GUEST: all guests that are not on HOST"],
+  only: ["--only <HOURS>", "send the first copy only then, such as 23:00-07:00", timeWindow.optional()],
+  limitMbit: ["--rate <RATE>", "send no faster, such as 5mbit", rateFlag.optional()],
+  schedule: [
+    "--schedule <WHEN>",
+    'when Proxmox updates the copy (default: "*/15", every 15 min)',
+    schedule.optional(),
+  ],
+  byDisk: ["--by-disk <DIR>", "write the first copy to the disk that is mounted there", folder.optional()],
+  fromDisk: ["--from-disk <DIR>", "on HOST: read that disk in", folder.optional()],
+  stop: ["--stop", "stop copying, and delete the copy"],
+  keep: ["--keep", "with --stop: leave the copy on HOST"],
+  service: ["--service", ""],
+  ...changeFlags,
+} as const satisfies Flags;
+type CopyFlags = Given<typeof copyFlags>;
+
+export const copyCommand = defineCommand({
+  name: "copy",
+  summary: "Keep a copy of guests on another member; alone, list all copies.",
+  args: "[GUESTS_AND_HOST...]",
+  flags: copyFlags,
+  help: `The first copy runs as a service, and resumes after a broken line or a reboot.
+Then Proxmox's own replication keeps it up to date. Both hosts need ZFS.
+More: tailmox help copies
+
+Examples:
+  tailmox copy
+  tailmox copy 100 104 pve2
+  tailmox copy --all pve2 --only 23:00-07:00
+  tailmox copy 104 pve2 --by-disk /mnt/usb
+  tailmox copy --from-disk /mnt/usb
+  tailmox copy --stop 104 pve2`,
+  async run(flags, args) {
+    const mode = modeOf(flags, args);
+    assertRoot();
+    if (mode === "service") await serve(await ownHost(openGate(serviceJournal), noJournal));
+    else if (mode === "list") await list(flags);
+    else return changeHere("tailmox copy", flags, (place) => changeCopies(flags, args, place));
+    return 0;
+  },
+});
+
+/** The flags that each use of the command takes. */
+const MODES = {
+  service: ["service"],
+  fromDisk: ["fromDisk"],
+  stop: ["stop", "keep", "all"],
+  start: ["all", "only", "limitMbit", "schedule", "byDisk"],
+} as const;
+
+/** Throws E_USAGE. */
+function modeOf(flags: CopyFlags, args: readonly string[]): keyof typeof MODES | "list" {
+  const given = Object.values(MODES)
+    .flat()
+    .filter((name) => flags[name]);
+  if (given.length + args.length === 0) return "list";
+  const mode = (["service", "fromDisk", "stop"] as const).find((name) => flags[name]) ?? "start";
+  const word = (name: (typeof given)[number]) => copyFlags[name][0].split(" ")[0];
+  const stray = given.find((name) => !MODES[mode].some((one) => one === name));
+  if (stray)
+    throw usage(mode === "start" ? "--keep needs --stop" : `${word(stray)} does not go with ${word(mode)}`);
+  if (mode === "service" || mode === "fromDisk") {
+    if (args.length > 0) throw usage(`${word(mode)} takes no guest and no host`);
+  } else if (flags.all ? args.length !== 1 : args.length < 2) {
+    throw usage("name the guests or --all, and then the host for the copies");
+  }
+  return mode;
+}
+
+function usage(what: string): UserError {
+  return new UserError("E_USAGE", what, {
+    likely: "the usual form is: tailmox copy 100 104 pve2",
+    fix: "tailmox copy --help",
+  });
+}
+
+/** For systemd's journal: each change, without those that it repeats all day. */
+const serviceJournal: Journal = {
+  ...noJournal,
+  write({ event, host, what }) {
+    const isRoutine = [QUEUE_FILE, "pkill"].some((word) => String(what).includes(word));
+    if (event === "change" && !isRoutine) console.log(`${host}: ${what}`);
+  },
+};
+
+async function list(flags: CopyFlags): Promise<void> {
+  const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
+  const guests = await listCopies(await readClusterFiles(here));
+  console.log(
+    flags.json ? envelope({ ok: true, result: { guests } }) : plain(listLines(guests, Date.now()).join("\n")),
+  );
+}
+
+async function changeCopies(flags: CopyFlags, args: readonly string[], place: CommandContext): Promise<Done> {
+  const { screen, journal, ask, gate } = place;
+  const cluster = await readClusterFiles(await ownHost(gate, journal));
+  const { plan, outcome, closing, result } = await intend(cluster, flags, args, place);
+  const done = (outcome: string, ...lines: string[]) => ({
+    outcome,
+    result: { outcome, ...result },
+    lines: ["", ...lines],
+  });
+  if (plan.steps.length === 0) return done("nothing to do", ...plan.losses, "Nothing to do.");
+  const command = process.argv.slice(2).map(quote).join(" ");
+  if (!(await agreed({ ...plan, command }, flags, { progress: screen, journal, ask })))
+    return done("dry run", "Dry run: nothing was changed.");
+  await applySteps(cluster.here, plan.steps, screen);
+  return done(outcome, ...closing);
+}
+
+/** A plan, and what to say when it is done. */
+interface Intent {
+  readonly plan: Plan;
+  readonly outcome: string;
+  readonly closing: readonly string[];
+  readonly result?: object;
+}
+
+async function intend(
+  cluster: ClusterFiles,
+  flags: CopyFlags,
+  args: readonly string[],
+  { screen }: CommandContext,
+): Promise<Intent> {
+  const { here, homes } = cluster;
+  const goesOn = ["It goes on by itself; you can log out.", "Progress: tailmox copy"];
+  if (flags.fromDisk)
+    return { plan: await planFromDisk(cluster, flags.fromDisk), outcome: "queued", closing: goesOn };
+  const target = args.at(-1) ?? "";
+  const guests = flags.all ? "all" : args.slice(0, -1).flatMap((word) => word.split(",").filter(Boolean));
+  if (flags.stop) {
+    return {
+      plan: await planStop(cluster, guests, target, flags.keep),
+      outcome: "stopped",
+      closing: ["Next: tailmox copy"],
+    };
+  }
+  const request = { ...flags, guests, target } as const;
+  // A disk takes the guests of the host that it is plugged into.
+  const among =
+    flags.all && flags.byDisk ? new Map([...homes].filter(([, home]) => home === here.name)) : homes;
+  const phase = screen.phase("Guests", "looking at their disks on both hosts");
+  const found = await findCopies({ ...cluster, homes: among }, request);
+  phase[found.skipped.length > 0 ? "warn" : "ok"](`${found.planned.length} to copy`);
+  screen.note(...foundLines(found));
+  const result = {
+    target,
+    guests: found.planned.map(({ copy: { guest, leftBytes, mbit } }) => ({ guest, bytes: leftBytes, mbit })),
+    copied: found.whole.map(({ guest }) => guest.id),
+    skipped: found.skipped,
+  };
+  if (flags.byDisk) {
+    const closing = [
+      `Unmount the disk, and take it to ${target}.`,
+      `Next, there: tailmox copy --from-disk ${quote(flags.byDisk)}`,
+    ];
+    return {
+      plan: await planByDisk(cluster, found, request, flags.byDisk),
+      outcome: "written",
+      closing,
+      result,
+    };
+  }
+  const plan = await planCopies(found, request);
+  if (found.planned.length === 0)
+    return { plan, outcome: "changed", closing: ["Next: tailmox copy"], result };
+  return { plan, outcome: "queued", closing: goesOn, result };
+}

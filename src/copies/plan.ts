@@ -1,0 +1,239 @@
+import { basename, dirname } from "node:path/posix";
+import { between, rateWords } from "../bandwidth/lines.ts";
+import { readLines, readMemberLine } from "../bandwidth/members.ts";
+import { setting } from "../cluster/section-file.ts";
+import { UserError } from "../errors.ts";
+import { longTime, size } from "../format.ts";
+import { durationWords, type FirstCopy, sendingMs } from "../health/first-copies.ts";
+import { longestPauseMs } from "../health/replication.ts";
+import { type Host, PROGRAM } from "../host/host.ts";
+import { copyProgram, newerThere, programFor } from "../seat/program.ts";
+import type { Plan, Step } from "../steps/step.ts";
+import { VERSION } from "../version.ts";
+import { addressOf, type ClusterFiles, type CopyFacts, isSame, reach, readCopyFacts } from "./facts.ts";
+import { jobSettings } from "./hand-over.ts";
+import { enqueue, readQueue } from "./queue.ts";
+import {
+  assertOnlyCopies,
+  assertRoom,
+  assertStaysEncrypted,
+  missingTemplates,
+  needsOf,
+  snapshotNeeds,
+} from "./refusals.ts";
+import { missingBytes } from "./snapshots.ts";
+import { change } from "./zfs.ts";
+
+export interface Request extends Pick<FirstCopy, "target" | "only" | "limitMbit" | "schedule"> {
+  readonly guests: readonly string[] | "all";
+}
+
+export interface Planned {
+  readonly facts: CopyFacts;
+  readonly copy: FirstCopy;
+}
+
+export interface Found {
+  /** Templates before their clones. */
+  readonly planned: readonly Planned[];
+  /** Guests whose copy Proxmox keeps already. */
+  readonly whole: readonly CopyFacts[];
+  /** With "all": those that cannot be copied. */
+  readonly skipped: readonly { readonly guest: string; readonly why: string }[];
+}
+
+/** Share of a line's rate that a copy gets (docs/evidence/README.md). */
+const SHARE = 0.83;
+
+/** Changes nothing. Throws the E_COPY_ errors, E_BANDWIDTH_UNKNOWN, and what `reach` throws. */
+export async function findCopies(cluster: ClusterFiles, request: Request): Promise<Found> {
+  const { guests, target } = request;
+  addressOf(cluster, target);
+  await reach(cluster, target);
+  const planned: Planned[] = [];
+  const whole: CopyFacts[] = [];
+  const skipped: Found["skipped"][number][] = [];
+  const add = async (guest: string): Promise<void> => {
+    if ([...planned.map(({ facts }) => facts), ...whole].some((one) => one.guest.id === guest)) return;
+    const facts = await readCopyFacts(cluster, { guest, target });
+    const queued = (await readQueue(facts.source)).find((one) => isSame(one, { guest, target }));
+    if (facts.disks.length === 0 && !queued) {
+      whole.push(facts);
+      return;
+    }
+    const copy = await firstCopyOf(facts, request, queued);
+    assertOnlyCopies(facts, copy);
+    await assertStaysEncrypted(facts);
+    assertRoom(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
+    for (const template of missingTemplates(facts)) await add(template);
+    planned.push({ facts, copy });
+  };
+  for (const guest of guests === "all" ? cluster.homes.keys() : guests) {
+    if (guests === "all" && cluster.homes.get(guest) === target) continue;
+    await add(guest).catch((error: unknown) => {
+      if (guests !== "all" || !(error instanceof UserError) || error.code === "E_BANDWIDTH_UNKNOWN")
+        throw error;
+      skipped.push({ guest, why: error.message });
+    });
+  }
+  const onTarget = new Map(planned.flatMap(({ facts }) => [...facts.onTarget]));
+  assertRoom(
+    target,
+    onTarget,
+    planned.flatMap(({ facts }) => needsOf(facts)),
+  );
+  return { planned, whole, skipped };
+}
+
+/** Its settings are those of this request alone, also where it is queued already. */
+async function firstCopyOf(
+  facts: CopyFacts,
+  request: Request,
+  queued: FirstCopy | undefined,
+): Promise<FirstCopy> {
+  const { target, only, limitMbit, schedule } = request;
+  const leftBytes = facts.disks.reduce((sum, disk) => sum + missingBytes(disk), 0);
+  return {
+    guest: facts.guest.id,
+    target,
+    only,
+    limitMbit,
+    schedule,
+    askedMs: queued?.askedMs ?? Date.now(),
+    stage: "queued",
+    datasets: facts.disks.map(({ dataset }) => dataset),
+    sent: queued?.sent ?? [],
+    totalBytes: Math.max(queued?.totalBytes ?? 0, leftBytes),
+    leftBytes,
+    mbit: await expectedMbit(facts.source, request),
+  };
+}
+
+async function expectedMbit(source: Host, { target, limitMbit }: Request): Promise<number> {
+  const [lines, { shaping }] = await Promise.all([readLines(source), readMemberLine(source, "")]);
+  const line = between(source.name, target, lines);
+  if (limitMbit !== undefined) return Math.min(limitMbit, SHARE * (line ?? Number.POSITIVE_INFINITY));
+  if (line !== undefined && shaping === "ours") return SHARE * line;
+  throw new UserError(
+    "E_BANDWIDTH_UNKNOWN",
+    `a copy would fill the line of ${source.name}, and slow the cluster down`,
+    {
+      likely: `corosync does not go first between ${source.name} and ${target} yet`,
+      fix: "tailmox bandwidth measure, then tailmox bandwidth apply; or stay well below the line's rate: --rate 5mbit",
+    },
+  );
+}
+
+/** Over the line. */
+export async function planCopies({ planned, whole }: Found, request: Request): Promise<Plan> {
+  const steps: Step[] = [];
+  for (const source of sourcesOf(planned)) {
+    const own = planned.filter(({ facts }) => facts.source.name === source.name);
+    steps.push(...(await programSteps(source)), queueStep(source, own, request));
+  }
+  const settings = jobSettings(request);
+  for (const { source, job } of settings.length > 0 ? whole : []) {
+    if (job) steps.push(settingsStep(source, job.id, settings));
+  }
+  return { title: "Plan", steps, losses: remarks(planned, request) };
+}
+
+export function sourcesOf(planned: readonly Planned[]): Host[] {
+  return [...new Map(planned.map(({ facts: { source } }) => [source.name, source])).values()];
+}
+
+/** The service is tailmox itself, on the guest's host. */
+export async function programSteps(source: Host): Promise<Step[]> {
+  const { stdout } = await source.run([PROGRAM, "--version"]);
+  if (stdout.trim() === `tailmox ${VERSION}` || (await newerThere(source, VERSION))) return [];
+  const program = await programFor(source);
+  const step: Step = {
+    name: "tailmox",
+    title: `put this tailmox on ${source.name}, as ${PROGRAM}`,
+    usually: "usually under 1 min",
+    check: async () => false,
+    do: async () => {
+      await copyProgram(source, program, VERSION);
+      return `${source.name} has ${VERSION}`;
+    },
+  };
+  return [step];
+}
+
+function queueStep(source: Host, own: readonly Planned[], { target, only }: Request): Step {
+  const copies = own.map(({ copy }) => copy);
+  const bytes = copies.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
+  const mbit = Math.min(...copies.map((copy) => copy.mbit));
+  const time = durationWords(sendingMs(bytes, mbit), only);
+  return {
+    name: "first copy",
+    title: `send ${size(bytes)} from ${source.name} to ${target} at ${rateWords(mbit)}: ${time}`,
+    usually: "usually 2 s",
+    check: async () => false,
+    do: async () => {
+      await enqueue(source, copies);
+      return `queued on ${source.name}`;
+    },
+  };
+}
+
+function settingsStep(source: Host, job: string, settings: readonly string[]): Step {
+  return {
+    name: `job ${job}`,
+    title: `pvesr update ${job} ${settings.join(" ")}`,
+    usually: "usually 3 s",
+    check: async () => false,
+    do: async () => {
+      await change(source, ["pvesr", "update", job, ...settings]);
+      return "changed";
+    },
+  };
+}
+
+/** What was seen, a line for each guest and pool. */
+export function foundLines({ planned, whole, skipped }: Found): string[] {
+  const diskWords = ({ disks }: CopyFacts) =>
+    disks.map((disk) => `${disk.storage}:${basename(disk.dataset)} ${size(missingBytes(disk))}`).join(", ");
+  const room = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
+    disks.map(({ storage, dataset }) => {
+      const free = size(onTarget.get(dirname(dataset))?.available ?? 0);
+      return [storage, `${storage} on ${target.name} has ${free} free`] as const;
+    }),
+  );
+  return [
+    ...planned.map(({ facts }) => `${facts.guest.title}: ${diskWords(facts) || "all is sent"}`),
+    ...whole.map(
+      ({ guest, job, lastSync }) =>
+        `${guest.title}: job ${job?.id} copied it ${longTime(Date.now() - lastSync * 1000)} ago`,
+    ),
+    ...new Map(room).values(),
+    ...skipped.map(({ guest, why }) => `!! ${guest} is skipped: ${why}`),
+  ];
+}
+
+/** What holds however the first copy travels. */
+export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Request): string[] {
+  if (planned.length === 0) return [];
+  const schedules = new Set(
+    planned.map(({ facts: { job } }) => schedule ?? (job && setting(job, "schedule")) ?? "*/15"),
+  );
+  const ages = [...schedules].map((one) => {
+    const ms = longestPauseMs(one);
+    return ms === undefined ? `as old as "${one}" allows` : `up to ${longTime(ms)} old ("${one}")`;
+  });
+  const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ copy }) => copy.mbit))));
+  return [
+    `Then Proxmox's replication takes over. A copy is ${ages.join(" or ")}, plus ${perGb} for each GB that has changed.` +
+      (schedule === undefined ? ' With --schedule "*/5" it is 5 min, with "2:30" a day.' : ""),
+    ...(limitMbit !== undefined && limitMbit < 8
+      ? ["Its runs take up to 8 Mbit/s: Proxmox has no lower limit."]
+      : []),
+    "Guests keep running. Until the first copy is whole, do not move, restore or delete them, or delete their snapshots.",
+    ...planned.flatMap(({ facts: { job } }) =>
+      job ? [`Job ${job.id} is disabled meanwhile, and enabled at the end.`] : [],
+    ),
+    ...planned.flatMap(({ facts: { guest } }) =>
+      guest.leftOut.map((disk) => `!! Not copied of ${guest.title}: ${disk}.`),
+    ),
+  ];
+}

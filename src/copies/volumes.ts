@@ -1,0 +1,81 @@
+import { type Section, setting } from "../cluster/section-file.ts";
+import { UserError } from "../errors.ts";
+import { isFor, isShared } from "../members/stranded-guests.ts";
+
+/** What Proxmox replicates of a guest. */
+export interface Guest {
+  readonly id: string;
+  /** "guest 104 (photos)". */
+  readonly title: string;
+  readonly volumes: readonly Volume[];
+  /** Its other disks, each with the reason. */
+  readonly leftOut: readonly string[];
+  /** Names of the snapshots that Proxmox knows of. */
+  readonly snapshots: readonly string[];
+}
+
+export interface Volume {
+  readonly storage: string;
+  /** The same on every member, since they share storage.cfg. */
+  readonly dataset: string;
+}
+
+const DISK = /^((?:scsi|virtio|sata|ide|efidisk|tpmstate|mp|unused)\d+|rootfs|vmstate):[ \t]*(.*\S)/gm;
+
+/**
+ * Chooses as Proxmox's job will, from all sections of the configuration
+ * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE where that job could not run.
+ */
+export function guestOf(id: string, config: string, storages: readonly Section[], target: string): Guest {
+  const name = /^(?:name|hostname):[ \t]*([\w.-]+)/m.exec(config.split(/^\[/m)[0] ?? "")?.[1];
+  const title = name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
+  const volumes = new Map<string, Volume>();
+  const reasons = new Map<string, string>();
+  for (const [, slot = "", value = ""] of config.matchAll(DISK)) {
+    const options = value.split(",");
+    const volid =
+      options.find((one) => /^(?:file=|volume=|[^=]*$)/.test(one))?.replace(/^\w+=/, "") ?? "none";
+    if (volid === "none" || options.includes("media=cdrom")) continue;
+    const storage = storages.find((one) => one.id === volid.split(":")[0]);
+    // A linked clone's id has its base before a slash; its dataset has not.
+    const volume = volid.split(/[:/]/).at(-1) ?? "";
+    const owner = /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volume)?.[1] ?? id;
+    if (options.some((one) => /^replicate=(?:0|off|no|false)$/i.test(one))) reasons.set(volid, "replicate=0");
+    else if (storage && isShared(storage)) reasons.set(volid, "on a shared storage");
+    else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
+    else if (storage?.type !== "zfspool") throw notOnZfs({ id, title }, slot, volid);
+    else if (!isFor(target, storage)) throw noStorage(target, storage.id, setting(storage, "pool") ?? "");
+    else volumes.set(volid, { storage: storage.id, dataset: `${setting(storage, "pool")}/${volume}` });
+  }
+  const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
+  if (volumes.size === 0) {
+    throw new UserError("E_COPY_STORAGE", `${title} has no disk to copy`, {
+      likely: leftOut.length > 0 ? `Proxmox does not replicate ${leftOut.join(", ")}` : "it has no disks",
+      fix: `give it a disk on ZFS; or ${BACK_UP}`,
+    });
+  }
+  // That of vzdump lives only as long as a backup.
+  const snapshots = [...config.matchAll(/^\[(?!vzdump\])([\w-]+)\]/gm)].map(([, one = ""]) => one);
+  return { id, title, volumes: [...volumes.values()], leftOut, snapshots: [...snapshots, "__base__"] };
+}
+
+const BACK_UP = "back it up to a Proxmox Backup Server in the other house";
+
+function notOnZfs({ id, title }: Pick<Guest, "id" | "title">, slot: string, volid: string): UserError {
+  const move = /^(?:mp|rootfs)/.test(slot) ? "pct move-volume" : "qm disk move";
+  return new UserError("E_COPY_STORAGE", `${slot} of ${title} is not on a ZFS storage: ${volid}`, {
+    likely: "Proxmox keeps copies only of disks on ZFS",
+    fix: volid.startsWith("/")
+      ? `leave it out: "Skip replication" (replicate=0) in the options of ${slot}`
+      : `make a second disk a ZFS storage, then: ${move} ${id} ${slot} STORAGE --delete 1; or ${BACK_UP}`,
+  });
+}
+
+export function noStorage(host: string, storage: string, pool: string): UserError {
+  return new UserError("E_COPY_STORAGE", `${host} does not have the ZFS storage "${storage}" (${pool})`, {
+    likely: "it was installed with LVM, its pool is not imported, or the storage is limited to other members",
+    fix:
+      `make ${pool} on a second disk of ${host}, and add ${host} to the storage's nodes (Datacenter > Storage); ` +
+      "or use a Proxmox Backup Server there",
+  });
+}
