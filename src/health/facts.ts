@@ -279,12 +279,13 @@ export function factsOf(
   const groupText = text("group");
   const journal = text("pmxcfs");
   const hosts = text("hosts");
+  const upMs = readUpMs(text("uptime"), text("init"));
   const shaping = text("shaping");
   const addresses = parseAddresses(text("addresses") ?? "");
   return {
     ...member,
     ageMs: 0,
-    upMs: readUpMs(text("uptime"), text("init")),
+    upMs,
     isRead: (["conf", "key", "units", "packages"] as const).every((name) => answer(name) !== undefined),
     conf: text("conf"),
     masterConf: text("masterConf"),
@@ -324,7 +325,7 @@ export function factsOf(
     lans: lansOf(addresses).map(({ network }) => network),
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
-    firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0),
+    firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,

@@ -62,14 +62,14 @@ const SILENT_MS = 5 * 60_000;
 /** A line may be down for a night. */
 const NIGHT_MS = 12 * 3_600_000;
 
-/** From the text of QUEUE_FILE; `nowMs` by the clock of its host. */
-export function firstCopies(text: string, nowMs: number): CopyProgress[] {
+/** From the text of QUEUE_FILE; `nowMs` by the clock of its host, which has been up for `upMs`. */
+export function firstCopies(text: string, nowMs: number, upMs = nowMs): CopyProgress[] {
   const { copies = [], writtenMs = nowMs } = parseQueue(text) ?? {};
   let aheadMs = 0;
   const stateOf = (copy: FirstCopy): readonly [words: string, fix?: string | undefined] => {
     const { target, stage, trouble, only } = copy;
     if (stage === "by disk" && !trouble) return ["waits for the disk"];
-    if (nowMs - writtenMs > SILENT_MS) return ["its service does not run", commandOf(copy)];
+    if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service does not run", commandOf(copy)];
     if (trouble) {
       const ms = nowMs - trouble.sinceMs;
       const fix = trouble.fix ?? (ms > NIGHT_MS ? `tailmox check ${target}` : undefined);

@@ -61,6 +61,10 @@ test("a night without the line alarms nobody; a day, a full pool and a dead serv
   );
 });
 
+test("a host that was off for a day has time to start its service", () => {
+  expect(firstCopies(queue({}), NOW + 24 * HOUR, 60_000)[0]?.fix).toBeNull();
+});
+
 test("hours may cross midnight, and end at their last minute", () => {
   const at = (time: string) => isWithin("23:00-07:00", new Date(`2026-01-01T${time}`));
   expect(["22:59", "23:00", "00:00", "06:59", "07:00"].map(at)).toEqual([false, true, true, true, false]);
