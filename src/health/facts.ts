@@ -405,7 +405,8 @@ export function countUnrest(log: string): Unrest {
  * "not-found" one that is not installed.
  */
 export function parseUnits(text: string): Map<string, string> {
-  const units = text.split("\n\n").map((block) => {
+  const blocks = text.split("\n\n").filter((block) => block.includes("Id="));
+  const units = blocks.map((block) => {
     const value = (key: string) => new RegExp(`^${key}=(.*)$`, "m").exec(block)?.[1] ?? "";
     const cannotStart =
       ["masked", "not-found"].includes(value("LoadState")) && value("ActiveState") !== "active";
