@@ -9,6 +9,8 @@ tool (
 	tailscale.com/cmd/tailscaled
 )
 
+require golang.org/x/sys v0.49.0
+
 require (
 	9fans.net/go v0.0.8-0.20250307142834-96bdba94b63f // indirect
 	atomicgo.dev/cursor v0.2.0 // indirect
@@ -192,7 +194,6 @@ require (
 	golang.org/x/net v0.61.0 // indirect
 	golang.org/x/oauth2 v0.36.0 // indirect
 	golang.org/x/sync v0.24.0 // indirect
-	golang.org/x/sys v0.49.0 // indirect
 	golang.org/x/term v0.47.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.15.0 // indirect

@@ -15,11 +15,17 @@ zfs create -p rpool/data
 # There is no udev to name the volumes.
 cat > /bin/zfs-exec <<'END'
 #!/bin/sh
-for device in /dev/zd*; do
-  name=/dev/zvol/$(zvol_id "$device" 2>/dev/null) || continue
-  mkdir -p "${name%/*}"
-  ln -sf "$device" "$name"
-done
+# Only after a change: each program that starts here takes a tenth of a second.
+volumes="$(zfs list -Ho name,guid -t volume) $(echo /dev/zd*)"
+if [ "$volumes" != "$(cat /named 2>/dev/null)" ]; then
+  for device in /dev/zd*; do
+    name=/dev/zvol/$(zvol_id "$device" 2>/dev/null) || continue
+    [ ! "$name" -ef "$device" ] || continue
+    mkdir -p "${name%/*}"
+    ln -sf "$device" "$name"
+  done
+  echo "$volumes" >/named
+fi
 exec "$@"
 END
 chmod +x /bin/zfs-exec

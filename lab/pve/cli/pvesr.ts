@@ -13,6 +13,7 @@ import {
   putJob,
   readJobs,
   readState,
+  setStates,
 } from "../replication/jobs.ts";
 import { datasetsOf, runDueJobs, runJob } from "../replication/run.ts";
 import { hasZfs } from "../storage/datasets.ts";
@@ -41,6 +42,9 @@ export async function pvesrMain(argv: readonly string[]): Promise<number> {
       force ? null : { remove_job: keep ? "local" : "full" },
     ),
     run: command([], { id: text, verbose: flag }, run),
+    "set-state": command(["vmid", "state"], {}, (node, { vmid, state }) =>
+      setStates(node, String(vmid), String(state)),
+    ),
     list: command([], {}, list),
     status: command([], {}, status),
   };

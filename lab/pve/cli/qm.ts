@@ -11,6 +11,7 @@ import { changeVm, loadVm, unlocked } from "../guests/vm-files.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import type { ParamSchemas } from "../params/schema.ts";
 import type { Params } from "../params/verify.ts";
+import { migrate } from "../replication/migrate.ts";
 import { runTask, writeAll } from "../tasks/task.ts";
 import { openUp } from "./open-up.ts";
 import { formatOutput, readOutputFormat } from "./output-format.ts";
@@ -46,6 +47,14 @@ function commands(): Readonly<Record<string, Command>> {
     // The one that hides what became of its task.
     template: byTask("POST", `${VM}/template`, ["vmid"], () => 0),
     status: { args: ["vmid"], params: { vmid, verbose: { type: "boolean", optional: true } }, run: status },
+    migrate: {
+      args: ["vmid", "target"],
+      params: { vmid, target: { type: "string" } },
+      run: async (params) => {
+        await migrate(await openUp(), Number(params.vmid), String(params.target));
+        return 0;
+      },
+    },
     unlock: { args: ["vmid"], params: { vmid }, run: unlock },
     "disk import": { args: ["vmid", "source", "storage"], params: IMPORT_PARAMS, run: importDisk },
     "guest exec": { args: ["vmid", "extra-args"], params: EXEC_PARAMS, run: guestCommand },

@@ -86,6 +86,16 @@ export async function writeStates(node: PveNode, changed: Readonly<Record<string
   await setContents(node, STATE, JSON.stringify(all));
 }
 
+/** `pvesr set-state`: JSON with a guest's states by target. */
+export async function setStates(node: PveNode, guest: string, json: string): Promise<void> {
+  const given = z.record(z.string(), state).parse(JSON.parse(json));
+  const jobs = (await ownJobs(node)).filter((job) => guestOf(job) === guest);
+  await writeStates(
+    node,
+    Object.fromEntries(jobs.map(({ id, target }) => [id, given[`local/${target}`] ?? state.parse({})])),
+  );
+}
+
 /** Seconds since 1970; hosts of the lab keep UTC. After failures: in 5, 10, 15, then 30 minutes. */
 export async function nextRun(
   { schedule = "*/15" }: Job,

@@ -45,8 +45,7 @@ async function replicate(node: PveNode, job: Job, lastSync: number, now: number)
   if (!(await hasZfs(node))) throw new PveError("zfs error: this host has no ZFS");
   const config = (await guestConfig(node, job)) ?? "";
   const here: Side = ["env"];
-  const keys = `UserKnownHostsFile=/etc/pve/nodes/${job.target}/ssh_known_hosts`;
-  const there: Side = ["ssh", "-o", "BatchMode=yes", "-o", keys, `root@${job.target}`];
+  const there = onMember(job.target ?? "");
   const prefix = `__replicate_${job.id}_`;
   const fresh = `${prefix}${now}__`;
   const datasets = await datasetsOf(node, job, config);
@@ -86,6 +85,11 @@ async function replicate(node: PveNode, job: Job, lastSync: number, now: number)
 
 /** What stands before a command, so that it runs on that host. */
 type Side = readonly [string, ...string[]];
+
+export function onMember(name: string): Side {
+  const keys = `UserKnownHostsFile=/etc/pve/nodes/${name}/ssh_known_hosts`;
+  return ["ssh", "-o", "BatchMode=yes", "-o", keys, `root@${name}`];
+}
 
 const SEND = 'set -o pipefail; zfs send "$2" "$1" | { shift 2; "$@"; }';
 
@@ -139,10 +143,13 @@ async function deleteStale(
   }
 }
 
+/** One that has a clone stays, with a warning. */
 async function prune(host: Side, goes: (snapshot: string) => boolean): Promise<void> {
   for (const { name, snapshots } of (await readPool(host)).values()) {
     for (const snapshot of [...snapshots.keys()].filter(goes))
-      await zfs(host, "destroy", `${name}@${snapshot}`);
+      await zfs(host, "destroy", `${name}@${snapshot}`).catch((error: unknown) =>
+        console.error(textOf(error)),
+      );
   }
 }
 

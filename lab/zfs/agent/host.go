@@ -16,6 +16,11 @@ import (
 
 // Runs the kernel and the way to it, until one of them ends.
 func hostKernel(argv []string) error {
+	scratch, err := makeScratch()
+	if err != nil {
+		return err
+	}
+	defer scratch.Close()
 	kernel := exec.Command(argv[0], argv[1:]...)
 	kernel.Stdout, kernel.Stderr = os.Stdout, os.Stderr
 	ended := make(chan error)
@@ -106,8 +111,8 @@ func call(argv []string, stdin io.Reader, stdout io.Writer) (int, error) {
 	}
 }
 
-// Proxmox waits for a block device /dev/zvol/VOLUME. These lead nowhere: with ZFS's own device number they would be
-// the volumes of the machine that runs the lab.
+// Proxmox waits for a block device /dev/zvol/VOLUME. These all lead to the scratch disk: with ZFS's own device number
+// they would be the volumes of the machine that runs the lab.
 func showVolumes() error {
 	// One at a time, or an older list would take away what a newer one has shown.
 	lock, err := os.Open(filepath.Dir(socket))
@@ -132,9 +137,13 @@ func showVolumes() error {
 		}
 		return nil
 	})
+	var scratch syscall.Stat_t
+	if err := syscall.Stat(scratchDevice, &scratch); err != nil {
+		return err
+	}
 	for _, device := range devices {
 		os.MkdirAll(filepath.Dir(device), 0o755)
-		if err := syscall.Mknod(device, syscall.S_IFBLK|0o600, 0); err != nil && !os.IsExist(err) {
+		if err := syscall.Mknod(device, syscall.S_IFBLK|0o600, int(scratch.Rdev)); err != nil && !os.IsExist(err) {
 			return err
 		}
 	}
