@@ -33,9 +33,14 @@ export async function readPve(reader: Reader, node: string, root = "/etc/pve"): 
 
 /** The numbers of all guests that a host or a cluster knows, with the node that has them. */
 export async function readGuestNumbers(reader: Reader): Promise<ReadonlyMap<string, string>> {
-  const list = vmlistJson.safeParse(parseJson((await reader.text("/etc/pve/.vmlist")) ?? "")).data;
-  if (!list) throw unreadable(reader.name, "/etc/pve/.vmlist is not there");
-  return new Map(Object.entries(list.ids).map(([id, { node }]) => [id, node]));
+  const homes = parseGuestNumbers((await reader.text("/etc/pve/.vmlist")) ?? "");
+  if (!homes) throw unreadable(reader.name, "/etc/pve/.vmlist is not there");
+  return homes;
+}
+
+export function parseGuestNumbers(text: string): ReadonlyMap<string, string> | undefined {
+  const list = vmlistJson.safeParse(parseJson(text)).data;
+  return list && new Map(Object.entries(list.ids).map(([id, { node }]) => [id, node]));
 }
 
 /** pmxcfs leaves `ids` out where there are no guests (docs/facts/proxmox.md#cluster-file-system). */
@@ -84,7 +89,8 @@ sub change {
   die "it was changed meanwhile\\n" unless same($now, $was);
   if (!defined $is) {
     unlink "$root/$path" or die "$!\\n";
-    # Of a node that did not become a member; what holds something stays.
+    # A member needs its empty folders. Those of a node that did not become one go.
+    return if $path =~ m{^(nodes/[^/]+)/} && -e "$root/$1/pve-ssl.pem";
     while ($path =~ s{/[^/]+$}{} && $path =~ m{^nodes/.}) { rmdir "$root/$path" or last }
   } elsif (!defined $was) {
     my $folder = $root;
@@ -167,7 +173,7 @@ export async function changePve(
 function lockOf(path: string): string {
   if (path === "firewall/cluster.fw") return "firewall-cluster";
   if (path.startsWith("sdn/")) return "domain-sdn";
-  const isShared = /\.(cfg|conf)$/.test(path) && !path.startsWith("nodes/");
+  const isShared = /\.(cfg|conf)$|^tailmox-/.test(path) && !path.startsWith("nodes/");
   return isShared ? `file-${path.replace(/[./]/g, "_")}` : "-";
 }
 

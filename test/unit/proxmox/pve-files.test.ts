@@ -82,3 +82,14 @@ test("of changes that did not arrive whole none is made", async () => {
   expect(await changePve(cut, [[change]], { root })).toHaveLength(1);
   expect(await isThere(change.path)).toBe(false);
 });
+
+test("a member keeps the folder of its last guest, which Proxmox would not make again", async () => {
+  await put("nodes/pve1/pve-ssl.pem", "");
+  const last = [
+    { path: "nodes/pve1/qemu-server/100.conf", was: "name: web\n", is: undefined },
+    { path: "nodes/pve2/qemu-server/200.conf", was: "name: other\n", is: undefined },
+  ];
+  expect(await changePve(host, [last], { root })).toEqual([]);
+  expect(await host.list(join(root, "nodes"))).toEqual(["pve1"]);
+  expect(await host.list(join(root, "nodes/pve1"))).toContain("qemu-server");
+});
