@@ -65,7 +65,7 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
   }
 
   /**
-   * corosync.conf as an administrator edits it (docs/facts/proxmox.md#never-do-this): a copy, a higher version, a
+   * corosync.conf as an administrator edits it (docs/facts/proxmox.md#corosync-conf): a copy, a higher version, a
    * rename.
    */
   async function edit(sed: string): Promise<void> {

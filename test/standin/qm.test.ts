@@ -14,7 +14,7 @@ import { describeLab } from "../lab-only.ts";
 import { eventually } from "./hosts.ts";
 
 /**
- * docs/facts/proxmox.md#virtual-machines, docs/facts/proxmox.md#what-the-stand-in-has-to-play, on one host with a
+ * docs/facts/proxmox.md#virtual-machines, on one host with a
  * template and one bay.
  */
 const NAME = "standin-qm";
