@@ -81,3 +81,8 @@ export function size(bytes: number): string {
   const value = bytes / 1000 ** (power + 1);
   return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${units[power]}`;
 }
+
+/** "guest 104", "guests 100, 104". */
+export function guestWords(ids: readonly string[]): string {
+  return `${ids.length === 1 ? "guest" : "guests"} ${ids.join(", ")}`;
+}

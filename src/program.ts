@@ -15,6 +15,7 @@ import { keyCommands } from "./commands/key.ts";
 import { latencyCommand } from "./commands/latency.ts";
 import { leaveCommand } from "./commands/leave.ts";
 import { monitorCommands } from "./commands/monitor.ts";
+import { moveCommand } from "./commands/move.ts";
 import { policyCommands } from "./commands/policy.ts";
 import { recoverCommand } from "./commands/recover.ts";
 import { removeCommand } from "./commands/remove.ts";
@@ -22,6 +23,7 @@ import { serviceCommands } from "./commands/service.ts";
 import { spareCommand } from "./commands/spare.ts";
 import { statusCommand } from "./commands/status.ts";
 import { supportCommand } from "./commands/support.ts";
+import { takeoverCommand } from "./commands/takeover.ts";
 import { testbedCommands } from "./commands/testbed.ts";
 import { tuneCommand } from "./commands/tune.ts";
 import { undoCommand } from "./commands/undo.ts";
@@ -58,6 +60,8 @@ export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)
     tuneCommand,
     bandwidthCommands,
     copyCommand,
+    moveCommand,
+    takeoverCommand,
     voteCommands,
     spareCommand,
     recoverCommand,

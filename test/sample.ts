@@ -45,6 +45,9 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/ring": 113,
   "scenarios/rootfs": 79,
   "scenarios/seat": 165,
+  // These two with the build of the kernel for ZFS.
+  "scenarios/takeover": 1200,
+  "scenarios/takeover-faults": 2200,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 150,
   "scenarios/undo-cut-short": 176,

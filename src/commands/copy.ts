@@ -10,11 +10,12 @@ import { listCopies, listLines } from "../copies/list.ts";
 import { findCopies, foundLines, planCopies } from "../copies/plan.ts";
 import { serve } from "../copies/service.ts";
 import { planStop } from "../copies/stop.ts";
+import { serviceJournal } from "../copies/unit.ts";
 import { UserError } from "../errors.ts";
-import { QUEUE_FILE, timeWindow } from "../health/first-copies.ts";
+import { timeWindow } from "../health/first-copies.ts";
 import { longestPauseMs } from "../health/replication.ts";
 import { closedGate, openGate } from "../host/host.ts";
-import { type Journal, noJournal, plain } from "../host/log.ts";
+import { noJournal, plain } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
 import { applySteps, type Plan } from "../steps/step.ts";
 import { agreed } from "../ui.ts";
@@ -114,14 +115,14 @@ function usage(what: string): UserError {
   });
 }
 
-/** For systemd's journal: each change, without those that it repeats all day. */
-const serviceJournal: Journal = {
-  ...noJournal,
-  write({ event, host, what }) {
-    const isRoutine = [QUEUE_FILE, "pkill"].some((word) => String(what).includes(word));
-    if (event === "change" && !isRoutine) console.log(`${host}: ${what}`);
-  },
-};
+/** "100,101 104" names three. */
+export function guestNumbers(words: readonly string[]): string[] {
+  return words.flatMap((word) => word.split(",").filter(Boolean));
+}
+
+export function typedCommand(): string {
+  return process.argv.slice(2).map(quote).join(" ");
+}
 
 async function list(flags: CopyFlags): Promise<void> {
   const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
@@ -141,7 +142,7 @@ async function changeCopies(flags: CopyFlags, args: readonly string[], place: Co
     lines: ["", ...lines],
   });
   if (plan.steps.length === 0) return done("nothing to do", ...plan.losses, "Nothing to do.");
-  const command = process.argv.slice(2).map(quote).join(" ");
+  const command = typedCommand();
   if (!(await agreed({ ...plan, command }, flags, { progress: screen, journal, ask })))
     return done("dry run", "Dry run: nothing was changed.");
   await applySteps(cluster.here, plan.steps, screen);
@@ -167,7 +168,7 @@ async function intend(
   if (flags.fromDisk)
     return { plan: await planFromDisk(cluster, flags.fromDisk), outcome: "queued", closing: goesOn };
   const target = args.at(-1) ?? "";
-  const guests = flags.all ? "all" : args.slice(0, -1).flatMap((word) => word.split(",").filter(Boolean));
+  const guests = flags.all ? "all" : guestNumbers(args.slice(0, -1));
   if (flags.stop) {
     return {
       plan: await planStop(cluster, guests, target, flags.keep),

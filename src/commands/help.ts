@@ -4,6 +4,7 @@ import guide from "../../docs/guide.md" with { type: "text" };
 import lines from "../../docs/lines.md" with { type: "text" };
 import monitor from "../../docs/monitor.md" with { type: "text" };
 import policy from "../../docs/policy.md" with { type: "text" };
+import takeover from "../../docs/takeover.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
 import trouble from "../../docs/trouble.md" with { type: "text" };
@@ -18,6 +19,7 @@ export const TOPICS: Readonly<Record<string, string>> = {
   guide,
   trouble,
   copies,
+  takeover,
   lines,
   monitor,
   vote,

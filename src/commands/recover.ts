@@ -54,7 +54,8 @@ function closing(result: RecoverResult): string[] {
       `${alive} can write again. This ends by itself when a missing host is back, and`,
       "with a reboot here: then run it again.",
       `Before: ${copies}`,
-      "Next: if the host never comes back: tailmox remove NODE",
+      "Next: to start its guests from their copies: tailmox takeover NODE",
+      "If the host never comes back: tailmox remove NODE",
     ];
   }
   const others = yielding.join(" and ");

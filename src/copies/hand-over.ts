@@ -1,6 +1,7 @@
 import { isOn } from "../cluster/section-file.ts";
 import { UserError } from "../errors.ts";
 import type { FirstCopy } from "../health/first-copies.ts";
+import type { Host } from "../host/host.ts";
 import { commonSnapshot } from "./compare.ts";
 import { type ClusterFiles, type CopyFacts, readCopyFacts } from "./facts.ts";
 import { baseName, dropSnapshots, ownPrefix, ownSnapshots, release } from "./snapshots.ts";
@@ -57,6 +58,14 @@ export function jobSettings({ schedule, limitMbit }: Pick<FirstCopy, "schedule" 
   ];
 }
 
+/** Not ended with whoever asks for it: a run that is killed may leave the guest's file systems frozen. */
+export async function runJob(source: Host, job: string): Promise<void> {
+  await change(source, ["pvesr", "run", "--id", job], {
+    timeoutMs: RUN_MS,
+    by: ["systemd-run", "--quiet", "--collect", "--scope"],
+  });
+}
+
 /** Runs the job, checks what it did, and only then deletes our snapshots. Throws E_COPY_FAILED. */
 export async function handOver(
   cluster: ClusterFiles,
@@ -66,11 +75,7 @@ export async function handOver(
 ): Promise<void> {
   const { source, target } = facts;
   await change(source, ["pvesr", "update", job, "--delete", "disable", ...jobSettings(copy)]);
-  // Not ended with the service: a run that is killed may leave the guest's file systems frozen.
-  await change(source, ["pvesr", "run", "--id", job], {
-    timeoutMs: RUN_MS,
-    by: ["systemd-run", "--quiet", "--collect", "--scope"],
-  });
+  await runJob(source, job);
   const [wrong] = (await readCopyFacts(cluster, copy)).disks;
   if (wrong) {
     throw new UserError(

@@ -1,31 +1,15 @@
 import { UserError } from "../errors.ts";
 import { type FirstCopy, parseQueue, QUEUE_FILE, type Queue } from "../health/first-copies.ts";
-import { type Host, PROGRAM, type Reader } from "../host/host.ts";
+import type { Host, Reader } from "../host/host.ts";
 import { uninterrupted } from "../host/interrupt.ts";
-import { orFail } from "../host/run.ts";
 import { isSame } from "./facts.ts";
+import { removeService, type Service, startService, stopService } from "./unit.ts";
 
-const UNIT = "tailmox-copy.service";
-const UNIT_FILE = `/etc/systemd/system/${UNIT}`;
-
-const SERVICE = `# Written by tailmox copy. It removes itself when all is sent.
-[Unit]
-Description=Sends first copies of guests to other members (tailmox copy)
-After=pve-cluster.service tailscaled.service zfs.target
-ConditionPathExists=${PROGRAM}
-StartLimitIntervalSec=0
-
-[Service]
-Type=exec
-ExecStart=${PROGRAM} copy --service
-Environment=HOME=/root
-Restart=on-failure
-RestartSec=30
-Nice=10
-
-[Install]
-WantedBy=multi-user.target
-`;
+const SERVICE: Service = {
+  unit: "tailmox-copy.service",
+  command: "copy",
+  description: "Sends first copies of guests to other members",
+};
 
 /** Throws E_COPY_FAILED where the file is damaged. */
 export async function readQueue(host: Reader): Promise<FirstCopy[]> {
@@ -52,13 +36,11 @@ export async function editQueue(
   edit: (copies: FirstCopy[]) => Promise<FirstCopy[]>,
 ): Promise<void> {
   await uninterrupted(async () => {
-    await host.change({ what: `stop ${UNIT}`, undo: `systemctl start ${UNIT}` }, async (writer) => {
-      if ((await writer.text(UNIT_FILE)) !== undefined) await must(writer, ["systemctl", "stop", UNIT]);
-    });
+    await stopService(host, SERVICE);
     try {
       await writeQueue(host, await edit(await readQueue(host)));
     } finally {
-      await ((await readQueue(host)).length > 0 ? startService(host) : removeService(host));
+      await ((await readQueue(host)).length > 0 ? startService(host, SERVICE) : removeQueue(host));
     }
   });
 }
@@ -79,28 +61,9 @@ export function union(some: readonly string[], more: readonly string[]): string[
   return [...new Set([...some, ...more])];
 }
 
-async function startService(host: Host): Promise<void> {
-  await host.change({ what: `start ${UNIT}`, undo: "tailmox copy --stop" }, async (writer) => {
-    await writer.write(UNIT_FILE, SERVICE, 0o644);
-    await must(writer, ["systemctl", "enable", "--quiet", UNIT]);
-    await must(writer, ["sync", "/etc/systemd/system/multi-user.target.wants"]);
-    await must(writer, ["systemctl", "start", UNIT]);
-  });
+export async function removeQueue(host: Host): Promise<void> {
+  await host.change({ what: `remove ${QUEUE_FILE}`, undo: "tailmox copy GUEST HOST" }, (writer) =>
+    writer.remove(QUEUE_FILE),
+  );
+  await removeService(host, SERVICE);
 }
-
-export async function removeService(host: Host): Promise<void> {
-  await host.change({ what: `remove ${UNIT}`, undo: "tailmox copy GUEST HOST" }, async (writer) => {
-    await writer.remove(QUEUE_FILE);
-    await writer.run(["systemctl", "disable", "--quiet", "--no-reload", UNIT]);
-    await writer.remove(UNIT_FILE);
-    await writer.run(["systemctl", "daemon-reload"]);
-  });
-}
-
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_COPY_FAILED", `${command} failed`, {
-      likely,
-      fix: `on the guest's host: systemctl status ${UNIT}; then the same command again`,
-    }),
-);

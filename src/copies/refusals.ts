@@ -31,7 +31,7 @@ export function assertOnlyCopies(facts: CopyFacts, copy: FirstCopy): void {
       {
         likely:
           "a guest has written to it there, it is left from another guest, or Proxmox is copying to it now",
-        fix: `unless pvesr status shows a run, put it aside on ${target.name}: zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
+        fix: `if ${target.name} was lost: tailmox takeover ${target.name}; else, unless pvesr status shows a run, put it aside on ${target.name}: zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
       },
     );
   }

@@ -4,7 +4,7 @@ import type { Host } from "../host/host.ts";
 import { writtenSince } from "./compare.ts";
 import { type CopyFacts, type Disk, reach, readClusterFiles, readCopyFacts } from "./facts.ts";
 import { createJob, handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
-import { readQueue, removeService, union, writeQueue } from "./queue.ts";
+import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
 import {
   assertOnlyCopies,
   assertRoom,
@@ -53,7 +53,7 @@ export async function serve(here: Host): Promise<void> {
     clearInterval(heartbeat);
   }
   await save();
-  await removeService(here);
+  await removeQueue(here);
 }
 
 /** Does the next thing for the first copy that can go on. Gives whether there was one. */

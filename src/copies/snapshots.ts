@@ -50,7 +50,7 @@ export async function release(host: Host, dataset: string, { name, isHeld }: Sna
   if (isHeld) await change(host, ["zfs", "release", "tailmox", `${dataset}@${name}`]);
 }
 
-/** Deletes the snapshots of these datasets whose names begin so. */
+/** Deletes the snapshots of these datasets whose names begin so. One that has a clone goes when the clone does. */
 export async function dropSnapshots(
   host: Host,
   datasets: readonly string[],
@@ -61,7 +61,7 @@ export async function dropSnapshots(
     for (const snapshot of found.get(dataset)?.snapshots ?? []) {
       if (!prefixes.some((prefix) => snapshot.name.startsWith(prefix))) continue;
       await release(host, dataset, snapshot);
-      await change(host, ["zfs", "destroy", `${dataset}@${snapshot.name}`]);
+      await change(host, ["zfs", "destroy", "-d", `${dataset}@${snapshot.name}`]);
     }
   }
 }

@@ -128,9 +128,10 @@ function assertNoClones(
 ): void {
   for (const { name, origin } of onTarget.values()) {
     if (going.includes(name) || !copies.some((copy) => origin?.startsWith(`${copy.name}@`))) continue;
+    const isKept = name.includes("/kept-");
     throw new UserError("E_COPY_IN_THE_WAY", `${name} on ${target} needs the copy of guest ${guest}`, {
-      likely: "it is a linked clone of it",
-      fix: "stop that copy too, or add --keep",
+      likely: isKept ? "it is kept of a takeover" : "it is a linked clone of it",
+      fix: `${isKept ? `tailmox takeover --kept ${guest} --delete` : "stop that copy too"}, or add --keep`,
     });
   }
 }

@@ -27,8 +27,7 @@ const DISK = /^((?:scsi|virtio|sata|ide|efidisk|tpmstate|mp|unused)\d+|rootfs|vm
  * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE where that job could not run.
  */
 export function guestOf(id: string, config: string, storages: readonly Section[], target: string): Guest {
-  const name = /^(?:name|hostname):[ \t]*([\w.-]+)/m.exec(config.split(/^\[/m)[0] ?? "")?.[1];
-  const title = name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
+  const title = guestTitle(id, config);
   const volumes = new Map<string, Volume>();
   const reasons = new Map<string, string>();
   for (const [, slot = "", value = ""] of config.matchAll(DISK)) {
@@ -57,6 +56,11 @@ export function guestOf(id: string, config: string, storages: readonly Section[]
   // That of vzdump lives only as long as a backup.
   const snapshots = [...config.matchAll(/^\[(?!vzdump\])([\w-]+)\]/gm)].map(([, one = ""]) => one);
   return { id, title, volumes: [...volumes.values()], leftOut, snapshots: [...snapshots, "__base__"] };
+}
+
+export function guestTitle(id: string, config: string): string {
+  const name = /^(?:name|hostname):[ \t]*([\w.-]+)/m.exec(config.split(/^\[/m)[0] ?? "")?.[1];
+  return name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
 }
 
 const BACK_UP = "back it up to a Proxmox Backup Server in the other house";

@@ -106,12 +106,12 @@ export async function change(
 /** Ends a `zfs recv` that still waits on a dead connection: it blocks the next (docs/facts/zfs.md#resuming). */
 export async function endReceiver(host: Host, dataset: string): Promise<void> {
   const end = 'pkill -xf "$1"; pidwait -xf "$1"; [ $? -le 1 ]';
-  await change(host, ["sh", "-c", end, "tailmox", receiver(dataset).join(" ")]);
+  await change(host, ["sh", "-c", end, "tailmox", receiver(`(-o .* )?${dataset}`).join(" ")]);
 }
 
 /** Always with -s, or a second cut loses all; never with -F, which would roll back what somebody wrote there. */
-export function receiver(dataset: string): Argv {
-  return ["zfs", "recv", "-s", "-u", dataset];
+export function receiver(dataset: string, options: readonly string[] = []): Argv {
+  return ["zfs", "recv", "-s", "-u", ...options, dataset];
 }
 
 /** E_MEMBER_UNREACHED where ssh has failed, else E_COPY_FAILED. */

@@ -7,6 +7,7 @@ import { lineChecks } from "./line-checks.ts";
 import { linkChecks } from "./links.ts";
 import { nameChecks, ownName } from "./names.ts";
 import { tailnetChecks } from "./tailnet.ts";
+import { takeoverChecks } from "./takeover-checks.ts";
 import { versionChecks } from "./versions.ts";
 import { serviceDown, voteChecks } from "./votes.ts";
 import { writtenConfChecks } from "./written-conf.ts";
@@ -21,6 +22,7 @@ const CHECKS: readonly Check[] = [
   ...nameChecks,
   ...linkChecks,
   ...tailnetChecks,
+  ...takeoverChecks,
   ...dataChecks,
   ...lineChecks,
   ...versionChecks,

@@ -4,6 +4,7 @@ import { boundNetworks, unfitWords } from "../bandwidth/migration.ts";
 import { SHAPER } from "../bandwidth/shaper.ts";
 import type { ConfNode } from "../cluster/corosync-conf.ts";
 import { resolveIn } from "../cluster/hosts-file.ts";
+import { parseSections } from "../cluster/section-file.ts";
 import type { ClockSkew } from "../host/clock.ts";
 import type { Answer, Gathered, Probe } from "../host/gather.ts";
 import { TRY_PORTS } from "../host/host.ts";
@@ -15,6 +16,7 @@ import { type FirewallFile, parseFirewall } from "../proxmox/firewall.ts";
 import { HA_NOTE } from "../proxmox/ha.ts";
 import { GUEST_LIST, HA_MEMORY, stuckServices } from "../proxmox/ha-stuck.ts";
 import { type PvecmStatus, parseMembers, parsePvecmStatus } from "../proxmox/place.ts";
+import { parseGuestNumbers } from "../proxmox/pve-files.ts";
 import { parseSpareHosts, SPARE_HOSTS_FILE } from "../proxmox/spare-hosts.ts";
 import { daysLeft } from "../proxmox/web-certificate.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailscale/tailnet.ts";
@@ -26,6 +28,14 @@ import {
   lateCopies,
   REPLICATION_STATE,
 } from "./replication.ts";
+import {
+  parseTakeovers,
+  TAKEOVER_UNIT,
+  TAKEOVERS_FILE,
+  type TakeoverRecords,
+  type UntriedJob,
+  untriedJobs,
+} from "./takeovers.ts";
 
 /** What was seen on one member. Whatever is undefined is unknown: it did not answer, or not in time. */
 export interface MemberFacts {
@@ -98,6 +108,10 @@ export interface MemberFacts {
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
   readonly firstCopies?: readonly CopyProgress[];
+  readonly untriedJobs?: readonly UntriedJob[];
+  readonly takeovers?: TakeoverRecords | undefined;
+  /** The service of `tailmox takeover` runs there. */
+  readonly awaitsLostHosts?: boolean | undefined;
   readonly usesHa: boolean;
   /** tailmox has disarmed HA, and not armed it again yet. */
   readonly hasHaNote: boolean;
@@ -207,6 +221,8 @@ const PROBES = {
   datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
   copies: file(REPLICATION_STATE),
   firstCopies: file(QUEUE_FILE),
+  takeovers: file(TAKEOVERS_FILE),
+  takeoverUnit: { argv: ["systemctl", "is-active", TAKEOVER_UNIT], seconds: 6 },
   copyJobs: file("/etc/pve/replication.cfg"),
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file("/etc/pve/priv/authorized_keys"),
@@ -280,6 +296,7 @@ export function factsOf(
   const journal = text("pmxcfs");
   const hosts = text("hosts");
   const upMs = readUpMs(text("uptime"), text("init"));
+  const homes = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
   const shaping = text("shaping");
   const addresses = parseAddresses(text("addresses") ?? "");
   return {
@@ -327,6 +344,14 @@ export function factsOf(
     failedCopies: failedCopies(text("copies") ?? ""),
     firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
+    untriedJobs: untriedJobs(
+      member.name,
+      homes ?? new Map(),
+      parseSections(text("copyJobs") ?? ""),
+      text("copies") ?? "",
+    ),
+    takeovers: parseTakeovers(text("takeovers") ?? ""),
+    awaitsLostHosts: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,
     haStuck: stuckServices(text("haMemory") ?? "", text("guestList") ?? "", text("masterConf") ?? ""),

@@ -195,7 +195,7 @@ function awayWords(member: MemberFacts, isQuorate: boolean): Pick<Finding, "what
   if (silent !== undefined) {
     return {
       what: `${name} is off, or cannot be reached: corosync does not hear it, and ${SILENT[silent]}`,
-      fix: `switch it on; if it runs: tailmox check ${name}${isQuorate ? `; if it may be off: tailmox spare ${name}` : ""}`,
+      fix: `switch it on; if it runs: tailmox check ${name}; to start its guests elsewhere: tailmox takeover ${name}${isQuorate ? `; if it may be off: tailmox spare ${name}` : ""}`,
     };
   }
   if (isStarting(member)) {

@@ -308,6 +308,8 @@ const READING: readonly Argv[] = [
   ["pvecm", "status"],
   ["pvesh", "get"],
   ["pveversion"],
+  ["pct", "status"],
+  ["qm", "status"],
   ["sha256sum"],
   ["ss", "-Htn"],
   ["ssh-keyscan"],

@@ -1,5 +1,6 @@
 import { type Cluster, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
+import { isOpen, nameOf, type Takeover, takeoversWith } from "../health/takeovers.ts";
 import { BACKUPS, type Host } from "../host/host.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import { assertSameMembers } from "../proxmox/place.ts";
@@ -97,6 +98,8 @@ async function keeperFor(
     );
   }
   if (found.cluster.qdevice) throw hasQdevice(cluster.name);
+  const [takeover] = await takeoversWith(found.host, leaving.node);
+  if (takeover) throw hasTakeover(takeover);
   const away = found.cluster.members.filter(({ name, online }) => !online && !sameName(name, leaving.node));
   if (away.length > 0 && !acceptRisks.includes("away")) {
     const names = away.map(({ name }) => name).join(", ");
@@ -120,6 +123,15 @@ async function verify(here: Host, node: string, keeper: Keeper | undefined): Pro
   throw new UserError("E_VERIFY_FAILED", `${node} has not left yet: ${wrong.join(", ")}`, {
     likely: "another program changed the cluster at the same time",
     fix: "run tailmox leave again, which goes on from there",
+  });
+}
+
+function hasTakeover(takeover: Takeover): UserError {
+  return new UserError("E_COPY_IN_THE_WAY", `the takeover of guest ${takeover.guest} is not over`, {
+    likely: `leaving deletes copies, and with them what it last wrote on ${takeover.lost}`,
+    fix: isOpen(takeover)
+      ? "wait until tailmox takeover says that it is kept"
+      : `once you have what you need: tailmox takeover --kept ${nameOf(takeover)} --delete`,
   });
 }
 

@@ -90,7 +90,7 @@ const BONDS = [
   /^corosync\.conf/,
   /^ha\//,
   /^replication\.cfg$/,
-  /^tailmox-(?:tune\.json|ha-disarmed)$/,
+  /^tailmox-(?:tune\.json|takeovers\.json|ha-disarmed)$/,
   /^priv\/lock\//,
   /^priv\/known_hosts$/,
   /^nodes\/[^/]+\/lrm_status/,

@@ -14,7 +14,7 @@ import { type Side, sideName, speaker } from "./recover-facts.ts";
 import { copyState } from "./remove-plan.ts";
 
 /** What is known of a member that corosync does not hear. */
-export interface Absence {
+interface Absence {
   readonly name: string;
   /** What speaks for it being on. */
   readonly signs: readonly string[];
@@ -53,22 +53,31 @@ function agoWords(ms: number): string {
   return ms < 7_200_000 ? timeSpan(Math.max(0, ms)) : `${Math.round(ms / 3_600_000)} h`;
 }
 
+export function absenceWords({ name, silence, signs }: Absence): string {
+  return signs.length === 0 ? silence : `${name} seems to run: ${signs.join(", ")}`;
+}
+
+/** Throws E_NODE_ALIVE. */
+export function assertSilent(missing: readonly Absence[], acceptRisks: readonly string[]): void {
+  const alive = missing.filter(({ signs }) => signs.length > 0);
+  if (alive.length > 0 && !acceptRisks.includes("alive")) {
+    throw new UserError("E_NODE_ALIVE", alive.map(absenceWords).join("; "), {
+      likely: "it is only cut off, or it went off some minutes ago",
+      fix: `tailmox check ${alive[0]?.name}; or switch it off, wait 5 min, and try again; if it can do no harm: --accept-risk alive`,
+    });
+  }
+}
+
 /** Throws E_NODE_ALIVE or E_RISK where somebody has to know more than can be seen from here. */
 export async function assertOff(
   side: Side,
   missing: readonly Absence[],
   { acceptRisks, yes }: { readonly acceptRisks: readonly string[]; readonly yes: boolean },
   { ask }: Pick<Ui, "ask">,
+  command = "recover",
 ): Promise<void> {
-  const alive = missing.filter(({ signs }) => signs.length > 0);
+  assertSilent(missing, acceptRisks);
   const names = missing.map(({ name }) => name).join(" and ");
-  if (alive.length > 0 && !acceptRisks.includes("alive")) {
-    const words = alive.map(({ name, signs }) => `${name}: ${signs.join(", ")}`).join("; ");
-    throw new UserError("E_NODE_ALIVE", `the missing vote is of a host that seems to run: ${words}`, {
-      likely: "it is only cut off, or it went off some minutes ago",
-      fix: `tailmox check ${alive[0]?.name}; or switch it off, wait 5 min, and try again; if it can do no harm: --accept-risk alive`,
-    });
-  }
   if (acceptRisks.includes("alone")) return;
   const question = `Is ${names} switched off, and has somebody seen that? Type yes`;
   if (ask && !yes && (await ask.typedYes(question))) return;
@@ -76,7 +85,7 @@ export async function assertOff(
     likely:
       `${missing.map(({ silence }) => silence).join("; ")}. If it runs all the same, guests can run twice, and ` +
       "later one side's changes are lost",
-    fix: `have somebody look whether ${names} is off; then: tailmox recover --accept-risk alone`,
+    fix: `have somebody look whether ${names} is off; then: tailmox ${command} --accept-risk alone`,
   });
 }
 

@@ -6,7 +6,7 @@ import { assertNotShutOut } from "../health/votes.ts";
 import { BACKUPS, type Gate, type Host } from "../host/host.ts";
 import { applySteps } from "../steps/step.ts";
 import { agreed, type Ui } from "../ui.ts";
-import { type Absence, assertOff, lookForMissing, planAlone } from "./recover-alone.ts";
+import { absenceWords, assertOff, lookForMissing, planAlone } from "./recover-alone.ts";
 import {
   hasRemoved,
   ownGuests,
@@ -89,9 +89,7 @@ async function goOnAlone(
 ): Promise<RecoverResult> {
   const phase = ui.progress.phase("Missing", "looking for the others in every way");
   const missing = await lookForMissing(here, facts, own);
-  const words = ({ name, silence, signs }: Absence) =>
-    signs.length === 0 ? silence : `${name} seems to run: ${signs.join(", ")}`;
-  phase.warn(missing.map(words).join("; "));
+  phase.warn(missing.map(absenceWords).join("; "));
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
   const copies = newFolder();

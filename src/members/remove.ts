@@ -2,6 +2,7 @@ import { readBlock } from "../cluster/hosts-file.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import type { ControlPlane, Device } from "../control/server.ts";
 import { UserError } from "../errors.ts";
+import { isOpen, takeoversWith } from "../health/takeovers.ts";
 import { BACKUPS, type Gate, type Host, type Reader } from "../host/host.ts";
 import { pingHost } from "../host/ping.ts";
 import { presentedHostKey } from "../host/ssh.ts";
@@ -70,6 +71,9 @@ export async function removeMember(
   phase.ok(`"${cluster.name}", ${votesWords(votes.before)}; ${node} does not answer`);
   const copies = `${BACKUPS}/remove-${node}-${new Date().toISOString().replace(/[:.]/g, "-")}`;
   const plan = planRemoval(facts, { copies, votes, plane: options.plane });
+  const unsaved = (await takeoversWith(here, node))
+    .filter((one) => isOpen(one) && one.lost === node)
+    .map(({ guest }) => `What guest ${guest} last wrote on ${node} will not be saved.`);
   const result = {
     node,
     cluster: cluster.name,
@@ -78,7 +82,8 @@ export async function removeMember(
     copies,
     device: facts.device?.name ?? null,
   };
-  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  if (!(await agreed({ ...plan, losses: [...plan.losses, ...unsaved] }, options, ui)))
+    return { outcome: "dry run", ...result };
   const keeper = await keeperOf(staying, facts.reach);
   const holder = { name: own.name, address: own.link0, work: `is removing ${node}` };
   const waiting = ui.progress.phase("Lock", "taking the cluster's join lock");

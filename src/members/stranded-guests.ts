@@ -204,7 +204,7 @@ export function isShared(storage: Section): boolean {
 }
 
 /** All volumes of a storage on a member, asked once. */
-function lister(members: Members): Known["volumes"] {
+export function lister(members: Members): Known["volumes"] {
   const asked = new Map<string, Promise<Volumes>>();
   return (member, storage) => {
     const key = `${member} ${storage}`;

@@ -6,6 +6,7 @@ import { workedRotationMs } from "../forecast/delays.ts";
 import { type ClusterFacts, factsOf, type MemberFacts, type PingCount } from "../health/facts.ts";
 import type { Finding, FindingReport } from "../health/finding.ts";
 import { reportOf } from "../health/finding.ts";
+import { rehearsalWords } from "../health/takeovers.ts";
 import { offOnPurpose, purposeWords, votesOf, whoMayFail } from "../health/votes.ts";
 import { rttFigures } from "../host/ping.ts";
 import { parseCmap } from "../proxmox/corosync.ts";
@@ -154,6 +155,12 @@ export function viewOf(
       .map((finding): FindingReport => reportOf(finding))
       .map((finding) => ({ ...finding, members: [...finding.members] })),
     ...copiesOf(answers),
+    rehearsals: (facts.members.find(({ here }) => here)?.takeovers?.rehearsals ?? []).map((one) => ({
+      node: one.node,
+      time: Math.round(one.atMs / 1000),
+      words: rehearsalWords(one),
+      ok: one.guests.every(({ ok }) => ok),
+    })),
     firstCopies: facts.members.flatMap(({ name: node, firstCopies = [] }) =>
       firstCopies.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
     ),

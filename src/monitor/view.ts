@@ -103,6 +103,8 @@ export const clusterView = z.object({
   firstCopies: z
     .array(z.object({ guest: line, node: member, target: member, words: line, ok: z.boolean() }))
     .default([]),
+  /** The last `tailmox takeover --rehearse` for each member. */
+  rehearsals: z.array(z.object({ node: member, time, words: line, ok: z.boolean() })).default([]),
   /** Guests of which no member knows a backup. */
   notSaved: z.array(guest),
   /** Newest first. */

@@ -28,8 +28,18 @@ export function stuckServices(memory: string, guestList: string, conf: string): 
   });
 }
 
+/** Whether HA's leader takes a host for lost, or has yet to find a place for one of its guests. */
+export function isFencing(memory: string, node: string): boolean {
+  const known = memoryJson.safeParse(parseJson(memory)).data;
+  const states = Object.values(known?.service_status ?? {}).map((one) => one.node === node && one.state);
+  return known?.node_status[node] === "fence" || states.includes("fence") || states.includes("recovery");
+}
+
 const memoryJson = z.object({
-  service_status: z.record(z.string(), z.object({ node: z.string() })).default({}),
+  node_status: z.record(z.string(), z.string()).default({}),
+  service_status: z
+    .record(z.string(), z.object({ node: z.string(), state: z.string().optional() }))
+    .default({}),
 });
 const guestsJson = z.object({ ids: z.record(z.string(), z.object({ node: z.string() })).default({}) });
 

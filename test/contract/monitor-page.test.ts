@@ -78,6 +78,13 @@ describeLab("the page of tailmox monitor", () => {
     await page.close();
   });
 
+  test("the last rehearsal stands with the copies", async () => {
+    told.view = healthy(3);
+    const { page } = await open();
+    await page.getByText(/The loss of home was rehearsed 3 days ago: 2 of 2 guests came up/).waitFor();
+    await page.close();
+  });
+
   test("by keyboard a month is chosen, and shows what happens every evening", async () => {
     told.view = healthy(3);
     const { page } = await open();

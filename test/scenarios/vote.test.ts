@@ -1,17 +1,13 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
-import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import scenario from "../../lab/scenarios/vote.ts";
-import { createAuthKey } from "../../lab/tailnet/auth-key.ts";
-import { loginServer } from "../../lab/tailnet/login-server.ts";
-import { setPolicy } from "../../lab/tailnet/policy.ts";
-import { DEFAULT_POLICY, HEADSCALE_USER } from "../../lab/tailnet/policy-text.ts";
 import { describeLab } from "../lab-only.ts";
 import { cutEachChangeOnce } from "./fault-injection.ts";
 import { expectFirst } from "./findings.ts";
 import { dropPackets, type Fixture, type Said, startFixture } from "./fixture.ts";
+import { allowVotes, logIn, logInWitness } from "./witness.ts";
 
 /** Two members, and a small Debian machine in a third place. */
 describeLab("tailmox vote", () => {
@@ -130,36 +126,3 @@ describeLab("tailmox vote", () => {
     }
   }
 });
-
-/** Under a tag of its own, with root's keys of both members, and a name in their ssh configuration. */
-async function logInWitness(fixture: Fixture): Promise<void> {
-  await allowVotes(fixture);
-  const address = await logIn(fixture, "witness", "tag:vote");
-  for (const host of ["pve1", "pve2"]) {
-    const ownKey = (await fixture.sh(host, "cat /root/.ssh/id_rsa.pub")).trim();
-    await fixture.sh("witness", `mkdir -p /root/.ssh; echo '${ownKey}' >> /root/.ssh/authorized_keys`);
-    await fixture.sh(host, `printf 'Host witness\\n  HostName ${address}\\n' >> /root/.ssh/config`);
-    // The members hear of a new device a moment after its login.
-    await fixture.sh(
-      host,
-      "until ssh -o StrictHostKeyChecking=accept-new root@witness true; do sleep 1; done",
-      60_000,
-    );
-  }
-}
-
-/** Gives its address. */
-async function logIn({ plan, host, sh }: Fixture, name: string, tag: string): Promise<string> {
-  const key = await createAuthKey(plan, { tags: [tag] });
-  await writeHostFile(plan, host(name), "/root/tailnet.key", `${key}\n`, 0o600);
-  const login = `tailscale up --login-server ${loginServer(plan)} --auth-key file:/root/tailnet.key`;
-  return (await sh(name, `${login}; tailscale ip -4`)).trim();
-}
-
-/** What the members may reach of it, besides ssh. */
-async function allowVotes({ plan }: Fixture, ...ports: readonly string[]): Promise<void> {
-  const ip = JSON.stringify(["tcp:22", ...ports]);
-  const grant = `{ "src": ["tag:tailmox"], "dst": ["tag:vote"], "ip": ${ip} },`;
-  const text = DEFAULT_POLICY.replace('"grants": [', `"grants": [\n    ${grant}`);
-  await setPolicy(plan, text.replace('"tagOwners": {', `"tagOwners": { "tag:vote": ["${HEADSCALE_USER}@"],`));
-}

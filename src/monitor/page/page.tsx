@@ -30,6 +30,7 @@ function Page() {
             <Copies
               copies={view.copies}
               firstCopies={view.firstCopies}
+              rehearsals={view.rehearsals}
               notSaved={view.notSaved}
               now={view.time}
             />

@@ -79,9 +79,10 @@ export function Findings({ findings }: { findings: ClusterView["findings"] }) {
 export function Copies({
   copies,
   firstCopies,
+  rehearsals,
   notSaved,
   now,
-}: Pick<ClusterView, "copies" | "firstCopies" | "notSaved"> & { now: number }) {
+}: Pick<ClusterView, "copies" | "firstCopies" | "rehearsals" | "notSaved"> & { now: number }) {
   const rows = copies
     .toSorted((a, b) => Number(a.ok) - Number(b.ok) || Number(a.guest) - Number(b.guest))
     .map(({ guest, name, node, kind, place, time, ok }) => (
@@ -123,6 +124,12 @@ export function Copies({
       {firstCopies.map(({ guest, node, target, words, ok }) => (
         <p key={`${guest} ${target}`}>
           <Sign level={ok ? "advice" : "danger"} /> First copy of {guest} from {node} to {target}: {words}.
+        </p>
+      ))}
+      {rehearsals.map(({ node, time, words, ok }) => (
+        <p key={node}>
+          <Sign level={ok ? "good" : "danger"} /> The loss of {node} was rehearsed{" "}
+          <Ago time={time} now={now} />: {words}.
         </p>
       ))}
       {notSaved.length > 0 && (

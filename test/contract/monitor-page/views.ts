@@ -55,6 +55,14 @@ export function healthy(count: number): ClusterView {
     firstCopies: [
       { guest: "102", node: "home", target: "parents", words: "41 % of 32 GB, needs about 5 h", ok: true },
     ],
+    rehearsals: [
+      {
+        node: "home",
+        time: NOW - 3 * DAY,
+        words: "2 of 2 guests came up, each within 41 s, with data up to 14 min old",
+        ok: true,
+      },
+    ],
     notSaved: [{ guest: "102", name: "homeassistant", node: "home" }],
     events: [
       { time: NOW - 12 * DAY, level: "good", text: "parents is back; all members are there" },

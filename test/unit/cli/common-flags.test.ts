@@ -14,6 +14,8 @@ const CHANGING = [
   "spare",
   "remove",
   "copy",
+  "move",
+  "takeover",
   "leave",
   "recover",
   "doctor",

@@ -1,0 +1,186 @@
+import { z } from "zod";
+import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { envelope } from "../cli/report-error.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
+import { readClusterFiles } from "../copies/facts.ts";
+import { serviceJournal } from "../copies/unit.ts";
+import { UserError } from "../errors.ts";
+import { guestWords, longTime, wrap } from "../format.ts";
+import { nameOf, rehearsalWords } from "../health/takeovers.ts";
+import { closedGate, type Host, openGate } from "../host/host.ts";
+import { noJournal, plain } from "../host/log.ts";
+import { applySteps } from "../steps/step.ts";
+import { findKept, listLines, planDelete, planShow, type Shown, shownLines } from "../takeover/kept.ts";
+import { readRecords } from "../takeover/records.ts";
+import { rehearse } from "../takeover/rehearse.ts";
+import { serve } from "../takeover/service.ts";
+import { type TakeoverOptions, type TakeoverResult, takeOver } from "../takeover/takeover.ts";
+import { agreed, type Ui } from "../ui.ts";
+import { guestNumbers, typedCommand } from "./copy.ts";
+import { ownHost } from "./tune-plan.ts";
+
+const RISKS = ["alone", "alive", "memory"] as const;
+
+const takeoverFlags = {
+  all: ["--all", "also the guests that do not start at boot"],
+  acceptRisks: [
+    "--accept-risk <RISK...>",
+    "alone: somebody has seen that NODE is off; alive: although it seems to run; memory: although too little is free",
+    z.array(z.enum(RISKS, `one of: ${RISKS.join(", ")}`)).default([]),
+  ],
+  rehearse: ["--rehearse", "start clones without network instead, and delete them"],
+  wait: [
+    "--wait <SECONDS>",
+    "with --rehearse: how long a guest may boot (default: 180)",
+    z.coerce.number().int().min(1).max(3_600).optional(),
+  ],
+  kept: ["--kept <GUEST>", "show what a guest wrote after its last copy", z.string().min(1).optional()],
+  delete: ["--delete", "with --kept: delete it"],
+  service: ["--service", ""],
+  ...changeFlags,
+} as const satisfies Flags;
+type TakeoverFlags = Given<typeof takeoverFlags>;
+
+export const takeoverCommand = defineCommand({
+  name: "takeover",
+  summary: "Start the guests of a lost member from their copies.",
+  args: "[NODE] [GUEST...]",
+  flags: takeoverFlags,
+  help: `Takes the guests that start at boot, or those that you name. When NODE is back,
+what they wrote there after their last copy is saved; Proxmox would delete it.
+Run it also when HA has moved the guests. Alone, it lists what is kept.
+More: tailmox help takeover
+
+Examples:
+  tailmox takeover pve1 --rehearse
+  tailmox takeover pve1
+  tailmox takeover pve1 104 --accept-risk alone
+      of two members without a third vote, one is off
+  tailmox takeover --kept 104
+  tailmox takeover --kept 104 --delete`,
+  async run(flags, args) {
+    assertUsage(flags, args);
+    assertRoot();
+    if (flags.service) await serve(await ownHost(openGate(serviceJournal), noJournal));
+    else if (args.length === 0 && flags.kept === undefined) await list(flags);
+    else return changeHere("tailmox takeover", flags, (place) => act(flags, args, place));
+    return 0;
+  },
+});
+
+function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
+  const rules = [
+    [flags.delete && !flags.kept, "--delete needs --kept"],
+    [flags.wait && !flags.rehearse, "--wait needs --rehearse"],
+    [flags.kept && (args.length > 0 || flags.all || flags.rehearse), "--kept takes one guest, and no host"],
+    [
+      args.length === 0 && (flags.all || flags.rehearse || flags.acceptRisks.length > 0),
+      "name the host that is lost",
+    ],
+    [flags.all && args.length > 1, "name guests or give --all, not both"],
+  ] as const;
+  const broken = rules.find(([isSo]) => isSo);
+  if (!broken) return;
+  throw new UserError("E_USAGE", broken[1], {
+    likely: "the usual form is: tailmox takeover pve1",
+    fix: "tailmox takeover --help",
+  });
+}
+
+async function list(flags: TakeoverFlags): Promise<void> {
+  const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
+  const [cluster, { takeovers, rehearsals }] = await Promise.all([readClusterFiles(here), readRecords(here)]);
+  const tried = rehearsals.flatMap((one) =>
+    wrap(
+      `Rehearsal for ${one.node}, ${longTime(Date.now() - one.atMs)} ago: ${rehearsalWords(one)}.`,
+      "",
+      "  ",
+    ),
+  );
+  const result = { takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })), rehearsals };
+  console.log(
+    flags.json ? envelope({ ok: true, result }) : [...listLines(takeovers, cluster), ...tried].join("\n"),
+  );
+}
+
+const DRY_RUN: Done = {
+  outcome: "dry run",
+  result: { outcome: "dry run" },
+  lines: ["", "Dry run: nothing was changed."],
+};
+
+async function act(
+  flags: TakeoverFlags,
+  [node = "", ...named]: readonly string[],
+  place: CommandContext,
+): Promise<Done> {
+  const ui = { ...place, progress: place.screen };
+  const here = await ownHost(place.gate, place.journal);
+  const options = { ...flags, node, guests: guestNumbers(named), command: typedCommand() };
+  if (flags.kept !== undefined) return onKept(here, flags.kept, flags, ui);
+  if (flags.rehearse) return onRehearsal(here, { ...options, waitMs: (flags.wait ?? 180) * 1000 }, ui);
+  const result = await takeOver(here, options, ui);
+  if (result.outcome === "dry run") return { ...DRY_RUN, result };
+  const fix = `restore it from a backup; or mend that, in /etc/pve/nodes/${node} if need be, and run this again`;
+  return {
+    outcome: result.outcome,
+    result,
+    lines: ["", ...closing(result)],
+    failure: notRunning(result.left, fix),
+  };
+}
+
+function closing({ outcome, node, alone, guests }: TakeoverResult): string[] {
+  if (outcome === "nothing to do") return ["No guest was taken over."];
+  return [
+    `When ${node} is back, what the guests last wrote there is saved. Until then, do not enable or delete their replication jobs.`,
+    ...(alone ? ["A reboot here ends the quorum: then run this again."] : []),
+    `Progress: tailmox takeover`,
+    ...(guests.length > 0
+      ? [
+          `Home again: tailmox move ${guests
+            .map(({ guest }) => guest)
+            .sort()
+            .join(" ")} ${node}`,
+        ]
+      : []),
+  ].flatMap((line) => wrap(line, "", ""));
+}
+
+function notRunning(left: TakeoverResult["left"], fix: string): UserError | undefined {
+  if (left.length === 0) return undefined;
+  return new UserError("E_GUEST_FAILED", `${guestWords(left.map(({ guest }) => guest))} did not come up`, {
+    likely: left.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
+    fix,
+  });
+}
+
+async function onRehearsal(here: Host, options: TakeoverOptions & { waitMs: number }, ui: Ui): Promise<Done> {
+  const rehearsal = await rehearse(await readClusterFiles(here), options, ui);
+  if (!rehearsal) return DRY_RUN;
+  const failed = rehearsal.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
+  const outcome = rehearsal.guests.length > 0 ? "rehearsed" : "nothing to do";
+  return {
+    outcome,
+    result: { outcome, ...rehearsal },
+    lines: ["", outcome === "rehearsed" ? `${rehearsalWords(rehearsal)}.` : "No guest was tried."],
+    failure: notRunning(failed, "mend that, and rehearse again; tailmox copy shows which guests have a copy"),
+  };
+}
+
+async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): Promise<Done> {
+  const cluster = await readClusterFiles(here);
+  const takeover = findKept((await readRecords(here)).takeovers, word);
+  const volumes: Shown[] = [];
+  const plan = flags.delete ? planDelete(cluster, takeover) : planShow(cluster, takeover, volumes);
+  if (!(await agreed({ ...plan, command: typedCommand() }, flags, ui))) return DRY_RUN;
+  await applySteps(here, plan.steps, ui.progress);
+  const outcome = flags.delete ? "deleted" : "shown";
+  const lines = [
+    "",
+    ...shownLines(volumes).map(plain),
+    "",
+    `Copy what you need; then: tailmox takeover --kept ${word} --delete`,
+  ];
+  return { outcome, result: { outcome, name: nameOf(takeover), volumes }, lines: flags.delete ? [] : lines };
+}

@@ -1,0 +1,177 @@
+import { basename } from "node:path/posix";
+import { type ClusterFiles, reach } from "../copies/facts.ts";
+import { change, failure, readDatasets } from "../copies/zfs.ts";
+import { UserError } from "../errors.ts";
+import { size } from "../format.ts";
+import { isOpen, keptWords, nameOf, type Takeover } from "../health/takeovers.ts";
+import type { Plan, Step } from "../steps/step.ts";
+import { setOrigins } from "./pins.ts";
+import { holdersOf, note } from "./records.ts";
+
+/** What `tailmox takeover` alone prints. */
+export function listLines(takeovers: readonly Takeover[], { homes }: Pick<ClusterFiles, "homes">): string[] {
+  if (takeovers.length === 0) return ["No takeover is under way, and nothing is kept."];
+  const stateOf = (one: Takeover) => {
+    if (one.trouble) return `stalled: ${one.trouble}`;
+    if (isOpen(one))
+      return one.stage === "away" ? `waits for ${one.lost}` : `is being saved from ${one.lost}`;
+    return `${keptWords(one)} are kept (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
+  };
+  const done = takeovers.filter((one) => !isOpen(one));
+  const abroad = Map.groupBy(
+    done.filter(({ guest, lost }) => (homes.get(guest) ?? lost) !== lost),
+    ({ lost }) => lost,
+  );
+  return [
+    ...takeovers.map((one) => `  ${nameOf(one)}  ${stateOf(one)}`),
+    ...done.slice(0, 1).flatMap(({ guest }) => ["", `Look: tailmox takeover --kept ${guest}`]),
+    ...[...abroad].map(
+      ([lost, own]) => `Home: tailmox move ${[...new Set(own.map(({ guest }) => guest))].join(" ")} ${lost}`,
+    ),
+  ];
+}
+
+/** By its name, or by its guest where that has only one. Throws E_NOT_KEPT. */
+export function findKept(takeovers: readonly Takeover[], word: string): Takeover {
+  const named = takeovers.filter((one) => one.guest === word || nameOf(one) === word);
+  const [first, ...more] = named.filter((one) => !isOpen(one));
+  if (first && more.length === 0) return first;
+  if (first) {
+    throw new UserError("E_NOT_KEPT", `guest ${word} was taken over ${more.length + 1} times`, {
+      likely: "what is kept of each has its own name",
+      fix: `give --kept one of: ${[first, ...more].map(nameOf).join(", ")}`,
+    });
+  }
+  throw new UserError("E_NOT_KEPT", `nothing is kept of "${word}"${named.length > 0 ? " yet" : ""}`, {
+    likely: named[0]
+      ? `it is still on ${named[0].lost}`
+      : "it wrote nothing after its last copy, or was never taken over",
+    fix: "tailmox takeover lists all",
+  });
+}
+
+const MOUNTS = "/mnt/tailmox";
+
+/**
+ * Words after it: dataset, folder, a time. Prints "at FOLDER" for each file system, and "file PATH" for what has changed
+ * since then. A volume is writable only while journals are replayed; its snapshot keeps it as it was.
+ */
+const SHOW = `set -e
+list() { ls "$1" >/dev/null; echo "at $1"; find "$1" -xdev -type f -newerct "@$since" -printf 'file %p\\n' | head -n 10000; }
+since=$3
+mounted=$(zfs get -Ho value mounted "$1")
+if [ "$mounted" != - ]; then
+  zfs set readonly=on setuid=off devices=off "$1"
+  [ "$mounted" = yes ] || zfs mount "$1"
+  list "$(zfs get -Ho value mountpoint "$1")"
+  exit
+fi
+trap 'zfs set readonly=on "$1"' EXIT
+zfs set readonly=off "$1"
+mkdir -p -m 700 "\${2%/*}"
+for device in "/dev/zvol/$1" "/dev/zvol/$1"-part*; do
+  folder=$2\${device#"/dev/zvol/$1"}
+  type=$(blkid -p -o value -s TYPE "$device") || continue
+  case $type in ext[234] | xfs | btrfs | vfat | exfat) ;; ntfs) type=ntfs3 ;; *) continue ;; esac
+  mkdir -p "$folder"
+  if mountpoint -q "$folder" || mount -t "$type" -o ro,nosuid,nodev,noexec "$device" "$folder"; then list "$folder"; else rmdir "$folder"; fi
+done`;
+
+const UNMOUNT = `for folder in "$1" "$1"-part*; do
+  if mountpoint -q "$folder"; then umount "$folder" || exit; fi
+  [ ! -d "$folder" ] || rmdir "$folder" || exit
+done`;
+
+/** A volume that is kept, as `--json` has it. */
+export interface Shown {
+  readonly node: string;
+  readonly dataset: string;
+  readonly folders: readonly string[];
+  /** At most 10,000 of each folder. */
+  readonly changed: readonly string[];
+}
+
+/** Its step fills `shown`. */
+export function planShow(cluster: ClusterFiles, takeover: Takeover, shown: Shown[]): Plan {
+  const step: Step = {
+    name: "mount",
+    title: `mount read-only, and look for changed files: ${volumeWords(takeover)}`,
+    usually: "usually under 1 min",
+    check: async () => false,
+    do: async (here) => {
+      for (const { node, dataset } of takeover.kept) {
+        const host = await reach(cluster, node);
+        const words = [
+          dataset,
+          `${MOUNTS}/${basename(dataset)}`,
+          String(Math.floor(takeover.copiedMs / 1000)),
+        ];
+        const result = await host.change({ what: `mount ${dataset}`, undo: "umount" }, (writer) =>
+          writer.run(["sh", "-c", SHOW, "tailmox", ...words], { timeoutMs: 1_800_000 }),
+        );
+        if (result.exitCode !== 0) throw failure(node, ["mounting", dataset], result);
+        const after = (word: string) =>
+          result.stdout
+            .split("\n")
+            .flatMap((line) => (line.startsWith(word) ? [line.slice(word.length)] : []));
+        shown.push({ node, dataset, folders: after("at "), changed: after("file ") });
+      }
+      await note(here, [takeover], { stage: "shown" });
+      return `${shown.flatMap(({ folders }) => folders).length} mounted`;
+    },
+  };
+  const losses = [
+    "The host's kernel then reads the guest's file systems: do this only with a guest that you trust.",
+  ];
+  return { title: `Plan: show ${keptWords(takeover)}`, steps: [step], losses };
+}
+
+const MOST_FILES = 30;
+
+export function shownLines(shown: readonly Shown[]): string[] {
+  const mounted = shown.flatMap(({ node, folders, changed }) =>
+    folders.flatMap((folder) => {
+      const own = changed.filter((path) => path.startsWith(`${folder}/`));
+      return [
+        `On ${node}: ${folder}`,
+        ...own.slice(0, MOST_FILES).map((path) => `  ${path.slice(folder.length + 1)}`),
+        ...(own.length === 0 ? ["  no file is newer than the copy"] : []),
+        ...(own.length > MOST_FILES ? [`  and ${own.length - MOST_FILES} more: --json`] : []),
+      ];
+    }),
+  );
+  const disks = shown.filter(({ dataset }) => !dataset.includes("-subvol-"));
+  if (disks.length === 0) return mounted;
+  return [
+    ...mounted,
+    "To read what is not mounted, such as LVM or LUKS, attach to a VM with ro=1:",
+    ...disks.map(({ node, dataset }) => `  on ${node}: /dev/zvol/${dataset}`),
+  ];
+}
+
+export function planDelete(cluster: ClusterFiles, takeover: Takeover): Plan {
+  const step: Step = {
+    name: "delete",
+    title: `delete ${volumeWords(takeover)}`,
+    usually: "usually 3 s",
+    check: async () => false,
+    do: async (here) => {
+      const holders = await Promise.all(holdersOf(cluster, takeover).map((name) => reach(cluster, name)));
+      for (const { node, dataset } of takeover.kept.filter(({ node }) => cluster.members.has(node))) {
+        const host = await reach(cluster, node);
+        await change(host, ["sh", "-c", UNMOUNT, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
+        if ((await readDatasets(host, [dataset])).has(dataset))
+          await change(host, ["zfs", "destroy", "-r", dataset]);
+      }
+      for (const host of holders) await setOrigins(host, takeover, "release");
+      await note(here, [takeover]);
+      return "deleted";
+    },
+  };
+  const losses = [`!! ${keptWords(takeover)} are gone for good. The guest itself stays as it is.`];
+  return { title: `Plan: delete ${nameOf(takeover)}`, steps: [step], losses };
+}
+
+function volumeWords({ kept }: Takeover): string {
+  return kept.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`).join(", ");
+}

@@ -1,0 +1,230 @@
+import { between, rateWords } from "../bandwidth/lines.ts";
+import { readLines } from "../bandwidth/members.ts";
+import { isOn } from "../cluster/section-file.ts";
+import { commonSnapshot, writtenSince } from "../copies/compare.ts";
+import { addressOf, type ClusterFiles, reach } from "../copies/facts.ts";
+import { findCopies, type Planned } from "../copies/plan.ts";
+import { UserError } from "../errors.ts";
+import { longTime, size } from "../format.ts";
+import { sendingMs } from "../health/first-copies.ts";
+import { isOpen, nameOf, targetOf } from "../health/takeovers.ts";
+import type { Host, Reader } from "../host/host.ts";
+import { isShared } from "../members/stranded-guests.ts";
+import { byBootOrder, type GuestSetup, isRunning, isSet, readSetup } from "./guest.ts";
+import { type Left, obstacle, type Room, readRoom } from "./places.ts";
+import { jobsOf, readRecords } from "./records.ts";
+
+export interface MoveRequest {
+  readonly guests: readonly string[] | "all";
+  /** With "all": only the guests of this member. */
+  readonly from: string | undefined;
+  readonly target: string;
+  readonly limitMbit: number | undefined;
+  readonly restart: boolean;
+  readonly overcommit: boolean;
+}
+
+export interface Move {
+  readonly guest: GuestSetup;
+  readonly source: Host;
+  readonly target: Host;
+  readonly way: "off" | "live" | "restart";
+  /** How it goes, and for how long it is away. */
+  readonly words: string;
+  /** What has to be sent first; undefined where it has no disk of its host's own. */
+  readonly firstCopies: readonly Planned[] | undefined;
+}
+
+/** Changes nothing. Throws E_MOVE and the E_COPY_ errors; with "all" such guests are left. */
+export async function findMoves(
+  cluster: ClusterFiles,
+  request: MoveRequest,
+): Promise<{ moves: Move[]; left: Left[] }> {
+  const { guests, from } = request;
+  for (const name of [request.target, from ?? request.target]) addressOf(cluster, name);
+  const named = await Promise.all(
+    [...new Set(guests === "all" ? cluster.homes.keys() : guests)].map((id) => readSetup(cluster, id)),
+  );
+  const wanted = named
+    .filter(({ home }) => home !== request.target && home === (from ?? home))
+    .filter((guest) => guests !== "all" || !isSet(guest, "template"))
+    .sort(byBootOrder);
+  const target = await reach(cluster, request.target);
+  const room = { ...(await readRoom(target, wanted)) };
+  const moves: Move[] = [];
+  const left: Left[] = [];
+  for (const guest of wanted) {
+    try {
+      const move = await findMove(cluster, guest, target, room, request);
+      if (move.way !== "off") room.freeBytes -= guest.memoryBytes;
+      moves.push(move);
+    } catch (error) {
+      if (guests !== "all" || !(error instanceof UserError) || error.code === "E_BANDWIDTH_UNKNOWN")
+        throw error;
+      left.push({ guest, why: error.code === "E_MOVE" ? error.likely : error.message });
+    }
+  }
+  return { moves, left };
+}
+
+async function findMove(
+  cluster: ClusterFiles,
+  guest: GuestSetup,
+  target: Host,
+  room: Room,
+  request: MoveRequest,
+): Promise<Move> {
+  const { limitMbit, restart, overcommit } = request;
+  await assertMayMove(cluster, guest, target.name);
+  const source = await reach(cluster, guest.home);
+  const [runs, lines, from, to] = await Promise.all([
+    isRunning(source, guest),
+    readLines(source),
+    readMachine(source),
+    readMachine(target),
+  ]);
+  const why = obstacle(guest, overcommit || !runs ? { ...room, freeBytes: guest.memoryBytes } : room);
+  if (why !== undefined) throw refusal(guest, why, `mend that on ${target.name}, or change the guest`);
+  const needsCopy = guest.disks.some(({ isShared }) => !isShared);
+  const found = needsCopy
+    ? await findCopies(cluster, { guests: [guest.id], target: target.name, limitMbit })
+    : undefined;
+  const facts = [...(found?.whole ?? []), ...(found?.planned.map((one) => one.facts) ?? [])].find(
+    (one) => one.guest.id === guest.id,
+  );
+  const unsent = guest.disks.find(
+    (disk) => !disk.isShared && !facts?.guest.volumes.some(({ dataset }) => dataset === disk.dataset),
+  );
+  if (unsent)
+    throw refusal(
+      guest,
+      `${unsent.volid} is not replicated`,
+      `have it replicated; or send it whole: ${guest.tool} migrate`,
+    );
+  if (found?.planned.length === 0 && facts?.job && isOn(facts.job, "disable"))
+    throw refusal(
+      guest,
+      `job ${facts.job.id} is disabled`,
+      `if ${target.name} has nothing but a copy: pvesr enable ${facts.job.id}`,
+    );
+
+  await assertHasOrigins(cluster, guest, room);
+
+  const rates = [limitMbit ?? [], between(source.name, target.name, lines) ?? []].flat();
+  const mbit = rates.length > 0 ? Math.min(...rates) : undefined;
+  const bytes = (facts?.guest.volumes ?? []).reduce((sum, { dataset }) => {
+    const here = facts?.onSource.get(dataset);
+    return sum + (here ? writtenSince(here, commonSnapshot(here, facts?.onTarget.get(dataset))) : 0);
+  }, 0);
+  const first =
+    bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
+  const move = { guest, source, target, firstCopies: found?.planned };
+  if (!runs) return { ...move, way: "off", words: `${first}move it; it stays off` };
+  const notLive = restart ? "you asked for that" : whyNotLive(guest, mbit, from, to);
+  if (notLive === undefined)
+    return { ...move, way: "live", words: `${first}migrate it live: away for a few seconds` };
+  return {
+    ...move,
+    way: "restart",
+    words: `${first}restart it there, since ${notLive}: away for about 1 min, plus its shutdown and boot`,
+  };
+}
+
+/** What would overwrite data, or fail only once the guest is off. */
+async function assertMayMove(cluster: ClusterFiles, guest: GuestSetup, target: string): Promise<void> {
+  const { id, tool, settings, home, ha } = guest;
+  const open = (await readRecords(cluster.here)).takeovers.find((one) => one.guest === id && isOpen(one));
+  if (open && (open.lost === target || open.stage !== "away"))
+    throw refusal(
+      guest,
+      `what it last wrote on ${open.lost} is not saved yet`,
+      "wait until tailmox takeover says so",
+    );
+  if (jobsOf(cluster, id).some((job) => targetOf(job, home) !== targetOf(job, undefined)))
+    throw refusal(
+      guest,
+      `it has only just come to ${home}`,
+      `if ${target} was lost: tailmox takeover ${target}; else wait a minute`,
+    );
+  if (settings.has("lock"))
+    throw refusal(
+      guest,
+      `it is locked (${settings.get("lock")})`,
+      `wait for that task; if there is none: ${tool} unlock ${id}`,
+    );
+  if (ha !== undefined && isLinkedClone(guest))
+    throw refusal(
+      guest,
+      "HA cannot move a linked clone",
+      `for the move: ha-manager set ${id} --state ignored`,
+    );
+  for (const [slot, value] of settings) {
+    const storage = /^(?:file=)?([\w.-]+):iso\//.exec(value)?.[1];
+    if (cluster.storages.some((one) => one.id === storage && !isShared(one)))
+      throw refusal(
+        guest,
+        `the CD in ${slot} is a file of ${home}`,
+        `on ${home}: qm set ${id} --${slot} none,media=cdrom`,
+      );
+  }
+}
+
+/** Else replication from there to the member with what is kept would fail. */
+async function assertHasOrigins({ here }: ClusterFiles, guest: GuestSetup, room: Room): Promise<void> {
+  const guids = [...room.datasets.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
+  const needy = (await readRecords(here)).takeovers.find(
+    (one) => one.guest === guest.id && one.kept.some(({ origin }) => origin && !guids.includes(origin)),
+  );
+  if (!needy) return;
+  throw refusal(
+    guest,
+    `what is kept of its takeover needs a snapshot that ${room.name} lacks`,
+    `once you have what you need of it: tailmox takeover --kept ${nameOf(needy)} --delete`,
+  );
+}
+
+export function isLinkedClone({ disks }: GuestSetup): boolean {
+  return disks.some(({ volid, dataset }) => dataset !== undefined && volid.includes("/"));
+}
+
+interface Machine {
+  readonly processor: string;
+  /** Of Proxmox VE, such as "9.2". */
+  readonly release: string;
+}
+
+async function readMachine(host: Reader): Promise<Machine> {
+  const [cpus, { stdout }] = await Promise.all([
+    host.run(["grep", "-E", "-m1", "^model name", "/proc/cpuinfo"]),
+    host.run(["dpkg-query", "-W", "pve-manager"]),
+  ]);
+  return { processor: cpus.stdout, release: /\t(\d+\.\d+)/.exec(stdout)?.[1] ?? "" };
+}
+
+/** Memory that takes longer changes faster than it is sent, and Proxmox then pauses the guest for ever longer. */
+const LONGEST_LIVE_MS = 5 * 60_000;
+
+export function whyNotLive(
+  guest: GuestSetup,
+  mbit: number | undefined,
+  from: Machine,
+  to: Machine,
+): string | undefined {
+  const { tool, settings, memoryBytes } = guest;
+  if (tool === "pct") return "containers cannot move while they run";
+  if (isLinkedClone(guest)) return "Proxmox does not migrate linked clones";
+  if (
+    [...settings].some(([key, value]) => /^(?:hostpci|usb|virtiofs)\d/.test(key) && !value.includes("spice"))
+  )
+    return "it uses a device of its host";
+  if (/\b(?:host|max)\b/.test(settings.get("cpu") ?? "") && from.processor !== to.processor)
+    return "the processors differ";
+  if (to.release.localeCompare(from.release, "en", { numeric: true }) < 0) return "Proxmox VE is older there";
+  if (mbit === undefined) return "the line's rate is not known (--rate)";
+  const ms = sendingMs(memoryBytes, mbit);
+  return ms > LONGEST_LIVE_MS ? `its memory would take ${longTime(ms)} at ${rateWords(mbit)}` : undefined;
+}
+
+function refusal({ title }: GuestSetup, likely: string, fix: string): UserError {
+  return new UserError("E_MOVE", `${title} cannot move`, { likely, fix });
+}

@@ -1,0 +1,164 @@
+import { basename, dirname } from "node:path/posix";
+import { type Section, setting } from "../cluster/section-file.ts";
+import { commonSnapshot, missingStreams, writtenSince } from "../copies/compare.ts";
+import type { Member } from "../copies/facts.ts";
+import { feed, outputOf, paced } from "../copies/pipe.ts";
+import { assertRoom } from "../copies/refusals.ts";
+import { dropPart } from "../copies/snapshots.ts";
+import {
+  change,
+  type Dataset,
+  endReceiver,
+  readDatasets,
+  receiver,
+  type Snapshot,
+  streamSize,
+} from "../copies/zfs.ts";
+import { nameOf, type Takeover } from "../health/takeovers.ts";
+import type { Host, Reader } from "../host/host.ts";
+import { isPin, isPinned, readKept, readVolumes } from "./pins.ts";
+import { runTime } from "./places.ts";
+
+/** The end of its journal before this boot; else the time of the takeover. */
+export async function lastSignOfLife(lost: Reader, { copiedMs, takenMs }: Takeover): Promise<number> {
+  const { stdout } = await lost.run([
+    "journalctl",
+    "--no-pager",
+    "-q",
+    "-b",
+    "-1",
+    "-n",
+    "1",
+    "-o",
+    "short-unix",
+  ]);
+  const ms = Number.parseInt(stdout, 10) * 1000;
+  return ms >= copiedMs ? ms : takenMs;
+}
+
+/** Beside the volume, so that it is encrypted like it, under a name that Proxmox does not see. */
+function keptName(takeover: Takeover, dataset: string): string {
+  return `${dirname(dataset)}/kept-${nameOf(takeover)}-${basename(dataset)}`;
+}
+
+const isOfJob = ({ name }: Snapshot) => name.startsWith("__replicate_");
+
+/** Takes one step towards having all that the guest's home lacks out of the jobs' way. False where none is left. */
+export async function saveMore(
+  lost: Member,
+  home: Member | undefined,
+  takeover: Takeover,
+  jobs: readonly Section[],
+): Promise<boolean> {
+  const [old, live, kept] = await Promise.all([
+    readVolumes(lost, takeover),
+    home && readVolumes(home, takeover),
+    home && readKept(home, takeover),
+  ]);
+  let didMore = false;
+  for (const volume of old.values()) {
+    const running = live?.get(volume.name);
+    const name = keptName(takeover, volume.name);
+    const base = running && commonSnapshot(running, volume);
+    if (!home || !base) {
+      // A job would delete it as stale, or fail at it.
+      const isInTheWay = volume.snapshots.some(isOfJob) || (running && !isCloudInit(volume));
+      if (isInTheWay) await change(lost, ["zfs", "rename", volume.name, name]);
+      continue;
+    }
+    if (!isPinned(volume)) return true;
+    if (writtenSince(volume, base) === 0) continue;
+    const clone = kept?.get(name);
+    const hasBegun = clone !== undefined && clone.snapshots.length > 0;
+    const stream = nextStream(volume, hasBegun ? clone : running);
+    if (!stream) continue;
+    const origin = hasBegun ? [] : ["-o", `origin=${volume.name}@${base.name}`];
+    await send({ lost, home, name, origin, words: stream.words, jobs });
+    didMore = true;
+  }
+  return didMore;
+}
+
+/** Snapshots that were taken after the last copy come along: one may have what was deleted later. */
+export function nextStream(volume: Dataset, arrived: Dataset) {
+  if (writtenSince(volume, commonSnapshot(volume, arrived)) === 0) return undefined;
+  return missingStreams(volume, arrived, (one) => !isOfJob(one))[0];
+}
+
+interface Transfer {
+  readonly lost: Member;
+  readonly home: Member;
+  readonly name: string;
+  /** For `zfs recv` and for `zfs send`. */
+  readonly origin: readonly string[];
+  readonly words: readonly string[];
+  readonly jobs: readonly Section[];
+}
+
+/** A stream that hangs is given up after this, and one that is only long resumes. */
+const STREAM_MS = 30 * 60_000;
+
+/** No faster than the guest's jobs may. */
+async function send({ lost, home, name, origin, words: whole, jobs }: Transfer): Promise<void> {
+  await endReceiver(home, name);
+  const there = await readDatasets(home, [name]);
+  const token = there.get(name)?.token;
+  const words = token === undefined ? whole : ["-t", token];
+  const bytes = await streamSize(lost, words);
+  if (bytes === undefined) return dropPart(home, there.get(name));
+  assertRoom(home.name, there, [{ dataset: name, bytes }]);
+  const rates = jobs.flatMap((job) => Number(setting(job, "rate")) * 8 || []);
+  const signal = AbortSignal.timeout(STREAM_MS);
+  const output = outputOf({ host: lost.name, piped: lost.piped, signal, argv: ["zfs", "send", ...words] });
+  const input = paced(output, rates.length > 0 ? Math.min(...rates) : undefined, () => undefined);
+  const argv = receiver(name, [...(token === undefined ? origin : []), "-o", "readonly=on"]);
+  await home
+    .change({ what: `receive ${name}`, undo: "tailmox takeover --kept" }, () =>
+      feed({ host: home.name, piped: home.piped, signal, argv }, input),
+    )
+    .catch((error: unknown) => {
+      if (!signal.aborted) throw error;
+    });
+}
+
+export async function keptVolumes(hosts: readonly Reader[], takeover: Takeover): Promise<Takeover["kept"]> {
+  const found = hosts.map(async (host) => {
+    const [kept, volumes] = await Promise.all([readKept(host, takeover), readVolumes(host, takeover)]);
+    return [...kept.values()].map(({ name, used, origin = "" }) => {
+      const [volume = "", snapshot] = origin.split("@");
+      const guid = volumes.get(volume)?.snapshots.find((one) => one.name === snapshot)?.guid;
+      return { node: host.name, dataset: name, bytes: used, origin: guid };
+    });
+  });
+  return (await Promise.all(found)).flat();
+}
+
+/**
+ * Rolls the lost host's volumes back, as the job would, once all is saved. Gives the time of the job's newest snapshot
+ * that all of them share with the guest's home; 0 where there is none.
+ */
+export async function makeCopyAgain(
+  lost: Host,
+  home: Host,
+  takeover: Takeover,
+  job: string,
+): Promise<number> {
+  const [old, live] = await Promise.all([readVolumes(lost, takeover), readVolumes(home, takeover)]);
+  const runs: number[][] = [];
+  for (const volume of old.values()) {
+    const running = live.get(volume.name);
+    if (running && isCloudInit(volume)) await change(lost, ["zfs", "destroy", "-r", volume.name]);
+    const base = commonSnapshot(volume, running);
+    if (!base) continue;
+    if (volume.snapshots.some(isPin))
+      await change(lost, ["zfs", "rollback", "-r", `${volume.name}@${base.name}`]);
+    const shared = volume.snapshots.filter(({ guid }) => running?.snapshots.some((one) => one.guid === guid));
+    runs.push(shared.filter(({ name }) => name.startsWith(`__replicate_${job}_`)).map(runTime));
+  }
+  return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
+}
+
+/** Proxmox makes it anew at each start, and refuses to migrate a guest to a host that has an old one. */
+function isCloudInit({ name }: Dataset): boolean {
+  return /\/vm-\d+-cloudinit$/.test(name);
+}

@@ -1,0 +1,224 @@
+import { isOn } from "../cluster/section-file.ts";
+import { type ClusterFiles, reach, readClusterFiles } from "../copies/facts.ts";
+import { programSteps } from "../copies/plan.ts";
+import { startService, stopService } from "../copies/unit.ts";
+import { change } from "../copies/zfs.ts";
+import { reasonOf, UserError } from "../errors.ts";
+import { guestWords } from "../format.ts";
+import { isOpen, type Takeover } from "../health/takeovers.ts";
+import type { Host } from "../host/host.ts";
+import { syncDisk } from "../steps/publish-address.ts";
+import type { Step } from "../steps/step.ts";
+import type { Found } from "./find.ts";
+import {
+  byBootOrder,
+  type GuestSetup,
+  handTo,
+  hasArrived,
+  isRunning,
+  order,
+  readSetup,
+  startupOf,
+} from "./guest.ts";
+import { pin } from "./pins.ts";
+import { missingCds, type Placed, readRoom } from "./places.ts";
+import { editRecords, jobsOf, note, readRecords, switchJobs } from "./records.ts";
+import { isOnline, SERVICE } from "./service.ts";
+
+/** In this order nothing is lost wherever the run ends: no guest moves before its jobs are held and the service waits. */
+export async function takeoverSteps(
+  cluster: ClusterFiles,
+  living: readonly Host[],
+  node: string,
+  found: Found,
+): Promise<Step[]> {
+  const { placed, byHa, earlier } = found;
+  const unstarted = earlier.filter(
+    ({ guest, mustStart }) => mustStart && (cluster.homes.get(guest) ?? node) !== node,
+  );
+  const toStart = [...unstarted.map(({ guest }) => guest), ...placed.map(({ guest }) => guest.id)];
+  return [
+    ...(await programSteps(cluster.here)),
+    holdJobs(living, node, found),
+    ...(placed.length > 0 ? [moveGuests(cluster, node, placed)] : []),
+    ...(toStart.length + byHa.length > 0
+      ? [secureCopies(living, node, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
+      : []),
+    ...(toStart.length > 0 ? [startGuests(toStart)] : []),
+  ];
+}
+
+const always = async () => false;
+
+function holdJobs(living: readonly Host[], node: string, found: Found): Step {
+  return {
+    name: "replication",
+    title: `disable the guests' replication, until what they last wrote on ${node} is saved`,
+    why: `else Proxmox rolls the disks of ${node} back when it returns`,
+    usually: "usually 5 s",
+    check: always,
+    do: async (here) => {
+      const cluster = await readClusterFiles(here);
+      await stopService(here, SERVICE);
+      try {
+        await editRecords(here, `note the takeover from ${node}`, ({ takeovers }) => ({
+          takeovers: withTakeovers(takeovers, cluster, node, found),
+        }));
+        const open = (await readRecords(here)).takeovers.filter((one) => one.lost === node && isOpen(one));
+        const ids = open.flatMap(({ jobs }) => jobs);
+        await switchJobs(here, ids, "disable");
+        await syncAll(living);
+        return ids.length === 0 ? "no job to hold" : `disabled ${ids.join(", ")}`;
+      } finally {
+        await startService(here, SERVICE);
+      }
+    },
+  };
+}
+
+/** This host's service also takes on what another member's has begun. */
+function withTakeovers(
+  known: readonly Takeover[],
+  cluster: ClusterFiles,
+  lost: string,
+  { placed, byHa }: Found,
+): Takeover[] {
+  const keeper = cluster.here.name;
+  const takenMs = Date.now();
+  const isOurs = (one: Takeover) => one.lost === lost && isOpen(one);
+  const held = known.filter(isOpen).flatMap(({ jobs }) => jobs);
+  const fresh = [...placed, ...byHa]
+    .filter(({ guest }) => guest.home === lost || !known.some((one) => isOurs(one) && one.guest === guest.id))
+    .map(
+      ({ guest, copiedMs = takenMs }): Takeover => ({
+        guest: guest.id,
+        lost,
+        keeper,
+        takenMs,
+        copiedMs,
+        pools: [...guest.pools],
+        jobs: jobsOf(cluster, guest.id)
+          .filter((job) => !isOn(job, "disable") || held.includes(job.id))
+          .map(({ id }) => id),
+        mustStart: placed.some((one) => one.guest === guest),
+        stage: "away",
+        kept: [],
+      }),
+    );
+  const others = known.filter((one) => !(isOurs(one) && fresh.some(({ guest }) => guest === one.guest)));
+  return [...others.map((one) => (isOurs(one) ? { ...one, keeper } : one)), ...fresh];
+}
+
+function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed[]): Step {
+  const byHost = [...Map.groupBy(placed, ({ room }) => room.name)];
+  return {
+    name: "move",
+    title: `give ${byHost.map(([name, own]) => `${guestWords(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
+    usually: "usually 2 s",
+    check: always,
+    do: async (here) => {
+      for (const { guest, room } of placed) {
+        const host = await reach(cluster, room.name);
+        if (await isOnline(here, node)) {
+          throw new UserError("E_NODE_ALIVE", `${node} is back, and keeps the guests that it still has`, {
+            likely: "its power or its line has returned just now",
+            fix: `tailmox takeover ${node} starts those that have moved; the others' replication resumes by itself`,
+          });
+        }
+        await handTo(host, guest);
+      }
+      await Promise.all(placed.map(({ guest, room }) => hasArrived(here, guest.id, room.name)));
+      return `${placed.length} moved`;
+    },
+  };
+}
+
+/**
+ * An import that still waits on its dead connection rolls the copy back when it gives up, under the running guest; so
+ * it dies before its `zfs recv` (docs/facts/zfs.md#a-lost-host). A host that has the guest, or did not get its copy from
+ * the lost one, has none: the jobs are held.
+ */
+function secureCopies(living: readonly Host[], node: string, guests: readonly string[]): Step {
+  const volume = `[:/](vm|subvol)-(${guests.join("|")})-`;
+  const imports = [`^[^ ]*perl (-T )?[^ ]*pvesm import [^ ]*${volume}`, `^[^ ]*zfs recv -F .*${volume}`];
+  const end = 'for one; do pkill -KILL -f "$one"; pidwait -f "$one"; [ $? -le 1 ] || exit; done';
+  return {
+    name: "copies",
+    title: `end what is left of replication runs from ${node}`,
+    usually: "usually 2 s",
+    check: always,
+    do: async () => {
+      await Promise.all(living.map((host) => change(host, ["sh", "-c", end, "tailmox", ...imports])));
+      await syncAll(living);
+      return "none is left";
+    },
+  };
+}
+
+/** Else a power cut could give a guest back to the lost host, whose job would then roll this side back. */
+async function syncAll(hosts: readonly Host[]): Promise<void> {
+  await Promise.all(hosts.map((host) => host.change({ what: "sync", undo: "nothing" }, syncDisk)));
+}
+
+/** Each start loads half of Proxmox. */
+const AT_ONCE = 3;
+
+/** One that fails does not keep the others from starting. */
+function startGuests(ids: readonly string[]): Step {
+  return {
+    name: "start",
+    title: `start ${guestWords(ids)}${ids.length > 1 ? ", in boot order" : ""}`,
+    usually: "usually 5 s each",
+    check: always,
+    do: async (here, doing) => {
+      const cluster = await readClusterFiles(here);
+      const guests = (await Promise.all(ids.map((id) => readSetup(cluster, id)))).sort(byBootOrder);
+      const failed = new Map<string, string>();
+      for (const waiting of Map.groupBy(guests, (guest) => startupOf(guest).order).values()) {
+        const work = async () => {
+          for (let guest = waiting.shift(); guest; guest = waiting.shift()) {
+            doing(guest.title);
+            try {
+              await start(await reach(cluster, guest.home), guest);
+              if (guest !== guests.at(-1)) await Bun.sleep(startupOf(guest).upMs);
+            } catch (error) {
+              failed.set(guest.id, reasonOf(error));
+            }
+          }
+        };
+        await Promise.all(
+          Array.from({ length: waiting.some((guest) => startupOf(guest).upMs > 0) ? 1 : AT_ONCE }, work),
+        );
+      }
+      const started = (await readRecords(here)).takeovers.filter(
+        ({ guest }) => ids.includes(guest) && !failed.has(guest),
+      );
+      await note(here, started, { mustStart: false });
+      if (failed.size === 0) return `${ids.length} running`;
+      throw new UserError(
+        "E_GUEST_FAILED",
+        `${guestWords([...failed.keys()])} did not start${failed.size < ids.length ? "; the others run" : ""}`,
+        {
+          likely: [...new Set(failed.values())].join("\n"),
+          fix: "mend that, and run the same command again",
+        },
+      );
+    },
+  };
+}
+
+async function start(host: Host, guest: GuestSetup): Promise<void> {
+  const { id, tool, settings } = guest;
+  // A host that is only cut off may still send a run, which would roll the running guest back.
+  const takeover = (await readRecords(host)).takeovers.find(
+    (one) => one.guest === id && one.stage === "away",
+  );
+  if (takeover) await pin(host, takeover);
+  // The locks that HA breaks, too: whoever held them has died with the host.
+  if (["backup", "mounted"].includes(settings.get("lock") ?? "")) await order(host, [tool, "unlock", id]);
+  for (const slot of missingCds(guest, await readRoom(host, [guest])))
+    await order(host, [tool, "set", id, `--${slot}`, "none,media=cdrom"]);
+  const failure = await order(host, [tool, "start", id]).catch((error: unknown) => error);
+  if (await isRunning(host, guest)) return;
+  throw failure ?? new Error(`${guest.title} stopped right after its start`);
+}

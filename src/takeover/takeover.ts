@@ -1,0 +1,156 @@
+import { addressOf, type ClusterFiles, readClusterFiles } from "../copies/facts.ts";
+import { UserError } from "../errors.ts";
+import { lookAtCluster, type Seen } from "../health/look.ts";
+import { assertNotShutOut } from "../health/votes.ts";
+import type { Gate, Host } from "../host/host.ts";
+import {
+  absenceWords,
+  assertOff,
+  assertSilent,
+  giveQuorum,
+  lookForMissing,
+} from "../members/recover-alone.ts";
+import { readSides, type Side, sideName } from "../members/recover-facts.ts";
+import { applySteps } from "../steps/step.ts";
+import { agreed, type Ui } from "../ui.ts";
+import { type Choice, type Found, findGuests, foundLines } from "./find.ts";
+import { takeoverSteps } from "./steps.ts";
+
+export interface TakeoverOptions extends Choice {
+  /** As it was typed, without "tailmox". */
+  readonly command: string;
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+}
+
+/** The `result` of `tailmox takeover NODE --json`. Times are seconds since 1970. */
+export interface TakeoverResult {
+  readonly outcome: "taken over" | "nothing to do" | "dry run";
+  readonly node: string;
+  /** The living members have a quorum only by this command. */
+  readonly alone: boolean;
+  readonly guests: readonly { readonly guest: string; readonly on: string; readonly copied: number | null }[];
+  readonly byHa: readonly string[];
+  readonly left: readonly { readonly guest: string; readonly why: string }[];
+}
+
+/** Starts the guests of a lost member from their copies. Run again it goes on where it stopped. */
+export async function takeOver(
+  here: Host,
+  options: TakeoverOptions,
+  ui: Ui & { readonly gate: Gate },
+): Promise<TakeoverResult> {
+  const { node } = options;
+  assertOther(await readClusterFiles(here), node);
+  const { seen, side } = await lookAtSides(here, node, ui);
+  const cluster = await readClusterFiles(here);
+  const living = side.members.map(({ shell }) => shell).filter(({ name }) => name !== node);
+  const isBack = side.names.includes(node);
+
+  const phase = ui.progress.phase("Guests", "looking for their copies");
+  const found = await findGuests(cluster, living, options, isBack);
+  const { placed, left, byHa, earlier } = found;
+  const hasWork = placed.length + byHa.length + earlier.length > 0;
+  if (isBack && !hasWork) throw isThere(node, here.name);
+  phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to take over`);
+  ui.progress.note(...foundLines(found, node));
+  const result = {
+    node,
+    alone: hasWork && !side.quorate,
+    guests: placed.map(({ guest, room, copiedMs }) => ({
+      guest: guest.id,
+      on: room.name,
+      copied: copiedMs ? copiedMs / 1000 : null,
+    })),
+    byHa: byHa.map(({ guest }) => guest.id),
+    left: left.map(({ guest, why }) => ({ guest: guest.id, why })),
+  };
+  if (!hasWork) return { outcome: "nothing to do", ...result };
+
+  if (placed.length > 0 || !side.quorate) await makeSureItIsOff(here, seen, side, found, options, ui);
+  const steps = [
+    ...(side.quorate ? [] : [giveQuorum(side)]),
+    ...(await takeoverSteps(cluster, living, node, found)),
+  ];
+  const losses =
+    placed.length === 0
+      ? []
+      : [
+          `The guests lack what they wrote after their copies were made. That stays on ${node}, and is saved for you when it is back.`,
+          `!! If ${node} is only cut off, they run twice until it is seen again; then they are stopped there.`,
+        ];
+  const plan = { command: options.command, title: `Plan: take over from ${node}`, steps, losses };
+  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  await applySteps(here, steps, ui.progress);
+  return { outcome: "taken over", ...result };
+}
+
+/** Throws E_NODE_ALIVE where it is this host that is cut off. */
+async function lookAtSides(
+  here: Host,
+  node: string,
+  { progress, gate, journal }: Ui & { readonly gate: Gate },
+) {
+  const phase = progress.phase("Cluster", "looking at all members");
+  // A member that is only slow must not be taken for one that is off.
+  const seen = await lookAtCluster(here, { gate, journal, withinMs: 45_000 });
+  const [side, ...others] = seen ? await readSides(seen) : [];
+  if (!seen || !side || side.votes === 0) {
+    throw new UserError("E_TAKEOVER", `corosync does not run on ${here.name}`, {
+      likely: "it ended, or the host is still starting",
+      fix: "tailmox doctor --fix",
+    });
+  }
+  const deciding = others.find(({ quorate }) => quorate);
+  if (deciding) {
+    throw new UserError("E_NODE_ALIVE", `there is a quorum on ${sideName(deciding)}, without ${here.name}`, {
+      likely: "this host is the one that is cut off, or the cluster is split",
+      fix: "tailmox doctor",
+    });
+  }
+  const where = side.names.includes(node) ? "with" : "without";
+  phase[side.quorate ? "ok" : "warn"](
+    `"${seen.facts.name}" has ${side.quorate ? "a" : "no"} quorum, ${where} ${node}`,
+  );
+  return { seen, side };
+}
+
+/** A guest that runs twice on copies loses nothing. On a shared disk it destroys it, so somebody has to have looked. */
+async function makeSureItIsOff(
+  here: Host,
+  { facts }: Seen,
+  side: Side,
+  { placed }: Found,
+  options: TakeoverOptions,
+  ui: Ui,
+): Promise<void> {
+  const phase = ui.progress.phase("Missing", `looking for ${options.node} in every way`);
+  const missing = (await lookForMissing(here, facts, side)).filter(
+    ({ name }) => name === options.node || !side.quorate,
+  );
+  phase.warn(missing.map(absenceWords).join("; "));
+  const shared = placed.filter(({ guest }) => guest.disks.some(({ isShared }) => isShared));
+  ui.progress.note(
+    ...shared.map(({ guest }) => `!! ${guest.title} destroys its shared disk if it runs twice`),
+  );
+  if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
+  if (options.dryRun) return;
+  if (side.quorate && shared.length === 0) assertSilent(missing, options.acceptRisks);
+  else await assertOff(side, missing, options, ui, options.command);
+}
+
+function assertOther(cluster: ClusterFiles, node: string): void {
+  addressOf(cluster, node);
+  if (node !== cluster.here.name) return;
+  throw new UserError("E_OWN_NODE", `${node} is this host`, {
+    likely: "the host to name is the one that is lost",
+    fix: `run it on another member; or send the guests away: tailmox move --all --from ${node} HOST`,
+  });
+}
+
+function isThere(node: string, here: string): UserError {
+  return new UserError("E_NODE_ALIVE", `${node} is not lost: corosync hears it`, {
+    likely: "it is back, or it went off less than a minute ago",
+    fix: `try again in a minute; while it runs: tailmox move --all --from ${node} ${here}`,
+  });
+}

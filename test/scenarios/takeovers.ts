@@ -1,0 +1,111 @@
+import { expect } from "bun:test";
+import { hostLines } from "../../lab/machines/lines.ts";
+import { isOpen, parseTakeovers, TAKEOVERS_FILE, type Takeover } from "../../src/health/takeovers.ts";
+import { poll } from "../../src/host/run.ts";
+import { DATA } from "./copies.ts";
+import { type Fixture, STARTABLE } from "./fixture.ts";
+
+/** A VM on pve1 that starts at boot, with a disk of 16 MiB, and with copies that no schedule updates during a test. */
+export async function copiedVm({ sh }: Fixture, id: number, more = "", targets = ["pve2"]): Promise<void> {
+  await sh("pve1", `qm create ${id} ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK} ${more}`);
+  for (const [number, target] of targets.entries()) await sh("pve1", newJob(`${id}-${number}`, target));
+}
+
+export const SMALL_DISK = "local-zfs:0.015625";
+
+/** A script that makes a job, and runs it. The scheduler may run it, too: a new job is due at once. */
+export function newJob(id: string, target: string): string {
+  const later = `${(new Date().getUTCHours() + 12) % 24}:07`;
+  return `pvesr create-local-job ${id} ${target} --schedule ${later} && pvesr run --id ${id}`;
+}
+
+/** tailmox with these words and --yes, which has to succeed; gives what it said. */
+export async function succeeds(lab: Fixture, host: string, words: string): Promise<string> {
+  const { exitCode, text } = await lab.tailmox(host, ...words.split(" "), "--yes");
+  if (exitCode !== 0) throw new Error(`tailmox ${words}: ${text}`);
+  return text.replace(/ +/g, " ");
+}
+
+export async function takeoversOn({ sh }: Fixture, host: string): Promise<Takeover[]> {
+  const script = `test -e /etc/pve/.vmlist && { cat ${TAKEOVERS_FILE} 2>/dev/null || true; }`;
+  return parseTakeovers(await sh(host, script))?.takeovers ?? [];
+}
+
+/** Until the service on `host` has done all, and is gone. Gives what is kept. */
+export async function untilSaved(lab: Fixture, host = "pve2"): Promise<Takeover[]> {
+  const kept = await poll(600_000, 1_000, async () => {
+    if (await lab.holds(host, "test -e /etc/systemd/system/tailmox-takeover.service")) return undefined;
+    const takeovers = await takeoversOn(lab, host);
+    return takeovers.some(isOpen) ? undefined : takeovers;
+  });
+  if (kept) return kept;
+  throw new Error(await lab.sh(host, `cat ${TAKEOVERS_FILE}; journalctl -u tailmox-takeover -n 40`));
+}
+
+/** Numbers of the VMs that have a process on a host, whatever /etc/pve says. */
+export async function runningOn({ sh }: Fixture, host: string): Promise<number[]> {
+  const script = `cd /run/qemu-server 2>/dev/null && for file in *.pid; do
+    pgrep -F "$file" >/dev/null 2>&1 && echo "\${file%.pid}"; done; true`;
+  return (await sh(host, script)).split("\n").filter(Boolean).map(Number);
+}
+
+export async function deleteKept(lab: Fixture, host = "pve2"): Promise<void> {
+  for (const { guest } of await takeoversOn(lab, host))
+    await succeeds(lab, host, `takeover --kept ${guest} --delete`);
+}
+
+/** Words after it: the pid file of a VM, its volume, the first sector. Prints each sector once it is on the disk. */
+const WRITE = `pid=$(cat "$1"); sector=$3
+while kill -0 "$pid" 2>/dev/null && [ $sector -lt $(($3 + 2000)) ]; do echo $((sector++)); sleep 1; done |
+  zfs-exec sh -c 'while read -r sector; do
+    printf "%-511s\\n" "record-$sector" | dd of="$0" bs=512 seek="$sector" conv=fsync 2>/dev/null && echo "$sector"
+  done' "/dev/zvol/${DATA}/$2"`;
+
+/** Plays programs in guests, which cannot reach the lab's pools: each writes a record a second while its VM runs. */
+export class Writers {
+  /** What each host has acknowledged, by volume. */
+  private readonly all: { host: string; volume: string; sectors: string[] }[] = [];
+
+  constructor(private readonly lab: Fixture) {}
+
+  async start(host: string, ...volumes: string[]): Promise<void> {
+    for (const volume of volumes) {
+      const sectors: string[] = [];
+      const first = 2000 * this.all.filter((one) => one.volume === volume).length;
+      const pidFile = `/run/qemu-server/${volume.split("-")[1]}.pid`;
+      const argv = ["bash", "-c", WRITE, "writer", pidFile, volume, String(first)];
+      const note = (line: string) => /^\d+$/.test(line) && sectors.push(line);
+      hostLines(this.lab.plan, this.lab.host(host), argv, note, { timeoutMs: 2_000_000 }).catch(
+        console.error,
+      );
+      this.all.push({ host, volume, sectors });
+      expect(await poll(60_000, 100, async () => sectors[0])).toBeDefined();
+    }
+  }
+
+  /** All that was acknowledged is in the guest on `home`; what `lost` acknowledged may be in what is kept instead. */
+  async expectAll(home: string, lost?: string, only?: string): Promise<void> {
+    for (const volume of only ? [only] : new Set(this.all.map((one) => one.volume))) {
+      const writers = this.all.filter((one) => one.volume === volume);
+      const acknowledged = writers.map(({ sectors }) => [...sectors]);
+      const [live, kept] = [await this.read(home, volume), await this.read(home, `kept-*-${volume}`)];
+      const missing = writers.flatMap(({ host }, place) =>
+        (acknowledged[place] ?? []).filter((one) => !live.has(one) && !(host === lost && kept.has(one))),
+      );
+      expect({ volume, missing }).toEqual({ volume, missing: [] });
+    }
+  }
+
+  /** Drops from the books what only the kept volumes have, before those are deleted. */
+  async forgetKept(home: string): Promise<void> {
+    for (const writer of this.all) {
+      const live = await this.read(home, writer.volume);
+      writer.sectors.splice(0, Infinity, ...writer.sectors.filter((one) => live.has(one)));
+    }
+  }
+
+  private async read(host: string, volumes: string): Promise<Set<string>> {
+    const script = `zfs-exec sh -c 'cat /dev/zvol/${DATA}/${volumes} 2>/dev/null' | grep -ao 'record-[0-9]*' || true`;
+    return new Set((await this.lab.sh(host, script)).match(/\d+/g));
+  }
+}
