@@ -1,6 +1,6 @@
 import { basename, dirname } from "node:path/posix";
 import { type Section, setting } from "../cluster/section-file.ts";
-import { commonSnapshot, missingStreams, writtenSince } from "../copies/compare.ts";
+import { commonSnapshot, extraSnapshots, missingStreams, writtenSince } from "../copies/compare.ts";
 import type { Member } from "../copies/facts.ts";
 import { feed, outputOf, paced } from "../copies/pipe.ts";
 import { assertRoom } from "../copies/refusals.ts";
@@ -150,8 +150,12 @@ export async function makeCopyAgain(
     if (running && isCloudInit(volume)) await change(lost, ["zfs", "destroy", "-r", volume.name]);
     const base = commonSnapshot(volume, running);
     if (!base) continue;
-    if (volume.snapshots.some(isPin))
-      await change(lost, ["zfs", "rollback", "-r", `${volume.name}@${base.name}`]);
+    const later = extraSnapshots(running, volume);
+    if (later.some(isPin)) {
+      // By name, and not by rollback -r: HA's migration home may bring a snapshot meanwhile, and builds on it.
+      await change(lost, ["zfs", "destroy", `${volume.name}@${later.map(({ name }) => name).join(",")}`]);
+      await change(lost, ["zfs", "rollback", `${volume.name}@${base.name}`]);
+    }
     const shared = volume.snapshots.filter(({ guid }) => running?.snapshots.some((one) => one.guid === guid));
     runs.push(shared.filter(({ name }) => name.startsWith(`__replicate_${job}_`)).map(runTime));
   }
