@@ -35,6 +35,8 @@ const WRITTEN = [
   "vm-105-disk-0",
 ];
 const SUBVOL = `${DATA}/subvol-120-disk-0`;
+/** A boot sector that only halts, for the lab's scratch disk: ten QEMUs that look for one keep two cores busy. */
+const HALTS = String.raw`{ printf '\364\353\375'; head -c 507 /dev/zero; printf '\125\252'; }`;
 
 /** Two members without a third vote. Each test goes on where the one before ended. */
 describeLab("a house is lost, and comes back", () => {
@@ -47,6 +49,8 @@ describeLab("a house is lost, and comes back", () => {
     for (const id of TEN)
       await copiedVm(lab, id, id <= 105 ? `--scsi1 ${SMALL_DISK}` : `--startup order=${110 - id}`);
     await copiedVm(lab, 111);
+    for (const host of BOTH)
+      await lab.sh(host, `${HALTS} | dd of=/dev/zvol/${DATA}/vm-111-disk-0 conv=fsync`);
     await lab.sh(
       "pve1",
       `set -e; qm create 110 ${STARTABLE} --scsi0 ${SMALL_DISK}; qm set 111 --onboot 0
@@ -78,7 +82,7 @@ describeLab("a house is lost, and comes back", () => {
     expect(await Promise.all([lab.files("pve2"), ...BOTH.map(datasets)])).toEqual(before);
   });
 
-  test("a rehearsal says that an empty disk does not boot, and leaves nothing", async () => {
+  test("a rehearsal says that a guest does not boot, and leaves nothing", async () => {
     const before = await datasets("pve2");
     const { text } = await lab.tailmox(
       "pve2",
