@@ -55,11 +55,17 @@ export async function deleteKept(lab: Fixture, host = "pve2"): Promise<void> {
 }
 
 /** Words after it: the pid file of a VM, its volume, the first sector. Prints each sector once it is on the disk. */
-const WRITE = `pid=$(cat "$1"); sector=$3
-while kill -0 "$pid" 2>/dev/null && [ $sector -lt $(($3 + 2000)) ]; do echo $((sector++)); sleep 1; done |
-  zfs-exec sh -c 'while read -r sector; do
-    printf "%-511s\\n" "record-$sector" | dd of="$0" bs=512 seek="$sector" conv=fsync 2>/dev/null && echo "$sector"
-  done' "/dev/zvol/${DATA}/$2"`;
+const WRITE = `pid=$(cat "$1")
+coproc zfs-exec sh -c 'while read -r sector; do
+  printf "%-511s\\n" "record-$sector" | dd of="$0" bs=512 seek="$sector" conv=fsync 2>/dev/null || exit
+  echo "$sector"
+done' "/dev/zvol/${DATA}/$2"
+# One at a time: on a busy machine a queue of them would still be written when the VM has ended.
+for sector in $(seq "$3" $(($3 + 1999))); do
+  kill -0 "$pid" && echo "$sector" >&"\${COPROC[1]}" && read -r written <&"\${COPROC[0]}" || exit
+  echo "$written"
+  sleep 1
+done`;
 
 /** Plays programs in guests, which cannot reach the lab's pools: each writes a record a second while its VM runs. */
 export class Writers {
