@@ -5,10 +5,10 @@ import { change, readDatasets } from "../copies/zfs.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
 import type { Rehearsal } from "../health/takeovers.ts";
-import type { Host } from "../host/host.ts";
+import type { Argv, Host } from "../host/host.ts";
 import { assertNotStopped, stopAsked } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import { ask, pveshGet } from "../proxmox/ask.ts";
+import { pveshGet } from "../proxmox/ask.ts";
 import { applySteps, type Step } from "../steps/step.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { assertAmong, foundLines, guestsOn, isChosen, leftOut } from "./find.ts";
@@ -192,20 +192,13 @@ async function untilAlive(host: Host, clone: GuestSetup, waitMs: number): Promis
 /** Not the screen: a firmware that finds nothing to boot keeps that busy, too. */
 function signOf(host: Host, clone: GuestSetup): readonly [string, () => Promise<boolean>] {
   const { id, tool } = clone;
-  if (tool === "pct") {
-    return [
-      "it ran a program",
-      () =>
-        order(host, ["pct", "exec", id, "--", "true"]).then(
-          () => true,
-          () => false,
-        ),
-    ];
-  }
-  if (isSet(clone, "agent")) {
-    const argv = ["pvesh", "get", `/nodes/${host.name}/qemu/${id}/agent/info`] as const;
-    return ["its guest agent answered", async () => (await ask(host, argv)).exitCode === 0];
-  }
+  const works = (argv: Argv) => () =>
+    order(host, argv).then(
+      () => true,
+      () => false,
+    );
+  if (tool === "pct") return ["it ran a program", works(["pct", "exec", id, "--", "true"])];
+  if (isSet(clone, "agent")) return ["its guest agent answered", works(["qm", "guest", "cmd", id, "ping"])];
   const writes = async () => {
     const { blockstat } = await pveshGet(host, statusJson, `/nodes/${host.name}/qemu/${id}/status/current`);
     return Object.entries(blockstat).some(
