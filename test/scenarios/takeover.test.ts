@@ -205,7 +205,7 @@ describeLab("a house is lost, and comes back", () => {
     expect(await runningOn(lab, "pve1")).toEqual([101]);
     expect(await runningOn(lab, "pve2")).toEqual([106, 107, 108, 109]);
     await lab.sh("pve1", "pvesr run --id 101-0 && sleep 1 && pvesr run --id 101-0");
-    await writers.expectAll("pve2", "pve1");
+    await writers.expectAll("pve2", "pve1", "vm-101-disk-0");
     await writers.forgetKept("pve2");
     await deleteKept(lab);
     await writers.expectAll("pve1");
