@@ -49,7 +49,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/takeover": 1200,
   "scenarios/takeover-faults": 2200,
   "scenarios/tune-cut-short": 232,
-  "scenarios/tune-power-cut": 150,
+  "scenarios/tune-power-cut": 430,
   "scenarios/undo-cut-short": 176,
   "scenarios/up": 150,
   "scenarios/up-headscale": 150,

@@ -9,7 +9,7 @@ import { withHaDisarmed } from "../proxmox/ha.ts";
 import { parsePvecmStatus } from "../proxmox/place.ts";
 import { syncDisk } from "../steps/publish-address.ts";
 import type { Step } from "../steps/step.ts";
-import { publishConf } from "../tune/publish.ts";
+import { publishConf, untilConfUnlocked } from "../tune/publish.ts";
 import { MASTER_CONF } from "../tune/tune-guard.ts";
 
 /** corosync-qnetd's port. */
@@ -188,6 +188,7 @@ export function giveVote({ host: witness, address }: Witness, members: readonly 
     usually: "usually 10 s, with HA 40 s",
     check: async () => false,
     do: async (here, doing) => {
+      await untilConfUnlocked(here, doing);
       await withHaDisarmed(here, doing, async () => {
         doing("corosync.conf");
         await setVoteHost(here, members, address);
@@ -251,6 +252,7 @@ export function removeVote(members: readonly Host[]): Step {
     usually: "usually 5 s, with HA 40 s",
     check: async () => false,
     do: async (here, doing) => {
+      await untilConfUnlocked(here, doing);
       await withHaDisarmed(here, doing, () => takeVote(here, members));
       return `${members.length} ${members.length === 1 ? "member" : "members"}`;
     },

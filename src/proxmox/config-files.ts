@@ -38,7 +38,7 @@ export async function replacePveFile(writer: Writer, path: string, text: string)
   await must(writer, ["mv", "-f", "-T", unfinished, path]);
 }
 
-const LOCKS = "/etc/pve/priv/lock";
+export const LOCKS = "/etc/pve/priv/lock";
 
 /**
  * Takes one of the locks that Proxmox's own tools take, and gives what frees it; undefined when another program kept it

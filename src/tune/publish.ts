@@ -1,8 +1,25 @@
 import { UserError } from "../errors.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { poll } from "../host/run.ts";
-import { takePveLock } from "../proxmox/config-files.ts";
+import { LOCKS, takePveLock } from "../proxmox/config-files.ts";
 import { LOCAL_CONF, MASTER_CONF } from "./tune-guard.ts";
+
+/** Proxmox takes it, too, whenever it changes corosync.conf (docs/facts/proxmox.md#corosync-conf). */
+const CONF_LOCK = "file-corosync_conf";
+
+/**
+ * A run that lost its line or its power leaves Proxmox's lock behind, for 2 min. This waits for its end, which
+ * `publishConf` cannot: by then guards count their seconds, or HA is disarmed. Throws E_TUNE_UNDERWAY, E_PVE_WRITE.
+ */
+export async function untilConfUnlocked(host: Host, doing: (words: string) => void): Promise<void> {
+  if (!(await host.list(LOCKS)).includes(CONF_LOCK)) return;
+  doing("waiting for the lock of corosync.conf, which ends 2 min after its holder");
+  await host.change({ what: `wait for ${LOCKS}/${CONF_LOCK}`, undo: "nothing" }, async (writer) => {
+    const free = await takePveLock(writer, CONF_LOCK, 140_000);
+    if (!free) throw underway();
+    await free();
+  });
+}
 
 /**
  * Replaces the cluster's corosync.conf in the safe way: under Proxmox's own lock, only where it still is `from`, the
@@ -13,11 +30,10 @@ export async function publishConf(
   host: Host,
   from: string,
   to: string,
-  { what, undo, lockMs = 15_000 }: { what: string; undo: string; lockMs?: number },
+  { what, undo }: { what: string; undo: string },
 ): Promise<void> {
   await host.change({ what: `replace ${MASTER_CONF}: ${what}`, undo }, async (writer) => {
-    // Proxmox takes it, too, whenever it changes corosync.conf (docs/facts/proxmox.md#corosync-conf).
-    let free = await takePveLock(writer, "file-corosync_conf", lockMs);
+    let free = await takePveLock(writer, CONF_LOCK, 15_000);
     if (!free) throw underway();
     const unlock = async () => {
       await free?.();

@@ -9,7 +9,7 @@ import { withHaDisarmed } from "../proxmox/ha.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import type { ShownStep, StepDisplay } from "../ui.ts";
 import { faults, readMember } from "./members.ts";
-import { assertConf, publishConf, putFile, reloadAll } from "./publish.ts";
+import { assertConf, publishConf, putFile, reloadAll, untilConfUnlocked } from "./publish.ts";
 import {
   armTuneGuard,
   disarmTuneGuard,
@@ -68,6 +68,7 @@ export async function tuneMembers(
   }
   const holder = { name: here.name, address, work: "is changing corosync's timers" };
   return underJoinLock(keeper, holder, { waitMs: JOINS_MS, doing: arming.doing }, async () => {
+    await untilConfUnlocked(here, arming.doing);
     await assertConf(here, tuning.texts.old);
     return withHaDisarmed(here, arming.doing, () =>
       tuneUnderLock(here, [...hosts.values()], tuning, ui, arming),

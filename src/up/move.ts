@@ -11,7 +11,7 @@ import { underJoinLock } from "../proxmox/join-lock.ts";
 import { parsePvecmStatus, readPlace } from "../proxmox/place.ts";
 import type { ReachMember } from "../steps/names-everywhere.ts";
 import type { Step } from "../steps/step.ts";
-import { publishConf } from "../tune/publish.ts";
+import { publishConf, untilConfUnlocked } from "../tune/publish.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../tune/tune-guard.ts";
 import type { KnownPeer, UpContext } from "./context.ts";
 import { shellOn } from "./peers.ts";
@@ -125,19 +125,20 @@ async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing
   if (addressIn(text) === now) return;
   const section = nodeSection(text, node) ?? nodeSection((await here.text(LOCAL_CONF)) ?? "", node);
   if (section === undefined) throw failed(`${node} is in no node list`, "corosync.conf was edited since");
-  // An earlier run that was killed may have left the lock, which is free after 2 min then.
-  const how = { undo: `tailmox up on ${node}`, lockMs: 140_000 };
+  const publish = async (from: string, to: string, what: string) => {
+    await expectOwnVote(keeper);
+    await untilConfUnlocked(keeper, doing);
+    await publishConf(keeper, from, to, { what, undo: `tailmox up on ${node}` });
+  };
   if (addressIn(text) !== undefined) {
     doing("taking the old address out of the node list");
-    await expectOwnVote(keeper);
-    await publishConf(keeper, text, withoutNode(text, node), { what: `without ${node}`, ...how });
+    await publish(text, withoutNode(text, node), `without ${node}`);
     text = await read();
     await untilInForce(hosts, text);
   }
   doing("putting the new address into the node list");
-  await expectOwnVote(keeper);
   const added = withNode(text, section, now);
-  await publishConf(keeper, text, added, { what: `${node} at ${now}`, ...how });
+  await publish(text, added, `${node} at ${now}`);
   await untilInForce(hosts, added);
 }
 

@@ -32,6 +32,8 @@ describeLab("tailmox tune while links and power fail", () => {
 
   test("a power cut of a member at the moment of the confirmation does not bring the old settings back", async () => {
     const before = (await ring.confs())[0];
+    // The cut before leaves Proxmox's lock behind when it comes at the wrong moment: here it always has.
+    await ring.on("pve1", "mkdir", "-p", "/etc/pve/priv/lock/file-corosync_conf");
     const tune = ring.on("pve1", "tailmox", "tune", "--yes");
     const id = await Promise.race([ring.guardedId("pve3"), ring.endedEarly(tune)]);
     await Promise.race([ring.untilConfirmed("pve3", id), ring.succeeded(tune)]);

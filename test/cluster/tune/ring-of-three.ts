@@ -86,7 +86,7 @@ export async function ringOfThree(name: string) {
 
   /** Which tuning the guard of a member belongs to. Waits until there is a guard. */
   async function guardedId(which: string): Promise<string> {
-    const deadline = Date.now() + 120_000;
+    const deadline = Date.now() + 240_000;
     for (;;) {
       const { stdout } = await on(which, "cat", "/etc/systemd/system/tailmox-tune.service");
       const id = /tune\/([0-9a-f]{16})\//.exec(stdout)?.[1];

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { publishConf } from "../../../src/tune/publish.ts";
+import { publishConf, untilConfUnlocked } from "../../../src/tune/publish.ts";
 import { fakeHost } from "../fake-host.ts";
 
 const conf = { "/etc/pve/corosync.conf": "old", "/etc/corosync/corosync.conf": "old" };
@@ -48,5 +48,28 @@ describe("replacing the cluster's corosync.conf", () => {
     );
     expect(await codeOf(publishConf(host, "old", "new", words))).toBe("E_PVE_WRITE");
     expect(await host.text("/etc/pve/corosync.conf")).toBe("old");
+  });
+});
+
+describe("waiting for the lock of corosync.conf", () => {
+  const LOCK = "/etc/pve/priv/lock/file-corosync_conf";
+
+  test("changes and says nothing where there is none", async () => {
+    const { host, changes } = made(conf);
+    const said: string[] = [];
+    await untilConfUnlocked(host, (words) => said.push(words));
+    expect([changes, said]).toEqual([[], []]);
+  });
+
+  test("asks pmxcfs to drop one that was left behind, and leaves none", async () => {
+    let asked = false;
+    const { host, changes } = made({ ...conf, [LOCK]: "" }, (line) => {
+      if (line === `touch -d @0 ${LOCK}`) asked = true;
+      return line === `mkdir ${LOCK}` && !asked ? { exitCode: 1, stderr: "mkdir: File exists" } : undefined;
+    });
+    const said: string[] = [];
+    await untilConfUnlocked(host, (words) => said.push(words));
+    expect(changes.slice(-3)).toEqual([`run touch -d @0 ${LOCK}`, `run mkdir ${LOCK}`, `run rmdir ${LOCK}`]);
+    expect(said).toEqual(["waiting for the lock of corosync.conf, which ends 2 min after its holder"]);
   });
 });
