@@ -5,7 +5,7 @@ import type { Host } from "../host/host.ts";
 import { commonSnapshot } from "./compare.ts";
 import { type ClusterFiles, type CopyFacts, readCopyFacts } from "./facts.ts";
 import { baseName, dropSnapshots, ownPrefix, ownSnapshots, release } from "./snapshots.ts";
-import { change } from "./zfs.ts";
+import { change, isChangedByMount } from "./zfs.ts";
 
 /** It carries only what was written since our last snapshot. */
 const RUN_MS = 12 * 3_600_000;
@@ -73,7 +73,7 @@ export async function handOver(
   job: string,
   copy: FirstCopy,
 ): Promise<void> {
-  const { source, target } = facts;
+  const { source, target, onSource, onTarget } = facts;
   await change(source, ["pvesr", "update", job, "--delete", "disable", ...jobSettings(copy)]);
   await runJob(source, job);
   const [wrong] = (await readCopyFacts(cluster, copy)).disks;
@@ -87,6 +87,9 @@ export async function handOver(
       },
     );
   }
+  // The job overwrites whatever a mount changes.
+  for (const name of copy.datasets.filter((one) => isChangedByMount(onSource.get(one)) && onTarget.has(one)))
+    await change(target, ["zfs", "inherit", "-S", "canmount", name]);
   await Promise.all(
     [source, target].map((host) =>
       dropSnapshots(host, copy.datasets, [ownPrefix(target.name), baseName(job)]),

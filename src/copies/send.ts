@@ -6,7 +6,7 @@ import { type CopyFacts, readClusterFiles } from "./facts.ts";
 import { feed, outputOf, paced } from "./pipe.ts";
 import { assertRoom } from "./refusals.ts";
 import { dropPart } from "./snapshots.ts";
-import { readDatasets, receiver, streamSize } from "./zfs.ts";
+import { isChangedByMount, readDatasets, receiver, streamSize } from "./zfs.ts";
 
 /** `zfs send` prints nothing while it walks over blocks that have not changed. */
 const STALL_MS = 30 * 60_000;
@@ -25,7 +25,7 @@ export async function send(
   copy: FirstCopy,
   laterBytes: number,
 ): Promise<void> {
-  const { source, target, onTarget } = facts;
+  const { source, target, onSource, onTarget } = facts;
   const { dataset } = stream;
   const there = onTarget.get(dataset);
   const words = there?.token === undefined ? stream.words : ["-t", there.token];
@@ -62,7 +62,8 @@ export async function send(
   const { signal } = stop;
   try {
     const output = outputOf({ host: source.name, argv: ["zfs", "send", ...words], signal });
-    const receiving = { host: target.name, argv: receiver(dataset), piped: target.piped, signal };
+    const options = isChangedByMount(onSource.get(dataset)) ? ["-o", "canmount=noauto"] : [];
+    const receiving = { host: target.name, argv: receiver(dataset, options), piped: target.piped, signal };
     const what = `${there?.token === undefined ? "receive" : "resume"} ${stream.words.at(-1)}`;
     await target.change({ what, undo: "tailmox copy --stop" }, () =>
       feed(receiving, paced(output, copy.limitMbit, count)),

@@ -1,4 +1,4 @@
-import { dirname } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
@@ -112,6 +112,14 @@ export async function endReceiver(host: Host, dataset: string): Promise<void> {
 /** Always with -s, or a second cut loses all; never with -F, which would roll back what somebody wrote there. */
 export function receiver(dataset: string, options: readonly string[] = []): Argv {
   return ["zfs", "recv", "-s", "-u", ...options, dataset];
+}
+
+/**
+ * An encrypted container's copy takes no further stream once it was mounted, as `zfs mount -a` would do
+ * (docs/facts/zfs.md#resuming).
+ */
+export function isChangedByMount(volume: Dataset | undefined): boolean {
+  return volume?.key !== undefined && /^(?:sub|base)vol-/.test(basename(volume.name));
 }
 
 /** E_MEMBER_UNREACHED where ssh has failed, else E_COPY_FAILED. */
