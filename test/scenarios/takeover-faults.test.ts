@@ -2,6 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
+import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { restoreLab } from "../../lab/machines/snapshot.ts";
 import scenario from "../../lab/scenarios/vote.ts";
@@ -129,10 +130,14 @@ describeLab("a takeover loses no write", () => {
 
   test("when the host is back between two guests: each runs once, and the next run ends the work", async () => {
     await losePower();
-    const running = lab.tailmox("pve2", ...TAKE_OVER.split(" "), "--yes");
-    const moved = `grep -q 'change.*mv /etc/pve/nodes/pve1/qemu-server/100' ${LOG} 2>/dev/null`;
     const signal = (name: string) => `pkill -${name} -f '^tailmox takeover pve1'`;
-    await lab.sh("pve2", `until ${moved}; do sleep 0.01; done; ${signal("STOP")}`);
+    // From within the first move: the second follows sooner than anybody who reads the log can act.
+    const stopping = `#!/bin/sh
+      /usr/bin/mv "$@" || exit
+      case "$*" in *pve1/qemu-server/100.conf*) ${signal("STOP")}; touch /root/stopped;; esac`;
+    await writeHostFile(lab.plan, lab.host("pve2"), "/usr/local/bin/mv", stopping, 0o755);
+    const running = lab.tailmox("pve2", ...TAKE_OVER.split(" "), "--yes");
+    await lab.sh("pve2", "until [ -e /root/stopped ]; do sleep 0.1; done");
     await bootHost(lab.plan, lab.host("pve1"));
     await untilVotes(BOTH, 3);
     await untilBooted("pve1");
