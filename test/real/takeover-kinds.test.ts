@@ -9,6 +9,8 @@ import { findingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE } from "../scenarios/fixture.ts";
 import {
   deleteKept,
+  lateSchedule,
+  obeyShutdown,
   runningOn,
   SMALL_DISK,
   succeeds,
@@ -57,7 +59,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
 
   test("their first copies arrive, though the other host mounts what it has", async () => {
     await lab.sh("pve2", "systemd-run --unit mounts sh -c 'while sleep 2; do zfs mount -a; done'");
-    await copy(lab, `101 120 pve2 --rate 80mbit --schedule ${(new Date().getUTCHours() + 12) % 24}:07`);
+    await copy(lab, `101 120 pve2 --rate 80mbit --schedule ${lateSchedule()}`);
     await expectCopied(lab);
     await lab.sh("pve2", "systemctl stop mounts");
     expect(await lab.sh("pve2", `zfs get -Ho value canmount ${SUBVOL}`)).toBe("on\n");
@@ -98,10 +100,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
   });
 
   test("both go home with what they wrote meanwhile, and their copies go on", async () => {
-    // An empty VM does not hear its power button.
-    const obey =
-      "until pgrep -f 'q[m] shutdown 101'; do sleep 0.2; done; sleep 3; pkill -F /run/qemu-server/101.pid";
-    await lab.sh("pve2", `systemd-run --collect sh -c "${obey}"`);
+    await obeyShutdown(lab, "pve2", 101);
     const text = await succeeds(lab, "pve1", "move 101 120 pve1 --rate 80mbit");
     expect(text).toMatch(/guest 101: runs on pve1, after .*guest 120: runs on pve1, after/);
     expect([await runningOn(lab, "pve2"), await hasContainer("pve2")]).toEqual([[], false]);

@@ -12,6 +12,7 @@ import {
   copiedVm,
   deleteKept,
   newJob,
+  obeyShutdown,
   runningOn,
   SMALL_DISK,
   succeeds,
@@ -196,10 +197,7 @@ describeLab("a house is lost, and comes back", () => {
   test("guests go home with all that they wrote, also while something is kept", async () => {
     await lab.sh("pve2", "qm start 101");
     await writers.start("pve2", "vm-101-disk-0");
-    // An empty VM does not hear its power button.
-    const obey =
-      "until pgrep -f 'q[m] shutdown 101'; do sleep 0.2; done; sleep 3; pkill -F /run/qemu-server/101.pid";
-    await lab.sh("pve2", `systemd-run --collect sh -c "${obey}"`);
+    await obeyShutdown(lab, "pve2", 101);
     const text = await succeeds(lab, "pve1", "move 100 101 102 103 104 105 pve1");
     expect(text).toMatch(/guest 101: runs on pve1, after \d+ s away/);
     expect(await runningOn(lab, "pve1")).toEqual([101]);

@@ -13,10 +13,20 @@ export async function copiedVm({ sh }: Fixture, id: number, more = "", targets =
 
 export const SMALL_DISK = "local-zfs:0.015625";
 
+/** A time of day that no test lives to see. */
+export function lateSchedule(): string {
+  return `${(new Date().getUTCHours() + 12) % 24}:07`;
+}
+
+/** An empty VM does not hear its power button: this ends it 3 s after the next `qm shutdown`. */
+export async function obeyShutdown({ sh }: Fixture, host: string, id: number): Promise<void> {
+  const asked = `until pgrep -f 'q[m] shutdown ${id}'; do sleep 0.2; done`;
+  await sh(host, `systemd-run --collect sh -c "${asked}; sleep 3; pkill -F /run/qemu-server/${id}.pid"`);
+}
+
 /** A script that makes a job, and runs it. The scheduler may run it, too: a new job is due at once. */
 export function newJob(id: string, target: string): string {
-  const later = `${(new Date().getUTCHours() + 12) % 24}:07`;
-  return `pvesr create-local-job ${id} ${target} --schedule ${later} && pvesr run --id ${id}`;
+  return `pvesr create-local-job ${id} ${target} --schedule ${lateSchedule()} && pvesr run --id ${id}`;
 }
 
 /** tailmox with these words and --yes, which has to succeed; gives what it said. */
