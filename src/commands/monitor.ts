@@ -3,11 +3,13 @@ import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli
 import { duration, readSecretFile } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, changeHere, lookHere } from "../cli/run.ts";
+import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import { ownProgram, poll } from "../host/run.ts";
 import { inTailnetRange } from "../ip.ts";
+import { troubleWith } from "../monitor/heartbeat.ts";
 import {
   isInstalled,
   type MonitorSettings,
@@ -34,6 +36,11 @@ const onCommand = defineCommand({
       "addresses that take alerts, one a line; - reads standard input",
       z.string().optional(),
     ],
+    heartbeat: [
+      "--heartbeat <URL>",
+      "call this address each minute while the cluster is whole; - reads it from standard input, off ends it",
+      z.string().optional(),
+    ],
     after: [
       "--after <TIME>",
       "how long something has to last before you are told (default: as before, at first 2m)",
@@ -45,16 +52,23 @@ const onCommand = defineCommand({
 all. Alerts go to root by mail, and to webhooks: ntfy, Discord, Slack, or any
 that takes JSON. The address of a webhook is a secret, so it comes from a file.
 
+A house without power can send no alert. For that, give every member the same
+--heartbeat address, of a service such as healthchecks.io or Uptime Kuma: it
+raises the alarm when the calls stop.
+
 Examples:
   tailmox monitor on
   tailmox monitor on --webhook-file /root/webhook
+  tailmox monitor on --heartbeat https://hc-ping.com/UUID
   tailmox monitor on --after 10m`,
   async run(flags) {
     assertRoot();
     return changeHere("tailmox monitor on", flags, async ({ host, screen, journal, ask }) => {
       const webhooks =
         flags.webhookFile === undefined ? undefined : checkedHooks(await readSecretFile(flags.webhookFile));
-      const settings = { ...(await readSettings(host)), afterS: await afterS(host, flags.after), webhooks };
+      const heartbeat = await checkedHeartbeat(flags);
+      const given = { afterS: await afterS(host, flags.after), webhooks, heartbeat };
+      const settings = { ...(await readSettings(host)), ...given };
       const step = switchOn(settings);
       if (await step.check(host)) {
         return {
@@ -65,6 +79,7 @@ Examples:
       }
       const plan = { command: "monitor on", title: `Plan for ${settings.node}`, steps: [step], losses: [] };
       if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) return dryRun(settings);
+      if (heartbeat) await assertHeard(heartbeat, screen);
       const program = await reachableProgram(host, settings.program);
       await applySteps(host, [switchOn({ ...settings, program })], screen);
       return {
@@ -96,10 +111,7 @@ export function checkedHooks(text: string): string {
     .map((line) => line.trim())
     .filter((line) => line !== "" && !line.startsWith("#"));
   for (const hook of hooks) keepSecret(hook);
-  // A blank would become a part of the address, and the alerts go where nobody hears them.
-  const isHook = (hook: string) =>
-    !/\s/.test(hook) && z.url({ protocol: /^https?$/ }).safeParse(hook.replace(/^ntfy\+/, "")).success;
-  const wrong = hooks.findIndex((hook) => !isHook(hook));
+  const wrong = hooks.findIndex((hook) => !isAddress(hook.replace(/^ntfy\+/, "")));
   if (wrong === -1) return hooks.map((hook) => `${hook}\n`).join("");
   throw new UserError("E_SECRET", `address ${wrong + 1} of the webhook file is none`, {
     likely: "it does not begin with https:// or http://, or something stands behind it",
@@ -107,8 +119,46 @@ export function checkedHooks(text: string): string {
   });
 }
 
+/** A blank would become a part of the address, and the calls go where nobody hears them. */
+function isAddress(text: string): boolean {
+  return !/\s/.test(text) && z.url({ protocol: /^https?$/ }).safeParse(text).success;
+}
+
+/** "" for off. Throws E_USAGE for what is no address, which is in no text. */
+export async function checkedHeartbeat({
+  heartbeat,
+  webhookFile,
+}: Partial<Record<"heartbeat" | "webhookFile", string | undefined>>): Promise<string | undefined> {
+  if (heartbeat === undefined) return undefined;
+  if (heartbeat === "off") return "";
+  if (heartbeat === "-" && webhookFile === "-") {
+    throw new UserError("E_USAGE", "--heartbeat and --webhook-file cannot both read standard input", {
+      likely: "both were given as -",
+      fix: "give one of them now and the other in a second run: the monitor keeps its settings",
+    });
+  }
+  const address = (heartbeat === "-" ? await readSecretFile("-") : heartbeat).trim();
+  keepSecret(address);
+  if (isAddress(address)) return address;
+  throw new UserError("E_USAGE", "--heartbeat needs an address, or the word off", {
+    likely: "it does not begin with https:// or http://, or something stands behind it",
+    fix: "give it in quotes, as the service shows it: --heartbeat 'https://hc-ping.com/UUID'",
+  });
+}
+
+/** A service that never got a call never misses one, so a wrong address would go unnoticed. Throws E_MONITOR. */
+async function assertHeard(address: string, screen: Screen): Promise<void> {
+  const phase = screen.phase("Heartbeat", "calling it once");
+  const trouble = await troubleWith(address);
+  if (trouble === undefined) return phase.ok(`${new URL(address).host} has taken a first call`);
+  throw new UserError("E_MONITOR", `the heartbeat does not get out: ${trouble}`, {
+    likely: "the address is wrong, or this host cannot reach the service",
+    fix: "copy the address from the service again, and try it on this host with curl",
+  });
+}
+
 /** Throws E_NO_CLUSTER, and E_LAN_CLUSTER where the members do not speak through the tailnet. */
-async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" | "webhooks">> {
+async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" | "webhooks" | "heartbeat">> {
   const [{ name: node }, place, tailnet] = await Promise.all([
     readLocalNode(host),
     readPlace(host),
@@ -139,7 +189,7 @@ async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" 
 const offCommand = defineCommand({
   name: "off",
   summary: "Stop the monitor on this member, and remove it.",
-  flags: { forget: ["--forget", "delete its history and its webhooks, too"], ...changeFlags },
+  flags: { forget: ["--forget", "delete its history, webhooks and heartbeat, too"], ...changeFlags },
   help: `Examples:
   tailmox monitor off
   tailmox monitor off --forget`,
@@ -182,13 +232,17 @@ const statusCommand = defineCommand({
       ? {
           page: pageOf(settings),
           members: members.map(({ name, state }) => ({ name, monitor: state === "on" })),
+          heartbeat: view.heartbeat,
           events: view.events,
         }
       : null;
     const lines = view
       ? [
           `${pageOf(settings)}  ${view.verdict.text}`,
-          ...members.map(({ name, state }) => `  ${name}  ${STATE_WORDS[state]}`),
+          ...members.map(
+            ({ name, state }) =>
+              `  ${name}  ${STATE_WORDS[state]}${name === view.heartbeat ? "; calls the heartbeat" : ""}`,
+          ),
           ...view.events
             .slice(0, 5)
             .map(

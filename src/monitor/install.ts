@@ -15,6 +15,8 @@ export interface MonitorSettings {
   readonly afterS: number;
   /** Addresses of webhooks, one a line; undefined leaves what is there. */
   readonly webhooks: string | undefined;
+  /** The address that is called while the cluster is whole; "" for none, and undefined leaves what is there. */
+  readonly heartbeat: string | undefined;
   /** The host's name, where Tailscale gives it a certificate. */
   readonly dnsName: string | undefined;
 }
@@ -23,6 +25,7 @@ const UNIT = "tailmox-monitor.service";
 const READER_UNIT = "tailmox-monitor-reader.service";
 const READER = "/var/lib/tailmox/monitor-reader.sh";
 const WEBHOOKS = "/etc/tailmox/monitor-webhooks";
+const HEARTBEAT = "/etc/tailmox/monitor-heartbeat";
 const UNIT_DIR = "/etc/systemd/system";
 /** Where `tailscale serve` gives the page its HTTPS. */
 const MONITOR_HTTPS_PORT = 8017;
@@ -73,6 +76,7 @@ Environment=TAILMOX_ALERT_AFTER=${afterS} TAILMOX_MONITOR_HTTPS=${dnsName === un
 Environment=BUN_JSC_useJIT=0
 MemoryDenyWriteExecute=yes
 LoadCredential=webhooks:${WEBHOOKS}
+LoadCredential=heartbeat:${HEARTBEAT}
 # A user of its own, with no right to anything but its history.
 DynamicUser=yes
 StateDirectory=tailmox-monitor
@@ -122,10 +126,11 @@ WantedBy=multi-user.target
 
 /** Switches the monitor on, with these settings. */
 export function switchOn(settings: MonitorSettings): Step {
-  const { node, address, dnsName } = settings;
+  const { node, address, dnsName, heartbeat } = settings;
+  const beats = heartbeat === undefined ? "" : `, ${heartbeat === "" ? "no" : "a"} heartbeat`;
   return {
     name: "monitor",
-    title: `start the monitor: a page at http://${address}:${MONITOR_PORT}, history, alerts`,
+    title: `start the monitor: a page at http://${address}:${MONITOR_PORT}, history, alerts${beats}`,
     why: "it only reads, as a user of its own",
     usually: "usually 5-20 s",
     check: async (host) => (await isAsWanted(host, settings)) && (await answers(address)),
@@ -176,7 +181,9 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
         for (const path of [`${UNIT_DIR}/${READER_UNIT}`, READER]) await writer.remove(path);
         const left = [
           "/run/tailmox-monitor",
-          ...(forget ? [WEBHOOKS, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"] : []),
+          ...(forget
+            ? [WEBHOOKS, HEARTBEAT, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"]
+            : []),
         ];
         await writer.run(["rm", "-rf", "--", ...left]);
         if (isServed) {
@@ -215,9 +222,11 @@ async function filesOf(
   settings: MonitorSettings,
 ): Promise<(readonly [string, string, number])[]> {
   const webhooks = settings.webhooks ?? (await reader.text(WEBHOOKS)) ?? "";
+  const heartbeat = settings.heartbeat ?? (await reader.text(HEARTBEAT)) ?? "";
   return [
     [READER, readerProgram(settings), 0o600],
     [WEBHOOKS, webhooks, 0o600],
+    [HEARTBEAT, heartbeat, 0o600],
     ...[...monitorUnits(settings)].map(([name, text]) => [`${UNIT_DIR}/${name}`, text, 0o644] as const),
   ];
 }

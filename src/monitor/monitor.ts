@@ -12,13 +12,14 @@ import { plain } from "../host/log.ts";
 import { knetStats, parseCmap } from "../proxmox/corosync.ts";
 import { messageOf, toTell, type Watched, watchedList, watchFindings } from "./alerts.ts";
 import { openEars } from "./ears.ts";
+import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
 import { metricsOf } from "./metrics.ts";
 import { askMonitor, MONITOR_PORT, type PeerReport, reportText, STALE_MS, withIds } from "./peers.ts";
 import { type OwnAnswers, ROUND_S, readAnswers, writtenMs } from "./reader.ts";
 import { factsOfAll, lossMeter, readNodes, viewOf } from "./sampler.ts";
 import type { Body, Served } from "./server.ts";
-import { type Channel, mailToRoot, openOutbox, webhook } from "./tell.ts";
+import { type Channel, mailToRoot, type News, openOutbox, webhook } from "./tell.ts";
 import { type ClusterView, clusterView, type Span } from "./view.ts";
 
 interface MonitorPlace {
@@ -29,6 +30,8 @@ interface MonitorPlace {
   /** How long a finding lasts before it is told. */
   readonly afterS: number;
   readonly channels: readonly Channel[];
+  /** The address that is called while the cluster is whole; "" for none. */
+  readonly heartbeat: string;
   /** Also on loopback, where `tailscale serve` gives it HTTPS. */
   readonly onLoopback: boolean;
 }
@@ -36,7 +39,8 @@ interface MonitorPlace {
 /** As the unit starts it (src/monitor/install.ts). Goes on until it is ended. */
 export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never> {
   const folder = environment.CREDENTIALS_DIRECTORY;
-  const hooks = folder && (await readFile(join(folder, "webhooks"), "utf8").catch(undefinedIfMissing));
+  const secret = async (name: string) =>
+    (folder && (await readFile(join(folder, name), "utf8").catch(undefinedIfMissing))) ?? "";
   const factsDir = "/run/tailmox-monitor";
   const node = hostname().split(".")[0] ?? "";
   const monitor = startMonitor({
@@ -46,11 +50,12 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
     afterS: Number(environment.TAILMOX_ALERT_AFTER ?? 120),
     channels: [
       mailToRoot(node),
-      ...(hooks ?? "")
+      ...(await secret("webhooks"))
         .split("\n")
         .filter((line) => line.trim() !== "")
         .map(webhook),
     ],
+    heartbeat: (await secret("heartbeat")).trim(),
     onLoopback: environment.TAILMOX_MONITOR_HTTPS === "1",
   });
   process.on("SIGTERM", () => {
@@ -84,13 +89,12 @@ interface Monitor {
   close(): void;
 }
 
-type News = { readonly ok: boolean; readonly words: string };
-
 export function startMonitor(place: MonitorPlace): Monitor {
   const news: News[] = [];
   const say = (ok: boolean, words: string) => void news.push({ ok, words });
   const history = openHistory(place.database, say);
   const outbox = openOutbox(place.channels);
+  const heartbeat = openHeartbeat(place.heartbeat);
   const loss = lossMeter();
   const ears = openEars(place.onLoopback, () => served, say);
   const jumps = clockWatch(say);
@@ -118,7 +122,9 @@ export function startMonitor(place: MonitorPlace): Monitor {
     const here = nodes.find(({ name }) => sameName(name, place.node))?.name ?? place.node;
     const addresses = nodes.flatMap(({ links }) => links.get(0) ?? []);
     const ownAddress = nodes.find(({ name }) => name === here)?.links.get(0) ?? "";
-    const ownReport = () => ({ text: reportText(own, toldBy(watched), addresses) });
+    const ownReport = () => ({
+      text: reportText(own, { told: toldBy(watched), isBeating: heartbeat.isBeating }, addresses),
+    });
     // The others need it now, and not when all have answered.
     if (served) served = { ...served, facts: ownReport() };
     await ears.open(ownAddress);
@@ -156,8 +162,12 @@ export function startMonitor(place: MonitorPlace): Monitor {
     if (tell.came.length + tell.went.length > 0) {
       outbox.add(messageOf(tell, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
     }
-    for (const { ok, words } of [...news.splice(0), ...(await outbox.flush())])
-      note(ok ? "good" : "danger", words);
+    const isBeating = (name: string) => (name === here ? heartbeat : told.get(name))?.isBeating === true;
+    const sent = await Promise.all([
+      outbox.flush(),
+      heartbeat.beat(isToBeat(view.members, quorate ?? false, isBeating), performance.now()),
+    ]);
+    for (const { ok, words } of [...news.splice(0), ...sent.flat()]) note(ok ? "good" : "danger", words);
 
     if (verdict?.level !== view.verdict.level) {
       verdict = { level: view.verdict.level, since: nowS };
@@ -166,6 +176,7 @@ export function startMonitor(place: MonitorPlace): Monitor {
     const full = {
       ...view,
       time: nowS,
+      heartbeat: heard.find(isBeating) ?? null,
       verdict: {
         ...view.verdict,
         since: verdict.since,

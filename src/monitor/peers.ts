@@ -21,6 +21,8 @@ const report = z.object({
   late: z.array(z.string()).default([]),
   /** Findings that somebody was told of, and which member told it. */
   told: z.record(z.string().max(400), line).default({}),
+  /** It calls the heartbeat's address. */
+  isBeating: z.boolean().default(false),
 });
 
 /** What a member has read of itself, at several moments. */
@@ -29,16 +31,13 @@ export interface Report extends Gathered, OwnAnswers {
   readonly nowMs: number;
 }
 
-export interface PeerReport extends Report {
-  readonly told: Readonly<Record<string, string>>;
-}
+/** What a monitor has done for all. */
+type Spoken = Readonly<Pick<z.infer<typeof report>, "told" | "isBeating">>;
+
+export type PeerReport = Report & Spoken;
 
 /** The text of this member's report. */
-export function reportText(
-  own: OwnAnswers,
-  told: Readonly<Record<string, string>>,
-  addresses: readonly string[],
-): string {
+export function reportText(own: OwnAnswers, spoken: Spoken, addresses: readonly string[]): string {
   const answers = Object.fromEntries(
     [...own.answers].map(([name, answer]) => [
       name,
@@ -46,7 +45,7 @@ export function reportText(
     ]),
   );
   const { clockMs, oldestMs, late } = own;
-  return JSON.stringify({ clockMs, oldestMs, answers, late: [...late], told });
+  return JSON.stringify({ clockMs, oldestMs, answers, late: [...late], ...spoken });
 }
 
 /** What of an answer is no business of the other members. */
@@ -156,7 +155,7 @@ export const STALE_MS = 150_000;
 export function readReport(text: string, nowMs: number, clock: Gathered["clock"]): PeerReport | undefined {
   const parsed = report.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
-  const { clockMs, oldestMs = clockMs, answers, late, told } = parsed.data;
+  const { clockMs, oldestMs = clockMs, answers, late, ...spoken } = parsed.data;
   // Without a clock it is of another version.
   if (!(Math.abs(nowMs - clockMs) <= STALE_MS)) return undefined;
   return {
@@ -166,7 +165,7 @@ export function readReport(text: string, nowMs: number, clock: Gathered["clock"]
     oldestMs,
     nowMs,
     clock,
-    told,
+    ...spoken,
   };
 }
 

@@ -93,27 +93,35 @@ export function webhook(address: string): Channel {
             headers: { "content-type": "application/json" },
             body: JSON.stringify({ title, level, text: words, content: words.slice(0, 1_900) }),
           };
-      const response = await trustedFetch(url, {
-        ...request,
-        method: "POST",
-        redirect: "error",
-        signal: AbortSignal.timeout(TELL_MS),
-      }).catch((error: unknown) => {
-        throw new Error(
-          error instanceof Error && error.name === "TimeoutError" ? "no answer in 10 s" : "no connection",
-        );
-      });
-      await response.body?.cancel();
-      if (!response.ok) throw new Error(`it answers with HTTP ${response.status}`);
+      await call(url, { ...request, method: "POST" });
     },
   };
+}
+
+/** Gives how the answer begins. Throws with a reason in words, which never holds the address. */
+export async function call(url: URL, request: BunFetchRequestInit): Promise<string> {
+  const signal = AbortSignal.timeout(TELL_MS);
+  const response = await trustedFetch(url, { ...request, redirect: "manual", signal }).catch(() => {
+    throw new Error(signal.aborted ? "no answer in 10 s" : "no connection");
+  });
+  const body = response.body?.getReader();
+  const first = await body?.read().catch(() => undefined);
+  await body?.cancel().catch(() => undefined);
+  if (!response.ok) throw new Error(`it answers with HTTP ${response.status}`);
+  return new TextDecoder().decode(first?.value);
+}
+
+/** For the events of the page. */
+export interface News {
+  readonly ok: boolean;
+  readonly words: string;
 }
 
 /** Keeps messages until they are delivered, and says once that a way does not work, and once that it does again. */
 interface Outbox {
   add(message: Message): void;
   /** Tries what is left. Gives what is new about the ways, in words. */
-  flush(): Promise<readonly { readonly ok: boolean; readonly words: string }[]>;
+  flush(): Promise<readonly News[]>;
 }
 
 export function openOutbox(channels: readonly Channel[]): Outbox {

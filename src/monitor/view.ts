@@ -107,6 +107,8 @@ export const clusterView = z.object({
   rehearsals: z.array(z.object({ node: member, time, words: line, ok: z.boolean() })).default([]),
   /** Guests of which no member knows a backup. */
   notSaved: z.array(guest),
+  /** The member that calls the heartbeat's address; null where none does. */
+  heartbeat: member.nullable().default(null),
   /** Newest first. */
   events: z.array(z.object({ time, level: z.enum(["good", "advice", "danger", "broken"]), text: line })),
 });

@@ -16,6 +16,7 @@ export function healthy(count: number): ClusterView {
   return {
     time: NOW,
     asked: "home",
+    heartbeat: null,
     cluster: "family",
     verdict: {
       level: "healthy",

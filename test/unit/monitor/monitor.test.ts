@@ -79,6 +79,7 @@ function start(channel: { tell(message: Message): Promise<void> } = { tell: asyn
     database: join(folder, "history.sqlite"),
     afterS: 0.05,
     channels: [{ name: "test", ...channel }],
+    heartbeat: "",
     onLoopback: false,
   });
 }
