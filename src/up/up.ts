@@ -30,6 +30,8 @@ export interface UpResult {
   readonly host: HostFacts;
   /** "staged": ended before any peer was asked, as --staging says. */
   readonly outcome: "nothing to do" | "changed" | "created" | "joined" | "dry run" | "staged";
+  /** It has changed something; in a dry run: it would. */
+  readonly changed: boolean;
   /** Absent when a dry run ended before the tailnet was there. */
   readonly tailnet?: { readonly address: string; readonly dnsName: string; readonly version: string };
   readonly web?: Web;
@@ -47,7 +49,7 @@ export interface UpResult {
 }
 
 /** With the links of the cluster that this host has joined, which `tune` can use. */
-interface UpEnd extends UpResult {
+interface UpEnd extends Omit<UpResult, "changed"> {
   readonly mesh?: Mesh | undefined;
 }
 
@@ -55,12 +57,17 @@ interface UpEnd extends UpResult {
  * Makes this host a member: the list below from top to bottom, and anew where another host was faster meanwhile. Throws
  * UserError when it cannot be.
  */
-export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEnd> {
+export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEnd & UpResult> {
   const met: Met = { known: [], beacon: undefined, before: undefined };
+  let hasPlan = false;
+  const plan: UpUi["progress"]["plan"] = (...shown) => {
+    hasPlan = true;
+    ui.progress.plan(...shown);
+  };
   for (let round = 1; ; round++) {
     try {
-      const end = await goThrough(host, options, ui, met);
-      if (end !== "look anew") return end;
+      const end = await goThrough(host, options, { ...ui, progress: { ...ui.progress, plan } }, met);
+      if (end !== "look anew") return withChanged(end, hasPlan);
       if (round >= MOST_ROUNDS) throw restless();
     } catch (error) {
       const isNews = error instanceof UserError && error.code === "E_CLUSTER_CHANGED";
@@ -71,6 +78,12 @@ export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEn
       met.beacon = undefined;
     }
   }
+}
+
+/** The plan for Tailscale counts, too, and that of an earlier round. */
+function withChanged(end: UpEnd, hasPlan: boolean): UpEnd & UpResult {
+  const outcome = end.outcome === "nothing to do" && hasPlan ? "changed" : end.outcome;
+  return { ...end, outcome, changed: hasPlan || outcome === "changed" };
 }
 
 /** Each round ends because another host was faster: with more hosts than that a person should look. */

@@ -1,0 +1,31 @@
+# ansible_check_mode knows only of --check, not of check_mode in a play.
+- name: See whether this is check mode
+  ansible.builtin.command: /bin/true
+  changed_when: false
+  register: tailmox_live
+
+- name: Install tailmox
+  ansible.builtin.copy:
+    src: "{{ tailmox_program }}"
+    dest: /usr/bin/tailmox
+    mode: "0755"
+  when: tailmox_program | length > 0
+  register: tailmox_installed
+
+# All hosts are in the tailnet before the first one looks for the others.
+- name: Log in to the tailnet
+  ansible.builtin.import_tasks: up.yml
+  vars:
+    tailmox_step: Log in to the tailnet
+    # Nobody would see a login link.
+    tailmox_args: "{{ ['--staging'] + (['--auth-key-file=-'] if tailmox_auth_key else ['--login-timeout=5s']) }}"
+    tailmox_secret: "{{ tailmox_auth_key }}"
+  when: not (tailmox_live is skipped and tailmox_installed is changed)
+
+- name: Create the cluster, or join it
+  ansible.builtin.import_tasks: up.yml
+  vars:
+    tailmox_step: Create the cluster, or join it
+    tailmox_args: "{{ ['--password-file=-'] if tailmox_passwords else [] }}"
+    tailmox_secret: "{{ tailmox_passwords.items() | map('join', '=') | join('\n') }}"
+  when: not (tailmox_live is skipped and tailmox_installed is changed)
