@@ -77,11 +77,11 @@ function holdJobs(living: readonly Host[], node: string, found: Found): Step {
 }
 
 /** This host's service also takes on what another member's has begun. */
-function withTakeovers(
+export function withTakeovers(
   known: readonly Takeover[],
-  cluster: ClusterFiles,
+  cluster: Pick<ClusterFiles, "jobs"> & { readonly here: { readonly name: string } },
   lost: string,
-  { placed, byHa }: Found,
+  { placed, byHa }: Pick<Found, "placed" | "byHa">,
 ): Takeover[] {
   const keeper = cluster.here.name;
   const takenMs = Date.now();

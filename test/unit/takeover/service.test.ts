@@ -6,6 +6,7 @@ import { isFencing } from "../../../src/proxmox/ha-stuck.ts";
 import { findKept } from "../../../src/takeover/kept.ts";
 import { nextStream } from "../../../src/takeover/save.ts";
 import { freeJobs } from "../../../src/takeover/service.ts";
+import { withTakeovers } from "../../../src/takeover/steps.ts";
 
 const TAKEOVER: Takeover = {
   ...{ guest: "100", lost: "a", keeper: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },
@@ -24,6 +25,16 @@ test("a job is enabled only if tailmox disabled it, and it leads to no host that
   expect(free(TAKEOVER)).toEqual(["100-1 to c"]);
   expect(free()).toEqual(["100-0 to a", "100-1 to c"]);
   expect(free({ ...TAKEOVER, lost: "b" })).toEqual([]);
+});
+
+test("a member takes on the open takeovers of this lost host, and leaves all others as they are", () => {
+  const others: Takeover[] = [
+    { ...TAKEOVER, stage: "kept" },
+    { ...TAKEOVER, guest: "200", lost: "d" },
+  ];
+  const cluster = { here: { name: "c" }, jobs: [] };
+  const after = withTakeovers([...others, TAKEOVER], cluster, "a", { placed: [], byHa: [] });
+  expect(after).toEqual([...others, { ...TAKEOVER, keeper: "c" }]);
 });
 
 test("a job that has not run from the guest's new home is going to roll the old one back", () => {

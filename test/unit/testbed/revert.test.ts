@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { ControlPlane, Device } from "../../../src/control/server.ts";
-import { readMark, readTestbed, snapshotText, updateMark } from "../../../src/testbed/vms.ts";
+import { readMark, readTestbed, snapshotText, stillOurs, updateMark } from "../../../src/testbed/vms.ts";
 import { bedOfTwo, destroy, groundOf, revert } from "./bed.ts";
 import type { FakeProxmox } from "./fake-proxmox.ts";
 
@@ -200,4 +200,17 @@ test("what people wrote into a VM's notes stays, in their letters", async () => 
   await updateMark(ground, own, (mark) => ({ ...mark, stage: "named" }));
   expect(readMark(vm.conf.description ?? "")?.stage).toBe("named");
   expect(vm.conf.description).toContain("Steht im Büro, gehört Zoë.\n");
+});
+
+test("a VM that was replaced between two steps is left alone, also one that never had a mark", async () => {
+  const fake = await bedOfTwo();
+  const { host, node } = await groundOf(fake);
+  const [[vm], real] = [(await readTestbed(host, node)).vms, fake.vms.get(201)];
+  if (!vm || !real) throw new Error("no testbed");
+  const named = { ...vm, unmarked: true } as const;
+  real.conf.description = "";
+  expect((await stillOurs(host, node, named)).vmid).toBe(201);
+  await expect(stillOurs(host, node, vm)).rejects.toMatchObject({ code: "E_TESTBED_NODE" });
+  real.conf.smbios1 = "uuid=00000000-0000-4000-8000-000000000000";
+  await expect(stillOurs(host, node, named)).rejects.toMatchObject({ code: "E_TESTBED_NODE" });
 });
