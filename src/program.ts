@@ -4,6 +4,7 @@ import { takeSecrets } from "./cli/flags.ts";
 import { reportError } from "./cli/report-error.ts";
 import { admitCommand } from "./commands/admit.ts";
 import { attachCommand } from "./commands/attach.ts";
+import { awayCommand, backCommand } from "./commands/away.ts";
 import { bandwidthCommands } from "./commands/bandwidth.ts";
 import { checkCommand } from "./commands/check.ts";
 import { copyCommand } from "./commands/copy.ts";
@@ -20,7 +21,6 @@ import { policyCommands } from "./commands/policy.ts";
 import { recoverCommand } from "./commands/recover.ts";
 import { removeCommand } from "./commands/remove.ts";
 import { serviceCommands } from "./commands/service.ts";
-import { spareCommand } from "./commands/spare.ts";
 import { statusCommand } from "./commands/status.ts";
 import { supportCommand } from "./commands/support.ts";
 import { takeoverCommand } from "./commands/takeover.ts";
@@ -63,7 +63,8 @@ export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)
     moveCommand,
     takeoverCommand,
     voteCommands,
-    spareCommand,
+    awayCommand,
+    backCommand,
     recoverCommand,
     removeCommand,
     leaveCommand,
@@ -101,6 +102,9 @@ export function whatIsMeant(argv: readonly string[]): string[] {
   if (first === "--help" || first === "--version") return [...argv];
   if (tailnetCommands.commands.some(({ name }) => name === first)) return ["tailnet", ...argv];
   if (first === "ring") return ["forecast", "--ring", ...argv.slice(1)];
+  if (first === "spare") {
+    return [argv.includes("--undo") ? "back" : "away", ...argv.slice(1).filter((word) => word !== "--undo")];
+  }
   const isCommand = (word: string | undefined) =>
     Object.values(COMMANDS)
       .flat()

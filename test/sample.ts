@@ -12,7 +12,9 @@ const SECONDS: Readonly<Record<string, number>> = {
   // With the build of its kernel.
   "lab/machines/zfs": 700,
   "scenarios/admit-cut-short": 256,
+  "scenarios/ansible": 150,
   "scenarios/attach": 130,
+  "scenarios/away": 450,
   "scenarios/bandwidth": 530,
   "scenarios/beacon": 88,
   "scenarios/concurrent-hosts": 293,
@@ -27,6 +29,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/faults-in-join": 2400,
   "scenarios/faults-on-member": 1500,
   "scenarios/foreign-clusters": 81,
+  "scenarios/heartbeat": 500,
   "scenarios/join-again": 200,
   "scenarios/join-guard": 201,
   "scenarios/join-timers": 129,

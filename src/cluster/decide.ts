@@ -1,4 +1,6 @@
+import type { UserError } from "../errors.ts";
 import { compareAddresses, inTailnetRange } from "../ip.ts";
+import { cannotDoWithout, isWhole, withoutAway } from "./away.ts";
 import { isConfirmed } from "./membership.ts";
 import {
   type Cluster,
@@ -74,6 +76,7 @@ export type Refusal =
   | { readonly why: "name taken"; readonly cluster: Cluster; readonly listed: Member }
   | { readonly why: "qdevice"; readonly cluster: Cluster }
   | { readonly why: "cluster not whole"; readonly cluster: Cluster }
+  | { readonly why: "member away"; readonly error: UserError }
   | { readonly why: "more links"; readonly cluster: Cluster; readonly links: number }
   | { readonly why: "lan cluster"; readonly cluster: Cluster; readonly links: readonly string[] }
   | { readonly why: "link0 elsewhere"; readonly cluster: Cluster; readonly links: readonly string[] }
@@ -209,7 +212,8 @@ function joinOrRefuse(
   cluster: Cluster,
   { named, unattended = false }: { readonly named?: Peer; readonly unattended?: boolean } = {},
 ): Decision {
-  const members = peers.filter((peer) => cluster.members.some((member) => member.link0 === peer.address));
+  const there = withoutAway(cluster);
+  const members = peers.filter((peer) => there.members.some((member) => member.link0 === peer.address));
   const through = named ?? nearest(members.filter(({ shell, hostKey }) => shell && hostKey !== undefined));
   const listed = cluster.members.find((member) => sameName(member.name, own.node));
   // Nobody else can have this host's tailnet address. Before votes are judged: its entry alone may cost quorum.
@@ -222,7 +226,7 @@ function joinOrRefuse(
     ? ({ why: "name taken", cluster, listed } as const)
     : (objection(own, cluster) ??
       (unattended && !named ? unconfirmed(members, peers, cluster) : undefined) ??
-      wayBarred(members, cluster));
+      wayBarred(members, there));
   if (refusal) return refuse(refusal);
   if (!through) return refuse({ why: "peers unknown", peers: members });
   return { kind: "join", cluster, through, confirmed: named !== undefined || isConfirmed(through, peers) };
@@ -234,10 +238,9 @@ function objection(own: LocalHost, cluster: Cluster): Refusal | undefined {
   if (cluster.qdevice) return { why: "qdevice", cluster };
   if (own.ceph) return { why: "ceph", cluster };
   if (links > 1) return { why: "more links", cluster, links };
-  if (!cluster.quorate || cluster.presentVotes < cluster.expectedVotes) {
-    return { why: "cluster not whole", cluster };
-  }
-  return undefined;
+  if (!isWhole(cluster)) return { why: "cluster not whole", cluster };
+  const error = cannotDoWithout(cluster, "join");
+  return error && { why: "member away", error };
 }
 
 /** Before anybody waits to be let in there. */

@@ -31,6 +31,8 @@ function wordsFor(refusal: Refusal, tag: string): UserError {
     case "no shell":
     case "unconfirmed":
       return joinRefusal(refusal, tag);
+    case "member away":
+      return refusal.error;
     case "address changed":
       return new UserError(
         "E_ADDRESS_CHANGED",
@@ -164,7 +166,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
         `members of "${refusal.cluster.name}" are missing: ${missing(refusal.cluster)}`,
         {
           likely: "a host is off, or the others cannot reach it",
-          fix: "bring it back, or remove it on a member: tailmox remove NAME",
+          fix: "bring it back; or on a member: tailmox away NAME if it may be off, tailmox remove NAME if it is dead",
         },
       );
     case "link0 elsewhere":
@@ -253,6 +255,8 @@ export function describe(cluster: Cluster): string {
 
 /** Such as "pve2; not quorate, 1 of 2 votes". */
 function missing(cluster: Cluster): string {
-  const names = cluster.members.flatMap(({ name, online }) => (online ? [] : [name])).join(", ");
+  const names = cluster.members
+    .flatMap(({ name, online, away }) => (online || away ? [] : [name]))
+    .join(", ");
   return `${names === "" ? "" : `${names}; `}${votesOf(cluster)}`;
 }

@@ -26,6 +26,8 @@ export interface Member {
   /** What Proxmox publishes as its address; undefined when it has not yet, or nobody could tell. */
   readonly published: string | undefined;
   readonly online: boolean;
+  /** It is off, and may be (`tailmox away`); whether it was seen to fetch the newest corosync.conf at boot. */
+  readonly away?: { readonly catchesUp: boolean };
 }
 
 export interface Cluster {

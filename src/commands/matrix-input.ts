@@ -7,7 +7,7 @@ import { messageOf, UserError } from "../errors.ts";
 import type { SettingsFor } from "../forecast/advice.ts";
 import { FORECAST_DEFAULTS } from "../forecast/forecast.ts";
 import { badMatrix, parseLatencyMatrix } from "../forecast/matrix.ts";
-import { fullMesh, type Mesh, without } from "../forecast/mesh.ts";
+import { fullMesh, type Mesh, without, withUnmeasured } from "../forecast/mesh.ts";
 import {
   PROXMOX_DEFAULTS,
   parseSettingsFile,
@@ -132,20 +132,27 @@ export async function livingMesh(
     throw isAlone ? needsMatrix(command, error.message) : error;
   });
   const screen = makeScreen(process.stderr);
-  const phase = screen.phase("Latency", `measuring ${roster.hosts.length} hosts (usually 8 s)`);
-  const measurement = await measure(here, roster, QUICK_MS);
+  const hosts = roster.hosts.filter(({ isAway }) => !isAway);
+  const phase = screen.phase("Latency", `measuring ${hosts.length} hosts (usually 8 s)`);
+  const measurement = await measure(here, { ...roster, hosts }, QUICK_MS);
   const unknown = measurement.hosts.filter((host) => host.unknown !== undefined);
   const words = `${measurement.hosts.length - unknown.length} of ${measurement.hosts.length} hosts asked`;
   if (unknown.length === 0) phase.ok(words);
   else phase.warn(`${words}; not ${unknown.map(({ name, unknown: why }) => `${name} (${why})`).join(", ")}`);
   // As a file would be: what a measurement leaves open is judged in one place.
   const matrix = parseLatencyMatrix(JSON.stringify(matrixFile(measurement)), "the measurement");
+  const away = roster.hosts.flatMap(({ name, nodeid, isAway }) => (isAway && nodeid ? { name, nodeid } : []));
+  for (const { name } of away) {
+    screen.note(`!! ${name} is off on purpose: its lines are taken to be like the slowest of the others.`);
+  }
   return {
-    mesh: fullMesh(without(matrix, leftOut)),
+    mesh: fullMesh(without(withUnmeasured(matrix, away), leftOut)),
     living: {
       isCluster: roster.scope.kind === "members",
       ha: await usesHa(here),
-      fastDataUp: measurement.hosts.every(({ libknet }) => libknet !== undefined && isFast(libknet)),
+      fastDataUp:
+        away.length === 0 &&
+        measurement.hosts.every(({ libknet }) => libknet !== undefined && isFast(libknet)),
     },
   };
 }

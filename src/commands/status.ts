@@ -102,6 +102,7 @@ export function statusLines({ node, pve, tailnet, guard, cluster }: StatusReport
       ["id", "host", "address", "path", "RTT", "loss", "link", "Proxmox", "Tailscale"],
       ...rows,
     ]),
+    ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is off on purpose.`] : [])),
     ...guarded,
     ...cluster.findings.flatMap(({ what, fix }) => wrap(`${what}. Fix: ${fix}`, "!! ", "   ")),
     own,
@@ -120,15 +121,7 @@ function memberRow(member: MemberStatus): string[] {
     pathWords(path),
     milliseconds(rttMs ?? undefined),
     loss === null ? "-" : `${Math.round(loss * 100)} %`,
-    online === null
-      ? "?"
-      : online
-        ? link === "down"
-          ? "!! down"
-          : "up"
-        : offOnPurpose
-          ? "spare"
-          : "!! away",
+    online === null ? "?" : online ? (link === "down" ? "!! down" : "up") : offOnPurpose ? "away" : "!! gone",
     ...versions,
   ];
 }

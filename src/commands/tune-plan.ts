@@ -1,4 +1,5 @@
 import { randomBytes } from "node:crypto";
+import { cannotDoWithout } from "../cluster/away.ts";
 import { type ConfEdit, presentValues } from "../cluster/corosync-conf.ts";
 import { UserError } from "../errors.ts";
 import {
@@ -26,8 +27,9 @@ import { usesHa } from "../health/data.ts";
 import { closedGate, type Gate, type Host, openHost } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
 import { type Journal, noJournal } from "../host/log.ts";
-import { type Roster, readRoster } from "../latency/roster.ts";
+import { type Roster, type RosterHost, readRoster } from "../latency/roster.ts";
 import { allReached, reachHost } from "../peers/shell.ts";
+import { readPlace } from "../proxmox/place.ts";
 import { commonConf } from "../tune/members.ts";
 import { readRecord } from "../tune/tune.ts";
 import { ms, rate, withoutNoBreak } from "./forecast-text.ts";
@@ -59,6 +61,8 @@ export async function clusterRoster(): Promise<Roster> {
 export interface TunePlan {
   readonly here: Host;
   readonly hosts: ReadonlyMap<string, Host>;
+  /** Members that are off on purpose; they are not among `hosts`. */
+  readonly away: readonly RosterHost[];
   readonly tuning: {
     readonly id: string;
     readonly texts: ReturnType<typeof tuneTexts>["texts"];
@@ -79,11 +83,17 @@ export async function planTune(
   { gate, journal }: { gate: Gate; journal: Journal },
 ): Promise<TunePlan> {
   const here = await ownHost(gate, journal);
+  const away = roster.hosts.filter(({ isAway }) => isAway);
+  const place = away.length > 0 ? await readPlace(here) : undefined;
+  const refusal = place?.kind === "member" && cannotDoWithout(place.cluster, "tune");
+  if (refusal) throw refusal;
   const reached = await Promise.all(
-    roster.hosts.map(async (host) => [host.name, await reachHost(here, host, { gate, journal })] as const),
+    roster.hosts
+      .filter(({ isAway }) => !isAway)
+      .map(async (host) => [host.name, await reachHost(here, host, { gate, journal })] as const),
   );
   const hosts = allReached(new Map(reached));
-  const oldText = await commonConf(here, hosts);
+  const oldText = await commonConf(here, hosts, away.length);
   const old = parseSettingsFile(oldText, "/etc/pve/corosync.conf");
   const ha = flags.ha || (await usesHa(here));
   const noHa = flags.acceptRisk.includes("no-ha");
@@ -102,6 +112,7 @@ export async function planTune(
   return {
     here,
     hosts,
+    away,
     tuning: {
       id: randomBytes(8).toString("hex"),
       texts,

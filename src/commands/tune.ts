@@ -3,6 +3,7 @@ import { changeFlags, defineCommand, type Flags, type Given } from "../cli/comma
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, changeHere } from "../cli/run.ts";
+import { awayWords } from "../cluster/away.ts";
 import type { Cluster } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { FORECAST_DEFAULTS, isWorthTuning } from "../forecast/forecast.ts";
@@ -142,7 +143,7 @@ async function applyTune(
     command: "tune",
     title: `Plan for ${hosts.size} members`,
     steps: planSteps(flags),
-    losses: [],
+    losses: awayWords(plan.away),
   };
   if (!(await agreed(shown, flags, { progress: screen, ask, journal }))) return "dry run";
   const keep = async (_: unknown, ms: number) => {

@@ -2,6 +2,7 @@ import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration, loginFlags, readAuthKey, readSecretFile } from "../cli/flags.ts";
 import { assertRoot, changeHere, type Done } from "../cli/run.ts";
+import { awayIn } from "../cluster/away.ts";
 import type { Cluster } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import type { Mesh } from "../forecast/mesh.ts";
@@ -268,9 +269,10 @@ function reached(
   ];
 }
 
-/** The cluster of a member beside others: its timers have distances to fit. */
+/** The cluster of a member beside others, all there: its timers have distances to fit. */
 function ringOf({ outcome, cluster }: UpResult): Cluster | undefined {
-  return outcome !== "dry run" && cluster && cluster.members.length > 1 ? cluster : undefined;
+  if (outcome === "dry run" || !cluster) return undefined;
+  return cluster.members.length > 1 && awayIn(cluster).length === 0 ? cluster : undefined;
 }
 
 function closing(result: UpResult, timers: readonly string[], { path }: Journal): string[] {

@@ -92,6 +92,17 @@ export function without<M extends LatencyMatrix>(matrix: M, names: readonly stri
   };
 }
 
+/** The matrix with hosts that could not be measured: their links are taken to be like the slowest that was. */
+export function withUnmeasured(matrix: LatencyMatrix, more: readonly MatrixHost[]): LatencyMatrix {
+  const [slowest] = matrix.links
+    .flatMap((row) => row.flatMap((link) => link ?? []))
+    .sort((a, b) => b.rttMs - a.rttMs);
+  const hosts = [...matrix.hosts, ...more];
+  const link = (from: number, to: number) =>
+    Math.max(from, to) < matrix.hosts.length ? matrix.links[from]?.[to] : from === to ? undefined : slowest;
+  return { hosts, links: hosts.map((_, from) => hosts.map((_, to) => link(from, to))) };
+}
+
 type Pair = readonly [string, string];
 
 function pairsWhere(matrix: LatencyMatrix, test: (link: Link | undefined) => boolean): Pair[] {

@@ -361,7 +361,7 @@ export function factsOf(
       shaper: text("shaper"),
       router: parseRouter(text("routes") ?? "", text("neighbours") ?? ""),
     },
-    spareHosts: parseSpareHosts(text("spareHosts") ?? ""),
+    spareHosts: parseSpareHosts(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {
       cluster: parseFirewall(text("firewall") ?? ""),
       host: parseFirewall(text("hostFirewall") ?? ""),

@@ -17,7 +17,7 @@ export interface MemberStatus {
   readonly here: boolean;
   /** Corosync sees it; null when no corosync answered in time. */
   readonly online: boolean | null;
-  /** It is off, and may be: `tailmox spare`. */
+  /** It is off, and may be: `tailmox away`. */
   readonly offOnPurpose: boolean;
   readonly address: string;
   /** What Proxmox publishes for it; null when it has not. */

@@ -171,7 +171,7 @@ function away(facts: ClusterFacts): Finding[] {
     }));
 }
 
-/** Members that are off, and may be (`tailmox spare`); nobody where the others have no quorum without them. */
+/** Members that are off, and may be (`tailmox away`); nobody where the others have no quorum without them. */
 export function offOnPurpose(facts: ClusterFacts): MemberFacts[] {
   const votes = votesOf(facts);
   if (!votes?.quorate) return [];
@@ -195,7 +195,7 @@ function awayWords(member: MemberFacts, isQuorate: boolean): Pick<Finding, "what
   if (silent !== undefined) {
     return {
       what: `${name} is off, or cannot be reached: corosync does not hear it, and ${SILENT[silent]}`,
-      fix: `switch it on; if it runs: tailmox check ${name}; to start its guests elsewhere: tailmox takeover ${name}${isQuorate ? `; if it may be off: tailmox spare ${name}` : ""}`,
+      fix: `switch it on; if it runs: tailmox check ${name}; to start its guests elsewhere: tailmox takeover ${name}${isQuorate ? `; if it may be off: tailmox away ${name}` : ""}`,
     };
   }
   if (isStarting(member)) {

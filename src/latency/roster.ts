@@ -15,6 +15,8 @@ export interface RosterHost {
   /** What corosync uses, or would use, as link 0. */
   readonly address: string;
   readonly here: boolean;
+  /** It is off on purpose. */
+  readonly isAway?: boolean;
 }
 
 export interface Roster {
@@ -44,6 +46,7 @@ export async function memberRoster(reader: Reader, { name, members }: Cluster, o
     nodeid: member.id,
     address: await addressOf(reader, member.link0),
     here: member.name === own,
+    ...(member.away && { isAway: true }),
   }));
   return { scope: { kind: "members", cluster: name }, hosts: await Promise.all(hosts) };
 }

@@ -1,3 +1,4 @@
+import { isWhole } from "../cluster/away.ts";
 import { guestWords, membershipWords } from "../cluster/membership.ts";
 import type { Cluster } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
@@ -316,10 +317,6 @@ const REFUSALS = 3;
 function isRefused({ echoes }: BeaconAnswer): boolean {
   const all = [...echoes.values()];
   return all.includes("refused") && !all.includes("echoed");
-}
-
-function isWhole({ quorate, presentVotes, expectedVotes }: Cluster): boolean {
-  return quorate && presentVotes >= expectedVotes;
 }
 
 function words(node: string, cluster: Cluster | undefined, listed: boolean): string {

@@ -1,3 +1,4 @@
+import { awayWords, STAYS_BEHIND } from "../cluster/away.ts";
 import { readBlock } from "../cluster/hosts-file.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import type { ControlPlane, Device } from "../control/server.ts";
@@ -82,7 +83,8 @@ export async function removeMember(
     copies,
     device: facts.device?.name ?? null,
   };
-  if (!(await agreed({ ...plan, losses: [...plan.losses, ...unsaved] }, options, ui)))
+  const away = awayWords(facts.listed ? staying.filter((member) => member.away?.catchesUp) : []);
+  if (!(await agreed({ ...plan, losses: [...plan.losses, ...unsaved, ...away] }, options, ui)))
     return { outcome: "dry run", ...result };
   const keeper = await keeperOf(staying, facts.reach);
   const holder = { name: own.name, address: own.link0, work: `is removing ${node}` };
@@ -171,7 +173,9 @@ async function assertRemovable(
     acceptRisks,
   }: Pick<RemovalFacts, "cluster" | "listed" | "own"> & Pick<RemoveOptions, "acceptRisks">,
 ): Promise<void> {
-  const away = cluster.members.filter((member) => member !== listed && member !== own && !member.online);
+  const away = cluster.members.filter(
+    (member) => member !== listed && member !== own && !member.online && !member.away?.catchesUp,
+  );
   if (!cluster.quorate) {
     const isAlone = listed && cluster.members.length === 2 && cluster.presentVotes === own.votes;
     if (!isAlone) throw noQuorum(cluster, listed);
@@ -185,7 +189,9 @@ async function assertRemovable(
   if (listed && away.length > 0 && !acceptRisks.includes("away")) {
     const names = away.map(({ name }) => name).join(", ");
     throw new UserError("E_RISK", `${names} is away, too, and would not learn of this change`, {
-      likely: "a member that starts with an old node list can freeze /etc/pve on all members",
+      likely: away.every((member) => member.away)
+        ? STAYS_BEHIND
+        : "a member that starts with an old node list can freeze /etc/pve on all members",
       fix: `start ${names} first; or, if it stays off until it is removed itself: --accept-risk away`,
     });
   }

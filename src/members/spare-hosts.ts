@@ -1,9 +1,12 @@
+import { catchUpFix, STAYS_BEHIND } from "../cluster/away.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
-import type { Host } from "../host/host.ts";
+import { closedGate, type Host } from "../host/host.ts";
+import { reachHost } from "../peers/shell.ts";
 import { must, replacePveFile } from "../proxmox/config-files.ts";
 import { readPlace } from "../proxmox/place.ts";
 import { parseSpareHosts, SPARE_HOSTS_FILE, spareHostsText } from "../proxmox/spare-hosts.ts";
+import { fetchesAtBoot } from "../steps/corosync-order.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { seatsNow, seatWords, votesOfSeats } from "./remove-plan.ts";
 
@@ -15,7 +18,7 @@ interface SpareOptions {
   readonly dryRun: boolean;
 }
 
-/** The `result` of `tailmox spare --json`. */
+/** The `result` of `tailmox away --json`. */
 export interface SpareResult {
   readonly outcome: "changed" | "nothing to do" | "dry run";
   readonly cluster: string;
@@ -36,12 +39,25 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   const { cluster } = place;
   const named = options.nodes.map((node) => memberOf(cluster, node));
   const known = parseSpareHosts((await here.text(SPARE_HOSTS_FILE)) ?? "");
-  const before = cluster.members.filter(({ link0 }) => known.includes(link0));
-  const after = cluster.members.filter((member) =>
-    named.includes(member) ? !undo : before.includes(member),
+  const before = cluster.members.flatMap(
+    ({ name, link0 }) => known.filter((one) => one.link0 === link0).map((one) => ({ ...one, name }))[0] ?? [],
   );
+  const after = await Promise.all(
+    cluster.members.map(async (member) => {
+      const noted = before.find(({ name }) => name === member.name);
+      if (!named.includes(member)) return noted ?? [];
+      if (undo) return [];
+      const { name, link0 } = member;
+      return { name, link0, catchesUp: (await lookAtBoot(here, member, ui)) ?? noted?.catchesUp ?? false };
+    }),
+  ).then((all) => all.flat());
   const result = { cluster: cluster.name, spare: after.map(({ name }) => name) };
-  if (after.length === before.length) return { outcome: "nothing to do", ...result };
+  for (const { name } of after.filter(({ catchesUp }) => !catchesUp)) {
+    ui.progress.note(
+      `!! Joins, tune and remove cannot go on without ${name}: ${STAYS_BEHIND}. Fix: ${catchUpFix(name)}`,
+    );
+  }
+  if (spareHostsText(after) === spareHostsText(before)) return { outcome: "nothing to do", ...result };
   const names = named.map(({ name }) => name).join(" and ");
   const seats = seatsNow(cluster).map((seat) => ({
     ...seat,
@@ -52,19 +68,28 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
     ? `${names} ${named.length === 1 ? "is" : "are"} missed again when off`
     : `${names} may be off: no alert, and nothing to fix`;
   const plan = {
-    command: `spare ${options.nodes.join(" ")}`,
+    command: `${undo ? "back" : "away"} ${options.nodes.join(" ")}`,
     title: `Plan for "${cluster.name}"`,
     steps: [{ title }],
-    forecast: after.length === 0 ? undefined : `Votes with all spare hosts off: ${seatWords(seats)}.`,
-    losses: present < quorum ? ["With all of them off the cluster is read-only, and that is told."] : [],
+    forecast: after.length === 0 ? undefined : `Votes with all of them off: ${seatWords(seats)}.`,
+    losses: present < quorum ? ["The cluster is read-only then, and that is told."] : [],
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
-  const back = `tailmox spare ${named.map(({ name }) => name).join(" ")}${undo ? "" : " --undo"}`;
+  const back = `tailmox ${undo ? "away" : "back"} ${named.map(({ name }) => name).join(" ")}`;
   await here.change({ what: `write ${SPARE_HOSTS_FILE}`, undo: back }, async (writer) => {
     if (after.length > 0) await replacePveFile(writer, SPARE_HOSTS_FILE, spareHostsText(after));
     else await must(writer, ["rm", "-f", "--", SPARE_HOSTS_FILE]);
   });
   return { outcome: "changed", ...result };
+}
+
+/** Whether it fetches the newest corosync.conf when it boots; undefined where it cannot be asked. */
+async function lookAtBoot(here: Host, member: Member, { journal }: Ui): Promise<boolean | undefined> {
+  if (!member.online) return undefined;
+  const own = (await here.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
+  const host = { name: member.name, address: member.link0, here: sameName(member.name, own) };
+  const reached = await reachHost(here, host, { gate: closedGate, journal });
+  return reached.kind === "host" ? fetchesAtBoot(reached.host) : undefined;
 }
 
 function memberOf({ name, members }: Cluster, wanted: string): Member {

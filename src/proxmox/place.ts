@@ -6,6 +6,7 @@ import { UserError } from "../errors.ts";
 import type { Reader, Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { ask } from "./ask.ts";
+import { parseSpareHosts, SPARE_HOSTS_FILE } from "./spare-hosts.ts";
 
 /**
  * Which cluster a host is in, from its own files and corosync, or that it is standalone. Throws E_PVE_DOWN when
@@ -31,7 +32,7 @@ export async function readPlace(reader: Reader, { isMember = false } = {}): Prom
     return { kind: "standalone", guests, running };
   }
   const { stdout } = early ?? (await readStatus());
-  const cluster = describeCluster(conf, members, parsePvecmStatus(stdout));
+  const cluster = await withAway(reader, describeCluster(conf, members, parsePvecmStatus(stdout)));
   const provisional = await isProvisional(reader, cluster);
   return asPlace(reader.name, { kind: "member", cluster: { ...cluster, provisional } });
 }
@@ -83,6 +84,7 @@ const member = z
     votes: count,
     published: address.optional(),
     online: z.boolean(),
+    away: z.object({ catchesUp: z.boolean() }).exactOptional(),
   })
   .transform((read) => ({ ...read, published: read.published }));
 
@@ -110,6 +112,17 @@ export const placeJson = z.discriminatedUnion("kind", [
     }),
   }),
 ]);
+
+/** Where the others have no quorum without it, nobody is off on purpose. */
+async function withAway(reader: Reader, cluster: Cluster): Promise<Cluster> {
+  if (!cluster.quorate || cluster.members.every(({ online }) => online)) return cluster;
+  const spare = parseSpareHosts((await reader.text(SPARE_HOSTS_FILE)) ?? "");
+  const members = cluster.members.map((member) => {
+    const noted = spare.find(({ link0 }) => link0 === member.link0);
+    return noted && !member.online ? { ...member, away: { catchesUp: noted.catchesUp } } : member;
+  });
+  return { ...cluster, members };
+}
 
 async function isProvisional(reader: Reader, { name, members }: Cluster): Promise<boolean> {
   return members.length === 1 && (await isYoung(reader, name)) && (await countGuests(reader)) === 0;

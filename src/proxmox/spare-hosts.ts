@@ -1,12 +1,26 @@
-/** In /etc/pve, so that every member knows it: the addresses on link 0 of hosts that may be off (`tailmox spare`). */
+/** In /etc/pve, so that every member knows it: the hosts that may be off (`tailmox away`). */
 export const SPARE_HOSTS_FILE = "/etc/pve/tailmox-spare-hosts";
 
-/** By address and not by name: a host that is installed anew is another one, and missed again. */
-export function parseSpareHosts(text: string): string[] {
-  return text.split("\n").flatMap((line) => line.trim().split(/\s+/)[0] || []);
+interface SpareHost {
+  /** By this and not by its name: a host that is installed anew is another one, and missed again. */
+  readonly link0: string;
+  /** For people. */
+  readonly name: string;
+  /** It was seen to have the service that fetches the newest corosync.conf at boot. */
+  readonly catchesUp: boolean;
 }
 
-/** With each name behind its address, for people. */
-export function spareHostsText(hosts: readonly { readonly name: string; readonly link0: string }[]): string {
-  return hosts.map(({ name, link0 }) => `${link0} ${name}\n`).join("");
+const CATCHES_UP = "catches-up";
+
+export function parseSpareHosts(text: string): SpareHost[] {
+  return text.split("\n").flatMap((line) => {
+    const [link0, name = "", word] = line.trim().split(/\s+/);
+    return link0 ? { link0, name, catchesUp: word === CATCHES_UP } : [];
+  });
+}
+
+export function spareHostsText(hosts: readonly SpareHost[]): string {
+  return hosts
+    .map(({ link0, name, catchesUp }) => `${link0} ${name}${catchesUp ? ` ${CATCHES_UP}` : ""}\n`)
+    .join("");
 }

@@ -42,6 +42,12 @@ export async function hasDropIn(host: Pick<Reader, "text">): Promise<boolean> {
   return (await host.text(DROP_IN_PATH))?.startsWith(WRITTEN_BY) ?? false;
 }
 
+/** The drop-in of 0.1 only orders corosync after tailscaled. */
+export async function fetchesAtBoot(host: Pick<Reader, "text">): Promise<boolean> {
+  const [dropIn, script] = await Promise.all([host.text(DROP_IN_PATH), host.text(SCRIPT_PATH)]);
+  return dropIn?.includes(SCRIPT_PATH) === true && script?.startsWith(WRITTEN_BY) === true;
+}
+
 const WRITTEN_BY = "# Written by tailmox.";
 
 /** With "-": whatever becomes of the script, corosync starts. */

@@ -75,6 +75,7 @@ async function nameOn(
   members: readonly Member[],
   reach: ReachMember,
 ): Promise<string | undefined> {
+  if (member.away) return "off on purpose";
   try {
     const shell = await reach(member);
     if (typeof shell === "string") return shell;

@@ -1,4 +1,5 @@
-import { parseCorosyncConf } from "../cluster/corosync-conf.ts";
+import { type ConfNode, parseCorosyncConf } from "../cluster/corosync-conf.ts";
+import { sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { type TotemSettings, totemTimers } from "../forecast/timers.ts";
 import type { Host, Reader } from "../host/host.ts";
@@ -46,8 +47,10 @@ export function faults(
   members: readonly MemberState[],
   wanted: { readonly conf: string; readonly settings: TotemSettings },
 ): string[] {
-  const timers = expectedRuntime(wanted.settings, members.length);
-  return members.flatMap(({ name, conf, quorate, runtime, linksDown }) => {
+  const nodes = parseCorosyncConf(wanted.conf)?.nodes ?? [];
+  // Those that are off on purpose count for the timers, too.
+  const timers = expectedRuntime(wanted.settings, Math.max(members.length, nodes.length));
+  return amongThem(members, nodes).flatMap(({ name, conf, quorate, runtime, linksDown }) => {
     const joined = [...runtime].filter(
       ([key, value]) => /\.members\.\d+\.status$/.test(key) && value === "joined",
     );
@@ -55,13 +58,21 @@ export function faults(
     return [
       ...(conf === wanted.conf ? [] : [`${name} has another corosync.conf`]),
       ...(quorate ? [] : [`${name} has no quorum`]),
-      ...(joined.length === members.length
+      ...(joined.length >= members.length
         ? []
         : [`${name} sees ${joined.length} of ${members.length} members`]),
       ...(linksDown.length === 0 ? [] : [`${name} has links down to node ${linksDown.join(", ")}`]),
       ...wrong.map(([key, value]) => `${name}: ${key} is ${runtime.get(key) ?? "unknown"}, not ${value}`),
     ];
   });
+}
+
+/** Without their links to nodes that were not asked: those are off on purpose. */
+function amongThem(members: readonly MemberState[], nodes: readonly ConfNode[]): MemberState[] {
+  const off = nodes
+    .filter((node) => !members.some(({ name }) => sameName(name, node.name)))
+    .map(({ id }) => id);
+  return members.map((one) => ({ ...one, linksDown: one.linksDown.filter((id) => !off.includes(id)) }));
 }
 
 /** What cmap must say with these settings (docs/facts/corosync.md#keys-and-limits). */
@@ -78,21 +89,22 @@ function expectedRuntime(settings: TotemSettings, hosts: number): Map<string, nu
 }
 
 /**
- * The text of corosync.conf that is in force on every member; waits up to 15 s for all of them to be there.
+ * The text of corosync.conf that is in force on every member; waits up to 15 s for all of them to be there, but for
+ * `off` that are off on purpose.
  * @throws UserError E_CLUSTER_NOT_WHOLE, E_TUNE_DRIFT, E_TUNE_UNDERWAY.
  */
-export async function commonConf(here: Host, hosts: ReadonlyMap<string, Host>): Promise<string> {
+export async function commonConf(here: Host, hosts: ReadonlyMap<string, Host>, off: number): Promise<string> {
   const master = await here.text(MASTER_CONF);
   const listed = master === undefined ? undefined : parseCorosyncConf(master);
   const isAway = ({ quorate, linksDown }: MemberState) => !quorate || linksDown.length > 0;
   let members: MemberState[] = [];
   // Untuned links are called down now and then and come back within seconds.
   await poll(15_000, 1_000, async () => {
-    members = await Promise.all([...hosts.values()].map(readMember));
+    members = amongThem(await Promise.all([...hosts.values()].map(readMember)), listed?.nodes ?? []);
     return members.some(isAway) ? undefined : true;
   });
   const away = members.filter(isAway);
-  if (!master || !listed || listed.nodes.length !== members.length || away.length > 0) {
+  if (!master || !listed || listed.nodes.length !== members.length + off || away.length > 0) {
     const words = away.map(({ name, quorate }) => `${name} ${quorate ? "has a link down" : "has no quorum"}`);
     throw new UserError(
       "E_CLUSTER_NOT_WHOLE",

@@ -1,3 +1,4 @@
+import { cannotDoWithout, isWhole } from "../cluster/away.ts";
 import { isSameCluster } from "../cluster/decide.ts";
 import { votesOf } from "../cluster/membership.ts";
 import { joinRefusal, noShell } from "../cluster/refusal-messages.ts";
@@ -38,6 +39,8 @@ export function joinLockOn(
       lock = await takeJoinLock(keeper.shell, { ...self, work: "is joining" }, { waitMs, doing });
       try {
         const now = await completeCluster(cluster, keeper, settleMs);
+        const refusal = cannotDoWithout(now, "join");
+        if (refusal) throw refusal;
         assertNameFree(now, self);
         ({ members } = now);
       } catch (error) {
@@ -62,7 +65,7 @@ async function completeCluster(cluster: Cluster, keeper: KnownMember, settleMs: 
   let now: Cluster | undefined;
   const isComplete = await poll(settleMs, 1_000, async () => {
     now = await keeper.ask().catch(() => undefined);
-    return now?.quorate && now.presentVotes >= now.expectedVotes ? true : undefined;
+    return now && isWhole(now) ? true : undefined;
   });
   if (!now || !isSameCluster(now, cluster)) {
     const words = now ? `is in "${now.name}" now` : "does not answer, or is in no cluster any more";

@@ -1,6 +1,7 @@
 import { routeWarnings } from "../check/checks.ts";
 import { lookByShell, preflight, type Reach } from "../check/probe.ts";
 import { findingWords, outcomeOf, preflightTrouble, tellOutcome } from "../check/report.ts";
+import { awayIn } from "../cluster/away.ts";
 import { completeMemberships } from "../cluster/membership.ts";
 import type { Peer } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
@@ -44,10 +45,12 @@ async function lookAround(
   const seen = await findPeers(host, tailnet, options, ui);
   if (seen.length === 0) return [];
   const met = before.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, contact }));
-  const asked = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
+  const all = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
+  const asked = all.filter((one) => !isOffOnPurpose(one, all));
+  const there = seen.filter((peer) => asked.some((one) => one.address === peer.address));
   const own = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
-  const phase = progress.phase("Network", `trying ports and packets to ${seen.length} (usually 2-4 s)`);
-  const reached = await preflight(host, own, seen, beacon, async (peer) => {
+  const phase = progress.phase("Network", `trying ports and packets to ${there.length} (usually 2-4 s)`);
+  const reached = await preflight(host, own, there, beacon, async (peer) => {
     const contact = asked.find((one) => one.address === peer)?.contact;
     return contact && lookByShell(contact, { own: address, peer }, beacon?.answering);
   });
@@ -59,6 +62,14 @@ async function lookAround(
   );
   for (const { peer } of known) ui.journal.write({ event: "peer", ...peer });
   return known.map(startMemberProbe);
+}
+
+/** It did not answer, and a member says that it may be off: no way to it is looked for. */
+function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
+  const away = all
+    .map(claimOf)
+    .flatMap(({ verdict }) => (verdict.kind === "member" ? awayIn(verdict.cluster) : []));
+  return claimOf(peer).verdict.kind === "unknown" && away.some(({ link0 }) => link0 === peer.address);
 }
 
 /** Problems with this host's own routes belong to no peer, and stop nothing. */

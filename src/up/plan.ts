@@ -1,3 +1,4 @@
+import { awayIn, awayWords } from "../cluster/away.ts";
 import type { Decision } from "../cluster/decide.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../cluster/hosts-file.ts";
 import { noShell } from "../cluster/refusal-messages.ts";
@@ -63,6 +64,7 @@ export async function planMembership(
     losses: [
       ...(decision.kind === "join" && !decision.confirmed ? [claimWords(decision.through)] : []),
       ...(await lossesOf(host, decision, brings?.merge, bringsWords(need))),
+      ...awayWords(awayIn({ members })),
       ...owed,
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
       ...(move ? oldDevice(self) : []),

@@ -1,3 +1,4 @@
+import { awayIn, withoutAway } from "../cluster/away.ts";
 import { majorityOf, mayFailWords, type Spare, spareOf } from "../cluster/spare.ts";
 import type { Cluster, RingPlace } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
@@ -37,7 +38,7 @@ export async function previewJoin(
   ui: Pick<UpUi, "progress" | "journal">,
 ): Promise<JoinPreview> {
   const [matrix, timers] = await Promise.all([
-    measureJoinLinks(cluster, self, known, ui),
+    measureJoinLinks(withoutAway(cluster), self, known, ui),
     readTimers(memberShell(cluster, known)),
   ]);
   const measured = meshOrWhy(matrix);
@@ -45,6 +46,14 @@ export async function previewJoin(
   const spare = spareWith(cluster, self);
   if (typeof measured === "string") {
     return { ringPlace: place, spare, mesh: undefined, forecast: measured };
+  }
+  const [away] = awayIn(cluster);
+  // The lines that were measured can show that it will be bad, but not that it will be good.
+  if (away) {
+    const forecast = forecastOf(measured, timers);
+    const isRed = typeof forecast !== "string" && forecast.verdict.colour === "red";
+    const unknown = `The lines of ${away.name} cannot be measured while it is off.`;
+    return { ringPlace: place, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
   }
   const hosts = measured.hosts.map((host) =>
     host.name === self.name ? { ...host, nodeid: place.nodeid } : host,
@@ -185,7 +194,7 @@ async function membersLinks({ members }: Cluster, known: readonly KnownPeer[]): 
 export function startMemberProbe(one: KnownPeer): KnownPeer {
   const { address, verdict } = one.peer;
   if (verdict.kind !== "member") return one;
-  const others = verdict.cluster.members.filter(({ link0 }) => link0 !== address);
+  const others = withoutAway(verdict.cluster).members.filter(({ link0 }) => link0 !== address);
   return others.length === 0 ? one : { ...one, around: probeMembers(one, others) };
 }
 

@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { missingVotes, withoutAway } from "../cluster/away.ts";
 import type { Cluster } from "../cluster/types.ts";
 import { messageOf, UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
@@ -36,7 +37,7 @@ export async function verifyMember(
   }
   const read = changed ? await readElsewhere(host, cluster, node, known, phase) : [];
   phase.ok([`${cluster.presentVotes} of ${cluster.expectedVotes} votes`, ...read].join("; "));
-  progress.note(...otherAddresses(cluster, node));
+  progress.note(...otherAddresses(withoutAway(cluster), node));
   return cluster;
 }
 
@@ -82,7 +83,7 @@ function problemsOf(cluster: Cluster, node: string, address: string): string[] {
   return [
     ...(cluster.quorate ? [] : ["not quorate"]),
     // A third vote that is missing is no fault of this host, and told by `tailmox status`.
-    ...(cluster.presentVotes < cluster.expectedVotes - (cluster.qdevice ? 1 : 0)
+    ...(missingVotes(cluster) > (cluster.qdevice ? 1 : 0)
       ? [`${cluster.presentVotes} of ${cluster.expectedVotes} votes`]
       : []),
     ...(own ? [] : [`${node} is not in the node list`]),
@@ -90,8 +91,8 @@ function problemsOf(cluster: Cluster, node: string, address: string): string[] {
     ...(own && own.published !== address
       ? [`${node} publishes ${own.published ?? "no address"}, not ${address}`]
       : []),
-    ...cluster.members
-      .filter((member) => member.name !== node && member.published === undefined)
+    ...withoutAway(cluster)
+      .members.filter((member) => member.name !== node && member.published === undefined)
       .map((member) => `${member.name} publishes no address`),
   ];
 }

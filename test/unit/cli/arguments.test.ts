@@ -40,6 +40,8 @@ test.each([
   ["--cluster-name status --create", "up --cluster-name status --create"],
   ["--yes root@home.lan", "up --yes root@home.lan"],
   ["", "up"],
+  ["spare pve5 --yes", "away pve5 --yes"],
+  ["spare --undo pve5", "back pve5"],
 ])("tailmox %s is tailmox %s", (typed, meant) => {
   expect(whatIsMeant(typed.split(" ").filter(Boolean))).toEqual(meant.split(" "));
 });

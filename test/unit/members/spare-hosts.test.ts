@@ -3,11 +3,12 @@ import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { setSpareHosts } from "../../../src/members/spare-hosts.ts";
 import { SPARE_HOSTS_FILE } from "../../../src/proxmox/spare-hosts.ts";
+import { DROP_IN_FILES } from "../../../src/steps/corosync-order.ts";
 import { fakeHost } from "../fake-host.ts";
 import { silentProgress } from "../up/options.ts";
 
 /** Five members, all there; what the plans say is kept. */
-function five(noted?: string) {
+function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
   const ids = [1, 2, 3, 4, 5];
   const nodes = ids.map((id) => `node {\n name: pve${id}\n nodeid: ${id}\n ring0_addr: 100.64.0.${id}\n }\n`);
   const rows = ids.map((id) => `0x0000000${id}          1 100.64.0.${id}\n`);
@@ -17,8 +18,12 @@ function five(noted?: string) {
         '{"nodename": "pve1", "version": 3, "cluster": {"name": "farm", "version": 1, "nodes": 5, "quorate": 1}}',
       "/etc/pve/corosync.conf": `totem {\n cluster_name: farm\n}\nnodelist {\n${nodes.join("")}}\n`,
       ...(noted !== undefined && { [SPARE_HOSTS_FILE]: noted }),
+      ...files,
     },
-    { "pvecm status": `Quorate:          Yes\nExpected votes:   5\nTotal votes:      5\n${rows.join("")}` },
+    {
+      "pvecm status": `Quorate:          Yes\nExpected votes:   5\nTotal votes:      5\n${rows.join("")}`,
+      "uname -n": "pve1",
+    },
     (line, files) => {
       if (line.startsWith("rm -f")) files.delete(SPARE_HOSTS_FILE);
       return undefined;
@@ -53,10 +58,20 @@ test("the plan says who may fail with all of them off, and that too many stop th
   await set(["pve5"]);
   await set(["pve3", "pve4"]);
   expect(shown).toEqual([
-    "Votes with all spare hosts off: 4 of 5 votes, 3 needed; one more host may fail.",
-    "Votes with all spare hosts off: 2 of 5 votes, 3 needed; no further host may fail.",
-    "With all of them off the cluster is read-only, and that is told.",
+    "Votes with all of them off: 4 of 5 votes, 3 needed; one more host may fail.",
+    "Votes with all of them off: 2 of 5 votes, 3 needed; no further host may fail.",
+    "The cluster is read-only then, and that is told.",
   ]);
+});
+
+test("that a host catches up at boot is noted where it was seen, and kept where nobody can look", async () => {
+  const before = "100.64.0.1 pve1\n100.64.0.5 pve5 catches-up\n";
+  const { set, noted } = five(before, Object.fromEntries(DROP_IN_FILES));
+  expect(await set(["pve1", "pve5"])).toMatchObject({ outcome: "changed" });
+  expect(await noted()).toBe("100.64.0.1 pve1 catches-up\n100.64.0.5 pve5 catches-up\n");
+  const without = five("100.64.0.1 pve1 catches-up\n");
+  await without.set(["pve1"]);
+  expect(await without.noted()).toBe("100.64.0.1 pve1\n");
 });
 
 test("a name that no member has is refused", async () => {

@@ -44,6 +44,15 @@ describe("what is wrong with the members of a ring", () => {
     expect(found({})).toEqual([]);
   });
 
+  test("nothing about a node that is off on purpose, but still about the others", () => {
+    const nodes = [1, 2, 3, 4].map(
+      (id) => `node {\n name: pve${id}\n nodeid: ${id}\n ring0_addr: 100.64.0.${id}\n}\n`,
+    );
+    const conf = `totem {\n cluster_name: farm\n}\nnodelist {\n${nodes.join("")}}\n`;
+    const members = three({ linksDown: [2, 4] }).map((one) => ({ ...one, conf }));
+    expect(faults(members, { conf, settings })).toEqual(["pve3 has links down to node 2"]);
+  });
+
   test("a file that did not arrive", () => {
     expect(found({ conf: "old" })).toEqual(["pve3 has another corosync.conf"]);
     expect(found({ conf: undefined })).toEqual(["pve3 has another corosync.conf"]);

@@ -1,0 +1,66 @@
+import { UserError } from "../errors.ts";
+import { majorityOf } from "./spare.ts";
+import type { Cluster, Member } from "./types.ts";
+
+/** The members that are off on purpose right now (`tailmox away`). */
+export function awayIn({ members }: Pick<Cluster, "members">): Member[] {
+  return members.filter(({ away }) => away !== undefined);
+}
+
+/** The cluster with those members that should be there. */
+export function withoutAway(cluster: Cluster): Cluster {
+  return { ...cluster, members: cluster.members.filter(({ away }) => away === undefined) };
+}
+
+/** Votes that should be there, and are not. */
+export function missingVotes(cluster: Cluster): number {
+  const excused = awayIn(cluster).reduce((sum, { votes }) => sum + votes, 0);
+  return cluster.expectedVotes - excused - cluster.presentVotes;
+}
+
+/** It has a quorum, and nobody is missed. */
+export function isWhole(cluster: Cluster): boolean {
+  return cluster.quorate && missingVotes(cluster) <= 0;
+}
+
+/** Why corosync.conf cannot be changed like that while these members are away; undefined where it can. */
+export function cannotDoWithout(cluster: Cluster, work: "join" | "tune"): UserError | undefined {
+  const away = awayIn(cluster);
+  const [first] = away;
+  if (!first) return undefined;
+  const refusal = ({ name }: Member, likely: string, more = "") =>
+    new UserError("E_CLUSTER_NOT_WHOLE", `${name} is off on purpose, and this cannot be done without it`, {
+      likely,
+      fix: `switch ${name} on, and run the same command again${more}`,
+    });
+  const behind = away.find((member) => !member.away?.catchesUp);
+  if (behind) return refusal(behind, STAYS_BEHIND, `; for next time: ${catchUpFix(behind.name)}`);
+  if (first === cluster.members[0]) {
+    return refusal(
+      first,
+      "the member with the lowest number keeps the lock under which the cluster is changed",
+    );
+  }
+  // The joiner's vote is expected before it is there, and for good where its join fails.
+  const needed = majorityOf(cluster.expectedVotes + 1);
+  if (work !== "join" || cluster.presentVotes >= needed) return undefined;
+  const votes = `${needed} votes are needed as soon as the join begins, and ${cluster.presentVotes} are there`;
+  return refusal(first, `${votes}: a join that fails would leave the cluster read-only`);
+}
+
+/** Source: docs/facts/proxmox.md#after-a-split. */
+export const STAYS_BEHIND =
+  "it was not seen to fetch the newest corosync.conf when it boots, and an old one can freeze /etc/pve on all members";
+
+export function catchUpFix(name: string): string {
+  return `while ${name} is on, tailmox up there, then tailmox away ${name}`;
+}
+
+/** Below the plan of whatever changes corosync.conf without them. */
+export function awayWords(away: readonly { readonly name: string }[]): string[] {
+  return away.map(
+    ({ name }) =>
+      `${name} is off on purpose, and catches up when it boots. If it only sleeps, or boots without internet, ` +
+      "run tailmox doctor when it is on.",
+  );
+}
