@@ -1,7 +1,7 @@
-import { hideAuthKey } from "./cli/hide-key.ts";
+import { hideSecrets } from "./cli/hide-secrets.ts";
 import { VERSION } from "./version.ts";
 
-hideAuthKey();
+hideSecrets();
 
 // The answer that must be quick, and needs none of the rest.
 if (process.argv.length === 3 && process.argv[2] === "--version") {

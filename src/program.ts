@@ -111,8 +111,9 @@ export function whatIsMeant(argv: readonly string[]): string[] {
       .some(({ name }) => name === word);
   if (first === "" || first.startsWith("-")) {
     // `tailmox --json status`: a command's name is no host, unless a flag takes it.
-    const place = argv.findIndex((word, index) => isCommand(word) && !takesValue(argv[index - 1]));
-    return place < 0 ? ["up", ...argv] : [String(argv[place]), ...argv.toSpliced(place, 1)];
+    const names = (word: string) => isCommand(word) || word === "ring" || word === "spare";
+    const place = argv.findIndex((word, index) => names(word) && !takesValue(argv[index - 1]));
+    return place < 0 ? ["up", ...argv] : whatIsMeant([String(argv[place]), ...argv.toSpliced(place, 1)]);
   }
   const asksForFlags = first === "help" && isCommand(second) && pageOf(String(second)) === undefined;
   return asksForFlags ? [...argv.slice(1), "--help"] : [...argv];

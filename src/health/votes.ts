@@ -177,9 +177,9 @@ export function offOnPurpose(facts: ClusterFacts): MemberFacts[] {
   if (!votes?.quorate) return [];
   const isThere = ({ id }: MemberFacts) => votes.presentIds.includes(id);
   const spare = new Set(facts.members.filter(isThere).flatMap(({ spareHosts }) => spareHosts));
-  return facts.members.filter(
-    (member) => !isThere(member) && member.silent !== undefined && spare.has(member.address),
-  );
+  // As for joins (src/proxmox/place.ts): a host whose sshd answers is not off.
+  const isOff = ({ silent }: MemberFacts) => silent !== undefined && silent !== "shut out";
+  return facts.members.filter((member) => !isThere(member) && isOff(member) && spare.has(member.address));
 }
 
 /** Behind the votes; "" where nobody is. */

@@ -21,7 +21,7 @@ export async function withHaDisarmed<T>(
   work: () => Promise<T>,
 ): Promise<T> {
   const state = await fencingState(host);
-  if (state === "fixed") doing("HA stays armed: ha-manager of this release cannot disarm it");
+  if (state === "fixed") doing("HA stays armed: a member's release cannot disarm it");
   let result: T;
   try {
     if (state === "armed") await disarm(host, doing);
@@ -37,7 +37,7 @@ export async function withHaDisarmed<T>(
 
 /**
  * "unused": no watchdog runs, or without quorum nobody can tell HA anything; "armed": one runs, or will within seconds,
- * as after the first resource; "fixed": the same, of a release that cannot disarm it.
+ * as after the first resource; "fixed": the same, with a release that cannot disarm it.
  */
 async function fencingState(host: Host): Promise<"unused" | "armed" | "disarmed" | "fixed"> {
   const hasResources = ((await host.text("/etc/pve/ha/resources.cfg")) ?? "").trim() !== "";
@@ -48,7 +48,11 @@ async function fencingState(host: Host): Promise<"unused" | "armed" | "disarmed"
   if (!quorate) return "unused";
   if (fencing === "disarmed") return "disarmed";
   if (!hasResources && master === undefined && !members.some(({ isGuarded }) => isGuarded)) return "unused";
-  return fencing === undefined ? "fixed" : "armed";
+  if (fencing === undefined) return "fixed";
+  // Of an early 9 only a try tells. A member on 8 would be waited for in vain.
+  const living = members.filter(({ state }) => !/^(?:old timestamp|unable)/.test(state));
+  const versions = await Promise.all(living.map(({ node }) => readMemberVersion(host, node)));
+  return versions.some((version) => version?.startsWith("8.")) ? "fixed" : "armed";
 }
 
 /**

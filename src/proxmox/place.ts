@@ -3,10 +3,10 @@ import { type ConfNode, parseCorosyncConf, sharedIds } from "../cluster/corosync
 import { majorityOf } from "../cluster/spare.ts";
 import type { Cluster, Member, Place } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
-import type { Reader, Writer } from "../host/host.ts";
+import { type Reader, TRY_PORTS, type Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { ask } from "./ask.ts";
-import { parseSpareHosts, SPARE_HOSTS_FILE } from "./spare-hosts.ts";
+import { parseSpareHosts, SPARE_HOSTS_FILE } from "./away-file.ts";
 
 /**
  * Which cluster a host is in, from its own files and corosync, or that it is standalone. Throws E_PVE_DOWN when
@@ -113,15 +113,22 @@ export const placeJson = z.discriminatedUnion("kind", [
   }),
 ]);
 
-/** Where the others have no quorum without it, nobody is off on purpose. */
+/**
+ * Where the others have no quorum without it, nobody is off on purpose. Nor is a host whose sshd answers: it would not
+ * boot, and so not catch up.
+ */
 async function withAway(reader: Reader, cluster: Cluster): Promise<Cluster> {
   if (!cluster.quorate || cluster.members.every(({ online }) => online)) return cluster;
   const spare = parseSpareHosts((await reader.text(SPARE_HOSTS_FILE)) ?? "");
-  const members = cluster.members.map((member) => {
+  const members = cluster.members.map(async (member) => {
     const noted = spare.find(({ link0 }) => link0 === member.link0);
-    return noted && !member.online ? { ...member, away: { catchesUp: noted.catchesUp } } : member;
+    if (!noted || member.online) return member;
+    const { stdout } = await reader.run([...TRY_PORTS, "3", member.link0, "22"], { timeoutMs: 15_000 });
+    return /^22 (silent|refused)$/m.test(stdout)
+      ? { ...member, away: { catchesUp: noted.catchesUp } }
+      : member;
   });
-  return { ...cluster, members };
+  return { ...cluster, members: await Promise.all(members) };
 }
 
 async function isProvisional(reader: Reader, { name, members }: Cluster): Promise<boolean> {

@@ -42,6 +42,8 @@ test.each([
   ["", "up"],
   ["spare pve5 --yes", "away pve5 --yes"],
   ["spare --undo pve5", "back pve5"],
+  ["--yes spare pve5", "away --yes pve5"],
+  ["--json ring", "forecast --ring --json"],
 ])("tailmox %s is tailmox %s", (typed, meant) => {
   expect(whatIsMeant(typed.split(" ").filter(Boolean))).toEqual(meant.split(" "));
 });

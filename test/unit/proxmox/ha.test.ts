@@ -36,6 +36,17 @@ test("a cluster without HA, and one whose HA cannot be disarmed, is changed with
   expect(older.told).toEqual(["the change"]);
 });
 
+test("a member on Proxmox VE 8 is not waited for: it cannot follow", async () => {
+  const { transport, changes } = fakeHost(RESOURCES, {
+    "ha-manager status": `${ARMED}lrm pve2 (active, Tue Dec 22 01:32:57 2026)\n`,
+    "pvesh get /nodes/pve2/version": '{"version":"8.4.21"}',
+  });
+  const said: string[] = [];
+  const host = openHost(transport, openGate(noJournal), noJournal);
+  await withHaDisarmed(host, said.push.bind(said), async () => undefined);
+  expect([changes, said]).toEqual([[], ["HA stays armed: a member's release cannot disarm it"]]);
+});
+
 test("what an earlier run left disarmed is armed by the next one", async () => {
   const { host, told } = member(
     { ...RESOURCES, [NOTE]: "" },

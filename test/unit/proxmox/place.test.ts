@@ -1,5 +1,7 @@
 import { describe, expect, test } from "bun:test";
+import { awayIn } from "../../../src/cluster/away.ts";
 import { parseCorosyncConf } from "../../../src/cluster/corosync-conf.ts";
+import { SPARE_HOSTS_FILE } from "../../../src/proxmox/away-file.ts";
 import { describeCluster, parseMembers, parsePvecmStatus, readPlace } from "../../../src/proxmox/place.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
@@ -55,6 +57,21 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
       kind: "member",
       cluster: { quorate: false, expectedVotes: 2, presentVotes: 1, members: [pve(1, away), pve(2)] },
     });
+  });
+
+  test("a member that may be off is off on purpose only while its sshd does not answer", async () => {
+    const host = recordedHost(`${release}/three-members`);
+    const awayWith = async (port: string) => {
+      const status = recorded(`${release}/three-members`, "pvecm status");
+      const stdout = status.stdout.replace(/^0x.* 100\.64\.0\.3\b.*$/m, "");
+      const found = await readPlace({
+        ...host,
+        text: async (path) => (path === SPARE_HOSTS_FILE ? "100.64.0.3 pve3 catches-up\n" : host.text(path)),
+        run: async (argv) => ({ ...status, stdout: argv[0] === "perl" ? `22 ${port}\n` : stdout }),
+      });
+      return found.kind === "member" ? awayIn(found.cluster).map(({ name }) => name) : undefined;
+    };
+    expect([await awayWith("silent"), await awayWith("open")]).toEqual([["pve3"], []]);
   });
 
   test("while corosync is down it is still a member, with no votes present", async () => {

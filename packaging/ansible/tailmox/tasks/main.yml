@@ -9,6 +9,8 @@
     src: "{{ tailmox_program }}"
     dest: /usr/bin/tailmox
     mode: "0755"
+    # The one that is there stays where this one does not run, as on another processor.
+    validate: "%s --version"
   when: tailmox_program | length > 0
   register: tailmox_installed
 

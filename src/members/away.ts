@@ -3,9 +3,9 @@ import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { closedGate, type Host } from "../host/host.ts";
 import { reachHost } from "../peers/shell.ts";
+import { parseSpareHosts, SPARE_HOSTS_FILE, spareHostsText } from "../proxmox/away-file.ts";
 import { must, replacePveFile } from "../proxmox/config-files.ts";
 import { readPlace } from "../proxmox/place.ts";
-import { parseSpareHosts, SPARE_HOSTS_FILE, spareHostsText } from "../proxmox/spare-hosts.ts";
 import { fetchesAtBoot } from "../steps/corosync-order.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { seatsNow, seatWords, votesOfSeats } from "./remove-plan.ts";
@@ -42,13 +42,18 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   const before = cluster.members.flatMap(
     ({ name, link0 }) => known.filter((one) => one.link0 === link0).map((one) => ({ ...one, name }))[0] ?? [],
   );
+  const own = (await here.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
   const after = await Promise.all(
     cluster.members.map(async (member) => {
       const noted = before.find(({ name }) => name === member.name);
       if (!named.includes(member)) return noted ?? [];
       if (undo) return [];
       const { name, link0 } = member;
-      return { name, link0, catchesUp: (await lookAtBoot(here, member, ui)) ?? noted?.catchesUp ?? false };
+      return {
+        name,
+        link0,
+        catchesUp: (await lookAtBoot(here, own, member, ui)) ?? noted?.catchesUp ?? false,
+      };
     }),
   ).then((all) => all.flat());
   const result = { cluster: cluster.name, spare: after.map(({ name }) => name) };
@@ -84,9 +89,13 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
 }
 
 /** Whether it fetches the newest corosync.conf when it boots; undefined where it cannot be asked. */
-async function lookAtBoot(here: Host, member: Member, { journal }: Ui): Promise<boolean | undefined> {
+async function lookAtBoot(
+  here: Host,
+  own: string,
+  member: Member,
+  { journal }: Ui,
+): Promise<boolean | undefined> {
   if (!member.online) return undefined;
-  const own = (await here.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
   const host = { name: member.name, address: member.link0, here: sameName(member.name, own) };
   const reached = await reachHost(here, host, { gate: closedGate, journal });
   return reached.kind === "host" ? fetchesAtBoot(reached.host) : undefined;

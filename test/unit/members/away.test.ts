@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { setSpareHosts } from "../../../src/members/spare-hosts.ts";
-import { SPARE_HOSTS_FILE } from "../../../src/proxmox/spare-hosts.ts";
+import { setSpareHosts } from "../../../src/members/away.ts";
+import { SPARE_HOSTS_FILE } from "../../../src/proxmox/away-file.ts";
 import { DROP_IN_FILES } from "../../../src/steps/corosync-order.ts";
 import { fakeHost } from "../fake-host.ts";
 import { silentProgress } from "../up/options.ts";

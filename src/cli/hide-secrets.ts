@@ -1,12 +1,14 @@
 import { closeSync, existsSync, openSync, readFileSync, writeSync } from "node:fs";
 
+const SECRET_FLAGS = ["--auth-key", "--heartbeat"];
+
 /**
- * Whoever gives the key itself (`--auth-key KEY`) shows it to everybody who lists this host's processes. Nothing can keep
+ * Whoever gives a secret itself (`--auth-key KEY`, `--heartbeat URL`) shows it to everybody who lists this host's processes. Nothing can keep
  * it from them until the program runs; from here on they see x. A Mac has no such files: there the key stays, as the
  * warning about it says.
  */
-export function hideAuthKey(own = "/proc/self"): void {
-  const isGiven = process.argv.some((word) => word === "--auth-key" || word.startsWith("--auth-key="));
+export function hideSecrets(own = "/proc/self"): void {
+  const isGiven = process.argv.some((word) => SECRET_FLAGS.includes(word.split("=")[0] ?? ""));
   if (!isGiven || !existsSync(`${own}/mem`)) return;
   // A string of its own: the runtime may still read the words from there.
   process.argv = process.argv.map((word) => Buffer.from(word).toString());
@@ -16,8 +18,8 @@ export function hideAuthKey(own = "/proc/self"): void {
   const memory = openSync(`${own}/mem`, "r+");
   let place = begin;
   for (const [index, word] of words.entries()) {
-    const flag = word.startsWith("--auth-key=") ? "--auth-key=".length : 0;
-    if (flag > 0 || words[index - 1] === "--auth-key")
+    const flag = SECRET_FLAGS.some((one) => word.startsWith(`${one}=`)) ? word.indexOf("=") + 1 : 0;
+    if (flag > 0 || SECRET_FLAGS.includes(words[index - 1] ?? ""))
       writeSync(memory, "x".repeat(word.length - flag), place + flag);
     place += word.length + 1;
   }
