@@ -49,8 +49,11 @@ export async function stream(
   ]);
   const [, count, why] = /^sent (\d+) (\w+)$/m.exec(sent.stdout) ?? [];
   if (count === undefined || received.exitCode !== 0) throw notConnected(from, to, sent, received);
+  // On a LAN all of it is there before a rate can be told, which takes 0.2 s at most.
+  const atLeast =
+    why === "all" && Number(count) >= megabytes * 1e6 && megabytes > 0 ? (megabytes * 8) / 0.2 : undefined;
   return {
-    mbit: arrivalRate(parseSamples(received.stdout)),
+    mbit: arrivalRate(parseSamples(received.stdout)) ?? atLeast,
     sentMegabytes: Number(count) / 1e6,
     isSlowed: why === "slowed",
   };

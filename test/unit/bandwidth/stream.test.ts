@@ -40,7 +40,7 @@ test("both programs, from one address of this machine to another", async () => {
   expect(sentMegabytes).toBeGreaterThan(19);
   expect(sentMegabytes).toBeLessThan(21);
   expect(isSlowed).toBe(false);
-  expect(mbit === undefined || mbit > 50).toBe(true);
+  expect(mbit).toBeGreaterThan(50);
 }, 20_000);
 
 test("without an address to listen on it says which port does not get through", async () => {
