@@ -3,9 +3,9 @@ import { closeSync, existsSync, openSync, readFileSync, writeSync } from "node:f
 const SECRET_FLAGS = ["--auth-key", "--heartbeat"];
 
 /**
- * Whoever gives a secret itself (`--auth-key KEY`, `--heartbeat URL`) shows it to everybody who lists this host's processes. Nothing can keep
- * it from them until the program runs; from here on they see x. A Mac has no such files: there the key stays, as the
- * warning about it says.
+ * Whoever gives a secret itself (`--auth-key KEY`, `--heartbeat URL`) shows it to everybody who lists this host's
+ * processes. Nothing can keep it from them until the program runs; from here on they see x. A Mac has no such files:
+ * there the key stays, as the warning about it says.
  */
 export function hideSecrets(own = "/proc/self"): void {
   const isGiven = process.argv.some((word) => SECRET_FLAGS.includes(word.split("=")[0] ?? ""));

@@ -84,7 +84,7 @@ function confNode({ keys }: Section): ConfNode {
 }
 
 /** One line of a corosync.conf, as it stands there and as corosync takes it. `text` has its line end. */
-type ConfLine = { readonly text: string } & (
+export type ConfLine = { readonly text: string } & (
   | { readonly kind: "nothing" }
   | { readonly kind: "opens" | "closes"; readonly section: ConfSection }
   | { readonly kind: "pair"; readonly section: ConfSection; readonly key: string; readonly value: Span }
@@ -107,7 +107,7 @@ interface ConfSection {
  * Proxmox, which reads by words, both understand in the same way is taken (docs/facts/proxmox.md#corosync-conf).
  * @throws UserError E_COROSYNC_CONF naming the line that is something else, or nodes with one id.
  */
-function corosyncLines(text: string): ConfLine[] {
+export function corosyncLines(text: string): ConfLine[] {
   const shared = sharedIds(parseCorosyncConf(text)?.nodes ?? []);
   if (shared !== undefined) {
     throw new UserError("E_COROSYNC_CONF", `corosync.conf is not edited: ${shared}`, {

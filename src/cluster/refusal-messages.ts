@@ -48,7 +48,7 @@ function wordsFor(refusal: Refusal, tag: string): UserError {
         `this host is in "${refusal.cluster.name}", which does not use the tailnet: its link 0 is ${refusal.listed}`,
         {
           likely: "the cluster was created on a LAN, without tailmox",
-          fix: "it keeps working as it is; what you can do: tailmox help trouble (A cluster on a LAN)",
+          fix: "tailmox up, without --join, moves it onto the tailnet if link 0 is an address on this host's LAN",
         },
       );
     case "other founder":
@@ -193,7 +193,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
         `"${refusal.cluster.name}" is a cluster on a LAN: its link 0 is ${refusal.links.join(", ")}`,
         {
           likely: "it was created without tailmox, and its members do not use the tailnet",
-          fix: "what you can do: tailmox help trouble (A cluster on a LAN)",
+          fix: "on one of its members: tailmox up, which moves them onto the tailnet; then here again",
         },
       );
     case "no shell":

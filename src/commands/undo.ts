@@ -13,7 +13,7 @@ export const undoCommand = defineCommand({
   },
   help: `Takes back the names in /etc/hosts, the web page on the tailnet and its
 certificate, corosync's place in the start order, the monitor and the bandwidth
-settings. On a member run tailmox leave first.
+settings. On a member run tailmox leave first, or tailmox up --to-lan.
 
 Examples:
   tailmox undo --dry-run

@@ -9,18 +9,22 @@ import type { Mesh } from "../forecast/mesh.ts";
 import { wrap } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import type { Journal } from "../host/log.ts";
+import { moveBackToLan, type ToLanResult } from "../lan/back-to-lan.ts";
+import { moveOntoTailnet } from "../lan/onto-tailnet.ts";
 import { PEER_WAIT_MS } from "../peers/find.ts";
 import { parsePasswords } from "../peers/passwords.ts";
+import { readLanState } from "../proxmox/lan-record.ts";
 import { isNodeName } from "../proxmox/node.ts";
 import type { SeatOptions, SeatResult } from "../seat/hosts.ts";
 import { upFromSeat } from "../seat/seat.ts";
 import { makeConnections, parseTargets, type Target } from "../seat/ssh.ts";
-import { RISKS } from "../up/context.ts";
+import { type LocalFacts, RISKS } from "../up/context.ts";
 import { type UpResult, up } from "../up/up.ts";
 import { VERSION } from "../version.ts";
 import { thinLine } from "./bandwidth.ts";
 import { serviceName, tagFlag } from "./control-server.ts";
 import { fitTimers, lookAtTimers } from "./tune.ts";
+import { ownHost } from "./tune-plan.ts";
 
 /** Source: docs/facts/proxmox.md#create. */
 export const clusterName = z
@@ -56,6 +60,7 @@ const upFlags = {
     serviceName.optional(),
   ],
   staging: ["--staging", "only log in to Tailscale and fetch the certificate; join later"],
+  toLan: ["--to-lan", "take a cluster that was moved onto the tailnet back to its LAN"],
   clusterName: [
     "--cluster-name <NAME>",
     "name of a new cluster, at most 15 characters",
@@ -115,6 +120,9 @@ configuration, as root or with a sudo that asks for no password. Name a member,
 and the others join it. If a host fails, the others stand, and the same command
 again goes on from there.
 
+On a member of a cluster that was made on a LAN it offers to move all members
+onto the tailnet, while they run. That takes a reusable key, or a link for each.
+
 Examples:
   tailmox up --auth-key-file key root@home.lan root@parents.example.org
       one cluster of two hosts, from here
@@ -135,7 +143,10 @@ Examples:
     const text = flags.passwordFile === undefined ? "" : await readSecretFile(flags.passwordFile);
     const passwords = parsePasswords(text, flags.join);
     return changeHere("tailmox up", flags, async (place) => {
-      const { host, screen: progress, journal, ask } = place;
+      const { host, screen: progress, gate, journal, ask } = place;
+      const here = await ownHost(gate, journal);
+      const ui = { progress, gate, journal, ask };
+      if (flags.toLan) return toLanEnd(await moveBackToLan(here, flags, ui));
       const options = {
         ...flags,
         version: VERSION,
@@ -148,8 +159,12 @@ Examples:
         waitMs: flags.wait,
         joinTimeoutMs: flags.joinTimeout,
       };
+      const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
+      const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: typedAgain(flags) }, ui));
+      if (moved && !moved.isDone) return plannedMove(moved.own);
       const fits = (member: Reader, mesh: Mesh) => fitTimers(place, member, mesh);
-      const { mesh, ...result } = await up(host, options, { progress, ask, journal, fitTimers: fits });
+      const { mesh, ...end } = await up(host, options, { progress, ask, journal, fitTimers: fits });
+      const result: UpResult = moved ? { ...end, outcome: "changed", changed: true } : end;
       const cluster = ringOf(result);
       const timers = cluster && (await lookAtTimers(place, { mesh, node: result.node, cluster }));
       const line =
@@ -160,11 +175,26 @@ Examples:
           ...result,
           ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }),
         },
-        lines: closing(result, [...(timers?.lines ?? []), ...line], journal),
+        lines: closing(result, [...(timers?.lines ?? []), ...line], journal, Boolean(moved)),
       };
     });
   },
 });
+
+function plannedMove({ node, facts }: LocalFacts): Done {
+  const about = { node: node.name, pve: node.pve.version, host: facts };
+  const result: UpResult = { ...about, outcome: "dry run", changed: true, peers: [] };
+  return { outcome: result.outcome, result, lines: ["", "Dry run: nothing was changed."] };
+}
+
+function toLanEnd(result: ToLanResult): Done {
+  const words = {
+    changed: "The cluster runs on its LAN again.  To take off the rest, on each member: tailmox undo",
+    "nothing to do": "Nothing to do: the cluster runs on its LAN.",
+    "dry run": "Dry run: nothing was changed.",
+  };
+  return { outcome: result.outcome, result, lines: ["", ...wrap(words[result.outcome], "", "")] };
+}
 
 /** From this seat, which may be any machine; each host keeps a log of its own. */
 async function upOnAll(
@@ -177,6 +207,12 @@ async function upOnAll(
     throw new UserError("E_USAGE", `${upFlags[wrong][0].split(" ")[0]} is for tailmox up on one host`, {
       likely: "with several hosts it is known who creates, and nobody needs a password",
       fix: "leave it out; to add hosts to a cluster name one of its members, too",
+    });
+  }
+  if (flags.toLan) {
+    throw new UserError("E_USAGE", "--to-lan takes no hosts", {
+      likely: "it moves all members of the cluster that this host is in",
+      fix: "on a member: tailmox up --to-lan",
     });
   }
   const connections = makeConnections();
@@ -271,24 +307,27 @@ function reached(
 
 /** The cluster of a member beside others, all there: its timers have distances to fit. */
 function ringOf({ outcome, cluster }: UpResult): Cluster | undefined {
-  if (outcome === "dry run" || !cluster) return undefined;
+  if (outcome === "dry run" || outcome === "staged" || !cluster) return undefined;
   return cluster.members.length > 1 && awayIn(cluster).length === 0 ? cluster : undefined;
 }
 
-function closing(result: UpResult, timers: readonly string[], { path }: Journal): string[] {
+function closing(result: UpResult, timers: readonly string[], { path }: Journal, isMoved: boolean): string[] {
   const log = path === undefined ? "" : `     Log: ${path}`;
   const { node, cluster, outcome, tailnet, web } = result;
   if (outcome === "staged") {
-    return ["", `${node} is in the tailnet, and in no cluster yet.`, `Next: tailmox up${log}`];
+    const where = cluster ? `a member of "${cluster.name}"` : "in no cluster yet";
+    return ["", `${node} is in the tailnet, and ${where}.`, `Next: tailmox up${log}`];
   }
   if (outcome === "dry run" || !cluster) return ["", "Dry run: nothing was changed."];
   const words: Record<Exclude<UpResult["outcome"], "dry run" | "staged">, string> = {
     "nothing to do": `Nothing to do: ${node} is a member of "${cluster.name}".`,
-    changed: `${node} is a member of "${cluster.name}".`,
+    changed: isMoved
+      ? `"${cluster.name}" runs over the tailnet.`
+      : `${node} is a member of "${cluster.name}".`,
     created: `${node} is the first member of "${cluster.name}".`,
     joined: `${node} is a member of "${cluster.name}".`,
   };
-  const next = outcome === "created" ? "tailmox up on the next host" : "tailmox status";
+  const next = outcome === "created" || isMoved ? "tailmox up on the next host" : "tailmox status";
   const url = web?.url ?? (tailnet && `https://${tailnet.address}:8006`) ?? "";
   const about = timers.flatMap((line) => wrap(line, "", ""));
   if (outcome === "joined") about.push("Alerts, and all members on one page: tailmox monitor on");

@@ -3,6 +3,7 @@ import { configurationChecks } from "./configuration.ts";
 import { dataChecks, lostLogs } from "./data.ts";
 import type { ClusterFacts } from "./facts.ts";
 import type { Check, Finding } from "./finding.ts";
+import { houseChecks } from "./house.ts";
 import { lineChecks } from "./line-checks.ts";
 import { linkChecks } from "./links.ts";
 import { nameChecks, ownName } from "./names.ts";
@@ -19,6 +20,7 @@ const CHECKS: readonly Check[] = [
   ...configurationChecks,
   ...writtenConfChecks,
   ...voteChecks,
+  ...houseChecks,
   ...nameChecks,
   ...linkChecks,
   ...tailnetChecks,
@@ -34,8 +36,11 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
   removed: ["same-nodeid"],
   "migration-address": ["tailscale-down", "moved-address"],
   "old-conf": ["frozen", "split", "same-nodeid"],
-  "other-conf": ["same-nodeid"],
+  "other-conf": ["same-nodeid", "on-lan"],
+  "not-in-tailnet": ["on-lan"],
+  "big-packets": ["half-moved", "on-lan"],
   "member-away": [
+    "on-lan",
     "shut-out",
     "not-in-tailnet",
     "blocked-port",
@@ -57,11 +62,14 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "tailscale-down",
     "same-nodeid",
   ],
+  "lan-name": ["half-moved"],
   "pve-hangs": ["frozen"],
   "no-quorum": ["shut-out", "frozen", "tailscale-down"],
-  "no-shell": ["shut-out", "member-away", "blocked-port", "frozen", "big-packets"],
+  "no-shell": ["half-moved", "shut-out", "member-away", "blocked-port", "frozen", "big-packets", "on-lan"],
   // Others drop what has another key, and a host without tailscaled is not there at all.
   "blocked-port": [
+    "half-moved",
+    "on-lan",
     "frozen",
     "old-conf",
     "other-conf",
@@ -73,6 +81,8 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
   ],
   "tailscale-apart": ["old-tailscale"],
   "link-down": [
+    "half-moved",
+    "on-lan",
     "blocked-port",
     "frozen",
     "member-away",

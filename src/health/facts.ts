@@ -4,11 +4,12 @@ import { boundNetworks, unfitWords } from "../bandwidth/migration.ts";
 import { SHAPER } from "../bandwidth/shaper.ts";
 import type { ConfNode } from "../cluster/corosync-conf.ts";
 import { resolveIn } from "../cluster/hosts-file.ts";
+import { HOUSE_FILE, type HomeLan } from "../cluster/house.ts";
 import { parseSections } from "../cluster/section-file.ts";
 import type { ClockSkew } from "../host/clock.ts";
 import type { Answer, Gathered, Probe } from "../host/gather.ts";
 import { TRY_PORTS } from "../host/host.ts";
-import { lansOf, parseAddresses } from "../host/network.ts";
+import { homeLanOf, lansOf, parseAddresses } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
 import { FIND_LOST_LOG } from "../host/pve-database.ts";
 import { parseSpareHosts, SPARE_HOSTS_FILE } from "../proxmox/away-file.ts";
@@ -16,6 +17,7 @@ import { type KnetStats, knetStats, parseCmap } from "../proxmox/corosync.ts";
 import { type FirewallFile, parseFirewall } from "../proxmox/firewall.ts";
 import { HA_NOTE } from "../proxmox/ha.ts";
 import { GUEST_LIST, HA_MEMORY, stuckServices } from "../proxmox/ha-stuck.ts";
+import { LAN_RECORD, parseLanRecord } from "../proxmox/lan-record.ts";
 import { type PvecmStatus, parseMembers, parsePvecmStatus } from "../proxmox/place.ts";
 import { parseGuestNumbers } from "../proxmox/pve-files.ts";
 import { daysLeft } from "../proxmox/web-certificate.ts";
@@ -99,6 +101,10 @@ export interface MemberFacts {
   readonly unfitForGuests: readonly string[];
   /** Its own networks, such as 192.168.1.0/24. */
   readonly lans: readonly string[];
+  /** The LAN of its router, and what it knows of the members there. */
+  readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
+  /** Where the cluster is being moved, as far as this member knows. */
+  readonly movingTo?: "tailnet" | "lan" | undefined;
   /** TCP ports of the other members as seen from here, by node id; only after a thorough look. */
   readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
   /** Its root's key is among those that the members let in. */
@@ -230,6 +236,8 @@ const PROBES = {
   haNote: file(HA_NOTE),
   haMemory: file(HA_MEMORY),
   spareHosts: file(SPARE_HOSTS_FILE),
+  house: file(HOUSE_FILE),
+  lanRecord: file(LAN_RECORD),
   guestList: file(GUEST_LIST),
   firewall: file("/etc/pve/firewall/cluster.fw"),
   lines: file(LINES_FILE),
@@ -340,6 +348,11 @@ export function factsOf(
             (network) => unfitWords("it", network, addresses) ?? [],
           ),
     lans: lansOf(addresses).map(({ network }) => network),
+    house: answer("house") && {
+      lan: homeLanOf(text("addresses") ?? "", text("routes") ?? "", text("neighbours") ?? ""),
+      noted: text("house") ?? "",
+    },
+    movingTo: parseLanRecord(text("lanRecord") ?? "")?.moving ?? undefined,
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
     firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),

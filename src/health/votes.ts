@@ -305,7 +305,9 @@ function withoutUnheard(votes: PvecmStatus, { members }: ClusterFacts): PvecmSta
   const present = members.filter(({ id }) => votes.presentIds.includes(id));
   const gone = present.filter(({ id, silent }) => {
     const others = present.filter((other) => other.id !== id);
-    const isUnheard = others.every(({ links }) => links?.get(id)?.connected === false);
+    const isUnheard = others.every(
+      ({ links }) => links?.get(id)?.connected === false && !links.get(id)?.hasSecond,
+    );
     return silent !== undefined && others.length > 0 && isUnheard;
   });
   if (gone.length === 0) return votes;

@@ -1,4 +1,5 @@
 import { UserError } from "../errors.ts";
+import { LIST_REBOOT_REASONS, LIST_UPDATES } from "./apt-updates.ts";
 import { gatheredCommands } from "./gather.ts";
 import { uninterrupted } from "./interrupt.ts";
 import { type Journal, redact } from "./log.ts";
@@ -285,6 +286,7 @@ const READING: readonly Argv[] = [
   ["cat", "--"],
   ["corosync-cmapctl", "-g"],
   ["corosync-cmapctl", "-m", "stats"],
+  ["corosync-cmapctl", "nodelist."],
   ["corosync-cmapctl", "quorum.device."],
   ["corosync-cmapctl", "runtime."],
   ["corosync-cpgtool"],
@@ -304,6 +306,7 @@ const READING: readonly Argv[] = [
   ["journalctl", "--no-pager"],
   ["ping", "-n"],
   ["sha256sum", "--"],
+  ["pve8to9"],
   ["pvecm", "nodes"],
   ["pvecm", "status"],
   ["pvesh", "get"],
@@ -339,6 +342,8 @@ const READING: readonly Argv[] = [
   FIND_LOST_LOG,
   FIND_OTHER_COPIES,
   UDP_ECHO,
+  LIST_REBOOT_REASONS,
+  LIST_UPDATES,
   READ_GUESTS,
   READ_PVE,
   RECEIVE_STREAM,

@@ -1,5 +1,6 @@
 import { connect, isIPv4 } from "node:net";
 import { z } from "zod";
+import type { HomeLan } from "../cluster/house.ts";
 import { networkOf } from "../ip.ts";
 import type { Reader } from "./host.ts";
 import { parseJson } from "./json.ts";
@@ -59,7 +60,9 @@ export function parseResolvers(text: string): string[] {
 const hop = z.object({ gateway: z.string().optional() });
 const routeJson = z.array(hop.extend({ nexthops: z.array(hop).default([]) }));
 
-const neighbourJson = z.array(z.object({ dst: z.string(), lladdr: z.string().optional() }));
+const neighbourJson = z.array(
+  z.object({ dst: z.string(), lladdr: z.string().optional(), state: z.array(z.string()).optional() }),
+);
 
 /** An address on one of a host's network devices. */
 interface DeviceAddress {
@@ -70,7 +73,7 @@ interface DeviceAddress {
 }
 
 /** All addresses of a host, IPv4 and IPv6, loopback among them; none where iproute2 does not say. */
-async function readAddresses(reader: Reader): Promise<DeviceAddress[]> {
+export async function readAddresses(reader: Reader): Promise<DeviceAddress[]> {
   const { stdout } = await reader.run(["ip", "-json", "address", "show"], { timeoutMs: 5_000 });
   return parseAddresses(stdout);
 }
@@ -118,6 +121,33 @@ export function lansOf(addresses: readonly DeviceAddress[]): Lan[] {
       ? []
       : [{ device, address, network: networkOf(address, bits) }],
   );
+}
+
+export async function readHomeLan(reader: Reader): Promise<HomeLan | undefined> {
+  const ip = async (...words: readonly string[]) => {
+    const { exitCode, stdout, stderr } = await reader.run(["ip", "-json", ...words], { timeoutMs: 15_000 });
+    // No answer does not mean no LAN.
+    if (exitCode !== 0) throw new Error(stderr);
+    return stdout;
+  };
+  return homeLanOf(
+    ...(await Promise.all([ip("address", "show"), ip("route", "show", "default"), ip("neigh", "show")])),
+  );
+}
+
+/**
+ * The LAN that has this host's router, by what `ip -json` says. None where neighbours are fixed, as with providers:
+ * nobody can see there whether another host is on.
+ */
+export function homeLanOf(addresses: string, routes: string, neighbours: string): HomeLan | undefined {
+  const [gateway = ""] = parseGateways(routes);
+  const router = neighbourJson.safeParse(parseJson(neighbours)).data?.find(({ dst }) => dst === gateway);
+  if (router?.lladdr === undefined || router.state?.includes("PERMANENT") || !isIPv4(gateway))
+    return undefined;
+  const lan = lansOf(parseAddresses(addresses)).find(
+    ({ network }) => networkOf(gateway, Number(network.split("/")[1])) === network,
+  );
+  return lan && { address: lan.address, network: lan.network, router: router.lladdr.toLowerCase() };
 }
 
 /** What came of one TCP connect: open, refused at once, or silence. */

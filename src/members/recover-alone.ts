@@ -99,9 +99,19 @@ export function planAlone(side: Side, missing: readonly Absence[], copies: strin
     steps: [copyState(copies), giveQuorum(side)],
     losses: [
       `${names} must be off, and not only cut off: guests could run twice.`,
+      ...houseWords(missing),
       ...(usesHa ? [`HA starts the guests of ${names} that it looks after here, after some 3 min.`] : []),
     ],
   };
+}
+
+/** Of the members that are missing on a side without quorum: they may have the majority (src/steps/house.ts). */
+export function houseWords(missing: readonly { readonly name: string }[]): string[] {
+  if (missing.length < 2) return [];
+  const names = missing.map(({ name }) => name).join(" and ");
+  return [
+    `!! If ${names} share a LAN, keep them off until their internet is back: without it they get a quorum of their own, and start their guests.`,
+  ];
 }
 
 /** Lets a side decide with the votes that it has. */

@@ -11,6 +11,8 @@ export function parseCmap(text: string): Cmap {
 /** One link as the knet of a host counts it since corosync started. */
 export interface KnetStats {
   readonly connected: boolean;
+  /** Link 1 to that node is up. */
+  readonly hasSecond?: true;
   /** Mean round trip over up to 2048 pings, ms; undefined before the first. */
   readonly rttMs: number | undefined;
   /** The shortest of them. */
@@ -33,6 +35,7 @@ export function knetStats(stats: Cmap): ReadonlyMap<number, KnetStats> {
     const isSampled = figure("latency_samples") > 0;
     found.set(Number(id), {
       connected: value === "1",
+      ...(stats.get(`stats.knet.node${id}.link1.connected`) === "1" && { hasSecond: true }),
       // In microseconds.
       rttMs: isSampled ? figure("latency_ave") / 1000 : undefined,
       bestRttMs: isSampled ? figure("latency_min") / 1000 : undefined,

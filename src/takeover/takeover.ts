@@ -8,6 +8,7 @@ import {
   assertOff,
   assertSilent,
   giveQuorum,
+  houseWords,
   lookForMissing,
 } from "../members/recover-alone.ts";
 import { readSides, type Side, sideName } from "../members/recover-facts.ts";
@@ -78,6 +79,9 @@ export async function takeOver(
       : [
           `The guests lack what they wrote after their copies were made. That stays on ${node}, and is saved for you when it is back.`,
           `!! If ${node} is only cut off, they run twice until it is seen again; then they are stopped there.`,
+          ...houseWords(
+            side.quorate ? [] : seen.facts.members.filter(({ name }) => !side.names.includes(name)),
+          ),
         ];
   const plan = { command: options.command, title: `Plan: take over from ${node}`, steps, losses };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };

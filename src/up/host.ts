@@ -74,9 +74,21 @@ export function assertLocalRisks({ facts, place }: LocalFacts, options: Options,
     for (const { seen, means } of risks) progress.note(`!! ${seen}: ${means}.`);
     return;
   }
-  throw new UserError("E_RISK", open.seen, {
-    likely: open.means,
-    fix: `${open.fix}; or accept this risk: --accept-risk ${open.name}`,
+  throw riskError(open);
+}
+
+/** The same of another member. */
+export function localRisks(facts: HostFacts, node: string): { name: Risk; error: UserError }[] {
+  return ownRisks(facts).map((risk) => ({
+    name: risk.name,
+    error: riskError({ ...risk, seen: `${node}: ${risk.seen}` }),
+  }));
+}
+
+function riskError({ name, seen, means, fix }: OwnRisk): UserError {
+  return new UserError("E_RISK", seen, {
+    likely: means,
+    fix: `${fix}; or accept this risk: --accept-risk ${name}`,
   });
 }
 
@@ -108,7 +120,8 @@ const ROUTER_GUEST = {
   name: "router-guest",
   means:
     "after a reboot guests do not start until the cluster is quorate, and without this guest the host may not " +
-    "reach the cluster",
+    "reach the cluster. Only members on one LAN that have the majority get their quorum without it, a minute or " +
+    "two later",
   fix: "use a router and a name server that are not guests of this host",
 } as const;
 

@@ -2,7 +2,7 @@ import { awayIn, awayWords } from "../cluster/away.ts";
 import type { Decision } from "../cluster/decide.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../cluster/hosts-file.ts";
 import { noShell } from "../cluster/refusal-messages.ts";
-import { type Member, type Peer, type RingPlace, sameName } from "../cluster/types.ts";
+import { type Cluster, type Member, type Peer, type RingPlace, sameName } from "../cluster/types.ts";
 import type { Host } from "../host/host.ts";
 import { ownProgram } from "../host/run.ts";
 import { guestList, type Merge } from "../merge/merge.ts";
@@ -12,6 +12,7 @@ import { corosyncOrder } from "../steps/corosync-order.ts";
 import { createCluster, foundersKey, foundersTimers } from "../steps/create-cluster.ts";
 import { dissolveCluster } from "../steps/dissolve-cluster.ts";
 import { type HostsFileSpec, hostsFile, hostsTemplate } from "../steps/hosts-file.ts";
+import { planHouses } from "../steps/house.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
 import { namesEverywhere, whoLacksNames } from "../steps/names-everywhere.ts";
 import { publishAddress } from "../steps/publish-address.ts";
@@ -74,6 +75,27 @@ export async function planMembership(
       ...(isMeant ? [] : [aloneRisk(options.tag)]),
     ],
   };
+}
+
+/** Members that share a LAN, this host among them or not, learn of each other. */
+export async function planHouse(
+  context: UpContext,
+  { members }: Cluster,
+  known: readonly KnownPeer[],
+): Promise<Step | undefined> {
+  const { host } = context;
+  const self = selfIn(context);
+  const others = members
+    .filter(({ name }) => !sameName(name, self.name))
+    .map(async (member) => {
+      const shell = member.online ? await shellOn(host, known)(member) : undefined;
+      return {
+        name: member.name,
+        address: member.link0,
+        shell: typeof shell === "string" ? undefined : shell,
+      };
+    });
+  return planHouses([{ ...self, shell: host }, ...(await Promise.all(others))]);
 }
 
 /** This host as the others will know it. */

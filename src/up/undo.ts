@@ -4,11 +4,13 @@ import { resolveIn } from "../cluster/hosts-file.ts";
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { isInstalled, switchOff } from "../monitor/install.ts";
+import { readLanRecord, readLanState } from "../proxmox/lan-record.ts";
 import { type LocalNode, readLocalNode } from "../proxmox/node.ts";
 import { readPlace } from "../proxmox/place.ts";
 import { CERTIFICATE, readProxyCertificate } from "../proxmox/web-certificate.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
 import { cleanTemplate, hasTemplateLines, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
+import { forgetHouse, knowsHouse } from "../steps/house.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
 import { publishAddress } from "../steps/publish-address.ts";
 import { applySteps, type Step } from "../steps/step.ts";
@@ -42,17 +44,18 @@ export interface UndoResult {
   readonly steps: readonly string[];
 }
 
-/** Undoes what `up` changed on a host that is in no cluster. Throws E_UNDO_MEMBER on a member. */
+/** Undoes what `up` changed on a host that is in no cluster, or in one on a LAN. Throws E_UNDO_MEMBER on other members. */
 export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<UndoResult> {
   const { progress } = ui;
   const phase = progress.phase("Host", "looking for what tailmox changed");
   const node = await readLocalNode(host);
   const place = await readPlace(host);
-  if (place.kind === "member") throw isMember(node.name, place.cluster.name);
+  if (place.kind === "member" && (await readLanState(host, node.name)) !== "on lan") {
+    throw isMember(node.name, place.cluster.name, (await readLanRecord(host)) !== undefined);
+  }
+  const where = place.kind === "member" ? "in a cluster on a LAN" : "not in a cluster";
   const steps = await planUndo(host, node, await readTailnet(host), options);
-  phase.ok(
-    `${node.name}, not in a cluster; ${steps.length === 1 ? "1 thing" : `${steps.length} things`} to undo`,
-  );
+  phase.ok(`${node.name}, ${where}; ${steps.length === 1 ? "1 thing" : `${steps.length} things`} to undo`);
   const titles = steps.map(({ title }) => title);
   if (steps.length === 0) return { node: node.name, outcome: "nothing to do", steps: [] };
   const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: [] };
@@ -80,6 +83,7 @@ async function planUndo(
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
     ...((await hasTemplateLines(host)) ? [undoing(TEMPLATE, cleanTemplate)] : []),
     ...(publish && (hosts || isCut) ? [publish] : []),
+    ...((await knowsHouse(host)) ? [undoing(HOUSE, forgetHouse)] : []),
     ...(hasOrder ? [undoing(DROP_IN, removeDropIn)] : []),
     ...(await undoTailscale(host, node, tailnet, options)),
   ];
@@ -137,6 +141,11 @@ const DROP_IN = {
   title: "remove the systemd drop-in that starts corosync after tailscaled",
   usually: "usually 1 s",
 };
+const HOUSE = {
+  name: "LAN without internet",
+  title: "remove the service that uses the LAN while the tailnet is gone",
+  usually: "usually 1 s",
+};
 const BANDWIDTH = {
   name: "bandwidth",
   title: "remove what shared this host's line between the members",
@@ -159,10 +168,10 @@ const TAILSCALE = {
   usually: "usually 5-10 s",
 };
 
-function isMember(node: string, cluster: string): UserError {
+function isMember(node: string, cluster: string, wasMoved: boolean): UserError {
   return new UserError("E_UNDO_MEMBER", `${node} is a member of "${cluster}"`, {
-    likely: "undo works only on a host that is not in a cluster",
-    fix: "tailmox leave; then tailmox undo",
+    likely: "undo works only on a host that is in no cluster over the tailnet",
+    fix: `tailmox leave${wasMoved ? ", or for all members tailmox up --to-lan" : ""}; then tailmox undo`,
   });
 }
 

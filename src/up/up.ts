@@ -12,7 +12,7 @@ import { planGuests } from "./guests.ts";
 import { assertLocalRisks, readLocalHost } from "./host.ts";
 import { withMove } from "./move.ts";
 import { contactOf, meetPeers } from "./peers.ts";
-import { planMembership, selfIn } from "./plan.ts";
+import { planHouse, planMembership, selfIn } from "./plan.ts";
 import { clearOwnEntry, finishEarlier, finishGuests, releaseGuard, tellGuardNews } from "./resume.ts";
 import { assertNotRed, forecastResult, previewJoin } from "./ring.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";
@@ -169,6 +169,7 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
   const last = await missingOf(host, [
     ...web.steps,
     ...(service ? [offerService(service)] : []),
+    decision.kind === "create" ? undefined : await planHouse(among, decision.cluster, known),
     ...(join?.mesh && member && ui.fitTimers ? [await ui.fitTimers(member, join.mesh)] : []),
   ]);
   const steps = [...first, ...last];
@@ -217,7 +218,7 @@ const OUTCOMES = { create: "created", join: "joined", "already member": "changed
 
 /** With --staging it ends in the tailnet. */
 async function stage(
-  { host, options, ui }: UpContext,
+  { host, own: { place }, options, ui }: UpContext,
   found: Omit<UpEnd, "outcome" | "peers">,
   steps: readonly Step[],
   web: Web,
@@ -225,7 +226,8 @@ async function stage(
   const plan = { title: `Plan for ${found.node}`, steps, losses: [] };
   const isAgreed = steps.length === 0 ? !options.dryRun : await agreed(plan, options, ui);
   if (isAgreed) await applySteps(host, steps, ui.progress);
-  return { ...found, outcome: isAgreed ? "staged" : "dry run", web, peers: [] };
+  const cluster = place.kind === "member" && { cluster: place.cluster };
+  return { ...found, outcome: isAgreed ? "staged" : "dry run", web, peers: [], ...cluster };
 }
 
 function summary({ peer }: KnownPeer): UpResult["peers"][number] {

@@ -10,6 +10,8 @@ import { type AdminSession, lockedOut, parseFirewall } from "../proxmox/firewall
 import { readTailnet } from "../tailscale/tailnet.ts";
 import type { KnownPeer } from "./context.ts";
 
+type Named = Pick<KnownPeer["peer"], "name" | "address">;
+
 interface About {
   readonly node: string;
   /** What its node name resolves to now. */
@@ -34,28 +36,46 @@ export async function assertWayIn(
   // Always there: without a shell on a member there is no join.
   const source = decision.kind === "create" ? host : member?.contact.shell;
   if (!source) return;
+  const peers = known.map(({ peer }) => peer);
+  await assertNotLockedOut(
+    host,
+    source,
+    about,
+    peers,
+    decision.kind === "join" ? decision.through.name : undefined,
+  );
+}
+
+/** The same by the firewall's files on `source`, which is `member` where that is not this host. */
+export async function assertNotLockedOut(
+  host: Host,
+  source: Reader,
+  about: About,
+  peers: readonly Named[],
+  member: string | undefined,
+): Promise<void> {
   const [cluster, own, tailnet, sessions] = await Promise.all([
     firewallFile(source, "/etc/pve/firewall/cluster.fw"),
     firewallFile(source, `/etc/pve/nodes/${about.node}/host.fw`),
     readTailnet(host),
-    readSessions(host, about, known),
+    readSessions(host, about, peers),
   ]);
   const tailscaleFirst = tailnet.kind === "answers" && tailnet.prefs.filtersPackets;
   const out = lockedOut({ cluster, host: own, tailscaleFirst }, sessions);
-  if (out.length > 0) throw lockout(out, decision.kind === "join" ? decision.through.name : undefined);
+  if (out.length > 0) throw lockout(out, member);
 }
 
 async function firewallFile(reader: Reader, path: string) {
   return parseFirewall((await reader.text(path)) ?? "");
 }
 
-async function readSessions(host: Host, about: About, known: readonly KnownPeer[]): Promise<AdminSession[]> {
+async function readSessions(host: Host, about: About, peers: readonly Named[]): Promise<AdminSession[]> {
   const [lans, people] = await Promise.all([readLans(host), readAdministrators(host)]);
   const lan = await ownLan(host, lans, about.resolvesTo);
   const sessions = [
     ...(lan ? [{ who: "this host's LAN", from: lan.network }] : []),
     ...people.map((from) => ({ who: "an administrator who is logged in", from })),
-    ...known.map(({ peer }) => ({ who: peer.name, from: peer.address })),
+    ...peers.map(({ name, address }) => ({ who: name, from: address })),
   ];
   return sessions.filter(({ from }, index) => sessions.findIndex((other) => other.from === from) === index);
 }

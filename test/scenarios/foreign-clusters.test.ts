@@ -55,9 +55,9 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
     const said = await refused();
     expect(said.text).toContain(`"office" is a cluster on a LAN: its link 0 is ${address}`);
     expect(said.text).toContain("E_LAN_CLUSTER, exit 4");
-    const inside = await fixture.up("pve1");
-    expect(inside.text).toContain("E_LAN_CLUSTER, exit 4");
-    expect(inside.exitCode).toBe(4);
+    expect(said.text).toContain("on one of its members: tailmox up");
+    expect((await fixture.up("pve1")).text).toContain('"office" runs over the tailnet');
+    expect((await fixture.up("pve3", "--join", "pve1")).exitCode).toBe(0);
   });
 
   function members() {

@@ -13,6 +13,7 @@ const ROOMS: readonly (readonly string[])[] = [
   ["src/program.ts"],
   ["src/commands/"],
   ["src/cli/"],
+  ["src/lan/", "src/upgrade/"],
   ["src/takeover/"],
   ["src/copies/"],
   ["src/up/", "src/members/", "src/seat/", "src/testbed/"],

@@ -67,7 +67,11 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
       const found = await readPlace({
         ...host,
         text: async (path) => (path === SPARE_HOSTS_FILE ? "100.64.0.3 pve3 catches-up\n" : host.text(path)),
-        run: async (argv) => ({ ...status, stdout: argv[0] === "perl" ? `22 ${port}\n` : stdout }),
+        run: async (argv) => ({
+          ...status,
+          durationMs: 1,
+          stdout: argv[0] === "perl" ? `22 ${port}\n` : stdout,
+        }),
       });
       return found.kind === "member" ? awayIn(found.cluster).map(({ name }) => name) : undefined;
     };

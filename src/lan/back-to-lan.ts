@@ -1,0 +1,154 @@
+import type { Cluster } from "../cluster/types.ts";
+import { UserError } from "../errors.ts";
+import type { Host } from "../host/host.ts";
+import { readAddresses, readLans } from "../host/network.ts";
+import { reachHost } from "../peers/shell.ts";
+import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../proxmox/lan-record.ts";
+import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
+import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
+import { forgetHouse, knowsHouse } from "../steps/house.ts";
+import { publishAddress } from "../steps/publish-address.ts";
+import type { Step } from "../steps/step.ts";
+import { agreed } from "../ui.ts";
+import {
+  applyMove,
+  type LanMember,
+  type LanUi,
+  lanLinks,
+  moveOrReturn,
+  reachOnLan,
+  readMovable,
+} from "./members.ts";
+
+/** The `result` of `tailmox up --to-lan --json`. */
+export interface ToLanResult {
+  readonly node: string;
+  readonly outcome: "changed" | "nothing to do" | "dry run";
+  /** It has changed something; in a dry run: it would. */
+  readonly changed: boolean;
+}
+
+/** Takes a cluster that tailmox has moved onto the tailnet back to its LAN, also from the middle of that move. */
+export async function moveBackToLan(
+  here: Host,
+  options: { readonly yes: boolean; readonly dryRun: boolean },
+  ui: LanUi,
+): Promise<ToLanResult> {
+  const node = here.name;
+  const phase = ui.progress.phase("Cluster", "looking at all members");
+  const record = await readLanRecord(here);
+  if (!record && (await readLanState(here, node)) === "on lan") {
+    phase.ok("on its LAN");
+    return { node, outcome: "nothing to do", changed: false };
+  }
+  const cluster = await readMovable(here, Boolean(record?.moving));
+  if (!record) throw neverOnLan(cluster);
+  const known = await withLaterMembers(here, cluster, record, ui);
+  const members = await reachOnLan(here, known, ui);
+  await Promise.all(members.map(assertStillThere));
+  phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
+  const steps = [linksToLan(cluster, members, record), namesToLan(members)];
+  const plan = {
+    command: "up --to-lan",
+    title: `Plan: move "${cluster.name}" back to its LAN`,
+    steps,
+    losses: [
+      "Guests keep running. Tailscale and the web page in the tailnet stay, until tailmox undo on each member.",
+    ],
+  };
+  if (!(await agreed(plan, options, ui))) return { node, outcome: "dry run", changed: true };
+  await applyMove(here, cluster, members, steps, ui);
+  return { node, outcome: "changed", changed: true };
+}
+
+/** A host that has joined since needs addresses in the networks that this one has its own in. Throws E_LAN_CLUSTER. */
+async function withLaterMembers(
+  here: Host,
+  cluster: Cluster,
+  { members }: LanRecord,
+  ui: LanUi,
+): Promise<LanRecord["members"]> {
+  const lans = await readLans(here);
+  const own = members[here.name];
+  const all = cluster.members.map(async ({ name, link0: address }) => {
+    const noted = members[name];
+    if (noted) return [name, noted] as const;
+    const reached = await reachHost(here, { name, address, here: name === here.name }, ui);
+    const theirs = reached.kind === "host" ? await readLans(reached.host) : [];
+    const [link0, published] = [own?.link0, own?.published].map((mine) => {
+      const network = lans.find((lan) => lan.address === mine)?.network;
+      return theirs.find((lan) => lan.network === network)?.address;
+    });
+    if (link0 !== undefined && published !== undefined) return [name, { link0, published }] as const;
+    throw new UserError("E_LAN_CLUSTER", `${name} has no known address on the LAN of "${cluster.name}"`, {
+      likely: "it has joined since the move, from another place",
+      fix: `on ${name}: tailmox leave; then run the same command again, on a member that was moved`,
+    });
+  });
+  return Object.fromEntries(await Promise.all(all));
+}
+
+async function assertStillThere({ name, host, lan }: LanMember): Promise<void> {
+  if ((await readAddresses(host)).some(({ address }) => address === lan.link0)) return;
+  throw new UserError("E_LAN_CLUSTER", `${name} no longer has its address ${lan.link0}`, {
+    likely: "its network was changed since the move",
+    fix: "write its address of today into /etc/pve/tailmox-lan.json, then run the same command again",
+  });
+}
+
+function linksToLan(cluster: Cluster, members: readonly LanMember[], record: LanRecord): Step {
+  return {
+    name: "links",
+    title: "move corosync to the LAN addresses, in four edits of corosync.conf",
+    why: "no restart; an edit that does not work on all members is taken back",
+    usually: "usually 20-60 s",
+    check: async () => false,
+    do: async (here, doing) => {
+      const wanted = lanLinks(members);
+      const noted = Object.fromEntries(members.map(({ name, lan }) => [name, lan]));
+      await writeLanRecord(here, { moving: "lan", members: noted });
+      // From the middle of a move there is no place to return to.
+      const origin = record.moving
+        ? undefined
+        : new Map(cluster.members.map(({ name, link0 }) => [name, link0]));
+      await moveOrReturn(
+        here,
+        members,
+        { wanted, origin, atOrigin: () => writeLanRecord(here, record) },
+        doing,
+      );
+      return "link 0 is the LAN";
+    },
+  };
+}
+
+function namesToLan(members: readonly LanMember[]): Step {
+  return {
+    name: "names",
+    title: "on each member in turn: /etc/hosts as it was, restart pve-cluster, renew the certificate",
+    usually: "usually 15 s each",
+    check: async () => false,
+    do: async (here, doing) => {
+      for (const { name, host, lan } of members) {
+        const there = (words: string) => doing(`${name}: ${words}`);
+        const hosts = await planRestoredHosts(host, name);
+        if (hosts) await restoreHostsFile(name, hosts).do(host, there);
+        await cleanTemplate(host);
+        const address = hosts?.address ?? lan.published;
+        const publish = publishAddress({ node: name, address, renewCertificate: true });
+        if (!(await publish.check(host))) await publish.do(host, there);
+        if (await knowsHouse(host)) await forgetHouse(host);
+        if (await hasDropIn(host)) await removeDropIn(host);
+      }
+      await writeLanRecord(here, undefined);
+      return "all publish their LAN address";
+    },
+  };
+}
+
+function neverOnLan({ name }: Cluster): UserError {
+  return new UserError("E_LAN_CLUSTER", `"${name}" has no LAN to go back to`, {
+    likely: "it was made on the tailnet",
+    fix: "to take a host out of it: tailmox leave",
+  });
+}

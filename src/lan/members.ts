@@ -1,0 +1,150 @@
+import { isIP } from "node:net";
+import { parseCorosyncConf, parseSections } from "../cluster/corosync-conf.ts";
+import type { Addresses } from "../cluster/corosync-links.ts";
+import { type Cluster, type Member, sameName } from "../cluster/types.ts";
+import { UserError } from "../errors.ts";
+import type { Gate, Host } from "../host/host.ts";
+import { allReached, reachHost } from "../peers/shell.ts";
+import { withHaDisarmed } from "../proxmox/ha.ts";
+import { underJoinLock } from "../proxmox/join-lock.ts";
+import { addressOfLink, type LanRecord } from "../proxmox/lan-record.ts";
+import { readPlace } from "../proxmox/place.ts";
+import { applySteps, type Step } from "../steps/step.ts";
+import { MASTER_CONF } from "../tune/tune-guard.ts";
+import type { Ui } from "../ui.ts";
+import { moveLinks } from "./links.ts";
+
+export type LanUi = Ui & { readonly gate: Gate };
+
+/** A member with root's shell over the LAN, which is there whatever becomes of corosync and the tailnet. */
+export interface LanMember {
+  readonly name: string;
+  readonly host: Host;
+  readonly lan: LanRecord["members"][string];
+}
+
+/** Throws unless all members are there, and corosync.conf is one whose links can be moved. Changes nothing. */
+export async function readMovable(here: Host, isMoving: boolean): Promise<Cluster> {
+  const place = await readPlace(here);
+  if (place.kind !== "member") {
+    throw new UserError("E_NO_CLUSTER", `${here.name} is in no cluster`, {
+      likely: "this command was meant for another host",
+      fix: "run it on a member",
+    });
+  }
+  const { cluster } = place;
+  const missing = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
+  if (missing.length > 0 || !cluster.quorate) {
+    const who = missing.length > 0 ? `${missing.join(", ")} is missing` : "it has no quorum";
+    throw new UserError("E_CLUSTER_NOT_WHOLE", `the links of "${cluster.name}" cannot be moved: ${who}`, {
+      likely: "a member that misses the move would not find the others again",
+      fix: "bring it back (tailmox doctor), then run the same command again",
+    });
+  }
+  const objection = objectionTo((await here.text(MASTER_CONF)) ?? "", isMoving);
+  if (objection === undefined) return cluster;
+  const [what, fix] = objection;
+  throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
+    likely: "tailmox moves clusters with one link, as Proxmox makes them",
+    fix,
+  });
+}
+
+export function objectionTo(
+  text: string,
+  isMoving: boolean,
+): readonly [what: string, fix: string] | undefined {
+  const conf = parseCorosyncConf(text);
+  const totem = parseSections(text)?.sections.find(({ name }) => name === "totem")?.keys;
+  const links = new Set(conf?.nodes.flatMap((node) => [...node.links.keys()]));
+  if (conf?.qdevice) {
+    return ["it has a third vote", "pvecm qdevice remove; afterwards, on the tailnet: tailmox vote add HOST"];
+  }
+  if ([...links].some((link) => link > (isMoving ? 1 : 0))) {
+    return ["it has another link than link 0", "take that out: tailmox help trouble (A second link)"];
+  }
+  const [transport = "knet", version] = [totem?.get("transport"), totem?.get("ip_version")];
+  if (transport === "knet" && version !== "ipv6") return undefined;
+  const line = transport === "knet" ? "ip_version: ipv6" : `transport: ${transport}`;
+  return [`corosync.conf says "${line}"`, "take that line out, and restart corosync on all members at once"];
+}
+
+/** Where a member of a cluster on a LAN is now. Throws E_LAN_CLUSTER. */
+export async function lanAddressesOf(here: Host, member: Member): Promise<LanMember["lan"]> {
+  // A name will mean the tailnet afterwards.
+  const link0 = await addressOfLink(here, member.link0);
+  if (isIP(link0) !== 0) return { link0, published: member.published ?? link0 };
+  throw new UserError("E_LAN_CLUSTER", `link 0 of ${member.name} is "${member.link0}", which is no address`, {
+    likely: "this host cannot resolve that name",
+    fix: `getent ahosts ${member.link0}`,
+  });
+}
+
+/** Throws E_MEMBER_UNREACHED. */
+export async function reachOnLan(here: Host, known: LanRecord["members"], ui: LanUi): Promise<LanMember[]> {
+  const reached = await Promise.all(
+    Object.entries(known).map(async ([name, { published }]) => {
+      const member = { name, address: published, here: sameName(name, here.name) };
+      return [name, await reachHost(here, member, ui)] as const;
+    }),
+  );
+  return [...allReached(new Map(reached))].flatMap(([name, host]) => {
+    const lan = known[name];
+    return lan ? [{ name, host, lan }] : [];
+  });
+}
+
+export function lanLinks(members: readonly LanMember[]): Addresses {
+  return new Map(members.map(({ name, lan }) => [name, lan.link0]));
+}
+
+/** Under the lock of joins: two moves at once, or a join in the middle of one, would leave members without a link. */
+export async function applyMove(
+  here: Host,
+  { members: [first] }: Cluster,
+  members: readonly LanMember[],
+  steps: readonly Step[],
+  { progress }: Ui,
+): Promise<void> {
+  const keeper = members.find(({ name }) => name === first?.name)?.host ?? here;
+  const address = members.find(({ host }) => host === here)?.lan.published ?? "";
+  const holder = { name: here.name, address, work: "is moving the cluster's links" };
+  // As long as the lock of a run that died lasts.
+  await underJoinLock(keeper, holder, { waitMs: 25_000, doing: () => undefined }, () =>
+    applySteps(here, steps, progress),
+  );
+}
+
+/**
+ * Moves corosync to `wanted`. Where that fails it goes to `origin` again, if there is one and it can, and `atOrigin` is called then.
+ * Throws what made it fail.
+ */
+export function moveOrReturn(
+  here: Host,
+  members: readonly LanMember[],
+  way: {
+    readonly wanted: Addresses;
+    readonly origin: Addresses | undefined;
+    readonly atOrigin: () => Promise<void>;
+  },
+  doing: (words: string) => void,
+): Promise<void> {
+  const ring = { here, all: members.map(({ host }) => host), doing, patienceMs: LINK_MS };
+  return withHaDisarmed(here, doing, async () => {
+    try {
+      await moveLinks(ring, way.wanted);
+    } catch (error) {
+      const isWhole = await readMovable(here, true).then(Boolean, () => false);
+      if (!isWhole || !way.origin || !(error instanceof UserError)) throw error;
+      await moveLinks(ring, way.origin).catch(() => Promise.reject(error));
+      await way.atOrigin();
+      throw new UserError(error.code, error.message, {
+        likely: `${error.likely}, and corosync runs as before`,
+        fix: "mend that (tailmox tailnet policy check --remote), then run the same command again",
+      });
+    }
+  });
+}
+
+/** Packets of full size took up to 32 s (docs/facts/corosync.md#changing-links). */
+const LINK_MS = 90_000;

@@ -1,0 +1,72 @@
+import { expect } from "bun:test";
+import { takeDown } from "../../lab/down.ts";
+import { giveSecrets } from "../../lab/flows/give-secrets.ts";
+import { bootHost } from "../../lab/machines/boot.ts";
+import { crashHost } from "../../lab/machines/power.ts";
+import { planLab } from "../../lab/plan.ts";
+import { parseScenario } from "../../lab/scenarios/load.ts";
+import { labUp } from "../../lab/up.ts";
+import { poll } from "../../src/host/run.ts";
+import { type Fixture, fixtureOf } from "./fixture.ts";
+
+export interface House extends Fixture {
+  /** What leads `tailmox up` into the tailnet, and to the passwords. */
+  readonly flags: readonly string[];
+  readonly home: readonly string[];
+}
+
+/** These hosts behind one router, and "far" elsewhere; none is logged in to the tailnet. The second has Proxmox VE 8. */
+export async function startHouse(name: string, home: readonly string[]): Promise<House> {
+  const hosts = [...home, "far"].map((host, index) => ({
+    name: host,
+    site: host === "far" ? "rented" : "home",
+    release: index === 1 ? "pve8" : "pve9",
+    tailscale: true,
+  }));
+  const sites = [{ name: "home", nat: true }, { name: "rented" }];
+  const input = { name, summary: name, tailnet: "headscale", sites, hosts, defaultLink: { rttMs: 30 } };
+  const scenario = parseScenario(input, name);
+  await takeDown(planLab(name, scenario));
+  const plan = await labUp(name, scenario);
+  return { ...fixtureOf(plan), home, flags: await giveSecrets(plan) };
+}
+
+/** The cluster "office" of the hosts at home, as people make it with Proxmox's own tools. */
+export async function clusterOnLan(house: House): Promise<void> {
+  const [first = "", ...others] = house.home;
+  const address = (name: string) => house.host(name).lan.address;
+  await house.sh(first, `pvecm create office --link0 ${address(first)}`);
+  for (const [index, name] of others.entries()) {
+    await untilWritable(house, [first], index + 1);
+    const key = (await house.sh(name, "cat /root/.ssh/id_rsa.pub")).trim();
+    await house.sh(first, `echo '${key}' >> /root/.ssh/authorized_keys`);
+    await house.sh(name, `ssh-keyscan ${address(first)} >> /root/.ssh/known_hosts`);
+    await house.sh(name, `HOME=/root pvecm add ${address(first)} --use_ssh --link0 ${address(name)}`);
+  }
+  await untilWritable(house, house.home);
+  for (const name of house.home) await house.sh(name, "sync");
+}
+
+export async function cutPower({ plan, host }: Fixture, names: readonly string[]): Promise<void> {
+  await Promise.all(names.map((name) => crashHost(plan, host(name))));
+}
+
+export async function switchOn({ plan, host }: Fixture, names: readonly string[]): Promise<void> {
+  await Promise.all(names.map((name) => bootHost(plan, host(name))));
+}
+
+/** Until each of them sees so many votes, and can write to /etc/pve. */
+export async function untilWritable(
+  lab: Fixture,
+  names: readonly string[],
+  votes = names.length,
+): Promise<void> {
+  const script = `corosync-quorumtool -s | grep -q '^Total votes: *${votes}$' &&
+    timeout 10 touch /etc/pve/seen-$HOSTNAME && timeout 10 rm /etc/pve/seen-$HOSTNAME`;
+  for (const name of names) await until(lab, name, script);
+}
+
+export async function until(lab: Fixture, name: string, script: string): Promise<void> {
+  const holds = await poll(240_000, 1_000, async () => (await lab.holds(name, script)) || undefined);
+  expect([name, script, holds]).toEqual([name, script, true]);
+}
