@@ -28,6 +28,7 @@ import { testbedCommands } from "./commands/testbed.ts";
 import { tuneCommand } from "./commands/tune.ts";
 import { undoCommand } from "./commands/undo.ts";
 import { upCommand } from "./commands/up.ts";
+import { upgradeCommand } from "./commands/upgrade.ts";
 import { voteCommands } from "./commands/vote.ts";
 import { closeConnections } from "./host/ssh.ts";
 
@@ -65,6 +66,7 @@ export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)
     voteCommands,
     awayCommand,
     backCommand,
+    upgradeCommand,
     recoverCommand,
     removeCommand,
     leaveCommand,

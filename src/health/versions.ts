@@ -68,7 +68,7 @@ function oldCorosync({ members }: ClusterFacts): Finding[] {
         members: old,
         what: `corosync on ${old.join(", ")} is older than ${newest}`,
         why,
-        fix: "apt-get install --only-upgrade corosync, on one host at a time",
+        fix: "tailmox upgrade",
       },
     ];
   });
@@ -117,7 +117,7 @@ function tailscaleApart({ members }: ClusterFacts): Finding[] {
       members: known.map(({ name }) => name),
       what: `the members have different versions of Tailscale: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
       why: "It works, but a fault of an old version then shows between some members only, and is hard to find.",
-      fix: "apt-get install --only-upgrade tailscale, on one host at a time",
+      fix: "tailmox upgrade",
     },
   ];
 }

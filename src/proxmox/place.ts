@@ -180,13 +180,17 @@ async function countGuests(reader: Reader): Promise<number> {
   return lists.flat().filter((name) => /^\d+\.conf$/.test(name)).length;
 }
 
-/** VMs and containers that run on this host (docs/facts/proxmox.md#virtual-machines). */
 export async function countRunning(reader: Reader): Promise<number> {
+  return (await listRunning(reader)).length;
+}
+
+/** The numbers of the VMs and containers that run on this host (docs/facts/proxmox.md#virtual-machines). */
+export async function listRunning(reader: Reader): Promise<string[]> {
   const [vms, containers] = await Promise.all([
     reader.list("/run/qemu-server"),
     reader.list("/sys/fs/cgroup/lxc"),
   ]);
-  return [...vms, ...containers].filter((name) => /^\d+(\.pid)?$/.test(name)).length;
+  return [...vms, ...containers].flatMap((name) => /^(\d+)(?:\.pid)?$/.exec(name)?.[1] ?? []);
 }
 
 function pveDown(host: string): UserError {

@@ -13,6 +13,7 @@ const CHANGING = [
   "vote remove",
   "away",
   "back",
+  "upgrade",
   "remove",
   "copy",
   "move",

@@ -1,0 +1,130 @@
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { describeLab } from "../lab-only.ts";
+import { DATA } from "./copies.ts";
+import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
+import { cutPower, switchOn, until, untilWritable } from "./lan-house.ts";
+import { newJob, obeyShutdown, runningOn, succeeds } from "./takeovers.ts";
+
+const ALL = ["pve1", "pve2", "pve3"];
+
+/**
+ * apt and dpkg are real, and the repository is a folder on each host. Its packages do what the real ones do to a
+ * cluster: restart its daemons, or bring a kernel. Each test goes on where the one before ended.
+ */
+describeLab("tailmox upgrade", () => {
+  let lab: Fixture;
+  const boots = () => Promise.all(ALL.map((name) => lab.sh(name, "cat /proc/sys/kernel/random/boot_id")));
+  /** Longer than the fixture waits for a command. */
+  const upgrade = async (host: string, words = "") => {
+    const text = await lab.sh(host, `tailmox upgrade --yes ${words} 2>&1; echo "exit $?"`, 1_200_000);
+    console.log(text);
+    return text.replace(/\s+/g, " ");
+  };
+
+  beforeAll(async () => {
+    lab = await startFixture("proof-upgrade", {
+      hosts: [
+        { name: "pve1", site: "a", release: "pve9", tailscale: true, zfs: true },
+        { name: "pve2", site: "b", release: "pve9", tailscale: true, zfs: true },
+        { name: "pve3", site: "c", release: "pve8", tailscale: true },
+      ],
+    });
+    for (const name of ALL) {
+      expect((await lab.up(name)).exitCode).toBe(0);
+      await lab.sh(name, OWN_REPOSITORY);
+      await offer(name, "daemons", "1", "");
+      await lab.sh(name, "apt-get -qq update && apt-get -qq install daemons");
+    }
+    await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --nodes pve1,pve2`);
+    const vm = `${STARTABLE} --startup down=2`;
+    await lab.sh("pve1", `qm create 101 ${vm} && qm start 101`);
+    await lab.sh(
+      "pve2",
+      `set -e; qm create 200 ${vm} --onboot 1; qm create 201 ${vm}; qm create 202 ${vm}
+       qm create 203 ${vm} --scsi0 local-zfs:0.015625
+       for id in 200 201 203; do qm start $id; done
+       ${newJob("203-0", "pve1")}`,
+    );
+  });
+  afterAll(() => lab.close());
+
+  test("has nothing to do without updates, and refuses another major version", async () => {
+    expect(await upgrade("pve1")).toMatch(/Nothing to do.* exit 0/);
+    await offer("pve3", "base-files", "13.8", "");
+    expect(await upgrade("pve1")).toMatch(/pve3 lead to another major version.*Nothing was changed.* exit 4/);
+    await lab.sh("pve3", `rm /srv/apt/base-files_*; ${INDEX}`);
+  });
+
+  test("refuses while a member is missing", async () => {
+    await lab.sh("pve3", "systemctl stop corosync");
+    expect(await upgrade("pve1")).toMatch(/no host is updated while .*pve3.* exit 4/);
+    await lab.sh("pve3", "systemctl start corosync");
+    await untilWritable(lab, ALL);
+  });
+
+  test("stops at a package that fails, goes on there, and reboots nobody for daemons", async () => {
+    const restart = "systemctl restart tailscaled corosync pve-cluster";
+    for (const name of ALL) await offer(name, "daemons", "2", `test ! -e /root/broken && ${restart}`);
+    await lab.sh("pve2", "touch /root/broken");
+    await lab.sh(
+      "pve3",
+      "rm /usr/bin/tailmox; printf '#!/bin/sh\\necho tailmox 0.0.1\\n' > /usr/bin/tailmox; chmod +x /usr/bin/tailmox",
+    );
+    const was = await boots();
+    const planned = await lab.tailmox("pve1", "upgrade", "--dry-run");
+    expect(planned.text).toMatch(/pve2: 1 package.*pve3: 1 package; tailmox 0.0.1 to .*pve1: 1 package/);
+    expect(await upgrade("pve1")).toMatch(/apt failed on pve2.*daemons.* exit 5/);
+    expect(await lab.sh("pve3", "dpkg-query -W daemons")).toBe("daemons\t1\n");
+    await lab.sh("pve2", "rm /root/broken");
+    expect(await upgrade("pve1")).toMatch(/go on with the last upgrade.*All members are up to date.* exit 0/);
+    for (const name of ALL) expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t2\n");
+    expect(await lab.sh("pve3", "tailmox --version")).toBe(await lab.sh("pve1", "tailmox --version"));
+    expect(await boots()).toEqual(was);
+  });
+
+  test("ends where a host does not come back, and touches no other", async () => {
+    for (const name of ALL) {
+      await offer(name, "proxmox-kernel-9.9", "1", "mkdir -p /boot; touch /boot/vmlinuz-9.9");
+      await offer(name, "daemons", "3", "", "proxmox-kernel-9.9");
+    }
+    await obeyShutdown(lab, "pve2", 203);
+    const running = upgrade("pve1", "--move 203 --wait 60s");
+    await lab.sh("pve1", "until grep -qs bootId /etc/pve/tailmox-upgrade.json; do sleep 0.2; done", 240_000);
+    await lab.sh("pve2", "until systemctl is-system-running | grep -q stopping; do sleep 0.1; done");
+    await cutPower(lab, ["pve2"]);
+    expect(await running).toMatch(/pve2 is not back after 60 s.*tailmox takeover pve2.* exit 5/);
+    expect(await runningOn(lab, "pve1")).toEqual([101, 203]);
+    expect(await lab.sh("pve3", "dpkg-query -W daemons")).toBe("daemons\t2\n");
+  });
+
+  test("goes on when it is back, reboots the seat last, and has all guests as they were", async () => {
+    await switchOn(lab, ["pve2"]);
+    const was = await boots();
+    await obeyShutdown(lab, "pve1", 203);
+    expect(await upgrade("pve1")).toMatch(
+      /pve2: updated, rebooted.*pve3: updated, rebooted.*pve1 reboots now.* exit 0/,
+    );
+    await until(lab, "pve2", "corosync-quorumtool -s | grep -q '^Total votes: *2$'");
+    expect(await upgrade("pve3")).toMatch(/pve1: updated, rebooted.*All members are up to date.* exit 0/);
+    expect((await boots()).map((id, index) => id !== was[index])).toEqual([true, false, true]);
+    expect([await runningOn(lab, "pve1"), await runningOn(lab, "pve2")]).toEqual([[101], [200, 201, 203]]);
+    expect(await succeeds(lab, "pve2", "upgrade")).toContain("Nothing to do");
+  });
+
+  async function offer(host: string, name: string, version: string, postinst: string, depends = "dpkg") {
+    await lab.sh(
+      host,
+      `set -e; rm -rf /tmp/deb; mkdir -p /tmp/deb/DEBIAN; cd /tmp/deb/DEBIAN
+       printf 'Package: ${name}\\nVersion: ${version}\\nArchitecture: %s\\nDepends: ${depends}\\n' $(dpkg --print-architecture) > control
+       printf 'Maintainer: lab\\nDescription: for a test\\n' >> control
+       printf '#!/bin/sh\\n${postinst}\\n' > postinst; chmod 755 postinst
+       dpkg-deb --build /tmp/deb /srv/apt; ${INDEX}; sync`,
+    );
+  }
+});
+
+const OWN_REPOSITORY = `rm -f /etc/apt/sources.list.d/*; mkdir -p /srv/apt
+echo 'deb [trusted=yes] file:/srv/apt ./' > /etc/apt/sources.list`;
+
+const INDEX = String.raw`cd /srv/apt; for deb in *.deb; do dpkg-deb -f $deb
+printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' $deb $(stat -c %s $deb) $(sha256sum < $deb | cut -c-64); done > Packages`;

@@ -1,0 +1,72 @@
+import { expect, test } from "bun:test";
+import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../../../src/host/apt-updates.ts";
+import { closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
+import { noJournal } from "../../../src/host/log.ts";
+import { inTheWay, quorumRisk } from "../../../src/upgrade/health.ts";
+import { readUpdates } from "../../../src/upgrade/updates.ts";
+import { dueWords } from "../../../src/upgrade/upgrade.ts";
+import { type Answers, fakeHost } from "../fake-host.ts";
+import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
+
+/** Behind a closed gate: looking for updates is a part of the dry run. */
+function updatesOf(simulated: Answers[string], more: Answers = {}) {
+  const { transport } = fakeHost(
+    {},
+    { [LIST_UPDATES.join(" ")]: simulated, [LIST_REBOOT_REASONS.join(" ")]: "", [PROGRAM]: "", ...more },
+  );
+  return readUpdates(openHost(transport, closedGate, noJournal));
+}
+
+const inst = (name: string, from: string, to: string) =>
+  `Inst ${name} ${from && `[${from}] `}(${to} Proxmox:stable [amd64]) []\nConf ${name} (${to} Proxmox:stable [amd64])\n`;
+
+test("the plan names what matters, and a kernel means a reboot", async () => {
+  const updates = await updatesOf(
+    `Remv old-tool [1.0]\n${inst("pve-manager", "9.1.2", "9.2.11")}${inst("libc6:i386", "2.41-1", "2.41-1+deb13u1")}` +
+      inst("proxmox-kernel-6.17.2-1-pve-signed", "", "6.17.2-1"),
+  );
+  expect(dueWords(updates)).toBe("4 packages; pve-manager 9.1.2 to 9.2.11; a new kernel; removes old-tool");
+  expect(updates.reboots).toBe(true);
+});
+
+test("the helper of kernels is none, and a reboot that is owed counts without any package", async () => {
+  expect((await updatesOf(inst("proxmox-kernel-helper", "9.0.3", "9.0.4"))).reboots).toBe(false);
+  expect((await updatesOf("", { [LIST_REBOOT_REASONS.join(" ")]: "vmlinuz-6.17\n" })).reboots).toBe(true);
+});
+
+test("only an older tailmox is replaced, and not where a package brings one", async () => {
+  const old = async (version: string, simulated = "") =>
+    (await updatesOf(simulated, { [PROGRAM]: `tailmox ${version}\n` })).oldTailmox;
+  expect([await old("0.0.1"), await old("99.0.0")]).toEqual(["0.0.1", undefined]);
+  expect(await old("0.0.1", inst("tailmox", "0.0.1", "0.3.0"))).toBeUndefined();
+});
+
+test("another major version is refused, with what Proxmox's checklist says", async () => {
+  const pve8to9 = "= SUMMARY =\n\nTOTAL:    40\n\x1b[33mWARNINGS: 2\n\x1b[0m\x1b[1;31mFAILURES: 1\n";
+  await expect(updatesOf(inst("pve-manager", "8.4.21", "9.2.11"), { pve8to9 })).rejects.toMatchObject({
+    code: "E_UPGRADE_REFUSED",
+    likely: expect.stringMatching(/8.4.21 to 9.2.11.*failures: 1, warnings: 2/),
+  });
+});
+
+test("so is an apt that fails, or would remove Proxmox", async () => {
+  await expect(updatesOf("Remv proxmox-ve [9.0.0]\n")).rejects.toThrow("would remove proxmox-ve");
+  await expect(updatesOf({ exitCode: 100, stderr: "E: 401 Unauthorized" })).rejects.toMatchObject({
+    likely: "E: 401 Unauthorized",
+  });
+});
+
+test("what would hurt at the next start is in the way, and a restless line is not", () => {
+  const ids = (different: Parameters<typeof clusterOf>[0]) =>
+    inTheWay(clusterOf(different)).map(({ id }) => id);
+  expect(ids({ pve2: { conf: confOf(4) } })).toEqual(["old-conf"]);
+  expect(ids({ pve2: { lastHour: { linksDown: 30, ringsBroken: 30 } } })).toEqual([]);
+});
+
+test("a restart that costs the quorum is a risk, and with HA it is refused", () => {
+  const two = (usesHa: boolean) =>
+    clusterOf({ pve1: { quorum: votes([1, 2]), usesHa }, pve2: { quorum: votes([1, 2]) }, pve3: OFF });
+  expect(quorumRisk(clusterOf(), "pve2")).toBeUndefined();
+  expect(quorumRisk(two(false), "pve2")?.fix).toContain("--accept-risk no-quorum");
+  expect(() => quorumRisk(two(true), "pve2")).toThrow("the others have no quorum");
+});
