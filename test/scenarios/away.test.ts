@@ -76,6 +76,8 @@ describeLab("a member that is off on purpose", () => {
   test("lets a dead host be removed, and comes back to the members of today", async () => {
     await crashHost(lab.plan, lab.host("pve4"));
     await votes(3);
+    // The count of votes can be ahead of the list of members.
+    await lab.sh("pve1", "until corosync-quorumtool -s | grep -q '^Nodes: *3$'; do sleep 0.2; done", 60_000);
     expect(await succeeds(lab, "pve1", "remove pve4")).toContain("pve3 is off on purpose, and catches up");
     await comesBack(4);
     await lab.sh("pve5", "timeout 20 touch /etc/pve/written");
