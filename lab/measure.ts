@@ -3,6 +3,8 @@ import { run } from "../src/host/run.ts";
 export interface Measured {
   /** Median round trip in ms; undefined when nothing came back. */
   readonly medianMs: number | undefined;
+  /** The quickest one: the line's own time, where it has no jitter. A busy machine only ever adds to it. */
+  readonly leastMs: number | undefined;
   readonly sent: number;
   readonly received: number;
 }
@@ -17,7 +19,12 @@ export async function pingFrom(namespace: string, address: string, count = 10): 
     timeoutMs: count * 200 + 5_000,
   });
   const times = [...stdout.matchAll(/ time=([\d.]+) ms/g)].map((match) => Number(match[1]));
-  return { medianMs: median(times.slice(times.length > 1 ? 1 : 0)), sent: count, received: times.length };
+  return {
+    medianMs: median(times.slice(times.length > 1 ? 1 : 0)),
+    leastMs: times.toSorted((a, b) => a - b)[0],
+    sent: count,
+    received: times.length,
+  };
 }
 
 /** The middle value, undefined for none. */

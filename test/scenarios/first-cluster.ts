@@ -71,10 +71,10 @@ export function testFirstCluster(scenarioName: "demo" | "headscale"): void {
     for (const other of others) {
       const address = await tailnetAddress(plan, other);
       if (!first || !address) throw new Error("a host without an address on the tailnet");
-      const { medianMs } = await pingFrom(first.namespace, address);
+      const { leastMs } = await pingFrom(first.namespace, address, 25);
       const asked = askedMs(plan, first, other) ?? Number.NaN;
       // Another lab runs beside this one; how exact the delays are is measured in test/lab/fabric and bench/.
-      expect(Math.abs((medianMs ?? 0) - asked)).toBeLessThan(4 + asked / 10);
+      expect(Math.abs((leastMs ?? 0) - asked)).toBeLessThan(4 + asked / 10);
     }
   });
 

@@ -31,7 +31,7 @@ describeLab("sites", () => {
     ] as const) {
       const measured = await pingFrom(named(from).namespace, named(to).lan.address);
       expect(measured.received).toBe(10);
-      expect(measured.medianMs).toBeLessThan(2);
+      expect(measured.leastMs).toBeLessThan(2);
     }
   });
 

@@ -119,9 +119,9 @@ describeLab("a lab with headscale and a host behind NAT", () => {
     // Through the router's hole, made by the host itself: the port is the router's to choose.
     const router = plan.sites.find((site) => site.name === "b")?.wan?.address ?? "none";
     expect(pong).toMatch(new RegExp(`pong from pve2 .* via ${RegExp.escape(router)}:\\d+ in \\d+ms`));
-    const { medianMs } = await pingFrom(pve1.namespace, address);
-    expect(medianMs).toBeGreaterThan(PAIR_RTT_MS - 1);
-    expect(medianMs).toBeLessThan(PAIR_RTT_MS + 5);
+    const { leastMs } = await pingFrom(pve1.namespace, address, 25);
+    expect(leastMs).toBeGreaterThan(PAIR_RTT_MS - 1);
+    expect(leastMs).toBeLessThan(PAIR_RTT_MS + 5);
   });
 
   test("a port that the policy allows is refused at once by a host without listener, another one is silence", async () => {

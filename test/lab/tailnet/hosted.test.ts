@@ -67,9 +67,9 @@ describeLab("a lab with the hosted kind of tailnet", () => {
     const address = await addressOf(plan, pve2);
     const pong = await must(plan, pve1, ["tailscale", "ping", "-c", "10", address]);
     expect(pong).toMatch(/pong from pve2 .* via 10\.66\.\d+\.\d+:41641 in \d+ms/);
-    const { medianMs } = await pingFrom(pve1.namespace, address);
-    expect(medianMs).toBeGreaterThan(PAIR_RTT_MS - 1);
-    expect(medianMs).toBeLessThan(PAIR_RTT_MS + 5);
+    const { leastMs } = await pingFrom(pve1.namespace, address, 25);
+    expect(leastMs).toBeGreaterThan(PAIR_RTT_MS - 1);
+    expect(leastMs).toBeLessThan(PAIR_RTT_MS + 5);
   });
 
   test("a host whose tailscaled stopped is shown offline, and online again when it is back", async () => {
