@@ -152,8 +152,8 @@ export interface PingCount {
 
 /** What corosync logged within the last hour. */
 interface Unrest {
-  /** How often the link to one of the others went down: the most for any. */
-  readonly linksDown: number;
+  /** How often the link to each of the others went down, by node id. */
+  readonly linksDown: ReadonlyMap<number, number>;
   readonly ringsBroken: number;
 }
 
@@ -434,8 +434,8 @@ function isAmong(key: string | undefined, keys: string | undefined): boolean | u
 /** Counts the lines of corosync's log for links and rings (docs/facts/corosync.md#tools-and-log-lines). */
 export function countUnrest(log: string): Unrest {
   const byHost = Map.groupBy(log.matchAll(/host: (\d+) link: 0 is down/g), ([, host]) => host);
-  const most = [...byHost.values()].reduce((max, { length }) => Math.max(max, length), 0);
-  return { linksDown: most, ringsBroken: [...log.matchAll(/A processor failed, forming/g)].length };
+  const linksDown = new Map([...byHost].map(([host, { length }]) => [Number(host), length]));
+  return { linksDown, ringsBroken: [...log.matchAll(/A processor failed, forming/g)].length };
 }
 
 /**

@@ -207,13 +207,21 @@ function meshOf(members: readonly MemberFacts[]): Mesh | undefined {
     : undefined;
 }
 
-/** Links that went down, or rings that broke, again and again within the last hour. A reboot makes one of each. */
+/**
+ * Links that went down, or rings that broke, again and again within the last hour. A reboot makes one of each. A host
+ * that may be off (`tailmox away`) comes and goes as it likes.
+ */
 function restless({ members }: ClusterFacts): Finding[] {
-  const bad = members.flatMap(({ name, lastHour }) =>
-    lastHour !== undefined && (lastHour.linksDown >= MANY || lastHour.ringsBroken >= MANY)
-      ? [{ name, ...lastHour }]
-      : [],
-  );
+  const bad = members.flatMap(({ name, lastHour, spareHosts }) => {
+    if (!lastHour) return [];
+    const downOf = (isSpare: boolean) =>
+      members
+        .filter(({ address }) => spareHosts.includes(address) === isSpare)
+        .map(({ id }) => lastHour.linksDown.get(id) ?? 0);
+    const linksDown = Math.max(0, ...downOf(false));
+    const ringsBroken = downOf(true).reduce((left, down) => Math.max(0, left - down), lastHour.ringsBroken);
+    return linksDown >= MANY || ringsBroken >= MANY ? [{ name, linksDown, ringsBroken }] : [];
+  });
   if (bad.length === 0) return [];
   const words = bad.map(
     ({ name, linksDown, ringsBroken }) =>

@@ -41,12 +41,20 @@ test("links that come and go are one finding, a reboot is none", () => {
   const down = "[KNET  ] link: host: 3 link: 0 is down\n";
   const broken = "[TOTEM ] A processor failed, forming new configuration: token timed out (3000ms)\n";
   expect(countUnrest(down.repeat(5) + down.replace("3", "2") + broken)).toEqual({
-    linksDown: 5,
+    linksDown: new Map([
+      [3, 5],
+      [2, 1],
+    ]),
     ringsBroken: 1,
   });
   expect(find({ pve1: { lastHour: countUnrest(down + broken) } })).toEqual([]);
   const [found] = find({ pve1: { lastHour: countUnrest(down.repeat(5)) } });
   expect(found).toMatchObject({ id: "restless", fix: expect.stringContaining("tailmox tune") });
+  const withSpare = (log: string) =>
+    find({ pve1: { lastHour: countUnrest(log), spareHosts: ["100.64.0.3"] } });
+  expect(withSpare((down + broken).repeat(5))).toEqual([]);
+  expect(withSpare(down + broken.repeat(5))).toMatchObject([{ id: "restless" }]);
+  expect(withSpare(down.replace("3", "2").repeat(4))).toMatchObject([{ id: "restless" }]);
 });
 
 test("HA that a broken-off run left disarmed is said, and can be armed where there is quorum", () => {

@@ -49,7 +49,7 @@ function healthy(name: string, id: number): MemberFacts {
     clock: undefined,
     echoes: new Map(),
     pings: new Map(),
-    lastHour: { linksDown: 0, ringsBroken: 0 },
+    lastHour: { linksDown: new Map(), ringsBroken: 0 },
     messages: undefined,
     unfitForGuests: [],
     lans: [],

@@ -78,7 +78,7 @@ describe.each(RELEASES)("a member with %s", (release) => {
     expect(facts.isLetIn).toBe(true);
     // Two years, less a day that has begun.
     expect(facts.certificateDays).toBeWithin(700, 731);
-    expect(facts.lastHour).toEqual({ linksDown: 0, ringsBroken: 0 });
+    expect(facts.lastHour).toEqual({ linksDown: new Map(), ringsBroken: 0 });
     expect(facts).toMatchObject({ usesHa: false, hasHaNote: false, failedCopies: [], lateCopies: [] });
     expect(facts.packages.get("pve-manager")).toStartWith(release === "pve8" ? "8.4." : "9.2.");
     expect(facts.packages.get("corosync")).toStartWith("3.1.");
