@@ -79,13 +79,24 @@ function isBad(status: string | undefined): status is string {
 /** How the task ended, by the status of its UPID; undefined when there is none, or it does not say. */
 async function taskStatus(reader: Reader, work: QmWork, since: number): Promise<string | undefined> {
   if (work.task === undefined) return undefined;
-  const params = ["--source", "all", "--typefilter", work.task, "--since", String(since), "--limit", "50"];
-  const tasks = await pveshGet(reader, z.array(taskJson), `/nodes/${work.node}/tasks`, params);
+  const tasks = await listTasks(reader, work.node, work.task, since);
   const own = tasks.filter(({ id }) => id === String(work.taskOf ?? work.vmid));
   const last = own.sort((a, b) => b.starttime - a.starttime)[0];
   if (!last) return undefined;
   const path = `/nodes/${work.node}/tasks/${last.upid}/status`;
   return (await pveshGet(reader, statusJson, path)).exitstatus;
+}
+
+/** The last tasks of one type on a node, since a time of its clock in seconds. */
+export function listTasks(
+  reader: Reader,
+  node: string,
+  type: string,
+  since: number,
+  more: readonly string[] = [],
+) {
+  const params = ["--source", "all", "--typefilter", type, "--since", String(since), "--limit", "50"];
+  return pveshGet(reader, z.array(taskJson), `/nodes/${node}/tasks`, [...params, ...more]);
 }
 
 const taskJson = z.object({

@@ -67,9 +67,14 @@ export async function hasProgram(host: Reader, { sha256 }: Program): Promise<boo
 
 /** The version of the tailmox that a host has, where that is newer than this one. */
 export async function newerThere(host: Reader, own: string): Promise<string | undefined> {
-  const { stdout } = await host.run([PROGRAM, "--version"], { timeoutMs: 20_000 });
-  const there = /^tailmox (\d+\.\d+\.\d+(?:-[\w.]{1,40})?)$/.exec(stdout.trim())?.[1];
+  const there = await versionThere(host);
   return there !== undefined && Bun.semver.order(there, own) > 0 ? there : undefined;
+}
+
+/** Of the tailmox on a host; undefined where it has none that runs. */
+export async function versionThere(host: Reader): Promise<string | undefined> {
+  const { stdout } = await host.run([PROGRAM, "--version"], { timeoutMs: 20_000 });
+  return /^tailmox (\d+\.\d+\.\d+(?:-[\w.]{1,40})?)$/.exec(stdout.trim())?.[1];
 }
 
 /** What to say of each program that a shell there could take for this one, such as an old /usr/local/bin/tailmox. */

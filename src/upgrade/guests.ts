@@ -6,6 +6,7 @@ import { targetOf } from "../health/takeovers.ts";
 import type { Host } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 import { listRunning } from "../proxmox/place.ts";
+import { listTasks } from "../proxmox/qm.ts";
 import { byBootOrder, type GuestSetup, isRunning, order, readSetup } from "../takeover/guest.ts";
 import { planMoves } from "../takeover/move.ts";
 import { findMoves, type Move, type MoveRequest } from "../takeover/move-plan.ts";
@@ -75,7 +76,10 @@ async function doMove(here: Host, move: Move, doing: Doing): Promise<void> {
   }
 }
 
-/** Of the guests that ran before the reboot, those that the boot has not started. HA starts its own. */
+/**
+ * Of the guests that ran before the reboot, those that nobody has started since: days may have passed, and one that was
+ * started and is off again is meant to be. HA starts its own.
+ */
 export async function startAgain(
   here: Host,
   host: Host,
@@ -87,16 +91,28 @@ export async function startAgain(
     // HA may have moved it, or somebody has.
     if (cluster.homes.get(id) !== host.name) continue;
     const guest = await readSetup(cluster, id);
+    if ((await isRunning(host, guest)) || (await wasStarted(host, guest))) continue;
     doing(`starting ${guest.title}`);
-    if (guest.ha === undefined) {
-      if (!(await isRunning(host, guest))) await order(host, [guest.tool, "start", id]);
-    } else if (!(await poll(300_000, 3_000, async () => (await hasStarted(here, guest)) || undefined))) {
+    if (guest.ha === undefined) await order(host, [guest.tool, "start", id]);
+    else if (!(await poll(300_000, 3_000, async () => (await hasStarted(here, guest)) || undefined))) {
       throw new UserError("E_UPGRADE", `HA has not started ${guest.title} again`, {
         likely: "its task history says why",
         fix: "ha-manager status; when it runs: tailmox upgrade",
       });
     }
   }
+}
+
+/** In this boot, by Proxmox's list of tasks. */
+async function wasStarted(host: Host, { id, tool }: GuestSetup): Promise<boolean> {
+  const booted = ["systemctl", "show", "--property=UserspaceTimestamp", "--timestamp=unix"] as const;
+  const since = /=@(\d+)$/m.exec((await host.run(booted, { timeoutMs: 20_000 })).stdout)?.[1];
+  if (since === undefined) return false;
+  const starts = await listTasks(host, host.name, tool === "qm" ? "qmstart" : "vzstart", Number(since), [
+    "--vmid",
+    id,
+  ]);
+  return starts.some(({ status = "" }) => /^(?:OK$|WARNINGS)/.test(status));
 }
 
 async function hasStarted(here: Host, guest: GuestSetup): Promise<boolean> {

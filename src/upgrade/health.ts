@@ -17,22 +17,33 @@ const BEARABLE = [
   ...["replication-late", "first-copy", "migration-address", "ha-timers"],
 ];
 
-/** The findings of `tailmox doctor` with which no host is updated. */
-export function inTheWay(facts: ClusterFacts): Finding[] {
-  return diagnose(facts).filter(({ id, level }) => level !== "advice" && !BEARABLE.includes(id));
+/** The findings of `tailmox doctor` with which no host is updated; without those about the member `besides` alone. */
+export function inTheWay(facts: ClusterFacts, besides?: string): Finding[] {
+  return diagnose(facts).filter(
+    ({ id, level, members }) => level !== "advice" && !BEARABLE.includes(id) && members.join() !== besides,
+  );
+}
+
+/** After a boot Tailscale, corosync and Proxmox need a moment until all see each other. */
+export const SETTLE_MS = 300_000;
+
+interface Patience {
+  readonly waitMs: number;
+  readonly code: "E_UPGRADE_REFUSED" | "E_UPGRADE";
+  readonly besides?: string | undefined;
 }
 
 /** Waits up to `waitMs` until nothing is in the way. Throws E_NO_CLUSTER, or `code`. */
 export async function untilWell(
   here: Host,
   ui: UpgradeUi,
-  { waitMs, code }: { readonly waitMs: number; readonly code: "E_UPGRADE_REFUSED" | "E_UPGRADE" },
+  { waitMs, code, besides }: Patience,
   doing: (words: string) => void,
 ): Promise<ClusterFacts> {
   let worst: Finding | undefined;
   const well = await poll(waitMs, 3_000, async () => {
     const facts = await readFacts(here, ui);
-    [worst] = inTheWay(facts);
+    [worst] = inTheWay(facts, besides);
     if (worst) doing(`waiting: ${worst.what}`);
     return worst ? undefined : facts;
   });
@@ -48,7 +59,7 @@ export async function untilWell(
 }
 
 /** Throws E_NO_CLUSTER. */
-export async function readFacts(here: Host, ui: UpgradeUi): Promise<ClusterFacts> {
+async function readFacts(here: Host, ui: UpgradeUi): Promise<ClusterFacts> {
   const seen = await lookAtCluster(here, { ...ui, withinMs: 45_000 });
   if (seen) return seen.facts;
   throw new UserError("E_NO_CLUSTER", `${here.name} is in no cluster`, {
@@ -77,7 +88,7 @@ export function quorumRisk(facts: ClusterFacts, name: string): UserError | undef
   });
 }
 
-/** Right before a member restarts anything: another one may have gone since the plan. */
+/** Another member may have gone since the plan. */
 export function assertVotes(
   facts: ClusterFacts,
   { node, mayCostQuorum }: Pick<Turn, "node" | "mayCostQuorum">,

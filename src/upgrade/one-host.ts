@@ -8,7 +8,7 @@ import { readPlace } from "../proxmox/place.ts";
 import { copyProgram, programFor } from "../seat/program.ts";
 import { VERSION } from "../version.ts";
 import { bringHome, moveAway, readRunning, replicate, startAgain } from "./guests.ts";
-import { assertVotes, readFacts, type UpgradeUi } from "./health.ts";
+import { assertVotes, SETTLE_MS, type UpgradeUi, untilWell } from "./health.ts";
 import { noteTurn, type Turn } from "./record.ts";
 import { installUpdates, readRebootReasons, readUpdates } from "./updates.ts";
 
@@ -30,7 +30,7 @@ export async function updateHost(work: Work, begun: Turn): Promise<HostEnd> {
   let back = await untilBack(work, node, undefined);
   const turn = begun.reboot ? begun : await install(work, back.host, begun);
   if (turn.reboot?.bootId === back.bootId) {
-    assertVotes(await readFacts(here, work.ui), turn);
+    if (begun.reboot) await untilSafe(work, turn);
     await reboot(back.host, node === here.name);
     if (node === here.name) return "rebooting";
     back = await untilBack(work, node, back.bootId);
@@ -58,12 +58,14 @@ async function install(work: Work, host: Host, turn: Turn): Promise<Turn> {
   const { reboots, oldTailmox } = await readUpdates(host);
   // Before the packages: Proxmox migrates from older programs to newer ones, not always the other way.
   if (reboots) await moveAway(here, host, moving, doing);
-  assertVotes(await readFacts(here, work.ui), turn);
+  // What a failed package has done to this member is mended by going on.
+  await untilSafe(work, turn, node);
   await installUpdates(host, doing);
   if (oldTailmox !== undefined) await renewTailmox(host, doing);
   const { bootId } = await untilBack(work, node, undefined);
   if ((await readRebootReasons(host)).length === 0) return turn;
   await moveAway(here, host, moving, doing);
+  await untilSafe(work, turn);
   const running = await readRunning(here, host);
   const busy = running.find(({ settings }) => settings.has("lock"));
   if (busy) {
@@ -79,6 +81,11 @@ async function install(work: Work, host: Host, turn: Turn): Promise<Turn> {
   const noted = { ...turn, reboot: { bootId, running: running.map(({ id }) => id) } };
   await noteTurn(here, noted);
   return noted;
+}
+
+/** Right before a member restarts anything: days may have passed since the plan. Throws E_UPGRADE, E_RISK. */
+async function untilSafe({ here, ui, doing }: Work, turn: Turn, besides?: string): Promise<void> {
+  assertVotes(await untilWell(here, ui, { waitMs: SETTLE_MS, code: "E_UPGRADE", besides }, doing), turn);
 }
 
 /** As its package does it. */

@@ -1,9 +1,10 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/apt-updates.ts";
-import { type Argv, type Host, PROGRAM, type Reader } from "../host/host.ts";
+import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { poll } from "../host/run.ts";
+import { versionThere } from "../seat/program.ts";
 import { VERSION } from "../version.ts";
 
 /** One package that apt would change. */
@@ -26,10 +27,10 @@ export interface Updates {
 
 /** Changes nothing. Throws E_UPGRADE_REFUSED where apt fails, or would do more than an update. */
 export async function readUpdates(host: Reader): Promise<Updates> {
-  const [listed, owed, { stdout }] = await Promise.all([
+  const [listed, owed, there] = await Promise.all([
     host.run(LIST_UPDATES, { timeoutMs: 600_000 }),
     readRebootReasons(host),
-    host.run([PROGRAM, "--version"], { timeoutMs: 20_000 }),
+    versionThere(host),
   ]);
   if (listed.exitCode !== 0) {
     throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} cannot say what is new`, {
@@ -39,7 +40,6 @@ export async function readUpdates(host: Reader): Promise<Updates> {
   }
   const packages = parseUpdates(listed.stdout);
   await assertOnlyUpdates(host, packages);
-  const there = /^tailmox (\d+\.\d+\.\d+(?:-[\w.]{1,40})?)$/.exec(stdout.trim())?.[1];
   const isOld = there !== undefined && Bun.semver.order(there, VERSION) < 0;
   return {
     packages,

@@ -9,7 +9,7 @@ import { applySteps, type Step } from "../steps/step.ts";
 import { agreed } from "../ui.ts";
 import { VERSION } from "../version.ts";
 import { findShelter, readRunning } from "./guests.ts";
-import { assertVotes, quorumRisk, type UpgradeUi, untilWell } from "./health.ts";
+import { assertVotes, quorumRisk, SETTLE_MS, type UpgradeUi, untilWell } from "./health.ts";
 import { type HostEnd, updateHost } from "./one-host.ts";
 import { noteTurn, readTurn, type Turn } from "./record.ts";
 import { isKernel, readUpdates, type Update, type Updates } from "./updates.ts";
@@ -114,9 +114,6 @@ export async function upgradeCluster(
   return end(isRebooting() ? "rebooting" : "upgraded", away);
 }
 
-/** After a boot Tailscale, corosync and Proxmox need a moment until all see each other. */
-const SETTLE_MS = 300_000;
-
 function hostStep(
   name: string,
   words: string,
@@ -182,7 +179,10 @@ export function dueWords({ packages, oldTailmox }: Updates): string {
 const NAMED = ["pve-manager", "corosync", "tailscale", "tailmox"];
 
 function resumeWords({ reboot, moving }: Turn): string {
-  if (reboot) return "see it through its reboot, and bring its guests back";
+  if (reboot) {
+    const guests = [...reboot.running, ...moving];
+    return `see it through its reboot${guests.length === 0 ? "" : `, and bring back ${guestWords(guests)}`}`;
+  }
   const moved = moving.length === 0 ? "" : `, with ${guestWords(moving)} moved away`;
   return `finish its updates, and reboot it if need be${moved}`;
 }

@@ -40,9 +40,9 @@ describeLab("tailmox upgrade", () => {
     await lab.sh("pve1", `qm create 101 ${vm} && qm start 101`);
     await lab.sh(
       "pve2",
-      `set -e; qm create 200 ${vm} --onboot 1; qm create 201 ${vm}; qm create 202 ${vm}
+      `set -e; qm create 200 ${vm} --onboot 1; qm create 201 ${vm}; qm create 202 ${vm}; qm create 204 ${vm}
        qm create 203 ${vm} --scsi0 local-zfs:0.015625
-       for id in 200 201 203; do qm start $id; done
+       for id in 200 201 203 204; do qm start $id; done
        ${newJob("203-0", "pve1")}`,
     );
   });
@@ -65,7 +65,7 @@ describeLab("tailmox upgrade", () => {
   test("stops at a package that fails, goes on there, and reboots nobody for daemons", async () => {
     const restart = "systemctl restart tailscaled corosync pve-cluster";
     for (const name of ALL) await offer(name, "daemons", "2", `test ! -e /root/broken && ${restart}`);
-    await lab.sh("pve2", "touch /root/broken");
+    await lab.sh("pve2", "touch /root/broken; echo mine > /etc/daemons.conf");
     await lab.sh(
       "pve3",
       "rm /usr/bin/tailmox; printf '#!/bin/sh\\necho tailmox 0.0.1\\n' > /usr/bin/tailmox; chmod +x /usr/bin/tailmox",
@@ -80,15 +80,27 @@ describeLab("tailmox upgrade", () => {
     for (const name of ALL) expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t2\n");
     expect(await lab.sh("pve3", "tailmox --version")).toBe(await lab.sh("pve1", "tailmox --version"));
     expect(await boots()).toEqual(was);
+    const settings = await Promise.all(ALL.map((name) => lab.sh(name, "cat /etc/daemons.conf")));
+    expect(settings).toEqual(["2\n", "mine\n", "2\n"]);
   });
 
-  test("ends where a host does not come back, and touches no other", async () => {
+  test("does not reboot a host while a task is at work on one of its guests", async () => {
     for (const name of ALL) {
       await offer(name, "proxmox-kernel-9.9", "1", "mkdir -p /boot; touch /boot/vmlinuz-9.9");
       await offer(name, "daemons", "3", "", "proxmox-kernel-9.9");
     }
     await obeyShutdown(lab, "pve2", 203);
-    const running = upgrade("pve1", "--move 203 --wait 60s");
+    await lab.sh("pve2", "qm set 201 --lock backup");
+    const was = await boots();
+    expect(await upgrade("pve1", "--move 203")).toMatch(
+      /pve2 has its updates, but is not rebooted.*201.* exit 5/,
+    );
+    expect(await boots()).toEqual(was);
+    await lab.sh("pve2", "qm unlock 201");
+  });
+
+  test("ends where a host does not come back, and touches no other", async () => {
+    const running = upgrade("pve1", "--wait 60s");
     await lab.sh("pve1", "until grep -qs bootId /etc/pve/tailmox-upgrade.json; do sleep 0.2; done", 240_000);
     await lab.sh("pve2", "until systemctl is-system-running | grep -q stopping; do sleep 0.1; done");
     await cutPower(lab, ["pve2"]);
@@ -99,6 +111,9 @@ describeLab("tailmox upgrade", () => {
 
   test("goes on when it is back, reboots the seat last, and has all guests as they were", async () => {
     await switchOn(lab, ["pve2"]);
+    await untilWritable(lab, ALL);
+    // It ran before the reboot, and its owner has ended it since.
+    await lab.sh("pve2", "qm start 204 && qm stop 204");
     const was = await boots();
     await obeyShutdown(lab, "pve1", 203);
     expect(await upgrade("pve1")).toMatch(
@@ -114,7 +129,8 @@ describeLab("tailmox upgrade", () => {
   async function offer(host: string, name: string, version: string, postinst: string, depends = "dpkg") {
     await lab.sh(
       host,
-      `set -e; rm -rf /tmp/deb; mkdir -p /tmp/deb/DEBIAN; cd /tmp/deb/DEBIAN
+      `set -e; rm -rf /tmp/deb; mkdir -p /tmp/deb/DEBIAN /tmp/deb/etc; cd /tmp/deb/DEBIAN
+       echo ${version} > ../etc/${name}.conf; echo /etc/${name}.conf > conffiles
        printf 'Package: ${name}\\nVersion: ${version}\\nArchitecture: %s\\nDepends: ${depends}\\n' $(dpkg --print-architecture) > control
        printf 'Maintainer: lab\\nDescription: for a test\\n' >> control
        printf '#!/bin/sh\\n${postinst}\\n' > postinst; chmod 755 postinst

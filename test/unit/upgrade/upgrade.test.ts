@@ -60,7 +60,12 @@ test("what would hurt at the next start is in the way, and a restless line is no
   const ids = (different: Parameters<typeof clusterOf>[0]) =>
     inTheWay(clusterOf(different)).map(({ id }) => id);
   expect(ids({ pve2: { conf: confOf(4) } })).toEqual(["old-conf"]);
-  expect(ids({ pve2: { lastHour: { linksDown: 30, ringsBroken: 30 } } })).toEqual([]);
+  expect(ids({ pve2: { lastHour: { linksDown: new Map([[1, 30]]), ringsBroken: 30 } } })).toEqual([]);
+});
+
+test("what is wrong with the member whose update broke off does not keep it from going on", () => {
+  const facts = clusterOf({ pve2: { conf: confOf(4) } });
+  expect([inTheWay(facts, "pve2").length, inTheWay(facts, "pve3").length]).toEqual([0, 1]);
 });
 
 test("a restart that costs the quorum is a risk, and with HA it is refused", () => {
