@@ -77,6 +77,7 @@ export type Refusal =
   | { readonly why: "qdevice"; readonly cluster: Cluster }
   | { readonly why: "cluster not whole"; readonly cluster: Cluster }
   | { readonly why: "member away"; readonly error: UserError }
+  | { readonly why: "half moved"; readonly cluster: Cluster }
   | { readonly why: "more links"; readonly cluster: Cluster; readonly links: number }
   | { readonly why: "lan cluster"; readonly cluster: Cluster; readonly links: readonly string[] }
   | { readonly why: "link0 elsewhere"; readonly cluster: Cluster; readonly links: readonly string[] }
@@ -237,6 +238,7 @@ function objection(own: LocalHost, cluster: Cluster): Refusal | undefined {
   const { links = 1 } = cluster;
   if (cluster.qdevice) return { why: "qdevice", cluster };
   if (own.ceph) return { why: "ceph", cluster };
+  if (cluster.halfMoved) return { why: "half moved", cluster };
   if (links > 1) return { why: "more links", cluster, links };
   if (!isWhole(cluster)) return { why: "cluster not whole", cluster };
   const error = cannotDoWithout(cluster, "join");

@@ -25,6 +25,7 @@ function wordsFor(refusal: Refusal, tag: string): UserError {
     case "name taken":
     case "qdevice":
     case "cluster not whole":
+    case "half moved":
     case "more links":
     case "lan cluster":
     case "link0 elsewhere":
@@ -136,6 +137,7 @@ type JoinRefusal = Extract<
       | "name taken"
       | "qdevice"
       | "cluster not whole"
+      | "half moved"
       | "more links"
       | "lan cluster"
       | "link0 elsewhere"
@@ -178,6 +180,11 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
           fix: `give every member ${tag}, then: tailmox tailnet policy check`,
         },
       );
+    case "half moved":
+      return new UserError("E_LAN_CLUSTER", `"${refusal.cluster.name}" is between its LAN and the tailnet`, {
+        likely: "a move is under way, or was cut off",
+        fix: "on one of its members: tailmox up, which finishes the move; then here again",
+      });
     case "more links":
       return new UserError(
         "E_COROSYNC_LINKS",

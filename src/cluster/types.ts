@@ -45,6 +45,8 @@ export interface Cluster {
    * where nobody could tell.
    */
   readonly provisional?: boolean;
+  /** It is on its way between its LAN and the tailnet. */
+  readonly halfMoved?: boolean;
 }
 
 /** A host's place: in a cluster or on its own. */

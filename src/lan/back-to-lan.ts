@@ -18,6 +18,7 @@ import {
   moveOrReturn,
   reachOnLan,
   readMovable,
+  recorded,
 } from "./members.ts";
 
 /** The `result` of `tailmox up --to-lan --json`. */
@@ -105,8 +106,7 @@ function linksToLan(cluster: Cluster, members: readonly LanMember[], record: Lan
     check: async () => false,
     do: async (here, doing) => {
       const wanted = lanLinks(members);
-      const noted = Object.fromEntries(members.map(({ name, lan }) => [name, lan]));
-      await writeLanRecord(here, { moving: "lan", members: noted });
+      await writeLanRecord(here, { moving: "lan", members: recorded(members) });
       // From the middle of a move there is no place to return to.
       const origin = record.moving
         ? undefined

@@ -8,7 +8,7 @@ import { allReached, reachHost } from "../peers/shell.ts";
 import { withHaDisarmed } from "../proxmox/ha.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import { addressOfLink, type LanRecord } from "../proxmox/lan-record.ts";
-import { readPlace } from "../proxmox/place.ts";
+import { noCluster, readPlace } from "../proxmox/place.ts";
 import { applySteps, type Step } from "../steps/step.ts";
 import { MASTER_CONF } from "../tune/tune-guard.ts";
 import type { Ui } from "../ui.ts";
@@ -26,12 +26,7 @@ export interface LanMember {
 /** Throws unless all members are there, and corosync.conf is one whose links can be moved. Changes nothing. */
 export async function readMovable(here: Host, isMoving: boolean): Promise<Cluster> {
   const place = await readPlace(here);
-  if (place.kind !== "member") {
-    throw new UserError("E_NO_CLUSTER", `${here.name} is in no cluster`, {
-      likely: "this command was meant for another host",
-      fix: "run it on a member",
-    });
-  }
+  if (place.kind !== "member") throw noCluster(here.name);
   const { cluster } = place;
   const missing = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
   if (missing.length > 0 || !cluster.quorate) {
@@ -92,6 +87,10 @@ export async function reachOnLan(here: Host, known: LanRecord["members"], ui: La
     const lan = known[name];
     return lan ? [{ name, host, lan }] : [];
   });
+}
+
+export function recorded(members: readonly LanMember[]): LanRecord["members"] {
+  return Object.fromEntries(members.map(({ name, lan }) => [name, lan]));
 }
 
 export function lanLinks(members: readonly LanMember[]): Addresses {

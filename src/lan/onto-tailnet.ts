@@ -29,6 +29,7 @@ import {
   moveOrReturn,
   reachOnLan,
   readMovable,
+  recorded,
 } from "./members.ts";
 
 interface MoveOptions extends UpOptions {
@@ -288,10 +289,6 @@ function namesToTailnet(members: readonly Mover[]): Step {
       return "all publish their tailnet address";
     },
   };
-}
-
-function recorded(members: readonly Mover[]) {
-  return Object.fromEntries(members.map(({ name, lan }) => [name, lan]));
 }
 
 async function doMissing(step: Step, host: Host, doing: (words: string) => void): Promise<void> {

@@ -5,7 +5,7 @@ import { closedGate, type Host } from "../host/host.ts";
 import { reachHost } from "../peers/shell.ts";
 import { parseSpareHosts, SPARE_HOSTS_FILE, spareHostsText } from "../proxmox/away-file.ts";
 import { must, replacePveFile } from "../proxmox/config-files.ts";
-import { readPlace } from "../proxmox/place.ts";
+import { noCluster, readPlace } from "../proxmox/place.ts";
 import { fetchesAtBoot } from "../steps/corosync-order.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { seatsNow, seatWords, votesOfSeats } from "./remove-plan.ts";
@@ -30,12 +30,7 @@ export interface SpareResult {
 export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): Promise<SpareResult> {
   const { undo } = options;
   const place = await readPlace(here);
-  if (place.kind !== "member") {
-    throw new UserError("E_NO_CLUSTER", `${here.name} is in no cluster`, {
-      likely: "this command was meant for another host",
-      fix: "run it on a member",
-    });
-  }
+  if (place.kind !== "member") throw noCluster(here.name);
   const { cluster } = place;
   const named = options.nodes.map((node) => memberOf(cluster, node));
   const known = parseSpareHosts((await here.text(SPARE_HOSTS_FILE)) ?? "");

@@ -4,6 +4,7 @@ import { alignColumns } from "../format.ts";
 import { lookAtCluster, type Seen } from "../health/look.ts";
 import { assertNotShutOut } from "../health/votes.ts";
 import { BACKUPS, type Gate, type Host } from "../host/host.ts";
+import { noCluster } from "../proxmox/place.ts";
 import { applySteps } from "../steps/step.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { absenceWords, assertOff, lookForMissing, planAlone } from "./recover-alone.ts";
@@ -238,13 +239,6 @@ function keptMember(wanted: string | undefined, { facts, shells }: Seen): string
 
 function newFolder(): string {
   return `${BACKUPS}/recover-${new Date().toISOString().replace(/[:.]/g, "-")}`;
-}
-
-function noCluster(name: string): UserError {
-  return new UserError("E_NO_CLUSTER", `${name} is in no cluster`, {
-    likely: "this command was meant for another host",
-    fix: "run it on a member",
-  });
 }
 
 function notReached(name: string): UserError {

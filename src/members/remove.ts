@@ -11,7 +11,7 @@ import { reachHost } from "../peers/shell.ts";
 import { armHaAgain } from "../proxmox/ha.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import { readLocalNode } from "../proxmox/node.ts";
-import { assertSameMembers, readPlace } from "../proxmox/place.ts";
+import { assertSameMembers, noCluster, readPlace } from "../proxmox/place.ts";
 import { readClusterKeys } from "../steps/let-in.ts";
 import type { ReachMember } from "../steps/names-everywhere.ts";
 import { applySteps } from "../steps/step.ts";
@@ -265,13 +265,6 @@ async function verify(here: Host, node: string): Promise<void> {
   throw new UserError("E_VERIFY_FAILED", `${node} is not removed yet: ${what}`, {
     likely: "another program changed the cluster at the same time",
     fix: `pvecm status; then tailmox remove ${node} again, which goes on from there`,
-  });
-}
-
-function noCluster(node: string): UserError {
-  return new UserError("E_NO_CLUSTER", `${node} is in no cluster`, {
-    likely: "this command was meant for another host",
-    fix: "run it on a member",
   });
 }
 

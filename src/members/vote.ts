@@ -10,7 +10,7 @@ import { allReached, reachHost } from "../peers/shell.ts";
 import { armHaAgain } from "../proxmox/ha.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import { readLocalNode } from "../proxmox/node.ts";
-import { assertSameMembers, readPlace } from "../proxmox/place.ts";
+import { assertSameMembers, noCluster, readPlace } from "../proxmox/place.ts";
 import { applySteps, type Step } from "../steps/step.ts";
 import { readTailnet } from "../tailscale/tailnet.ts";
 import { MASTER_CONF } from "../tune/tune-guard.ts";
@@ -153,12 +153,7 @@ async function readCluster(here: Host): Promise<Known> {
   const place = await readPlace(here);
   const cluster = place.kind === "member" ? place.cluster : undefined;
   const own = cluster?.members.find(({ name }) => sameName(name, local.name));
-  if (!cluster || !own) {
-    throw new UserError("E_NO_CLUSTER", `${local.name} is in no cluster`, {
-      likely: "this command was meant for another host",
-      fix: "run it on a member",
-    });
-  }
+  if (!cluster || !own) throw noCluster(local.name);
   const away = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
   if (!cluster.quorate || away.length > 0) throw notWhole(cluster, away);
   return { own, cluster, conf: (await here.text(MASTER_CONF)) ?? "" };

@@ -33,7 +33,7 @@ const EVERY = { often: 2, seldom: 20 } as const;
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs"],
-  ...["ha", "haNote", "spareHosts", "firstCopies", "takeovers", "takeoverUnit"],
+  ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
 ];
 /** Often, too; with the address behind it. */
 const ECHO = ["ping", "-n", "-W", "1", "-c", "6", "-i", "0.1"];

@@ -1,3 +1,4 @@
+import { basename } from "node:path";
 import { z } from "zod";
 import { type ConfNode, parseCorosyncConf, sharedIds } from "../cluster/corosync-conf.ts";
 import { majorityOf } from "../cluster/spare.ts";
@@ -7,6 +8,7 @@ import { type Reader, TRY_PORTS, type Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { ask } from "./ask.ts";
 import { parseSpareHosts, SPARE_HOSTS_FILE } from "./away-file.ts";
+import { LAN_RECORD, readLanRecord } from "./lan-record.ts";
 
 /**
  * Which cluster a host is in, from its own files and corosync, or that it is standalone. Throws E_PVE_DOWN when
@@ -34,7 +36,11 @@ export async function readPlace(reader: Reader, { isMember = false } = {}): Prom
   const { stdout } = early ?? (await readStatus());
   const cluster = await withAway(reader, describeCluster(conf, members, parsePvecmStatus(stdout)));
   const provisional = await isProvisional(reader, cluster);
-  return asPlace(reader.name, { kind: "member", cluster: { ...cluster, provisional } });
+  const moving = names.includes(basename(LAN_RECORD)) && (await readLanRecord(reader))?.moving;
+  return asPlace(reader.name, {
+    kind: "member",
+    cluster: { ...cluster, provisional, ...(moving && { halfMoved: true }) },
+  });
 }
 
 /**
@@ -109,6 +115,7 @@ export const placeJson = z.discriminatedUnion("kind", [
       qdevice: z.boolean(),
       links: count.exactOptional(),
       provisional: z.boolean().exactOptional(),
+      halfMoved: z.boolean().exactOptional(),
     }),
   }),
 ]);
@@ -191,6 +198,14 @@ export async function listRunning(reader: Reader): Promise<string[]> {
     reader.list("/sys/fs/cgroup/lxc"),
   ]);
   return [...vms, ...containers].flatMap((name) => /^(\d+)(?:\.pid)?$/.exec(name)?.[1] ?? []);
+}
+
+/** For a command that only a member can do. */
+export function noCluster(node: string): UserError {
+  return new UserError("E_NO_CLUSTER", `${node} is in no cluster`, {
+    likely: "this command was meant for another host",
+    fix: "run it on a member",
+  });
 }
 
 function pveDown(host: string): UserError {

@@ -30,7 +30,8 @@ describeLab("the heartbeat of the monitor", () => {
   });
 
   test("comes from one member, and its address is in no log", async () => {
-    for (const host of HOSTS) expect((await on(host, `${service}/${SECRET}`)).exitCode).toBe(0);
+    await lab.sh("pve1", `echo ${service}/${SECRET} | tailmox monitor on --yes --heartbeat -`);
+    for (const host of HOSTS.slice(1)) expect((await on(host, `${service}/${SECRET}`)).exitCode).toBe(0);
     expect(await callersWithin(80_000)).toEqual(["pve1"]);
     expect((await lab.tailmox("pve3", "monitor")).text).toContain("pve1  on; calls the heartbeat");
     const kept = "/var/log/tailmox.log /run/tailmox /etc/systemd/system";

@@ -73,6 +73,7 @@ describeLab("a cluster that was made on a LAN", () => {
       // Proxmox would free its lock after two minutes, which the first cut waits for.
       if (index > 0) await lab.sh(seat, "rmdir /etc/pve/priv/lock/file-corosync_conf || true");
     }
+    expect((await up("far", "--yes")).text).toContain('"office" is between its LAN and the tailnet');
     const { exitCode, text } = await up("pve3", "--yes");
     expect(text).toMatch(/a move was cut off.*"office" runs over the tailnet/);
     expect(exitCode).toBe(0);
@@ -89,7 +90,7 @@ describeLab("a cluster that was made on a LAN", () => {
     await succeeds(lab, "far", "leave");
   });
 
-  test("goes back and forth with HA and the firewall on, without a break", async () => {
+  test("goes back and forth with HA and the firewall on, also from the middle, without a break", async () => {
     const firewall = "[OPTIONS]\\nenable: 1\\n[IPSET management]\\n192.168.1.0/24\\n100.64.0.0/10\\n";
     await lab.sh("pve1", `mkdir -p /etc/pve/firewall; printf '${firewall}' > /etc/pve/firewall/cluster.fw`);
     await lab.sh("pve1", "if [ -e /usr/sbin/pve-ha-crm ]; then ha-manager add vm:100; fi");
@@ -102,6 +103,14 @@ describeLab("a cluster that was made on a LAN", () => {
     );
     expect(await succeeds(lab, "pve3", "up --to-lan")).toContain("Nothing to do");
     expect(await succeeds(lab, "pve3", "undo")).toContain("pve3 is as before tailmox");
+    const running = up("pve1", "--yes");
+    await lab.sh(
+      "pve1",
+      "until grep -q ring1_addr /etc/corosync/corosync.conf; do sleep 0.05; done; pkill -KILL -x tailmox",
+    );
+    await running;
+    expect(await succeeds(lab, "pve2", "up --to-lan")).toContain("runs on its LAN again");
+    expect(await lab.sh("pve1", "cat /etc/pve/corosync.conf")).not.toContain("100.64.");
     expect((await up("pve1", "--yes")).text).toContain('"office" runs over the tailnet');
     // No reboot, no restart of the guest, and corosync's members have never changed.
     expect(await lab.sh("pve2", look)).toBe(was);

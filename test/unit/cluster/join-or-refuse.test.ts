@@ -116,6 +116,12 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ refusal: { why: "more links", links: 2 } });
   });
 
+  test("is refused while the cluster is between its LAN and the tailnet", () => {
+    const half = member({ ...pair, halfMoved: true });
+    const peers = [peer("pve1", "100.64.0.1", half), peer("pve2", "100.64.0.2", half)];
+    expect(decide(here, peers, {})).toMatchObject({ refusal: { why: "half moved" } });
+  });
+
   test("is refused without a shell on the member with the lowest node id, whatever lets this host in", () => {
     const [lowest, other] = [
       peer("pve1", "100.64.0.1", member(pair), { shell: false, noShell: "ssh as root: Permission denied" }),

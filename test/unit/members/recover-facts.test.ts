@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { ASK_DATABASE } from "../../../src/host/pve-database.ts";
+import { houseWords } from "../../../src/members/recover-alone.ts";
 import { readSides } from "../../../src/members/recover-facts.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf } from "../health/cluster-of.ts";
@@ -17,6 +18,11 @@ test("a corosync that refuses to answer while it runs is asked again, and not ta
 
 test("a corosync that systemd knows as ended has no votes", async () => {
   expect(await votesOf([REFUSED], "failed\n")).toEqual([0]);
+});
+
+test("going on without several members warns that they could get a quorum on their LAN, and one cannot", () => {
+  expect(houseWords([{ name: "pve2" }, { name: "pve3" }]).join()).toContain("If pve2 and pve3 share a LAN");
+  expect(houseWords([{ name: "pve2" }])).toEqual([]);
 });
 
 /** The votes of each side, by what corosync-quorumtool answers one time after the other on pve1. */
