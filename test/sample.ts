@@ -35,6 +35,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/join-timers": 129,
   "scenarios/join-with-guests": 300,
   "scenarios/lan-cluster": 750,
+  "scenarios/lan-pair": 150,
   "scenarios/leave": 820,
   "scenarios/monitor": 1045,
   "scenarios/network": 294,

@@ -16,12 +16,16 @@ export interface House extends Fixture {
 }
 
 /** These hosts behind one router, and "far" elsewhere; none is logged in to the tailnet. The second has Proxmox VE 8. */
-export async function startHouse(name: string, home: readonly string[]): Promise<House> {
+export async function startHouse(
+  name: string,
+  home: readonly string[],
+  { tailscale = true } = {},
+): Promise<House> {
   const hosts = [...home, "far"].map((host, index) => ({
     name: host,
     site: host === "far" ? "rented" : "home",
     release: index === 1 ? "pve8" : "pve9",
-    tailscale: true,
+    tailscale,
   }));
   const sites = [{ name: "home", nat: true }, { name: "rented" }];
   const input = { name, summary: name, tailnet: "headscale", sites, hosts, defaultLink: { rttMs: 30 } };
