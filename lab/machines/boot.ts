@@ -3,6 +3,7 @@ import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
 import { UserError } from "../../src/errors.ts";
+import { poll, run } from "../../src/host/run.ts";
 import { baysOf, socketDir } from "../hypervisor/bays.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { daemonLog, startDaemon } from "../processes.ts";
@@ -33,7 +34,10 @@ export async function bootHost(
   waitMs = 60_000,
 ): Promise<Booted> {
   const since = performance.now();
-  if (!(await isRunning(plan, host))) await switchOn(plan, host, progress);
+  if (!(await isRunning(plan, host))) {
+    await switchOn(plan, host, progress);
+    await spreadProcessIds(plan, host);
+  }
   const state = await waitForSystemd(plan, host, waitMs);
   const failedUnits = state === "degraded" ? await failedUnitsOf(plan, host) : [];
   return { state, failedUnits, durationMs: performance.now() - since };
@@ -70,6 +74,20 @@ export async function switchOn(
       },
     },
   );
+}
+
+/**
+ * Hosts from one image that boot together would give the same number to the same program, and Proxmox then loses files
+ * of /etc/pve (docs/facts/proxmox.md#cluster-file-system). The counter is that of the host's own PID namespace.
+ */
+async function spreadProcessIds(plan: LabPlan, host: HostPlan): Promise<void> {
+  const init = await poll(5_000, 25, () => runningInit(plan, host));
+  if (init === undefined) return;
+  const last = 1_500 * (plan.hosts.findIndex(({ name }) => name === host.name) + 1);
+  await run(["nsenter", `--target=${init}`, "--pid", "--", "tee", "/proc/sys/kernel/ns_last_pid"], {
+    input: `${last}`,
+    timeoutMs: 10_000,
+  });
 }
 
 /** What a guest agent looks for: only a VM with an agent configured has it. */
