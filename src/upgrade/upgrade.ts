@@ -181,7 +181,8 @@ const NAMED = ["pve-manager", "corosync", "tailscale", "tailmox"];
 function resumeWords({ reboot, moving }: Turn): string {
   if (reboot) {
     const guests = [...reboot.running, ...moving];
-    return `see it through its reboot${guests.length === 0 ? "" : `, and bring back ${guestWords(guests)}`}`;
+    const back = `, and bring back ${guestWords(guests)}, unless stopped since`;
+    return `see it through its reboot${guests.length === 0 ? "" : back}`;
   }
   const moved = moving.length === 0 ? "" : `, with ${guestWords(moving)} moved away`;
   return `finish its updates, and reboot it if need be${moved}`;
