@@ -28,10 +28,11 @@ export interface Trial {
 /**
  * Injects the fault at the first change of `tailmox up`, then at the second, until a run ends before it is cut. After
  * each, the guard or a second run has to end with all members in one quorate cluster with long timers, each with the
- * names of all, and members must not have lost quorum but by their own power cut.
+ * names of all, and members must not have lost quorum but by their own power cut. All of it takes over an hour on
+ * Proxmox's own programs: TAILMOX_FROM_CHANGE goes on at the change that failed.
  */
 export async function faultAtEveryChange(fixture: Fixture, trial: Trial): Promise<void> {
-  for (let change = 1; change < 60; change += trial.step ?? 1) {
+  for (let change = Number(process.env.TAILMOX_FROM_CHANGE ?? 1); change < 60; change += trial.step ?? 1) {
     if (!(await faultAt(fixture, trial, change))) {
       expect(change).toBeGreaterThan(4);
       return;
