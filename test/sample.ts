@@ -96,15 +96,21 @@ export function testFiles(groups: readonly string[]): string[] {
 }
 
 interface Schedule {
-  /** What measures the times of the emulated internet has the machine to itself. */
+  /** They have the machine to themselves. */
   readonly alone: readonly string[];
   /** The rest mostly waits: two lanes side by side, which take about as long. */
   readonly lanes: readonly (readonly string[])[];
   readonly seconds: number;
 }
 
+/**
+ * The first measures the times of the emulated internet. The others expect that a power cut loses what was not synced,
+ * and a `sync` on a host of another lab writes out all disks of this machine.
+ */
+const ALONE = ["lab/fabric/", "lab/machines/power-cut.", "standin/cluster.", "standin/pmxcfs-cluster."];
+
 export function scheduleOf(files: readonly string[]): Schedule {
-  const alone = files.filter((file) => file.startsWith("test/lab/fabric/"));
+  const alone = files.filter((file) => ALONE.some((name) => file.startsWith(`test/${name}`)));
   const others = files.filter((file) => !alone.includes(file));
   const left: string[] = [];
   const right: string[] = [];
