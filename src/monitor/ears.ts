@@ -16,17 +16,17 @@ export function openEars(
   say: (ok: boolean, words: string) => void,
 ): Ears {
   const open = new Map<string, { stop(): void }>();
-  let refused = "";
+  const refused = new Map<string, string>();
   const tryOne = async (address: string) => {
     try {
       open.set(address, await listen(address, MONITOR_PORT, served));
-      refused = "";
+      refused.delete(address);
     } catch (error) {
       const isLate = error instanceof Error && "code" in error && error.code === "EADDRNOTAVAIL";
       const why = messageOf(error);
-      if (!isLate && refused !== why)
+      if (!isLate && refused.get(address) !== why)
         say(false, `The page cannot be shown at ${address}:${MONITOR_PORT}: ${why}`);
-      refused = why;
+      refused.set(address, why);
     }
   };
   return {
