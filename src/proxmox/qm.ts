@@ -73,7 +73,12 @@ async function seenSoon(isDone: () => Promise<boolean>): Promise<boolean> {
 
 /** An unknown status does not count: then the result decides. */
 function isBad(status: string | undefined): status is string {
-  return status !== undefined && !/^(?:OK$|WARNINGS)/.test(status);
+  return status !== undefined && !endedWell(status);
+}
+
+/** Of a task's status. */
+export function endedWell(status: string): boolean {
+  return /^(?:OK$|WARNINGS)/.test(status);
 }
 
 /** How the task ended, by the status of its UPID; undefined when there is none, or it does not say. */

@@ -6,7 +6,7 @@ import { targetOf } from "../health/takeovers.ts";
 import type { Host } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 import { listRunning } from "../proxmox/place.ts";
-import { listTasks } from "../proxmox/qm.ts";
+import { endedWell, listTasks } from "../proxmox/qm.ts";
 import { byBootOrder, type GuestSetup, isRunning, order, readSetup } from "../takeover/guest.ts";
 import { planMoves } from "../takeover/move.ts";
 import { findMoves, type Move, type MoveRequest } from "../takeover/move-plan.ts";
@@ -112,7 +112,7 @@ async function wasStarted(host: Host, { id, tool }: GuestSetup): Promise<boolean
     "--vmid",
     id,
   ]);
-  return starts.some(({ status = "" }) => /^(?:OK$|WARNINGS)/.test(status));
+  return starts.some(({ status = "" }) => endedWell(status));
 }
 
 async function hasStarted(here: Host, guest: GuestSetup): Promise<boolean> {

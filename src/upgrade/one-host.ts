@@ -9,7 +9,7 @@ import { copyProgram, programFor } from "../seat/program.ts";
 import { VERSION } from "../version.ts";
 import { bringHome, moveAway, readRunning, replicate, startAgain } from "./guests.ts";
 import { assertVotes, SETTLE_MS, type UpgradeUi, untilWell } from "./health.ts";
-import { noteTurn, type Turn } from "./record.ts";
+import { advanceTurn, type Turn } from "./record.ts";
 import { installUpdates, readRebootReasons, readUpdates } from "./updates.ts";
 
 interface Work {
@@ -45,7 +45,7 @@ export async function updateHost(work: Work, begun: Turn): Promise<HostEnd> {
     doing,
   );
   await bringHome(here, node, turn.moving, doing);
-  await noteTurn(here, undefined);
+  await advanceTurn(here, node, undefined);
   return turn.reboot ? "rebooted" : "updated";
 }
 
@@ -79,7 +79,7 @@ async function install(work: Work, host: Host, turn: Turn): Promise<Turn> {
     );
   }
   const noted = { ...turn, reboot: { bootId, running: running.map(({ id }) => id) } };
-  await noteTurn(here, noted);
+  await advanceTurn(here, node, noted);
   return noted;
 }
 

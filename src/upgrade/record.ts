@@ -1,4 +1,5 @@
 import { z } from "zod";
+import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { must, replacePveFile } from "../proxmox/config-files.ts";
@@ -27,7 +28,24 @@ export async function readTurn(reader: Pick<Reader, "text">): Promise<Turn | und
   return recordJson.safeParse(parseJson((await reader.text(RECORD)) ?? "")).data;
 }
 
-/** undefined ends it. Throws E_PVE_WRITE. */
+/**
+ * Notes how far a member's turn has come; undefined ends it. A second run goes on with a turn that it finds, and the first
+ * may be at the next member by now: that one's guests must not be forgotten. Throws E_UPGRADE, E_PVE_WRITE.
+ */
+export async function advanceTurn(host: Host, node: string, turn: Turn | undefined): Promise<void> {
+  const open = await readTurn(host);
+  if (open && open.node !== node) throw anotherRun(open);
+  await noteTurn(host, turn);
+}
+
+export function anotherRun({ node }: Turn): UserError {
+  return new UserError("E_UPGRADE", `another run is updating ${node}`, {
+    likely: "tailmox upgrade was started twice",
+    fix: "let that one finish",
+  });
+}
+
+/** Throws E_PVE_WRITE. */
 export function noteTurn(host: Host, turn: Turn | undefined): Promise<void> {
   return host.change({ what: `write ${RECORD}`, undo: `rm ${RECORD}` }, async (writer) => {
     if (turn) await replacePveFile(writer, RECORD, `${JSON.stringify(turn, null, 2)}\n`);

@@ -1,5 +1,4 @@
 import { homeOf, reach, readClusterFiles } from "../copies/facts.ts";
-import { UserError } from "../errors.ts";
 import { guestWords } from "../format.ts";
 import type { ClusterFacts } from "../health/facts.ts";
 import { offOnPurpose } from "../health/votes.ts";
@@ -11,7 +10,7 @@ import { VERSION } from "../version.ts";
 import { findShelter, readRunning } from "./guests.ts";
 import { assertVotes, quorumRisk, SETTLE_MS, type UpgradeUi, untilWell } from "./health.ts";
 import { type HostEnd, updateHost } from "./one-host.ts";
-import { noteTurn, readTurn, type Turn } from "./record.ts";
+import { anotherRun, noteTurn, readTurn, type Turn } from "./record.ts";
 import { isKernel, readUpdates, type Update, type Updates } from "./updates.ts";
 
 interface UpgradeOptions {
@@ -210,12 +209,7 @@ async function beginTurn(
   };
   return underJoinLock(await reach(files, first), holder, { waitMs: SETTLE_MS, doing }, async () => {
     const other = await readTurn(here);
-    if (other && files.members.has(other.node)) {
-      throw new UserError("E_UPGRADE", `another run is updating ${other.node}`, {
-        likely: "tailmox upgrade was started on two members",
-        fix: "let that one finish",
-      });
-    }
+    if (other && files.members.has(other.node)) throw anotherRun(other);
     const turn = { node: name, moving: [...moving], mayCostQuorum };
     await noteTurn(here, turn);
     return turn;

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../../../src/host/apt-updates.ts";
-import { closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
+import { closedGate, openGate, openHost, PROGRAM } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { inTheWay, quorumRisk } from "../../../src/upgrade/health.ts";
+import { advanceTurn, noteTurn, readTurn } from "../../../src/upgrade/record.ts";
 import { readUpdates } from "../../../src/upgrade/updates.ts";
 import { dueWords } from "../../../src/upgrade/upgrade.ts";
 import { type Answers, fakeHost } from "../fake-host.ts";
@@ -74,4 +75,14 @@ test("a restart that costs the quorum is a risk, and with HA it is refused", () 
   expect(quorumRisk(clusterOf(), "pve2")).toBeUndefined();
   expect(quorumRisk(two(false), "pve2")?.fix).toContain("--accept-risk no-quorum");
   expect(() => quorumRisk(two(true), "pve2")).toThrow("the others have no quorum");
+});
+
+test("a second run that lags behind leaves the note of the next member, with its guests", async () => {
+  const host = openHost(fakeHost({}, {}).transport, openGate(noJournal), noJournal);
+  const next = { node: "pve3", moving: [], mayCostQuorum: false, reboot: { bootId: "a", running: ["301"] } };
+  await noteTurn(host, next);
+  for (const late of [undefined, { ...next, node: "pve2" }])
+    await expect(advanceTurn(host, "pve2", late)).rejects.toThrow("another run is updating pve3");
+  await advanceTurn(host, "pve3", { ...next, moving: ["302"] });
+  expect(await readTurn(host)).toEqual({ ...next, moving: ["302"] });
 });
