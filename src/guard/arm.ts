@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { type Argv, BACKUPS, PROGRAM, type Writer } from "../host/host.ts";
-import { orFail } from "../host/run.ts";
+import { orFail, SYNC_MS } from "../host/run.ts";
 import { APPLY_UNIT } from "../host/unit.ts";
 import { makeCopies, READY_DATABASE, readyDatabase } from "./copies.ts";
 import {
@@ -135,7 +135,7 @@ export async function disarmGuard(writer: Writer): Promise<void> {
   for (const unit of [GUARD_SERVICE, GUARD_TIMER, BOOT_TIMER]) await writer.remove(`${UNIT_DIR}/${unit}`);
   await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 60_000 });
   await writer.run(["rm", "-rf", "--", GUARD_DIR, READY_DATABASE]);
-  await writer.run(["sync", "--file-system", UNIT_DIR], { timeoutMs: 60_000 });
+  await writer.run(["sync", "--file-system", UNIT_DIR], { timeoutMs: SYNC_MS });
 }
 
 /**

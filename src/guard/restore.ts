@@ -2,7 +2,7 @@ import { dirname } from "node:path";
 import { UserError } from "../errors.ts";
 import type { Reader, Writer } from "../host/host.ts";
 import { DATABASE } from "../host/pve-database.ts";
-import { orFail, poll } from "../host/run.ts";
+import { orFail, poll, SYNC_MS } from "../host/run.ts";
 import { PROXMOX_MS } from "../proxmox/ask.ts";
 import { parseMembers } from "../proxmox/place.ts";
 import { copyOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SYNC } from "./copies.ts";
@@ -37,7 +37,7 @@ export async function restoreHost(writer: Writer, armed: Armed): Promise<Restore
   const trouble = await reloadSshd(writer);
   // The web page presents its old certificate.
   await writer.run(["systemctl", "try-restart", "pvedaemon", "pveproxy", "pvestatd"], { timeoutMs: 60_000 });
-  await writer.run(SYNC, { timeoutMs: 60_000 });
+  await writer.run(SYNC, { timeoutMs: SYNC_MS });
   // At the boot there were no guests that could have been started; those of a host that stayed on never stopped.
   if (armed.boot !== undefined && (await writer.text(BOOT_ID)) !== armed.boot)
     await writer.run(["pvesh", "create", `/nodes/${armed.node}/startall`], { timeoutMs: PROXMOX_MS });

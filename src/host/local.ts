@@ -31,8 +31,8 @@ function bounded<T>(path: string, reading: Promise<T>): Promise<T> {
     10_000,
     () =>
       new UserError("E_PVE_DOWN", `${path} could not be read within 10 s`, {
-        likely: "its file system hangs",
-        fix: "systemctl status pve-cluster",
+        likely: "pve-cluster hangs; this command may not end before it is restarted",
+        fix: "in a second login: tailmox doctor",
       }),
   );
 }

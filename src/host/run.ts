@@ -72,10 +72,15 @@ export async function run(
     child.stdout.destroy();
     child.stderr.destroy();
   };
-  const late = setTimeout(letGo, timeoutMs + FORCE_MS + 500);
+  const lastMs = timeoutMs + FORCE_MS + 500;
+  const late = setTimeout(letGo, lastMs);
   const onAbort = () => setTimeout(letGo, FORCE_MS + 500).unref();
   options.signal?.addEventListener("abort", onAbort, { once: true });
-  const result = await child;
+  // No signal ends a program that waits for an answer of /etc/pve (docs/facts/proxmox.md#a-full-disk).
+  const unkilled = { exitCode: undefined, originalMessage: "", timedOut: true, durationMs: lastMs };
+  const result = await withDeadline(child, lastMs + 500, () => new Error("it lives on")).catch(
+    () => unkilled,
+  );
   clearTimeout(late);
   options.signal?.removeEventListener("abort", onAbort);
   const { timedOut, durationMs } = result;
@@ -118,6 +123,9 @@ const MOST_BYTES = 16_000_000;
 
 /** Between SIGTERM and SIGKILL. */
 const FORCE_MS = 2_000;
+
+/** For a `sync` after which the work goes on whatever it says: busy disks take minutes. */
+export const SYNC_MS = 600_000;
 
 /** As `run`, but throws E_COMMAND_FAILED or E_COMMAND_TIMEOUT unless the command exits 0; gives its stdout. */
 export async function runOk(argv: readonly [string, ...string[]], options: RunOptions = {}): Promise<string> {

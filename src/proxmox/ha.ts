@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
-import { poll } from "../host/run.ts";
+import { poll, SYNC_MS } from "../host/run.ts";
 import { PROXMOX_MS } from "./ask.ts";
 import { replacePveFile } from "./config-files.ts";
 import { readHaStatus } from "./ha-status.ts";
@@ -151,7 +151,7 @@ async function startService(writer: Writer): Promise<void> {
   await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 20_000 });
   await writer.run(["systemctl", "enable", "--quiet", UNIT], { timeoutMs: 20_000 });
   await writer.run(["systemctl", "restart", UNIT], { timeoutMs: 20_000 });
-  await writer.run(["sync", "--file-system", UNIT_PATH], { timeoutMs: 20_000 });
+  await writer.run(["sync", "--file-system", UNIT_PATH], { timeoutMs: SYNC_MS });
 }
 
 /** It tries until there is quorum, and ends without a word where the note is gone. */

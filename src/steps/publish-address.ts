@@ -2,7 +2,7 @@ import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { SYNC } from "../guard/copies.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
-import { orFail, poll } from "../host/run.ts";
+import { orFail, poll, SYNC_MS } from "../host/run.ts";
 import { PROXMOX_MS } from "../proxmox/ask.ts";
 import { readPublishedAddress } from "../proxmox/node.ts";
 import { parseMembers } from "../proxmox/place.ts";
@@ -102,5 +102,5 @@ export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
  * after its join came back with an empty /etc/corosync/authkey, and corosync did not start (seen in the lab).
  */
 export async function syncDisk(writer: Writer): Promise<void> {
-  await writer.run(SYNC, { timeoutMs: 60_000 });
+  await writer.run(SYNC, { timeoutMs: SYNC_MS });
 }
