@@ -126,7 +126,7 @@ async function fix(
 
 /** A member that can tell HA something: one with /etc/pve. While that hangs none can, and each question to HA would. */
 function keeperOfHa({ facts, shells }: Seen): Host | undefined {
-  if (facts.members.some(({ waitsForMs, pveHangs }) => waitsForMs !== undefined || pveHangs))
+  if (facts.members.some((one) => one.waitsForMs !== undefined || one.pveHangs || one.hasGivenUp))
     return undefined;
   const able = facts.members.filter(({ quorum, published }) => quorum?.quorate && published);
   const best = able.find(({ here }) => here) ?? able[0];

@@ -10,6 +10,7 @@ import { removed } from "./names.ts";
 export const configurationChecks: readonly Check[] = [
   frozen,
   hangs,
+  givenUp,
   removedHosts,
   // Before what reloads corosync, which reads the key anew, too: docs/facts/corosync.md#reload-and-drift
   otherKey,
@@ -74,6 +75,20 @@ function hangs({ members }: ClusterFacts): Finding[] {
       why: "All of Proxmox's tools wait for it there, and with the next change of membership all other members do.",
       fix: "tailmox doctor --fix",
       repair: restartPmxcfs(member),
+    }));
+}
+
+/** Quorum and reading go on, so nothing else tells of it. */
+function givenUp({ members }: ClusterFacts): Finding[] {
+  return members
+    .filter(({ hasGivenUp }) => hasGivenUp)
+    .map((member) => ({
+      id: "pve-gave-up",
+      level: "broken",
+      members: [member.name],
+      what: `/etc/pve takes no changes on ${member.name}`,
+      why: "Its pmxcfs has given up, most likely because the disk was full for a moment. That lasts until it is restarted.",
+      fix: `on ${member.name}: make room (df -h /var/lib), then systemctl restart pve-cluster`,
     }));
 }
 

@@ -63,7 +63,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "same-nodeid",
   ],
   "lan-name": ["half-moved"],
-  "pve-hangs": ["frozen"],
+  "pve-hangs": ["frozen", "pve-gave-up"],
   "no-quorum": ["shut-out", "frozen", "tailscale-down"],
   "no-shell": ["half-moved", "shut-out", "member-away", "blocked-port", "frozen", "big-packets", "on-lan"],
   // Others drop what has another key, and a host without tailscaled is not there at all.

@@ -73,6 +73,8 @@ export interface MemberFacts {
   readonly quorum: PvecmStatus | undefined;
   /** Node ids in the process group of pmxcfs. */
   readonly group: readonly number[] | undefined;
+  /** Its pmxcfs runs, and has left that group: it takes no changes any more. */
+  readonly hasGivenUp?: boolean;
   /** For how long its pmxcfs has been waiting for the state of a member; undefined when it does not. */
   readonly waitsForMs: number | undefined;
   /** What its pmxcfs writes goes into a deleted file, and is gone with the next power cut. */
@@ -319,6 +321,7 @@ export function factsOf(
     // Without a quorum it exits with 2.
     quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
     group: groupText === undefined ? undefined : parseGroup(groupText),
+    hasGivenUp: hasGivenUp(groupText ?? "", member.id),
     waitsForMs: journal === undefined || !gathered ? undefined : waitingMs(journal, gathered.clockMs),
     hasLostLog: (text("lostLog") ?? "") !== "",
     ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, member.name),
@@ -454,15 +457,20 @@ export function parseUnits(text: string): Map<string, string> {
 }
 
 /** The node ids in the process group of pmxcfs, from `corosync-cpgtool`. */
-export function parseGroup(text: string): number[] {
+export function parseGroup(text: string, name = "pve_dcdb_v1"): number[] {
   const ids: number[] = [];
   let isOurs = false;
   for (const line of text.split("\n")) {
-    if (/^\S/.test(line)) isOurs = line.startsWith("pve_dcdb_v1");
+    if (/^\S/.test(line)) isOurs = line.startsWith(name);
     const id = /^\s+\d+\s+(\d+)\b/.exec(line)?.[1];
     if (isOurs && id !== undefined) ids.push(Number(id));
   }
   return ids;
+}
+
+/** It stays in its second group, which is for status alone (docs/facts/proxmox.md#a-full-disk). */
+function hasGivenUp(groups: string, id: number): boolean {
+  return parseGroup(groups, "pve_kvstore_v1").includes(id) && !parseGroup(groups).includes(id);
 }
 
 /**

@@ -68,6 +68,6 @@ export const must: (writer: Writer, argv: Argv) => Promise<unknown> = orFail(fai
 function failed(command: string, likely: string): UserError {
   return new UserError("E_PVE_WRITE", `/etc/pve could not be changed: ${command}`, {
     likely: likely.trim() || "quorum was lost at this moment",
-    fix: "pvecm status; when it is quorate run the same command again, which goes on from there",
+    fix: "tailmox doctor; then run the same command again, which goes on from there",
   });
 }

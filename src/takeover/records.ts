@@ -131,7 +131,7 @@ export async function editFile(
   if (failed === "") return;
   throw new UserError("E_PVE_WRITE", `${path} could not be changed`, {
     likely: failed ?? "another program holds its lock",
-    fix: "pvecm status; when it is quorate run the same command again, which goes on from there",
+    fix: "tailmox doctor; then run the same command again, which goes on from there",
   });
 }
 

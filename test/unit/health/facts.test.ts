@@ -150,3 +150,23 @@ test("copies that replication made are late by the schedule of their job", async
   expect(after(3)).toEqual(["105-0"]);
   expect(after(100)).toEqual(["105-0", "105-1"]);
 });
+
+test("a pmxcfs that has given up after a full disk is found by the one group that it is still in", () => {
+  // As 9.2.11 printed it.
+  const stdout =
+    "Group Name\t       PID\t   Node ID\npve_kvstore_v1\\x00\n\t\t      2849\t        10 (100.64.0.1)\n";
+  const answers = new Map([["group", { exitCode: 0, stdout }]]);
+  const gathered = { answers, late: new Set<string>(), clockMs: 0, clock: { aheadMs: 0, accuracyMs: 1 } };
+  const { hasGivenUp = false } = factsOf(
+    { name: "pve1", id: 10, address: "100.64.0.1", here: true },
+    gathered,
+  );
+  expect(diagnose(clusterOf({ pve1: { hasGivenUp } }))).toMatchObject([
+    { id: "pve-gave-up", members: ["pve1"] },
+  ]);
+});
+
+test.each([...RELEASES])("no recorded member of %s has given up", async (release) => {
+  for (const state of Object.keys(AT_A_GLANCE))
+    expect([state, (await factsIn(`${release}/${state}`)).hasGivenUp]).toEqual([state, false]);
+});
