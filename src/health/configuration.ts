@@ -2,6 +2,7 @@ import { parseCorosyncConf, sharedIds } from "../cluster/corosync-conf.ts";
 import { parseSettingsFile, type TotemSettings } from "../forecast/timers.ts";
 import { BACKUPS, type Host, readBytes } from "../host/host.ts";
 import { poll } from "../host/run.ts";
+import { gaveUpWords } from "../proxmox/pmxcfs.ts";
 import type { ClusterFacts, MemberFacts } from "./facts.ts";
 import type { Check, Finding, Repair } from "./finding.ts";
 import { removed } from "./names.ts";
@@ -79,17 +80,10 @@ function hangs({ members }: ClusterFacts): Finding[] {
 }
 
 /** Quorum and reading go on, so nothing else tells of it. */
-function givenUp({ members }: ClusterFacts): Finding[] {
+export function givenUp({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ hasGivenUp }) => hasGivenUp)
-    .map((member) => ({
-      id: "pve-gave-up",
-      level: "broken",
-      members: [member.name],
-      what: `/etc/pve takes no changes on ${member.name}`,
-      why: "Its pmxcfs has given up, most likely because the disk was full for a moment. That lasts until it is restarted.",
-      fix: `on ${member.name}: make room (df -h /var/lib), then systemctl restart pve-cluster`,
-    }));
+    .map(({ name }) => ({ id: "pve-gave-up", level: "broken", members: [name], ...gaveUpWords(name) }));
 }
 
 /** The longest exchange of states that was seen took some seconds. */

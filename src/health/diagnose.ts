@@ -1,5 +1,5 @@
 import type { IsSure } from "./age.ts";
-import { configurationChecks } from "./configuration.ts";
+import { configurationChecks, givenUp } from "./configuration.ts";
 import { dataChecks, lostLogs } from "./data.ts";
 import type { ClusterFacts } from "./facts.ts";
 import type { Check, Finding } from "./finding.ts";
@@ -14,7 +14,7 @@ import { serviceDown, voteChecks } from "./votes.ts";
 import { writtenConfChecks } from "./written-conf.ts";
 
 /** What can be wrong with a host in no cluster. */
-export const ALONE: readonly Check[] = [ownName, serviceDown, lostLogs];
+export const ALONE: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs];
 
 const CHECKS: readonly Check[] = [
   ...configurationChecks,

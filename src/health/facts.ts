@@ -19,6 +19,7 @@ import { HA_NOTE } from "../proxmox/ha.ts";
 import { GUEST_LIST, HA_MEMORY, stuckServices } from "../proxmox/ha-stuck.ts";
 import { LAN_RECORD, parseLanRecord } from "../proxmox/lan-record.ts";
 import { type PvecmStatus, parseMembers, parsePvecmStatus } from "../proxmox/place.ts";
+import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "../proxmox/pmxcfs.ts";
 import { parseGuestNumbers } from "../proxmox/pve-files.ts";
 import { daysLeft } from "../proxmox/web-certificate.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailscale/tailnet.ts";
@@ -73,7 +74,7 @@ export interface MemberFacts {
   readonly quorum: PvecmStatus | undefined;
   /** Node ids in the process group of pmxcfs. */
   readonly group: readonly number[] | undefined;
-  /** Its pmxcfs runs, and has left that group: it takes no changes any more. */
+  /** Its pmxcfs runs, and takes no changes any more. */
   readonly hasGivenUp?: boolean;
   /** For how long its pmxcfs has been waiting for the state of a member; undefined when it does not. */
   readonly waitsForMs: number | undefined;
@@ -321,7 +322,7 @@ export function factsOf(
     // Without a quorum it exits with 2.
     quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
     group: groupText === undefined ? undefined : parseGroup(groupText),
-    hasGivenUp: hasGivenUp(groupText ?? "", member.id),
+    hasGivenUp: hasFailedToWrite(journal ?? "") || hasLeftGroup(groupText ?? "", member.id),
     waitsForMs: journal === undefined || !gathered ? undefined : waitingMs(journal, gathered.clockMs),
     hasLostLog: (text("lostLog") ?? "") !== "",
     ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, member.name),
@@ -454,38 +455,6 @@ export function parseUnits(text: string): Map<string, string> {
     return [value("Id").replace(/\.service$/, ""), value(cannotStart ? "LoadState" : "ActiveState")] as const;
   });
   return new Map(units.filter(([id]) => id !== ""));
-}
-
-/** The node ids in the process group of pmxcfs, from `corosync-cpgtool`. */
-export function parseGroup(text: string, name = "pve_dcdb_v1"): number[] {
-  const ids: number[] = [];
-  let isOurs = false;
-  for (const line of text.split("\n")) {
-    if (/^\S/.test(line)) isOurs = line.startsWith(name);
-    const id = /^\s+\d+\s+(\d+)\b/.exec(line)?.[1];
-    if (isOurs && id !== undefined) ids.push(Number(id));
-  }
-  return ids;
-}
-
-/** It stays in its second group, which is for status alone (docs/facts/proxmox.md#a-full-disk). */
-function hasGivenUp(groups: string, id: number): boolean {
-  return parseGroup(groups, "pve_kvstore_v1").includes(id) && !parseGroup(groups).includes(id);
-}
-
-/**
- * How long pmxcfs has been waiting for the state of all members, by its journal with times in seconds since 1970. While
- * it waits nobody can write to /etc/pve (docs/facts/proxmox.md#after-a-split).
- */
-export function waitingMs(journal: string, nowMs: number): number | undefined {
-  let since: number | undefined;
-  for (const line of journal.split("\n")) {
-    const [, time, words = ""] = /^(\d+\.\d+) .*?\[dcdb\] notice: (.*)$/.exec(line) ?? [];
-    if (time === undefined) continue;
-    if (/^(?:starting data sync|received sync request)/.test(words)) since ??= Number(time) * 1000;
-    if (/^(?:received all states|all data is up to date)/.test(words)) since = undefined;
-  }
-  return since === undefined ? undefined : Math.max(0, nowMs - since);
 }
 
 function parsePackages(text: string): Map<string, string> {

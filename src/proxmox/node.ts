@@ -4,6 +4,7 @@ import type { Reader } from "../host/host.ts";
 import { line, parseJson } from "../host/json.ts";
 import { isMissing } from "../host/run.ts";
 import { ask } from "./ask.ts";
+import { readPmxcfsJournal } from "./pmxcfs.ts";
 
 export interface LocalNode {
   readonly name: string;
@@ -105,9 +106,7 @@ export async function readLeftovers(reader: Reader, node: string): Promise<strin
  * Source: docs/facts/proxmox.md#versions.
  */
 export async function readPublishedAddress(reader: Reader, node: string): Promise<string | undefined> {
-  const argv = ["journalctl", "--no-pager", "-b", "-o", "cat", "-u", "pve-cluster", "-n", "200"] as const;
-  const { stdout } = await reader.run(argv, { timeoutMs: 15_000 });
-  return parsePublishedAddress(stdout, node);
+  return parsePublishedAddress(await readPmxcfsJournal(reader), node);
 }
 
 /** By the last start of pmxcfs; undefined, too, where that one found no address. */

@@ -66,9 +66,12 @@ async function create(
   );
   doing("waiting for quorum");
   // pvecm exits 0 on failure too: only what stands afterwards counts.
-  const done = await poll(30_000, 500, () => quorateMember(host, clusterName));
+  const isStillAlone = (await readPlace(host).catch(() => undefined))?.kind === "standalone";
+  const done = !isStillAlone && (await poll(30_000, 500, () => quorateMember(host, clusterName)));
   const timers = done ? await setFoundersTimers(host) : "";
   await host.change({ what: "bring it to the disk", undo: "nothing" }, async (writer) => {
+    // pvecm makes its key first. Left behind, it would stop the next run as a file of an earlier cluster.
+    if (isStillAlone) await writer.remove(AUTHKEY);
     if (!done) await forgetCreated(writer);
     await syncDisk(writer);
   });
@@ -89,7 +92,7 @@ async function quorateMember(host: Host, clusterName: string): Promise<true | un
 
 function failed(clusterName: string, output: string): UserError {
   const words = lastLines(output, 4);
-  return new UserError("E_CREATE_FAILED", `no quorate cluster "${clusterName}" came into being in 30 s`, {
+  return new UserError("E_CREATE_FAILED", `no quorate cluster "${clusterName}" came into being`, {
     likely: words || "pvecm printed nothing",
     fix: "journalctl -u corosync -u pve-cluster; to start over: tailmox help trouble (Leaving by hand)",
   });

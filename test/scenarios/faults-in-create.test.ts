@@ -1,9 +1,9 @@
-import { afterAll, beforeAll, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
 import { faultAtEveryChange } from "./fault-injection.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 
-describeLab("a second run ends well after a create that was cut, at every change, by", () => {
+describeLab("a second run ends well after a create that was cut by", () => {
   let fixture: Fixture;
 
   beforeAll(async () => {
@@ -11,8 +11,20 @@ describeLab("a second run ends well after a create that was cut, at every change
   });
   afterAll(() => fixture.close());
 
+  test("a pvecm that fails when it has made its key", async () => {
+    const failing =
+      '#!/bin/sh\ntest "$1" = create || exec /root/pvecm "$@"\ncorosync-keygen; echo out of order';
+    await fixture.sh(
+      "pve1",
+      `mv /usr/bin/pvecm /root; echo '${failing}' > /usr/bin/pvecm; chmod +x /usr/bin/pvecm`,
+    );
+    expect(await fixture.up("pve1")).toEqual({ exitCode: 5, text: expect.stringContaining("out of order") });
+    await fixture.sh("pve1", "mv /root/pvecm /usr/bin");
+    expect((await fixture.up("pve1")).exitCode).toBe(0);
+  });
+
   for (const fault of ["SIGKILL of tailmox", "power cut of this host"] as const) {
-    test(`a ${fault}`, () =>
+    test(`a ${fault}, at every change`, () =>
       faultAtEveryChange(fixture, { snapshot: "staged", host: "pve1", fault, members: ["pve1"] }));
   }
 });

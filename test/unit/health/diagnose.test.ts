@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
 import { doctorLines } from "../../../src/commands/doctor.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import { parseUnits, waitingMs } from "../../../src/health/facts.ts";
+import { parseUnits } from "../../../src/health/facts.ts";
 import { assertNotShutOut } from "../../../src/health/votes.ts";
+import { waitingMs } from "../../../src/proxmox/pmxcfs.ts";
 import { parseStatus } from "../../../src/tailscale/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 

@@ -92,6 +92,16 @@ describe("this host", () => {
     );
     expect(refused instanceof UserError && refused.code).toBe("E_DISK_FULL");
   });
+
+  test("whose pmxcfs met a full disk is refused, until that was restarted", async () => {
+    const started = "Started pve-cluster.service - The Proxmox VE cluster filesystem.\n";
+    const failed = `${started}[database] crit: commit transaction failed: database or disk is full#010\n`;
+    await expect(look({}, { journalctl: failed })).rejects.toMatchObject({
+      code: "E_PVE_DOWN",
+      fix: expect.stringContaining("systemctl restart pve-cluster"),
+    });
+    expect((await look({}, { journalctl: failed + started })).said).toHaveLength(1);
+  });
 });
 
 describe("the risk cgnat", () => {
