@@ -8,6 +8,7 @@ import { BOTH, copy, DATA, expectCopied, twoHouses, untilQuorate } from "../scen
 import { findingsOn } from "../scenarios/findings.ts";
 import { type Fixture, STARTABLE } from "../scenarios/fixture.ts";
 import {
+  containerRoot,
   deleteKept,
   lateSchedule,
   obeyShutdown,
@@ -22,11 +23,6 @@ import {
 const SUBVOL = `${DATA}/subvol-120-disk-0`;
 const CLONE = "vm-101-disk-0";
 
-/** A subvolume's files are only in the lab's kernel, so LXC gets a folder of that name, with an init that can be ended. */
-const ROOT_FOLDER = `set -e; mkdir -p /${SUBVOL}; cd /${SUBVOL}; mkdir -p sbin etc dev proc sys
-  cp --parents -L /bin/bash /bin/sleep $(ldd /bin/bash /bin/sleep | grep -o '/[^ ]*lib[^ ]*' | sort -u) .
-  printf '#!/bin/bash\\ntrap exit PWR RTMIN+3\\nwhile :; do /bin/sleep 1; done\\n' >sbin/init; chmod +x sbin/init`;
-
 /** Only the real programs start containers and replicate encrypted disks. Each test goes on where the one before ended. */
 describeLab("a house with a container and a linked clone is lost", () => {
   let lab: Fixture;
@@ -40,7 +36,8 @@ describeLab("a house with a container and a linked clone is lost", () => {
     lab = await twoHouses("proof-takeover-kinds", "pve9");
     writers = new Writers(lab);
     for (const host of BOTH) {
-      await lab.sh(host, ROOT_FOLDER);
+      // A subvolume's files are only in the lab's kernel, so LXC gets a folder of that name.
+      await lab.sh(host, containerRoot(`/${SUBVOL}`));
       if (!isEncrypted()) continue;
       await lab.sh(host, `zfs destroy -r ${DATA}`);
       await withKey(host, `zfs create -o encryption=on -o keyformat=passphrase ${DATA}`);

@@ -24,6 +24,13 @@ export async function obeyShutdown({ sh }: Fixture, host: string, id: number): P
   await sh(host, `systemd-run --collect sh -c "${asked}; sleep 3; pkill -F /run/qemu-server/${id}.pid"`);
 }
 
+/** A script that fills a folder with the least that a container needs: an init that can be ended. */
+export function containerRoot(folder: string): string {
+  return `set -e; mkdir -p ${folder}; cd ${folder}; mkdir -p sbin etc dev proc sys
+  cp --parents -L /bin/bash /bin/sleep $(ldd /bin/bash /bin/sleep | grep -o '/[^ ]*lib[^ ]*' | sort -u) .
+  printf '#!/bin/bash\\ntrap exit PWR RTMIN+3\\nwhile :; do /bin/sleep 1; done\\n' >sbin/init; chmod +x sbin/init`;
+}
+
 /** A script that makes a job, and runs it. The scheduler may run it, too: a new job is due at once. */
 export function newJob(id: string, target: string): string {
   return `pvesr create-local-job ${id} ${target} --schedule ${lateSchedule()} && pvesr run --id ${id}`;

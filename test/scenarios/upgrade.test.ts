@@ -3,7 +3,7 @@ import { describeLab } from "../lab-only.ts";
 import { DATA } from "./copies.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
 import { cutPower, switchOn, until, untilWritable } from "./lan-house.ts";
-import { newJob, obeyShutdown, runningOn, succeeds } from "./takeovers.ts";
+import { containerRoot, newJob, obeyShutdown, runningOn, succeeds } from "./takeovers.ts";
 
 const ALL = ["pve1", "pve2", "pve3"];
 
@@ -13,6 +13,9 @@ const ALL = ["pve1", "pve2", "pve3"];
  */
 describeLab("tailmox upgrade", () => {
   let lab: Fixture;
+  /** On pve2. Only the real programs start any. */
+  let containers: string[];
+  const copyOf102 = () => lab.sh("pve2", `zfs list -H -o name -t snapshot ${DATA}/vm-102-disk-0`);
   const boots = () => Promise.all(ALL.map((name) => lab.sh(name, "cat /proc/sys/kernel/random/boot_id")));
   /** Longer than the fixture waits for a command. */
   const upgrade = async (host: string, words = "") => {
@@ -38,6 +41,7 @@ describeLab("tailmox upgrade", () => {
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --nodes pve1,pve2`);
     const vm = `${STARTABLE} --startup down=2`;
     await lab.sh("pve1", `qm create 101 ${vm} && qm start 101`);
+    await lab.sh("pve1", `qm create 102 ${vm} --scsi0 local-zfs:0.015625 && ${newJob("102-0", "pve2")}`);
     await lab.sh(
       "pve2",
       `set -e; qm create 200 ${vm} --onboot 1; qm create 201 ${vm}; qm create 202 ${vm}; qm create 204 ${vm}
@@ -45,6 +49,15 @@ describeLab("tailmox upgrade", () => {
        for id in 200 201 203 204; do qm start $id; done
        ${newJob("203-0", "pve1")}`,
     );
+    containers = (await lab.holds("pve2", "command -v lxc-start")) ? ["205", "206"] : [];
+    for (const id of containers) {
+      await lab.sh(
+        "pve2",
+        `${containerRoot(`/srv/${id}`)}
+         printf '%s\\n' 'arch: amd64' 'memory: 32' 'ostype: unmanaged' 'rootfs: /srv/${id}' >/etc/pve/lxc/${id}.conf
+         sleep 2; pct start ${id}`,
+      );
+    }
   });
   afterAll(() => lab.close());
 
@@ -114,7 +127,8 @@ describeLab("tailmox upgrade", () => {
     await untilWritable(lab, ALL);
     // It ran before the reboot, and its owner has ended it since.
     await lab.sh("pve2", "qm start 204 && qm stop 204");
-    const was = await boots();
+    for (const id of containers.slice(1)) await lab.sh("pve2", `pct start ${id} && pct stop ${id}`);
+    const [was, copied] = await Promise.all([boots(), copyOf102()]);
     await obeyShutdown(lab, "pve1", 203);
     expect(await upgrade("pve1")).toMatch(
       /pve2: updated, rebooted.*pve3: updated, rebooted.*pve1 reboots now.* exit 0/,
@@ -123,7 +137,21 @@ describeLab("tailmox upgrade", () => {
     expect(await upgrade("pve3")).toMatch(/pve1: updated, rebooted.*All members are up to date.* exit 0/);
     expect((await boots()).map((id, index) => id !== was[index])).toEqual([true, false, true]);
     expect([await runningOn(lab, "pve1"), await runningOn(lab, "pve2")]).toEqual([[101], [200, 201, 203]]);
+    const states = await Promise.all(containers.map((id) => lab.sh("pve2", `pct status ${id}`)));
+    expect(states).toEqual(["status: running\n", "status: stopped\n"].slice(0, containers.length));
+    expect(await copyOf102()).not.toBe(copied);
     expect(await succeeds(lab, "pve2", "upgrade")).toContain("Nothing to do");
+  });
+
+  test("leaves out a member that is off on purpose, and names what that does to the quorum", async () => {
+    for (const name of ALL) await offer(name, "daemons", "4", "");
+    await cutPower(lab, ["pve3"]);
+    await untilWritable(lab, ["pve1", "pve2"]);
+    await succeeds(lab, "pve1", "away pve3");
+    expect(await upgrade("pve1")).toMatch(/while pve2 restarts, the others have no quorum.* exit 3/);
+    expect(await upgrade("pve1", "--accept-risk no-quorum")).toMatch(/up to date, but for pve3.* exit 0/);
+    for (const name of ["pve1", "pve2"])
+      expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t4\n");
   });
 
   async function offer(host: string, name: string, version: string, postinst: string, depends = "dpkg") {
