@@ -126,9 +126,9 @@ async function fix(
 
 /** A member that can tell HA something: one with /etc/pve. While that hangs none can, and each question to HA would. */
 function keeperOfHa({ facts, shells }: Seen): Host | undefined {
-  if (facts.members.some((one) => one.waitsForMs !== undefined || one.pveHangs || one.hasGivenUp))
+  if (facts.members.some(({ waitsForMs, pveHangs }) => waitsForMs !== undefined || pveHangs))
     return undefined;
-  const able = facts.members.filter(({ quorum, published }) => quorum?.quorate && published);
+  const able = facts.members.filter((one) => one.quorum?.quorate && one.published && !one.hasGivenUp);
   const best = able.find(({ here }) => here) ?? able[0];
   return best && shells.get(best.name);
 }
