@@ -19,22 +19,27 @@ export function localTransport(name: string, root = "/"): Writer {
       const names = await bounded(path, readdir(join(root, path)).catch(undefinedIfMissing));
       return (names ?? []).sort();
     },
-    write: (path, content, mode) => replaceFile(join(root, path), content, mode),
-    remove: (path) => removeFile(join(root, path)),
+    write: (path, content, mode) => boundedInPve(path, replaceFile(join(root, path), content, mode)),
+    remove: (path) => boundedInPve(path, removeFile(join(root, path))),
   };
 }
 
 /** A file system in user space (/etc/pve) can hang for ever, and a reader with it. */
-function bounded<T>(path: string, reading: Promise<T>): Promise<T> {
+function bounded<T>(path: string, work: Promise<T>, done = "read", seconds = 10): Promise<T> {
   return withDeadline(
-    reading,
-    10_000,
+    work,
+    seconds * 1000,
     () =>
-      new UserError("E_PVE_DOWN", `${path} could not be read within 10 s`, {
+      new UserError("E_PVE_DOWN", `${path} could not be ${done} within ${seconds} s`, {
         likely: "pve-cluster hangs; this command may not end before it is restarted",
         fix: "in a second login: tailmox doctor",
       }),
   );
+}
+
+/** There a change waits for all members; a disk that is slow is waited for. */
+function boundedInPve(path: string, work: Promise<void>): Promise<void> {
+  return path.startsWith("/etc/pve/") ? bounded(path, work, "changed", 60) : work;
 }
 
 /** For `catch` of what reads a file: any other error says nothing of whether it is there. */

@@ -1,3 +1,4 @@
+import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 
 /** The last words of pmxcfs, the program behind /etc/pve, in this boot. */
@@ -11,12 +12,19 @@ export function hasFailedToWrite(journal: string): boolean {
   return journal.lastIndexOf("[database] crit:") > journal.lastIndexOf("Started pve-cluster");
 }
 
+/** Throws E_PVE_DOWN where its journal says that it does not. */
+export async function assertTakesChanges(reader: Reader, name: string): Promise<void> {
+  if (!hasFailedToWrite(await readPmxcfsJournal(reader))) return;
+  const { what, why, fix } = gaveUpWords(name);
+  throw new UserError("E_PVE_DOWN", what, { likely: why, fix: `${fix}; then run the same command again` });
+}
+
 /** Of a pmxcfs that takes no changes any more. */
 export function gaveUpWords(name: string) {
   return {
     what: `/etc/pve takes no changes on ${name}`,
     why: "The disk was full for a moment, or failed. After that pmxcfs writes nothing until it is restarted.",
-    fix: `on ${name}: make room (df -h /var/lib), then systemctl restart pve-cluster`,
+    fix: `on ${name}: make room (df -h /var/lib), and run systemctl restart pve-cluster`,
   };
 }
 

@@ -8,6 +8,7 @@ import { poll } from "../host/run.ts";
 import { runInUnit } from "../host/unit.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import { forgetCreated, noteCreated, readCreated, readPlace } from "../proxmox/place.ts";
+import { assertTakesChanges } from "../proxmox/pmxcfs.ts";
 import { publishConf } from "../tune/publish.ts";
 import { MASTER_CONF } from "../tune/tune-guard.ts";
 import { syncDisk, untilProxmoxAnswers } from "./publish-address.ts";
@@ -46,7 +47,7 @@ export function createCluster(spec: CreateSpec): Step {
 
 async function create(
   host: Host,
-  { clusterName, address, assertStillFirst }: CreateSpec,
+  { node, clusterName, address, assertStillFirst }: CreateSpec,
   doing: (words: string) => void,
 ): Promise<string> {
   await untilProxmoxAnswers(host);
@@ -75,6 +76,8 @@ async function create(
     if (!done) await forgetCreated(writer);
     await syncDisk(writer);
   });
+  // Such a cluster is quorate, and of no use.
+  await assertTakesChanges(host, node);
   if (done) return `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
   throw failed(clusterName, `${output.stdout}\n${output.stderr}`);
 }

@@ -10,7 +10,7 @@ import { isFirewallOn } from "../merge/firewall-settings.ts";
 import { readGuestMacs } from "../proxmox/guests.ts";
 import { readLeftovers, readLocalNode } from "../proxmox/node.ts";
 import { readPlace } from "../proxmox/place.ts";
-import { gaveUpWords, hasFailedToWrite, readPmxcfsJournal } from "../proxmox/pmxcfs.ts";
+import { assertTakesChanges } from "../proxmox/pmxcfs.ts";
 import { readTailnet } from "../tailscale/tailnet.ts";
 import type { Progress } from "../ui.ts";
 import type { HostFacts, LocalFacts, Risk, UpOptions } from "./context.ts";
@@ -20,17 +20,13 @@ export async function readLocalHost(host: Host, progress: Progress): Promise<Loc
   const phase = progress.phase("Host", "looking at this host");
   const node = await readLocalNode(host);
   const place = await readPlace(host);
-  const [facts, leftovers, journal] = await Promise.all([
+  const [facts, leftovers] = await Promise.all([
     readHostFacts(host, node.name, place),
     place.kind === "member" ? [] : readLeftovers(host, node.name),
-    readPmxcfsJournal(host),
   ]);
   if (leftovers.length > 0) throw onceClustered(leftovers);
   if (place.kind === "standalone") assertRoom(facts.freeBytes);
-  if (hasFailedToWrite(journal)) {
-    const { what, why, fix } = gaveUpWords(node.name);
-    throw new UserError("E_PVE_DOWN", what, { likely: why, fix });
-  }
+  await assertTakesChanges(host, node.name);
   const membership =
     place.kind === "member" ? `in "${place.cluster.name}"` : `${guestWords(place.guests)}, not in a cluster`;
   phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${membership}`);

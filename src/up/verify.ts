@@ -74,7 +74,7 @@ async function readElsewhere(
 function failed(what: string, likely: string): UserError {
   return new UserError("E_VERIFY_FAILED", `the cluster is not healthy: ${what}`, {
     likely,
-    fix: "pvecm status; journalctl -u corosync -u pve-cluster",
+    fix: "tailmox doctor, in a second login if this command does not end",
   });
 }
 
