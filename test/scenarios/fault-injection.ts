@@ -3,7 +3,8 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { poll } from "../../src/host/run.ts";
+import { APPLY_LOG } from "../../src/cli/run-record.ts";
+import { poll, withDeadline } from "../../src/host/run.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
 import { fillHost } from "./own-config.ts";
 
@@ -56,8 +57,12 @@ async function faultAt(fixture: Fixture, trial: Trial, change: number): Promise<
   if (first === "ended") return false;
   console.log(`== ${fault} at change ${change}: ${await lastChange(fixture, host)}`);
   await inject(fixture, trial);
-  const { exitCode } = await running.catch(() => ({ exitCode: null }));
-  if (fault === "full disk") await endFullDisk(fixture, host, exitCode);
+  const ended = running.then(
+    ({ exitCode }) => exitCode,
+    () => null,
+  );
+  if (fault === "full disk") await endFullDisk(fixture, host, ended);
+  await ended;
   await recover(fixture, trial);
   if (fault === "power cut of the accepting member") return true;
   for (const member of standing) expect(await longestWithoutQuorum(fixture, member)).toBeLessThan(15);
@@ -158,16 +163,20 @@ async function inject(fixture: Fixture, { fault, host, members }: Trial): Promis
 }
 
 /** With the blocks that are reserved for root, who runs all of this. */
-const FILL = `fallocate -l "$(stat -f -c '%f * %S' / | xargs expr)" /full 2>/dev/null
+export const FILL = `fallocate -l "$(stat -f -c '%f * %S' / | xargs expr)" /full 2>/dev/null
 for more in 1 2 3; do dd if=/dev/zero of=/full.$more bs=4k status=none 2>/dev/null; done; true`;
 
 /** While the disk is full, the way in is open, and what tailmox claims is true. */
-async function endFullDisk(fixture: Fixture, host: string, exitCode: number | null): Promise<void> {
+async function endFullDisk(fixture: Fixture, host: string, ended: Promise<number | null>): Promise<void> {
+  // A run that waits for a pmxcfs which has given up says so, and cannot end before that is restarted.
+  const exitCode = await withDeadline(ended, 150_000, () => new Error("it is blocked")).catch(() => null);
+  if (exitCode === null) expect(await fixture.sh(host, `tail ${APPLY_LOG}`)).toContain("tailmox doctor");
   expect(await fixture.holds(host, "/usr/sbin/sshd -t")).toBe(true);
   const isMember = await fixture.holds(host, "corosync-quorumtool -s | grep -q '^Quorate: *Yes'");
   if (exitCode === 0) expect(isMember).toBe(true);
-  // What the message says when the disk was full for too long: systemd has given up on pve-cluster.
-  await fixture.sh(host, "rm -f /full*; ls /etc/pve >/dev/null 2>&1 || systemctl restart pve-cluster");
+  // As doctor says where pmxcfs has given up, and the run's own message where systemd has given up on it.
+  const isDown = "tailmox doctor | grep -q 'takes no changes' || ! ls /etc/pve >/dev/null 2>&1";
+  await fixture.sh(host, `rm -f /full*; if ${isDown}; then systemctl restart pve-cluster; fi`);
 }
 
 /** What an administrator does: runs it again, and once more where it says that the guard has to end first. */
