@@ -89,6 +89,11 @@ describeLab("the Ansible role", () => {
     expect((await play("play.yml", "--check")).recap).toEqual(each("ok"));
   });
 
+  test("needs no secret for members", async () => {
+    const none = JSON.stringify({ tailmox_auth_key: "", tailmox_passwords: {} });
+    expect((await play("play.yml", `--extra-vars=${none}`)).recap).toEqual(each("ok"));
+  });
+
   test("reports a change on the one host that had something to mend", async () => {
     await lab.sh("pve2", "rm /etc/systemd/system/corosync.service.d/tailmox.conf");
     expect((await play("check.yml")).recap).toEqual({ pve1: "ok", pve2: "changed" });
