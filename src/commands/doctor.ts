@@ -125,7 +125,7 @@ async function fix(
 }
 
 /** A member that can tell HA something: one with /etc/pve. While that hangs none can, and each question to HA would. */
-function keeperOfHa({ facts, shells }: Seen): Host | undefined {
+export function keeperOfHa({ facts, shells }: Seen): Host | undefined {
   if (facts.members.some(({ waitsForMs, pveHangs }) => waitsForMs !== undefined || pveHangs))
     return undefined;
   const able = facts.members.filter((one) => one.quorum?.quorate && one.published && !one.hasGivenUp);

@@ -1,5 +1,6 @@
-import { UserError } from "../errors.ts";
+import { type ErrorCode, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
+import { poll } from "../host/run.ts";
 
 /** The last words of pmxcfs, the program behind /etc/pve, in this boot. */
 export async function readPmxcfsJournal(reader: Reader): Promise<string> {
@@ -12,11 +13,21 @@ export function hasFailedToWrite(journal: string): boolean {
   return journal.lastIndexOf("[database] crit:") > journal.lastIndexOf("Started pve-cluster");
 }
 
-/** Throws E_PVE_DOWN where its journal says that it does not. */
-export async function assertTakesChanges(reader: Reader, name: string): Promise<void> {
-  if (!hasFailedToWrite(await readPmxcfsJournal(reader))) return;
+/** Whether it takes no changes any more. `id`: this host's node id, where it is a member. */
+export async function readGivenUp(reader: Reader, id: number | undefined, waitMs = 8_000): Promise<boolean> {
+  const isInGroup = async () => {
+    if (id === undefined) return true;
+    const { stdout } = await reader.run(["corosync-cpgtool"], { timeoutMs: 6_000 });
+    return hasLeftGroup(stdout, id) ? undefined : true;
+  };
+  // One that is well joins its two groups one after the other, and comes back by itself where it has left one.
+  const [journal, isIn] = await Promise.all([readPmxcfsJournal(reader), poll(waitMs, 1_000, isInGroup)]);
+  return hasFailedToWrite(journal) || !isIn;
+}
+
+export function gaveUp(code: ErrorCode, name: string): UserError {
   const { what, why, fix } = gaveUpWords(name);
-  throw new UserError("E_PVE_DOWN", what, { likely: why, fix: `${fix}; then run the same command again` });
+  return new UserError(code, what, { likely: why, fix: `${fix}; then run the same command again` });
 }
 
 /** Of a pmxcfs that takes no changes any more. */

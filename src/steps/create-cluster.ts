@@ -1,4 +1,4 @@
-import type { Cluster } from "../cluster/types.ts";
+import type { Cluster, Place } from "../cluster/types.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { FIRST_ID } from "../forecast/ring.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../forecast/timers.ts";
@@ -8,7 +8,7 @@ import { poll } from "../host/run.ts";
 import { runInUnit } from "../host/unit.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import { forgetCreated, noteCreated, readCreated, readPlace } from "../proxmox/place.ts";
-import { assertTakesChanges } from "../proxmox/pmxcfs.ts";
+import { gaveUp, readGivenUp } from "../proxmox/pmxcfs.ts";
 import { publishConf } from "../tune/publish.ts";
 import { MASTER_CONF } from "../tune/tune-guard.ts";
 import { syncDisk, untilProxmoxAnswers } from "./publish-address.ts";
@@ -34,10 +34,7 @@ export function createCluster(spec: CreateSpec): Step {
     title: `create the cluster "${clusterName}", link0 ${address}, node id ${FIRST_ID}, timers for long distances`,
     why: "Proxmox's own timers are for one room: over the internet little loss makes members come and go",
     usually: "usually 5 s",
-    check: async (host) => {
-      const place = await readPlace(host);
-      return place.kind === "member" && place.cluster.name === clusterName && place.cluster.quorate;
-    },
+    check: async (host) => isQuorateIn(await readPlace(host), clusterName),
     do: (host, doing) => {
       const holder = { name: node, address, work: "is creating this cluster" };
       return underJoinLock(host, holder, { waitMs: 30_000, doing }, () => create(host, spec, doing));
@@ -67,17 +64,17 @@ async function create(
   );
   doing("waiting for quorum");
   // pvecm exits 0 on failure too: only what stands afterwards counts.
-  const isStillAlone = (await readPlace(host).catch(() => undefined))?.kind === "standalone";
-  const done = !isStillAlone && (await poll(30_000, 500, () => quorateMember(host, clusterName)));
+  const end = await poll(30_000, 500, () => placeAfterCreate(host, clusterName));
+  const done = end?.kind === "member";
   const timers = done ? await setFoundersTimers(host) : "";
   await host.change({ what: "bring it to the disk", undo: "nothing" }, async (writer) => {
     // pvecm makes its key first. Left behind, it would stop the next run as a file of an earlier cluster.
-    if (isStillAlone) await writer.remove(AUTHKEY);
+    if (end?.kind === "standalone") await writer.remove(AUTHKEY);
     if (!done) await forgetCreated(writer);
     await syncDisk(writer);
   });
   // Such a cluster is quorate, and of no use.
-  await assertTakesChanges(host, node);
+  if (await readGivenUp(host, done ? FIRST_ID : undefined)) throw gaveUp("E_CREATE_FAILED", node);
   if (done) return `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
   throw failed(clusterName, `${output.stdout}\n${output.stderr}`);
 }
@@ -86,11 +83,15 @@ function pvecmCreate(clusterName: string, address: string): Argv {
   return ["pvecm", "create", clusterName, "--link0", `address=${address}`, "--nodeid", `${FIRST_ID}`];
 }
 
-async function quorateMember(host: Host, clusterName: string): Promise<true | undefined> {
+/** Standalone as before, or quorate in the new cluster; undefined while it is neither. */
+async function placeAfterCreate(host: Host, clusterName: string): Promise<Place | undefined> {
   // While pmxcfs restarts /etc/pve is away: that is no answer yet.
   const place = await readPlace(host).catch(() => undefined);
-  const done = place?.kind === "member" && place.cluster.name === clusterName && place.cluster.quorate;
-  return done ? true : undefined;
+  return place && (place.kind === "standalone" || isQuorateIn(place, clusterName)) ? place : undefined;
+}
+
+function isQuorateIn(place: Place, clusterName: string): boolean {
+  return place.kind === "member" && place.cluster.name === clusterName && place.cluster.quorate;
 }
 
 function failed(clusterName: string, output: string): UserError {

@@ -1,6 +1,6 @@
 import { guestWords } from "../cluster/membership.ts";
 import { parseSections } from "../cluster/section-file.ts";
-import type { Place } from "../cluster/types.ts";
+import { type Place, sameName } from "../cluster/types.ts";
 import { guestsOnTheWay, inProvidersNat } from "../cluster/underlay.ts";
 import { UserError } from "../errors.ts";
 import { readClockKept } from "../host/clock.ts";
@@ -10,7 +10,7 @@ import { isFirewallOn } from "../merge/firewall-settings.ts";
 import { readGuestMacs } from "../proxmox/guests.ts";
 import { readLeftovers, readLocalNode } from "../proxmox/node.ts";
 import { readPlace } from "../proxmox/place.ts";
-import { assertTakesChanges } from "../proxmox/pmxcfs.ts";
+import { gaveUp, readGivenUp } from "../proxmox/pmxcfs.ts";
 import { readTailnet } from "../tailscale/tailnet.ts";
 import type { Progress } from "../ui.ts";
 import type { HostFacts, LocalFacts, Risk, UpOptions } from "./context.ts";
@@ -20,13 +20,15 @@ export async function readLocalHost(host: Host, progress: Progress): Promise<Loc
   const phase = progress.phase("Host", "looking at this host");
   const node = await readLocalNode(host);
   const place = await readPlace(host);
-  const [facts, leftovers] = await Promise.all([
+  const members = place.kind === "member" ? place.cluster.members : [];
+  const [facts, leftovers, hasGivenUp] = await Promise.all([
     readHostFacts(host, node.name, place),
     place.kind === "member" ? [] : readLeftovers(host, node.name),
+    readGivenUp(host, members.find(({ name }) => sameName(name, node.name))?.id),
   ]);
   if (leftovers.length > 0) throw onceClustered(leftovers);
   if (place.kind === "standalone") assertRoom(facts.freeBytes);
-  await assertTakesChanges(host, node.name);
+  if (hasGivenUp) throw gaveUp("E_PVE_DOWN", node.name);
   const membership =
     place.kind === "member" ? `in "${place.cluster.name}"` : `${guestWords(place.guests)}, not in a cluster`;
   phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${membership}`);

@@ -58,7 +58,8 @@ async function readElsewhere(
   const { readOn, missingOn, unknown } = await writtenEverywhere(host, node, readers).catch(
     (error: unknown) => {
       const likely = messageOf(error);
-      throw failed("/etc/pve cannot be written on this host", likely);
+      const fix = "tailmox doctor, in a second login if this command does not end";
+      throw failed("/etc/pve cannot be written on this host", likely, fix);
     },
   );
   if (missingOn.length > 0) {
@@ -71,11 +72,8 @@ async function readElsewhere(
   ];
 }
 
-function failed(what: string, likely: string): UserError {
-  return new UserError("E_VERIFY_FAILED", `the cluster is not healthy: ${what}`, {
-    likely,
-    fix: "tailmox doctor, in a second login if this command does not end",
-  });
+function failed(what: string, likely: string, fix = "tailmox doctor"): UserError {
+  return new UserError("E_VERIFY_FAILED", `the cluster is not healthy: ${what}`, { likely, fix });
 }
 
 function problemsOf(cluster: Cluster, node: string, address: string): string[] {

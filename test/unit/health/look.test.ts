@@ -1,9 +1,10 @@
 import { expect, test } from "bun:test";
-import { doctorLines } from "../../../src/commands/doctor.ts";
+import { doctorLines, keeperOfHa } from "../../../src/commands/doctor.ts";
 import { lookAround, lookAtCluster } from "../../../src/health/look.ts";
 import { closedGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { fakeHost } from "../fake-host.ts";
+import { clusterOf } from "./cluster-of.ts";
 
 test("root logs in to no host beside the cluster but to those with Proxmox's web page", async () => {
   const peer = (address: string) => ({ Online: true, Tags: ["tag:lan"], TailscaleIPs: [address] });
@@ -58,5 +59,17 @@ totem {
   expect(seen && doctorLines(seen.facts, [])).toEqual([
     "tailmox  nothing found, but not all could be looked at  votes unknown",
     "Not all was seen: no answer in time from pve1. Again: tailmox doctor --wait 30s",
+  ]);
+});
+
+test("HA is told by this member, by another where this one takes no changes, and by none while /etc/pve hangs", () => {
+  const shell = (name: string) => openHost({ ...fakeHost({}, {}).transport, name }, closedGate, noJournal);
+  const shells = new Map(["pve1", "pve2", "pve3"].map((name) => [name, shell(name)]));
+  const keeper = (different: Parameters<typeof clusterOf>[0]) =>
+    keeperOfHa({ facts: clusterOf(different), shells })?.name;
+  expect([{}, { pve1: { hasGivenUp: true } }, { pve3: { pveHangs: true } }].map(keeper)).toEqual([
+    "pve1",
+    "pve2",
+    undefined,
   ]);
 });
