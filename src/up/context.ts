@@ -1,4 +1,5 @@
 import type { Reach } from "../check/probe.ts";
+import type { HostsEntry } from "../cluster/hosts-file.ts";
 import type { Peer, Place } from "../cluster/types.ts";
 import type { Mesh } from "../forecast/mesh.ts";
 import type { ClockKept } from "../host/clock.ts";
@@ -60,6 +61,11 @@ export interface UpContext {
   readonly tailnet: LocalTailnet;
   readonly options: UpOptions;
   readonly ui: UpUi;
+}
+
+/** This host as the others will know it. */
+export function selfIn({ own, tailnet }: Pick<UpContext, "own" | "tailnet">): HostsEntry {
+  return { name: own.node.name, address: tailnet.address, dnsName: tailnet.status.self.dnsName };
 }
 
 /** What this host is, before anything is changed. */

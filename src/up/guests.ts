@@ -9,7 +9,7 @@ import type { KnownPeer, UpContext } from "./context.ts";
 import { contactOf, shellsBeside } from "./peers.ts";
 
 /** What a joiner brings into the cluster. */
-export interface Brings {
+interface Brings {
   readonly merge: Merge;
   readonly renumberings: readonly Renumbering[];
   /** What earlier joins have left in other clusters, in words. */

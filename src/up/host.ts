@@ -13,9 +13,24 @@ import { readPlace } from "../proxmox/place.ts";
 import { gaveUp, readGivenUp } from "../proxmox/pmxcfs.ts";
 import { readTailnet } from "../tailscale/tailnet.ts";
 import type { Progress } from "../ui.ts";
-import type { HostFacts, LocalFacts, Risk, UpOptions } from "./context.ts";
+import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./context.ts";
+import { finishEarlier, tellGuardNews } from "./resume.ts";
 
-/** Phase 1: what this host is, and whether it can be clustered at all. Changes nothing. */
+/** Phase 1: ends what an earlier run was stopped in, reads this host, and refuses what is too dangerous. */
+export async function checkHost(
+  host: Host,
+  options: UpOptions,
+  ui: UpUi,
+): Promise<{ readonly own: LocalFacts; readonly hasFinishedEarlier: boolean }> {
+  await tellGuardNews(host, options, ui.progress);
+  const hasFinishedEarlier = await finishEarlier(host, options, ui);
+  const own = await readLocalHost(host, ui.progress);
+  ui.journal.write({ event: "host", ...own.facts });
+  assertLocalRisks(own, options, ui.progress);
+  return { own, hasFinishedEarlier };
+}
+
+/** What this host is, and whether it can be clustered at all. Changes nothing. */
 export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
   const phase = progress.phase("Host", "looking at this host");
   const node = await readLocalNode(host);

@@ -1,5 +1,5 @@
 import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../cluster/corosync-conf.ts";
-import type { Decision, Refusal } from "../cluster/decide.ts";
+import type { Refusal } from "../cluster/decide.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
@@ -13,19 +13,6 @@ import type { ReachMember } from "../steps/names-everywhere.ts";
 import type { Step } from "../steps/step.ts";
 import { publishConf, untilConfUnlocked } from "../tune/publish.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../tune/tune-guard.ts";
-import type { KnownPeer, UpContext } from "./context.ts";
-import { shellOn } from "./peers.ts";
-
-/** A member whose address in the tailnet changed stays one: its plan begins with telling the others. */
-export async function withMove(
-  { host, own }: UpContext,
-  { decision, known }: { readonly decision: Decision; readonly known: readonly KnownPeer[] },
-): Promise<{ readonly decision: Decision; readonly move?: Step }> {
-  if (decision.kind !== "refused" || decision.refusal.why !== "address changed") return { decision };
-  const { refusal } = decision;
-  const { step, cluster } = await planMove({ node: own.node.name, refusal, reach: shellOn(host, known) });
-  return { decision: { kind: "already member", cluster }, move: step };
-}
 
 interface Move {
   readonly step: Step;

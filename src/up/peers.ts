@@ -10,6 +10,7 @@ import { readLans } from "../host/network.ts";
 import { rttFigures } from "../host/ping.ts";
 import { fingerprint } from "../host/ssh.ts";
 import { type AskedPeer, askingFrom, askPeers, claimOf } from "../peers/ask.ts";
+import { type Beacon, startBeacon } from "../peers/beacon.ts";
 import { type Asking, contactPeer, openFellowMembers, openShell } from "../peers/contact.ts";
 import { awaitPeers, type VisiblePeer, visiblePeers } from "../peers/find.ts";
 import type { ReachMember } from "../steps/names-everywhere.ts";
@@ -18,10 +19,21 @@ import type { Progress } from "../ui.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";
 import { startMemberProbe } from "./ring.ts";
 
+/** Other hosts that run `up` get answers from this one, until it is closed. */
+export function answerPeers({
+  host,
+  own: { node },
+  tailnet: { address },
+  options,
+}: UpContext): Promise<Beacon> {
+  const { version, tag } = options;
+  return startBeacon(host, { node: node.name, pve: node.pve.version, version, address, tag });
+}
+
 /**
- * Who else is there, in which cluster, and whether a cluster could reach them. `before` are those that were asked
- * already. A member has nothing to decide, unless --join names another host, or its new cluster may be dissolved for
- * another. Changes nothing.
+ * Phase 4: who else is there, in which cluster, and whether a cluster could reach them. `before` are those that were
+ * asked already. A member has nothing to decide, unless --join names another host, or its new cluster may be dissolved
+ * for another. Changes nothing.
  */
 export async function meetPeers(
   context: UpContext,

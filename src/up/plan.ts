@@ -15,34 +15,75 @@ import { type HostsFileSpec, hostsFile, hostsTemplate } from "../steps/hosts-fil
 import { planHouses } from "../steps/house.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
 import { namesEverywhere, whoLacksNames } from "../steps/names-everywhere.ts";
+import { offerService } from "../steps/offer-service.ts";
 import { publishAddress } from "../steps/publish-address.ts";
 import { type Renumbering, renumberGuests } from "../steps/renumber.ts";
 import type { Plan, Step } from "../steps/step.ts";
-import type { KnownPeer, UpContext, UpOptions } from "./context.ts";
-import type { Brings } from "./guests.ts";
+import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./context.ts";
+import { assertNobodyElse } from "./decision.ts";
+import { planGuests } from "./guests.ts";
 import { joinLockOn, NO_LOCK } from "./join-lock.ts";
 import { contactOf, shellOn, shellsBeside } from "./peers.ts";
 import { forecastWords, type JoinPreview } from "./ring.ts";
-import { assertNobodyElse } from "./wait.ts";
 import { aloneRisk, firewallRisk, hasHostsTemplate, lossesOf, storageRisks } from "./warnings.ts";
+import type { WebPlan } from "./web.ts";
 
 interface Found {
   readonly known: readonly KnownPeer[];
   /** Of a join. */
   readonly join?: JoinPreview | undefined;
-  readonly brings?: Brings | undefined;
   /** Of a member with a new address. */
   readonly move?: Step | undefined;
+  readonly settings: readonly Step[];
+  readonly web: WebPlan;
 }
 
-/** What makes this host a member, or a better one, with what it means for it. Changes nothing. */
-export async function planMembership(
+/** Its `steps` are the `first`, which come before the cluster is verified, and the `last`. */
+interface UpPlan extends Plan {
+  readonly first: readonly Step[];
+  readonly last: readonly Step[];
+  /** False where it has only steps for the web page, Tailscale's settings and the like. */
+  readonly changesMembership: boolean;
+}
+
+/** Phase 7: all that is left to do, as one plan. Changes nothing. */
+export async function planAll(context: UpContext, decision: PlannedDecision, found: Found): Promise<UpPlan> {
+  const { host, ui } = context;
+  const { known, join, settings, web } = found;
+  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const membership = await planMembership(context, decision, found);
+  const first = [...settings, ...membership.steps];
+  const last = await missingOf(host, [
+    ...web.steps,
+    web.service && offerService(web.service),
+    decision.kind === "create" ? undefined : await planHouse(context, decision.cluster, known),
+    join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
+  ]);
+  return {
+    ...membership,
+    steps: [...first, ...last],
+    first,
+    last,
+    changesMembership: membership.steps.length > 0,
+  };
+}
+
+/** Those that do not hold yet. */
+async function missingOf(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
+  const all = steps.flatMap((step) => step ?? []);
+  const holds = await Promise.all(all.map((step) => step.check(host)));
+  return all.filter((_, index) => !holds[index]);
+}
+
+/** What makes this host a member, or a better one, with what it means for it. */
+async function planMembership(
   context: UpContext,
   decision: PlannedDecision,
-  { known, join, brings, move }: Found,
+  { known, join, move }: Found,
 ): Promise<Plan> {
   const { host, own, options } = context;
   const self = selfIn(context);
+  const brings = decision.kind === "join" ? await planGuests(context, decision, known) : undefined;
   const need = { host, self, known, options, ringPlace: join?.ringPlace, ...brings, move };
   const assertStillFirst = () => assertNobodyElse(context, known);
   const steps = await planSteps(decision, { ...need, assertStillFirst });
@@ -78,7 +119,7 @@ export async function planMembership(
 }
 
 /** Members that share a LAN, this host among them or not, learn of each other. */
-export async function planHouse(
+async function planHouse(
   context: UpContext,
   { members }: Cluster,
   known: readonly KnownPeer[],
@@ -96,11 +137,6 @@ export async function planHouse(
       };
     });
   return planHouses([{ ...self, shell: host }, ...(await Promise.all(others))]);
-}
-
-/** This host as the others will know it. */
-export function selfIn({ own, tailnet }: Pick<UpContext, "own" | "tailnet">): HostsEntry {
-  return { name: own.node.name, address: tailnet.address, dnsName: tailnet.status.self.dnsName };
 }
 
 /** The tailnet gives a host that logs in anew another name while its old device is there. */
@@ -142,9 +178,7 @@ interface PlanNeed {
 
 /** What is left to do for a decision, in order: the steps that do not hold yet. */
 export async function planSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {
-  const steps = await allSteps(decision, need);
-  const holds = await Promise.all(steps.map((step) => step.check(need.host)));
-  return steps.filter((_, index) => !holds[index]);
+  return missingOf(need.host, await allSteps(decision, need));
 }
 
 async function allSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {

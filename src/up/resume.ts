@@ -1,6 +1,3 @@
-import type { Decision } from "../cluster/decide.ts";
-import { noShell } from "../cluster/refusal-messages.ts";
-import type { Place } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { disarmGuard } from "../guard/arm.ts";
 import { finishJoin, isQuorateMember, isUntouched } from "../guard/join-guard.ts";
@@ -18,18 +15,12 @@ import {
 } from "../guard/state.ts";
 import type { Host } from "../host/host.ts";
 import { readLocalNode } from "../proxmox/node.ts";
-import { countRunning } from "../proxmox/place.ts";
-import { removeNode } from "../proxmox/pvecm.ts";
-import { finishBringing, takeBack } from "../steps/bring-along.ts";
 import { finishDissolving, unfinishedDissolving } from "../steps/dissolve-cluster.ts";
-import { removeOwnEntry } from "../steps/join-cluster.ts";
-import { limitRootKey } from "../steps/let-in.ts";
 import { ownNameBack, readLostName } from "../steps/own-name.ts";
 import { finishRenumbering, unfinishedRenumbering } from "../steps/renumber.ts";
 import { applySteps, type Plan } from "../steps/step.ts";
 import { agreed, type Progress } from "../ui.ts";
-import type { KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
-import { contactOf } from "./peers.ts";
+import type { UpOptions, UpUi } from "./context.ts";
 
 type Options = Pick<UpOptions, "dryRun">;
 
@@ -62,22 +53,6 @@ export async function tellGuardNews(host: Host, { dryRun }: Options, progress: P
       fix: "wait; or restore it now: systemctl start tailmox-guard. Then run tailmox up again",
     },
   );
-}
-
-/** After verify: this host's guests are in the cluster, as they were left. `before` is where the host stood. */
-export async function finishGuests(
-  host: Host,
-  before: Place,
-  { dryRun }: Options,
-  progress: Progress,
-): Promise<void> {
-  const brought = dryRun ? undefined : await finishBringing(host);
-  if (brought === undefined) return;
-  const phase = progress.phase("Guests", "looking for what came along");
-  const ran = before.kind === "standalone" ? (before.running ?? 0) : 0;
-  const run = await countRunning(host);
-  if (run < ran) phase.warn(`${brought} came along, but ${ran} were running before, and ${run} are now`);
-  else phase.ok(`${brought} came along${ran > 0 ? `; ${run} running, as before` : ""}`);
 }
 
 /** After verify: removes the guard, with root's keys in the cluster's file. The copies stay. */
@@ -177,31 +152,4 @@ async function leftRenumbering(host: Host): Promise<Plan | undefined> {
   return guests.length === 0
     ? undefined
     : { title: BEGUN, steps: [finishRenumbering(name, guests)], losses: [] };
-}
-
-/**
- * An earlier join was undone on this host alone: the cluster forgets it first, as a plan of its own, since what this host
- * brings depends on it. False in a dry run.
- */
-export async function clearOwnEntry(
-  { host, own, tailnet, options, ui }: UpContext,
-  { cluster, through }: Extract<Decision, { kind: "own entry" }>,
-  known: readonly KnownPeer[],
-): Promise<boolean> {
-  const node = own.node.name;
-  const { ask: askMember, shell } = contactOf(through, known).contact;
-  if (!shell) throw noShell(through);
-  const { address } = tailnet;
-  const step = removeOwnEntry({
-    ...{ node, address, cluster, through, askMember },
-    takeOut: async () => {
-      await removeNode(shell, { name: node, address });
-      await takeBack(host, [shell]);
-    },
-    forgetKey: () => limitRootKey(host, shell, { node, address }),
-  });
-  const plan = { title: `Plan for ${node}: what an earlier join left`, steps: [step], losses: [] };
-  if (!(await agreed(plan, options, ui))) return false;
-  await applySteps(host, plan.steps, ui.progress);
-  return true;
 }

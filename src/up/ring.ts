@@ -14,7 +14,7 @@ import { matrixFile } from "../latency/matrix-file.ts";
 import type { MeasuredLink } from "../latency/measure.ts";
 import { gentlePace, type HostProbe, type PathProbe, probeFrom } from "../latency/probe-host.ts";
 import { MASTER_CONF } from "../tune/tune-guard.ts";
-import type { KnownPeer, UpOptions, UpUi } from "./context.ts";
+import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./context.ts";
 
 /** What is known before a join: the place in the ring, and the forecast. */
 export interface JoinPreview {
@@ -25,6 +25,17 @@ export interface JoinPreview {
   readonly mesh: Mesh | undefined;
   /** Or why there is none, in words. */
   readonly forecast: JoinForecast | string;
+}
+
+/** Phase 6, of a join: what the cluster would be like. Throws E_RISK where that is bad. Changes nothing. */
+export async function forecastJoin(
+  context: UpContext,
+  cluster: Cluster,
+  known: readonly KnownPeer[],
+): Promise<JoinPreview> {
+  const preview = await previewJoin(cluster, selfIn(context), known, context.ui);
+  assertNotRed(preview, context.options);
+  return preview;
 }
 
 /**

@@ -11,17 +11,18 @@ import { keyObjection } from "../tailscale/login.ts";
 import { hurtfulSettings, readTailnet, type TailnetFacts } from "../tailscale/tailnet.ts";
 import { agreed } from "../ui.ts";
 import type { LocalTailnet, UpOptions, UpUi } from "./context.ts";
+import { planSettings } from "./tailscale-settings.ts";
 
 /**
- * Phase 2: Tailscale installed, logged in, tagged. Gives undefined when a dry run ends here, because what
- * comes after can only be known from inside the tailnet.
+ * Phase 2: Tailscale installed, logged in, tagged; its `settings` are steps for the second plan. Gives undefined when a
+ * dry run ends here, because what comes after can only be known from inside the tailnet.
  */
 export async function joinTailnet(
   host: Host,
   node: LocalNode,
   options: UpOptions,
   ui: UpUi,
-): Promise<LocalTailnet | undefined> {
+): Promise<{ readonly tailnet: LocalTailnet; readonly settings: readonly Step[] } | undefined> {
   const { progress } = ui;
   let phase = progress.phase("Tailscale", "checking Tailscale");
   let facts = await settledTailnet(host);
@@ -36,7 +37,7 @@ export async function joinTailnet(
   }
   const tailnet: LocalTailnet = assertFit(facts, options);
   phase.ok(`running, ${options.tag}, ${tailnet.address} (${tailnet.status.self.dnsName})`);
-  return tailnet;
+  return { tailnet, settings: await planSettings(host, tailnet, options, progress) };
 }
 
 /** A daemon that has just started does not yet know whether it is logged in. */

@@ -1,26 +1,19 @@
-import { refusalError } from "../cluster/refusal-messages.ts";
 import type { Cluster, Finding, Place } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import type { Mesh } from "../forecast/mesh.ts";
 import type { Host } from "../host/host.ts";
-import { type Beacon, startBeacon } from "../peers/beacon.ts";
-import { offerService } from "../steps/offer-service.ts";
+import type { Beacon } from "../peers/beacon.ts";
 import { applySteps, type Step } from "../steps/step.ts";
 import { agreed } from "../ui.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
-import { planGuests } from "./guests.ts";
-import { assertLocalRisks, readLocalHost } from "./host.ts";
-import { withMove } from "./move.ts";
-import { contactOf, meetPeers } from "./peers.ts";
-import { planHouse, planMembership, selfIn } from "./plan.ts";
-import { clearOwnEntry, finishEarlier, finishGuests, releaseGuard, tellGuardNews } from "./resume.ts";
-import { assertNotRed, forecastResult, previewJoin } from "./ring.ts";
-import { assertServiceCan, type OfferedService, showService } from "./service.ts";
+import { clearOwnEntry, decideWhatToDo, elsewhere } from "./decision.ts";
+import { checkHost } from "./host.ts";
+import { answerPeers, meetPeers } from "./peers.ts";
+import { planAll } from "./plan.ts";
+import { forecastJoin, forecastResult } from "./ring.ts";
+import type { OfferedService } from "./service.ts";
 import { joinTailnet } from "./tailscale.ts";
-import { planSettings } from "./tailscale-settings.ts";
-import { verifyMember } from "./verify.ts";
-import { decider, decideWithOthers, elsewhere } from "./wait.ts";
-import { assertWayIn } from "./way-in.ts";
+import { verify } from "./verify.ts";
 import { planWeb, showWeb, type Web } from "./web.ts";
 
 /** What `up` found and did; the `result` of `tailmox up --json`. */
@@ -107,111 +100,70 @@ interface Met {
 
 /** Facts, plan, consent, steps, verify. Two plans at most in a usual run: into the tailnet, and all the rest. */
 async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Promise<UpEnd | "look anew"> {
-  const { progress, journal } = ui;
+  const { progress } = ui;
 
-  // This host.
-  await tellGuardNews(host, options, progress);
-  const hasFinished = await finishEarlier(host, options, ui);
-  const own = await readLocalHost(host, progress);
+  // 1. Host.
+  const { own, hasFinishedEarlier } = await checkHost(host, options, ui);
   met.before ??= own.place;
-  journal.write({ event: "host", ...own.facts });
-  assertLocalRisks(own, options, progress);
   const about = { node: own.node.name, pve: own.node.pve.version, host: own.facts };
 
-  // The tailnet.
-  const tailnet = await joinTailnet(host, own.node, options, ui);
-  if (!tailnet) {
+  // 2. Tailscale.
+  const joined = await joinTailnet(host, own.node, options, ui);
+  if (!joined) {
     progress.note("The rest can be planned only once that is done.");
     return { ...about, outcome: "dry run", peers: [] };
   }
-  const { version } = tailnet.status;
-  const context: UpContext = { host, own, tailnet, options, ui };
-  const self = selfIn(context);
-  const settings = await planSettings(host, tailnet, options, progress);
-  const service =
-    options.service === undefined || options.staging
-      ? undefined
-      : await assertServiceCan(host, tailnet.status, options.service);
-  const web = await planWeb(context, self);
-  const found = { ...about, tailnet: { address: self.address, dnsName: self.dnsName, version } };
-  if (options.staging) return stage(context, found, [...settings, ...web.steps], web.web);
+  const { tailnet, settings } = joined;
+  const { address, status } = tailnet;
+  const found = { ...about, tailnet: { address, dnsName: status.self.dnsName, version: status.version } };
+  const alone: UpContext = { host, own, tailnet, options, ui };
 
-  // The peers, which get answers meanwhile.
-  const { tag } = options;
-  const spec = { node: self.name, pve: about.pve, version: options.version, address: self.address, tag };
-  met.beacon = await startBeacon(host, spec);
-  const among: UpContext = { ...context, ui: { ...ui, beacon: met.beacon } };
-  met.known = await meetPeers(among, met.known);
+  // 3. Web.
+  const web = await planWeb(alone);
+  if (options.staging) return stage(alone, found, [...settings, ...web.steps], web.web);
 
-  // What to do: create, join, stay, or nothing with a reason.
-  const decided = await decideWithOthers(among, met.known, await decider(among));
-  met.known = decided.known;
-  const { known } = decided;
+  // 4. Peers.
+  met.beacon = await answerPeers(alone);
+  const context: UpContext = { ...alone, ui: { ...ui, beacon: met.beacon } };
+  met.known = await meetPeers(context, met.known);
+
+  // 5. Decision: create, join or stay.
+  const { decision, known, move } = await decideWhatToDo(context, met.known);
+  met.known = known;
   const seen = { ...found, web: web.web, peers: known.map(summary) };
-  const { decision, move } = await withMove(among, decided);
-  if (decision.kind === "refused" || decision.kind === "not founder") throw refusalError(decision, options);
   if (decision.kind === "own entry") {
-    const isCleared = await clearOwnEntry(among, decision, known);
-    return isCleared ? "look anew" : { ...seen, outcome: "dry run" };
+    return (await clearOwnEntry(context, decision, known)) ? "look anew" : { ...seen, outcome: "dry run" };
   }
-  await assertWayIn(host, { node: self.name, resolvesTo: own.facts.resolvesTo }, decision, known);
 
-  // What it would be like.
-  const join = decision.kind === "join" ? await previewJoin(decision.cluster, self, known, ui) : undefined;
-  if (join) assertNotRed(join, options);
-  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
-  const brings = decision.kind === "join" ? await planGuests(among, decision, known) : undefined;
+  // 6. Ring.
+  const join = decision.kind === "join" ? await forecastJoin(context, decision.cluster, known) : undefined;
   const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };
 
-  // The plan, and the word for it.
-  const membership = await planMembership(among, decision, { known, join, brings, move });
-  const first = [...settings, ...membership.steps];
-  const last = await missingOf(host, [
-    ...web.steps,
-    ...(service ? [offerService(service)] : []),
-    decision.kind === "create" ? undefined : await planHouse(among, decision.cluster, known),
-    ...(join?.mesh && member && ui.fitTimers ? [await ui.fitTimers(member, join.mesh)] : []),
-  ]);
-  const steps = [...first, ...last];
-  if (steps.length > 0 && !(await agreed({ ...membership, steps }, options, ui))) {
-    return { ...foreseen, outcome: "dry run" };
-  }
-
-  // The steps.
-  if (membership.steps.length > 0 && decision.kind !== "already member") {
+  // 7. Plan, consent, and the steps that make a member.
+  const plan = await planAll(context, decision, { known, join, move, settings, web });
+  const { steps, changesMembership: changed } = plan;
+  if (steps.length > 0 && !(await agreed(plan, options, ui))) return { ...foreseen, outcome: "dry run" };
+  if (changed && decision.kind !== "already member") {
     await met.beacon.makeRoom({ runsHere: decision.kind === "join" && decision.leaves !== undefined });
   }
-  await applySteps(host, first, progress, steps);
-  const better = decision.kind === "create" ? await elsewhere(among, known) : undefined;
+  await applySteps(host, plan.first, progress, steps);
+  const better = decision.kind === "create" ? await elsewhere(context, known) : undefined;
   if (better) {
     met.known = better;
     return "look anew";
   }
 
-  // Is it so?
-  const isChanged = membership.steps.length > 0;
-  const cluster = await verifyMember(host, { self, known, changed: isChanged }, progress);
-  await finishGuests(host, met.before, options, progress);
-  await releaseGuard(host, options, progress);
-  const failed = await applySteps(host, last, progress, steps);
-  const shown = await showWeb(context, web, self, failed);
-  const offered = service && (await showService(host, service, progress));
-  const outcome = steps.length > 0 || hasFinished ? "changed" : "nothing to do";
+  // 8. Verify, and the steps that need a member.
+  const cluster = await verify(context, { known, changed, before: met.before });
+  const shown = await showWeb(context, web, await applySteps(host, plan.last, progress, steps));
+  const rest = steps.length > 0 || hasFinishedEarlier ? "changed" : "nothing to do";
   return {
     ...foreseen,
-    outcome: isChanged ? OUTCOMES[decision.kind] : outcome,
-    web: shown,
-    ...(offered && { service: offered }),
+    outcome: changed ? OUTCOMES[decision.kind] : rest,
+    ...shown,
     cluster,
     mesh: join?.mesh,
   };
-}
-
-/** Those that do not hold yet. */
-async function missingOf(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
-  const all = steps.flatMap((step) => step ?? []);
-  const holds = await Promise.all(all.map((step) => step.check(host)));
-  return all.filter((_, index) => !holds[index]);
 }
 
 const OUTCOMES = { create: "created", join: "joined", "already member": "changed" } as const;

@@ -1,12 +1,14 @@
 import { randomUUID } from "node:crypto";
 import { missingVotes, withoutAway } from "../cluster/away.ts";
-import type { Cluster } from "../cluster/types.ts";
+import type { Cluster, Place } from "../cluster/types.ts";
 import { messageOf, UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { poll } from "../host/run.ts";
-import { readPlace } from "../proxmox/place.ts";
+import { countRunning, readPlace } from "../proxmox/place.ts";
+import { finishBringing } from "../steps/bring-along.ts";
 import type { Phase, Progress } from "../ui.ts";
-import type { KnownPeer } from "./context.ts";
+import { type KnownPeer, selfIn, type UpContext } from "./context.ts";
+import { releaseGuard } from "./resume.ts";
 
 interface Verified {
   readonly self: { readonly name: string; readonly address: string };
@@ -16,7 +18,30 @@ interface Verified {
   readonly changed: boolean;
 }
 
-/** Phase 8: reads whether this host is a healthy member. Waits up to 40 s for it; throws E_VERIFY_FAILED. */
+/** Phase 8: this host is a healthy member with its guests, and needs no guard any more. `before` is where it stood. */
+export async function verify(
+  context: UpContext,
+  { before, ...found }: Omit<Verified, "self"> & { readonly before: Place },
+): Promise<Cluster> {
+  const { host, options, ui } = context;
+  const cluster = await verifyMember(host, { ...found, self: selfIn(context) }, ui.progress);
+  if (!options.dryRun) await finishGuests(host, before, ui.progress);
+  await releaseGuard(host, options, ui.progress);
+  return cluster;
+}
+
+/** This host's guests are in the cluster, as they were left. */
+async function finishGuests(host: Host, before: Place, progress: Progress): Promise<void> {
+  const brought = await finishBringing(host);
+  if (brought === undefined) return;
+  const phase = progress.phase("Guests", "looking for what came along");
+  const ran = before.kind === "standalone" ? (before.running ?? 0) : 0;
+  const run = await countRunning(host);
+  if (run < ran) phase.warn(`${brought} came along, but ${ran} were running before, and ${run} are now`);
+  else phase.ok(`${brought} came along${ran > 0 ? `; ${run} running, as before` : ""}`);
+}
+
+/** Reads whether this host is a healthy member. Waits up to 40 s for it; throws E_VERIFY_FAILED. */
 export async function verifyMember(
   host: Host,
   { self: { name: node, address }, known, changed }: Verified,

@@ -1,16 +1,10 @@
-import { clustersOf, type Decision, decide, electedBy, isSameCluster } from "../cluster/decide.ts";
-import { describe, refusalError } from "../cluster/refusal-messages.ts";
-import type { Cluster, Peer } from "../cluster/types.ts";
+import type { Decision } from "../cluster/decide.ts";
 import { type Awaited, awaitedBy } from "../cluster/wait-for.ts";
-import { UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
 import { stopAsked } from "../host/interrupt.ts";
-import { poll } from "../host/run.ts";
 import { fingerprint } from "../host/ssh.ts";
-import { compareAddresses } from "../ip.ts";
 import type { Beacon } from "../peers/beacon.ts";
 import { lockHolder } from "../proxmox/join-lock.ts";
-import { readPlace } from "../proxmox/place.ts";
 import { readRootKey } from "../steps/let-in.ts";
 import type { KnownPeer, UpContext } from "./context.ts";
 import { lookAgain } from "./peers.ts";
@@ -235,87 +229,4 @@ async function readNews(
     ({ peer }, index) => peer.verdict.kind === "unknown" && answers[index]?.facts?.place !== undefined,
   );
   return isNew ? "answered" : undefined;
-}
-
-/** Another host may have created a cluster since the plan was made. */
-export async function assertNobodyElse(context: UpContext, known: readonly KnownPeer[]): Promise<void> {
-  const now = await lookAgain(context, known);
-  const [other] = clustersOf(now.map(({ peer }) => peer));
-  if (!other) return;
-  throw new UserError("E_CLUSTER_CHANGED", `another host has created ${describe(other)}`, {
-    likely: "tailmox up runs there at the same time",
-    fix: "run tailmox up again",
-  });
-}
-
-/**
- * After a create: another host may have created a cluster at the same time, which neither saw. Gives the peers where this
- * host has to join that one. A host that would be elected before this one gets a moment to show its own.
- */
-export async function elsewhere(
-  before: UpContext,
-  met: readonly KnownPeer[],
-): Promise<readonly KnownPeer[] | undefined> {
-  const place = await readPlace(before.host);
-  const context = { ...before, own: { ...before.own, place } };
-  const rule = await decider(context);
-  const phase = before.ui.progress.phase("Others", "checking that no other host has created a cluster");
-  let known = met;
-  const decision = await poll(FOUNDING_MS, 3_000, async () => {
-    known = await lookAgain(context, known);
-    const decision = rule(known);
-    const others = known.filter(({ peer }) => mayCreate(peer, context.tailnet.address));
-    return decision.kind !== "already member" || others.length === 0 ? decision : undefined;
-  });
-  if (decision?.kind === "refused") {
-    // This host keeps its own cluster; the next run decides again.
-    phase.warn(`there is another cluster: ${refusalError(decision, before.options).message}`);
-    return undefined;
-  }
-  if (decision?.kind === "join" || decision?.kind === "own entry") {
-    phase.warn(`another host created ${describe(decision.cluster)} at the same time; this host joins it`);
-    return known;
-  }
-  const isOwn = (one: Cluster) => place.kind === "member" && isSameCluster(one, place.cluster);
-  const other = clustersOf(known.map(({ peer }) => peer)).find((one) => !isOwn(one));
-  // Only its one member says so: not enough to give up this host's own cluster.
-  if (other)
-    phase.warn(
-      `there is another cluster, ${describe(other)}; to join it: tailmox up --join ${other.members[0]?.name}`,
-    );
-  else phase.ok("no other cluster");
-  return undefined;
-}
-
-/** From the last look of a host that creates a cluster to that cluster's first answer. */
-const FOUNDING_MS = 15_000;
-
-function mayCreate({ address, verdict }: Peer, own: string): boolean {
-  if (verdict.kind === "member") return false;
-  return compareAddresses(address, own) < 0 && !(verdict.kind === "unknown" && verdict.lasting);
-}
-
-/** The rules, with the facts of this host that stay the same. Tells peers which founder follows from them. */
-export async function decider({
-  host,
-  own,
-  tailnet,
-  options,
-  ui,
-}: UpContext): Promise<(known: readonly KnownPeer[]) => Decision> {
-  const ceph = (await host.text("/etc/pve/ceph.conf")) !== undefined;
-  const self = { node: own.node.name, address: tailnet.address, place: own.place, ceph };
-  const { create, without, join } = options;
-  const unattended = options.yes && !options.dryRun;
-  return (known: readonly KnownPeer[]) => {
-    const peers = known.map(({ peer }) => peer);
-    const decision = decide(self, peers, {
-      create,
-      without,
-      unattended,
-      ...(join !== undefined && { join }),
-    });
-    ui.beacon?.tell({ elects: electedBy(self, decision) });
-    return decision;
-  };
 }

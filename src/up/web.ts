@@ -17,9 +17,10 @@ import {
   serveWeb,
   setCertificate,
 } from "../steps/web-page.ts";
-import type { Port443 } from "../tailscale/serve.ts";
+import type { Port443, ServiceName } from "../tailscale/serve.ts";
 import type { Phase } from "../ui.ts";
-import type { LocalTailnet, UpContext, UpOptions, WebKind } from "./context.ts";
+import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./context.ts";
+import { assertServiceCan, type OfferedService, showService } from "./service.ts";
 
 /** How the web page is reached, beside its address and port; `reason` says why it is none. */
 export interface Web {
@@ -29,10 +30,15 @@ export interface Web {
   readonly reason?: string;
 }
 
-interface WebPlan {
+interface PagePlan {
   /** As it stands, or as it will when the steps are done. */
   readonly web: Web;
   readonly steps: readonly Step[];
+}
+
+export interface WebPlan extends PagePlan {
+  /** The one name for the web pages of all members, where this host is to offer it. */
+  readonly service: ServiceName | undefined;
 }
 
 /** This host as browsers know it. */
@@ -42,8 +48,32 @@ interface WebPage {
   readonly address: string;
 }
 
-/** The web page under the host's name. Throws E_WEB_REFUSED where --web asks for what cannot be. Changes nothing. */
-export async function planWeb({ host, tailnet, options, ui }: UpContext, page: WebPage): Promise<WebPlan> {
+/**
+ * Phase 3: how browsers will reach this host. Throws where --web or --service asks for what cannot be. Changes
+ * nothing.
+ */
+export async function planWeb(context: UpContext): Promise<WebPlan> {
+  const { host, tailnet, options } = context;
+  const service =
+    options.service === undefined || options.staging
+      ? undefined
+      : await assertServiceCan(host, tailnet.status, options.service);
+  return { ...(await planPage(context, selfIn(context))), service };
+}
+
+/** Tries the web page and the Service once the steps are done, but for those that `failed`. */
+export async function showWeb(
+  context: UpContext,
+  plan: WebPlan,
+  failed: ReadonlyMap<string, UserError>,
+): Promise<{ readonly web: Web; readonly service?: OfferedService }> {
+  const web = await showPage(context, plan, failed);
+  const service = plan.service && (await showService(context.host, plan.service, context.ui.progress));
+  return { web, ...(service && { service }) };
+}
+
+/** The web page under the host's own name. */
+async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage): Promise<PagePlan> {
   const phase = ui.progress.phase("Web", "checking port 443 and the certificate");
   const choice = chooseWeb(await readWeb(host, page.name, tailnet), options.web);
   if (choice.kind === "none") {
@@ -74,19 +104,22 @@ function stepsFor(
   return [fetchCertificate(dnsName, { toFiles: true }), setCertificate(spec), renewCertificate(spec)];
 }
 
-/** How the web page is shown once its steps are done, but for those that `failed`. */
-export async function showWeb(
-  { options, ui: { progress } }: Pick<UpContext, "options" | "ui">,
-  { web, steps }: WebPlan,
-  page: WebPage,
+async function showPage(
+  context: UpContext,
+  { web, steps }: PagePlan,
   failed: ReadonlyMap<string, UserError>,
 ): Promise<Web> {
   const error = failed.get(WEB_PAGE);
   if (error) return { kind: "none", reason: `${error.message}: ${error.likely}` };
-  if (steps.length === 0 || web.kind === "none" || options.staging) return web;
+  if (steps.length === 0 || web.kind === "none") return web;
   // Old workers of pveproxy present the old certificate for some 5 s (docs/facts/proxmox.md#certificates).
   const patience = web.kind === "cert" ? { steadyMs: 15_000 } : {};
-  return verified(progress.phase("Web", "trying the web page"), web.kind, page, patience);
+  return verified(
+    context.ui.progress.phase("Web", "trying the web page"),
+    web.kind,
+    selfIn(context),
+    patience,
+  );
 }
 
 /** The phase's verdict is what a TLS connection shows. */

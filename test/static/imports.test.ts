@@ -59,6 +59,25 @@ test("no file imports itself by way of others", async () => {
   expect(circles).toEqual([]);
 });
 
+test("the way through up that newcomers are given has all its phases, in their order, in twelve files", async () => {
+  const read = (path: string) => readFile(join(projectDir, path), "utf8");
+  const way = [...(await read("docs/contributing.md")).matchAll(/^\d+\. `(src\/\S+)`/gm)].map(
+    ([, file]) => file,
+  );
+  const list = await read("src/up/up.ts");
+  const body = list.slice(list.indexOf("async function goThrough"));
+  // Files of which it takes only types are no phases.
+  const phases = [...list.matchAll(/^import \{([^}]+)\} from "\.\/(.+)";/gm)].map(([, names = "", file]) => ({
+    file: `src/up/${file}`,
+    calledAt: body.search(new RegExp(`\\b(${names.match(/\w+/g)?.join("|")})\\(`)),
+  }));
+  expect(way.length).toBeLessThanOrEqual(12);
+  expect(way.filter((file) => file?.startsWith("src/up/"))).toEqual([
+    "src/up/up.ts",
+    ...phases.sort((a, b) => a.calledAt - b.calledAt).map(({ file }) => file),
+  ]);
+});
+
 test("the stand-in for Proxmox takes nothing of tailmox but how to run a program", async () => {
   const crossed: string[] = [];
   for (const [file, targets] of await importsOfAll("lab/pve/**/*.ts")) {

@@ -66,6 +66,21 @@ describe("verify", () => {
     ]);
   });
 
+  test("says that it may not end where /etc/pve cannot be written", async () => {
+    const here = fakeHost(FILES, { "pvecm status": STATUS });
+    const write = () => Promise.reject(new Error("no answer after 30 s"));
+    const stuck = openHost({ ...here.transport, write }, openGate(noJournal), noJournal);
+    const met = [
+      known("pve1", "100.64.0.1", { contact: { ...known("", "").contact, shell: sees(here, "pve1") } }),
+    ];
+    const spec = { self: { name: "pve3", address: "100.64.0.3" }, known: met, changed: true };
+    await expect(verifyMember(stuck, spec, silentProgress)).rejects.toMatchObject({
+      code: "E_VERIFY_FAILED",
+      likely: expect.stringContaining("no answer after 30 s"),
+      fix: "tailmox doctor, in a second login if this command does not end",
+    });
+  });
+
   test("writes nothing where nothing was changed", async () => {
     const here = fakeHost(FILES, { "pvecm status": STATUS });
     const shell = sees(here, "pve1");
