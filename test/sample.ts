@@ -21,7 +21,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   // These two with the build of the kernel for ZFS.
   "scenarios/copy": 1100,
   "scenarios/copy-faults": 1300,
-  "scenarios/disk-full": 1600,
+  "scenarios/disk-full": 950,
   "scenarios/dissolve-cut-short": 1100,
   "scenarios/doctor": 700,
   "scenarios/doctor-surroundings": 1000,

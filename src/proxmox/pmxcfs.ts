@@ -13,16 +13,22 @@ export function hasFailedToWrite(journal: string): boolean {
   return journal.lastIndexOf("[database] crit:") > journal.lastIndexOf("Started pve-cluster");
 }
 
+/** One that is well is back in its group by then (docs/facts/proxmox.md#a-full-disk). */
+export const REJOIN_MS = 8_000;
+
 /** Whether it takes no changes any more. `id`: this host's node id, where it is a member. */
-export async function readGivenUp(reader: Reader, id: number | undefined, waitMs = 8_000): Promise<boolean> {
-  const isInGroup = async () => {
-    if (id === undefined) return true;
+export async function readGivenUp(
+  reader: Reader,
+  id: number | undefined,
+  waitMs = REJOIN_MS,
+): Promise<boolean> {
+  if (hasFailedToWrite(await readPmxcfsJournal(reader))) return true;
+  if (id === undefined) return false;
+  const isBack = await poll(waitMs, 1_000, async () => {
     const { stdout } = await reader.run(["corosync-cpgtool"], { timeoutMs: 6_000 });
     return hasLeftGroup(stdout, id) ? undefined : true;
-  };
-  // One that is well joins its two groups one after the other, and comes back by itself where it has left one.
-  const [journal, isIn] = await Promise.all([readPmxcfsJournal(reader), poll(waitMs, 1_000, isInGroup)]);
-  return hasFailedToWrite(journal) || !isIn;
+  });
+  return !isBack;
 }
 
 export function gaveUp(code: ErrorCode, name: string): UserError {
