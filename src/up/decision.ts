@@ -113,7 +113,7 @@ export async function assertNobodyElse(context: UpContext, known: readonly Known
  * After a create: another host may have created a cluster at the same time, which neither saw. Gives the peers where this
  * host has to join that one. A host that would be elected before this one gets a moment to show its own.
  */
-export async function elsewhere(
+export async function lookForOtherCluster(
   before: UpContext,
   met: readonly KnownPeer[],
 ): Promise<readonly KnownPeer[] | undefined> {

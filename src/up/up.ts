@@ -6,7 +6,7 @@ import type { Beacon } from "../peers/beacon.ts";
 import { applySteps, type Step } from "../steps/step.ts";
 import { agreed } from "../ui.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
-import { clearOwnEntry, decideWhatToDo, elsewhere } from "./decision.ts";
+import { clearOwnEntry, decideWhatToDo, lookForOtherCluster } from "./decision.ts";
 import { checkHost } from "./host.ts";
 import { answerPeers, meetPeers } from "./peers.ts";
 import { planAll } from "./plan.ts";
@@ -147,7 +147,7 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
     await met.beacon.makeRoom({ runsHere: decision.kind === "join" && decision.leaves !== undefined });
   }
   await applySteps(host, plan.first, progress, steps);
-  const better = decision.kind === "create" ? await elsewhere(context, known) : undefined;
+  const better = decision.kind === "create" ? await lookForOtherCluster(context, known) : undefined;
   if (better) {
     met.known = better;
     return "look anew";

@@ -19,8 +19,7 @@ describeLab("pmxcfs", () => {
   test("that is well comes back to its group in the time that tailmox gives it", async () => {
     const isIn = "corosync-cpgtool | sed -n '/^pve_dcdb/,/^pve_kv/p' | grep -qw $(pidof pmxcfs)";
     const msUntilIn = `systemctl reset-failed corosync; systemctl restart corosync; since=$(date +%s%3N)
-      until ${isIn}; do sleep 0.1; done; echo $(($(date +%s%3N) - since))`;
-    // The second time it has just joined, and waits longest.
+      for look in $(seq 200); do ${isIn} && break; sleep 0.1; done; echo $(($(date +%s%3N) - since))`;
     for (const host of ["pve1", "pve1", "pve2", "pve2"]) {
       const ms = Number(await fixture.sh(host, msUntilIn));
       console.log(`== ${host} is back after ${ms} ms`);

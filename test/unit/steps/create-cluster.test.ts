@@ -45,6 +45,17 @@ test("a quorate cluster whose pmxcfs met a full disk is no success", async () =>
   });
 });
 
+test("with a line in the journal, nobody waits for a pmxcfs to come back to its group", async () => {
+  const journalctl = "[database] crit: commit transaction failed: database or disk is full#010\n";
+  const { transport } = fakeHost({}, { journalctl, "corosync-cpgtool": group("pve_kvstore_v1") });
+  const asked: string[] = [];
+  const run: typeof transport.run = (argv) => {
+    asked.push(argv[0]);
+    return transport.run(argv);
+  };
+  expect([await readGivenUp({ ...transport, run }, 10), asked]).toEqual([true, ["journalctl"]]);
+});
+
 test("without a line in the journal, a pmxcfs has given up when it stays out of its group", async () => {
   const givenUp = (...looks: string[]) => {
     const { transport } = fakeHost({}, {});
