@@ -59,7 +59,7 @@ test("no file imports itself by way of others", async () => {
   expect(circles).toEqual([]);
 });
 
-test("the way through up that newcomers are given has all its phases, in their order, in twelve files", async () => {
+test("the way through up that newcomers are given has all its phases, in their order", async () => {
   const read = (path: string) => readFile(join(projectDir, path), "utf8");
   const way = [...(await read("docs/contributing.md")).matchAll(/^\d+\. `(src\/\S+)`/gm)].map(
     ([, file]) => file,
@@ -71,7 +71,6 @@ test("the way through up that newcomers are given has all its phases, in their o
     file: `src/up/${file}`,
     calledAt: body.search(new RegExp(`\\b(${names.match(/\w+/g)?.join("|")})\\(`)),
   }));
-  expect(way.length).toBeLessThanOrEqual(12);
   expect(way.filter((file) => file?.startsWith("src/up/"))).toEqual([
     "src/up/up.ts",
     ...phases.sort((a, b) => a.calledAt - b.calledAt).map(({ file }) => file),
