@@ -20,9 +20,9 @@ import { nameOf, readSeed, sampleOf, scheduleOf, testFiles } from "./sample.ts";
 const QUICK = ["static", "unit"] as const;
 /** Keeps all cores busy for a minute: alone, so that nothing is late for it. */
 const BUSY = ["install"] as const;
-const IN_LAB = ["lab", "contract", "standin", "cluster", "scenarios"] as const;
+const IN_LAB = ["lab", "contract", "standin", "cluster", "smoke", "scenarios"] as const;
 /** What tests the lab itself or its stand-in says nothing there; what the stand-in cannot play is tested there alone. */
-const ON_ROOTS = ["scenarios", "real"] as const;
+const ON_ROOTS = ["smoke", "scenarios", "real"] as const;
 /** Its VMs are hosts of the lab, which only the stand-in can start. */
 const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
