@@ -7,7 +7,7 @@ import { longTime, size } from "../format.ts";
 import { durationWords, type FirstCopy, sendingMs } from "../health/first-copies.ts";
 import { longestPauseMs } from "../health/replication.ts";
 import { type Host, PROGRAM } from "../host/host.ts";
-import { copyProgram, newerThere, programFor } from "../seat/program.ts";
+import { copyProgram, newerThere, programFor } from "../host/program.ts";
 import type { Plan, Step } from "../steps/step.ts";
 import { VERSION } from "../version.ts";
 import { addressOf, type ClusterFiles, type CopyFacts, isSame, reach, readCopyFacts } from "./facts.ts";

@@ -2,9 +2,9 @@ import type { Cluster, Place } from "../cluster/types.ts";
 import { messageOf, UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
+import type { Program } from "../host/program.ts";
 import type { LocalNode } from "../proxmox/node.ts";
 import type { Phase, ShownPlan, Together, Ui } from "../ui.ts";
-import type { Program } from "./program.ts";
 import { planThere, type RemoteEnd, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 

@@ -2,6 +2,7 @@ import { isSameCluster } from "../cluster/decide.ts";
 import { membershipWords } from "../cluster/membership.ts";
 import { UserError } from "../errors.ts";
 import { type Host, PROGRAM } from "../host/host.ts";
+import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../host/program.ts";
 import { readLocalNode } from "../proxmox/node.ts";
 import { readPlace } from "../proxmox/place.ts";
 import { readTailnet } from "../tailscale/tailnet.ts";
@@ -20,7 +21,6 @@ import {
   type SeatResult,
   type SeatUi,
 } from "./hosts.ts";
-import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "./program.ts";
 import { upThere } from "./remote-up.ts";
 import { type Connections, needsPerson, type Target } from "./ssh.ts";
 

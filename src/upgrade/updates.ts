@@ -3,8 +3,8 @@ import { lastLines } from "../format.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/apt-updates.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
+import { versionThere } from "../host/program.ts";
 import { poll } from "../host/run.ts";
-import { versionThere } from "../seat/program.ts";
 import { VERSION } from "../version.ts";
 
 /** One package that apt would change. */

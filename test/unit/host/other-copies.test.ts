@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { type Argv, closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { otherCopies } from "../../../src/seat/program.ts";
+import { otherCopies } from "../../../src/host/program.ts";
 
 let folder = "";
 beforeAll(async () => {

@@ -4,10 +4,10 @@ import { promisify } from "node:util";
 import { gzip } from "node:zlib";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import { type Host, PROGRAM, type Reader } from "../host/host.ts";
-import { FIND_OTHER_COPIES } from "../host/other-copies.ts";
-import { ownProgram } from "../host/run.ts";
-import { quote } from "../host/ssh.ts";
+import { type Host, PROGRAM, type Reader } from "./host.ts";
+import { FIND_OTHER_COPIES } from "./other-copies.ts";
+import { ownProgram } from "./run.ts";
+import { quote } from "./ssh.ts";
 
 /** The executable for a host's processor, on this machine. */
 export interface Program {

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { type Argv, openGate, openHost, PROGRAM } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { copyProgram } from "../../../src/seat/program.ts";
+import { copyProgram } from "../../../src/host/program.ts";
 
 let folder = "";
 beforeEach(async () => {
