@@ -13,25 +13,38 @@ import { filesByCommand, quote } from "../host/ssh.ts";
 export interface Target {
   /** What ssh takes: USER@HOST, ssh://USER@HOST:PORT, or a name of the user's ssh configuration. */
   readonly ssh: string;
+  /** Only for an IPv6 address, which OpenSSH 9.2 rejects in a URI. */
+  readonly port?: string;
   /** Without the user: how people call it. */
   readonly name: string;
 }
 
 /** Throws E_USAGE for what ssh would take for a flag, and for a host that stands there twice. */
 export function parseTargets(words: readonly string[]): Target[] {
-  const targets = words.map((ssh) => {
-    // With its port: behind one router several hosts have one address.
-    const name = /^(?:ssh:\/\/)?(?:[^@\s]+@)?((?:\[[0-9A-Fa-f:.]+\]|\w[\w.:%-]*)(?::\d+)?)\/?$/.exec(
-      ssh,
-    )?.[1];
-    if (name === undefined || ssh.startsWith("-")) throw badTarget(`"${ssh}" is no host`);
-    // ssh itself takes a port only in an address.
-    const hasPort = /^(?:[^@\s]+@)?(?:\[[^\]]+\]|[^:\s]+):\d+$/.test(ssh);
-    return { ssh: hasPort ? `ssh://${ssh}` : ssh, name };
-  });
+  const targets = words.map(parseTarget);
   const twice = targets.find(({ name }, index) => targets.findIndex((one) => one.name === name) !== index);
   if (twice) throw badTarget(`${twice.name} is named twice`);
   return targets;
+}
+
+/** Splits the word into its parts and joins them again, so that every spelling ends in one that ssh accepts. */
+function parseTarget(word: string): Target {
+  // The name includes the port, because several hosts behind one router share an address.
+  const [, scheme, user = "", name] =
+    /^(ssh:\/\/)?([^@\s/]+@)?(\[[0-9A-Fa-f:.]+\](?::\d+)?|\w[\w.:%-]*)\/?$/.exec(word) ?? [];
+  if (name === undefined || user.startsWith("-")) throw badTarget(`"${word}" is no host`);
+  const port = /^(?:\[.+\]|[^:]+):(\d+)$/.exec(name)?.[1];
+  if (port !== undefined && (Number(port) < 1 || Number(port) > 65_535))
+    throw badTarget(`the port in "${word}" is not between 1 and 65535`);
+  const ipv6 = /^\[(.+)\]/.exec(name)?.[1];
+  if (ipv6 !== undefined) return { ssh: `${user}${ipv6}`, name, ...(port !== undefined && { port }) };
+  // ssh accepts HOST:PORT only in a URI.
+  return { ssh: `${scheme ?? (port === undefined ? "" : "ssh://")}${user}${name}`, name };
+}
+
+/** The arguments that make ssh connect to this host. */
+export function destinationOf({ ssh, port }: Target): string[] {
+  return port === undefined ? [ssh] : ["-p", port, ssh];
 }
 
 function badTarget(what: string): UserError {
@@ -74,7 +87,7 @@ export function makeConnections(): Connections {
     "ssh",
     "-T",
     ...[...more, ...optionsFor(target)].flatMap((option) => ["-o", option]),
-    target.ssh,
+    ...destinationOf(target),
     "--",
     line,
   ];
@@ -89,12 +102,11 @@ export function makeConnections(): Connections {
   return {
     async open(target) {
       opened.push(target);
-      const { name } = target;
-      if (await isThisHost(target)) return asRoot(name, (argv, options) => run(argv, options), true);
+      if (await isThisHost(target)) return asRoot(target, (argv, options) => run(argv, options), true);
       const there = bySsh(target);
       const hello = assertPresent(await there(["true"], { timeoutMs: LOGIN_MS }), "openssh-client");
       if (hello.exitCode !== 0) throw notIn(target, hello);
-      return asRoot(name, there, false);
+      return asRoot(target, there, false);
     },
     async ask(target) {
       const child = Bun.spawn([...argvTo(target, ["NumberOfPasswordPrompts=3"], "true")], {
@@ -140,16 +152,17 @@ export function needsPerson(error: unknown): boolean {
   );
 }
 
-function notIn({ ssh, name }: Target, { stderr, timedOut }: RunResult): UserError {
+function notIn(target: Target, { stderr, timedOut }: RunResult): UserError {
   const late = `no answer in ${LOGIN_MS / 1000} s`;
-  return new UserError("E_SEAT_LOGIN", `ssh does not get in to ${name}`, {
+  return new UserError("E_SEAT_LOGIN", `ssh does not get in to ${target.name}`, {
     likely: lastLines(stderr, 2) || (timedOut ? late : "ssh gave no reason"),
-    fix: `try it by hand: ssh ${ssh}`,
+    fix: `try it by hand: ssh ${destinationOf(target).join(" ")}`,
   });
 }
 
 /** As root, or by a sudo that asks no password. */
-async function asRoot(name: string, there: Writer["run"], isLocal: boolean): Promise<Writer> {
+async function asRoot(target: Target, there: Writer["run"], isLocal: boolean): Promise<Writer> {
+  const { name } = target;
   const isRoot = async (...sudo: readonly string[]) => {
     const [file = "id", ...args] = [...sudo, "id", "-u"];
     return (await there([file, ...args], { timeoutMs: 20_000 })).stdout.trim() === "0";
@@ -162,7 +175,11 @@ async function asRoot(name: string, there: Writer["run"], isLocal: boolean): Pro
     const [file = "env", ...args] = [...sudo, "env", "LC_ALL=C", ...argv];
     return there([file, ...args], options);
   };
-  return { name, run: asRootThere, ...filesByCommand(name, asRootThere, `ssh ${name}`) };
+  return {
+    name,
+    run: asRootThere,
+    ...filesByCommand(name, asRootThere, `ssh ${destinationOf(target).join(" ")}`),
+  };
 }
 
 function notRoot(name: string): UserError {
@@ -173,8 +190,8 @@ function notRoot(name: string): UserError {
 }
 
 /** The seat may be one of the hosts: then no ssh is needed. A port or a jump leads elsewhere, whatever the name. */
-async function isThisHost({ ssh }: Target): Promise<boolean> {
-  const { stdout } = await run(["ssh", "-G", ssh], { timeoutMs: 10_000 });
+async function isThisHost(target: Target): Promise<boolean> {
+  const { stdout } = await run(["ssh", "-G", ...destinationOf(target)], { timeoutMs: 10_000 });
   const setting = (name: string) => new RegExp(`^${name} (.+)$`, "m").exec(stdout)?.[1];
   const jump = setting("proxyjump") ?? setting("proxycommand") ?? "none";
   const hostname = setting("hostname");

@@ -4,7 +4,7 @@ import { z } from "zod";
 import { addCommand, defineCommand } from "../../../src/cli/command.ts";
 import { upCommand } from "../../../src/commands/up.ts";
 import { whatIsMeant } from "../../../src/program.ts";
-import { parseTargets } from "../../../src/seat/ssh.ts";
+import { destinationOf, parseTargets } from "../../../src/seat/ssh.ts";
 
 /** What a command with the arguments and the flag `--without` of `tailmox up` gets. */
 async function given(...argv: string[]) {
@@ -50,9 +50,10 @@ test.each([
 
 test.each([
   ["root@home.lan:2222", "ssh://root@home.lan:2222"],
-  ["[2001:db8::1]:22", "ssh://[2001:db8::1]:22"],
+  ["[2001:db8::1]:22", "-p 22 2001:db8::1"],
+  ["ssh://root@home.lan:2222", "ssh://root@home.lan:2222"],
   ["2001:db8::1", "2001:db8::1"],
   ["root@home.lan", "root@home.lan"],
 ])("ssh gets the host %s as %s", (typed, ssh) => {
-  expect(parseTargets([typed]).map((target) => target.ssh)).toEqual([ssh]);
+  expect(parseTargets([typed]).flatMap(destinationOf)).toEqual(ssh.split(" "));
 });

@@ -3,9 +3,10 @@ import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { makeScreen } from "../../../src/cli/screen.ts";
 import { typedAgain } from "../../../src/commands/up.ts";
+import { run } from "../../../src/host/run.ts";
 import { planFor } from "../../../src/seat/hosts.ts";
 import { listen } from "../../../src/seat/remote-up.ts";
-import { makeConnections, parseTargets } from "../../../src/seat/ssh.ts";
+import { destinationOf, makeConnections, parseTargets } from "../../../src/seat/ssh.ts";
 
 describe("hosts as ssh takes them", () => {
   test("are called by their name alone", () => {
@@ -18,6 +19,55 @@ describe("hosts as ssh takes them", () => {
     ];
     const names = ["home.lan", "parents", "rented.example.com:2222", "192.0.2.7", "[2001:db8::1]:22"];
     expect(parseTargets(words).map(({ name }) => name)).toEqual(names);
+  });
+
+  // `ssh -G` prints where it would connect, and makes no connection.
+  test.each([
+    ["ssh://root@home.lan:2222", "root home.lan 2222"],
+    ["ssh://root@home.lan:2222/", "root home.lan 2222"],
+    ["ssh://admin@home.lan", "admin home.lan 22"],
+    ["ssh://root@[2001:db8::1]:2222", "root 2001:db8::1 2222"],
+    ["root@home.lan:2222", "root home.lan 2222"],
+    ["root@home.lan:2222/", "root home.lan 2222"],
+    ["root@[2001:db8::1]", "root 2001:db8::1 22"],
+    ["root@2001:db8::1", "root 2001:db8::1 22"],
+    ["root@home.lan", "root home.lan 22"],
+  ])("OpenSSH reads %s as the user, host and port that were typed", async (typed, meant) => {
+    const { stdout } = await run([
+      "ssh",
+      "-F",
+      "none",
+      "-G",
+      ...parseTargets([typed]).flatMap(destinationOf),
+    ]);
+    const settings = ["user", "hostname", "port"].map(
+      (key) => new RegExp(`^${key} (.+)$`, "m").exec(stdout)?.[1],
+    );
+    expect(settings.join(" ")).toBe(meant);
+  });
+
+  test.each(["home.lan:0", "ssh://root@home.lan:65536", "ssh://ssh://root@home.lan"])(
+    "an address that ssh would misread is refused: %s",
+    (word) => {
+      expect(() => parseTargets([word])).toThrow(expect.objectContaining({ code: "E_USAGE" }));
+    },
+  );
+
+  test("advice for a host with a port names an ssh command that works", async () => {
+    const folder = await mkdtemp("/tmp/tailmox-seat-");
+    const ssh = '#!/bin/sh\ncase "$*" in *" cat "*) echo "Input/output error" >&2; exit 1 ;; esac\necho 0\n';
+    await writeFile(join(folder, "ssh"), ssh, { mode: 0o755 });
+    const before = process.env.PATH;
+    process.env.PATH = `${folder}:${before}`;
+    try {
+      const [shell] = await Promise.all(parseTargets(["root@192.0.2.7:2222"]).map(makeConnections().open));
+      await expect(shell?.text("/etc/hosts")).rejects.toMatchObject({
+        fix: "ssh ssh://root@192.0.2.7:2222 cat /etc/hosts",
+      });
+    } finally {
+      process.env.PATH = before;
+      await rm(folder, { recursive: true });
+    }
   });
 
   test.each(["-oProxyCommand=sh", "root@-x", "a b", "", "root@home.lan,admin@home.lan"])(
