@@ -63,6 +63,7 @@ const MORE: Partial<Record<ErrorCode, string>> = {
   E_INTERNAL: "`tailmox support` packs what a report needs",
   E_API_LOGIN: "[how to make a new one](policy.md#credentials)",
   E_JOIN_TIMEOUT: "[if the host was not put back](trouble.md#a-join-that-hung)",
+  E_STATE_FILE: "[what each file records](trouble.md#a-damaged-state-file)",
   E_UDP_UNPROVEN: "[how UDP is proven](lines.md#udp)",
   E_VOTE_HOST: "[which host can vote](vote.md#which-host)",
 };

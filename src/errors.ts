@@ -45,6 +45,7 @@ export const ERROR_CODES = {
   E_INTERNAL: 1,
   E_LOG_FILE: 1,
   E_TOOL_MISSING: 1,
+  E_STATE_FILE: 1,
   E_SECRET: 2,
   E_PASSWORD_FILE: 2,
   E_NOT_AGREED: 3,

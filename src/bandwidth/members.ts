@@ -1,13 +1,21 @@
 import { z } from "zod";
-import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { isMissing } from "../host/run.ts";
+import { parseState, type StateFile } from "../host/state-file.ts";
 import { type Lines, linesJson, NO_LINES, type Shape, shapeOf } from "./lines.ts";
 import { SHAPER, shaperScript } from "./shaper.ts";
 
 /** In /etc/pve, so that every member knows the lines of all. */
 export const LINES_FILE = "/etc/pve/tailmox-bandwidth.json";
+
+export const LINES_STATE: StateFile<Lines> = {
+  path: LINES_FILE,
+  schema: linesJson,
+  records: "the bandwidth of each node's internet connection",
+  fix: `delete the measured and entered rates, and measure again: rm ${LINES_FILE}; tailmox bandwidth measure`,
+  code: "E_BANDWIDTH_FILE",
+};
 
 /** What is known of the lines. Throws E_BANDWIDTH_FILE where the file is damaged. */
 export async function readLines(reader: Reader): Promise<Lines> {
@@ -16,13 +24,7 @@ export async function readLines(reader: Reader): Promise<Lines> {
 
 /** Throws E_BANDWIDTH_FILE. */
 export function parseLines(text: string | undefined): Lines {
-  if (text === undefined) return NO_LINES;
-  const parsed = linesJson.safeParse(parseJson(text));
-  if (parsed.success) return parsed.data;
-  throw new UserError("E_BANDWIDTH_FILE", `${LINES_FILE} is damaged`, {
-    likely: "somebody edited it, or another version of tailmox wrote it",
-    fix: `rm ${LINES_FILE}; then tailmox bandwidth measure`,
-  });
+  return parseState(LINES_STATE, text) ?? NO_LINES;
 }
 
 export async function writeLines(host: Host, lines: Lines): Promise<void> {

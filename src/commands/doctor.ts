@@ -6,10 +6,11 @@ import { assertRoot, type CommandContext, changeHere, type Done, lookHere, lookJ
 import { mayFailWords } from "../cluster/spare.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
-import { ALONE, diagnose } from "../health/diagnose.ts";
+import { ALONE, CHECKS, diagnose } from "../health/diagnose.ts";
 import type { ClusterFacts } from "../health/facts.ts";
 import { type Finding, reportOf } from "../health/finding.ts";
 import { lookAtCluster, lookAtHost, type Seen } from "../health/look.ts";
+import { readLocalStateFindings } from "../health/state-checks.ts";
 import { purposeWords, votesOf, whoMayFail } from "../health/votes.ts";
 import { closedGate, type Gate, type Host } from "../host/host.ts";
 import { type Journal, plain } from "../host/log.ts";
@@ -68,9 +69,12 @@ interface Looked {
 }
 
 async function look(host: Host, gate: Gate, journal: Journal, withinMs: number): Promise<Looked> {
-  const seen = await lookAtCluster(host, { gate, journal, withinMs, isThorough: true });
-  if (!seen) return lookAlone(host, withinMs);
-  const findings = diagnose(seen.facts);
+  const [seen, local] = await Promise.all([
+    lookAtCluster(host, { gate, journal, withinMs, isThorough: true }),
+    readLocalStateFindings(host),
+  ]);
+  if (!seen) return lookAlone(host, withinMs, local);
+  const findings = diagnose(seen.facts, [...CHECKS, () => local]);
   return {
     findings,
     lines: doctorLines(seen.facts, findings),
@@ -80,8 +84,8 @@ async function look(host: Host, gate: Gate, journal: Journal, withinMs: number):
   };
 }
 
-async function lookAlone(host: Host, withinMs: number): Promise<Looked> {
-  const findings = diagnose(await lookAtHost(host, withinMs), ALONE);
+async function lookAlone(host: Host, withinMs: number, local: readonly Finding[]): Promise<Looked> {
+  const findings = diagnose(await lookAtHost(host, withinMs), [...ALONE, () => local]);
   return {
     findings,
     lines: ["This host is in no cluster. Next: tailmox up", ...findings.flatMap(findingLines)],

@@ -3,6 +3,7 @@ import { envelope, errorEnvelope, errorLines } from "../cli/report-error.ts";
 import { assertRoot, lookHere } from "../cli/run.ts";
 import { mayFailWords } from "../cluster/spare.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
+import type { FindingReport } from "../health/finding.ts";
 import { type MemberStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import type { Host } from "../host/host.ts";
 import { plain } from "../host/log.ts";
@@ -80,13 +81,18 @@ function show(lines: readonly string[]): void {
 }
 
 /** The report for people: verdict first, then a row for each member. */
-export function statusLines({ node, pve, tailnet, guard, cluster }: StatusReport): string[] {
+export function statusLines({ node, pve, tailnet, guard, findings = [], cluster }: StatusReport): string[] {
   const tailscale = tailnet.version === null ? "" : ` ${tailnet.version}`;
   const own = `${node}, Proxmox VE ${pve}; Tailscale${tailscale} ${tailnet.state}`;
   const guarded = guard === null ? [] : wrap(guard, "!! ", "   ");
   if (!cluster) {
-    const next = guard === null ? "  Next: tailmox up" : "";
-    return [`${own}, ${tailnet.address ?? "no address"}`, `Not in a cluster.${next}`, ...guarded];
+    const next = guard === null && findings.length === 0 ? "  Next: tailmox up" : "";
+    return [
+      `${own}, ${tailnet.address ?? "no address"}`,
+      `Not in a cluster.${next}`,
+      ...guarded,
+      ...findings.flatMap(findingLines),
+    ];
   }
   const { name, quorate, presentVotes, expectedVotes, mayFail, mayNotFail, thirdVote } = cluster;
   const outside = thirdVote === null ? "" : `; one vote is of ${thirdVote}`;
@@ -104,9 +110,13 @@ export function statusLines({ node, pve, tailnet, guard, cluster }: StatusReport
     ]),
     ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is off on purpose.`] : [])),
     ...guarded,
-    ...cluster.findings.flatMap(({ what, fix }) => wrap(`${what}. Fix: ${fix}`, "!! ", "   ")),
+    ...cluster.findings.flatMap(findingLines),
     own,
   ];
+}
+
+function findingLines({ what, fix }: FindingReport): string[] {
+  return wrap(`${what}. Fix: ${fix}`, "!! ", "   ");
 }
 
 function memberRow(member: MemberStatus): string[] {

@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
+import { parseState, stateError } from "../host/state-file.ts";
 import { type EditOptions, editPolicy } from "../policy/edit.ts";
 import type { ControlPlane, StoredPolicy } from "./server.ts";
 
@@ -118,7 +118,7 @@ interface UndoOutcome {
 
 /**
  * Restores the policy from before `policy apply`, unchanged to the byte. Refuses when somebody has edited it since:
- * that would be lost. Throws E_POLICY_NO_BACKUP, E_POLICY_CHANGED, E_POLICY_RACE, E_API_*.
+ * that would be lost. Throws E_POLICY_NO_BACKUP, E_POLICY_CHANGED, E_POLICY_RACE, E_STATE_FILE, E_API_*.
  */
 export async function undoPolicy(
   plane: ControlPlane,
@@ -126,11 +126,11 @@ export async function undoPolicy(
   options: { readonly backupDir: string; readonly dryRun: boolean },
   progress: PolicyTalk,
 ): Promise<UndoOutcome> {
-  const backups = await policyBackups(host, options.backupDir, plane.url);
+  const { backups, unreadable } = await policyBackups(host, options.backupDir, plane.url);
   for (let attempt = 1; attempt <= 3; attempt++) {
     const stored = await plane.policy();
     const backup = backups.find(({ after }) => after === digestOf(stored.text));
-    if (!backup) throw nothingToUndo(backups, options.backupDir, plane.url);
+    if (!backup) throw unreadable ?? nothingToUndo(backups, options.backupDir, plane.url);
     const old = await host.text(backup.path);
     if (old === undefined) throw nothingToUndo([], options.backupDir, plane.url);
     progress.diff(stored.text, old, []);
@@ -202,15 +202,22 @@ async function forgetPolicy(host: Host, { path, record }: PolicyBackup): Promise
   });
 }
 
-/** The backups of a control server, newest first. */
-async function policyBackups(reader: Reader, dir: string, url: string): Promise<PolicyBackup[]> {
+/** The backups of a control server, newest first. An unreadable record matters only if no other one fits. */
+async function policyBackups(reader: Reader, dir: string, url: string) {
   const names = (await reader.list(dir)).filter((name) => /^policy-.*\.json$/.test(name));
-  const found: PolicyBackup[] = [];
+  const backups: PolicyBackup[] = [];
+  let unreadable: UserError | undefined;
   for (const name of names.sort().reverse()) {
-    const parsed = recordJson.safeParse(parseJson((await reader.text(`${dir}/${name}`)) ?? ""));
-    if (parsed.success && parsed.data.url === url) found.push(parsed.data);
+    const path = `${dir}/${name}`;
+    const fix = `compare ${path.replace(/\.json$/, ".hujson")} with the current policy, and restore it by hand`;
+    const file = { path, schema: recordJson, records: "which policy a backup was replaced with", fix };
+    const text = await reader.text(path);
+    const error = stateError(file, text);
+    unreadable ??= error;
+    const backup = error ? undefined : parseState(file, text);
+    if (backup?.url === url) backups.push(backup);
   }
-  return found;
+  return { backups, unreadable };
 }
 
 function digestOf(text: string): string {

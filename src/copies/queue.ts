@@ -1,7 +1,7 @@
-import { UserError } from "../errors.ts";
-import { type FirstCopy, parseQueue, QUEUE_FILE, type Queue } from "../health/first-copies.ts";
+import { type FirstCopy, QUEUE_FILE, QUEUE_STATE, type Queue } from "../health/first-copies.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { uninterrupted } from "../host/interrupt.ts";
+import { readState } from "../host/state-file.ts";
 import { isSame } from "./facts.ts";
 import { removeService, type Service, startService, stopService } from "./unit.ts";
 
@@ -13,13 +13,7 @@ const SERVICE: Service = {
 
 /** Throws E_COPY_FAILED where the file is damaged. */
 export async function readQueue(host: Reader): Promise<FirstCopy[]> {
-  const text = await host.text(QUEUE_FILE);
-  const copies = text === undefined ? [] : parseQueue(text)?.copies;
-  if (copies) return copies;
-  throw new UserError("E_COPY_FAILED", `${QUEUE_FILE} on ${host.name} cannot be read`, {
-    likely: "somebody edited it, or a newer tailmox wrote it",
-    fix: "delete it, and ask for the copies again: they go on where they are",
-  });
+  return (await readState(host, QUEUE_STATE))?.copies ?? [];
 }
 
 /** For the service; all others use `editQueue`. */

@@ -2,6 +2,7 @@ import { basename } from "node:path";
 import { z } from "zod";
 import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
+import { readState, type StateFile, stateError } from "../host/state-file.ts";
 import { copyOf, isThere } from "./copies.ts";
 
 /** What the guard has to know to restore this host on its own. */
@@ -26,10 +27,9 @@ const armedJson = z.object({
 
 export type Armed = z.infer<typeof armedJson>;
 
-/** What the guard guards; undefined when none is armed. */
+/** What the guard guards; undefined when none is armed. Throws E_STATE_FILE. */
 export async function readArmed(reader: Reader): Promise<Armed | undefined> {
-  const text = await reader.text(ARMED_FILE);
-  const armed = text === undefined ? undefined : armedJson.safeParse(parseJson(text)).data;
+  const armed = await readState(reader, ARMED_STATE);
   return armed && isOfFirstRelease(armed) ? withAllCopies(reader, armed) : armed;
 }
 
@@ -64,6 +64,8 @@ export function whenItFires({ firesAt }: Armed, now = new Date()): string {
 
 /** What an armed guard means for this host, and what to do; undefined when none is armed. */
 export async function guardWords(reader: Reader): Promise<string | undefined> {
+  if (stateError(ARMED_STATE, await reader.text(ARMED_FILE)))
+    return "A join of this host may be unfinished, and its automatic rollback cannot run.";
   const armed = await readArmed(reader);
   if (!armed) return undefined;
   const report = await readReport(reader);
@@ -93,7 +95,7 @@ const reportJson = z.object({
 
 export type GuardReport = z.infer<typeof reportJson>;
 
-/** What the guard did last; undefined when nothing is new, or it could not write it down. */
+/** What the guard did last; undefined when nothing is new, or it could not write it down. Only history depends on it. */
 export async function readReport(reader: Reader): Promise<GuardReport | undefined> {
   const text = await reader.text(REPORT_FILE);
   return text === undefined ? undefined : reportJson.safeParse(parseJson(text)).data;
@@ -116,6 +118,15 @@ export const GUARD_DIR = "/var/lib/tailmox/guard";
 
 /** What the guard guards. Written last when it is armed: without this file its service does nothing. */
 export const ARMED_FILE = `${GUARD_DIR}/armed.json`;
+
+export const ARMED_STATE: StateFile<Armed> = {
+  path: ARMED_FILE,
+  schema: armedJson,
+  records: "how to roll this host back if its join fails",
+  fix:
+    "if /etc/pve is empty or read-only, first restore this host: tailmox help trouble (A join that hung). " +
+    `Then give up the automatic rollback and continue: rm ${ARMED_FILE}; tailmox up`,
+};
 
 /**
  * There until the join has succeeded. Without it nothing restores this host any more, whatever its quorum. The file is

@@ -7,6 +7,7 @@ import { houseChecks } from "./house.ts";
 import { lineChecks } from "./line-checks.ts";
 import { linkChecks } from "./links.ts";
 import { nameChecks, ownName } from "./names.ts";
+import { unreadableFiles } from "./state-checks.ts";
 import { tailnetChecks } from "./tailnet.ts";
 import { takeoverChecks } from "./takeover-checks.ts";
 import { versionChecks } from "./versions.ts";
@@ -14,9 +15,9 @@ import { serviceDown, voteChecks } from "./votes.ts";
 import { writtenConfChecks } from "./written-conf.ts";
 
 /** What can be wrong with a host in no cluster. */
-export const ALONE: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs];
+export const ALONE: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs, unreadableFiles];
 
-const CHECKS: readonly Check[] = [
+export const CHECKS: readonly Check[] = [
   ...configurationChecks,
   ...writtenConfChecks,
   ...voteChecks,
@@ -26,6 +27,7 @@ const CHECKS: readonly Check[] = [
   ...tailnetChecks,
   ...takeoverChecks,
   ...dataChecks,
+  unreadableFiles,
   ...lineChecks,
   ...versionChecks,
 ];

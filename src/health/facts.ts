@@ -17,12 +17,13 @@ import { type KnetStats, knetStats, parseCmap } from "../proxmox/corosync.ts";
 import { type FirewallFile, parseFirewall } from "../proxmox/firewall.ts";
 import { HA_NOTE } from "../proxmox/ha.ts";
 import { GUEST_LIST, HA_MEMORY, stuckServices } from "../proxmox/ha-stuck.ts";
-import { LAN_RECORD, parseLanRecord } from "../proxmox/lan-record.ts";
+import { LAN_RECORD, movingTo } from "../proxmox/lan-record.ts";
 import { type PvecmStatus, parseMembers, parsePvecmStatus } from "../proxmox/place.ts";
 import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "../proxmox/pmxcfs.ts";
 import { parseGuestNumbers } from "../proxmox/pve-files.ts";
 import { daysLeft } from "../proxmox/web-certificate.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailscale/tailnet.ts";
+import { TUNE_RECORD } from "../tune/tune-guard.ts";
 import { type CopyProgress, firstCopies, QUEUE_FILE } from "./first-copies.ts";
 import {
   type FailedCopy,
@@ -31,6 +32,7 @@ import {
   lateCopies,
   REPLICATION_STATE,
 } from "./replication.ts";
+import { type UnreadableFile, unreadableIn } from "./state-files.ts";
 import {
   parseTakeovers,
   TAKEOVER_UNIT,
@@ -107,7 +109,8 @@ export interface MemberFacts {
   /** The LAN of its router, and what it knows of the members there. */
   readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
   /** Where the cluster is being moved, as far as this member knows. */
-  readonly movingTo?: "tailnet" | "lan" | undefined;
+  readonly movingTo?: ReturnType<typeof movingTo>;
+  readonly unreadableFiles?: readonly UnreadableFile[];
   /** TCP ports of the other members as seen from here, by node id; only after a thorough look. */
   readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
   /** Its root's key is among those that the members let in. */
@@ -241,6 +244,7 @@ const PROBES = {
   spareHosts: file(SPARE_HOSTS_FILE),
   house: file(HOUSE_FILE),
   lanRecord: file(LAN_RECORD),
+  tuneRecord: file(TUNE_RECORD),
   guestList: file(GUEST_LIST),
   firewall: file("/etc/pve/firewall/cluster.fw"),
   lines: file(LINES_FILE),
@@ -356,7 +360,8 @@ export function factsOf(
       lan: homeLanOf(text("addresses") ?? "", text("routes") ?? "", text("neighbours") ?? ""),
       noted: text("house") ?? "",
     },
-    movingTo: parseLanRecord(text("lanRecord") ?? "")?.moving ?? undefined,
+    movingTo: movingTo(text("lanRecord")),
+    unreadableFiles: unreadableIn(member.name, text),
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
     firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),

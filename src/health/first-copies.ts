@@ -3,6 +3,7 @@ import { rate } from "../bandwidth/lines.ts";
 import { longTime, size } from "../format.ts";
 import { line, parseJson } from "../host/json.ts";
 import { quote } from "../host/ssh.ts";
+import type { StateFile } from "../host/state-file.ts";
 import { nodeName } from "../proxmox/place.ts";
 
 /** The first copies that a host still has to send, in their order. It is there only while there are any. */
@@ -45,6 +46,14 @@ const queueJson = z.object({
   copies: z.array(firstCopy),
 });
 export type Queue = z.output<typeof queueJson>;
+
+export const QUEUE_STATE: StateFile<Queue> = {
+  path: QUEUE_FILE,
+  schema: queueJson,
+  records: "the initial syncs that this node still has to send",
+  fix: `on that node, delete the queue: rm ${QUEUE_FILE}. No disk or replica is deleted, but each unfinished sync must be requested again: tailmox copy GUEST HOST`,
+  code: "E_COPY_FAILED",
+};
 
 export function parseQueue(text: string): Queue | undefined {
   return queueJson.safeParse(parseJson(text)).data;

@@ -8,7 +8,7 @@ export const houseChecks: readonly Check[] = [halfMoved, onLan, unknownHouse];
 
 function halfMoved({ members }: ClusterFacts): Finding[] {
   const to = members.find(({ here }) => here)?.movingTo;
-  if (to === undefined) return [];
+  if (to === undefined || to === "unknown") return [];
   return [
     {
       id: "half-moved",

@@ -7,12 +7,7 @@ import type { ClusterFacts } from "./facts.ts";
 import type { Check, Finding } from "./finding.ts";
 
 /** What no longer fits the members' lines: nothing but full ones on a cluster that never used `tailmox bandwidth`. */
-export const lineChecks: readonly Check[] = [damagedFigures, fullLines, movedHosts, unshared];
-
-function damagedFigures(facts: ClusterFacts): Finding[] {
-  const lines = knownLines(facts);
-  return typeof lines === "string" ? [about([], lines, "tailmox bandwidth measure")] : [];
-}
+export const lineChecks: readonly Check[] = [fullLines, movedHosts, unshared];
 
 /** A round trip that is so much longer than the best of this link: a queue stands before a line. */
 const QUEUE_MS = 200;

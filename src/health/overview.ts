@@ -5,10 +5,11 @@ import { rttFigures } from "../host/ping.ts";
 import { readLocalNode } from "../proxmox/node.ts";
 import { readPlace } from "../proxmox/place.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailscale/tailnet.ts";
-import { diagnose } from "./diagnose.ts";
+import { CHECKS, diagnose } from "./diagnose.ts";
 import type { ClusterFacts, MemberFacts } from "./facts.ts";
-import { type FindingReport, reportOf } from "./finding.ts";
+import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 import { lookAtCluster } from "./look.ts";
+import { readLocalStateFindings } from "./state-checks.ts";
 import { offOnPurpose, spareVotes, thirdVoteHost, votesOf, whoMayFail } from "./votes.ts";
 
 export interface MemberStatus {
@@ -46,6 +47,8 @@ export interface StatusReport {
   };
   /** For a join that has not finished: what its guard does next, and what to do; null when none is armed. */
   readonly guard: string | null;
+  /** Only for a host in no cluster. A member has its findings in `cluster`. */
+  readonly findings?: readonly FindingReport[];
   /** null when this host is in no cluster, and where an unfinished join has left no configuration. */
   readonly cluster: {
     readonly name: string;
@@ -68,18 +71,22 @@ export interface StatusReport {
 
 /** Looks at the cluster from this host, all members at once, and gives what came in time. Changes nothing. */
 export async function readStatus(here: Host, withinMs: number): Promise<StatusReport> {
-  const [guard = null, seen] = await Promise.all([
+  const [guard = null, local, seen] = await Promise.all([
     guardWords(here),
+    readLocalStateFindings(here),
     lookAtCluster(here, { gate: closedGate, journal: noJournal, withinMs }),
   ]);
   const own = seen?.facts.members.find((member) => member.here);
-  if (!seen || !own) return { ...(await readAlone(here, guard !== null)), guard, cluster: null };
+  if (!seen || !own) {
+    const alone = await readAlone(here, guard !== null || local.length > 0);
+    return { ...alone, guard, findings: local.map(reportOf), cluster: null };
+  }
   return {
     node: own.name,
     pve: own.packages.get("pve-manager") ?? "?",
     tailnet: tailnetOf(own.tailnet, lacksTailscale(own) ? "not installed" : "does not answer"),
     guard,
-    cluster: clusterStatus(seen.facts, own),
+    cluster: clusterStatus(seen.facts, own, local),
   };
 }
 
@@ -88,10 +95,10 @@ function lacksTailscale({ packages }: MemberFacts): boolean {
   return packages.size > 0 && !packages.has("tailscale");
 }
 
-/** A host in no cluster. Throws where Proxmox does not run here, unless a join left it so. */
+/** A host in no cluster. Throws where Proxmox does not run here, unless an unfinished run may explain that. */
 async function readAlone(
   here: Host,
-  isJoining: boolean,
+  isUnfinished: boolean,
 ): Promise<Pick<StatusReport, "node" | "pve" | "tailnet">> {
   // Where this is no Proxmox host, that is what to say, and not that its file system is away.
   const [own, tailnet, failure] = await Promise.all([
@@ -99,7 +106,7 @@ async function readAlone(
     readTailnet(here),
     readPlace(here).then(
       () => undefined,
-      (error: unknown) => (isJoining ? undefined : error),
+      (error: unknown) => (isUnfinished ? undefined : error),
     ),
   ]);
   if (failure !== undefined) throw failure;
@@ -112,7 +119,11 @@ function tailnetOf(status: TailnetStatus | undefined, without: string): StatusRe
   return { state: status.state, address: status.self.address ?? null, version: release(status) };
 }
 
-function clusterStatus(facts: ClusterFacts, own: MemberFacts): StatusReport["cluster"] {
+function clusterStatus(
+  facts: ClusterFacts,
+  own: MemberFacts,
+  local: readonly Finding[],
+): StatusReport["cluster"] {
   const votes = votesOf(facts);
   const spareHosts = offOnPurpose(facts);
   const spare = votes && whoMayFail(facts, votes);
@@ -130,7 +141,7 @@ function clusterStatus(facts: ClusterFacts, own: MemberFacts): StatusReport["clu
       online: votes?.presentIds.includes(member.id) ?? null,
       offOnPurpose: spareHosts.includes(member),
     })),
-    findings: diagnose(facts).map(reportOf),
+    findings: diagnose(facts, [...CHECKS, () => local]).map(reportOf),
   };
 }
 

@@ -1,52 +1,14 @@
-import { z } from "zod";
 import { majorityOf } from "../cluster/spare.ts";
-import { type Cluster, type Member, type Place, sameName } from "../cluster/types.ts";
+import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { reasonOf, UserError } from "../errors.ts";
-import type { Host, Reader, Writer } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
+import type { Host } from "../host/host.ts";
 import { presentedHostKey, sshTransport } from "../host/ssh.ts";
 import { parseKnownHost } from "../peers/shell.ts";
+import { type Leaving, readLeaving } from "../proxmox/leave-record.ts";
 import { readLocalNode } from "../proxmox/node.ts";
-import { nodeName, placeJson, readPlace } from "../proxmox/place.ts";
+import { readPlace } from "../proxmox/place.ts";
 import type { ReachMember } from "../steps/names-everywhere.ts";
 import { readRootKeys } from "./forget-node.ts";
-
-/** What is known before anything is changed; kept on the disk while this host leaves, since /etc/pve forgets it. */
-const leavingJson = z.object({
-  node: nodeName,
-  /** Of this host, on link 0. */
-  address: z.string(),
-  /** As it was, with this host. */
-  place: placeJson,
-  /** The numbers of its guests. */
-  guests: z.array(z.string()),
-  /** The sshd keys of the members, by name: after the change nothing else tells them. */
-  hostKeys: z.record(z.string(), z.object({ type: z.string(), key: z.string() })),
-  /** Root keys of the members: what lets them in here. */
-  rootKeys: z.array(z.string()).default([]),
-  /** The folder with the state before, and what is in it. */
-  copies: z.string(),
-  saved: z.array(z.string()),
-  absent: z.array(z.string()),
-});
-
-export type Leaving = Readonly<Omit<z.infer<typeof leavingJson>, "place">> & { readonly place: Place };
-
-const NOTE = "/var/lib/tailmox/leaving.json";
-
-/** What an earlier run began and did not end. */
-export async function readLeaving(reader: Reader): Promise<Leaving | undefined> {
-  const text = await reader.text(NOTE);
-  return text === undefined ? undefined : leavingJson.safeParse(parseJson(text)).data;
-}
-
-export async function noteLeaving(writer: Writer, leaving: Leaving): Promise<void> {
-  await writer.write(NOTE, `${JSON.stringify(leaving, null, 1)}\n`, 0o600);
-}
-
-export async function forgetLeaving(writer: Writer): Promise<void> {
-  await writer.remove(NOTE);
-}
 
 /**
  * This host as a member, else what an earlier run has noted: it has stopped /etc/pve, or replaced it. Throws

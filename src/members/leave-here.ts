@@ -4,10 +4,10 @@ import type { Host, Writer } from "../host/host.ts";
 import { DATABASE } from "../host/pve-database.ts";
 import { orFail, poll } from "../host/run.ts";
 import { PROXMOX_MS } from "../proxmox/ask.ts";
+import type { Leaving } from "../proxmox/leave-record.ts";
 import { forgetCreated, readPlace } from "../proxmox/place.ts";
 import { ringState, untilStandalone } from "../steps/dissolve-cluster.ts";
 import { syncDisk, untilProxmoxAnswers } from "../steps/publish-address.ts";
-import type { Leaving } from "./leave-facts.ts";
 import { makeOwnDatabase, OWN_DATABASE } from "./own-database.ts";
 import { keysOf } from "./own-part.ts";
 

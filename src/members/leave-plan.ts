@@ -7,6 +7,7 @@ import { poll } from "../host/run.ts";
 import { isInstalled, switchOff } from "../monitor/install.ts";
 import { PROXMOX_MS } from "../proxmox/ask.ts";
 import { armHaAgain, HA_NOTE, withHaDisarmed } from "../proxmox/ha.ts";
+import { type Leaving, noteLeaving, readLeaving } from "../proxmox/leave-record.ts";
 import { noteCluster } from "../proxmox/left-cluster.ts";
 import { removeNode } from "../proxmox/pvecm.ts";
 import { writeHosts } from "../steps/hosts-file.ts";
@@ -26,7 +27,7 @@ import {
   whoKnows,
 } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
-import { type Keeper, type Leaving, noteLeaving, reachNoted, readLeaving } from "./leave-facts.ts";
+import { type Keeper, reachNoted } from "./leave-facts.ts";
 import { isStandalone, leaveHere, makeKeys } from "./leave-here.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "./references.ts";
 import { isShared } from "./stranded-guests.ts";

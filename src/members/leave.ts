@@ -3,11 +3,12 @@ import { UserError } from "../errors.ts";
 import { isOpen, nameOf, type Takeover, takeoversWith } from "../health/takeovers.ts";
 import { BACKUPS, type Host } from "../host/host.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
+import { forgetLeaving, type Leaving } from "../proxmox/leave-record.ts";
 import { assertSameMembers } from "../proxmox/place.ts";
 import { applySteps } from "../steps/step.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { isListed } from "./forget-node.ts";
-import { findKeeper, forgetLeaving, type Keeper, type Leaving, readMembership } from "./leave-facts.ts";
+import { findKeeper, type Keeper, readMembership } from "./leave-facts.ts";
 import { isStandalone } from "./leave-here.ts";
 import { planLeaving, sharedStorages } from "./leave-plan.ts";
 

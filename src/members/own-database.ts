@@ -4,8 +4,8 @@ import type { Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { COPY_DATABASE, DATABASE } from "../host/pve-database.ts";
 import { orFail } from "../host/run.ts";
+import type { Leaving } from "../proxmox/leave-record.ts";
 import { readRootKey } from "../steps/let-in.ts";
-import type { Leaving } from "./leave-facts.ts";
 import { ownPart, READ_FILES } from "./own-part.ts";
 
 /** Where the database for the time after is made; a rename puts it in place. */

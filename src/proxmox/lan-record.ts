@@ -3,8 +3,8 @@ import { z } from "zod";
 import { parseCorosyncConf } from "../cluster/corosync-conf.ts";
 import { sameName } from "../cluster/types.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
 import { readAddresses } from "../host/network.ts";
+import { parseState, readState, type StateFile, stateError } from "../host/state-file.ts";
 import { must, replacePveFile } from "./config-files.ts";
 
 /** In /etc/pve, so that any member can go on with a move, or lead back. */
@@ -22,12 +22,23 @@ const recordJson = z.object({
 /** Of a cluster that was made on a LAN, and that tailmox has moved onto the tailnet. */
 export type LanRecord = z.output<typeof recordJson>;
 
-export async function readLanRecord(reader: Pick<Reader, "text">): Promise<LanRecord | undefined> {
-  return parseLanRecord((await reader.text(LAN_RECORD)) ?? "");
+export const LAN_STATE: StateFile<LanRecord> = {
+  path: LAN_RECORD,
+  schema: recordJson,
+  records: "the nodes' LAN addresses, and whether a move between the LAN and the tailnet is unfinished",
+  fix:
+    'rewrite it with an entry for each node: {"moving": null, "members": {"NODE": {"link0": "LAN-ADDRESS", ' +
+    '"published": "LAN-ADDRESS"}}}. If a move was interrupted, write "tailnet" instead of null and run tailmox up',
+};
+
+/** Throws E_STATE_FILE. */
+export function readLanRecord(reader: Pick<Reader, "text">): Promise<LanRecord | undefined> {
+  return readState(reader, LAN_STATE);
 }
 
-export function parseLanRecord(text: string): LanRecord | undefined {
-  return recordJson.safeParse(parseJson(text)).data;
+/** Where the cluster is moving to according to the record's text. It is "unknown" if that text cannot be used. */
+export function movingTo(text: string | undefined): "tailnet" | "lan" | "unknown" | undefined {
+  return stateError(LAN_STATE, text) ? "unknown" : (parseState(LAN_STATE, text)?.moving ?? undefined);
 }
 
 /** undefined removes it. Throws E_PVE_WRITE. */
@@ -38,13 +49,14 @@ export function writeLanRecord(host: Host, record: LanRecord | undefined): Promi
   });
 }
 
-/** Whether this host is a member whose corosync runs over a LAN, is on its way between the two, or neither. */
+/** Whether this host is a member whose corosync runs over a LAN, is on its way between the two, or neither. Throws E_STATE_FILE. */
 export async function readLanState(host: Reader, node: string): Promise<"on lan" | "moving" | undefined> {
   const nodes = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "")?.nodes ?? [];
   const own = nodes.find(({ name }) => sameName(name, node));
   if (!own) return undefined;
   // Without /etc/pve `up` has other things to mend.
-  if ((await readLanRecord(host).catch(() => undefined))?.moving) return "moving";
+  const text = await host.text(LAN_RECORD).catch(() => undefined);
+  if (parseState(LAN_STATE, text)?.moving) return "moving";
   const link0 = own.links.get(0);
   if (link0 === undefined) return undefined;
   const address = await addressOfLink(host, link0);

@@ -1,6 +1,6 @@
 import { z } from "zod";
 import type { Reader, Writer } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
+import { readState, type StateFile } from "../host/state-file.ts";
 import type { PveFiles } from "../merge/merge.ts";
 import { readPve } from "./pve-files.ts";
 
@@ -14,6 +14,15 @@ const noteJson = z.object({
   files: z.array(z.tuple([z.string(), z.string()])),
 });
 
+export const LEFT_CLUSTER_STATE: StateFile<z.output<typeof noteJson>> = {
+  path: NOTE,
+  schema: noteJson,
+  records: "the settings of the cluster that this host has left",
+  fix:
+    `rm ${NOTE}. If this host then joins the same cluster again, it brings back the users, permissions and storages ` +
+    "that were deleted there after it left, so check the join's plan",
+};
+
 /**
  * Before this host leaves: the cluster's settings as they are, without secrets. Whoever joins the same cluster again
  * knows by them what of both is one thing, and what was deleted there since.
@@ -25,9 +34,8 @@ export async function noteCluster(writer: Writer, node: string): Promise<void> {
   await writer.write(NOTE, JSON.stringify({ authority, files }), 0o600);
 }
 
-/** The settings of a member's cluster as they were when this host left it; undefined where it never did. */
+/** The settings of a member's cluster as they were when this host left it; undefined where it never did. Throws E_STATE_FILE. */
 export async function readLeftCluster(host: Reader, member: Reader): Promise<PveFiles | undefined> {
-  const text = await host.text(NOTE);
-  const note = text === undefined ? undefined : noteJson.safeParse(parseJson(text)).data;
+  const note = await readState(host, LEFT_CLUSTER_STATE);
   return note && note.authority === (await member.text(AUTHORITY)) ? new Map(note.files) : undefined;
 }

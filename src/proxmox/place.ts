@@ -6,9 +6,10 @@ import type { Cluster, Member, Place } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { type Reader, TRY_PORTS, type Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
+import { parseState, readState, type StateFile, stateError } from "../host/state-file.ts";
 import { ask } from "./ask.ts";
 import { parseSpareHosts, SPARE_HOSTS_FILE } from "./away-file.ts";
-import { LAN_RECORD, readLanRecord } from "./lan-record.ts";
+import { LAN_RECORD, movingTo } from "./lan-record.ts";
 
 /**
  * Which cluster a host is in, from its own files and corosync, or that it is standalone. Throws E_PVE_DOWN when
@@ -36,7 +37,8 @@ export async function readPlace(reader: Reader, { isMember = false } = {}): Prom
   const { stdout } = early ?? (await readStatus());
   const cluster = await withAway(reader, describeCluster(conf, members, parsePvecmStatus(stdout)));
   const provisional = await isProvisional(reader, cluster);
-  const moving = names.includes(basename(LAN_RECORD)) && (await readLanRecord(reader))?.moving;
+  // An unreadable record counts as an unfinished move, which blocks joins. An error would also block `recover`.
+  const moving = names.includes(basename(LAN_RECORD)) && movingTo(await reader.text(LAN_RECORD));
   return asPlace(reader.name, {
     kind: "member",
     cluster: { ...cluster, provisional, ...(moving && { halfMoved: true }) },
@@ -330,10 +332,20 @@ const createdJson = z.object({
 
 type Created = z.infer<typeof createdJson>;
 
-/** What `tailmox up` noted when it made this host's cluster; undefined when it made none. */
-export async function readCreated(reader: Pick<Reader, "text">): Promise<Created | undefined> {
-  const text = await reader.text(CREATED_FILE);
-  return text === undefined ? undefined : createdJson.safeParse(parseJson(text)).data;
+const CREATED_FILE = "/var/lib/tailmox/created.json";
+
+export const CREATED_STATE: StateFile<Created> = {
+  path: CREATED_FILE,
+  schema: createdJson,
+  records: "that tailmox created this node's cluster, and whether it has begun to dissolve it",
+  fix:
+    `if pvecm status shows the cluster as you expect it, the record is no longer needed: rm ${CREATED_FILE}. ` +
+    `Otherwise first restore the newest dissolve-TIME backup: tailmox help trouble (Copies)`,
+};
+
+/** What `tailmox up` noted when it made this host's cluster; undefined when it made none. Throws E_STATE_FILE. */
+export function readCreated(reader: Pick<Reader, "text">): Promise<Created | undefined> {
+  return readState(reader, CREATED_STATE);
 }
 
 export async function noteCreated(writer: Writer, created: Created): Promise<void> {
@@ -350,11 +362,11 @@ export async function isYoung(
   cluster: string,
   now = Date.now(),
 ): Promise<boolean> {
-  const created = await readCreated(reader);
+  // Only a young cluster may be dissolved, so "no" is the safe answer if the record is unreadable.
+  const text = await reader.text(CREATED_FILE);
+  const created = stateError(CREATED_STATE, text) ? undefined : parseState(CREATED_STATE, text);
   if (created?.cluster !== cluster) return false;
   const ageMs = now - Date.parse(created.at);
   // Clocks of two hosts differ by seconds; one that is minutes ahead is wrong, and proves nothing.
   return ageMs > -60_000 && ageMs < 3_600_000;
 }
-
-const CREATED_FILE = "/var/lib/tailmox/created.json";

@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { parseCorosyncConf } from "../cluster/corosync-conf.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
+import { readState, type StateFile } from "../host/state-file.ts";
 import type { PveChange } from "../merge/merge.ts";
 import { storageOfSecret } from "../merge/storages.ts";
 import { AUTHORITY } from "../proxmox/left-cluster.ts";
@@ -34,17 +34,34 @@ export interface BroughtRecord extends Brought {
   readonly file: string;
 }
 
+/** Throws E_STATE_FILE. */
 export async function readRecord(reader: Reader, file = RECORD): Promise<BroughtRecord | undefined> {
-  const text = await reader.text(file);
-  const record = text === undefined ? undefined : recordJson.safeParse(parseJson(text)).data;
+  const record = await readState(reader, broughtState(file));
   return record && { ...record, file };
 }
 
 /** Of the join that is under way, and of earlier ones into clusters that could not be reached since. */
 export async function readRecords(reader: Reader): Promise<BroughtRecord[]> {
-  const files = (await reader.list(FOLDER)).filter((name) => /^brought-along(-\d+)?\.json$/.test(name));
-  const records = await Promise.all(files.map((name) => readRecord(reader, `${FOLDER}/${name}`)));
+  const records = await Promise.all(
+    (await broughtStates(reader)).map(({ path }) => readRecord(reader, path)),
+  );
   return records.flatMap((record) => record ?? []);
+}
+
+export async function broughtStates(reader: Reader): Promise<StateFile<Brought>[]> {
+  const files = (await reader.list(FOLDER)).filter((name) => /^brought-along(-\d+)?\.json$/.test(name));
+  return files.map((name) => broughtState(`${FOLDER}/${name}`));
+}
+
+function broughtState(path: string): StateFile<Brought> {
+  return {
+    path,
+    schema: recordJson,
+    records: "the guests, settings and secrets that an unfinished join copied from this host into a cluster",
+    fix:
+      "if this host is not a member of that cluster, run tailmox remove with this host's name there, and delete the " +
+      `users and storages that came from here. Then delete the record, which tailmox needs only for that: rm ${path}`,
+  };
 }
 
 export async function writeRecord(host: Host, record: Brought): Promise<void> {

@@ -3,8 +3,8 @@ import { type ConfEdit, parseCorosyncConf } from "../cluster/corosync-conf.ts";
 import { messageOf, UserError } from "../errors.ts";
 import type { TotemSettings } from "../forecast/timers.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
 import { poll } from "../host/run.ts";
+import { readState, type StateFile } from "../host/state-file.ts";
 import { withHaDisarmed } from "../proxmox/ha.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
 import type { ShownStep, StepDisplay } from "../ui.ts";
@@ -236,13 +236,20 @@ async function writeRecord(writer: Writer, record: TuneRecord): Promise<void> {
   });
 }
 
+export const TUNE_STATE: StateFile<TuneRecord> = {
+  path: TUNE_RECORD,
+  schema: recordJson,
+  records: "the corosync timeouts from before the last tailmox tune",
+  fix: `rm ${TUNE_RECORD}. The current timeouts stay, but that change can no longer be undone; tailmox tune --to pve-9 sets Proxmox's defaults`,
+  code: "E_TUNE_NO_RECORD",
+};
+
 /** The last tuning of this cluster. Throws E_TUNE_NO_RECORD. */
 export async function readRecord(reader: Reader): Promise<TuneRecord> {
-  const text = await reader.text(TUNE_RECORD);
-  const parsed = recordJson.safeParse(parseJson(text ?? ""));
-  if (parsed.success) return parsed.data;
+  const record = await readState(reader, TUNE_STATE);
+  if (record) return record;
   throw new UserError("E_TUNE_NO_RECORD", "there is no change of tailmox tune to undo", {
-    likely: text === undefined ? "tailmox tune was never confirmed here" : `${TUNE_RECORD} is damaged`,
+    likely: "tailmox tune was never confirmed here",
     fix: "tailmox tune --to pve-9 sets Proxmox's defaults",
   });
 }

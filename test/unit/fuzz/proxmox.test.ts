@@ -74,7 +74,9 @@ test("Proxmox's files and the words of its tools are read without a fault", asyn
         parsePublishedAddress(text, "pve1");
         daysLeft(text);
         const reader: Pick<Reader, "text"> = { text: async () => text };
-        await readCreated(reader);
+        await readCreated(reader).catch((error: unknown) =>
+          expect(error).toMatchObject({ code: "E_STATE_FILE" }),
+        );
       },
     ),
     RUNS,

@@ -66,10 +66,6 @@ describe("a line that no longer fits its figures", () => {
     const [finding] = diagnose(clusterOf({ pve1: own }), lineChecks);
     expect(finding?.what).toEqual(words === undefined ? undefined : expect.stringContaining(words));
   });
-
-  test("is noticed where the figures are damaged", () => {
-    expect(shared({ pve1: { known: "{" } })[0]?.what).toContain("tailmox-bandwidth.json is damaged");
-  });
 });
 
 describe("a member that does not share its line as the others do", () => {

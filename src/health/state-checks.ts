@@ -1,0 +1,32 @@
+import { ARMED_STATE } from "../guard/state.ts";
+import type { Reader } from "../host/host.ts";
+import { LEAVE_STATE } from "../proxmox/leave-record.ts";
+import { LEFT_CLUSTER_STATE } from "../proxmox/left-cluster.ts";
+import { CREATED_STATE } from "../proxmox/place.ts";
+import { broughtStates } from "../steps/brought-records.ts";
+import type { ClusterFacts } from "./facts.ts";
+import type { Finding } from "./finding.ts";
+import { type UnreadableFile, unreadable } from "./state-files.ts";
+
+/** A file in /etc/pve is the same on all nodes, and is reported once. */
+export function unreadableFiles({ members }: ClusterFacts): Finding[] {
+  const findings = members.flatMap(({ name, unreadableFiles = [] }) =>
+    unreadableFiles.map((file) => findingOf(file, file.path.startsWith("/etc/pve/") ? [] : [name])),
+  );
+  return [...new Map(findings.map((finding) => [finding.what, finding])).values()];
+}
+
+/**
+ * Checks the files that only commands on this node use. They are not among the probes because some contain secrets, and
+ * the monitor passes the answers to probes on to other nodes.
+ */
+export async function readLocalStateFindings(here: Reader): Promise<Finding[]> {
+  const files = [ARMED_STATE, CREATED_STATE, LEAVE_STATE, LEFT_CLUSTER_STATE, ...(await broughtStates(here))];
+  const found = await Promise.all(files.map(async (file) => unreadable(file, await here.text(file.path))));
+  return found.flat().map((file) => findingOf(file, []));
+}
+
+function findingOf({ message, likely, fix }: UnreadableFile, members: readonly string[]): Finding {
+  const why = `${likely.charAt(0).toUpperCase()}${likely.slice(1)}. Commands that need it will fail.`;
+  return { id: "state-file", level: "danger", members, what: message, why, fix };
+}

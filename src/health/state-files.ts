@@ -1,0 +1,32 @@
+import { LINES_STATE } from "../bandwidth/members.ts";
+import type { UserError } from "../errors.ts";
+import { type StateFile, stateError } from "../host/state-file.ts";
+import { LAN_STATE } from "../proxmox/lan-record.ts";
+import { TUNE_STATE } from "../tune/tune.ts";
+import { QUEUE_STATE } from "./first-copies.ts";
+
+/** The state files that every node is asked for, by the name of their probe in facts.ts. */
+const PROBED = { lanRecord: LAN_STATE, lines: LINES_STATE, tuneRecord: TUNE_STATE, firstCopies: QUEUE_STATE };
+
+/** One file that tailmox cannot use. */
+export interface UnreadableFile extends Pick<UserError, "message" | "likely" | "fix"> {
+  readonly path: string;
+}
+
+/** `textOf` returns a probe's answer, or undefined if the file is missing. */
+export function unreadableIn(
+  node: string,
+  textOf: (probe: keyof typeof PROBED) => string | undefined,
+): UnreadableFile[] {
+  const probes = Object.keys(PROBED) as (keyof typeof PROBED)[];
+  return probes.flatMap((probe) => unreadable(PROBED[probe], textOf(probe), node));
+}
+
+export function unreadable(
+  file: StateFile<unknown>,
+  text: string | undefined,
+  node?: string,
+): UnreadableFile[] {
+  const error = stateError(file, text, node);
+  return error ? [{ path: file.path, message: error.message, likely: error.likely, fix: error.fix }] : [];
+}
