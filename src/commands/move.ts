@@ -34,7 +34,8 @@ export const moveCommand = defineCommand({
   },
   help: `Sends what has changed while the guest runs. Then a VM migrates live if the line
 carries its memory within 5 min; other guests restart on HOST. A guest without a
-copy there gets one first. More: tailmox help takeover
+copy there gets one first. A guest that does not start on HOST is moved back.
+After an interruption, run the same command again. More: tailmox help takeover
 
 Examples:
   tailmox move 104 pve1 --dry-run

@@ -7,7 +7,7 @@ import { houseChecks } from "./house.ts";
 import { lineChecks } from "./line-checks.ts";
 import { linkChecks } from "./links.ts";
 import { nameChecks, ownName } from "./names.ts";
-import { unreadableFiles } from "./state-checks.ts";
+import { unfinishedMoves, unreadableFiles } from "./state-checks.ts";
 import { tailnetChecks } from "./tailnet.ts";
 import { takeoverChecks } from "./takeover-checks.ts";
 import { versionChecks } from "./versions.ts";
@@ -28,6 +28,7 @@ export const CHECKS: readonly Check[] = [
   ...takeoverChecks,
   ...dataChecks,
   unreadableFiles,
+  unfinishedMoves,
   ...lineChecks,
   ...versionChecks,
 ];

@@ -18,6 +18,7 @@ import { type FirewallFile, parseFirewall } from "../proxmox/firewall.ts";
 import { HA_NOTE } from "../proxmox/ha.ts";
 import { GUEST_LIST, HA_MEMORY, stuckServices } from "../proxmox/ha-stuck.ts";
 import { LAN_RECORD, movingTo } from "../proxmox/lan-record.ts";
+import { PRINT_MOVE_RECORDS } from "../proxmox/move-record.ts";
 import { type PvecmStatus, parseMembers, parsePvecmStatus } from "../proxmox/place.ts";
 import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "../proxmox/pmxcfs.ts";
 import { parseGuestNumbers } from "../proxmox/pve-files.ts";
@@ -25,6 +26,7 @@ import { daysLeft } from "../proxmox/web-certificate.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailscale/tailnet.ts";
 import { TUNE_RECORD } from "../tune/tune-guard.ts";
 import { type CopyProgress, firstCopies, QUEUE_FILE } from "./first-copies.ts";
+import { movesIn, type UnfinishedMove } from "./moves.ts";
 import {
   type FailedCopy,
   failedCopies,
@@ -110,6 +112,7 @@ export interface MemberFacts {
   readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
   /** Where the cluster is being moved, as far as this member knows. */
   readonly movingTo?: ReturnType<typeof movingTo>;
+  readonly unfinishedMoves?: readonly UnfinishedMove[];
   readonly unreadableFiles?: readonly UnreadableFile[];
   /** TCP ports of the other members as seen from here, by node id; only after a thorough look. */
   readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
@@ -244,6 +247,7 @@ const PROBES = {
   spareHosts: file(SPARE_HOSTS_FILE),
   house: file(HOUSE_FILE),
   lanRecord: file(LAN_RECORD),
+  moves: { argv: PRINT_MOVE_RECORDS, seconds: 5 },
   tuneRecord: file(TUNE_RECORD),
   guestList: file(GUEST_LIST),
   firewall: file("/etc/pve/firewall/cluster.fw"),
@@ -312,6 +316,7 @@ export function factsOf(
   const hosts = text("hosts");
   const upMs = readUpMs(text("uptime"), text("init"));
   const homes = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
+  const moves = movesIn(text("moves") ?? "", homes ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = text("shaping");
   const addresses = parseAddresses(text("addresses") ?? "");
   return {
@@ -361,7 +366,8 @@ export function factsOf(
       noted: text("house") ?? "",
     },
     movingTo: movingTo(text("lanRecord")),
-    unreadableFiles: unreadableIn(member.name, text),
+    unfinishedMoves: moves.unfinished,
+    unreadableFiles: [...unreadableIn(member.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
     firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),

@@ -2,6 +2,7 @@ import { ARMED_STATE } from "../guard/state.ts";
 import type { Reader } from "../host/host.ts";
 import { LEAVE_STATE } from "../proxmox/leave-record.ts";
 import { LEFT_CLUSTER_STATE } from "../proxmox/left-cluster.ts";
+import { moveState } from "../proxmox/move-record.ts";
 import { CREATED_STATE } from "../proxmox/place.ts";
 import { broughtStates } from "../steps/brought-records.ts";
 import type { ClusterFacts } from "./facts.ts";
@@ -29,4 +30,17 @@ export async function readLocalStateFindings(here: Reader): Promise<Finding[]> {
 function findingOf({ message, likely, fix }: UnreadableFile, members: readonly string[]): Finding {
   const why = `${likely.charAt(0).toUpperCase()}${likely.slice(1)}. Commands that need it will fail.`;
   return { id: "state-file", level: "danger", members, what: message, why, fix };
+}
+
+/** A move that is still running looks the same, so this is only advice during the first hour. */
+export function unfinishedMoves({ members }: ClusterFacts): Finding[] {
+  const moves = members.find(({ here }) => here)?.unfinishedMoves ?? [];
+  return moves.map(({ guest, node, target, ageMs }) => ({
+    id: "move-unfinished",
+    level: ageMs < 3_600_000 ? "advice" : "danger",
+    members: [node],
+    what: `the move of guest ${guest} to ${target} has not finished, and the guest may be off`,
+    why: "It was running before the move, and tailmox has not seen it running since.",
+    fix: `unless the move is still in progress: tailmox move ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: rm ${moveState(guest).path}`,
+  }));
 }

@@ -91,6 +91,7 @@ const BONDS = [
   /^ha\//,
   /^replication\.cfg$/,
   /^tailmox-(?:tune\.json|takeovers\.json|ha-disarmed)$/,
+  /^tailmox-moves\//,
   /^priv\/lock\//,
   /^priv\/known_hosts$/,
   /^nodes\/[^/]+\/lrm_status/,

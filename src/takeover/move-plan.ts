@@ -10,6 +10,7 @@ import { sendingMs } from "../health/first-copies.ts";
 import { isOpen, nameOf, targetOf } from "../health/takeovers.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { isShared } from "../members/stranded-guests.ts";
+import { type MoveRecord, readMoveRecords } from "../proxmox/move-record.ts";
 import { byBootOrder, type GuestSetup, isRunning, isSet, readSetup } from "./guest.ts";
 import { type Left, obstacle, type Room, readRoom } from "./places.ts";
 import { jobsOf, readRecords } from "./records.ts";
@@ -26,6 +27,7 @@ export interface MoveRequest {
 
 export interface Move {
   readonly guest: GuestSetup;
+  /** For a guest that is on the target already: where it may return to, or the target itself if nowhere. */
   readonly source: Host;
   readonly target: Host;
   readonly way: "off" | "live" | "restart";
@@ -33,9 +35,14 @@ export interface Move {
   readonly words: string;
   /** What has to be sent first; undefined where it has no disk of its host's own. */
   readonly firstCopies: readonly Planned[] | undefined;
+  /** Left by an earlier move that did not see the guest running again. It must run in the end, even if it is off now. */
+  readonly unfinished?: MoveRecord | undefined;
 }
 
-/** Changes nothing. Throws E_MOVE and the E_COPY_ errors; with "all" such guests are left. */
+/**
+ * Changes nothing. Includes a guest that is on the target already if its move is unfinished. Throws E_MOVE and the
+ * E_COPY_ errors; with "all" such guests are left.
+ */
 export async function findMoves(
   cluster: ClusterFiles,
   request: MoveRequest,
@@ -45,8 +52,15 @@ export async function findMoves(
   const named = await Promise.all(
     [...new Set(guests === "all" ? cluster.homes.keys() : guests)].map((id) => readSetup(cluster, id)),
   );
+  const records = await readMoveRecords(
+    cluster.here,
+    named.map(({ id }) => id),
+  );
   const wanted = named
-    .filter(({ home }) => home !== request.target && home === (from ?? home))
+    .filter(({ id, home }) => {
+      const origin = home === request.target ? records.get(id)?.from : home;
+      return origin !== undefined && origin === (from ?? origin);
+    })
     .filter((guest) => guests !== "all" || !isSet(guest, "template"))
     .sort(byBootOrder);
   const target = await reach(cluster, request.target);
@@ -54,11 +68,16 @@ export async function findMoves(
   const moves: Move[] = [];
   const left: Left[] = [];
   for (const guest of wanted) {
+    const unfinished = records.get(guest.id);
     try {
-      const move = await findMove(cluster, guest, target, room, request);
+      const move =
+        unfinished && guest.home === target.name
+          ? await findRestart(cluster, guest, target, unfinished)
+          : await findMove(cluster, guest, target, room, request, unfinished);
       if (move.way !== "off") room.freeBytes -= guest.memoryBytes;
       moves.push(move);
-    } catch (error) {
+    } catch (cause) {
+      const error = unfinished && cause instanceof UserError ? mayBeOff(guest, cause) : cause;
       if (guests !== "all" || !(error instanceof UserError) || error.code === "E_BANDWIDTH_UNKNOWN")
         throw error;
       left.push({ guest, why: error.code === "E_MOVE" ? error.likely : error.message });
@@ -67,14 +86,38 @@ export async function findMoves(
   return { moves, left };
 }
 
+function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix }: UserError): UserError {
+  const off = `An unfinished move may have left it off. To start it where it is: tailmox move ${id} ${home}`;
+  return new UserError(code, message, { likely: `${likely}. ${off}`, fix });
+}
+
+/** Time has passed since the guest left its old node, so the way back must pass the checks of any other move. */
+async function findRestart(
+  cluster: ClusterFiles,
+  guest: GuestSetup,
+  target: Host,
+  unfinished: MoveRecord,
+): Promise<Move> {
+  const findWayBack = async () => {
+    const old = await reach(cluster, unfinished.from);
+    const options = { limitMbit: undefined, restart: true, overcommit: true };
+    const back = await findMove(cluster, guest, old, await readRoom(old, [guest]), options, unfinished);
+    return back.firstCopies?.length ? target : old;
+  };
+  const source = unfinished.from === target.name ? target : await findWayBack().catch(() => target);
+  const back = source === target ? "" : `; if it does not start, move it back to ${source.name}`;
+  const words = `start it if it is off, since it ran before an unfinished move${back}`;
+  return { guest, source, target, way: "restart", words, firstCopies: undefined, unfinished };
+}
+
 async function findMove(
   cluster: ClusterFiles,
   guest: GuestSetup,
   target: Host,
   room: Room,
-  request: MoveRequest,
+  { limitMbit, restart, overcommit }: Pick<MoveRequest, "limitMbit" | "restart" | "overcommit">,
+  unfinished: MoveRecord | undefined,
 ): Promise<Move> {
-  const { limitMbit, restart, overcommit } = request;
   await assertMayMove(cluster, guest, target.name);
   const source = await reach(cluster, guest.home);
   const [runs, lines, from, to] = await Promise.all([
@@ -83,7 +126,8 @@ async function findMove(
     readMachine(source),
     readMachine(target),
   ]);
-  const why = obstacle(guest, overcommit || !runs ? { ...room, freeBytes: guest.memoryBytes } : room);
+  const staysOff = !runs && !unfinished;
+  const why = obstacle(guest, overcommit || staysOff ? { ...room, freeBytes: guest.memoryBytes } : room);
   if (why !== undefined) throw refusal(guest, why, `mend that on ${target.name}, or change the guest`);
   const needsCopy = guest.disks.some(({ isShared }) => !isShared);
   const found = needsCopy
@@ -118,9 +162,16 @@ async function findMove(
   }, 0);
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
-  const move = { guest, source, target, firstCopies: found?.planned };
-  if (!runs) return { ...move, way: "off", words: `${first}move it; it stays off` };
-  const notLive = restart ? "you asked for that" : whyNotLive(guest, mbit, from, to);
+  const move = { guest, source, target, firstCopies: found?.planned, unfinished };
+  if (staysOff) return { ...move, way: "off", words: `${first}move it; it stays off` };
+  if (!runs)
+    return {
+      ...move,
+      way: "restart",
+      words: `${first}move and start it, since it ran before an unfinished move`,
+    };
+  const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
+  const notLive = restart ? "you asked for that" : (pending ?? whyNotLive(guest, mbit, from, to));
   if (notLive === undefined)
     return { ...move, way: "live", words: `${first}migrate it live: away for a few seconds` };
   return {

@@ -1,23 +1,26 @@
-import { isSame, jobOf, readClusterFiles, readCopyFacts } from "../copies/facts.ts";
-import { runJob } from "../copies/hand-over.ts";
+/**
+ * Carries out the moves that move-plan.ts has chosen. A guest that was running must end up running: on the target if
+ * possible, otherwise on its old node. It is recorded as running before anything stops it, and that record is removed
+ * only when it is seen running again, so a later run finishes what a failed or killed one began.
+ */
+import { isSame } from "../copies/facts.ts";
 import { type Planned, planCopies } from "../copies/plan.ts";
 import { readQueue } from "../copies/queue.ts";
-import { UserError } from "../errors.ts";
+import { reasonOf, UserError } from "../errors.ts";
 import { size, timeSpan } from "../format.ts";
 import { sendingMs } from "../health/first-copies.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import { readHaStatus } from "../proxmox/ha-status.ts";
-import { syncDisk } from "../steps/publish-address.ts";
+import { moveState, removeMoveRecord, writeMoveRecord } from "../proxmox/move-record.ts";
 import type { Plan, Step } from "../steps/step.ts";
-import { handTo, hasArrived, isRunning, order } from "./guest.ts";
-import { isLinkedClone, type Move, type MoveRequest } from "./move-plan.ts";
-import { turnJobs } from "./records.ts";
+import { isRunning } from "./guest.ts";
+import { moveByHa } from "./move-ha.ts";
+import { catchUp, migrateOffline, moveDirectly, type Outcome } from "./move-migrate.ts";
+import type { Move, MoveRequest } from "./move-plan.ts";
 
 /** Nobody wants a guest to restart at some hour days later. */
 const LONGEST_WAIT_MS = 15 * 60_000;
-const MIGRATION_MS = 12 * 3_600_000;
 
 /** `later` are those that only get their first copy now. */
 export async function planMoves(
@@ -38,6 +41,9 @@ export async function planMoves(
       ...later.map(
         ({ guest }) => `${guest.title} only gets its copy now. When that is whole, run this again.`,
       ),
+      ...now
+        .filter(mayBeForcedOff)
+        .map(({ guest }) => `HA powers ${guest.title} off if its shutdown takes longer than 60 s.`),
       ...(now.some(({ firstCopies }) => firstCopies)
         ? ["The old disks stay as copies, which replication keeps up to date."]
         : []),
@@ -47,38 +53,41 @@ export async function planMoves(
   };
 }
 
+/** Source: docs/facts/proxmox.md#shutting-down-and-migrating-a-guest. */
+function mayBeForcedOff({ guest, target, way }: Move): boolean {
+  return guest.ha !== undefined && guest.tool === "qm" && way === "restart" && guest.home !== target.name;
+}
+
 function moveStep(move: Move, { limitMbit }: MoveRequest): Step {
-  const { guest, source, target, way, firstCopies } = move;
+  const { guest, source, target, way, firstCopies, unfinished } = move;
   return {
     name: `guest ${guest.id}`,
-    title: `${guest.title} of ${source.name}: ${move.words}`,
+    title: `${guest.title} of ${guest.home}: ${move.words}`,
     usually: "usually 1 min",
     check: async () => false,
     do: async (here, doing) => {
       for (const one of firstCopies ?? []) await untilCopied(one, doing);
-      doing("sending what has changed");
-      if (way !== "off") await catchUp(here, move);
+      if (way === "off") return moveStopped(here, move, doing);
+      const isOnTarget = guest.home === target.name;
+      // For a guest that is off already, a separate sync would only prolong the downtime.
+      if (!isOnTarget && (!unfinished || (await isRunning(source, guest)))) {
+        doing("sending what has changed");
+        await catchUp(here, move);
+      }
       assertNotStopped();
-      doing(way === "restart" ? `restarting it on ${target.name}` : "migrating");
+      if (!isOnTarget) {
+        const record = { from: source.name, to: target.name, way, startedMs: Date.now() };
+        await writeMoveRecord(here, guest.id, { schemaVersion: 1, ...record });
+      }
       const beganMs = performance.now();
-      const limit =
-        limitMbit === undefined ? [] : ["--bwlimit", String(Math.round((limitMbit * 125_000) / 1024))];
-      if (guest.ha !== undefined) await moveByHa(move);
-      else if (way === "live")
-        await order(
-          source,
-          ["qm", "migrate", guest.id, target.name, "--online", "--with-local-disks", ...limit],
-          MIGRATION_MS,
-        );
-      else await moveStopped(here, move);
+      const outcome = await (guest.ha === undefined
+        ? moveDirectly(here, move, limitMbit, doing)
+        : moveByHa(here, move, doing));
       const tookMs = performance.now() - beganMs;
-      if (await isRunning(target, guest))
-        return `runs on ${target.name}${way === "restart" ? `, after ${timeSpan(tookMs)} away` : ""}`;
-      if (way === "off") return `on ${target.name}`;
-      throw failed(
-        `${guest.title} is on ${target.name}, but does not run`,
-        `on ${target.name}: ${guest.tool} start ${guest.id}`,
-      );
+      if (outcome.state === "running") await removeMoveRecord(here, guest.id);
+      if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
+        throw notMoved(move, outcome);
+      return `runs on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} away` : ""}`;
     },
   };
 }
@@ -101,65 +110,42 @@ async function untilCopied(
   });
 }
 
-/** While a long run sends, the guest writes more. */
-async function catchUp(here: Host, { guest, source, target }: Move): Promise<void> {
-  const job = jobOf(await readClusterFiles(here), { guest: guest.id, target: target.name });
-  for (let round = 0; job && round < 3; round++) {
-    const beganMs = performance.now();
-    await runJob(source, job.id);
-    if (performance.now() - beganMs < 60_000) return;
+/** Moves a guest that is meant to stay off. */
+async function moveStopped(here: Host, move: Move, doing: (words: string) => void): Promise<string> {
+  const { guest, target } = move;
+  assertNotStopped();
+  doing("migrating");
+  if (guest.ha === undefined) await migrateOffline(here, move);
+  else {
+    const outcome = await moveByHa(here, move, doing);
+    if (outcome.node !== target.name) throw notMoved(move, outcome);
   }
+  return `on ${target.name}`;
 }
 
-/** Whatever fails, the guest is started again where it is then. It is never switched off by force. */
-async function moveStopped(here: Host, move: Move): Promise<void> {
-  const { guest, source, target, way } = move;
-  const { id, tool } = guest;
-  if (way === "restart") await order(source, [tool, "shutdown", id, "--timeout", "180"]);
-  try {
-    if (isLinkedClone(guest)) await moveLinkedClone(here, move);
-    else await order(source, [tool, "migrate", id, target.name], MIGRATION_MS);
-    await target.change({ what: "sync", undo: "nothing" }, syncDisk);
-  } finally {
-    const home = (await hasArrived(here, id, target.name)) ? target : source;
-    if (way === "restart") await order(home, [tool, "start", id]);
+/** Says first where the guest is and whether it runs, because that is what the reader needs to know. */
+function notMoved({ guest, target, way }: Move, { node, state, failures }: Outcome): UserError {
+  const { id, title } = guest;
+  const likely = failures.map(reasonOf).join("\n") || "the guest's task history says why";
+  const error = (what: string, fix: string) => new UserError("E_GUEST_FAILED", what, { likely, fix });
+  const retry = `correct the cause, then run: tailmox move ${id} ${target.name}`;
+  if (way === "off") return error(`${title} did not move to ${target.name}`, retry);
+  if (state === "running") {
+    return node === target.name
+      ? error(
+          `${title} runs on ${node}, but its migration reported an error`,
+          "check its task history, and run: tailmox doctor",
+        )
+      : error(`${title} did not move to ${target.name}, and runs on ${node}`, retry);
   }
-}
-
-/** What `migrate` does with other guests. */
-async function moveLinkedClone(here: Host, move: Move): Promise<void> {
-  const { guest, source, target } = move;
-  await catchUp(here, move);
-  const cluster = await readClusterFiles(here);
-  const { disks, onSource, lastSync } = await readCopyFacts(cluster, {
-    guest: guest.id,
-    target: target.name,
-  });
-  const hasMore = guest.disks.some(({ dataset = "" }) => (onSource.get(dataset)?.written ?? 0) > 0);
-  if (disks.length > 0 || hasMore || (await isRunning(source, guest)))
-    throw failed(`${guest.title} has changed since its last copy, and stays`, "run the same command again");
-  await handTo(target, guest);
-  await turnJobs(cluster, guest.id, target, source.name, lastSync);
-}
-
-/** HA takes an order within 10 s, and answers only by what it does. */
-async function moveByHa({ guest, source, target, way }: Move): Promise<void> {
-  const sid = `${guest.tool === "qm" ? "vm" : "ct"}:${guest.id}`;
-  await order(source, ["ha-manager", way === "live" ? "migrate" : "relocate", sid, target.name]);
-  let busyMs = performance.now();
-  const hasMoved = await poll(MIGRATION_MS, 3_000, async () => {
-    const { node, state = "" } = (await readHaStatus(target)).services.find((one) => one.sid === sid) ?? {};
-    if (["migrate", "relocate"].includes(state)) busyMs = performance.now();
-    else if (node === target.name && (way === "off" || (await isRunning(target, guest)))) return true;
-    return performance.now() - busyMs > 90_000 ? false : undefined;
-  });
-  if (!hasMoved)
-    throw failed(
-      `HA has not brought ${guest.title} to ${target.name}`,
-      "ha-manager status; a rule of HA may keep it",
+  if (state === "unknown") {
+    return error(
+      `${title} is on ${node} and may be off`,
+      `when ${node} answers again, run: tailmox move ${id} ${node}. If ${node} has failed: tailmox takeover ${node}`,
     );
-}
-
-function failed(what: string, fix: string): UserError {
-  return new UserError("E_GUEST_FAILED", what, { likely: "the guest's task history says why", fix });
+  }
+  return error(
+    `${title} is OFF on ${node}, and could not be started`,
+    `${retry}. If it should stay off, delete the record that it was running: rm ${moveState(id).path}`,
+  );
 }
