@@ -2,6 +2,7 @@ import type { IsSure } from "./age.ts";
 import { configurationChecks, givenUp } from "./configuration.ts";
 import { dataChecks, lostLogs } from "./data.ts";
 import type { ClusterFacts } from "./facts.ts";
+import { haWithoutSpareVote } from "./fencing.ts";
 import type { Check, Finding } from "./finding.ts";
 import { houseChecks } from "./house.ts";
 import { lineChecks } from "./line-checks.ts";
@@ -21,6 +22,7 @@ export const CHECKS: readonly Check[] = [
   ...configurationChecks,
   ...writtenConfChecks,
   ...voteChecks,
+  haWithoutSpareVote,
   ...houseChecks,
   ...nameChecks,
   ...linkChecks,

@@ -1,6 +1,13 @@
 import { isIP } from "node:net";
 import { parseCorosyncConf, parseSections } from "../cluster/corosync-conf.ts";
 import type { Addresses } from "../cluster/corosync-links.ts";
+import {
+  FENCING_REASON,
+  fencingDanger,
+  HA_RESOURCES,
+  hasHaResources,
+  WITHOUT_HA,
+} from "../cluster/fencing.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import type { Gate, Host } from "../host/host.ts";
@@ -39,6 +46,14 @@ export async function readMovable(here: Host, isMoving: boolean): Promise<Cluste
   const objection = objectionTo((await here.text(MASTER_CONF)) ?? "", isMoving);
   if (objection === undefined) return cluster;
   const [what, fix] = objection;
+  const danger =
+    cluster.qdevice && hasHaResources(await here.text(HA_RESOURCES)) && fencingDanger(cluster.members);
+  if (danger) {
+    throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
+      likely: `the QDevice must be removed for the move. But HA is in use, and without the QDevice ${danger}. ${FENCING_REASON}`,
+      fix: `first ${WITHOUT_HA}, and wait 15 min for the watchdogs to stop. Then: ${fix}; and add the guests to HA again`,
+    });
+  }
   throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
     likely: "tailmox moves clusters with one link, as Proxmox makes them",
     fix,

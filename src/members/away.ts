@@ -1,4 +1,5 @@
 import { catchUpFix, STAYS_BEHIND } from "../cluster/away.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../cluster/fencing.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { closedGate, type Host } from "../host/host.ts";
@@ -64,6 +65,7 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
     online: seat.online && !after.some(({ name }) => name === seat.name),
   }));
   const { present, quorum } = votesOfSeats(seats);
+  const usesHa = !undo && hasHaResources(await here.text(HA_RESOURCES));
   const title = undo
     ? `${names} ${named.length === 1 ? "is" : "are"} missed again when off`
     : `${names} may be off: no alert, and nothing to fix`;
@@ -72,7 +74,10 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
     title: `Plan for "${cluster.name}"`,
     steps: [{ title }],
     forecast: after.length === 0 ? undefined : `Votes with all of them off: ${seatWords(seats)}.`,
-    losses: present < quorum ? ["The cluster is read-only then, and that is told."] : [],
+    losses:
+      present < quorum
+        ? ["The cluster is read-only then, and that is told.", ...(usesHa ? [FENCED] : [])]
+        : fencingWarnings(usesHa, seats),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   const back = `tailmox ${undo ? "away" : "back"} ${named.map(({ name }) => name).join(" ")}`;
@@ -82,6 +87,8 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   });
   return { outcome: "changed", ...result };
 }
+
+const FENCED = "!! HA is in use: about a minute later it reboots the remaining nodes that run HA resources.";
 
 /** Whether it fetches the newest corosync.conf when it boots; undefined where it cannot be asked. */
 async function lookAtBoot(

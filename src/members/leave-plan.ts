@@ -1,3 +1,4 @@
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../cluster/fencing.ts";
 import { readBlock } from "../cluster/hosts-file.ts";
 import { listOf, parseSections, setting } from "../cluster/section-file.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
@@ -62,6 +63,7 @@ export async function planLeaving(
       })
     : { before: [], after: [] };
   const isForgotten = keeper !== undefined || cluster.members.length === 1 || isLeft;
+  const usesHa = hasHaResources(await keeper?.host.text(HA_RESOURCES), gone);
   const owned = guests.length === 0 ? "" : `; its guests ${guests.join(", ")} run on`;
   return {
     command: "leave",
@@ -89,6 +91,7 @@ export async function planLeaving(
         : [
             `The members still list ${node}: run tailmox remove ${node} on one of them. Its guests must not run there.`,
           ]),
+      ...fencingWarnings(usesHa, staying),
     ],
   };
 }

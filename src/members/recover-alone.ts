@@ -1,4 +1,5 @@
 import { parseCorosyncConf } from "../cluster/corosync-conf.ts";
+import { fencingDanger } from "../cluster/fencing.ts";
 import { UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
 import type { ClusterFacts, MemberFacts } from "../health/facts.ts";
@@ -93,6 +94,7 @@ export async function assertOff(
 export function planAlone(side: Side, missing: readonly Absence[], copies: string): Plan {
   const names = missing.map(({ name }) => name).join(" and ");
   const usesHa = speaker(side).facts.usesHa;
+  const danger = fencingDanger(side.names.map((name) => ({ name, votes: 1, online: true })));
   return {
     command: "recover",
     title: `Plan: ${sideName(side)} goes on without ${names}`,
@@ -101,6 +103,7 @@ export function planAlone(side: Side, missing: readonly Absence[], copies: strin
       `${names} must be off, and not only cut off: guests could run twice.`,
       ...houseWords(missing),
       ...(usesHa ? [`HA starts the guests of ${names} that it looks after here, after some 3 min.`] : []),
+      ...(usesHa && danger ? [`!! HA is in use, and until ${names} is back, ${danger}.`] : []),
     ],
   };
 }

@@ -1,4 +1,5 @@
 import { awayWords, STAYS_BEHIND } from "../cluster/away.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../cluster/fencing.ts";
 import { readBlock } from "../cluster/hosts-file.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import type { ControlPlane, Device } from "../control/server.ts";
@@ -84,7 +85,9 @@ export async function removeMember(
     device: facts.device?.name ?? null,
   };
   const away = awayWords(facts.listed ? staying.filter((member) => member.away?.catchesUp) : []);
-  if (!(await agreed({ ...plan, losses: [...plan.losses, ...unsaved, ...away] }, options, ui)))
+  const usesHa = hasHaResources(await here.text(HA_RESOURCES), facts.parting.outOfHa);
+  const fencing = fencingWarnings(usesHa, seatsWithout(cluster, facts.listed));
+  if (!(await agreed({ ...plan, losses: [...plan.losses, ...unsaved, ...away, ...fencing] }, options, ui)))
     return { outcome: "dry run", ...result };
   const keeper = await keeperOf(staying, facts.reach);
   const holder = { name: own.name, address: own.link0, work: `is removing ${node}` };

@@ -1,5 +1,6 @@
 import { isIPv4 } from "node:net";
 import { voteHost, withVote } from "../cluster/corosync-conf.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../cluster/fencing.ts";
 import { majorityOf, mayFailWords, spareOf } from "../cluster/spare.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
@@ -132,7 +133,7 @@ export async function removeVoteHere(here: Host, options: VoteOptions, ui: VoteU
     title: `Plan to remove the third vote from "${cluster.name}"`,
     steps: [copyState(copies), removeVote(members)],
     forecast: `Votes then: ${seatWords(seats)}.`,
-    losses: [],
+    losses: fencingWarnings(address !== undefined && hasHaResources(await here.text(HA_RESOURCES)), seats),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result, sides: [] };
   await underLock(here, { ...known, members }, plan.steps, ui);

@@ -25,7 +25,14 @@ import { planGuests } from "./guests.ts";
 import { joinLockOn, NO_LOCK } from "./join-lock.ts";
 import { contactOf, shellOn, shellsBeside } from "./peers.ts";
 import { forecastWords, type JoinPreview } from "./ring.ts";
-import { aloneRisk, firewallRisk, hasHostsTemplate, lossesOf, storageRisks } from "./warnings.ts";
+import {
+  aloneRisk,
+  firewallRisk,
+  hasHostsTemplate,
+  joinFencingWarnings,
+  lossesOf,
+  storageRisks,
+} from "./warnings.ts";
 import type { WebPlan } from "./web.ts";
 
 interface Found {
@@ -108,6 +115,13 @@ async function planMembership(
       ...(await lossesOf(host, decision, brings?.merge, bringsWords(need))),
       ...awayWords(awayIn({ members })),
       ...owed,
+      ...(decision.kind === "join"
+        ? await joinFencingWarnings(
+            contactOf(decision.through, known).contact.shell,
+            decision.cluster,
+            self.name,
+          )
+        : []),
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
       ...(move ? oldDevice(self) : []),
     ],

@@ -1,7 +1,8 @@
 import { isIPv4 } from "node:net";
 import type { Decision } from "../cluster/decide.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../cluster/fencing.ts";
 import type { HostsEntry } from "../cluster/hosts-file.ts";
-import type { Peer } from "../cluster/types.ts";
+import { type Cluster, type Peer, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { missingKeys } from "../guard/join-guard.ts";
 import { readHostsManager } from "../host/cloud-init.ts";
@@ -33,6 +34,17 @@ export async function lossesOf(
     ...login,
     MEMBERSHIP,
   ];
+}
+
+/** A single node with HA is safe, because it always has quorum. A second node ends that. */
+export async function joinFencingWarnings(
+  member: Reader | undefined,
+  { members }: Cluster,
+  joiner: string,
+): Promise<string[]> {
+  const usesHa = hasHaResources(await member?.text(HA_RESOURCES));
+  const others = members.filter(({ name }) => !sameName(name, joiner));
+  return fencingWarnings(usesHa, [...others, { name: joiner, votes: 1, online: true }]);
 }
 
 function mergeWords({ comes, renamed, holds, left }: Merge, guests: string | undefined): string[] {

@@ -13,6 +13,8 @@ export type UpgradeUi = Ui & { readonly gate: Gate };
 
 /** What a restart does not make worse; some of it a restart causes, or an update mends. */
 const BEARABLE = [
+  // quorumRisk judges this for each node that is restarted.
+  "ha-no-spare-vote",
   ...["lossy", "restless", "repeated", "old-tailscale", "key-expires", "certificate", "same-name"],
   ...["replication-late", "first-copy", "migration-address", "ha-timers"],
 ];
