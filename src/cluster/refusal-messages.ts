@@ -152,7 +152,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
     case "ceph":
       return new UserError("E_CEPH", "this host has a Ceph configuration, which a join would replace", {
         likely: `/etc/pve/ceph.conf would be that of ${describe(refusal.cluster)}`,
-        fix: "if Ceph is not used here any more: pveceph purge; then run tailmox up again",
+        fix: "if Ceph is not used here any more, permanently delete its data and configuration on this host: pveceph purge; then run tailmox up again",
       });
     case "name taken":
       return nameTaken(refusal);
@@ -168,7 +168,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
         `members of "${refusal.cluster.name}" are missing: ${missing(refusal.cluster)}`,
         {
           likely: "a host is off, or the others cannot reach it",
-          fix: "bring it back; or on a member: tailmox away NAME if it may be off, tailmox remove NAME if it is dead",
+          fix: "bring it back; or on a member: tailmox away NAME if it may be off, tailmox remove NAME if it is dead (its guests without a replica are lost)",
         },
       );
     case "link0 elsewhere":
@@ -226,7 +226,7 @@ function nameTaken({ cluster, listed }: Extract<JoinRefusal, { why: "name taken"
     {
       likely: "this host was installed anew, with the same name",
       fix:
-        `1. on ${keeper}: tailmox remove ${name} (guests that were replicated move to other members); ` +
+        `1. on ${keeper}: tailmox remove ${name} (guests that were replicated move to other members, and the rest are lost); ` +
         `2. here again: tailmox up. If the old ${name} is another host that is only off: rename this one instead`,
     },
   );

@@ -70,7 +70,8 @@ Examples:
   tailmox copy --all pve2 --only 23:00-07:00
   tailmox copy 104 pve2 --by-disk /mnt/usb
   tailmox copy --from-disk /mnt/usb
-  tailmox copy --stop 104 pve2`,
+  tailmox copy --stop 104 pve2
+      deletes the replica on pve2, unless you add --keep`,
   async run(flags, args) {
     const mode = modeOf(flags, args);
     assertRoot();

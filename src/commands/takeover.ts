@@ -180,7 +180,7 @@ async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): P
     "",
     ...shownLines(volumes).map(plain),
     "",
-    `Copy what you need; then: tailmox takeover --kept ${word} --delete`,
+    `Copy what you need. To delete it permanently: tailmox takeover --kept ${word} --delete`,
   ];
   return { outcome, result: { outcome, name: nameOf(takeover), volumes }, lines: flags.delete ? [] : lines };
 }

@@ -67,7 +67,7 @@ export function statusLines({ node, vms, copies }: TestbedStatus): string[] {
     ...vms.flatMap(oddities),
     ...copies.map(({ vmid, name }) => `VM ${vmid} "${name}" bears a copy of a mark: never touched`),
     vms.every(({ stage }) => stage === "ready")
-      ? "Next: tailmox testbed revert, or try"
+      ? "Next: tailmox testbed try. To discard all changes: tailmox testbed revert"
       : "Next: tailmox testbed create, with the same flags",
   ];
 }

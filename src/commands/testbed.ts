@@ -150,7 +150,7 @@ function closing({ outcome, nodes, snapshot }: CreateResult): string[] {
     "",
     outcome === "nothing to do"
       ? `Nothing to do: all ${nodes.length} VMs are there.`
-      : `${nodes.length} VMs are ready; tailmox testbed revert takes them back to "${snapshot}".`,
+      : `${nodes.length} VMs are ready; tailmox testbed revert discards all changes after "${snapshot}".`,
     ...alignColumns(rows),
     "Next: tailmox testbed try --auth-key-file FILE",
   ];
@@ -341,7 +341,7 @@ Examples:
   },
 });
 
-const NEXT = ["", "Next: tailmox testbed ssh NODE; tailmox testbed revert"];
+const NEXT = ["", "Next: tailmox testbed ssh NODE. To discard all changes: tailmox testbed revert"];
 
 /** JSON or Markdown, by its name. */
 async function keep(file: string, report: TrialReport, text: string): Promise<void> {

@@ -170,8 +170,9 @@ async function readStep(here: Host, { facts, copy }: Planned, disk: string): Pro
       const read = counter("read in", streams, doing);
       for (const stream of streams) {
         const parts = paced(readParts(folderOf(disk, copy, stream), damaged), undefined, read);
-        await here.change({ what: `receive ${stream.words.at(-1)}`, undo: "tailmox copy --stop" }, () =>
-          feed({ host: here.name, argv: receiver(stream.dataset) }, parts),
+        await here.change(
+          { what: `receive ${stream.words.at(-1)}`, undo: "tailmox copy --stop (deletes the replica)" },
+          () => feed({ host: here.name, argv: receiver(stream.dataset) }, parts),
         );
       }
       await enqueue(facts.source, [{ ...copy, stage: "queued", leftBytes: Math.min(rest, copy.totalBytes) }]);

@@ -19,8 +19,9 @@ export async function readQueue(host: Reader): Promise<FirstCopy[]> {
 /** For the service; all others use `editQueue`. */
 export async function writeQueue(host: Host, copies: FirstCopy[]): Promise<void> {
   const queue: Queue = { schemaVersion: 1, writtenMs: Date.now(), copies };
-  await host.change({ what: `write ${QUEUE_FILE}`, undo: "tailmox copy --stop" }, (writer) =>
-    writer.write(QUEUE_FILE, `${JSON.stringify(queue)}\n`, 0o600),
+  await host.change(
+    { what: `write ${QUEUE_FILE}`, undo: "tailmox copy --stop (deletes the replica)" },
+    (writer) => writer.write(QUEUE_FILE, `${JSON.stringify(queue)}\n`, 0o600),
   );
 }
 

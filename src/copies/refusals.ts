@@ -23,7 +23,7 @@ export function assertOnlyCopies(facts: CopyFacts, copy: FirstCopy): void {
     const common = commonSnapshot(there, here);
     const orRollBack =
       common && there.written > 0 && basename(dataset).startsWith("subvol-")
-        ? `; if it was only mounted or read there (${size(there.written)} differ): zfs rollback ${dataset}@${common.name}`
+        ? `; if it was only mounted or read there, permanently discard the ${size(there.written)} that changed on ${target.name}, by running there: zfs rollback ${dataset}@${common.name}`
         : "";
     throw new UserError(
       "E_COPY_IN_THE_WAY",

@@ -65,7 +65,7 @@ export async function send(
     const options = isChangedByMount(onSource.get(dataset)) ? ["-o", "canmount=noauto"] : [];
     const receiving = { host: target.name, argv: receiver(dataset, options), piped: target.piped, signal };
     const what = `${there?.token === undefined ? "receive" : "resume"} ${stream.words.at(-1)}`;
-    await target.change({ what, undo: "tailmox copy --stop" }, () =>
+    await target.change({ what, undo: "tailmox copy --stop (deletes the replica)" }, () =>
       feed(receiving, paced(output, copy.limitMbit, count)),
     );
   } catch (error) {

@@ -164,7 +164,7 @@ const SMALL_BYTES = 20e6;
 function guestIsGone(here: Host, { guest, target }: FirstCopy): UserError {
   return new UserError("E_COPY_GUEST", `guest ${guest} is no longer on ${here.name}`, {
     likely: "it was moved or deleted",
-    fix: `tailmox copy --stop ${guest} ${target}`,
+    fix: `tailmox copy --stop ${guest} ${target}, which deletes the replica on ${target} unless you add --keep`,
   });
 }
 

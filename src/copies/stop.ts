@@ -131,7 +131,7 @@ function assertNoClones(
     const isKept = name.includes("/kept-");
     throw new UserError("E_COPY_IN_THE_WAY", `${name} on ${target} needs the copy of guest ${guest}`, {
       likely: isKept ? "it is kept of a takeover" : "it is a linked clone of it",
-      fix: `${isKept ? `tailmox takeover --kept ${guest} --delete` : "stop that copy too"}, or add --keep`,
+      fix: `add --keep; or ${isKept ? `permanently delete those unreplicated changes, which exist nowhere else: tailmox takeover --kept ${guest} --delete` : "stop that copy too, which deletes it"}`,
     });
   }
 }

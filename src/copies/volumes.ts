@@ -71,7 +71,7 @@ function notOnZfs({ id, title }: Pick<Guest, "id" | "title">, slot: string, voli
     likely: "Proxmox keeps copies only of disks on ZFS",
     fix: volid.startsWith("/")
       ? `leave it out: "Skip replication" (replicate=0) in the options of ${slot}`
-      : `make a second disk a ZFS storage, then: ${move} ${id} ${slot} STORAGE --delete 1; or ${BACK_UP}`,
+      : `make a second disk a ZFS storage, then: ${move} ${id} ${slot} STORAGE --delete 1, which deletes the old volume after copying it; or ${BACK_UP}`,
   });
 }
 

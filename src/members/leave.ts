@@ -106,7 +106,7 @@ async function keeperFor(
     const names = away.map(({ name }) => name).join(", ");
     throw new UserError("E_RISK", `${names} is away, and would not learn that ${leaving.node} has left`, {
       likely: "a member that starts with an old node list can freeze /etc/pve on all members",
-      fix: `start ${names} first; or, if it never comes back: on a member, tailmox remove ${away[0]?.name}`,
+      fix: `start ${names} first; or, if it never comes back: on a member, tailmox remove ${away[0]?.name} (its guests without a replica are lost)`,
     });
   }
   return found;
@@ -132,7 +132,7 @@ function hasTakeover(takeover: Takeover): UserError {
     likely: `leaving deletes copies, and with them what it last wrote on ${takeover.lost}`,
     fix: isOpen(takeover)
       ? "wait until tailmox takeover says that it is kept"
-      : `once you have what you need: tailmox takeover --kept ${nameOf(takeover)} --delete`,
+      : `copy what you need from the unreplicated changes, then delete them permanently: tailmox takeover --kept ${nameOf(takeover)} --delete`,
   });
 }
 

@@ -194,7 +194,7 @@ export async function finishBringing(host: Host): Promise<string | undefined> {
   if (missing.length > 0 || trouble.length > 0) {
     throw new UserError("E_GUESTS", `not every guest of ${node} is in the cluster as it was here`, {
       likely: [...missing.map((id) => `${id} is missing`), ...trouble].join("; "),
-      fix: `pvecm status; then run tailmox up again. If you changed or moved them yourself since: rm ${RECORD}`,
+      fix: `pvecm status; then run tailmox up again. If you changed or moved them yourself since, delete the record of what the join copied: rm ${RECORD}`,
     });
   }
   await renameInDefaults(host, storages);

@@ -113,7 +113,7 @@ export function owedWords(record: BroughtRecord): string {
   const change = secrets.length === 0 ? "" : ` Change what is secret in them: ${secrets.join(", ")}.`;
   return (
     `"${record.cluster}" has settings of this host from a join that broke off, and cannot be reached from here.${change} ` +
-    `Then, on a member there: tailmox remove ${record.node}; and here: rm ${besides(record)}`
+    `Then, on a member there: tailmox remove ${record.node}; and here, delete the record of it: rm ${besides(record)}`
   );
 }
 

@@ -23,7 +23,10 @@ export function installTailscale(codename: Codename): Step {
         },
       );
       await host.change(
-        { what: "install the package tailscale", undo: "apt-get purge tailscale tailscale-archive-keyring" },
+        {
+          what: "install the package tailscale",
+          undo: "apt-get purge tailscale tailscale-archive-keyring (deletes this host's tailnet identity)",
+        },
         (writer) => installPackage(writer, doing),
       );
       doing("waiting for tailscaled");

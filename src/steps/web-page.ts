@@ -184,7 +184,10 @@ export function setCertificate({ node, dnsName, address }: SetCertificateSpec): 
     do: async (host, doing) => {
       doing("pvenode cert set");
       await host.change(
-        { what: "pvenode cert set, with Tailscale's certificate", undo: "pvenode cert delete --restart 1" },
+        {
+          what: "pvenode cert set, with Tailscale's certificate",
+          undo: "delete the certificate and its key: pvenode cert delete --restart 1",
+        },
         async (writer) => {
           // Without --force: somebody else's certificate is never replaced, not even one that came just now.
           const argv = [

@@ -149,7 +149,7 @@ async function findMove(
     throw refusal(
       guest,
       `job ${facts.job.id} is disabled`,
-      `if ${target.name} has nothing but a copy: pvesr enable ${facts.job.id}`,
+      `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, with any changes that they have`,
     );
 
   await assertHasOrigins(cluster, guest, room);
@@ -230,7 +230,7 @@ async function assertHasOrigins({ here }: ClusterFiles, guest: GuestSetup, room:
   throw refusal(
     guest,
     `what is kept of its takeover needs a snapshot that ${room.name} lacks`,
-    `once you have what you need of it: tailmox takeover --kept ${nameOf(needy)} --delete`,
+    `copy what you need from the unreplicated changes, then delete them permanently: tailmox takeover --kept ${nameOf(needy)} --delete`,
   );
 }
 

@@ -136,7 +136,7 @@ function createSteps(
     {
       name: "snapshot",
       title: `shut them down, take the snapshot "${options.snapshot}", start them again, and check them`,
-      why: "tailmox testbed revert goes back to it",
+      why: "tailmox testbed revert discards all later changes",
       usually: "usually 1-3 min",
       check: async () => (await at("named")).length === 0,
       do: async () => {
@@ -198,7 +198,7 @@ async function lookInside(
 function notHosts(words: readonly string[]): UserError {
   return new UserError("E_TESTBED_IDENTITY", `the VMs are not separate Proxmox hosts: ${words.join("; ")}`, {
     likely: "the template has a fixed address, is a member of a cluster, or sets its host name at each boot",
-    fix: "make another template: tailmox help testbed-template; then tailmox testbed destroy, and create again",
+    fix: "make another template: tailmox help testbed-template; then delete these VMs with tailmox testbed destroy, and create them again",
   });
 }
 
@@ -210,7 +210,7 @@ export async function trustEachOther(hosts: readonly Host[]): Promise<void> {
     hosts.map((host) => {
       const change = {
         what: `let root of the other test VMs into ${host.name}`,
-        undo: "tailmox testbed revert",
+        undo: "tailmox testbed revert (discards all changes in the test VMs)",
       };
       return host.change(change, async (writer) => {
         for (const key of known) await letIn(writer, key);

@@ -28,7 +28,10 @@ export async function giveIdentity(inside: Host, name: string, rootKey: string):
   const [address] = lanAddresses((await inside.run(["ip", "-json", "address", "show"])).stdout);
   // The copy that is there before /etc/pve is.
   if ((await inside.text("/etc/corosync/corosync.conf")) !== undefined) throw isClustered(name);
-  const change = { what: `make ${name} a separate host`, undo: "tailmox testbed destroy" };
+  const change = {
+    what: `make ${name} a separate host`,
+    undo: "tailmox testbed destroy (deletes the test VMs)",
+  };
   await inside.change(change, async (writer) => {
     await forgetTailnet(writer);
     await newHostKeys(writer);

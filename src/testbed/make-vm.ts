@@ -75,7 +75,7 @@ async function begin(
     vmid,
     words,
     what: `make VM ${vmid}, "${name}"`,
-    undo: `qm destroy ${vmid}`,
+    undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 3_600_000,
     task: source.kind === "image" ? "qmcreate" : "qmclone",
     ...(source.kind !== "image" && { taskOf: source.template }),
@@ -118,7 +118,7 @@ async function fill(
         ...(FILES.includes(storage.type) ? QCOW2 : []),
       ],
       what: `copy ${file} into VM ${vm.vmid}`,
-      undo: `qm destroy ${vm.vmid}`,
+      undo: `delete the VM and its disks: qm destroy ${vm.vmid}`,
       timeoutMs: 3_600_000,
       isDone: async () => (await read()).unused.length > 0,
       onOutput: (text) => {
@@ -144,7 +144,7 @@ async function setVm(
     vmid,
     words: ["set", String(vmid), ...words],
     what: `VM ${vmid}: ${what}`,
-    undo: `qm destroy ${vmid}`,
+    undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 60_000,
     isDone: async () => JSON.stringify(await readVm(host, node, vmid)) !== JSON.stringify(before),
   });

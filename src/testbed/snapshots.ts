@@ -87,7 +87,7 @@ export async function takeSnapshot(
     vmid: vm.vmid,
     words: ["snapshot", String(vm.vmid), name, "--description", description],
     what: `take the snapshot ${name} of VM ${vm.vmid}`,
-    undo: `qm delsnapshot ${vm.vmid} ${name}`,
+    undo: `delete the snapshot: qm delsnapshot ${vm.vmid} ${name}`,
     timeoutMs: 300_000,
     task: "qmsnapshot",
     isDone: async () => (await find())?.unfinished === false,
@@ -128,7 +128,7 @@ function missing(vm: TestVm, name: string, there: readonly Snapshot[]): UserErro
 function unfinished(vm: TestVm, { name }: Snapshot): UserError {
   return new UserError("E_TESTBED_SNAPSHOT", `the snapshot "${name}" of VM ${vm.vmid} is not finished`, {
     likely: "taking or deleting it was interrupted",
-    fix: `qm delsnapshot ${vm.vmid} ${name} --force; then run tailmox testbed create, which takes it again`,
+    fix: `delete the unfinished snapshot: qm delsnapshot ${vm.vmid} ${name} --force; then run tailmox testbed create, which takes it again`,
   });
 }
 
@@ -138,7 +138,7 @@ function inTheWay(vm: TestVm, to: Snapshot, { name }: Snapshot): UserError {
     `VM ${vm.vmid} has a newer snapshot than "${to.name}" that is not part of the testbed: "${name}"`,
     {
       likely: "somebody took it by hand, and ZFS cannot go back past it; nothing was changed",
-      fix: `if you do not need it: qm delsnapshot ${vm.vmid} ${name}`,
+      fix: `if you do not need that snapshot, delete it permanently: qm delsnapshot ${vm.vmid} ${name}`,
     },
   );
 }
@@ -146,6 +146,6 @@ function inTheWay(vm: TestVm, to: Snapshot, { name }: Snapshot): UserError {
 function foreignName(vm: TestVm, name: string): UserError {
   return new UserError("E_TESTBED_SNAPSHOT", `VM ${vm.vmid} already has another snapshot called "${name}"`, {
     likely: "somebody took it by hand",
-    fix: `use another name: --snapshot NAME; or qm delsnapshot ${vm.vmid} ${name}`,
+    fix: `use another name: --snapshot NAME; or delete that snapshot permanently: qm delsnapshot ${vm.vmid} ${name}`,
   });
 }

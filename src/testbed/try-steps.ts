@@ -73,7 +73,7 @@ export function trialSteps(
       ...always,
       name: "staged",
       title: `shut them down, take the snapshot "${STAGED}", start them again`,
-      why: "tailmox testbed revert --snapshot staged goes back to just before the cluster",
+      why: "tailmox testbed revert --snapshot staged discards the cluster and returns to this point",
       usually: "usually 1-2 min",
       do: async () => {
         const now = (await readTestbed(hypervisor.host, hypervisor.node)).vms;
@@ -219,7 +219,10 @@ async function tailmoxIn<T extends z.ZodType>(
   words: readonly [string, ...string[]],
   input?: string,
 ): Promise<z.output<T>> {
-  const change = { what: `tailmox ${words.join(" ")}, on ${guest.vm.name}`, undo: "tailmox testbed revert" };
+  const change = {
+    what: `tailmox ${words.join(" ")}, on ${guest.vm.name}`,
+    undo: "tailmox testbed revert (discards all changes in the test VMs)",
+  };
   const answer = await shell.change(change, (writer) =>
     writer.run([PROGRAM, ...words, "--json"], {
       timeoutMs: 900_000,

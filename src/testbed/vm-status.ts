@@ -98,7 +98,10 @@ async function runIn(hypervisor: TestbedHost, vm: TestVm, argv: Argv, timeoutMs:
   const guest = await tryGuest(hypervisor, vm);
   if (!guest) throw new Error("neither its guest agent nor its ssh answers");
   const inside = (await bySsh(hypervisor, guest)) ?? guest.inside;
-  const change = { what: `run ${argv[0]} in ${vm.name}`, undo: "tailmox testbed revert" };
+  const change = {
+    what: `run ${argv[0]} in ${vm.name}`,
+    undo: "tailmox testbed revert (discards all changes in the test VMs)",
+  };
   const result = await inside.change(change, (writer) => writer.run(argv, { timeoutMs }));
   if (!result.timedOut) return result;
   return {

@@ -93,7 +93,10 @@ export async function updateMark(
   if (now.unmarked) return now;
   const text = withMark(now.config.description, update(now.mark));
   if (sameMark(readMark(text), now.mark)) return now;
-  const change = { what: `write the testbed's mark into VM ${vm.vmid}`, undo: "tailmox testbed destroy" };
+  const change = {
+    what: `write the testbed's mark into VM ${vm.vmid}`,
+    undo: "tailmox testbed destroy (deletes the test VMs)",
+  };
   await host.change(change, (writer) =>
     // qm reads its arguments by the locale: without UTF-8 people's umlauts there become question marks.
     writer.run(["qm", "set", String(vm.vmid), "--description", text], {

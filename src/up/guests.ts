@@ -55,6 +55,6 @@ async function freeNumbers(
   if (reasons.length === 0) return renumberings;
   throw new UserError("E_GUESTS", "not every guest with a number of the cluster can get another one", {
     likely: reasons.join("\n"),
-    fix: "change that (qm shutdown ID), then the same command again; or back it up, remove it, and restore it after the join",
+    fix: "change that (qm shutdown ID), then the same command again; or back it up, verify the backup, remove the guest (which deletes its disks), and restore it after the join",
   });
 }

@@ -75,7 +75,7 @@ function onceClustered(leftovers: readonly string[]): UserError {
     `this host still has files of an earlier cluster: ${leftovers.join(", ")}`,
     {
       likely: "a join failed, or the host was taken out of its cluster and not cleaned up",
-      fix: "remove them: tailmox help trouble (Files of an earlier cluster)",
+      fix: "if this host will never return to that cluster, delete them: tailmox help trouble (Files of an earlier cluster)",
     },
   );
 }

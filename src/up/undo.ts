@@ -216,7 +216,7 @@ const RENEWAL = {
 };
 const SET = {
   name: "certificate",
-  title: "go back to Proxmox's own certificate (pvenode cert delete)",
+  title: "go back to Proxmox's own certificate, and delete Tailscale's (pvenode cert delete)",
   usually: "usually 2 s",
 };
 const KEPT = {

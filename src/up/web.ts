@@ -191,7 +191,7 @@ function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
     return {
       kind: "none",
       why: "pveproxy has another certificate already, which tailmox does not replace",
-      fix: "pvenode cert delete, or use --web serve",
+      fix: "use --web serve; or permanently delete that certificate and its private key: pvenode cert delete",
     };
   }
   if (acme) {

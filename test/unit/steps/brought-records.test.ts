@@ -102,6 +102,6 @@ test("where that cluster cannot be reached the plan names each secret that it ha
   expect(record && owedWords(record)).toBe(
     '"home" has settings of this host from a join that broke off, and cannot be reached from here. Change what is ' +
       'secret in them: API token anna@pve!ci, password or key of the storage "nas". Then, on a member there: tailmox ' +
-      "remove pve3; and here: rm /var/lib/tailmox/brought-along-17.json",
+      "remove pve3; and here, delete the record of it: rm /var/lib/tailmox/brought-along-17.json",
   );
 });
