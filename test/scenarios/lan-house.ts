@@ -15,19 +15,22 @@ export interface House extends Fixture {
   readonly home: readonly string[];
 }
 
-/** These hosts behind one router, and "far" elsewhere; none is logged in to the tailnet. The second has Proxmox VE 8. */
+/**
+ * Boots these hosts behind one router and, unless `far` is false, the host "far" at another site. None is logged in to
+ * the tailnet. The second host has Proxmox VE 8.
+ */
 export async function startHouse(
   name: string,
   home: readonly string[],
-  { tailscale = true } = {},
+  { tailscale = true, far = true } = {},
 ): Promise<House> {
-  const hosts = [...home, "far"].map((host, index) => ({
+  const hosts = (far ? [...home, "far"] : home).map((host, index) => ({
     name: host,
     site: host === "far" ? "rented" : "home",
     release: index === 1 ? "pve8" : "pve9",
     tailscale,
   }));
-  const sites = [{ name: "home", nat: true }, { name: "rented" }];
+  const sites = [{ name: "home", nat: true }, ...(far ? [{ name: "rented" }] : [])];
   const input = { name, summary: name, tailnet: "headscale", sites, hosts, defaultLink: { rttMs: 30 } };
   const scenario = parseScenario(input, name);
   await takeDown(planLab(name, scenario));

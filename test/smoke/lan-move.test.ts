@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
-import { STARTABLE } from "./fixture.ts";
-import { clusterOnLan, type House, startHouse, untilWritable } from "./lan-house.ts";
-import { succeeds } from "./takeovers.ts";
+import { STARTABLE } from "../scenarios/fixture.ts";
+import { clusterOnLan, type House, startHouse, untilWritable } from "../scenarios/lan-house.ts";
+import { succeeds } from "../scenarios/takeovers.ts";
 
 const HOME = ["pve1", "pve2"];
 
@@ -14,7 +14,7 @@ describeLab("a LAN cluster of two, which have never seen Tailscale", () => {
     lab.sh("pve2", "cat /run/qemu-server/100.pid; corosync-quorumtool -s | grep 'Ring ID'");
 
   beforeAll(async () => {
-    lab = await startHouse("proof-lan-pair", HOME, { tailscale: false });
+    lab = await startHouse("smoke-lan-move", HOME, { tailscale: false, far: false });
     await clusterOnLan(lab);
     await lab.sh("pve2", `qm create 100 ${STARTABLE} && qm start 100 && rm /usr/bin/tailmox`);
     before = await unbroken();

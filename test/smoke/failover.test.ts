@@ -1,0 +1,147 @@
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { basename } from "node:path/posix";
+import { z } from "zod";
+import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
+import { bootHost } from "../../lab/machines/boot.ts";
+import { crashHost } from "../../lab/machines/power.ts";
+import scenario from "../../lab/scenarios/vote.ts";
+import { poll } from "../../src/host/run.ts";
+import { describeLab } from "../lab-only.ts";
+import { BOTH, DATA } from "../scenarios/copies.ts";
+import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
+import { until, untilWritable } from "../scenarios/lan-house.ts";
+import {
+  lateSchedule,
+  obeyShutdown,
+  runningOn,
+  SMALL_DISK,
+  succeeds,
+  untilSaved,
+} from "../scenarios/takeovers.ts";
+import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
+import { allowVotes, logInWitness } from "../scenarios/witness.ts";
+
+const DISK = "vm-100-disk-0";
+
+/**
+ * The QDevice and the failover share a lab, because one power failure proves both. Each test continues where the
+ * previous one ended. No scheduled replication runs meanwhile, so the checksum of every version of the disk is known.
+ */
+describeLab("two nodes with real ZFS and a QDevice survive the loss of one node", () => {
+  let lab: Fixture;
+  let replicated: string;
+  let unreplicated: string;
+
+  beforeAll(async () => {
+    const hosts = scenario.hosts.map((host) => ({ ...host, zfs: host.name !== "witness" }));
+    lab = await startFixture("smoke-failover", { ...scenario, hosts });
+    for (const node of BOTH) expect((await lab.up(node)).exitCode).toBe(0);
+    await logInWitness(lab);
+    await allowVotes(lab, "tcp:5403");
+    await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
+    await lab.sh("pve1", `qm create 100 ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK}`);
+  });
+  afterAll(() => lab.close());
+
+  test("vote add gives the cluster a third vote", async () => {
+    await succeeds(lab, "pve1", "vote add root@witness");
+
+    await untilWritable(lab, BOTH, 3);
+  });
+
+  test("copy replicates a guest to the other node", async () => {
+    replicated = await fillVolume(lab, "pve1", DISK);
+
+    await succeeds(lab, "pve1", `copy 100 pve2 --rate 50mbit --schedule ${lateSchedule()}`);
+
+    await untilReplicated("pve1", "pve2");
+    expect(await checksumOf(lab, "pve2", DISK)).toBe(replicated);
+  });
+
+  test("the QDevice keeps the remaining node quorate after a power failure", async () => {
+    await lab.sh("pve1", "qm start 100");
+    unreplicated = await fillVolume(lab, "pve1", DISK);
+
+    await crashHost(lab.plan, lab.host("pve1"));
+
+    // There are two votes also while pve1 is still listed and the QDevice withholds its own.
+    await until(lab, "pve2", "grep -q 'pve1.*online.: 0' /etc/pve/.members");
+    await untilWritable(lab, ["pve2"], 2);
+  });
+
+  test("takeover starts the guest from its replica", async () => {
+    // The tailnet reports a node as online for minutes after its power has failed.
+    await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive");
+
+    expect(await runningOn(lab, "pve2")).toEqual([100]);
+    expect(await checksumOf(lab, "pve2", DISK)).toBe(replicated);
+  });
+
+  test("when the node returns, its unreplicated writes are saved and replication is reversed", async () => {
+    const afterFailover = await fillVolume(lab, "pve2", DISK);
+
+    await bootHost(lab.plan, lab.host("pve1"));
+    await untilWritable(lab, BOTH, 3);
+    await until(lab, "pve1", "systemctl is-active pve-guests");
+    await untilSaved(lab);
+
+    expect(await savedChecksums()).toEqual([unreplicated]);
+    expect(await runningOn(lab, "pve1")).toEqual([]);
+    expect(await runningOn(lab, "pve2")).toEqual([100]);
+    await lab.sh("pve2", "pvesr run --id 100-0");
+    await untilReplicated("pve2", "pve1");
+    for (const node of BOTH) expect(await checksumOf(lab, node, DISK)).toBe(afterFailover);
+  });
+
+  test("move fails the guest back with its latest writes, and the saved data stays", async () => {
+    const latest = await fillVolume(lab, "pve2", DISK);
+    await obeyShutdown(lab, "pve2", 100);
+
+    await succeeds(lab, "pve1", "move 100 pve1 --restart");
+
+    expect(await runningOn(lab, "pve1")).toEqual([100]);
+    expect(await runningOn(lab, "pve2")).toEqual([]);
+    expect(await checksumOf(lab, "pve1", DISK)).toBe(latest);
+    await untilReplicated("pve1", "pve2");
+    expect(await savedChecksums()).toEqual([unreplicated]);
+  });
+
+  test("vote remove leaves a quorate cluster with two votes", async () => {
+    await succeeds(lab, "pve1", "vote remove");
+
+    await waitForVotes(lab.plan, BOTH.map(lab.host), { quorate: true, votes: 2 });
+    for (const node of BOTH) {
+      expect(await lab.sh(node, "cat /etc/corosync/corosync.conf")).not.toContain("device");
+      expect(await lab.holds(node, "systemctl is-active corosync-qdevice")).toBe(false);
+    }
+  });
+
+  /** Waits until `tailmox copy` lists the guest with a finished initial sync and one working replication job. */
+  async function untilReplicated(node: string, target: string): Promise<void> {
+    const replicas = [{ place: target, time: expect.any(Number), failed: false, enabled: true }];
+    const wanted = { result: { guests: [{ guest: "100", node, firstCopies: [], replicas }] } };
+    const check = async () =>
+      expect(JSON.parse(await lab.sh(node, "tailmox copy --json"))).toMatchObject(wanted);
+    const passes = () =>
+      check().then(
+        () => true,
+        () => undefined,
+      );
+    // After a timeout, one more check fails with the difference.
+    if (!(await poll(180_000, 1_000, passes))) await check();
+  }
+
+  /** Reads every volume that `tailmox takeover` lists as saved. */
+  async function savedChecksums(): Promise<string[]> {
+    const { takeovers } = takeoverList.parse(
+      JSON.parse(await lab.sh("pve2", "tailmox takeover --json")),
+    ).result;
+    const volumes = takeovers.flatMap(({ kept }) => kept);
+    return Promise.all(volumes.map(({ node, dataset }) => checksumOf(lab, node, basename(dataset))));
+  }
+});
+
+const savedVolume = z.object({ node: z.string(), dataset: z.string() });
+const takeoverList = z.object({
+  result: z.object({ takeovers: z.array(z.object({ kept: z.array(savedVolume) })) }),
+});
