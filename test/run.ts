@@ -9,18 +9,19 @@ import { progressOnStderr } from "../lab/progress.ts";
 import { FOR_TESTS } from "../lab/setup/debian-packages.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
 import { messageOf } from "../src/errors.ts";
-import { nameOf, readSeed, sampleOf, scheduleOf, testFiles } from "./sample.ts";
+import { IN_LAB, MINUTES, nameOf, type Run, readSeed, sampleOf, scheduleOf, testFiles } from "./sample.ts";
+import { SLICE_VARIABLE } from "./slice.ts";
 
 /**
  * `npm test`: sets up what the tests need, runs them, and closes with the one line that counts. What needs no lab runs
  * always; of the rest a seeded sample that fits into `--minutes`, and with `--all` (npm run test:long) all.
+ * `--ci` makes the sample larger, and adds every smoke scenario and one scenario of any length.
  * `npm test -- standin scenarios/up` runs a group and a file, and nothing else; `--fail-on-skip` makes a skipped test a
  * failure. `--rootfs DIR` boots the scenarios' hosts from a root with Proxmox's own programs.
  */
 const QUICK = ["static", "unit"] as const;
 /** Keeps all cores busy for a minute: alone, so that nothing is late for it. */
 const BUSY = ["install"] as const;
-const IN_LAB = ["lab", "contract", "standin", "cluster", "smoke", "scenarios"] as const;
 /** What tests the lab itself or its stand-in says nothing there; what the stand-in cannot play is tested there alone. */
 const ON_ROOTS = ["smoke", "scenarios", "real"] as const;
 /** Its VMs are hosts of the lab, which only the stand-in can start. */
@@ -33,6 +34,7 @@ interface Counts {
 }
 
 const QUICK_LIMIT = "--timeout=300000";
+const LAB_LIMIT = "--timeout=3600000";
 
 /** What of a failure is said again at the end. */
 const LINES_OF_A_FAILURE = 40;
@@ -62,9 +64,12 @@ if (missing.length > 0) {
 } else if (inLab.length > 0) {
   // On roots of its own a lab makes what it needs itself.
   const images = roots.length > 0 ? [] : (["pve8", "pve9"] as const);
+  // The smoke scenarios need the ZFS kernel and a plain Debian host. Building these with the rest of the set-up keeps
+  // the compiler from slowing down a running lab, and the build out of a file's time limit.
+  const smoke = named.length === 0 && (flags.ci === true || flags.all === true);
   await ensureSetup(
     progressOnStderr(),
-    images.map((release) => ({ release })),
+    images.map((release) => ({ release, zfs: smoke, plain: smoke })),
     { packages: FOR_TESTS },
   );
 }
@@ -75,7 +80,7 @@ const failures: string[] = [];
 /** A line for each file that ran in the lab. */
 const rows: string[] = [];
 // Proxmox's own programs keep two cores busy.
-if (roots.length > 0) await testInTurn(inLab);
+if (roots.length > 0) await testInTurn(inLab.map((file) => ({ file })));
 else await testOnImages();
 if (rows.length > 0) {
   console.log(`\n== on ${roots.join(" and ") || "the stand-in"}`);
@@ -90,30 +95,35 @@ async function testOnImages(): Promise<void> {
   if (quick.length > 0)
     await testAll(QUICK.join(" and "), quick, [QUICK_LIMIT, `--parallel=${3 * availableParallelism()}`]);
   if (busy.length > 0) await testAll(BUSY.join(), busy, [QUICK_LIMIT]);
-  const { alone, lanes } = scheduleOf(await chosen());
+  const { alone, paired } = scheduleOf(await chosen());
   await testInTurn(alone);
-  await Promise.all(lanes.map(testInTurn));
+  // Both lanes take from one iterator, so a wrong estimate leaves neither of them idle.
+  const queue = paired.values();
+  await Promise.all([testInTurn(queue), testInTurn(queue)]);
 }
 
 /** One file after the other, each with a time limit of its own. */
-async function testInTurn(files: readonly string[]): Promise<void> {
-  for (const file of files) {
-    const name = nameOf(file);
+async function testInTurn(runs: Iterable<Run>): Promise<void> {
+  for (const { file, slice } of runs) {
+    const name = slice ? `${nameOf(file)} ${slice}` : nameOf(file);
     const since = performance.now();
-    const { passed, failed, skipped } = await testAll(name, [file]);
+    const { passed, failed, skipped } = await testAll(name, [file], [LAB_LIMIT], slice);
     const seconds = Math.round((performance.now() - since) / 1_000);
     const figures = [passed, failed, skipped, seconds].map((figure) => String(figure).padStart(8));
     rows.push(`${name.padEnd(34)}${figures.join("")}`);
   }
 }
 
-async function chosen(): Promise<readonly string[]> {
-  if (flags.all || named.length > 0) return inLab;
+async function chosen(): Promise<readonly Run[]> {
+  if (flags.all || named.length > 0) return inLab.map((file) => ({ file }));
   const seed = await readSeed();
-  const files = sampleOf(inLab, seed, minutes * 60);
-  console.log(`\n== in the lab: ${files.length} of ${inLab.length} files; npm run test:long runs all`);
-  console.log(`   the same again: TAILMOX_SEED=${seed.slice(0, 7)} npm test -- --minutes ${minutes}`);
-  return files;
+  const runs = sampleOf(inLab, seed, { minutes, ci: flags.ci === true });
+  const again = `npm test -- ${flags.ci ? "--ci " : ""}--minutes ${minutes}`;
+  console.log(`\n== in the lab: ${runs.length} of ${inLab.length} files; npm run test:long runs all`);
+  console.log(`   the same again: TAILMOX_SEED=${seed.slice(0, 7)} ${again}`);
+  for (const { file, slice } of runs.filter((run) => run.slice))
+    console.log(`   one slice again: ${SLICE_VARIABLE}=${slice} npm test -- ${nameOf(file)}`);
+  return runs;
 }
 
 /**
@@ -123,7 +133,8 @@ async function chosen(): Promise<readonly string[]> {
 async function testAll(
   name: string,
   paths: readonly string[],
-  more: readonly string[] = ["--timeout=3600000"],
+  more: readonly string[],
+  slice = process.env[SLICE_VARIABLE] ?? "",
 ): Promise<Counts> {
   console.log(`\n== ${name}`);
   const running = execa(process.execPath, ["test", ...more, ...paths.map((path) => `./${path}`)], {
@@ -131,6 +142,7 @@ async function testAll(
     env: {
       TAILMOX_NO_LAB: missing.length > 0 ? "1" : "",
       [ROOTS_VARIABLE]: roots.map((dir) => resolve(dir)).join(delimiter),
+      [SLICE_VARIABLE]: slice,
       TMPDIR: "/tmp",
       FORCE_COLOR: "0",
     },
@@ -171,13 +183,14 @@ function readArgs() {
     const { values, positionals } = parseArgs({
       options: {
         all: { type: "boolean" },
+        ci: { type: "boolean" },
         "fail-on-skip": { type: "boolean" },
-        minutes: { type: "string", default: "4" },
+        minutes: { type: "string" },
         rootfs: { type: "string", multiple: true },
       },
       allowPositionals: true,
     });
-    const minutes = Number(values.minutes);
+    const minutes = Number(values.minutes ?? (values.ci ? MINUTES.ci : MINUTES.local));
     if (!(minutes > 0)) throw new Error(`--minutes takes a number above 0, not "${values.minutes}".`);
     return { flags: values, names: positionals, minutes };
   } catch (error) {

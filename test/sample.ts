@@ -4,13 +4,12 @@ import { seededRandom } from "../src/forecast/random.ts";
 import { run } from "../src/host/run.ts";
 
 /**
- * Seconds that the files which need a lab take on two cores. It only decides how many fit into one run; a file that is
- * not here counts as 60.
+ * Roughly how many seconds each file that needs a lab takes on two cores, without the one-time set-up and the build of
+ * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
   "cluster/tune/tune": 430,
-  // With the build of its kernel.
-  "lab/machines/zfs": 700,
+  "lab/machines/zfs": 100,
   "scenarios/admit-cut-short": 256,
   "scenarios/ansible": 150,
   "scenarios/attach": 130,
@@ -18,9 +17,8 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/bandwidth": 530,
   "scenarios/beacon": 88,
   "scenarios/concurrent-hosts": 293,
-  // These two with the build of the kernel for ZFS.
-  "scenarios/copy": 1100,
-  "scenarios/copy-faults": 1300,
+  "scenarios/copy": 500,
+  "scenarios/copy-faults": 700,
   "scenarios/disk-full": 950,
   "scenarios/dissolve-cut-short": 1100,
   "scenarios/doctor": 700,
@@ -35,7 +33,6 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/join-timers": 129,
   "scenarios/join-with-guests": 300,
   "scenarios/lan-cluster": 750,
-  "scenarios/lan-pair": 150,
   "scenarios/leave": 820,
   "scenarios/monitor": 1045,
   "scenarios/network": 294,
@@ -51,19 +48,21 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/ring": 113,
   "scenarios/rootfs": 79,
   "scenarios/seat": 165,
-  // These two with the build of the kernel for ZFS.
-  "scenarios/takeover": 1200,
-  "scenarios/takeover-faults": 2200,
+  "scenarios/takeover": 600,
+  "scenarios/takeover-faults": 1600,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 430,
   "scenarios/undo-cut-short": 176,
   "scenarios/up": 150,
   "scenarios/up-headscale": 150,
-  // With the build of the kernel for ZFS.
-  "scenarios/upgrade": 1300,
+  "scenarios/upgrade": 700,
   "scenarios/vote": 640,
   "scenarios/ways-in": 230,
   "scenarios/web": 145,
+  "smoke/failover": 292,
+  "smoke/lan-move": 95,
+  "smoke/leave-and-remove": 195,
+  "smoke/upgrade": 150,
   "standin/cluster": 150,
   "standin/guests": 100,
   "standin/pmxcfs-cluster": 90,
@@ -72,22 +71,66 @@ const SECONDS: Readonly<Record<string, number>> = {
   "standin/recordings": 80,
 };
 
-/** Run every time: the first user's path, and what says whether the stand-in may be believed. */
+/** A sample runs one of this many slices of these files, which select their cases through test/slice.ts. */
+const SLICES: Readonly<Record<string, number>> = {
+  "scenarios/disk-full": 2,
+  "scenarios/dissolve-cut-short": 3,
+  "scenarios/faults-in-create": 2,
+  "scenarios/faults-in-join": 5,
+  "scenarios/faults-on-member": 3,
+  "scenarios/takeover-faults": 3,
+};
+
+/** Every slice builds its own lab. */
+const SECONDS_PER_SLICE = 150;
+
+/** Every sample has the first user's path, and the test that says whether the stand-in can be trusted. */
 const ALWAYS = [
   "test/scenarios/up.test.ts",
   "test/scenarios/up-headscale.test.ts",
   "test/standin/recordings.test.ts",
 ];
 
-/** Of the files that need a lab: those that always run, and others in the order of the seed, as they fit into the time. */
-export function sampleOf(files: readonly string[], seed: string, seconds: number): string[] {
+/** The folders under test/ whose files need a lab. */
+export const IN_LAB = ["lab", "contract", "standin", "cluster", "smoke", "scenarios"] as const;
+
+/** How long the lab tests of a sample may take, unless `--minutes` is given. */
+export const MINUTES = { local: 4, ci: 15 } as const;
+
+/** A test file, or one slice of it such as "2/4". */
+export interface Run {
+  readonly file: string;
+  readonly slice?: string;
+}
+
+/**
+ * Draws files in the order of the seed for as long as they fit into the time. For CI it first takes every smoke
+ * scenario and one other scenario of any length, even if these exceed the time: otherwise a long one would never run.
+ */
+export function sampleOf(
+  files: readonly string[],
+  seed: string,
+  { minutes, ci }: { readonly minutes: number; readonly ci: boolean },
+): Run[] {
   const random = seededRandom(Number.parseInt(seed.slice(0, 7), 16) || 0);
-  const shuffled = files.map((file) => ({ file, place: random() })).sort((a, b) => a.place - b.place);
-  const taken = files.filter((file) => ALWAYS.includes(file));
-  for (const { file } of shuffled) {
-    if (!taken.includes(file) && scheduleOf([...taken, file]).seconds <= seconds) taken.push(file);
+  const shuffled = files
+    .map((file) => ({ run: drawSlice(file, random), rank: random() }))
+    .sort((a, b) => a.rank - b.rank)
+    .map(({ run }) => run);
+  const taken = shuffled.filter(
+    ({ file }) => ALWAYS.includes(file) || (ci && file.startsWith("test/smoke/")),
+  );
+  const anyLength = shuffled.find((run) => !taken.includes(run) && run.file.startsWith("test/scenarios/"));
+  if (ci && anyLength) taken.push(anyLength);
+  for (const run of shuffled) {
+    if (!taken.includes(run) && scheduleOf([...taken, run]).seconds <= minutes * 60) taken.push(run);
   }
-  return taken.sort();
+  return taken;
+}
+
+function drawSlice(file: string, random: () => number): Run {
+  const count = SLICES[nameOf(file)];
+  return count ? { file, slice: `${1 + Math.floor(random() * count)}/${count}` } : { file };
 }
 
 /** The files of these folders under test/. */
@@ -97,9 +140,9 @@ export function testFiles(groups: readonly string[]): string[] {
 
 interface Schedule {
   /** They have the machine to themselves. */
-  readonly alone: readonly string[];
-  /** The rest mostly waits: two lanes side by side, which take about as long. */
-  readonly lanes: readonly (readonly string[])[];
+  readonly alone: readonly Run[];
+  /** The others mostly wait, so two run at a time. The longest come first, so that both lanes end together. */
+  readonly paired: readonly Run[];
   readonly seconds: number;
 }
 
@@ -109,19 +152,15 @@ interface Schedule {
  */
 const ALONE = ["lab/fabric/", "lab/machines/power-cut.", "standin/cluster.", "standin/pmxcfs-cluster."];
 
-export function scheduleOf(files: readonly string[]): Schedule {
-  const alone = files.filter((file) => ALONE.some((name) => file.startsWith(`test/${name}`)));
-  const others = files.filter((file) => !alone.includes(file));
-  const left: string[] = [];
-  const right: string[] = [];
-  for (const file of others.sort((a, b) => secondsOf([b]) - secondsOf([a]))) {
-    (secondsOf(left) <= secondsOf(right) ? left : right).push(file);
+export function scheduleOf(runs: readonly Run[]): Schedule {
+  const alone = runs.filter(({ file }) => ALONE.some((name) => file.startsWith(`test/${name}`)));
+  const paired = runs.filter((run) => !alone.includes(run)).sort((a, b) => secondsOf(b) - secondsOf(a));
+  let [shorter, longer] = [0, 0];
+  for (const run of paired) {
+    const extended = shorter + secondsOf(run);
+    [shorter, longer] = [Math.min(extended, longer), Math.max(extended, longer)];
   }
-  return {
-    alone,
-    lanes: [left, right],
-    seconds: secondsOf(alone) + Math.max(secondsOf(left), secondsOf(right)),
-  };
+  return { alone, paired, seconds: alone.reduce((sum, run) => sum + secondsOf(run), longer) };
 }
 
 /** As `npm test -- NAME` takes it. */
@@ -129,8 +168,10 @@ export function nameOf(file: string): string {
   return file.replace(/^test\//, "").replace(/\.test\.ts$/, "");
 }
 
-function secondsOf(files: readonly string[]): number {
-  return files.reduce((sum, file) => sum + (SECONDS[nameOf(file)] ?? 60), 0);
+function secondsOf({ file, slice }: Run): number {
+  const name = nameOf(file);
+  const whole = SECONDS[name] ?? (/^(scenarios|smoke)\//.test(name) ? 300 : 60);
+  return slice ? SECONDS_PER_SLICE + whole / (SLICES[name] ?? 1) : whole;
 }
 
 /** The commit, or TAILMOX_SEED, so that a failure can be repeated; "0" outside of a git checkout. */

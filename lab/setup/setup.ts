@@ -30,20 +30,25 @@ export async function ensureSetup(
     );
   }
   const releases = [...new Set(hosts.filter((host) => !host.rootfs).map((host) => host.release))];
-  await step("set-up", "first time 3 to 5 min, later 1 s", async () => {
-    await Promise.all([
-      ensureExecutable(),
-      ensurePrograms(["tailscale", "tailscaled", ...tailnets.flatMap((kind) => SERVERS[kind])], note).then(
-        () => ensureVendorRepository(note),
-      ),
-      // Only these need more of Debian than their image has.
-      ...(hosts.some(({ plain }) => plain) ? [ensureDebianRepository(note)] : []),
-      ...(hosts.some(({ zfs }) => zfs) ? [ensureZfs(note)] : []),
-      ...releases.map(async (release) => {
-        // Debian's part does not need the stand-in, and downloads while the compilers keep the cores busy.
-        await Promise.all([ensureImage(release, note, { layer: [] }), ensureStandIn(note)]);
-        await ensureImage(release, note);
-      }),
-    ]);
-  });
+  const needsZfs = hosts.some(({ zfs }) => zfs);
+  await step(
+    "set-up",
+    `first time 3 to 5 min${needsZfs ? " plus the ZFS kernel" : ""}, later 1 s`,
+    async () => {
+      await Promise.all([
+        ensureExecutable(),
+        ensurePrograms(["tailscale", "tailscaled", ...tailnets.flatMap((kind) => SERVERS[kind])], note).then(
+          () => ensureVendorRepository(note),
+        ),
+        // Only these need more of Debian than their image has.
+        ...(hosts.some(({ plain }) => plain) ? [ensureDebianRepository(note)] : []),
+        ...(needsZfs ? [ensureZfs(note)] : []),
+        ...releases.map(async (release) => {
+          // Debian's part does not need the stand-in, and downloads while the compilers keep the cores busy.
+          await Promise.all([ensureImage(release, note, { layer: [] }), ensureStandIn(note)]);
+          await ensureImage(release, note);
+        }),
+      ]);
+    },
+  );
 }

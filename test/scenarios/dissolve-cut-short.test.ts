@@ -3,6 +3,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { describeLab } from "../lab-only.ts";
+import { inSlice } from "../slice.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 
 /** Lines of the log, in their order: a command is written when it has ended, a file before it is changed. */
@@ -39,7 +40,7 @@ describeLab("a second tailmox up ends well when dissolving the own cluster was c
   });
   afterAll(() => fixture.close());
 
-  test.each(Object.entries(MOMENTS))("%s, by a power cut", async (_, line) => {
+  test.each(inSlice(Object.entries(MOMENTS)))("%s, by a power cut", async (_, line) => {
     const { running } = await untilLine(line);
     await crashHost(fixture.plan, fixture.host("pve2"));
     await bootHost(fixture.plan, fixture.host("pve2"));
@@ -47,7 +48,7 @@ describeLab("a second tailmox up ends well when dissolving the own cluster was c
     await expectWhole();
   });
 
-  test.each(Object.entries(MOMENTS))("%s, by a SIGKILL of tailmox", async (_, line) => {
+  test.each(inSlice(Object.entries(MOMENTS)))("%s, by a SIGKILL of tailmox", async (_, line) => {
     const { running } = await untilLine(line);
     await fixture.sh("pve2", "pkill -KILL -x tailmox || true");
     await running;

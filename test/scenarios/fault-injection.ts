@@ -5,6 +5,7 @@ import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { APPLY_LOG } from "../../src/cli/run-record.ts";
 import { poll, withDeadline } from "../../src/host/run.ts";
+import { inSlice } from "../slice.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
 import { fillHost } from "./own-config.ts";
 
@@ -30,11 +31,15 @@ export interface Trial {
  * Injects the fault at the first change of `tailmox up`, then at the second, until a run ends before it is cut. After
  * each, the guard or a second run has to end with all members in one quorate cluster with long timers, each with the
  * names of all, and members must not have lost quorum but by their own power cut. All of it takes over an hour on
- * Proxmox's own programs: TAILMOX_FROM_CHANGE goes on at the change that failed.
+ * Proxmox's own programs: TAILMOX_FROM_CHANGE resumes at the change that failed, and TAILMOX_SLICE selects a slice.
  */
 export async function faultAtEveryChange(fixture: Fixture, trial: Trial): Promise<void> {
-  for (let change = Number(process.env.TAILMOX_FROM_CHANGE ?? 1); change < 60; change += trial.step ?? 1) {
+  const { step = 1 } = trial;
+  const series = Array.from({ length: 60 / step }, (_, index) => 1 + index * step);
+  const changes = inSlice(series).filter((change) => change >= Number(process.env.TAILMOX_FROM_CHANGE ?? 1));
+  for (const [injected, change] of changes.entries()) {
     if (!(await faultAt(fixture, trial, change))) {
+      expect(injected).toBeGreaterThan(0);
       expect(change).toBeGreaterThan(4);
       return;
     }

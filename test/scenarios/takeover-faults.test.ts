@@ -1,4 +1,4 @@
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
@@ -7,6 +7,7 @@ import { crashHost } from "../../lab/machines/power.ts";
 import { restoreLab } from "../../lab/machines/snapshot.ts";
 import scenario from "../../lab/scenarios/vote.ts";
 import { describeLab } from "../lab-only.ts";
+import { slicedTests } from "../slice.ts";
 import { BOTH, DATA } from "./copies.ts";
 import { cutEachChangeOnce } from "./fault-injection.ts";
 import { type Fixture, type Said, startFixture } from "./fixture.ts";
@@ -21,6 +22,7 @@ const LOG = "/var/log/tailmox.log";
 
 /** Two members and a third vote. Each test begins with two guests on pve1 that write, and have their copies on pve2. */
 describeLab("a takeover loses no write", () => {
+  const test = slicedTests();
   let lab: Fixture;
   let writers: Writers;
 

@@ -1,26 +1,93 @@
 import { expect, test } from "bun:test";
-import { sampleOf, scheduleOf, testFiles } from "../sample.ts";
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { projectDir } from "../../lab/paths.ts";
+import { IN_LAB, MINUTES, type Run, sampleOf, scheduleOf, testFiles } from "../sample.ts";
+import { inSlice } from "../slice.ts";
 
-const files = testFiles(["lab", "standin", "scenarios"]);
-const samples = Array.from({ length: 40 }, (_, seed) => sampleOf(files, String(seed), 600));
+const CI = { minutes: MINUTES.ci, ci: true };
+const LOCAL = { minutes: MINUTES.local, ci: false };
 
-test("a sample fits into its time, and each of its files is run once", () => {
-  for (const sample of samples) {
-    const { alone, lanes, seconds } = scheduleOf(sample);
-    expect(seconds).toBeLessThanOrEqual(600);
-    expect([...alone, ...lanes.flat()].sort()).toEqual(sample);
+const files = testFiles(IN_LAB);
+const seeds = Array.from({ length: 1_000 }, (_, seed) => seed.toString(16));
+const inCi = seeds.map((seed) => sampleOf(files, seed, CI));
+const local = seeds.slice(0, 200).map((seed) => sampleOf(files, seed, LOCAL));
+
+const filesOf = (runs: readonly Run[]) => runs.map(({ file }) => file).sort();
+const minutesOf = (runs: readonly Run[]) => scheduleOf(runs).seconds / 60;
+const read = (path: string) => readFile(join(projectDir, path), "utf8");
+
+test(".ci/run draws the sample that these tests check", async () => {
+  expect(await read(".ci/run")).toContain("\nnpm test -- --ci --fail-on-skip 2>&1");
+});
+
+test("CI runs every smoke scenario in full, whatever the seed and however short the time", () => {
+  const smoke = testFiles(["smoke"]).map((file) => ({ file }));
+  expect(smoke).not.toEqual([]);
+  for (const sample of [...inCi, sampleOf(files, "1", { ...CI, minutes: 1 })])
+    expect(sample).toEqual(expect.arrayContaining(smoke));
+});
+
+test("CI can draw every file that needs a lab", () => {
+  const drawn = new Set(filesOf(inCi.flat()));
+  expect(files.filter((file) => !drawn.has(file))).toEqual([]);
+});
+
+test("CI can draw every slice of a sliced file, and such a file does select its cases", async () => {
+  const sliced = new Set(filesOf(inCi.flat().filter(({ slice }) => slice)));
+  expect(sliced).toContain("test/scenarios/faults-in-join.test.ts");
+  for (const file of sliced) {
+    const runs = seeds.flatMap((seed) => sampleOf([file], seed, CI));
+    const slices = [...new Set(runs.map(({ slice }) => slice))].sort();
+    expect([file, slices]).toEqual([file, slices.map((_, index) => `${index + 1}/${slices.length}`)]);
+    expect(await read(file)).toMatch(/\b(faultAtEveryChange|inSlice|slicedTests)\(/);
   }
 });
 
-test("a seed repeats its sample, and another seed draws other files", () => {
-  expect(samples[7]).toEqual(sampleOf(files, "7", 600));
-  expect(samples[7]).not.toEqual(sampleOf(files, "8", 600));
+// Of CI's 40 minutes, the first set-up, the ZFS kernel and the tests without a lab need up to half.
+test("CI plans at most 20 minutes in the lab, and usually no more than its budget", () => {
+  const tooLong = inCi.filter((sample) => minutesOf(sample) > 20);
+  expect(tooLong.slice(0, 1)).toEqual([]);
+  const withinBudget = inCi.filter((sample) => minutesOf(sample) <= MINUTES.ci);
+  expect(withinBudget.length).toBeGreaterThan(inCi.length / 2);
+});
+
+test("npm test stays within its time, and draws nothing that builds the ZFS kernel", async () => {
+  expect(Math.max(...local.map(minutesOf))).toBeLessThanOrEqual(MINUTES.local);
+  for (const file of new Set(filesOf(local.flat())))
+    expect([file, /\bzfs: |twoHouses\(|loadScenario\("zfs"\)/.test(await read(file))]).toEqual([file, false]);
 });
 
 test("the main scenario and the recordings run however short the time is", () => {
-  expect(sampleOf(files, "1", 1)).toEqual([
+  expect(filesOf(sampleOf(files, "1", { ...LOCAL, minutes: 0.1 }))).toEqual([
     "test/scenarios/up-headscale.test.ts",
     "test/scenarios/up.test.ts",
     "test/standin/recordings.test.ts",
   ]);
+});
+
+test("each file of a sample is scheduled once", () => {
+  for (const sample of inCi) {
+    const { alone, paired } = scheduleOf(sample);
+    expect(filesOf([...alone, ...paired])).toEqual([...new Set(filesOf(sample))]);
+  }
+});
+
+test("a seed repeats its sample, and another seed draws other files", () => {
+  expect(inCi[7]).toEqual(sampleOf(files, "7", CI));
+  expect(filesOf(sampleOf(files, "7", CI))).not.toEqual(filesOf(sampleOf(files, "8", CI)));
+});
+
+test("the slices of a series together have each case once, and no slice means all cases", () => {
+  const cases = [1, 2, 3, 4, 5, 6, 7];
+  expect(["1/3", "2/3", "3/3"].map((slice) => inSlice(cases, slice))).toEqual([
+    [1, 4, 7],
+    [2, 5],
+    [3, 6],
+  ]);
+  expect(inSlice(cases, "")).toEqual(cases);
+});
+
+test.each(["0/3", "4/3", "2", "1/0", "a/b"])("the slice %j is an error rather than an empty run", (slice) => {
+  expect(() => inSlice([1, 2, 3], slice)).toThrow("TAILMOX_SLICE takes a slice such as 2/4");
 });

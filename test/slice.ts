@@ -1,0 +1,28 @@
+import { test } from "bun:test";
+
+/** "2/4" runs the second of four slices of a scenario's cases. Unset or empty, it runs all of them. */
+export const SLICE_VARIABLE = "TAILMOX_SLICE";
+
+/**
+ * Selects the cases of this run from a series of independent cases. A slice takes every nth case, so that it has early
+ * and late faults alike. The others are left out rather than skipped, because a skipped test fails CI.
+ */
+export function inSlice<T>(cases: readonly T[], slice = process.env[SLICE_VARIABLE]): T[] {
+  return cases.filter((_, index) => belongsTo(slice, index));
+}
+
+/** Returns a replacement for `test` that defines only the tests of this run's slice. They must be independent. */
+export function slicedTests(): (title: string, body: () => Promise<void>) => void {
+  let index = 0;
+  return (title, body) => {
+    if (belongsTo(process.env[SLICE_VARIABLE], index++)) test(title, body);
+  };
+}
+
+function belongsTo(slice: string | undefined, index: number): boolean {
+  if (!slice) return true;
+  const [, number = 0, count = 0] = /^(\d+)\/(\d+)$/.exec(slice)?.map(Number) ?? [];
+  if (number < 1 || number > count)
+    throw new Error(`${SLICE_VARIABLE} takes a slice such as 2/4, not "${slice}".`);
+  return index % count === number - 1;
+}
