@@ -5,6 +5,7 @@ interface Underlay {
   readonly addresses: readonly { readonly device: string; readonly address: string }[];
   readonly gateways: readonly string[];
   readonly resolvers: readonly string[];
+  readonly controlAddresses?: readonly string[];
   /** Its own tailnet addresses: those are meant to be in 100.64.0.0/10. */
   readonly ownTailnet: readonly string[];
 }
@@ -27,17 +28,22 @@ export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: U
   ];
 }
 
-/** Gateways and name servers that are guests of this very host, in words, by the MACs that answer for them. */
+/** Gateways, name servers and control servers that are guests of this very host, in words, by the MACs that answer for them. */
 export function guestsOnTheWay(
-  { gateways, resolvers }: Pick<Underlay, "gateways" | "resolvers">,
+  {
+    gateways,
+    resolvers,
+    controlAddresses = [],
+  }: Pick<Underlay, "gateways" | "resolvers" | "controlAddresses">,
   neighbours: ReadonlyMap<string, string>,
   guestMacs: ReadonlyMap<string, string>,
 ): string[] {
-  return [...new Set([...gateways, ...resolvers])].flatMap((address) => {
+  return [...new Set([...gateways, ...resolvers, ...controlAddresses])].flatMap((address) => {
     const guest = guestMacs.get(neighbours.get(address) ?? "");
     const kinds = [
       ...(gateways.includes(address) ? ["gateway"] : []),
       ...(resolvers.includes(address) ? ["name server"] : []),
+      ...(controlAddresses.includes(address) ? ["control server"] : []),
     ];
     return guest === undefined ? [] : [`the ${kinds.join(" and ")} ${address} is ${guest} of this host`];
   });

@@ -8,6 +8,7 @@ import takeover from "../../docs/takeover.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
 import trouble from "../../docs/trouble.md" with { type: "text" };
+import upgrade from "../../docs/upgrade.md" with { type: "text" };
 import vote from "../../docs/vote.md" with { type: "text" };
 import { defineCommand, lookFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
@@ -20,6 +21,7 @@ export const TOPICS: Readonly<Record<string, string>> = {
   trouble,
   copies,
   takeover,
+  upgrade,
   lines,
   monitor,
   vote,

@@ -8,6 +8,7 @@ import { houseChecks } from "./house.ts";
 import { lineChecks } from "./line-checks.ts";
 import { linkChecks } from "./links.ts";
 import { nameChecks, ownName } from "./names.ts";
+import { rebootChecks } from "./reboot-checks.ts";
 import { unfinishedMoves, unreadableFiles } from "./state-checks.ts";
 import { tailnetChecks } from "./tailnet.ts";
 import { takeoverChecks } from "./takeover-checks.ts";
@@ -31,6 +32,7 @@ export const CHECKS: readonly Check[] = [
   ...dataChecks,
   unreadableFiles,
   unfinishedMoves,
+  ...rebootChecks,
   ...lineChecks,
   ...versionChecks,
 ];
@@ -67,6 +69,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "tailscale-down",
     "same-nodeid",
   ],
+  "control-server": ["on-lan", "no-quorum"],
   "lan-name": ["half-moved"],
   "pve-hangs": ["frozen", "pve-gave-up"],
   "no-quorum": ["shut-out", "frozen", "tailscale-down"],

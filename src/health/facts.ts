@@ -25,6 +25,7 @@ import { parseGuestNumbers } from "../proxmox/pve-files.ts";
 import { daysLeft } from "../proxmox/web-certificate.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailscale/tailnet.ts";
 import { TUNE_RECORD } from "../tune/tune-guard.ts";
+import { type BootNeeds, bootNeedsProbes, parseBootNeeds } from "./boot-needs.ts";
 import { type CopyProgress, firstCopies, QUEUE_FILE } from "./first-copies.ts";
 import { movesIn, type UnfinishedMove } from "./moves.ts";
 import {
@@ -43,6 +44,7 @@ import {
   type UntriedJob,
   untriedJobs,
 } from "./takeovers.ts";
+import { readableTurn, type Turn, UPGRADE_RECORD } from "./upgrade-record.ts";
 
 /** What was seen on one member. Whatever is undefined is unknown: it did not answer, or not in time. */
 export interface MemberFacts {
@@ -141,6 +143,9 @@ export interface MemberFacts {
     readonly shaper: string | undefined;
     readonly router: string | null;
   };
+  /** The record of an unfinished `tailmox upgrade`. */
+  readonly upgrade?: Turn | undefined;
+  readonly bootNeeds?: BootNeeds;
   /** What it knows of members that may be off, by their addresses. */
   readonly spareHosts: readonly string[];
   /** Proxmox's, of the cluster and of this member. */
@@ -253,6 +258,7 @@ const PROBES = {
   firewall: file("/etc/pve/firewall/cluster.fw"),
   lines: file(LINES_FILE),
   shaper: file(SHAPER),
+  upgrade: file(UPGRADE_RECORD),
   shaping: { argv: ["tc", "-json", "qdisc", "show", "dev", "tailscale0"], seconds: 6 },
   routes: { argv: ["ip", "-json", "route", "show", "default"], seconds: 6 },
   neighbours: { argv: ["ip", "-json", "neigh", "show"], seconds: 6 },
@@ -268,7 +274,7 @@ export function probesFor(
     const address = links.get(0);
     return address === undefined ? [] : Object.entries(wayProbes(id, address, isThorough));
   });
-  return { ...PROBES, ...ownFiles(name), ...Object.fromEntries(probes) };
+  return { ...PROBES, ...ownFiles(name), ...bootNeedsProbes(name), ...Object.fromEntries(probes) };
 }
 
 function ownFiles(name: string) {
@@ -318,6 +324,7 @@ export function factsOf(
   const homes = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
   const moves = movesIn(text("moves") ?? "", homes ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = text("shaping");
+  const prefs = parsePrefs(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
   return {
     ...member,
@@ -341,7 +348,7 @@ export function factsOf(
     published: members && new Map([...members.nodes].map(([name, { ip }]) => [name, ip])),
     links: counted && knetStats(counted),
     tailnet: parseStatus(text("tailnet") ?? ""),
-    prefs: parsePrefs(text("prefs") ?? ""),
+    prefs,
     packages: parsePackages(answer("packages")?.stdout ?? ""),
     clock: member.here ? undefined : gathered?.clock,
     echoes: byMember(gathered, "echo", (id, text) => readEchoes(text, gathered?.answers.get(`big-${id}`))),
@@ -389,6 +396,8 @@ export function factsOf(
       shaper: text("shaper"),
       router: parseRouter(text("routes") ?? "", text("neighbours") ?? ""),
     },
+    upgrade: readableTurn(text("upgrade")),
+    bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
     spareHosts: parseSpareHosts(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {
       cluster: parseFirewall(text("firewall") ?? ""),
@@ -408,7 +417,10 @@ function okText(answer: Answer | undefined): string | undefined {
   return answer?.exitCode === 0 ? answer.stdout : undefined;
 }
 
-type ProbeName = keyof typeof PROBES | keyof ReturnType<typeof ownFiles>;
+type ProbeName =
+  | keyof typeof PROBES
+  | keyof ReturnType<typeof ownFiles>
+  | keyof ReturnType<typeof bootNeedsProbes>;
 
 /** The answers of the probes `KIND-ID`, by node id. */
 function byMember<T>(

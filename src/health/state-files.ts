@@ -4,9 +4,16 @@ import { type StateFile, stateError } from "../host/state-file.ts";
 import { LAN_STATE } from "../proxmox/lan-record.ts";
 import { TUNE_STATE } from "../tune/tune.ts";
 import { QUEUE_STATE } from "./first-copies.ts";
+import { UPGRADE_STATE } from "./upgrade-record.ts";
 
 /** The state files that every node is asked for, by the name of their probe in facts.ts. */
-const PROBED = { lanRecord: LAN_STATE, lines: LINES_STATE, tuneRecord: TUNE_STATE, firstCopies: QUEUE_STATE };
+const PROBED = {
+  lanRecord: LAN_STATE,
+  lines: LINES_STATE,
+  tuneRecord: TUNE_STATE,
+  firstCopies: QUEUE_STATE,
+  upgrade: UPGRADE_STATE,
+};
 
 /** One file that tailmox cannot use. */
 export interface UnreadableFile extends Pick<UserError, "message" | "likely" | "fix"> {

@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "./apt-updates.ts";
+import { CONTROL_ADDRESSES, TRY_CONNECT } from "./control-server.ts";
 import { gatheredCommands } from "./gather.ts";
 import { uninterrupted } from "./interrupt.ts";
 import { type Journal, redact } from "./log.ts";
@@ -284,6 +285,10 @@ export const PROGRAM = "/usr/bin/tailmox";
 const READING: readonly Argv[] = [
   ["base64", "-w0"],
   ["cat", "--"],
+  ["ceph", "mds", "ok-to-stop"],
+  ["ceph", "mon", "ok-to-stop"],
+  ["ceph", "node", "ls"],
+  ["ceph", "osd", "ok-to-stop"],
   ["corosync-cmapctl", "-g"],
   ["corosync-cmapctl", "-m", "stats"],
   ["corosync-cmapctl", "nodelist."],
@@ -339,6 +344,7 @@ const READING: readonly Argv[] = [
   [PROGRAM, "up", "--dry-run"],
   // Whole programs: they answer echoes, print files, or fill a line for some seconds, and do nothing else.
   ASK_DATABASE,
+  CONTROL_ADDRESSES,
   FIND_LOST_LOG,
   FIND_OTHER_COPIES,
   UDP_ECHO,
@@ -348,6 +354,7 @@ const READING: readonly Argv[] = [
   READ_PVE,
   RECEIVE_STREAM,
   SEND_STREAM,
+  TRY_CONNECT,
   TRY_PORTS,
   ["xargs", "-P", "64", "-I", "{}", "ping", "-n"],
   ["xargs", "-P", "64", "-I", "{}", "tailscale", "ping"],

@@ -35,6 +35,21 @@ export async function readNetwork(reader: Reader): Promise<Network> {
   };
 }
 
+/** The kernel forgets a neighbour that was silent for long: one ping brings it back. */
+export async function pingedNeighbours(
+  reader: Reader,
+  network: Network,
+  more: readonly string[] = [],
+): Promise<Network["neighbours"]> {
+  const wanted = [...network.gateways, ...network.resolvers, ...more];
+  const missing = wanted.filter((address) => !network.neighbours.has(address) && /^[\d.]+$/.test(address));
+  if (missing.length === 0) return network.neighbours;
+  await Promise.all(
+    missing.map((address) => reader.run(["ping", "-n", "-c", "1", "-W", "1", address], { timeoutMs: 3_000 })),
+  );
+  return (await readNetwork(reader)).neighbours;
+}
+
 /** Reads `ip -json route show default`; a route with several next hops has them all. */
 export function parseGateways(text: string): string[] {
   const routes = routeJson.safeParse(parseJson(text)).data ?? [];

@@ -32,7 +32,7 @@ const EVERY = { often: 2, seldom: 20 } as const;
 
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
-  ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs"],
+  ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
 ];
 /** Often, too; with the address behind it. */

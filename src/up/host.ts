@@ -5,7 +5,7 @@ import { guestsOnTheWay, inProvidersNat } from "../cluster/underlay.ts";
 import { UserError } from "../errors.ts";
 import { readClockKept } from "../host/clock.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { type Network, readNetwork } from "../host/network.ts";
+import { pingedNeighbours, readNetwork } from "../host/network.ts";
 import { isFirewallOn } from "../merge/firewall-settings.ts";
 import { readGuestMacs } from "../proxmox/guests.ts";
 import { readLeftovers, readLocalNode } from "../proxmox/node.ts";
@@ -185,17 +185,6 @@ async function resolve(reader: Reader, node: string): Promise<string[]> {
   const { stdout } = await reader.run(["getent", "ahosts", node], { timeoutMs: 10_000 });
   const addresses = stdout.split("\n").flatMap((line) => line.split(/\s+/)[0] || []);
   return [...new Set(addresses)].filter((address) => !address.startsWith("127.") && address !== "::1");
-}
-
-/** The kernel forgets a neighbour that was silent for long: one ping brings it back. */
-async function pingedNeighbours(reader: Reader, network: Network): Promise<Network["neighbours"]> {
-  const wanted = [...network.gateways, ...network.resolvers];
-  const missing = wanted.filter((address) => !network.neighbours.has(address) && /^[\d.]+$/.test(address));
-  if (missing.length === 0) return network.neighbours;
-  await Promise.all(
-    missing.map((address) => reader.run(["ping", "-n", "-c", "1", "-W", "1", address], { timeoutMs: 3_000 })),
-  );
-  return (await readNetwork(reader)).neighbours;
 }
 
 /** Its tailnet addresses, and whether tailscaled filters packets; it will, where it is not there yet. */

@@ -1,110 +1,89 @@
-import { isOn } from "../cluster/section-file.ts";
 import { reach, readClusterFiles } from "../copies/facts.ts";
-import { runJob } from "../copies/hand-over.ts";
-import { reasonOf, UserError } from "../errors.ts";
-import { targetOf } from "../health/takeovers.ts";
+import { UserError } from "../errors.ts";
+import { guestWords } from "../format.ts";
 import type { Host } from "../host/host.ts";
+import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
+import { readHaStatus } from "../proxmox/ha-status.ts";
 import { listRunning } from "../proxmox/place.ts";
 import { endedWell, listTasks } from "../proxmox/qm.ts";
-import { byBootOrder, type GuestSetup, isRunning, order, readSetup } from "../takeover/guest.ts";
-import { planMoves } from "../takeover/move.ts";
-import { findMoves, type Move, type MoveRequest } from "../takeover/move-plan.ts";
-
-type Doing = (words: string) => void;
+import { byBootOrder, type GuestSetup, isRunning, order, readSetup, startupOf } from "../takeover/guest.ts";
+import type { Work } from "./context.ts";
+import { requestStart, serviceId } from "./ha.ts";
 
 /** The guests that run on a member, in the order in which they start. */
 export async function readRunning(here: Host, host: Host): Promise<GuestSetup[]> {
-  const cluster = await readClusterFiles(here);
-  const ids = (await listRunning(host)).filter((id) => cluster.homes.get(id) === host.name);
-  const all = await Promise.all(ids.map((id) => readSetup(cluster, id)));
+  const all = await readGuests(here, host, await listRunning(host));
   const runs = await Promise.all(all.map((guest) => isRunning(host, guest)));
-  return all.filter((_, index) => runs[index]).sort(byBootOrder);
+  return all.filter((_, index) => runs[index]);
 }
 
-/** To the first other member that can take it at once: without a first copy. Throws E_UPGRADE_REFUSED. */
-export async function findShelter(here: Host, id: string): Promise<Move> {
+/** Those of `ids` that are on this node, in the order in which they start. */
+export async function readGuests(here: Host, host: Host, ids: readonly string[]): Promise<GuestSetup[]> {
   const cluster = await readClusterFiles(here);
-  const reasons: string[] = [];
-  for (const target of cluster.members.keys()) {
-    if (target === cluster.homes.get(id)) continue;
-    try {
-      const [move] = (await findMoves(cluster, requestFor(id, target))).moves;
-      if (move && !move.firstCopies?.length) return move;
-      reasons.push(`${target} has no copy of it`);
-    } catch (error) {
-      if (!(error instanceof UserError)) throw error;
-      reasons.push(`${target}: ${reasonOf(error)}`);
+  const own = ids.filter((id) => cluster.homes.get(id) === host.name);
+  return (await Promise.all(own.map((id) => readSetup(cluster, id)))).sort(byBootOrder);
+}
+
+/** sshd allows ten sessions on one connection. */
+const AT_ONCE = 6;
+/** HA answers a request to stop or start a guest only by acting on it, which takes it a few rounds of 10 s. */
+const HA_MS = 300_000;
+
+/**
+ * Shuts guests down as Proxmox does at a reboot: in reverse boot order, and by force after the guest's shutdown
+ * timeout. Throws E_GUEST_FAILED or E_INTERRUPTED.
+ */
+export async function shutDown(work: Work, host: Host, guests: readonly GuestSetup[]): Promise<void> {
+  for (const group of Map.groupBy(guests.toReversed(), (guest) => startupOf(guest).order).values()) {
+    for (let first = 0; first < group.length; first += AT_ONCE) {
+      assertNotStopped();
+      const batch = group.slice(first, first + AT_ONCE);
+      work.onProgress(`shutting down ${guestWords(batch.map(({ id }) => id))}`);
+      // All of them must have ended before a failure makes the caller start the guests again.
+      const results = await Promise.allSettled(batch.map((guest) => shutDownOne(host, guest)));
+      for (const result of results) if (result.status === "rejected") throw result.reason;
     }
   }
-  throw new UserError("E_UPGRADE_REFUSED", `no other member can take guest ${id} at once`, {
-    likely: reasons.join("\n") || "there is none",
-    fix: `tailmox copy ${id} HOST; or do without --move for it; or shut it down yourself`,
+}
+
+async function shutDownOne(host: Host, guest: GuestSetup): Promise<void> {
+  const { id, tool, title, settings } = guest;
+  const seconds = /down=(\d+)/.exec(settings.get("startup") ?? "")?.[1] ?? "180";
+  const timeoutMs = Number(seconds) * 1_000 + HA_MS;
+  await order(host, [tool, "shutdown", id, "--timeout", seconds, "--forceStop", "1"], timeoutMs);
+  const waitMs = guest.ha === undefined ? 10_000 : timeoutMs;
+  if (await poll(waitMs, 2_000, async () => !(await isRunning(host, guest)) || undefined)) return;
+  throw new UserError("E_GUEST_FAILED", `${title} did not shut down`, {
+    likely: `the task history of ${host.name} says why`,
+    fix: "shut it down yourself; then run tailmox upgrade again",
   });
 }
 
-function requestFor(id: string, target: string): MoveRequest {
-  return { guests: [id], target, from: undefined, limitMbit: undefined, restart: false, overcommit: false };
-}
-
-/** Those of them that still run on that member. */
-export async function moveAway(here: Host, host: Host, ids: readonly string[], doing: Doing): Promise<void> {
-  if (ids.length === 0) return;
-  for (const { id } of await readRunning(here, host)) {
-    if (ids.includes(id)) await doMove(here, await findShelter(here, id), doing);
-  }
-}
-
-export async function bringHome(
-  here: Host,
-  node: string,
-  ids: readonly string[],
-  doing: Doing,
-): Promise<void> {
-  for (const id of ids) {
+/** Starts a guest unless it runs, and waits for HA if that manages it. Throws E_GUEST_FAILED or E_UPGRADE. */
+export async function start({ here, onProgress }: Work, host: Host, guest: GuestSetup): Promise<void> {
+  if (guest.ha === "disabled") return;
+  // This comes first, because HA may still be about to act on the request to stop.
+  if (guest.ha === "stopped") await requestStart(host, guest);
+  if (await isRunning(host, guest)) return;
+  onProgress(`starting ${guest.title}`);
+  if (guest.ha === undefined) return order(host, [guest.tool, "start", guest.id]);
+  const hasStarted = await poll(HA_MS, 3_000, async () => {
     const cluster = await readClusterFiles(here);
-    if (!cluster.homes.has(id)) continue;
-    for (const move of (await findMoves(cluster, requestFor(id, node))).moves)
-      await doMove(here, move, doing);
-  }
+    const home = await reach(cluster, cluster.homes.get(guest.id) ?? guest.home);
+    if (await isRunning(home, guest).catch(() => false)) return true;
+    const service = (await readHaStatus(here)).services.find(({ sid }) => sid === serviceId(guest));
+    return service?.state === "error" ? false : undefined;
+  });
+  if (hasStarted) return;
+  throw new UserError("E_UPGRADE", `HA has not started ${guest.title}`, {
+    likely: "its task history says why",
+    fix: "ha-manager status",
+  });
 }
 
-async function doMove(here: Host, move: Move, doing: Doing): Promise<void> {
-  const { guest, target } = move;
-  for (const step of (await planMoves([move], requestFor(guest.id, target.name))).steps) {
-    await step.do(here, (words) => doing(`${guest.title} to ${target.name}: ${words}`));
-  }
-}
-
-/**
- * Of the guests that ran before the reboot, those that nobody has started since: days may have passed, and one that was
- * started and is off again is meant to be. HA starts its own.
- */
-export async function startAgain(
-  here: Host,
-  host: Host,
-  ids: readonly string[],
-  doing: Doing,
-): Promise<void> {
-  for (const id of ids) {
-    const cluster = await readClusterFiles(here);
-    // HA may have moved it, or somebody has.
-    if (cluster.homes.get(id) !== host.name) continue;
-    const guest = await readSetup(cluster, id);
-    if ((await isRunning(host, guest)) || (await wasStarted(host, guest))) continue;
-    doing(`starting ${guest.title}`);
-    if (guest.ha === undefined) await order(host, [guest.tool, "start", id]);
-    else if (!(await poll(300_000, 3_000, async () => (await hasStarted(here, guest)) || undefined))) {
-      throw new UserError("E_UPGRADE", `HA has not started ${guest.title} again`, {
-        likely: "its task history says why",
-        fix: "ha-manager status; when it runs: tailmox upgrade",
-      });
-    }
-  }
-}
-
-/** In this boot, by Proxmox's list of tasks. */
-async function wasStarted(host: Host, { id, tool }: GuestSetup): Promise<boolean> {
+/** Whether a guest was started in this boot, by Proxmox's list of tasks. If it is off again, somebody wants that. */
+export async function wasStarted(host: Host, { id, tool }: GuestSetup): Promise<boolean> {
   const booted = ["systemctl", "show", "--property=UserspaceTimestamp", "--timestamp=unix"] as const;
   const since = /=@(\d+)$/m.exec((await host.run(booted, { timeoutMs: 20_000 })).stdout)?.[1];
   if (since === undefined) return false;
@@ -113,28 +92,4 @@ async function wasStarted(host: Host, { id, tool }: GuestSetup): Promise<boolean
     id,
   ]);
   return starts.some(({ status = "" }) => endedWell(status));
-}
-
-async function hasStarted(here: Host, guest: GuestSetup): Promise<boolean> {
-  const cluster = await readClusterFiles(here);
-  const home = await reach(cluster, cluster.homes.get(guest.id) ?? guest.home);
-  return isRunning(home, guest).catch(() => false);
-}
-
-/** Runs the jobs from and to a member that was away: one that failed meanwhile would pause for up to 30 min. */
-export async function replicate(
-  here: Host,
-  node: string,
-  off: readonly string[],
-  doing: Doing,
-): Promise<void> {
-  const cluster = await readClusterFiles(here);
-  for (const job of cluster.jobs) {
-    const home = cluster.homes.get(job.id.split("-")[0] ?? "");
-    if (home === undefined || isOn(job, "disable")) continue;
-    const ends = [home, targetOf(job, home) ?? ""];
-    if (!ends.includes(node) || ends.some((name) => off.includes(name))) continue;
-    doing(`replication job ${job.id}`);
-    await runJob(await reach(cluster, home), job.id);
-  }
 }

@@ -3,13 +3,11 @@ import { diagnose } from "../health/diagnose.ts";
 import type { ClusterFacts } from "../health/facts.ts";
 import type { Finding } from "../health/finding.ts";
 import { lookAtCluster } from "../health/look.ts";
-import { votesOf } from "../health/votes.ts";
-import type { Gate, Host } from "../host/host.ts";
+import { offOnPurpose, votesOf } from "../health/votes.ts";
+import type { Host } from "../host/host.ts";
+import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import type { Ui } from "../ui.ts";
-import type { Turn } from "./record.ts";
-
-export type UpgradeUi = Ui & { readonly gate: Gate };
+import type { UpgradeUi, Work } from "./context.ts";
 
 /** What a restart does not make worse; some of it a restart causes, or an update mends. */
 const BEARABLE = [
@@ -17,11 +15,19 @@ const BEARABLE = [
   "ha-no-spare-vote",
   ...["lossy", "restless", "repeated", "old-tailscale", "key-expires", "certificate", "same-name"],
   ...["replication-late", "first-copy", "migration-address", "ha-timers"],
+  // The upgrade handles these itself, for each node that it restarts.
+  ...["upgrade-unfinished", "router-guest", "control-server"],
 ];
 
 /** The findings of `tailmox doctor` with which no host is updated; without those about the member `besides` alone. */
 export function inTheWay(facts: ClusterFacts, besides?: string): Finding[] {
-  return diagnose(facts).filter(
+  // Replication to a node that is off on purpose is expected to fail.
+  const away = offOnPurpose(facts).map(({ name }) => name);
+  const members = facts.members.map((member) => ({
+    ...member,
+    failedCopies: member.failedCopies?.filter(({ target }) => !away.includes(target)),
+  }));
+  return diagnose({ ...facts, members }).filter(
     ({ id, level, members }) => level !== "advice" && !BEARABLE.includes(id) && members.join() !== besides,
   );
 }
@@ -29,39 +35,29 @@ export function inTheWay(facts: ClusterFacts, besides?: string): Finding[] {
 /** After a boot Tailscale, corosync and Proxmox need a moment until all see each other. */
 export const SETTLE_MS = 300_000;
 
-interface Patience {
-  readonly waitMs: number;
-  readonly code: "E_UPGRADE_REFUSED" | "E_UPGRADE";
-  readonly besides?: string | undefined;
-}
-
-/** Waits up to `waitMs` until nothing is in the way. Throws E_NO_CLUSTER, or `code`. */
+/** Waits up to `waitMs` until nothing is in the way. Throws E_NO_CLUSTER or E_UPGRADE_REFUSED. */
 export async function untilWell(
-  here: Host,
-  ui: UpgradeUi,
-  { waitMs, code, besides }: Patience,
-  doing: (words: string) => void,
+  { readFacts, onProgress }: Pick<Work, "readFacts" | "onProgress">,
+  waitMs: number,
+  besides?: string,
 ): Promise<ClusterFacts> {
   let worst: Finding | undefined;
   const well = await poll(waitMs, 3_000, async () => {
-    const facts = await readFacts(here, ui);
+    if (worst) assertNotStopped();
+    const facts = await readFacts();
     [worst] = inTheWay(facts, besides);
-    if (worst) doing(`waiting: ${worst.what}`);
+    if (worst) onProgress(`waiting: ${worst.what}`);
     return worst ? undefined : facts;
   });
   if (well) return well;
-  throw new UserError(
-    code,
-    `no ${code === "E_UPGRADE" ? "further " : ""}host is updated while ${worst?.what}`,
-    {
-      likely: worst?.why ?? "",
-      fix: `${worst?.fix}; then tailmox upgrade again`,
-    },
-  );
+  throw new UserError("E_UPGRADE_REFUSED", `no host is updated while ${worst?.what}`, {
+    likely: worst?.why ?? "",
+    fix: `${worst?.fix}; then tailmox upgrade again`,
+  });
 }
 
 /** Throws E_NO_CLUSTER. */
-async function readFacts(here: Host, ui: UpgradeUi): Promise<ClusterFacts> {
+export async function readClusterFacts(here: Host, ui: UpgradeUi): Promise<ClusterFacts> {
   const seen = await lookAtCluster(here, { ...ui, withinMs: 45_000 });
   if (seen) return seen.facts;
   throw new UserError("E_NO_CLUSTER", `${here.name} is in no cluster`, {
@@ -90,11 +86,15 @@ export function quorumRisk(facts: ClusterFacts, name: string): UserError | undef
   });
 }
 
-/** Another member may have gone since the plan. */
-export function assertVotes(
-  facts: ClusterFacts,
-  { node, mayCostQuorum }: Pick<Turn, "node" | "mayCostQuorum">,
-): void {
+/** Checks the cluster again right before a node restarts anything, because days may have passed since the plan. */
+export async function untilSafe(
+  work: Work,
+  node: string,
+  waitMs: number,
+  besides?: string,
+): Promise<ClusterFacts> {
+  const facts = await untilWell(work, waitMs, besides);
   const risk = quorumRisk(facts, node);
-  if (risk && !mayCostQuorum) throw risk;
+  if (risk && !work.accepted.includes("no-quorum")) throw risk;
+  return facts;
 }

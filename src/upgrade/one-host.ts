@@ -1,96 +1,80 @@
 import { reach, readClusterFiles } from "../copies/facts.ts";
-import { UserError } from "../errors.ts";
+import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
+import type { Turn } from "../health/upgrade-record.ts";
+import { votesOf } from "../health/votes.ts";
 import { type Host, PROGRAM } from "../host/host.ts";
+import { assertNotStopped } from "../host/interrupt.ts";
 import { copyProgram, programFor } from "../host/program.ts";
 import { poll } from "../host/run.ts";
 import { isInstalled } from "../monitor/install.ts";
-import { readPlace } from "../proxmox/place.ts";
 import { VERSION } from "../version.ts";
-import { bringHome, moveAway, readRunning, replicate, startAgain } from "./guests.ts";
-import { assertVotes, SETTLE_MS, type UpgradeUi, untilWell } from "./health.ts";
-import { advanceTurn, type Turn } from "./record.ts";
-import { installUpdates, readRebootReasons, readUpdates } from "./updates.ts";
-
-interface Work {
-  readonly here: Host;
-  readonly ui: UpgradeUi;
-  /** For a member to come back. */
-  readonly waitMs: number;
-  readonly doing: (words: string) => void;
-}
+import { untilCephAgrees } from "./ceph.ts";
+import type { Work } from "./context.ts";
+import { readGuests, start, wasStarted } from "./guests.ts";
+import { SETTLE_MS, untilSafe } from "./health.ts";
+import { installUpdates, isInstalling } from "./install.ts";
+import { endTrial, readKernels } from "./kernel.ts";
+import { moveAway, moveBack } from "./moves.ts";
+import { assertControlServer, REBOOT_UNIT, rebootNode } from "./reboot.ts";
+import { replaceTurn } from "./record.ts";
+import { jobsOfNode, replicate } from "./replication.ts";
+import { needsReboot, readUpdates, restartsTailscale } from "./updates.ts";
 
 /** "rebooting": it is this very host, which ends the run. */
 export type HostEnd = "updated" | "rebooted" | "rebooting";
 
-/** Takes one member through its turn, from wherever that stands, and ends it. Throws E_UPGRADE, and leaves it open. */
+interface Booted {
+  readonly host: Host;
+  readonly bootId: string;
+}
+
+/**
+ * Takes one node through its turn, from wherever that stands: packages, reboot, guests. An error leaves the turn open
+ * for the next run, except for what `finish` reports.
+ */
 export async function updateHost(work: Work, begun: Turn): Promise<HostEnd> {
-  const { here, doing } = work;
   const { node } = begun;
-  let back = await untilBack(work, node, undefined);
-  const turn = begun.reboot ? begun : await install(work, back.host, begun);
-  if (turn.reboot?.bootId === back.bootId) {
-    if (begun.reboot) await untilSafe(work, turn);
-    await reboot(back.host, node === here.name);
-    if (node === here.name) return "rebooting";
-    back = await untilBack(work, node, back.bootId);
+  let turn = begun;
+  let booted = await untilBack(work, node, undefined);
+  if (!turn.reboot) {
+    await install(work, booted.host, turn);
+    // apt cannot be interrupted safely, so a Ctrl-C during it takes effect here.
+    assertNotStopped();
+    booted = await untilBack(work, node, undefined);
   }
-  await startAgain(here, back.host, turn.reboot?.running ?? [], doing);
-  const place = await readPlace(here);
-  const off = place.kind === "member" ? place.cluster.members.filter(({ online }) => !online) : [];
-  await replicate(
-    here,
-    node,
-    off.map(({ name }) => name),
-    doing,
-  );
-  await bringHome(here, node, turn.moving, doing);
-  await advanceTurn(here, node, undefined);
+  const { host, bootId } = booted;
+  if (turn.reboot ? turn.reboot.bootId === bootId : await needsReboot(host, await readKernels(host))) {
+    turn = await rebootNode(work, host, turn, bootId);
+    if (node === work.here.name) return "rebooting";
+    booted = await untilBack(work, node, bootId);
+  }
+  await finish(work, booted, turn);
   return turn.reboot ? "rebooted" : "updated";
 }
 
-/** Gives the turn as it is noted afterwards. */
-async function install(work: Work, host: Host, turn: Turn): Promise<Turn> {
-  const { here, doing } = work;
-  const { node, moving } = turn;
-  // Anew: hours may have passed since the plan, and a repository may lead elsewhere now.
-  doing("looking for updates");
-  const { reboots, oldTailmox } = await readUpdates(host);
-  // Before the packages: Proxmox migrates from older programs to newer ones, not always the other way.
-  if (reboots) await moveAway(here, host, moving, doing);
-  // What a failed package has done to this member is mended by going on.
-  await untilSafe(work, turn, node);
-  await installUpdates(host, doing);
-  if (oldTailmox !== undefined) await renewTailmox(host, doing);
-  const { bootId } = await untilBack(work, node, undefined);
-  if ((await readRebootReasons(host)).length === 0) return turn;
-  await moveAway(here, host, moving, doing);
-  await untilSafe(work, turn);
-  const running = await readRunning(here, host);
-  const busy = running.find(({ settings }) => settings.has("lock"));
-  if (busy) {
-    throw new UserError(
-      "E_UPGRADE",
-      `${node} has its updates, but is not rebooted: ${busy.title} is locked`,
-      {
-        likely: `a task is at work on it (${busy.settings.get("lock")})`,
-        fix: "when that has ended: tailmox upgrade",
-      },
-    );
+async function install(work: Work, host: Host, { node, moving }: Turn): Promise<void> {
+  const { onProgress } = work;
+  if (await isInstalling(host)) await installUpdates(host, false, onProgress);
+  // Hours may have passed since the plan, and a repository may lead elsewhere now.
+  onProgress("looking for updates");
+  const updates = await readUpdates(host);
+  // Findings about this node alone are ignored: a failed package may have caused them, and going on fixes them.
+  const facts = await untilSafe(work, node, SETTLE_MS, node);
+  if (restartsTailscale(updates)) await assertControlServer(work, host, facts);
+  if (updates.reboots) {
+    await untilCephAgrees(host, work.waitMs, onProgress);
+    // Before the packages: Proxmox migrates from older programs to newer ones, not always the other way.
+    if (updates.unfinished.length === 0) await moveAway(work, host, facts, moving);
   }
-  const noted = { ...turn, reboot: { bootId, running: running.map(({ id }) => id) } };
-  await advanceTurn(here, node, noted);
-  return noted;
-}
-
-/** Right before a member restarts anything: days may have passed since the plan. Throws E_UPGRADE, E_RISK. */
-async function untilSafe({ here, ui, doing }: Work, turn: Turn, besides?: string): Promise<void> {
-  assertVotes(await untilWell(here, ui, { waitMs: SETTLE_MS, code: "E_UPGRADE", besides }, doing), turn);
+  assertNotStopped();
+  await installUpdates(host, updates.unfinished.length > 0, onProgress);
+  if (updates.oldTailmox !== undefined) await renewTailmox(host, onProgress);
 }
 
 /** As its package does it. */
-async function renewTailmox(host: Host, doing: Work["doing"]): Promise<void> {
-  doing(`copying tailmox ${VERSION}`);
+async function renewTailmox(host: Host, onProgress: Work["onProgress"]): Promise<void> {
+  onProgress(`copying tailmox ${VERSION}`);
   await copyProgram(host, await programFor(host), VERSION);
   if (!(await isInstalled(host))) return;
   await host.change({ what: "start the monitor anew", undo: "nothing" }, (writer) =>
@@ -98,52 +82,98 @@ async function renewTailmox(host: Host, doing: Work["doing"]): Promise<void> {
   );
 }
 
-/** A moment later, so that the order is answered; here, so that this run can say its last words. */
-async function reboot(host: Host, isHere: boolean): Promise<void> {
-  const timer = [`--on-active=${isHere ? 10 : 1}`, "--timer-property=AccuracySec=1"];
-  const { exitCode, stderr } = await host.change({ what: "reboot", undo: "nothing" }, (writer) =>
-    writer.run(["systemd-run", "--quiet", ...timer, "--", "systemctl", "reboot"], { timeoutMs: 30_000 }),
-  );
-  if (exitCode === 0) return;
-  throw new UserError("E_UPGRADE", `${host.name} did not take the order to reboot`, {
-    likely: stderr.trim() || "it gave no reason",
-    fix: `on ${host.name}: systemctl reboot; then tailmox upgrade`,
+/**
+ * Brings back the guests, their replicas and the boot loader, and closes the turn. One failure keeps nothing else from
+ * being tried. Failures end this run, because the update may be their cause, but they do not block the next one.
+ */
+async function finish(work: Work, { host, bootId }: Booted, turn: Turn): Promise<void> {
+  const { here } = work;
+  const { node } = turn;
+  const failures: UserError[] = [];
+  const attempt = async (action: () => Promise<unknown>, fix?: string) => {
+    try {
+      await action();
+    } catch (error) {
+      if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+      failures.push(
+        new UserError("E_UPGRADE", error.message, { likely: error.likely, fix: fix ?? error.fix }),
+      );
+    }
+  };
+  // Guests that HA or somebody else has moved to another node are left out.
+  for (const guest of await readGuests(here, host, turn.reboot?.running ?? [])) {
+    const fix = guest.ha === undefined ? `on ${node}: ${guest.tool} start ${guest.id}` : undefined;
+    await attempt(async () => (await wasStarted(host, guest)) || start(work, host, guest), fix);
+  }
+  await attempt(async () => {
+    const failed = await endTrial(host, bootId);
+    if (failed) throw failed;
   });
+  const facts = await work.readFacts();
+  const present = votesOf(facts)?.presentIds ?? [];
+  const offline = facts.members.filter(({ id }) => !present.includes(id)).map(({ name }) => name);
+  // A job that failed while the node was down would otherwise pause for up to 30 min.
+  for (const job of jobsOfNode(await readClusterFiles(here), node, offline))
+    await attempt(() => replicate(work, job));
+  for (const id of turn.moving) await attempt(() => moveBack(work, node, id), `tailmox move ${id} ${node}`);
+
+  // If the failures came from losing the node again, the record is still needed.
+  if (failures.length > 0 && (await untilBack(work, node, undefined)).bootId !== bootId) {
+    throw new UserError("E_UPGRADE", `${node} has rebooted a second time`, {
+      likely: "it crashed, lost power, or was fenced",
+      fix: `on ${node}: journalctl -b -1; then tailmox upgrade starts its guests`,
+    });
+  }
+  await replaceTurn(here, turn, undefined);
+  if (failures.length === 0) return;
+  throw new UserError(
+    "E_UPGRADE",
+    `${node} is upgraded, but not everything is back; no other node was begun`,
+    {
+      likely: failures.map(reasonOf).join("\n"),
+      fix: `${failures.map(({ fix }) => fix).join("; ")}. Then tailmox upgrade continues with the other nodes`,
+    },
+  );
 }
 
 /** Until it runs, in another boot than `ended`, as a member with quorum that has started its guests. Throws E_UPGRADE. */
 async function untilBack(
-  { here, waitMs, doing }: Work,
+  { here, waitMs, onProgress }: Work,
   node: string,
   ended: string | undefined,
-): Promise<{ readonly host: Host; readonly bootId: string }> {
+): Promise<Booted> {
   let missing = "";
   const back = await poll(waitMs, 3_000, async () => {
     const found = await lookAt(here, node, ended).catch(() => "it does not answer");
     if (typeof found !== "string") return found;
     missing = found;
-    doing(`waiting for ${node}: ${found}`);
+    onProgress(`waiting for ${node}: ${found}`);
     return undefined;
   });
   if (back) return back;
   throw new UserError("E_UPGRADE", `${node} is not back after ${timeSpan(waitMs)}: ${missing}`, {
-    likely: "it is slow, or does not boot with its new kernel; no other host was touched since",
+    likely: "it is slow, or does not work with its new kernel; no other host was touched since",
     fix:
-      "look at its console, where the boot menu has the kernel of before; when it is back, tailmox upgrade goes on. " +
-      `To start its guests elsewhere: tailmox takeover ${node}`,
+      "have it power-cycled, or choose the previous kernel at its console: tailmox help upgrade (A node does not come " +
+      `back). When it is back, tailmox upgrade goes on. To start its guests elsewhere: tailmox takeover ${node}`,
   });
 }
 
 /** In words what is missing. */
-async function lookAt(here: Host, node: string, ended: string | undefined) {
+async function lookAt(here: Host, node: string, ended: string | undefined): Promise<Booted | string> {
   const host = await reach(await readClusterFiles(here), node);
-  const [bootId = "", system, guests, quorum] = await Promise.all([
+  const [bootId = "", system, ordered, jobs, quorum] = await Promise.all([
     host.text("/proc/sys/kernel/random/boot_id").then((text) => text?.trim()),
     host.run(["systemctl", "show", "--property=SystemState"], { timeoutMs: 20_000 }),
-    host.run(["systemctl", "show", "pve-guests", "--property=Job"], { timeoutMs: 20_000 }),
+    host.run(["systemctl", "is-active", `${REBOOT_UNIT}.timer`], { timeoutMs: 20_000 }),
+    // The second unit rewrites the boot loader's configuration after a next-boot pin.
+    host.run(["systemctl", "show", "pve-guests", "proxmox-boot-cleanup", "--property=Job"], {
+      timeoutMs: 20_000,
+    }),
     host.run(["corosync-quorumtool", "-s"], { timeoutMs: 20_000 }),
   ]);
-  if (bootId === ended || !/=(?:starting|running|degraded)$/m.test(system.stdout)) return "it shuts down";
+  const isUp = /=(?:starting|running|degraded)$/m.test(system.stdout) && ordered.exitCode !== 0;
+  if (bootId === ended || !isUp) return "it shuts down";
   if (quorum.exitCode !== 0) return "it has no quorum";
-  return guests.stdout.trim() === "Job=" ? { host, bootId } : "it starts its guests";
+  return /^(?:Job=\s*)+$/.test(jobs.stdout) ? { host, bootId } : "it starts its guests";
 }

@@ -1,55 +1,53 @@
-import { z } from "zod";
 import { UserError } from "../errors.ts";
+import { type Turn, UPGRADE_RECORD, UPGRADE_STATE } from "../health/upgrade-record.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
-import { must, replacePveFile } from "../proxmox/config-files.ts";
-import { nodeName } from "../proxmox/place.ts";
+import { readState } from "../host/state-file.ts";
+import { LOCKS, must, replacePveFile, takePveLock } from "../proxmox/config-files.ts";
 import { syncDisk } from "../steps/publish-address.ts";
 
-/** In /etc/pve, so that any member can go on, also after the one that began was rebooted. */
-const RECORD = "/etc/pve/tailmox-upgrade.json";
-
-const guests = z.array(z.string().regex(/^\d+$/));
-
-const recordJson = z.object({
-  node: nodeName,
-  /** Guests that are to be on other members during its reboot, and to come home afterwards. */
-  moving: guests,
-  /** It was agreed to that the others have no quorum without it. */
-  mayCostQuorum: z.boolean(),
-  /** Once its packages are installed, and it is told to reboot: the boot that ends, and the guests that ran in it. */
-  reboot: z.object({ bootId: z.string(), running: guests }).optional(),
-});
-
-/** The one member that is being updated. */
-export type Turn = z.output<typeof recordJson>;
-
-export async function readTurn(reader: Pick<Reader, "text">): Promise<Turn | undefined> {
-  return recordJson.safeParse(parseJson((await reader.text(RECORD)) ?? "")).data;
+/** Throws E_STATE_FILE if the record is damaged or from a newer version. */
+export function readTurn(reader: Pick<Reader, "text">): Promise<Turn | undefined> {
+  return readState(reader, UPGRADE_STATE);
 }
 
 /**
- * Notes how far a member's turn has come; undefined ends it. A second run goes on with a turn that it finds, and the first
- * may be at the next member by now: that one's guests must not be forgotten. Throws E_UPGRADE, E_PVE_WRITE.
+ * Replaces the record, but only if it is still `expected`; undefined stands for no record. Two runs must never have two
+ * nodes down at once, or overwrite each other's list of guests. The lock is one of pmxcfs, which works whichever node
+ * is down. Throws E_UPGRADE or E_PVE_WRITE.
  */
-export async function advanceTurn(host: Host, node: string, turn: Turn | undefined): Promise<void> {
-  const open = await readTurn(host);
-  if (open && open.node !== node) throw anotherRun(open);
-  await noteTurn(host, turn);
-}
-
-export function anotherRun({ node }: Turn): UserError {
-  return new UserError("E_UPGRADE", `another run is updating ${node}`, {
-    likely: "tailmox upgrade was started twice",
-    fix: "let that one finish",
+export function replaceTurn(here: Host, expected: Turn | undefined, next: Turn | undefined): Promise<void> {
+  return here.change({ what: `write ${UPGRADE_RECORD}`, undo: `rm ${UPGRADE_RECORD}` }, async (writer) => {
+    const unlock = await takePveLock(writer, LOCK, LOCK_MS);
+    if (!unlock) {
+      throw new UserError("E_PVE_WRITE", `${UPGRADE_RECORD} could not be locked`, {
+        likely: `another tailmox upgrade holds ${LOCKS}/${LOCK}`,
+        fix: "wait for that run to finish; then run tailmox upgrade again",
+      });
+    }
+    try {
+      await assertTurn(writer, expected);
+      if (next) await replacePveFile(writer, UPGRADE_RECORD, `${JSON.stringify(next, null, 2)}\n`);
+      else await must(writer, ["rm", "-f", "--", UPGRADE_RECORD]);
+    } finally {
+      await unlock();
+    }
+    await syncDisk(writer);
   });
 }
 
-/** Throws E_PVE_WRITE. */
-export function noteTurn(host: Host, turn: Turn | undefined): Promise<void> {
-  return host.change({ what: `write ${RECORD}`, undo: `rm ${RECORD}` }, async (writer) => {
-    if (turn) await replacePveFile(writer, RECORD, `${JSON.stringify(turn, null, 2)}\n`);
-    else await must(writer, ["rm", "-f", "--", RECORD]);
-    await syncDisk(writer);
+const LOCK = "tailmox-upgrade";
+/** pmxcfs frees the lock of a holder that has died after 120 s. */
+const LOCK_MS = 140_000;
+
+/** Throws E_UPGRADE if another run has changed the record. */
+export async function assertTurn(reader: Pick<Reader, "text">, expected: Turn | undefined): Promise<void> {
+  const stored = await readTurn(reader);
+  if (!Bun.deepEquals(stored, expected)) throw anotherRun(stored);
+}
+
+export function anotherRun(turn: Turn | undefined): UserError {
+  return new UserError("E_UPGRADE", `another run ${turn ? `is updating ${turn.node}` : "has taken over"}`, {
+    likely: "tailmox upgrade was started twice",
+    fix: "let the other run finish; tailmox status shows whether the upgrade is complete",
   });
 }

@@ -1,11 +1,12 @@
 import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
+import { lastLines, size } from "../format.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/apt-updates.ts";
-import type { Argv, Host, Reader } from "../host/host.ts";
+import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { versionThere } from "../host/program.ts";
-import { poll } from "../host/run.ts";
+import { parseFreeBytes } from "../up/host.ts";
 import { VERSION } from "../version.ts";
+import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
 
 /** One package that apt would change. */
 export interface Update {
@@ -21,31 +22,51 @@ export interface Updates {
   readonly packages: readonly Update[];
   /** The version of its tailmox, where that is older than this one and no package brings another. */
   readonly oldTailmox: string | undefined;
+  /** Packages that dpkg has left unpacked, unconfigured or half installed. */
+  readonly unfinished: readonly string[];
+  /** Packages with an update that apt will not install, because they are on hold or their dependencies are. */
+  readonly heldBack: readonly string[];
+  readonly kernels: Kernels;
   /** A kernel comes, or a reboot is owed already. A package may still ask for one. */
   readonly reboots: boolean;
 }
 
-/** Changes nothing. Throws E_UPGRADE_REFUSED where apt fails, or would do more than an update. */
+/** Changes nothing. Throws E_UPGRADE_REFUSED where apt fails, would do more than an update, or would run out of space. */
 export async function readUpdates(host: Reader): Promise<Updates> {
-  const [listed, owed, there] = await Promise.all([
+  const [listed, kernels, there] = await Promise.all([
     host.run(LIST_UPDATES, { timeoutMs: 600_000 }),
-    readRebootReasons(host),
+    readKernels(host),
     versionThere(host),
   ]);
   if (listed.exitCode !== 0) {
+    // On a full disk apt's own errors speak of bad signatures.
+    await assertSpace(host, "/var", RESERVE_BYTES);
+    const isEnterprise = /\b401\b|enterprise/.test(listed.stderr);
     throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} cannot say what is new`, {
       likely: lastLines(listed.stderr, 3) || "it gave no reason",
-      fix: `on ${host.name}: apt-get update; without a subscription, switch the enterprise repositories off`,
+      fix: isEnterprise
+        ? `without a subscription, disable the enterprise repositories and enable pve-no-subscription, ${whereRepositories(host)}`
+        : `on ${host.name}, these show the cause: apt-get update; apt-get --simulate dist-upgrade`,
     });
   }
   const packages = parseUpdates(listed.stdout);
   await assertOnlyUpdates(host, packages);
+  await assertProxmoxRepository(host, valuesOf(listed.stdout, "Offered"));
+  if (packages.length > 0) await assertSpaceFor(host, listed.stdout, packages);
   const isOld = there !== undefined && Bun.semver.order(there, VERSION) < 0;
+  const keptBack = /^The following packages have been kept back:\n((?: .*\n)+)/m.exec(listed.stdout)?.[1];
   return {
     packages,
     oldTailmox: isOld && !packages.some(({ name }) => name === "tailmox") ? there : undefined,
-    reboots: owed.length > 0 || packages.some(isKernel),
+    unfinished: valuesOf(listed.stdout, "Unfinished"),
+    heldBack: keptBack?.match(/[\w.+:-]+/g) ?? [],
+    kernels,
+    reboots: (packages.some(isKernel) && !staysOnKernel(kernels)) || (await needsReboot(host, kernels)),
   };
+}
+
+function valuesOf(text: string, key: "Offered" | "Unfinished"): string[] {
+  return [...text.matchAll(new RegExp(`^${key} ([\\w.+:~-]+)$`, "gm"))].flatMap(([, value]) => value ?? []);
 }
 
 /** Reads `apt-get --simulate`: "Inst NAME [OLD] (NEW ...)", "Remv NAME [OLD]". */
@@ -94,91 +115,85 @@ async function checklistWords(host: Reader): Promise<string> {
   return counts ? `; pve8to9 there counts failures: ${counts[2]}, warnings: ${counts[1]}` : "";
 }
 
+/** Without a repository for this release apt finds no Proxmox updates, which looks the same as being up to date. */
+async function assertProxmoxRepository(host: Reader, offered: readonly string[]): Promise<void> {
+  const { stdout } = await host.run(["pveversion"], { timeoutMs: 120_000 });
+  const major = Number(/^pve-manager\/(\d+)/.exec(stdout)?.[1] ?? 0);
+  if (offered.some((version) => Number.parseInt(version, 10) >= major)) return;
+  throw new UserError("E_UPGRADE_REFUSED", `${host.name} has no repository for its release of Proxmox VE`, {
+    likely:
+      offered.length === 0
+        ? "none of its repositories has pve-manager, so it gets no Proxmox updates"
+        : `it runs version ${major}, but its repositories have pve-manager ${offered[0]}, for an older Debian`,
+    fix: `enable pve-enterprise, or pve-no-subscription if you have no subscription, ${whereRepositories(host)}`,
+  });
+}
+
+function whereRepositories({ name }: Reader): string {
+  return `in the web interface (${name}, Updates, Repositories); then run tailmox upgrade again`;
+}
+
+/** Room for dpkg's backup copies, an initramfs and logs. pmxcfs stops taking changes when its disk is full. */
+const RESERVE_BYTES = 500e6;
+/** Room for one kernel and its initramfs, where /boot is a small file system of its own. */
+const BOOT_BYTES = 200e6;
+
+/** Both /usr and /var must have room for everything, because they usually are one file system. */
+async function assertSpaceFor(host: Reader, listed: string, packages: readonly Update[]): Promise<void> {
+  const bytes = (pattern: RegExp) => {
+    const [, number = "0", unit = ""] = pattern.exec(listed) ?? [];
+    return Number(number.replaceAll(",", "")) * 1000 ** ["", "k", "M", "G"].indexOf(unit);
+  };
+  const needed =
+    bytes(/^Need to get ([\d.,]+) ([kMG]?)B/m) +
+    bytes(/^After this operation, ([\d.,]+) ([kMG]?)B of additional/m) +
+    RESERVE_BYTES;
+  await Promise.all([
+    assertSpace(host, "/var", needed),
+    assertSpace(host, "/usr", needed),
+    ...(packages.some(isKernel) ? [assertSpace(host, "/boot", BOOT_BYTES)] : []),
+  ]);
+}
+
+async function assertSpace(host: Reader, path: string, neededBytes: number): Promise<void> {
+  const { stdout, stderr } = await host.run(["df", "--output=avail", "-B1", path], { timeoutMs: 30_000 });
+  const free = parseFreeBytes(stdout);
+  if (free !== undefined && free >= neededBytes) return;
+  const what = free === undefined ? "an unknown amount of" : "too little";
+  throw new UserError("E_UPGRADE_REFUSED", `${host.name} has ${what} free space in ${path}`, {
+    likely:
+      free === undefined
+        ? lastLines(stderr, 1) || "df gave no answer"
+        : `${size(free)} are free, and the upgrade needs ${size(neededBytes)}`,
+    fix: `on ${host.name}, apt-get clean deletes downloaded packages, and apt-get autoremove offers to remove old kernels`,
+  });
+}
+
 /** Throws E_UPGRADE where the host does not say. */
-export async function readRebootReasons(host: Reader): Promise<string[]> {
+export async function needsReboot(host: Reader, kernels: Kernels): Promise<boolean> {
   const { exitCode, stdout, stderr } = await host.run(LIST_REBOOT_REASONS, { timeoutMs: 30_000 });
-  if (exitCode === 0) return plain(stdout).split("\n").filter(Boolean);
-  throw failed(`${host.name} does not say whether it needs a reboot`, stderr, host);
-}
-
-const UNIT = "tailmox-upgrade.service";
-
-/**
- * Installs all updates, in a unit: it goes on while Tailscale restarts under this very connection, and nobody ends dpkg
- * half way. One that an earlier run has started is waited for. Files that the owner has changed stay. Throws E_UPGRADE.
- */
-export async function installUpdates(host: Host, doing: (words: string) => void): Promise<void> {
-  if ((await unitState(host)) !== "activating") {
-    await host.change(
-      { what: "apt-get dist-upgrade", undo: "see /var/log/apt/history.log" },
-      async (writer) => {
-        await writer.run(["systemctl", "stop", UNIT], { timeoutMs: 30_000 });
-        await writer.run(["systemctl", "reset-failed", UNIT], { timeoutMs: 30_000 });
-        const { exitCode, stderr } = await writer.run(INSTALL, { timeoutMs: 30_000 });
-        if (exitCode !== 0) throw failed(`apt could not be started on ${host.name}`, stderr, host);
-      },
-    );
+  if (exitCode !== 0) {
+    throw new UserError("E_UPGRADE", `${host.name} does not say whether it needs a reboot`, {
+      likely: lastLines(stderr, 3) || "it gave no reason",
+      fix: "tailmox doctor; then tailmox upgrade again",
+    });
   }
-  let heardMs = performance.now();
-  const state = await poll(INSTALL_MS, 3_000, async () => {
-    const now = await unitState(host);
-    if (now === undefined) {
-      doing("it does not answer; Tailscale may be restarting");
-      return performance.now() - heardMs > SILENT_MS ? "silent" : undefined;
-    }
-    heardMs = performance.now();
-    if (now !== "activating") return now;
-    doing((await journal(host, 1)).slice(0, 60) || "installing");
-    return undefined;
-  });
-  if (state === "active") return;
-  if (state === "failed") throw failed(`apt failed on ${host.name}`, await journal(host, 6), host);
-  const why =
-    state === "inactive" ? "it was rebooted meanwhile" : "it may still be at work, and was not ended";
-  throw failed(`nobody knows how apt ended on ${host.name}`, why, host);
+  const reasons = plain(stdout).split("\n").filter(Boolean);
+  const isOtherKernel = (reason: string) =>
+    reason.startsWith("vmlinuz-") && reason !== `vmlinuz-${kernels.running}`;
+  // After a power failure the new kernel may date from before this boot, and so be missing from the reasons.
+  return (
+    kernelToTry(kernels) !== undefined ||
+    reasons.some((reason) => !(isOtherKernel(reason) && staysOnKernel(kernels)))
+  );
 }
 
-const INSTALL_MS = 3 * 3_600_000;
-const SILENT_MS = 10 * 60_000;
-
-const APT = "apt-get -q -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0";
-
-/** With dpkg first, for what a power cut has left half done. */
-const INSTALL: Argv = [
-  "systemd-run",
-  ...["--quiet", "--no-block", `--unit=${UNIT}`, "--service-type=oneshot", "--remain-after-exit"],
-  ...["--setenv=DEBIAN_FRONTEND=noninteractive", "--setenv=LC_ALL=C", "--setenv=HOME=/root"],
-  "--property=KillMode=process",
-  "--property=ExecStartPre=-dpkg --force-confold --configure --pending",
-  `--property=ExecStartPre=${APT} --error-on=any update`,
-  "--property=ExecStartPost=sync",
-  ...["--", ...APT.split(" "), "--yes", "dist-upgrade"],
-];
-
-/** Undefined where the host does not answer. */
-async function unitState(host: Reader): Promise<string | undefined> {
-  const argv = ["systemctl", "show", UNIT, "--property=ActiveState,Job"] as const;
-  const { stdout } = await host.run(argv, { timeoutMs: 20_000 });
-  return /^Job=\d/m.test(stdout) ? "activating" : /^ActiveState=(\w+)$/m.exec(stdout)?.[1];
+/** The owner has pinned the running kernel, so a reboot would not bring another one. */
+export function staysOnKernel({ ownChoice, running }: Kernels): boolean {
+  return ownChoice === running;
 }
 
-/** The last lines that apt and dpkg have printed. */
-async function journal(host: Reader, lines: number): Promise<string> {
-  const argv = [
-    "journalctl",
-    "--no-pager",
-    "-b",
-    "-o",
-    "cat",
-    `-n${lines}`,
-    `_SYSTEMD_UNIT=${UNIT}`,
-  ] as const;
-  return plain((await host.run(argv, { timeoutMs: 20_000 })).stdout).trim();
-}
-
-function failed(what: string, likely: string, { name }: Reader): UserError {
-  return new UserError("E_UPGRADE", what, {
-    likely: likely.trim() || "it gave no reason",
-    fix: `on ${name}: journalctl -u tailmox-upgrade; mend that, then tailmox upgrade goes on with ${name}`,
-  });
+/** A restarted tailscaled needs the control server, just as a boot does. */
+export function restartsTailscale({ packages }: Updates): boolean {
+  return packages.some(({ name }) => name === "tailscale");
 }

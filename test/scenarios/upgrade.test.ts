@@ -3,6 +3,7 @@ import { describeLab } from "../lab-only.ts";
 import { DATA } from "./copies.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
 import { cutPower, switchOn, until, untilWritable } from "./lan-house.ts";
+import { INDEX, offerPackage, useOwnRepository } from "./packages.ts";
 import { containerRoot, newJob, obeyShutdown, runningOn, succeeds } from "./takeovers.ts";
 
 const ALL = ["pve1", "pve2", "pve3"];
@@ -34,8 +35,8 @@ describeLab("tailmox upgrade", () => {
     });
     for (const name of ALL) {
       expect((await lab.up(name)).exitCode).toBe(0);
-      await lab.sh(name, OWN_REPOSITORY);
-      await offer(name, "daemons", "1", "");
+      await useOwnRepository(lab, name);
+      await offerPackage(lab, name, "daemons", "1");
       await lab.sh(name, "apt-get -qq update && apt-get -qq install daemons");
     }
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --nodes pve1,pve2`);
@@ -63,7 +64,7 @@ describeLab("tailmox upgrade", () => {
 
   test("has nothing to do without updates, and refuses another major version", async () => {
     expect(await upgrade("pve1")).toMatch(/Nothing to do.* exit 0/);
-    await offer("pve3", "base-files", "13.8", "");
+    await offerPackage(lab, "pve3", "base-files", "13.8");
     expect(await upgrade("pve1")).toMatch(/pve3 lead to another major version.*Nothing was changed.* exit 4/);
     await lab.sh("pve3", `rm /srv/apt/base-files_*; ${INDEX}`);
   });
@@ -77,7 +78,8 @@ describeLab("tailmox upgrade", () => {
 
   test("stops at a package that fails, goes on there, and reboots nobody for daemons", async () => {
     const restart = "systemctl restart tailscaled corosync pve-cluster";
-    for (const name of ALL) await offer(name, "daemons", "2", `test ! -e /root/broken && ${restart}`);
+    for (const name of ALL)
+      await offerPackage(lab, name, "daemons", "2", `test ! -e /root/broken && ${restart}`);
     await lab.sh("pve2", "touch /root/broken; echo mine > /etc/daemons.conf");
     await lab.sh(
       "pve3",
@@ -99,8 +101,8 @@ describeLab("tailmox upgrade", () => {
 
   test("does not reboot a host while a task is at work on one of its guests", async () => {
     for (const name of ALL) {
-      await offer(name, "proxmox-kernel-9.9", "1", "mkdir -p /boot; touch /boot/vmlinuz-9.9");
-      await offer(name, "daemons", "3", "", "proxmox-kernel-9.9");
+      await offerPackage(lab, name, "proxmox-kernel-9.9", "1", "mkdir -p /boot; touch /boot/vmlinuz-9.9");
+      await offerPackage(lab, name, "daemons", "3", "", "proxmox-kernel-9.9");
     }
     await obeyShutdown(lab, "pve2", 203);
     await lab.sh("pve2", "qm set 201 --lock backup");
@@ -120,6 +122,7 @@ describeLab("tailmox upgrade", () => {
     expect(await running).toMatch(/pve2 is not back after 60 s.*tailmox takeover pve2.* exit 5/);
     expect(await runningOn(lab, "pve1")).toEqual([101, 203]);
     expect(await lab.sh("pve3", "dpkg-query -W daemons")).toBe("daemons\t2\n");
+    expect((await lab.tailmox("pve3", "status")).text).toContain("the upgrade of pve2 is not finished");
   });
 
   test("goes on when it is back, reboots the seat last, and has all guests as they were", async () => {
@@ -144,7 +147,7 @@ describeLab("tailmox upgrade", () => {
   });
 
   test("leaves out a member that is off on purpose, and names what that does to the quorum", async () => {
-    for (const name of ALL) await offer(name, "daemons", "4", "");
+    for (const name of ALL) await offerPackage(lab, name, "daemons", "4");
     await cutPower(lab, ["pve3"]);
     await untilWritable(lab, ["pve1", "pve2"]);
     await succeeds(lab, "pve1", "away pve3");
@@ -153,22 +156,4 @@ describeLab("tailmox upgrade", () => {
     for (const name of ["pve1", "pve2"])
       expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t4\n");
   });
-
-  async function offer(host: string, name: string, version: string, postinst: string, depends = "dpkg") {
-    await lab.sh(
-      host,
-      `set -e; rm -rf /tmp/deb; mkdir -p /tmp/deb/DEBIAN /tmp/deb/etc; cd /tmp/deb/DEBIAN
-       echo ${version} > ../etc/${name}.conf; echo /etc/${name}.conf > conffiles
-       printf 'Package: ${name}\\nVersion: ${version}\\nArchitecture: %s\\nDepends: ${depends}\\n' $(dpkg --print-architecture) > control
-       printf 'Maintainer: lab\\nDescription: for a test\\n' >> control
-       printf '#!/bin/sh\\n${postinst}\\n' > postinst; chmod 755 postinst
-       dpkg-deb --build /tmp/deb /srv/apt; ${INDEX}; sync`,
-    );
-  }
 });
-
-const OWN_REPOSITORY = `rm -f /etc/apt/sources.list.d/*; mkdir -p /srv/apt
-echo 'deb [trusted=yes] file:/srv/apt ./' > /etc/apt/sources.list`;
-
-const INDEX = String.raw`cd /srv/apt; for deb in *.deb; do dpkg-deb -f $deb
-printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' $deb $(stat -c %s $deb) $(sha256sum < $deb | cut -c-64); done > Packages`;

@@ -15,7 +15,7 @@ const find = (...args: Parameters<typeof clusterOf>) => diagnose(clusterOf(...ar
 
 /** Tailscale's status on a member, and what is different about it. */
 function tailnet(id: number, self: object = {}, more: object = {}): TailnetStatus | undefined {
-  const Self = { TailscaleIPs: [`100.64.0.${id}`], Tags: ["tag:tailmox"], ...self };
+  const Self = { Online: true, TailscaleIPs: [`100.64.0.${id}`], Tags: ["tag:tailmox"], ...self };
   return parseStatus(JSON.stringify({ Version: "1.90.1-t1", BackendState: "Running", Self, ...more }));
 }
 

@@ -60,7 +60,7 @@ test("a member that the tailnet no longer shows is told from one that is off", (
       JSON.stringify({
         Version: "1",
         BackendState: "Running",
-        Self: { TailscaleIPs: ["100.64.0.1"] },
+        Self: { Online: true, TailscaleIPs: ["100.64.0.1"] },
         Peer: Object.fromEntries(ids.map((id) => [id, { TailscaleIPs: [`100.64.0.${id}`] }])),
       }),
     );

@@ -17,6 +17,7 @@ import { readPlace } from "../../../src/proxmox/place.ts";
 import { readRecords } from "../../../src/steps/brought-records.ts";
 import { unfinishedDissolving } from "../../../src/steps/dissolve-cluster.ts";
 import { readRecord } from "../../../src/tune/tune.ts";
+import { readTurn } from "../../../src/upgrade/record.ts";
 import { recordedHost } from "../../recordings/recorded.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf } from "./cluster-of.ts";
@@ -38,6 +39,7 @@ const PROBED: readonly Reading[] = [
   ["/etc/pve/tailmox-tune.json", readRecord],
   ["/etc/pve/tailmox-bandwidth.json", readLines],
   ["/var/lib/tailmox/copies.json", readQueue],
+  ["/etc/pve/tailmox-upgrade.json", readTurn],
 ];
 const LOCAL: readonly Reading[] = [
   ["/var/lib/tailmox/guard/armed.json", runGuard],

@@ -62,7 +62,7 @@ async function writeAll(ids: readonly number[]): Promise<void> {
     "echo-100.64.0.2": echoes(20),
     "echo-100.64.0.3": echoes(90),
   });
-  const Self = { DNSName: "pve1.tail1234.ts.net.", TailscaleIPs: ["100.64.0.1"] };
+  const Self = { Online: true, DNSName: "pve1.tail1234.ts.net.", TailscaleIPs: ["100.64.0.1"] };
   const Peer = Object.fromEntries([2, 3].map((id) => [id, { TailscaleIPs: [`100.64.0.${id}`] }]));
   const tailnet = JSON.stringify({ Version: "1.90.1", BackendState: "Running", Self, Peer });
   await write("often", { masterConf: confOf(5), tailnet });
@@ -231,7 +231,7 @@ describe("the monitor", () => {
       }
     };
     await rounds();
-    const tailnet = JSON.stringify({ Version: "1.90.1", BackendState: "Running", Self: {} });
+    const tailnet = JSON.stringify({ Version: "1.90.1", BackendState: "Running", Self: { Online: true } });
     await write("often", { masterConf: confOf(5), tailnet, spareHosts: "100.64.0.3 pve3\n" });
     await rounds();
     expect(told).toHaveLength(1);

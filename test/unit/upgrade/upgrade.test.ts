@@ -1,11 +1,10 @@
 import { expect, test } from "bun:test";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../../../src/host/apt-updates.ts";
-import { closedGate, openGate, openHost, PROGRAM } from "../../../src/host/host.ts";
+import { closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { inTheWay, quorumRisk } from "../../../src/upgrade/health.ts";
-import { advanceTurn, noteTurn, readTurn } from "../../../src/upgrade/record.ts";
+import { dueWords } from "../../../src/upgrade/plan.ts";
 import { readUpdates } from "../../../src/upgrade/updates.ts";
-import { dueWords } from "../../../src/upgrade/upgrade.ts";
 import { type Answers, fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
 
@@ -13,7 +12,13 @@ import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
 function updatesOf(simulated: Answers[string], more: Answers = {}) {
   const { transport } = fakeHost(
     {},
-    { [LIST_UPDATES.join(" ")]: simulated, [LIST_REBOOT_REASONS.join(" ")]: "", [PROGRAM]: "", ...more },
+    {
+      [LIST_UPDATES.join(" ")]: typeof simulated === "string" ? `Offered 9.2.11\n${simulated}` : simulated,
+      [LIST_REBOOT_REASONS.join(" ")]: "",
+      [PROGRAM]: "",
+      "df --output=avail": "50000000000\n",
+      ...more,
+    },
   );
   return readUpdates(openHost(transport, closedGate, noJournal));
 }
@@ -54,7 +59,21 @@ test("so is an apt that fails, or would remove Proxmox", async () => {
   await expect(updatesOf("Remv proxmox-ve [9.0.0]\n")).rejects.toThrow("would remove proxmox-ve");
   await expect(updatesOf({ exitCode: 100, stderr: "E: 401 Unauthorized" })).rejects.toMatchObject({
     likely: "E: 401 Unauthorized",
+    fix: expect.stringMatching(/disable the enterprise repositories and enable pve-no-subscription/),
   });
+});
+
+test("free space must hold the download, the unpacked packages and a kernel", async () => {
+  const sizes =
+    "Need to get 1,200 MB of archives.\nAfter this operation, 900 MB of additional disk space will be used.\n";
+  const updates = `${sizes}${inst("proxmox-kernel-6.17", "", "6.17.2-1")}`;
+  await expect(updatesOf(updates, { "df --output=avail": "2500000000\n" })).rejects.toMatchObject({
+    likely: "2.5 GB are free, and the upgrade needs 2.6 GB",
+  });
+  await expect(updatesOf(updates, { "df --output=avail": "" })).rejects.toThrow("an unknown amount");
+  await expect(
+    updatesOf({ exitCode: 100, stderr: "E: bad signature" }, { "df --output=avail": "0\n" }),
+  ).rejects.toThrow("too little free space in /var");
 });
 
 test("what would hurt at the next start is in the way, and a restless line is not", () => {
@@ -75,14 +94,4 @@ test("a restart that costs the quorum is a risk, and with HA it is refused", () 
   expect(quorumRisk(clusterOf(), "pve2")).toBeUndefined();
   expect(quorumRisk(two(false), "pve2")?.fix).toContain("--accept-risk no-quorum");
   expect(() => quorumRisk(two(true), "pve2")).toThrow("the others have no quorum");
-});
-
-test("a second run that lags behind leaves the note of the next member, with its guests", async () => {
-  const host = openHost(fakeHost({}, {}).transport, openGate(noJournal), noJournal);
-  const next = { node: "pve3", moving: [], mayCostQuorum: false, reboot: { bootId: "a", running: ["301"] } };
-  await noteTurn(host, next);
-  for (const late of [undefined, { ...next, node: "pve2" }])
-    await expect(advanceTurn(host, "pve2", late)).rejects.toThrow("another run is updating pve3");
-  await advanceTurn(host, "pve3", { ...next, moving: ["302"] });
-  expect(await readTurn(host)).toEqual({ ...next, moving: ["302"] });
 });

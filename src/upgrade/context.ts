@@ -1,0 +1,26 @@
+import type { ClusterFacts } from "../health/facts.ts";
+import type { Gate, Host } from "../host/host.ts";
+import type { Ui } from "../ui.ts";
+
+export type UpgradeUi = Ui & { readonly gate: Gate };
+
+export const RISKS = ["no-quorum", "router-guest", "no-control-server"] as const;
+export type RiskName = (typeof RISKS)[number];
+
+/** What all parts of one run of `tailmox upgrade` share. */
+export interface Run {
+  /** It goes into the record, so that a run notices when another one has taken over. */
+  readonly id: string;
+  readonly here: Host;
+  /** Asks all nodes what `tailmox doctor` asks. */
+  readonly readFacts: () => Promise<ClusterFacts>;
+  /** How long to wait for a node to come back, for Ceph, and for a replication job that is already running. */
+  readonly waitMs: number;
+}
+
+/** The same while one node is being upgraded. */
+export interface Work extends Run {
+  /** The risks that the user has accepted for this node in this run. */
+  readonly accepted: readonly RiskName[];
+  readonly onProgress: (message: string) => void;
+}

@@ -1,0 +1,97 @@
+import { UserError } from "../errors.ts";
+import type { Argv, Host, Reader } from "../host/host.ts";
+import { plain } from "../host/log.ts";
+import { poll } from "../host/run.ts";
+
+const UNIT = "tailmox-upgrade.service";
+
+/**
+ * Installs all updates, in a unit: it goes on while Tailscale restarts under this very connection, and nobody ends dpkg
+ * half way. One that an earlier run has started is waited for. Files that the owner has changed stay. Throws E_UPGRADE.
+ */
+export async function installUpdates(
+  host: Host,
+  fixBroken: boolean,
+  doing: (words: string) => void,
+): Promise<void> {
+  if (!(await isInstalling(host))) {
+    await host.change(
+      { what: "apt-get dist-upgrade", undo: "see /var/log/apt/history.log" },
+      async (writer) => {
+        await writer.run(["systemctl", "stop", UNIT], { timeoutMs: 30_000 });
+        await writer.run(["systemctl", "reset-failed", UNIT], { timeoutMs: 30_000 });
+        const { exitCode, stderr } = await writer.run([...INSTALL, ...(fixBroken ? ["--fix-broken"] : [])], {
+          timeoutMs: 30_000,
+        });
+        if (exitCode !== 0) throw failed(`apt could not be started on ${host.name}`, stderr, host);
+      },
+    );
+  }
+  let heardMs = performance.now();
+  const state = await poll(INSTALL_MS, 3_000, async () => {
+    const now = await unitState(host);
+    if (now === undefined) {
+      doing("it does not answer; Tailscale may be restarting");
+      return performance.now() - heardMs > SILENT_MS ? "silent" : undefined;
+    }
+    heardMs = performance.now();
+    if (now !== "activating") return now;
+    doing((await journal(host, 1)).slice(0, 60) || "installing");
+    return undefined;
+  });
+  if (state === "active") return;
+  if (state === "failed") throw failed(`apt failed on ${host.name}`, await journal(host, 6), host);
+  const why =
+    state === "inactive" ? "it was rebooted meanwhile" : "it may still be at work, and was not ended";
+  throw failed(`nobody knows how apt ended on ${host.name}`, why, host);
+}
+
+const INSTALL_MS = 3 * 3_600_000;
+const SILENT_MS = 10 * 60_000;
+
+const APT = "apt-get -q -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0";
+
+/** dpkg comes first, because apt refuses to run after a power failure until it has. It fails while dependencies are unmet. */
+const INSTALL: Argv = [
+  "systemd-run",
+  ...["--quiet", "--no-block", `--unit=${UNIT}`, "--service-type=oneshot", "--remain-after-exit"],
+  ...["--setenv=DEBIAN_FRONTEND=noninteractive", "--setenv=LC_ALL=C", "--setenv=HOME=/root"],
+  "--property=KillMode=process",
+  "--property=ExecStartPre=-dpkg --force-confold --configure --pending",
+  `--property=ExecStartPre=${APT} --error-on=any update`,
+  "--property=ExecStartPost=sync",
+  ...["--", ...APT.split(" "), "--yes", "dist-upgrade"],
+];
+
+/** Whether apt is still running for an earlier run. Its packages cannot be judged until it has ended. */
+export async function isInstalling(host: Reader): Promise<boolean> {
+  return (await unitState(host)) === "activating";
+}
+
+/** Undefined where the host does not answer. */
+async function unitState(host: Reader): Promise<string | undefined> {
+  const argv = ["systemctl", "show", UNIT, "--property=ActiveState,Job"] as const;
+  const { stdout } = await host.run(argv, { timeoutMs: 20_000 });
+  return /^Job=\d/m.test(stdout) ? "activating" : /^ActiveState=(\w+)$/m.exec(stdout)?.[1];
+}
+
+/** The last lines that apt and dpkg have printed. */
+async function journal(host: Reader, lines: number): Promise<string> {
+  const argv = [
+    "journalctl",
+    "--no-pager",
+    "-b",
+    "-o",
+    "cat",
+    `-n${lines}`,
+    `_SYSTEMD_UNIT=${UNIT}`,
+  ] as const;
+  return plain((await host.run(argv, { timeoutMs: 20_000 })).stdout).trim();
+}
+
+function failed(what: string, likely: string, { name }: Reader): UserError {
+  return new UserError("E_UPGRADE", what, {
+    likely: likely.trim() || "it gave no reason",
+    fix: `on ${name}: journalctl -u tailmox-upgrade; mend that, then tailmox upgrade goes on with ${name}`,
+  });
+}

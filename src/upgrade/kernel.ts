@@ -1,0 +1,132 @@
+/**
+ * A new kernel is booted on trial. The running kernel is pinned as the default and the new one for the next boot only;
+ * without the first pin the default would be the newest kernel, and a power cycle would change nothing. Both pins are
+ * removed once the node is back in the cluster (docs/facts/proxmox.md#reboots).
+ */
+import { z } from "zod";
+import { UserError } from "../errors.ts";
+import type { Host, Reader, Writer } from "../host/host.ts";
+import { orFail } from "../host/run.ts";
+import { readState, type StateFile } from "../host/state-file.ts";
+
+const TOOL = "/usr/sbin/proxmox-boot-tool";
+const PIN = "/etc/kernel/proxmox-boot-pin";
+const NEXT_BOOT_PIN = "/etc/kernel/next-boot-pin";
+
+/** It tells our pins from the owner's, so it is kept on the node beside them and not in the cluster's record. */
+const TRIAL_FILE = "/var/lib/tailmox/kernel-trial.json";
+
+const version = z.string().regex(/^\w[\w.+~-]*$/);
+const trialJson = z.object({ bootId: z.string(), fallback: version, kernel: version });
+type Trial = z.output<typeof trialJson>;
+
+const TRIAL_STATE: StateFile<Trial> = {
+  path: TRIAL_FILE,
+  schema: trialJson,
+  records: "which kernels tailmox has pinned",
+  fix: `on that node: rm ${TRIAL_FILE}. The pins that proxmox-boot-tool kernel list shows then count as yours, and stay`,
+};
+
+export interface Kernels {
+  readonly running: string;
+  /** The newest installed kernel, if it is newer than the running one. */
+  readonly newer: string | undefined;
+  /** What the owner has told the boot loader to boot. tailmox leaves that alone. */
+  readonly ownChoice: string | undefined;
+  /** Whether the running kernel can be made the fallback. */
+  readonly hasFallback: boolean;
+  readonly trial: Trial | undefined;
+}
+
+/** Throws E_STATE_FILE if the record of a trial cannot be read. */
+export async function readKernels(host: Reader): Promise<Kernels> {
+  const firstLine = async (path: string) => (await host.text(path))?.split("\n")[0]?.trim() || undefined;
+  const [uname, boot, tool, pin, nextPin, grub = "", trial] = await Promise.all([
+    mustRead(host, ["uname", "-r"]),
+    host.list("/boot"),
+    host.run(["stat", "--dereference", TOOL], { timeoutMs: 20_000 }),
+    firstLine(PIN),
+    firstLine(NEXT_BOOT_PIN),
+    host.text("/etc/default/grub"),
+    readState(host, TRIAL_STATE),
+  ]);
+  const running = uname.stdout.trim();
+  const installed = boot.flatMap((name) => /^vmlinuz-(\w[\w.+~-]*)$/.exec(name)?.[1] ?? []);
+  // Debian's kernels may be installed beside Proxmox's, with higher numbers.
+  const family = installed.filter((kernel) => !running.endsWith("-pve") || kernel.endsWith("-pve"));
+  const newest = [running, ...family].sort((a, b) => a.localeCompare(b, "en", { numeric: true })).at(-1);
+  const grubDefault = [...grub.matchAll(/^GRUB_DEFAULT=["']?([ -~]*?)["']?[ \t]*$/gm)].at(-1)?.[1] || "0";
+  return {
+    running,
+    newer: newest === running ? undefined : newest,
+    ownChoice:
+      (nextPin === trial?.kernel ? undefined : nextPin) ??
+      (pin === trial?.fallback ? undefined : pin) ??
+      (grubDefault === "0" ? undefined : `GRUB_DEFAULT=${grubDefault}`),
+    // stat exits with 1 for a missing file. Any other failure is left for the tool itself to report.
+    hasFallback: tool.exitCode !== 1 && installed.includes(running),
+    trial,
+  };
+}
+
+/** The kernel that a reboot would try, or undefined if there is none or it cannot be booted on trial. */
+export function kernelToTry({ newer, ownChoice, hasFallback }: Kernels): string | undefined {
+  return ownChoice === undefined && hasFallback ? newer : undefined;
+}
+
+/** Sets the pins for the coming reboot, if there is a kernel to try. Throws E_UPGRADE. */
+export async function beginTrial(host: Host, bootId: string): Promise<void> {
+  // The pins of an earlier trial would send this reboot back to an old kernel.
+  const failed = await endTrial(host, bootId);
+  if (failed) throw failed;
+  const kernels = await readKernels(host);
+  const kernel = kernelToTry(kernels);
+  if (kernel === undefined) return;
+  const trial: Trial = { bootId, fallback: kernels.running, kernel };
+  await host.change({ what: `boot kernel ${kernel} once`, undo: UNPIN }, async (writer) => {
+    await writer.write(TRIAL_FILE, `${JSON.stringify(trial)}\n`, 0o644);
+    await mustChange(writer, [TOOL, "kernel", "pin", trial.fallback]);
+    await mustChange(writer, [TOOL, "kernel", "pin", kernel, "--next-boot"]);
+    await refresh(writer);
+  });
+}
+
+/**
+ * Removes our pins from a node that runs the new kernel, or that has not rebooted after all. If the node came back
+ * with the old kernel, that one stays pinned, and the returned error says so.
+ */
+export async function endTrial(host: Host, bootId: string): Promise<UserError | undefined> {
+  const { trial, running, ownChoice } = await readKernels(host);
+  if (!trial) return undefined;
+  const hasFailed = trial.bootId !== bootId && running === trial.fallback && ownChoice === undefined;
+  await host.change({ what: `end the trial of kernel ${trial.kernel}`, undo: "nothing" }, async (writer) => {
+    // A plain unpin would also remove a pin that the owner has set meanwhile.
+    if (hasFailed) await mustChange(writer, [TOOL, "kernel", "pin", running]);
+    const nextPin = (await writer.text(NEXT_BOOT_PIN))?.trim();
+    if (ownChoice === undefined && !hasFailed) await mustChange(writer, [TOOL, "kernel", "unpin"]);
+    else if (nextPin === trial.kernel) await mustChange(writer, [TOOL, "kernel", "unpin", "--next-boot"]);
+    await refresh(writer);
+    await writer.remove(TRIAL_FILE);
+  });
+  if (!hasFailed) return undefined;
+  return new UserError("E_UPGRADE", `${host.name} runs kernel ${running}, not the new ${trial.kernel}`, {
+    likely: `the new kernel did not work, or the node was booted a second time; ${running} stays pinned there`,
+    fix: `on ${host.name}, journalctl -b -1 shows the previous boot. To try the new kernel again: ${UNPIN}`,
+  });
+}
+
+const UNPIN = "proxmox-boot-tool kernel unpin && proxmox-boot-tool refresh";
+
+/** On hosts that boot from an ESP, pins take effect only with a refresh. */
+async function refresh(writer: Writer): Promise<void> {
+  await mustChange(writer, [TOOL, "refresh"]);
+  await mustChange(writer, ["sync"]);
+}
+
+const failure = (command: string, likely: string) =>
+  new UserError("E_UPGRADE", `${command} failed`, {
+    likely,
+    fix: "on the node that is being upgraded: proxmox-boot-tool status; then tailmox upgrade again",
+  });
+const mustRead = orFail(failure, 20_000);
+const mustChange = orFail(failure, 600_000);

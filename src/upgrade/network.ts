@@ -1,0 +1,123 @@
+/** Decides whether a node will reach the cluster again after a reboot (docs/facts/proxmox.md#reboots). */
+import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import { type NeededGuest, neededGuests, parseControlAddresses, selfHosted } from "../health/boot-needs.ts";
+import type { ClusterFacts } from "../health/facts.ts";
+import { needsTailnetForQuorum } from "../health/reboot-checks.ts";
+import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/control-server.ts";
+import type { Reader } from "../host/host.ts";
+import { pingedNeighbours, readNetwork } from "../host/network.ts";
+import { parseGuest } from "../proxmox/guests.ts";
+import { readTailnet } from "../tailscale/tailnet.ts";
+import { type GuestSetup, isSet } from "../takeover/guest.ts";
+
+const INTERFACES = "/etc/network/interfaces";
+
+/** Throws E_UPGRADE_REFUSED if the next boot would apply a network configuration that nobody has tried. */
+export async function assertNoPendingNetwork(host: Reader): Promise<void> {
+  const [live, pending] = await Promise.all([host.text(INTERFACES), host.text(`${INTERFACES}.new`)]);
+  if (pending === undefined || pending === live) return;
+  throw new UserError("E_UPGRADE_REFUSED", `${host.name} has network changes that are not applied yet`, {
+    likely: `a reboot would apply ${INTERFACES}.new, and a mistake in it would lock you out`,
+    fix:
+      `on ${host.name}, set them aside: mv ${INTERFACES}.new /root/; or apply them in the web interface ` +
+      "(System, Network) while you can reach the console. Then run tailmox upgrade again",
+  });
+}
+
+/** Those of the running guests that this node needs to reach the cluster, or that another node uses as its gateway. */
+export async function findNeededGuests(
+  host: Reader,
+  facts: ClusterFacts,
+  running: readonly GuestSetup[],
+): Promise<NeededGuest[]> {
+  if (running.length === 0 || !needsTailnet(facts, host.name)) return [];
+  const [network, resolved, tailnet] = await Promise.all([
+    readNetwork(host),
+    host.run(CONTROL_ADDRESSES, { timeoutMs: 30_000 }),
+    readTailnet(host),
+  ]);
+  const controlAddresses = parseControlAddresses(resolved.stdout);
+  const guests = new Map(
+    running.map(({ id, settings }) => [id, [...settings].map((entry) => entry.join(": ")).join("\n")]),
+  );
+  const own = neededGuests({
+    ...network,
+    neighbours: await pingedNeighbours(host, network, controlAddresses),
+    controlUrl: tailnet.kind === "answers" ? selfHosted(tailnet.prefs.loginServer) : "",
+    controlAddresses,
+    guests,
+  });
+  const forOthers = [...guests].flatMap(([id, config]) => {
+    const macs = new Map(parseGuest(id, config));
+    const user = facts.members.find(({ line }) => macs.has(line.router?.toLowerCase() ?? ""));
+    const isNew = !own.some((guest) => guest.id === id);
+    return user && isNew ? [{ id, reason: `guest ${id} is the gateway of ${user.name}` }] : [];
+  });
+  return [...own, ...forOthers];
+}
+
+/**
+ * The risk of rebooting a node while these guests are on it. tailmox cannot stop or start them without cutting its own
+ * connection, so it throws E_UPGRADE_REFUSED unless the node's own shutdown and boot take care of them.
+ */
+export function routerRisk(
+  node: string,
+  needed: readonly NeededGuest[],
+  running: readonly GuestSetup[],
+): UserError | undefined {
+  if (needed.length === 0) return undefined;
+  const what = `${node} may not come back from a reboot: ${needed.map(({ reason }) => reason).join("; ")}`;
+  const move = `if another node is on the same LAN: tailmox upgrade --move ${needed.map(({ id }) => id).join(" ")}`;
+  const unfit = running.find(
+    (guest) =>
+      needed.some(({ id }) => id === guest.id) && (guest.ha !== undefined || !isSet(guest, "onboot")),
+  );
+  if (unfit) {
+    throw new UserError("E_UPGRADE_REFUSED", what, {
+      likely: `${unfit.title} ${unfit.ha === undefined ? "does not start at boot" : "is managed by HA"}, and tailmox cannot stop or start it without losing its connection`,
+      fix: `${move}. Otherwise see tailmox help upgrade (A guest that the node needs)`,
+    });
+  }
+  return new UserError("E_RISK", what, {
+    likely: "guests start only with quorum, and without this guest the node may not reach the cluster",
+    fix: `${move}. If somebody can reach the console of ${node}, accept this risk: --accept-risk router-guest`,
+  });
+}
+
+/** The risk of restarting tailscaled on a node that cannot reach the control server right now. */
+export async function controlServerRisk(host: Reader, facts: ClusterFacts): Promise<UserError | undefined> {
+  const likely = needsTailnet(facts, host.name) ? await whyNoControlServer(host) : undefined;
+  if (likely === undefined) return undefined;
+  const what = `${host.name} cannot reach Tailscale's control server, which it needs to rejoin the tailnet`;
+  return new UserError("E_RISK", what, {
+    likely,
+    fix: "wait until it is reachable (tailscale status), or accept this risk: --accept-risk no-control-server",
+  });
+}
+
+async function whyNoControlServer(host: Reader): Promise<string | undefined> {
+  const tailnet = await readTailnet(host);
+  if (tailnet.kind !== "answers") return "tailscaled does not answer";
+  if (!tailnet.status.self.online) return "tailscaled is not connected to it";
+  // tailscaled keeps an old connection for minutes after the server or DNS has gone, but a boot needs a new one.
+  const url = URL.parse(tailnet.prefs.loginServer) ?? new URL("https://controlplane.tailscale.com");
+  const [name, port] = [
+    url.hostname.replace(/^\[|\]$/g, ""),
+    url.port || (url.protocol === "http:" ? "80" : "443"),
+  ];
+  const { exitCode, stderr } = await host.run([...TRY_CONNECT, name, port], { timeoutMs: 40_000 });
+  return exitCode === 0 ? undefined : `a new connection to ${url.host} failed: ${lastLines(stderr, 1)}`;
+}
+
+function needsTailnet(facts: ClusterFacts, node: string): boolean {
+  return facts.members.some((member) => member.name === node && needsTailnetForQuorum(facts, member));
+}
+
+/** The other nodes behind the same router. Only there can a router or a DNS server go on serving its site. */
+export function nodesOnSameLan({ members }: ClusterFacts, node: string): string[] {
+  const router = members.find(({ name }) => name === node)?.line.router;
+  return members
+    .filter(({ name, line }) => name !== node && router && line.router === router)
+    .map(({ name }) => name);
+}

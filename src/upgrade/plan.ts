@@ -1,0 +1,128 @@
+import { reach, readClusterFiles } from "../copies/facts.ts";
+import type { UserError } from "../errors.ts";
+import { guestWords } from "../format.ts";
+import type { ClusterFacts } from "../health/facts.ts";
+import type { Turn } from "../health/upgrade-record.ts";
+import type { Host } from "../host/host.ts";
+import { VERSION } from "../version.ts";
+import { cephObjection } from "./ceph.ts";
+import type { RiskName } from "./context.ts";
+import { readRunning } from "./guests.ts";
+import { assertHaResponds } from "./ha.ts";
+import { quorumRisk } from "./health.ts";
+import { planShelters } from "./moves.ts";
+import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
+import { isKernel, readUpdates, restartsTailscale, staysOnKernel, type Updates } from "./updates.ts";
+
+/** What the upgrade would do on one node. */
+export interface NodePlan extends Updates {
+  readonly name: string;
+  readonly isDue: boolean;
+  /** What becomes of its guests in a reboot. */
+  readonly guests: string;
+  readonly moving: readonly string[];
+  readonly risks: readonly { readonly name: RiskName; readonly error: UserError }[];
+  readonly notes: readonly string[];
+}
+
+/** Changes nothing. Throws E_UPGRADE_REFUSED for whatever is known now to make the node's upgrade unsafe. */
+export async function planNode(
+  here: Host,
+  facts: ClusterFacts,
+  name: string,
+  move: readonly string[],
+): Promise<NodePlan> {
+  const host = await reach(await readClusterFiles(here), name);
+  const updates = await readUpdates(host);
+  const { packages, unfinished, oldTailmox, reboots, kernels } = updates;
+  const isDue =
+    packages.length + unfinished.length > 0 ||
+    oldTailmox !== undefined ||
+    reboots ||
+    kernels.trial !== undefined;
+  if (!isDue) return { ...updates, name, isDue, guests: "", moving: [], risks: [], notes: [] };
+
+  if (reboots) await Promise.all([assertNoPendingNetwork(host), assertHaResponds(host)]);
+  const running = await readRunning(here, host);
+  const staying = running.filter(({ id }) => !move.includes(id));
+  const [moves, needed, control, ceph] = await Promise.all([
+    planShelters(here, host, facts, move),
+    reboots ? findNeededGuests(host, facts, staying) : [],
+    reboots || restartsTailscale(updates) ? controlServerRisk(host, facts) : undefined,
+    reboots ? cephObjection(host) : undefined,
+  ]);
+  const risks = [
+    ["no-quorum", quorumRisk(facts, name)],
+    ["router-guest", routerRisk(name, needed, staying)],
+    ["no-control-server", control],
+  ] as const;
+  const guests = [
+    ...moves.map(
+      ({ guest, target, way }) =>
+        `; guest ${guest.id} moves to ${target.name} and back, ${way === "live" ? "live" : "by a restart"}`,
+    ),
+    ...(staying.length > 0
+      ? [`; shut down for it, and started again: ${guestWords(staying.map(({ id }) => id))}`]
+      : []),
+  ];
+  return {
+    ...updates,
+    ...{ name, isDue, guests: guests.join(""), moving: moves.map(({ guest }) => guest.id) },
+    risks: risks.flatMap(([risk, error]) => (error ? [{ name: risk, error }] : [])),
+    notes: [
+      ...(ceph === undefined ? [] : [`${name} waits until Ceph allows it to stop (${ceph}).`]),
+      ...kernelNotes(name, updates),
+    ],
+  };
+}
+
+function kernelNotes(name: string, { packages, kernels, reboots }: Updates): string[] {
+  const { newer, ownChoice, hasFallback, running } = kernels;
+  if (!packages.some(isKernel) && (newer === undefined || !reboots)) return [];
+  if (ownChoice !== undefined) return [`${name} keeps the kernel that you have chosen (${ownChoice}).`];
+  return hasFallback
+    ? [`${name} boots its new kernel on trial; ${running} stays the default until the node is back.`]
+    : [`!! ${name} cannot fall back to ${running}: that kernel or proxmox-boot-tool is not installed.`];
+}
+
+/** Why a node is not up to date even after its upgrade; empty if it is. */
+export function remainingUpdates({ heldBack, packages, kernels }: Updates): string[] {
+  const hasNewer = kernels.newer !== undefined || packages.some(isKernel);
+  return [
+    ...(heldBack.length > 0 ? [`apt keeps back ${heldBack.join(", ")} (see apt-mark showhold)`] : []),
+    ...(hasNewer && staysOnKernel(kernels)
+      ? [`kernel ${kernels.running} is pinned (see proxmox-boot-tool kernel list)`]
+      : []),
+  ];
+}
+
+/** By name what an administrator wants to know of: the rest is in --json. */
+export function dueWords({ packages, unfinished, oldTailmox, reboots }: Updates): string {
+  const named = packages.filter(({ name, to }) => to !== null && NAMED.includes(name));
+  const removed = packages.filter(({ to }) => to === null).map(({ name }) => name);
+  const count = ({ length }: readonly unknown[]) => `${length} ${length === 1 ? "package" : "packages"}`;
+  const parts = [
+    ...(packages.length > 0 ? [count(packages)] : []),
+    ...named.map(({ name, from, to }) => `${name} ${from === null ? "" : `${from} to `}${to}`),
+    ...(packages.some(isKernel) ? ["a new kernel"] : []),
+    ...(removed.length > 0 ? [`removes ${removed.join(", ")}`] : []),
+    ...(unfinished.length > 0 ? [`finishes installing ${count(unfinished)}`] : []),
+    ...(oldTailmox === undefined ? [] : [`tailmox ${oldTailmox} to ${VERSION}`]),
+  ];
+  const otherwise = reboots
+    ? "it still runs without what was installed earlier"
+    : "end the trial of its kernel";
+  return parts.join("; ") || otherwise;
+}
+
+const NAMED = ["pve-manager", "corosync", "tailscale", "tailmox"];
+
+export function resumeWords({ reboot, moving }: Turn): string {
+  if (reboot) {
+    const guests = [...reboot.running, ...moving];
+    const back = `, and bring back ${guestWords(guests)}, unless stopped since`;
+    return `see it through its reboot${guests.length === 0 ? "" : back}`;
+  }
+  const moved = moving.length === 0 ? "" : `, with ${guestWords(moving)} moved away`;
+  return `finish its updates, and reboot it if need be${moved}`;
+}

@@ -1,0 +1,65 @@
+import { isOn, setting } from "../cluster/section-file.ts";
+import { type ClusterFiles, reach, readClusterFiles } from "../copies/facts.ts";
+import { runJob } from "../copies/hand-over.ts";
+import { reasonOf, UserError } from "../errors.ts";
+import { targetOf } from "../health/takeovers.ts";
+import { assertNotStopped } from "../host/interrupt.ts";
+import type { Work } from "./context.ts";
+
+export interface Job {
+  readonly id: string;
+  readonly source: string;
+  readonly target: string;
+}
+
+/** The enabled jobs from and to a node, except those with an end on one of the `offline` nodes. */
+export function jobsOfNode(cluster: ClusterFiles, node: string, offline: readonly string[]): Job[] {
+  return enabledJobs(cluster).filter(
+    ({ source, target }) =>
+      [source, target].includes(node) && !offline.includes(source) && !offline.includes(target),
+  );
+}
+
+function enabledJobs({ jobs, homes }: ClusterFiles): Job[] {
+  return jobs.flatMap((job) => {
+    const source = homes.get(job.id.split("-")[0] ?? "");
+    if (source === undefined || isOn(job, "disable") || setting(job, "remove_job") !== undefined) return [];
+    return [{ id: job.id, source, target: targetOf(job, source) }];
+  });
+}
+
+/**
+ * A node that has just booted holds its replicas for about a minute. pvesr then reports only the exit status of the
+ * receiver, so every failure is retried for this long.
+ */
+const RETRY_MS = 180_000;
+
+/** Runs one job to its end, and retries it while the scheduler has the lock or the target is not ready. Throws E_UPGRADE. */
+export async function replicate({ here, waitMs, onProgress }: Work, { id }: Job): Promise<void> {
+  const beganMs = performance.now();
+  let firstFailureMs: number | undefined;
+  onProgress(`replication job ${id}`);
+  for (;;) {
+    // The guest may have migrated, or the job been disabled, since the last attempt.
+    const cluster = await readClusterFiles(here);
+    const job = enabledJobs(cluster).find((one) => one.id === id);
+    if (!job) return;
+    try {
+      return await runJob(await reach(cluster, job.source), id);
+    } catch (error) {
+      if (!(error instanceof UserError)) throw error;
+      const isLocked = /can't lock file/.test(error.likely);
+      if (!isLocked) firstFailureMs ??= performance.now();
+      const deadlineMs = isLocked ? beganMs + Math.max(waitMs, RETRY_MS) : (firstFailureMs ?? 0) + RETRY_MS;
+      if (performance.now() >= deadlineMs) {
+        throw new UserError("E_UPGRADE", `replication job ${id} to ${job.target} keeps failing`, {
+          likely: reasonOf(error),
+          fix: `on ${job.source}, pvesr status shows the error; tailmox doctor says what to do`,
+        });
+      }
+      assertNotStopped();
+      onProgress(`replication job ${id}: ${isLocked ? "waiting for another job" : "failed, trying again"}`);
+      await Bun.sleep(10_000);
+    }
+  }
+}

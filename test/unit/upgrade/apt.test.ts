@@ -1,0 +1,111 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { closing } from "../../../src/commands/upgrade.ts";
+import { LIST_UPDATES } from "../../../src/host/apt-updates.ts";
+import { FakeCluster, useFakeClock } from "./fake-cluster.ts";
+
+// The real apt and dpkg-query answer for pve2, from a database and a repository in a temporary folder.
+useFakeClock();
+
+let dir: string;
+let cluster: FakeCluster;
+
+beforeEach(() => {
+  dir = mkdtempSync(join(tmpdir(), "tailmox-apt-test-"));
+  cluster = new FakeCluster();
+});
+afterEach(() => rmSync(dir, { recursive: true }));
+
+const stanza = (name: string, version: string, more: string) =>
+  `Package: ${name}\nVersion: ${version}\nArchitecture: all\nMaintainer: test\nDescription: test\n${more}\n`;
+const installed = (name: string, version: string, status = "install ok installed", more = "") =>
+  stanza(name, version, `Status: ${status}\n${more}`);
+const offered = (name: string, version: string, more = "") =>
+  stanza(name, version, `Filename: ./${name}.deb\nSize: 1\nSHA256: ${"0".repeat(64)}\n${more}`);
+const PVE = offered("pve-manager", "9.2.11");
+
+function givePackages(status: string, repository: string): void {
+  for (const folder of ["lists/partial", "dpkg/updates", "repo", "none"])
+    mkdirSync(join(dir, folder), { recursive: true });
+  const settings = {
+    "Dir::State::Lists": "lists",
+    "Dir::State::status": "dpkg/status",
+    "Dir::State::extended_states": "extended",
+    "Dir::Etc::sourcelist": "sources.list",
+    ...Object.fromEntries(
+      ["sourceparts", "parts", "preferencesparts"].map((key) => [`Dir::Etc::${key}`, "none"]),
+    ),
+  };
+  const lines = Object.entries(settings).map(([key, path]) => `${key} "${dir}/${path}";\n`);
+  writeFileSync(join(dir, "apt.conf"), lines.join(""));
+  writeFileSync(join(dir, "sources.list"), `deb [trusted=yes] file:${dir}/repo ./\n`);
+  writeFileSync(join(dir, "dpkg/status"), installed("pve-manager", "9.2.11") + status);
+  writeFileSync(join(dir, "repo/Packages"), repository);
+  const env = { PATH: process.env.PATH, APT_CONFIG: join(dir, "apt.conf"), DPKG_ADMINDIR: join(dir, "dpkg") };
+  const {
+    status: exitCode,
+    stdout,
+    stderr,
+  } = spawnSync("sh", LIST_UPDATES.slice(1), { env, encoding: "utf8" });
+  cluster.on(/^pve2 .*--simulate/s, () =>
+    cluster.pve2.aptState === "active" ? undefined : { exitCode: exitCode ?? 1, stdout, stderr },
+  );
+}
+
+test("a node with everything installed is up to date", async () => {
+  givePackages(installed("gone", "1", "deinstall ok config-files"), PVE);
+  expect(closing(await cluster.upgrade())).toEqual(["Nothing to do: all members are up to date."]);
+});
+
+test("a node with a held package is not called up to date", async () => {
+  givePackages(installed("corosync", "1", "hold ok installed"), PVE + offered("corosync", "2"));
+  expect(closing(await cluster.upgrade())).toEqual([
+    "!! pve2 is not up to date: apt keeps back corosync (see apt-mark showhold).",
+    "There is nothing that can be installed.",
+  ]);
+});
+
+test.each(["unpacked", "half-configured"])("a package that is only %s is finished", async (state) => {
+  givePackages(installed("qemu-server", "2", `install ok ${state}`), PVE + offered("qemu-server", "2"));
+  expect((await cluster.upgrade()).hosts).toMatchObject([{ name: "pve2", outcome: "updated" }]);
+  expect(cluster.shown).toContain("pve2: finishes installing 1 package");
+});
+
+test("unmet dependencies after a power failure during unpacking are repaired", async () => {
+  const needs = "Depends: library (= 2)\n";
+  givePackages(
+    installed("tool", "2", "install ok unpacked", needs) + installed("library", "1"),
+    PVE + offered("tool", "2", needs) + offered("library", "2"),
+  );
+  expect((await cluster.upgrade()).hosts[0]?.packages).toEqual([{ name: "library", from: "1", to: "2" }]);
+  expect(cluster.commands(/dist-upgrade/)).toEqual([expect.stringMatching(/dist-upgrade --fix-broken$/)]);
+});
+
+test.each([
+  ["without Proxmox", offered("libssl3", "3")],
+  ["for an older Debian", offered("pve-manager", "8.4.1")],
+])("repositories %s are refused", async (_, repository) => {
+  givePackages("", repository);
+  expect(await cluster.failure()).toMatchObject({
+    exitCode: 4,
+    message: "pve2 has no repository for its release of Proxmox VE",
+    fix: expect.stringContaining("pve-no-subscription"),
+  });
+});
+
+test("the size that apt reports is compared with the free space", async () => {
+  givePackages(installed("big", "1"), PVE + offered("big", "2", "Installed-Size: 60000000\n"));
+  expect(await cluster.failure()).toMatchObject({
+    exitCode: 4,
+    likely: "50 GB are free, and the upgrade needs 62 GB",
+  });
+});
+
+test("a new kernel needs room in /boot", async () => {
+  cluster.offerKernel(cluster.pve2);
+  cluster.on(/^pve2 df .*\/boot/, "90000000\n");
+  expect((await cluster.failure()).message).toBe("pve2 has too little free space in /boot");
+});
