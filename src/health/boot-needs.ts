@@ -17,6 +17,8 @@ export interface NeededGuest {
   readonly id: string;
   /** Such as "the gateway 192.168.1.1 is guest 100 (router) of this host". */
   readonly reason: string;
+  /** Existing connections break when it stops. */
+  readonly isRouter: boolean;
 }
 
 /**
@@ -31,10 +33,11 @@ export function neededGuests(needs: BootNeeds): NeededGuest[] {
   const resolvers = needs.resolvers.every(isGuest) ? needs.resolvers : [];
   return all.flatMap(({ id, config, macs }) => {
     const [reason] = guestsOnTheWay({ gateways, resolvers, controlAddresses }, neighbours, macs);
-    if (reason !== undefined) return [{ id, reason }];
+    const isRouter = gateways.some((address) => macs.has(neighbours.get(address) ?? ""));
+    if (reason !== undefined) return [{ id, reason, isRouter }];
     // Behind a port forward or a reverse proxy, the server's address is not the guest's.
     const name = /^(?:name|hostname):[ \t]*(headscale)(?:\.[\w.-]+)?$/im.exec(config.split(/^\[/m)[0] ?? "");
-    return name && controlUrl !== "" ? [{ id, reason: `guest ${id} is named headscale` }] : [];
+    return name && controlUrl !== "" ? [{ id, reason: `guest ${id} is named headscale`, isRouter }] : [];
   });
 }
 

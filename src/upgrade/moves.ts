@@ -29,8 +29,8 @@ export async function planShelters(
       .filter(({ id }) => ids.includes(id))
       .map(({ id }) => {
         const need = needed.find((guest) => guest.id === id);
-        if (!need) return findShelter(here, id, others);
-        if (nearby.length > 0) return findShelter(here, id, nearby);
+        if (!need) return findShelter(here, id, others, false);
+        if (nearby.length > 0) return findShelter(here, id, nearby, need.isRouter);
         throw new UserError("E_UPGRADE_REFUSED", `guest ${id} cannot leave the site of ${host.name}`, {
           likely: `${need.reason}, and no other node is on that LAN`,
           fix: "do without --move for it; see tailmox help upgrade (A guest that the node needs)",
@@ -39,15 +39,25 @@ export async function planShelters(
   );
 }
 
-/** To the first of `targets` that can take the guest at once, without an initial sync. */
-async function findShelter(here: Host, id: string, targets: readonly string[]): Promise<Move> {
+/**
+ * To the first of `targets` that can take the guest at once, without an initial sync.
+ * A router moves only live: while it is off its site may lose quorum, and could not start it again.
+ */
+async function findShelter(
+  here: Host,
+  id: string,
+  targets: readonly string[],
+  isRouter: boolean,
+): Promise<Move> {
   const cluster = await readClusterFiles(here);
   const reasons: string[] = [];
   for (const target of targets) {
     try {
       const [move] = (await findMoves(cluster, requestFor(id, target))).moves;
-      if (move && !move.firstCopies?.length) return move;
-      reasons.push(`${target} has no copy of it`);
+      if (!move || move.firstCopies?.length) reasons.push(`${target} has no copy of it`);
+      else if (isRouter && move.way !== "live")
+        reasons.push(`it is a router, and cannot migrate live to ${target}`);
+      else return move;
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
       reasons.push(`${target}: ${reasonOf(error)}`);
@@ -55,7 +65,9 @@ async function findShelter(here: Host, id: string, targets: readonly string[]): 
   }
   throw new UserError("E_UPGRADE_REFUSED", `no other member can take guest ${id} at once`, {
     likely: reasons.join("\n") || "there is none",
-    fix: `tailmox copy ${id} HOST; or do without --move for it; or shut it down yourself`,
+    fix: isRouter
+      ? "do not shut it down; see tailmox help upgrade (A guest that the node needs)"
+      : `tailmox copy ${id} HOST; or do without --move for it; or shut it down yourself`,
   });
 }
 

@@ -48,14 +48,22 @@ export async function findNeededGuests(
     controlAddresses,
     guests,
   });
-  const forOthers = [...guests].flatMap(([id, config]) => {
-    const macs = new Map(parseGuest(id, config));
+  const routers = running.flatMap(({ id, title, settings }) => {
+    if (own.some((guest) => guest.id === id && guest.isRouter)) return [];
+    const macs = new Map(parseGuest(id, guests.get(id) ?? ""));
     const user = facts.members.find(({ line }) => macs.has(line.router?.toLowerCase() ?? ""));
-    const isNew = !own.some((guest) => guest.id === id);
-    return user && isNew ? [{ id, reason: `guest ${id} is the gateway of ${user.name}` }] : [];
+    if (user) return [{ id, reason: `guest ${id} is the gateway of ${user.name}`, isRouter: true }];
+    // The MAC address of a passed-through card is in no configuration, so only the guest's name can tell.
+    const hasDevice = [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
+    const isSuspect = hasDevice && ROUTER_NAME.test(settings.get("name") ?? "");
+    return isSuspect
+      ? [{ id, reason: `${title} looks like a router with its own network card`, isRouter: true }]
+      : [];
   });
-  return [...own, ...forOthers];
+  return [...routers, ...own.filter(({ id }) => !routers.some((router) => router.id === id))];
 }
+
+const ROUTER_NAME = /router|firewall|opnsense|pfsense|openwrt|vyos|ipfire|mikrotik/i;
 
 /**
  * The risk of rebooting a node while these guests are on it. tailmox cannot stop or start them without cutting its own

@@ -1,5 +1,8 @@
-import { beforeEach, describe, expect, test } from "bun:test";
+import { beforeEach, describe, expect, spyOn, test } from "bun:test";
+import { reach } from "../../../src/copies/facts.ts";
 import { UPGRADE_RECORD } from "../../../src/health/upgrade-record.ts";
+import { readSetup } from "../../../src/takeover/guest.ts";
+import * as movePlan from "../../../src/takeover/move-plan.ts";
 import { OFF, votes } from "../health/cluster-of.ts";
 import {
   FakeCluster,
@@ -449,6 +452,28 @@ describe("a guest that the node needs", () => {
       expect((await cluster.failure({ acceptRisks: ["router-guest"] })).exitCode).toBe(4);
     },
   );
+
+  test("is recognised by its name if its network card is passed through", async () => {
+    cluster.addGuest("251", "pve2", { config: "name: opnsense\nhostpci0: 0000:02:00\nonboot: 1\n" });
+    expect((await cluster.failure()).message).toContain("looks like a router");
+  });
+
+  test("moves as a router only to a node on its LAN, and only live", async () => {
+    asGateway();
+    const line = { known: undefined, shaping: undefined, shaper: undefined, router: "bc:24:11:00:02:50" };
+    cluster.facts = { pve2: { line }, pve3: { line } };
+    const tried: string[] = [];
+    let way: movePlan.Move["way"] = "restart";
+    spyOn(movePlan, "findMoves").mockImplementation(async (files, { target }) => {
+      tried.push(target);
+      const [guest, host] = await Promise.all([readSetup(files, "250"), reach(files, target)]);
+      return { moves: [{ guest, source: host, target: host, way, words: "", firstCopies: [] }], left: [] };
+    });
+    expect((await cluster.failure({ move: ["250"] })).likely).toContain("cannot migrate live to pve3");
+    way = "live";
+    await cluster.upgrade({ move: ["250"], dryRun: true });
+    expect([tried, cluster.shown.filter((text) => text.startsWith("!!"))]).toEqual([["pve3", "pve3"], []]);
+  });
 
   test("is not moved to another site", async () => {
     asGateway();
