@@ -32,6 +32,7 @@ const EVERY = { often: 2, seldom: 20 } as const;
 
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
+  "moves",
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
 ];

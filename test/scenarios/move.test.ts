@@ -83,5 +83,13 @@ describeLab("a move that goes wrong ends with the guest running", () => {
       expect(text).toContain("/etc/pve/tailmox-lan.json is damaged");
     }
     expect((await lab.tailmox("pve1", "up", "--dry-run")).text).toContain("E_STATE_FILE");
+    await lab.sh("pve1", "rm /etc/pve/tailmox-lan.json");
+  });
+
+  test("a host that is about to join a single node with HA is warned", async () => {
+    await succeeds(lab, "pve1", "leave");
+    expect((await lab.up("pve1", "--dry-run")).text).toContain(
+      "HA is in use, and afterwards losing pve2 or pve1",
+    );
   });
 });

@@ -8,6 +8,8 @@ import * as ssh from "../../../src/host/ssh.ts";
 import { readMovable } from "../../../src/lan/members.ts";
 import { setSpareHosts } from "../../../src/members/away.ts";
 import { leaveCluster } from "../../../src/members/leave.ts";
+import { planAlone } from "../../../src/members/recover-alone.ts";
+import type { Side } from "../../../src/members/recover-facts.ts";
 import { removeMember } from "../../../src/members/remove.ts";
 import { removeVoteHere } from "../../../src/members/vote.ts";
 import { readPlace } from "../../../src/proxmox/place.ts";
@@ -115,6 +117,19 @@ describe("a plan warns before HA is left without a spare vote", () => {
     expect(await away(2)).toEqual([expect.stringContaining("it reboots the remaining nodes")]);
     expect(await away(3)).toEqual(about("pve1 or pve3"));
     expect(await away(5)).toEqual([]);
+  });
+
+  test("recover", () => {
+    const shell = member({ nodes: 4, resources: HA });
+    const members = clusterOf({ pve1: { usesHa: true } }).members.map((facts) => ({
+      ...{ facts, shell, quorum: undefined, running: [], yieldsTo: undefined },
+    }));
+    const recover = (names: readonly string[]) => {
+      const side = { members, names, votes: names.length, quorate: false } as Partial<Side> as Side;
+      return planAlone(side, [], "/backup").losses.filter((line) => line.startsWith("!! HA"));
+    };
+    expect(recover(["pve1", "pve2"])).toEqual(about("pve1 or pve2"));
+    expect(recover(["pve1"])).toEqual([]);
   });
 
   test("a join", async () => {
