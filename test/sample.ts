@@ -35,6 +35,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/lan-cluster": 750,
   "scenarios/leave": 820,
   "scenarios/monitor": 1045,
+  "scenarios/move": 281,
   "scenarios/network": 294,
   "scenarios/no-internet": 710,
   "scenarios/one-cluster": 98,

@@ -168,7 +168,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
         `members of "${refusal.cluster.name}" are missing: ${missing(refusal.cluster)}`,
         {
           likely: "a host is off, or the others cannot reach it",
-          fix: "bring it back; or on a member: tailmox away NAME if it may be off, tailmox remove NAME if it is dead (its guests without a replica are lost)",
+          fix: "bring it back; or on a member: tailmox away NAME if it may be off, tailmox remove NAME if it is dead (guests with disks only there are lost)",
         },
       );
     case "link0 elsewhere":
@@ -226,7 +226,7 @@ function nameTaken({ cluster, listed }: Extract<JoinRefusal, { why: "name taken"
     {
       likely: "this host was installed anew, with the same name",
       fix:
-        `1. on ${keeper}: tailmox remove ${name} (guests that were replicated move to other members, and the rest are lost); ` +
+        `1. on ${keeper}: tailmox remove ${name} (guests that were replicated move to other members; those with disks only there are lost); ` +
         `2. here again: tailmox up. If the old ${name} is another host that is only off: rename this one instead`,
     },
   );

@@ -106,7 +106,7 @@ async function keeperFor(
     const names = away.map(({ name }) => name).join(", ");
     throw new UserError("E_RISK", `${names} is away, and would not learn that ${leaving.node} has left`, {
       likely: "a member that starts with an old node list can freeze /etc/pve on all members",
-      fix: `start ${names} first; or, if it never comes back: on a member, tailmox remove ${away[0]?.name} (its guests without a replica are lost)`,
+      fix: `start ${names} first; or, if it never comes back: on a member, tailmox remove ${away[0]?.name} (guests with disks only there are lost)`,
     });
   }
   return found;

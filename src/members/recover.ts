@@ -271,7 +271,7 @@ function nothingToRecover(cluster: string, own: Side, missing: readonly string[]
     `${sideName(own)} can write without ${away}: the quorum is there`,
     {
       likely: `${away} does not answer; when it returns it takes over what was changed here`,
-      fix: `if ${away} never returns: tailmox remove ${missing[0]} (its guests without a replica are lost); if it runs, and can write, too: tailmox help trouble (A split)`,
+      fix: `if ${away} never returns: tailmox remove ${missing[0]} (guests with disks only there are lost); if it runs, and can write, too: tailmox help trouble (A split)`,
     },
   );
 }

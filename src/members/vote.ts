@@ -317,7 +317,7 @@ function notWhole({ name, presentVotes, expectedVotes }: Cluster, away: readonly
   const who = away.length > 0 ? `${away.join(", ")} is away` : `${presentVotes} of ${expectedVotes} votes`;
   return new UserError("E_CLUSTER_NOT_WHOLE", `"${name}" is not complete: ${who}`, {
     likely: "a member that starts later with an old corosync.conf can freeze /etc/pve on all of them",
-    fix: `start it first; or, if it never comes back: tailmox remove ${away[0] ?? "NODE"} (its guests without a replica are lost)`,
+    fix: `start it first; or, if it never comes back: tailmox remove ${away[0] ?? "NODE"} (guests with disks only there are lost)`,
   });
 }
 
