@@ -25,6 +25,8 @@ export function zfsFiles(): ImageFile[] {
     program("agent", AGENT),
     ...["zfs", "zpool", "zfs-exec"].map((name) => ({ path: `/usr/sbin/${name}`, link: `${ON_HOST}/agent` })),
     { path: UNIT, from: join(import.meta.dir, "lab-zfs.service") },
+    // Units that need the pool are ordered after this name on a real host.
+    { path: "/etc/systemd/system/zfs-mount.service", link: UNIT },
     { path: "/etc/systemd/system/multi-user.target.wants/lab-zfs.service", link: UNIT },
   ];
 }

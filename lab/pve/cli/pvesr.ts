@@ -14,6 +14,7 @@ import {
   readJobs,
   readState,
   setStates,
+  writeStates,
 } from "../replication/jobs.ts";
 import { datasetsOf, runDueJobs, runJob } from "../replication/run.ts";
 import { hasZfs } from "../storage/datasets.ts";
@@ -45,6 +46,11 @@ export async function pvesrMain(argv: readonly string[]): Promise<number> {
     "set-state": command(["vmid", "state"], {}, (node, { vmid, state }) =>
       setStates(node, String(vmid), String(state)),
     ),
+    "schedule-now": command(["id"], {}, async (node, { id }) => {
+      const job = await mustFindJob(node, String(id));
+      // Proxmox sets 0, which here would drop the state.
+      await writeStates(node, { [job.id]: { ...(await readState(node, job)), last_try: 1 } });
+    }),
     list: command([], {}, list),
     status: command([], {}, status),
   };
