@@ -23,6 +23,12 @@ export class UserError extends Error {
   }
 }
 
+/** Exit status 4 promises that nothing was changed. Once something has been, such an error gets `code` instead. */
+export function afterChanges(error: unknown, code: ErrorCode): unknown {
+  if (!(error instanceof UserError) || error.exitCode !== 4) return error;
+  return new UserError(code, error.message, { likely: error.likely, fix: error.fix, cause: error });
+}
+
 /** What anything that was thrown says, in words. */
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);

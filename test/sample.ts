@@ -54,6 +54,8 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 430,
   "scenarios/undo-cut-short": 176,
+  "scenarios/unreplicated": 720,
+  "scenarios/unreplicated-sites": 460,
   "scenarios/up": 150,
   "scenarios/up-headscale": 150,
   "scenarios/upgrade": 700,

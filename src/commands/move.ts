@@ -3,7 +3,7 @@ import { rateFlag } from "../bandwidth/lines.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { readClusterFiles } from "../copies/facts.ts";
-import { UserError } from "../errors.ts";
+import { afterChanges, UserError } from "../errors.ts";
 import { guestWords } from "../format.ts";
 import { applySteps } from "../steps/step.ts";
 import { planMoves } from "../takeover/move.ts";
@@ -90,7 +90,9 @@ async function move(
     !(await agreed({ ...plan, command: typedCommand() }, request, { progress: screen, journal, ask }))
   )
     return done("dry run", "Dry run: nothing was changed.");
-  await applySteps(cluster.here, plan.steps, screen);
+  await applySteps(cluster.here, plan.steps, screen).catch((error: unknown) => {
+    throw gate.passed === 0 ? error : afterChanges(error, "E_GUEST_FAILED");
+  });
   const ended =
     guests.length > 0
       ? done("moved", `Moved to ${target}: ${guestWords(guests.map(({ guest }) => guest))}.`)

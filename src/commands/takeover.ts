@@ -6,26 +6,36 @@ import { readClusterFiles } from "../copies/facts.ts";
 import { serviceJournal } from "../copies/unit.ts";
 import { UserError } from "../errors.ts";
 import { guestWords, longTime, wrap } from "../format.ts";
+import { readHolds } from "../health/protection.ts";
 import { nameOf, rehearsalWords } from "../health/takeovers.ts";
 import { closedGate, type Host, openGate } from "../host/host.ts";
 import { noJournal, plain } from "../host/log.ts";
-import { applySteps } from "../steps/step.ts";
-import { findKept, listLines, planDelete, planShow, type Shown, shownLines } from "../takeover/kept.ts";
+import { compareHolds } from "../takeover/holds.ts";
+import {
+  findKept,
+  listLines,
+  planDelete,
+  planShow,
+  type Shown,
+  shownLines,
+  stillKept,
+  wholeDiskLines,
+} from "../takeover/kept.ts";
 import { readRecords } from "../takeover/records.ts";
 import { rehearse } from "../takeover/rehearse.ts";
 import { serve } from "../takeover/service.ts";
-import { type TakeoverOptions, type TakeoverResult, takeOver } from "../takeover/takeover.ts";
+import { applyFailover, type TakeoverOptions, type TakeoverResult, takeOver } from "../takeover/takeover.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { guestNumbers, typedCommand } from "./copy.ts";
 import { ownHost } from "./tune-plan.ts";
 
-const RISKS = ["alone", "alive", "memory"] as const;
+const RISKS = ["alone", "alive", "memory", "whole-disk"] as const;
 
 const takeoverFlags = {
   all: ["--all", "also the guests that do not start at boot"],
   acceptRisks: [
     "--accept-risk <RISK...>",
-    "alone: somebody has seen that NODE is off; alive: although it seems to run; memory: although too little is free",
+    "alone: somebody has seen that NODE is off; alive: although it seems to run; memory: although too little is free; whole-disk: --delete also destroys whole disks",
     z.array(z.enum(RISKS, `one of: ${RISKS.join(", ")}`)).default([]),
   ],
   rehearse: ["--rehearse", "start clones without network instead, and delete them"],
@@ -35,8 +45,9 @@ const takeoverFlags = {
     z.coerce.number().int().min(1).max(3_600).optional(),
   ],
   kept: ["--kept <GUEST>", "show what a guest wrote after its last copy", z.string().min(1).optional()],
-  delete: ["--delete", "with --kept: delete it"],
+  delete: ["--delete", "with --kept: destroy it permanently"],
   service: ["--service", ""],
+  compare: ["--compare", ""],
   ...changeFlags,
 } as const satisfies Flags;
 type TakeoverFlags = Given<typeof takeoverFlags>;
@@ -48,7 +59,7 @@ export const takeoverCommand = defineCommand({
   flags: takeoverFlags,
   help: `Takes the guests that start at boot, or those that you name. When NODE is back,
 what they wrote there after their last copy is saved; Proxmox would delete it.
-Run it also when HA has moved the guests. Alone, it lists what is kept.
+Without arguments, it lists what is kept and what ZFS holds are waiting for.
 More: tailmox help takeover
 
 Examples:
@@ -62,6 +73,7 @@ Examples:
     assertUsage(flags, args);
     assertRoot();
     if (flags.service) await serve(await ownHost(openGate(serviceJournal), noJournal));
+    else if (flags.compare) await compareHolds(await ownHost(openGate(serviceJournal), noJournal));
     else if (args.length === 0 && flags.kept === undefined) await list(flags);
     else return changeHere("tailmox takeover", flags, (place) => act(flags, args, place));
     return 0;
@@ -71,10 +83,12 @@ Examples:
 function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
   const rules = [
     [flags.delete && !flags.kept, "--delete needs --kept"],
+    [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [flags.wait && !flags.rehearse, "--wait needs --rehearse"],
     [flags.kept && (args.length > 0 || flags.all || flags.rehearse), "--kept takes one guest, and no host"],
     [
-      args.length === 0 && (flags.all || flags.rehearse || flags.acceptRisks.length > 0),
+      args.length === 0 &&
+        (flags.all || flags.rehearse || flags.acceptRisks.some((risk) => risk !== "whole-disk")),
       "name the host that is lost",
     ],
     [flags.all && args.length > 1, "name guests or give --all, not both"],
@@ -90,6 +104,7 @@ function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
 async function list(flags: TakeoverFlags): Promise<void> {
   const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
   const [cluster, { takeovers, rehearsals }] = await Promise.all([readClusterFiles(here), readRecords(here)]);
+  const holds = await readHolds(here);
   const tried = rehearsals.flatMap((one) =>
     wrap(
       `Rehearsal for ${one.node}, ${longTime(Date.now() - one.atMs)} ago: ${rehearsalWords(one)}.`,
@@ -97,9 +112,11 @@ async function list(flags: TakeoverFlags): Promise<void> {
       "  ",
     ),
   );
-  const result = { takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })), rehearsals };
+  const result = { takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })), rehearsals, holds };
   console.log(
-    flags.json ? envelope({ ok: true, result }) : [...listLines(takeovers, cluster), ...tried].join("\n"),
+    flags.json
+      ? envelope({ ok: true, result })
+      : [...listLines(takeovers, cluster, holds), ...tried].join("\n"),
   );
 }
 
@@ -171,14 +188,18 @@ async function onRehearsal(here: Host, options: TakeoverOptions & { waitMs: numb
 async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): Promise<Done> {
   const cluster = await readClusterFiles(here);
   const takeover = findKept((await readRecords(here)).takeovers, word);
+  const existing = await stillKept(cluster, takeover);
   const volumes: Shown[] = [];
-  const plan = flags.delete ? planDelete(cluster, takeover) : planShow(cluster, takeover, volumes);
+  const plan = flags.delete
+    ? planDelete(cluster, takeover, existing, flags.acceptRisks.includes("whole-disk"))
+    : planShow(cluster, { ...takeover, kept: existing }, volumes);
   if (!(await agreed({ ...plan, command: typedCommand() }, flags, ui))) return DRY_RUN;
-  await applySteps(here, plan.steps, ui.progress);
+  await applyFailover(here, plan.steps, ui.progress);
   const outcome = flags.delete ? "deleted" : "shown";
   const lines = [
     "",
     ...shownLines(volumes).map(plain),
+    ...wholeDiskLines({ ...takeover, kept: existing }),
     "",
     `Copy what you need. To delete it permanently: tailmox takeover --kept ${word} --delete`,
   ];

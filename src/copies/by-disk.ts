@@ -5,13 +5,14 @@ import { size } from "../format.ts";
 import { commandOf } from "../health/first-copies.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
+import { protectionSteps } from "../steps/protection.ts";
 import type { Plan, Step } from "../steps/step.ts";
 import type { Stream } from "./compare.ts";
 import { type ClusterFiles, type CopyFacts, type Pair, reach, readCopyFacts } from "./facts.ts";
 import { pauseJob } from "./hand-over.ts";
 import { isWhole, readParts, writeParts } from "./parts.ts";
 import { feed, outputOf, paced } from "./pipe.ts";
-import { type Found, type Planned, programSteps, type Request, remarks, sourcesOf } from "./plan.ts";
+import { type Found, type Planned, type Request, remarks, sourcesOf } from "./plan.ts";
 import { enqueue, readQueue } from "./queue.ts";
 import { assertOnlyCopies, assertRoom, needsOf } from "./refusals.ts";
 import { dropPart, missingBytes, ownSnapshots, streamsOf, takeSnapshot } from "./snapshots.ts";
@@ -46,7 +47,7 @@ export async function planByDisk(
     );
   }
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
-  const steps = [...(await programSteps(here)), ...planned.map((one) => writeStep(cluster, one, disk))];
+  const steps = [...(await protectionSteps([here])), ...planned.map((one) => writeStep(cluster, one, disk))];
   const readable = "!! Whoever has the disk can read the guests' data, unless you have encrypted it.";
   return { title: "Plan", steps, losses: [readable, ...remarks(planned, request)] };
 }
@@ -139,7 +140,7 @@ export async function planFromDisk(cluster: ClusterFiles, disk: string): Promise
   const steps = await Promise.all(planned.map((one) => readStep(here, one, disk)));
   return {
     title: "Plan",
-    steps,
+    steps: [...(await protectionSteps([here])), ...steps],
     losses: [`Then ${sources} sends what has changed since. The disk stays as it is.`],
   };
 }

@@ -73,3 +73,13 @@ export function writtenSince(here: Dataset, snapshot: Snapshot | undefined): num
 function after({ snapshots }: Dataset, snapshot: Snapshot | undefined): readonly Snapshot[] {
   return snapshots.slice(snapshots.findIndex(({ guid }) => guid === snapshot?.guid) + 1);
 }
+
+/** When the run began that made a snapshot, in seconds since 1970; 0 for any other snapshot. */
+export function runTime({ name }: { readonly name: string }): number {
+  return Number(/^__replicate_\d+-\d+_(\d+)__$/.exec(name)?.[1] ?? 0);
+}
+
+/** 0 where no run of a job has arrived, as in the middle of a first copy. */
+export function copiedMs(copy: Dataset | undefined): number {
+  return 1000 * Math.max(0, ...(copy?.snapshots.map(runTime) ?? []));
+}

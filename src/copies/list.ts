@@ -1,11 +1,15 @@
-import { isOn, setting } from "../cluster/section-file.ts";
+import { isOn } from "../cluster/section-file.ts";
+import { UserError } from "../errors.ts";
 import { longTime, wrap } from "../format.ts";
 import { file } from "../health/facts.ts";
 import { type CopyProgress, firstCopies, QUEUE_FILE } from "../health/first-copies.ts";
 import { REPLICATION_STATE } from "../health/replication.ts";
+import { targetOf } from "../health/takeovers.ts";
 import { type Gathered, gather } from "../host/gather.ts";
 import { copiesOf, guestsProbe } from "../monitor/guests.ts";
-import { type ClusterFiles, reach } from "./facts.ts";
+import { copiedMs } from "./compare.ts";
+import { type ClusterFiles, reach, readGuest } from "./facts.ts";
+import { readDatasets } from "./zfs.ts";
 
 /** A guest as `tailmox copy --json` has it. Times are seconds since 1970, of the last good one; null for none known. */
 interface GuestRow {
@@ -15,8 +19,15 @@ interface GuestRow {
   /** False where its host does not answer: then only the jobs are known. */
   readonly answered: boolean;
   readonly firstCopies: readonly CopyProgress[];
-  readonly replicas: readonly (Kept & { readonly job: string; readonly enabled: boolean })[];
+  readonly replicas: readonly Replica[];
   readonly backup: Kept | null;
+}
+
+interface Replica extends Kept {
+  readonly job: string;
+  readonly enabled: boolean;
+  /** Present where only the replica's node could tell its age, and does not answer. */
+  readonly answered?: false;
 }
 
 interface Kept {
@@ -37,7 +48,26 @@ export async function listCopies(cluster: ClusterFiles): Promise<GuestRow[]> {
     const gathered = host && (await gather(host, probes, 20_000));
     return gathered?.late.size === 0 ? [[name, gathered] as const] : [];
   });
-  return rowsOf(cluster, new Map((await Promise.all(asked)).flat()));
+  const rows = rowsOf(cluster, new Map((await Promise.all(asked)).flat()));
+  return Promise.all(rows.map((row) => withTimesFromZfs(cluster, row)));
+}
+
+/** After a failover the guest's new node knows nothing of its replicas, but their snapshots tell how old they are. */
+async function withTimesFromZfs(cluster: ClusterFiles, row: GuestRow): Promise<GuestRow> {
+  const replicas = row.replicas.map(async (replica) => {
+    if (replica.time !== null || row.firstCopies.some(({ target }) => target === replica.place))
+      return replica;
+    try {
+      const { volumes } = await readGuest(cluster, { guest: row.guest, target: replica.place });
+      const names = volumes.map(({ dataset }) => dataset);
+      const found = await readDatasets(await reach(cluster, replica.place), names);
+      return { ...replica, time: Math.max(...names.map((name) => copiedMs(found.get(name)))) / 1000 || null };
+    } catch (error) {
+      if (!(error instanceof UserError)) throw error;
+      return error.code === "E_MEMBER_UNREACHED" ? { ...replica, answered: false as const } : replica;
+    }
+  });
+  return { ...row, replicas: await Promise.all(replicas) };
 }
 
 export function rowsOf(
@@ -56,7 +86,7 @@ export function rowsOf(
     const replicas = jobs
       .filter(({ id }) => id.startsWith(`${guest}-`))
       .map((job) => {
-        const place = setting(job, "target") ?? "";
+        const place = targetOf(job, node);
         const { time = null, ok = true } =
           own.find((one) => one.kind === "replica" && one.place === place) ?? {};
         return { place, time, failed: !ok, job: job.id, enabled: !isOn(job, "disable") };
@@ -120,7 +150,8 @@ function copyWords(
     ...replicas
       .filter(({ place, time }) => time !== null || !first.some(({ target }) => target === place))
       .map(
-        (one) => `${one.place}: ${age(one, "none yet")}${one.enabled ? "" : `; job ${one.job} is disabled`}`,
+        (one) =>
+          `${one.place}: ${age(one, one.answered === false ? "age not known, it does not answer" : "none yet")}${one.enabled ? "" : `; job ${one.job} is disabled`}`,
       ),
     ...(backup ? [`backup${backup.place && ` on ${backup.place}`}: ${age(backup, "age not known")}`] : []),
   ];

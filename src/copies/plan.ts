@@ -7,7 +7,8 @@ import { longTime, size } from "../format.ts";
 import { durationWords, type FirstCopy, sendingMs } from "../health/first-copies.ts";
 import { longestPauseMs } from "../health/replication.ts";
 import { type Host, PROGRAM } from "../host/host.ts";
-import { copyProgram, newerThere, programFor } from "../host/program.ts";
+import { copyProgram, programFor } from "../host/program.ts";
+import { hasCurrentProgram, protectionSteps } from "../steps/protection.ts";
 import type { Plan, Step } from "../steps/step.ts";
 import { VERSION } from "../version.ts";
 import { addressOf, type ClusterFiles, type CopyFacts, isSame, reach, readCopyFacts } from "./facts.ts";
@@ -126,10 +127,14 @@ async function expectedMbit(source: Host, { target, limitMbit }: Request): Promi
 
 /** Over the line. */
 export async function planCopies({ planned, whole }: Found, request: Request): Promise<Plan> {
-  const steps: Step[] = [];
+  const nodes = [...planned.map(({ facts }) => facts), ...whole].flatMap(({ source, target }) => [
+    source,
+    target,
+  ]);
+  const steps = await protectionSteps(nodes);
   for (const source of sourcesOf(planned)) {
     const own = planned.filter(({ facts }) => facts.source.name === source.name);
-    steps.push(...(await programSteps(source)), queueStep(source, own, request));
+    steps.push(queueStep(source, own, request));
   }
   const settings = jobSettings(request);
   for (const { source, job } of settings.length > 0 ? whole : []) {
@@ -144,8 +149,7 @@ export function sourcesOf(planned: readonly Planned[]): Host[] {
 
 /** The service is tailmox itself, on the guest's host. */
 export async function programSteps(source: Host): Promise<Step[]> {
-  const { stdout } = await source.run([PROGRAM, "--version"]);
-  if (stdout.trim() === `tailmox ${VERSION}` || (await newerThere(source, VERSION))) return [];
+  if (await hasCurrentProgram(source)) return [];
   const program = await programFor(source);
   const step: Step = {
     name: "tailmox",

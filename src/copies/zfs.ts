@@ -31,6 +31,7 @@ export interface Snapshot {
   /** Since the one before. */
   readonly written: number;
   readonly referenced: number;
+  /** It has a hold with the tag "tailmox". Backup tools and `zfs send` take holds with other tags. */
   readonly isHeld: boolean;
 }
 
@@ -51,15 +52,19 @@ export async function readDatasets(host: Reader, names: readonly string[]): Prom
     [name ?? [], origin?.split("@")[0] ?? []].flat(),
   );
   const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs", withOrigins);
+  const held = await heldByTailmox(
+    host,
+    snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : [])),
+  );
   const snapshotsOf = (dataset: string) =>
     snapshots
       .filter(([name]) => name?.startsWith(`${dataset}@`))
-      .map(([name = "", guid = "", written, referenced, holds]) => ({
+      .map(([name = "", guid = "", written, referenced]) => ({
         name: name.slice(dataset.length + 1),
         guid,
         written: Number(written),
         referenced: Number(referenced),
-        isHeld: Number(holds) > 0,
+        isHeld: held.has(name),
       }));
   return new Map(
     rows.map(([name = "", written, used, available, reserved = 0, origin, key, token]) => {
@@ -70,6 +75,15 @@ export async function readDatasets(host: Reader, names: readonly string[]): Prom
       ];
     }),
   );
+}
+
+async function heldByTailmox(host: Reader, snapshots: readonly string[]): Promise<Set<string>> {
+  if (snapshots.length === 0) return new Set();
+  const result = await host.run(["zfs", "holds", "-H", ...snapshots], { timeoutMs: ZFS_MS });
+  // A snapshot may have been destroyed since it was listed.
+  if (result.exitCode !== 0 && !/does not exist/.test(result.stderr))
+    throw failure(host.name, ["zfs", "holds"], result);
+  return new Set([...result.stdout.matchAll(/^(.+?)\ttailmox\t/gm)].map(([, name = ""]) => name));
 }
 
 async function list(host: Reader, types: string, fields: string, names: readonly string[]) {

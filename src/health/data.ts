@@ -51,6 +51,15 @@ function lostLog(name: string): Finding {
   };
 }
 
+/** A replication run overwrites its target. That is harmless only where the target protects its unreplicated data. */
+function runAdvice(members: ClusterFacts["members"], target: string, advice: string): string {
+  if (members.find(({ name }) => name === target)?.protection?.isRunning) return advice;
+  return (
+    `${advice}. That run erases any changes that only ${target} has: if the guest was moved away from there by HA or ` +
+    `by hand, first run: tailmox takeover ${target}`
+  );
+}
+
 function failedCopies({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
     failed.map(({ guest, target, times, error, lastMs }) => ({
@@ -61,7 +70,11 @@ function failedCopies({ members }: ClusterFacts): Finding[] {
       why:
         (lastMs === 0 ? "There is no copy yet" : `The last copy is from ${timeWords(lastMs)}`) +
         (error === "" ? "." : `. Its error: ${error}`),
-      fix: `on ${name}: pvesr status names the job; then: pvesr run --id JOB --verbose`,
+      fix: runAdvice(
+        members,
+        target,
+        `on ${name}: pvesr status names the job; then: pvesr run --id JOB --verbose`,
+      ),
     })),
   );
 }
@@ -75,7 +88,11 @@ function lateCopies({ members }: ClusterFacts): Finding[] {
       members: [name],
       what: `guest ${guest} of ${name} was last copied to ${target} on ${timeWords(lastMs)}, though its schedule is ${schedule}`,
       why: "If the host dies, everything since then is lost. A copy hangs, or nobody starts them.",
-      fix: `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`,
+      fix: runAdvice(
+        members,
+        target,
+        `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`,
+      ),
     })),
   );
 }

@@ -8,6 +8,7 @@ import { houseChecks } from "./house.ts";
 import { lineChecks } from "./line-checks.ts";
 import { linkChecks } from "./links.ts";
 import { nameChecks, ownName } from "./names.ts";
+import { protectionChecks } from "./protection-checks.ts";
 import { rebootChecks } from "./reboot-checks.ts";
 import { unfinishedMoves, unreadableFiles } from "./state-checks.ts";
 import { tailnetChecks } from "./tailnet.ts";
@@ -29,6 +30,7 @@ export const CHECKS: readonly Check[] = [
   ...linkChecks,
   ...tailnetChecks,
   ...takeoverChecks,
+  ...protectionChecks,
   ...dataChecks,
   unreadableFiles,
   unfinishedMoves,
@@ -99,6 +101,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "tailscale-down",
     "moved-address",
   ],
+  "hold-waiting": ["no-quorum"],
   restless: ["lossy", "blocked-port"],
   repeated: ["big-packets", "lossy", "restless"],
 };

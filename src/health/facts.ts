@@ -28,6 +28,7 @@ import { TUNE_RECORD } from "../tune/tune-guard.ts";
 import { type BootNeeds, bootNeedsProbes, parseBootNeeds } from "./boot-needs.ts";
 import { type CopyProgress, firstCopies, QUEUE_FILE } from "./first-copies.ts";
 import { movesIn, type UnfinishedMove } from "./moves.ts";
+import { PROTECTION_PROBES, type Protection, protectionOf } from "./protection.ts";
 import {
   type FailedCopy,
   failedCopies,
@@ -127,6 +128,7 @@ export interface MemberFacts {
   readonly firstCopies?: readonly CopyProgress[];
   readonly untriedJobs?: readonly UntriedJob[];
   readonly takeovers?: TakeoverRecords | undefined;
+  readonly protection?: Protection | undefined;
   /** The service of `tailmox takeover` runs there. */
   readonly awaitsLostHosts?: boolean | undefined;
   readonly usesHa: boolean;
@@ -243,6 +245,7 @@ const PROBES = {
   firstCopies: file(QUEUE_FILE),
   takeovers: file(TAKEOVERS_FILE),
   takeoverUnit: { argv: ["systemctl", "is-active", TAKEOVER_UNIT], seconds: 6 },
+  ...PROTECTION_PROBES,
   copyJobs: file("/etc/pve/replication.cfg"),
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file("/etc/pve/priv/authorized_keys"),
@@ -386,6 +389,7 @@ export function factsOf(
       text("copies") ?? "",
     ),
     takeovers: parseTakeovers(text("takeovers") ?? ""),
+    protection: protectionOf(member.name, homes ?? new Map(), text),
     awaitsLostHosts: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,

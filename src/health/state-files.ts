@@ -4,6 +4,8 @@ import { type StateFile, stateError } from "../host/state-file.ts";
 import { LAN_STATE } from "../proxmox/lan-record.ts";
 import { TUNE_STATE } from "../tune/tune.ts";
 import { QUEUE_STATE } from "./first-copies.ts";
+import { HOLDS_STATE } from "./protection.ts";
+import { TAKEOVERS_STATE } from "./takeovers.ts";
 import { UPGRADE_STATE } from "./upgrade-record.ts";
 
 /** The state files that every node is asked for, by the name of their probe in facts.ts. */
@@ -13,6 +15,8 @@ const PROBED = {
   tuneRecord: TUNE_STATE,
   firstCopies: QUEUE_STATE,
   upgrade: UPGRADE_STATE,
+  takeovers: TAKEOVERS_STATE,
+  holds: HOLDS_STATE,
 };
 
 /** One file that tailmox cannot use. */
@@ -26,7 +30,10 @@ export function unreadableIn(
   textOf: (probe: keyof typeof PROBED) => string | undefined,
 ): UnreadableFile[] {
   const probes = Object.keys(PROBED) as (keyof typeof PROBED)[];
-  return probes.flatMap((probe) => unreadable(PROBED[probe], textOf(probe), node));
+  // See `takeoversIn` for the empty file.
+  return probes
+    .filter((probe) => probe !== "takeovers" || textOf(probe) !== "")
+    .flatMap((probe) => unreadable(PROBED[probe], textOf(probe), node));
 }
 
 export function unreadable(

@@ -2,27 +2,44 @@ import { guestWords } from "../format.ts";
 import { isStarting } from "./age.ts";
 import type { ClusterFacts, MemberFacts } from "./facts.ts";
 import type { Check, Finding } from "./finding.ts";
-import { isOpen, keptWords, type Takeover } from "./takeovers.ts";
+import { isOpen, keptSentence, shortName, type Takeover } from "./takeovers.ts";
 
 /** What guests wrote on a lost host after their last copy. */
-export const takeoverChecks: readonly Check[] = [rollbackAhead, openTakeovers, keptWrites];
+export const takeoverChecks: readonly Check[] = [rollbackAhead, openTakeovers, ranTwice, keptWrites];
 
+/** A job that has never run from the guest's current node will roll its target back, unless the target has a hold. */
 function rollbackAhead({ members }: ClusterFacts): Finding[] {
   const untried = members.flatMap(({ untriedJobs = [] }) => untriedJobs);
-  return members.flatMap(({ name }): Finding[] => {
+  return members.flatMap(({ name, protection }): Finding[] => {
     const guests = untried.filter(({ target }) => target === name);
-    if (guests.length === 0 || !isAway(members, name)) return [];
+    const isOffline = isAway(members, name);
+    const isExposed = protection?.isNeeded && !protection.isRunning;
+    if (guests.length === 0 || !(isOffline || isExposed)) return [];
     return [
       {
         id: "rollback-ahead",
         level: "danger",
         members: [],
-        what: `when ${name} is back, Proxmox overwrites what it has of ${numbers(guests)}`,
-        why: `If HA took a guest from ${name}, what it wrote there after its last copy is then lost.`,
-        fix: `before you switch it on: tailmox takeover ${name}`,
+        what: `${name} may have changes of ${numbers(guests)} that were never replicated`,
+        why:
+          `If a guest was moved away from ${name} by HA or by hand, the next replication run erases them, unless ` +
+          `tailmox-protect.service runs there. ${isOffline ? "That cannot be checked while the node is offline." : "It does not."}`,
+        fix: `${isOffline ? "before you switch it on" : "now"}: tailmox takeover ${name}`,
       },
     ];
   });
+}
+
+function ranTwice({ members }: ClusterFacts): Finding[] {
+  const twice = takeoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
+  return [...Map.groupBy(twice, ({ lost }) => lost)].map(([lost, own]) => ({
+    id: "ran-twice",
+    level: "danger",
+    members: [lost],
+    what: `${numbers(own)} ran on two nodes at once, and tailmox stopped the instance on ${lost}`,
+    why: `The two sides could not reach each other. Both histories survive, but the running guest lacks what was written on ${lost}.`,
+    fix: `once tailmox takeover lists that as kept: tailmox takeover --kept ${firstName(own, members)}`,
+  }));
 }
 
 function openTakeovers({ members }: ClusterFacts): Finding[] {
@@ -60,10 +77,14 @@ function keptWrites({ members }: ClusterFacts): Finding[] {
     // Somebody has to be told once.
     level: stage === "kept" ? "danger" : "advice",
     members: [],
-    what: `${kept.map(keptWords).join(", ")} are kept`,
-    why: "That was written on a lost host after the last copy, so the running guest does not have it.",
-    fix: `tailmox takeover --kept ${kept[0]?.guest}${stage === "kept" ? "" : " --delete, once you have what you need"}`,
+    what: keptSentence(kept),
+    why: "This data was never replicated to the guest's current node, so the running guest does not have it.",
+    fix: `tailmox takeover --kept ${firstName(kept, members)}${stage === "kept" ? "" : " --delete destroys it; run that once you have what you need"}`,
   }));
+}
+
+function firstName([first]: readonly Takeover[], members: readonly MemberFacts[]): string {
+  return first ? shortName(first, takeoversOf(members)) : "";
 }
 
 function takeoversOf(members: readonly MemberFacts[]): Takeover[] {

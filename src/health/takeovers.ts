@@ -2,7 +2,8 @@ import { z } from "zod";
 import { isOn, type Section, setting } from "../cluster/section-file.ts";
 import { longTime } from "../format.ts";
 import type { Reader } from "../host/host.ts";
-import { line, parseJson } from "../host/json.ts";
+import { line } from "../host/json.ts";
+import { parseState, type StateFile, stateError } from "../host/state-file.ts";
 import { nodeName } from "../proxmox/place.ts";
 import { copiesIn } from "./replication.ts";
 
@@ -24,6 +25,8 @@ const takeover = z.object({
   endedMs: z.number().optional(),
   /** Of the ZFS storages that it has disks on. */
   pools: z.array(line),
+  /** Of the other ZFS storages, which may have a disk that was removed from its configuration. */
+  otherPools: z.array(line).optional(),
   /** Those that tailmox has disabled. */
   jobs: z.array(line),
   mustStart: z.boolean(),
@@ -34,11 +37,17 @@ const takeover = z.object({
       node: nodeName,
       dataset: z.string().regex(/^\w[\w.:/ -]*\/kept-[\w.-]+$/),
       bytes: z.number(),
-      /** The guid of the guest's snapshot that it is a clone of. */
+      /** The guid of the guest's snapshot that it is a clone of. A whole disk has none. */
       origin: line.optional(),
     }),
   ),
   trouble: line.optional(),
+  /** A node found this data by itself, without `tailmox takeover`. It may have had only a replica. */
+  detected: z.boolean().optional(),
+  /** The guest was still running on the lost node, and was stopped there. */
+  ranTwice: z.boolean().optional(),
+  /** HA had frozen the guest, so tailmox lets HA ignore it until it has started. This is the state to restore. */
+  haState: z.string().regex(/^\w+$/).optional(),
 });
 export type Takeover = z.output<typeof takeover>;
 
@@ -66,10 +75,26 @@ const records = z.object({
 });
 export type TakeoverRecords = z.output<typeof records>;
 
-/** Undefined for a damaged file. An empty one is left by a power cut while it was made. */
+/** For `status` and `doctor`, which report a damaged file as a finding: returns undefined for one. */
 export function parseTakeovers(text: string): TakeoverRecords | undefined {
-  if (text === "") return { schemaVersion: 1, takeovers: [], rehearsals: [] };
-  return records.safeParse(parseJson(text)).data;
+  return stateError(TAKEOVERS_STATE, text || undefined) ? undefined : takeoversIn(text);
+}
+
+export const TAKEOVERS_STATE: StateFile<TakeoverRecords> = {
+  path: TAKEOVERS_FILE,
+  schema: records,
+  records: "unfinished failovers, and the unreplicated data that was saved",
+  fix:
+    `mv ${TAKEOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, which finds unreplicated ` +
+    "data again in ZFS. Enable disabled replication jobs only after that has run on their targets",
+  code: "E_TAKEOVER",
+};
+
+/** Throws E_TAKEOVER for a damaged or newer file. An empty one is left by a power failure while it was created. */
+export function takeoversIn(text: string | undefined): TakeoverRecords {
+  return (
+    parseState(TAKEOVERS_STATE, text || undefined) ?? { schemaVersion: 1, takeovers: [], rehearsals: [] }
+  );
 }
 
 /** The service still has work with it. */
@@ -77,22 +102,43 @@ export function isOpen({ stage }: Takeover): boolean {
   return stage !== "kept" && stage !== "shown";
 }
 
-/** Those that a member has a part in; none where the file is damaged. */
+/** Those that a member has a part in; throws E_TAKEOVER for a damaged or newer file. */
 export async function takeoversWith(reader: Reader, node: string): Promise<Takeover[]> {
-  const { takeovers = [] } = parseTakeovers((await reader.text(TAKEOVERS_FILE)) ?? "") ?? {};
+  const { takeovers } = takeoversIn(await reader.text(TAKEOVERS_FILE));
   return takeovers.filter(
     ({ lost, keeper, kept }) => lost === node || keeper === node || kept.some((one) => one.node === node),
   );
 }
 
 /** "104-20261225-171203", in UTC: a guest may be taken over more than once. */
-export function nameOf({ guest, takenMs }: Takeover): string {
+export function nameOf({ guest, takenMs }: Pick<Takeover, "guest" | "takenMs">): string {
   return `${guest}-${new Date(takenMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
 }
 
-/** "12 min of guest 104". */
-export function keptWords({ guest, copiedMs, takenMs, endedMs = takenMs }: Takeover): string {
-  return `${longTime(endedMs - copiedMs)} of guest ${guest}`;
+/** What to give to --kept: the VMID, unless the guest has several records. */
+export function shortName(takeover: Takeover, all: readonly Takeover[]): string {
+  return all.filter(({ guest }) => guest === takeover.guest).length > 1 ? nameOf(takeover) : takeover.guest;
+}
+
+/** A kept dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. */
+export function isWholeDisk({ origin }: Takeover["kept"][number]): boolean {
+  return origin === undefined;
+}
+
+/** For example "12 min of guest 104", or "12 min and 1 whole disk of guest 104". */
+export function keptWords({ guest, copiedMs, takenMs, endedMs = takenMs, kept }: Takeover): string {
+  const disks = kept.filter(isWholeDisk).length;
+  const parts = [
+    ...(disks === 0 || disks < kept.length ? [longTime(endedMs - copiedMs)] : []),
+    ...(disks > 0 ? [`${disks} whole disk${disks > 1 ? "s" : ""}`] : []),
+  ];
+  return `${parts.join(" and ")} of guest ${guest}`;
+}
+
+/** For example "12 min of guest 104 are kept". */
+export function keptSentence(takeovers: readonly Takeover[]): string {
+  const list = takeovers.map(keptWords).join(", ");
+  return `${list} ${takeovers.length === 1 && list.startsWith("1 whole disk of") ? "is" : "are"} kept`;
 }
 
 export function rehearsalWords({ guests }: Rehearsal): string {

@@ -337,6 +337,8 @@ const READING: readonly Argv[] = [
   ["uname", "-n"],
   ["uname", "-r"],
   ["who"],
+  ["zfs", "diff", "-H"],
+  ["zfs", "holds", "-H"],
   ["zfs", "list"],
   ["zfs", "send", "-nP"],
   [PROGRAM, "--version"],

@@ -1,5 +1,6 @@
 import { type Cluster, sameName } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
+import { readHolds } from "../health/protection.ts";
 import { isOpen, nameOf, type Takeover, takeoversWith } from "../health/takeovers.ts";
 import { BACKUPS, type Host } from "../host/host.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
@@ -101,6 +102,17 @@ async function keeperFor(
   if (found.cluster.qdevice) throw hasQdevice(cluster.name);
   const [takeover] = await takeoversWith(found.host, leaving.node);
   if (takeover) throw hasTakeover(takeover);
+  const held = (await readHolds(here)).find(({ isOwn }) => !isOwn);
+  if (held) {
+    throw new UserError(
+      "E_COPY_IN_THE_WAY",
+      `${leaving.node} may have unreplicated data of guest ${held.guest}`,
+      {
+        likely: `leaving deletes replicas, and this one has not been compared yet: ${held.reason}`,
+        fix: "wait until tailmox takeover no longer lists its hold",
+      },
+    );
+  }
   const away = found.cluster.members.filter(({ name, online }) => !online && !sameName(name, leaving.node));
   if (away.length > 0 && !acceptRisks.includes("away")) {
     const names = away.map(({ name }) => name).join(", ");

@@ -35,6 +35,7 @@ const OFTEN = [
   "moves",
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
+  ...["protectUnits", "holds", "holdErrors"],
 ];
 /** Often, too; with the address behind it. */
 const ECHO = ["ping", "-n", "-W", "1", "-c", "6", "-i", "0.1"];

@@ -35,7 +35,40 @@ export function isFencing(memory: string, node: string): boolean {
   return known?.node_status[node] === "fence" || states.includes("fence") || states.includes("recovery");
 }
 
+export interface HaMemory {
+  readonly isDisarmed: boolean;
+  /** By VMID: Proxmox's word, such as "started", "freeze" or "error". */
+  readonly states: ReadonlyMap<string, string | undefined>;
+}
+
+/** Returns undefined for a damaged file. HA has no such file before its first resource. */
+export function parseHaMemory(memory: string): HaMemory | undefined {
+  const known = memoryJson.safeParse(memory.trim() === "" ? {} : parseJson(memory)).data;
+  if (!known) return undefined;
+  const states = Object.entries(known.service_status).map(
+    ([sid, { state }]) => [sid.replace(/^\w+:/, ""), state] as const,
+  );
+  return { isDisarmed: Boolean(known.disarm), states: new Map(states) };
+}
+
+/** Sets the requested state of HA resources, by VMID. A state that is not `from` has been changed by somebody else. */
+export async function setHaStates(
+  writer: Writer,
+  states: ReadonlyMap<string, string>,
+  from?: string,
+): Promise<void> {
+  await editPveFile(writer, RESOURCES, (text) =>
+    editSections(text, (resource) => {
+      const state = states.get(resource.id);
+      return state !== undefined && (from === undefined || setting(resource, "state") === from)
+        ? { state }
+        : {};
+    }),
+  );
+}
+
 const memoryJson = z.object({
+  disarm: z.unknown().optional(),
   node_status: z.record(z.string(), z.string()).default({}),
   service_status: z
     .record(z.string(), z.object({ node: z.string(), state: z.string().optional() }))

@@ -1,3 +1,4 @@
+import { copiedMs } from "../copies/compare.ts";
 import { type ClusterFiles, homeOf } from "../copies/facts.ts";
 import { readDatasets } from "../copies/zfs.ts";
 import { UserError } from "../errors.ts";
@@ -5,8 +6,10 @@ import { guestWords, longTime } from "../format.ts";
 import { REPLICATION_STATE } from "../health/replication.ts";
 import { isOpen, type Takeover, untriedJobs } from "../health/takeovers.ts";
 import type { Host } from "../host/host.ts";
+import { HA_MEMORY, parseHaMemory } from "../proxmox/ha-stuck.ts";
+import { haObstacle, isFrozen } from "./frozen.ts";
 import { type GuestSetup, isSet, readSetup } from "./guest.ts";
-import { copiedMs, type Left, type Placed, placeGuests, readRoom } from "./places.ts";
+import { type Left, type Placed, placeGuests, readRoom } from "./places.ts";
 import { readRecords } from "./records.ts";
 
 /** Which guests of which member. */
@@ -71,10 +74,11 @@ export async function findGuests(
   isBack: boolean,
 ): Promise<Found> {
   const { node } = choice;
-  const [own, gone, { takeovers }] = await Promise.all([
+  const [own, gone, { takeovers }, memory = ""] = await Promise.all([
     guestsOn(cluster, node),
     Promise.all(living.map((host) => takenAlready(cluster, host, node))).then((found) => found.flat()),
     readRecords(cluster.here),
+    cluster.here.text(HA_MEMORY),
   ]);
   const earlier = takeovers.filter((one) => one.lost === node && (isOpen(one) || one.mustStart));
   assertAmong(cluster, choice, [
@@ -82,27 +86,38 @@ export async function findGuests(
     ...gone.map(({ guest }) => guest.id),
     ...earlier.map(({ guest }) => guest),
   ]);
-  const stranded = isBack ? [] : own;
-  const ofHa = stranded.filter(({ ha }) => ha !== undefined && ha !== "disabled");
-  const wanted = stranded.filter((guest) => !ofHa.includes(guest) && isChosen(choice, guest));
+  // An interrupted run may have left a frozen guest in HA's state "ignored".
+  const stranded = (isBack ? [] : own).map((guest) => ({
+    ...guest,
+    ha: guest.ha ?? earlier.find((one) => one.guest === guest.id)?.haState,
+  }));
+  const ha = parseHaMemory(memory);
+  const isOurs = (guest: GuestSetup) =>
+    guest.ha === undefined ||
+    isFrozen(guest, ha) ||
+    haObstacle(guest, ha) !== undefined ||
+    earlier.some((one) => one.guest === guest.id && one.haState !== undefined);
+  const ofHa = stranded.filter((guest) => !isOurs(guest));
+  const wanted = stranded.filter((guest) => isOurs(guest) && isChosen(choice, guest));
   const rooms = await Promise.all(living.map((host) => readRoom(host, [...wanted, ...ofHa])));
   const overcommit = choice.acceptRisks.includes("memory");
+  const blocked = wanted.flatMap((guest) => {
+    const why = haObstacle(guest, ha);
+    return why === undefined ? [] : [{ guest, why }];
+  });
   const { placed, left } = placeGuests(
     cluster,
-    wanted.filter(({ ha }) => ha === undefined),
+    wanted.filter((guest) => !blocked.some((one) => one.guest === guest)),
     rooms,
     overcommit,
   );
-  const disabled = wanted
-    .filter(({ ha }) => ha === "disabled")
-    .map((guest) => ({ guest, why: `it is disabled in HA: ha-manager set ${guest.id} --state ignored` }));
   const coming = ofHa.map((guest) => ({
     guest,
     copiedMs: placeGuests(cluster, [guest], rooms, true).placed[0]?.copiedMs,
   }));
   return {
     placed,
-    left: [...left, ...disabled],
+    left: [...left, ...blocked],
     unchosen: leftOut(
       choice,
       stranded.filter((guest) => !ofHa.includes(guest)),
@@ -139,6 +154,9 @@ export function foundLines({ placed, left, unchosen, byHa }: Omit<Found, "earlie
   return [
     ...placed.flatMap(({ guest, room, copiedMs: ms, remarks }) => [
       `${guest.title}: on ${room.name}, ${ms === undefined ? "needs no copy" : `from ${age(ms)}`}`,
+      ...(guest.ha === undefined
+        ? []
+        : [`${guest.title}: HA has frozen it and will not recover it, so tailmox does`]),
       ...remarks.map((remark) => `!! ${guest.title}: ${remark}`),
     ]),
     ...byHa.map(({ guest: { title, home, ha }, copiedMs: ms }) =>

@@ -1,30 +1,50 @@
-import { basename } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { type ClusterFiles, reach } from "../copies/facts.ts";
+import { release } from "../copies/snapshots.ts";
 import { change, failure, readDatasets } from "../copies/zfs.ts";
 import { UserError } from "../errors.ts";
-import { size } from "../format.ts";
-import { isOpen, keptWords, nameOf, type Takeover } from "../health/takeovers.ts";
+import { size, wrap } from "../format.ts";
+import type { HeldGuest } from "../health/protection.ts";
+import {
+  isOpen,
+  isWholeDisk,
+  keptSentence,
+  keptWords,
+  nameOf,
+  shortName,
+  type Takeover,
+} from "../health/takeovers.ts";
 import type { Plan, Step } from "../steps/step.ts";
 import { setOrigins } from "./pins.ts";
-import { holdersOf, note } from "./records.ts";
+import { holdersOf, note, readRecords } from "./records.ts";
 
 /** What `tailmox takeover` alone prints. */
-export function listLines(takeovers: readonly Takeover[], { homes }: Pick<ClusterFiles, "homes">): string[] {
-  if (takeovers.length === 0) return ["No takeover is under way, and nothing is kept."];
+export function listLines(
+  takeovers: readonly Takeover[],
+  { homes }: Pick<ClusterFiles, "homes">,
+  held: readonly HeldGuest[],
+): string[] {
+  const holds = held
+    .filter(({ state }) => state !== "saving")
+    .flatMap(({ guest, reason }) =>
+      wrap(`guest ${guest} has a ZFS hold on this node: ${reason}`, "  ", "    "),
+    );
+  if (takeovers.length + holds.length === 0) return ["No takeover is under way, and nothing is kept."];
   const stateOf = (one: Takeover) => {
     if (one.trouble) return `stalled: ${one.trouble}`;
     if (isOpen(one))
       return one.stage === "away" ? `waits for ${one.lost}` : `is being saved from ${one.lost}`;
-    return `${keptWords(one)} are kept (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
+    return `${keptSentence([one])} (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
   };
   const done = takeovers.filter((one) => !isOpen(one));
   const abroad = Map.groupBy(
-    done.filter(({ guest, lost }) => (homes.get(guest) ?? lost) !== lost),
+    done.filter(({ guest, lost, detected }) => !detected && (homes.get(guest) ?? lost) !== lost),
     ({ lost }) => lost,
   );
   return [
     ...takeovers.map((one) => `  ${nameOf(one)}  ${stateOf(one)}`),
-    ...done.slice(0, 1).flatMap(({ guest }) => ["", `Look: tailmox takeover --kept ${guest}`]),
+    ...holds,
+    ...done.slice(0, 1).flatMap((one) => ["", `Look: tailmox takeover --kept ${shortName(one, done)}`]),
     ...[...abroad].map(
       ([lost, own]) => `Home: tailmox move ${[...new Set(own.map(({ guest }) => guest))].join(" ")} ${lost}`,
     ),
@@ -37,8 +57,8 @@ export function findKept(takeovers: readonly Takeover[], word: string): Takeover
   const [first, ...more] = named.filter((one) => !isOpen(one));
   if (first && more.length === 0) return first;
   if (first) {
-    throw new UserError("E_NOT_KEPT", `guest ${word} was taken over ${more.length + 1} times`, {
-      likely: "what is kept of each has its own name",
+    throw new UserError("E_NOT_KEPT", `${more.length + 1} sets of data are kept of guest ${word}`, {
+      likely: "it was failed over more than once, or several nodes had unreplicated data",
       fix: `give --kept one of: ${[first, ...more].map(nameOf).join(", ")}`,
     });
   }
@@ -149,26 +169,92 @@ export function shownLines(shown: readonly Shown[]): string[] {
   ];
 }
 
-export function planDelete(cluster: ClusterFiles, takeover: Takeover): Plan {
+/** How to attach the whole disks to a guest again. */
+export function wholeDiskLines({ guest, kept }: Takeover): string[] {
+  return kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
+    const [kind, tool] = dataset.includes("-subvol-") ? ["subvol", "pct"] : ["vm", "qm"];
+    return [
+      "",
+      `${dataset} is a whole disk.`,
+      `To use it again, move guest ${guest} to ${node}, choose a free disk number N, and run there:`,
+      `  zfs rename ${dataset} ${dirname(dataset)}/${kind}-${guest}-disk-N`,
+      ...(kind === "subvol" ? [`  zfs set readonly=off ${dirname(dataset)}/${kind}-${guest}-disk-N`] : []),
+      `  ${tool} rescan --vmid ${guest}`,
+    ];
+  });
+}
+
+/** Drops from a record the datasets that somebody has renamed or destroyed, and those of nodes that were removed. */
+export async function stillKept(cluster: ClusterFiles, takeover: Takeover): Promise<Takeover["kept"]> {
+  const found = takeover.kept.map(async (one) => {
+    if (!cluster.members.has(one.node)) return [];
+    return (await readDatasets(await reach(cluster, one.node), [one.dataset])).has(one.dataset) ? [one] : [];
+  });
+  return (await Promise.all(found)).flat();
+}
+
+/**
+ * `existing` is the result of `stillKept`. A whole disk is deleted only `withDisks`; throws E_RISK where nothing else is
+ * left to delete.
+ */
+export function planDelete(
+  cluster: ClusterFiles,
+  takeover: Takeover,
+  existing: Takeover["kept"],
+  withDisks: boolean,
+): Plan {
+  const disks = existing.filter(isWholeDisk);
+  const staying = withDisks ? [] : disks;
+  const going = { ...takeover, kept: existing.filter((one) => !staying.includes(one)) };
+  const changes = { ...takeover, kept: existing.filter((one) => !isWholeDisk(one)) };
+  const diskWords = volumeWords({ ...takeover, kept: disks });
+  const withRisk = `To destroy that disk permanently: tailmox takeover --kept ${nameOf(takeover)} --delete --accept-risk whole-disk`;
+  if (staying.length > 0 && going.kept.length === 0) {
+    throw new UserError("E_RISK", `this would destroy a whole disk, not only recent changes: ${diskWords}`, {
+      likely: `the running guest ${takeover.guest} does not have that disk, so this may be its only copy`,
+      fix: `tailmox takeover --kept ${nameOf(takeover)} shows how to get it back. ${withRisk}`,
+    });
+  }
   const step: Step = {
     name: "delete",
-    title: `delete ${volumeWords(takeover)}`,
+    title:
+      going.kept.length > 0
+        ? `delete ${volumeWords(going)}`
+        : "remove the entry; its datasets no longer exist",
     usually: "usually 3 s",
     check: async () => false,
     do: async (here) => {
       const holders = await Promise.all(holdersOf(cluster, takeover).map((name) => reach(cluster, name)));
-      for (const { node, dataset } of takeover.kept.filter(({ node }) => cluster.members.has(node))) {
+      for (const { node, dataset } of going.kept) {
         const host = await reach(cluster, node);
         await change(host, ["sh", "-c", UNMOUNT, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
-        if ((await readDatasets(host, [dataset])).has(dataset))
-          await change(host, ["zfs", "destroy", "-r", dataset]);
+        // A disk whose record was lost may still have its pin.
+        for (const snapshot of (await readDatasets(host, [dataset])).get(dataset)?.snapshots ?? [])
+          await release(host, dataset, snapshot);
+        await change(host, ["zfs", "destroy", "-r", dataset]);
       }
-      for (const host of holders) await setOrigins(host, takeover, "release");
-      await note(here, [takeover]);
+      // Two sets of kept data may stand on the same snapshot.
+      const others = (await readRecords(here)).takeovers.filter((one) => nameOf(one) !== nameOf(takeover));
+      const isNeeded = (guid: string | undefined) =>
+        others.some(({ kept }) => kept.some(({ origin }) => origin === guid));
+      const freed = { ...takeover, kept: takeover.kept.filter(({ origin }) => !isNeeded(origin)) };
+      for (const host of holders) await setOrigins(host, freed, "release");
+      await note(here, [takeover], staying.length > 0 ? { kept: staying } : undefined);
       return "deleted";
     },
   };
-  const losses = [`!! ${keptWords(takeover)} are gone for good. The guest itself stays as it is.`];
+  const losses = [
+    ...(changes.kept.length > 0
+      ? [
+          `!! This permanently destroys recent changes: ${keptWords(changes)}. The guest itself stays as it is.`,
+        ]
+      : []),
+    ...(disks.length === 0
+      ? []
+      : withDisks
+        ? [`!! This permanently destroys a WHOLE DISK, which may be its only copy: ${diskWords}.`]
+        : [`A whole disk is not deleted, because this may be its only copy: ${diskWords}. ${withRisk}`]),
+  ];
   return { title: `Plan: delete ${nameOf(takeover)}`, steps: [step], losses };
 }
 

@@ -20,19 +20,37 @@ export async function stopStray(lost: Host, guest: string): Promise<boolean> {
   return result.stdout.includes("stopped");
 }
 
-/** By their names, since the guest may have dropped some since. Throws E_TAKEOVER where a pool is not there. */
-export function readVolumes(host: Reader, takeover: Takeover): Promise<Datasets> {
-  return readNamed(host, takeover, new RegExp(`^(?:vm|subvol)-${takeover.guest}-`));
+/**
+ * An import that still waits on its dead connection rolls the volume back when it gives up, under the running guest. So
+ * it is killed before its `zfs recv` (docs/facts/zfs.md#a-lost-host).
+ */
+export async function endImports(host: Host, guests: readonly string[]): Promise<void> {
+  const volume = `[:/](vm|subvol)-(${guests.join("|")})-`;
+  const imports = [`^[^ ]*perl (-T )?[^ ]*pvesm import [^ ]*${volume}`, `^[^ ]*zfs recv -F .*${volume}`];
+  const end = 'for one; do pkill -KILL -f "$one"; pidwait -f "$one"; [ $? -le 1 ] || exit; done';
+  await change(host, ["sh", "-c", end, "tailmox", ...imports]);
 }
 
-export function readKept(host: Reader, takeover: Takeover): Promise<Datasets> {
+/** One guest's volumes. `pools` must be imported; `otherPools` are searched where a node has them. */
+export type Scope = Pick<Takeover, "guest" | "pools" | "otherPools">;
+
+/** By their names, since the guest may have dropped some since. Throws E_TAKEOVER where a pool is not there. */
+export function readVolumes(host: Reader, scope: Scope): Promise<Datasets> {
+  return readNamed(host, scope, new RegExp(`^(?:vm|subvol)-${scope.guest}-`));
+}
+
+export function readKept(host: Reader, takeover: Scope & Pick<Takeover, "takenMs">): Promise<Datasets> {
   return readNamed(host, takeover, new RegExp(`^kept-${nameOf(takeover)}-`));
 }
 
-async function readNamed(host: Reader, { pools }: Takeover, pattern: RegExp): Promise<Datasets> {
+async function readNamed(
+  host: Reader,
+  { pools, otherPools = [] }: Scope,
+  pattern: RegExp,
+): Promise<Datasets> {
   const all = await readDatasets(
     host,
-    pools.map((pool) => `${pool}/any`),
+    [...pools, ...otherPools].map((pool) => `${pool}/any`),
   );
   const absent = pools.find((pool) => !all.has(pool));
   if (absent !== undefined) {
@@ -52,23 +70,41 @@ export function isPin({ name, isHeld }: Snapshot): boolean {
   return name.startsWith(PIN) || (isHeld && name.startsWith("recv-"));
 }
 
-/** The last writes before a power cut are only in ZFS's log, until the dataset is mounted or has its device. */
-const REPLAY_LOG = `case $(zfs get -Ho value mounted "$1") in
-no) zfs mount "$1" ;;
--) for try in $(seq 30); do [ -b "/dev/zvol/$1" ] && exit; sleep 1; done; echo "$1 is locked, or has no device" >&2; exit 1 ;;
-esac`;
+/**
+ * The last writes before a power failure are only in the intent log until the dataset is mounted or has its device, and
+ * `written` counts a write only after its transaction group. A replica that must not be mounted has canmount=noauto.
+ */
+const FLUSH = `for volume; do
+  case $(zfs get -Ho value mounted,canmount "$volume" | xargs) in
+  "no on") zfs mount "$volume" || exit ;;
+  "- -") try=0; until [ -b "/dev/zvol/$volume" ]; do
+      [ $((try += 1)) -le 30 ] || { echo "$volume is locked, or has no device" >&2; exit 1; }; sleep 1
+    done ;;
+  esac
+done
+zpool sync $(printf '%s\\n' "$@" | cut -d/ -f1 | sort -u)`;
+
+/** Returns the guest's volumes with every write that was acknowledged counted in. */
+export async function readFlushed(host: Host, scope: Scope): Promise<Datasets> {
+  const volumes = await readVolumes(host, scope);
+  const names = [...volumes.values()].filter(({ snapshots }) => snapshots.length > 0).map(({ name }) => name);
+  if (names.length === 0) return volumes;
+  await change(host, ["sh", "-c", FLUSH, "tailmox", ...names]);
+  return readVolumes(host, scope);
+}
 
 /**
- * A pin is a snapshot that is held: no job can roll the volume back past it. One without any snapshot is in no such
+ * A pin is a snapshot with a hold: no job can roll the volume back past it. A volume without any snapshot is in no such
  * danger.
  */
-export async function pin(host: Host, takeover: Takeover): Promise<void> {
-  for (const volume of (await readVolumes(host, takeover)).values()) {
-    if (volume.snapshots.length === 0 || isPinned(volume)) continue;
-    const snapshot = `${volume.name}@${PIN}${Date.now()}`;
-    await change(host, ["sh", "-c", REPLAY_LOG, "tailmox", volume.name]);
-    await change(host, ["zfs", "snapshot", snapshot]);
-    await change(host, ["zfs", "hold", "tailmox", snapshot]);
+export async function pin(host: Host, scope: Scope): Promise<void> {
+  const snapshots = [...(await readFlushed(host, scope)).values()]
+    .filter((volume) => volume.snapshots.length > 0 && !isPinned(volume))
+    .map(({ name }) => `${name}@${PIN}${Date.now()}`);
+  // One `zfs snapshot` cannot span pools.
+  for (const some of Map.groupBy(snapshots, (name) => name.split("/")[0]).values()) {
+    await change(host, ["zfs", "snapshot", ...some]);
+    await change(host, ["zfs", "hold", "tailmox", ...some]);
   }
 }
 
@@ -87,8 +123,8 @@ export async function unpin(lost: Host, takeover: Takeover): Promise<void> {
 }
 
 /** With -d one that is held goes with its hold. */
-export async function deletePins(host: Host, takeover: Takeover): Promise<void> {
-  for (const { name, snapshots } of (await readVolumes(host, takeover)).values()) {
+export async function deletePins(host: Host, scope: Scope): Promise<void> {
+  for (const { name, snapshots } of (await readVolumes(host, scope)).values()) {
     for (const snapshot of snapshots.filter(isPin)) {
       await change(host, ["zfs", "destroy", "-d", `${name}@${snapshot.name}`]);
       await release(host, name, snapshot);

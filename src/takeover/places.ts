@@ -1,6 +1,7 @@
 import { setting } from "../cluster/section-file.ts";
+import { copiedMs } from "../copies/compare.ts";
 import type { ClusterFiles } from "../copies/facts.ts";
-import { type Dataset, type Datasets, readDatasets } from "../copies/zfs.ts";
+import { type Datasets, readDatasets } from "../copies/zfs.ts";
 import { size } from "../format.ts";
 import { targetOf } from "../health/takeovers.ts";
 import type { Reader } from "../host/host.ts";
@@ -58,16 +59,6 @@ function cdsOf({ settings }: GuestSetup): Map<string, string> {
 /** Slots whose image the member lacks: with that in its drive a VM does not start. */
 export function missingCds(guest: GuestSetup, { volumes }: Room): string[] {
   return [...cdsOf(guest)].filter(([, volid]) => !volumes.has(volid)).map(([slot]) => slot);
-}
-
-/** When the run began that made a snapshot, in seconds since 1970; 0 for any other snapshot. */
-export function runTime({ name }: { readonly name: string }): number {
-  return Number(/^__replicate_\d+-\d+_(\d+)__$/.exec(name)?.[1] ?? 0);
-}
-
-/** 0 where no run of a job has arrived, as in the middle of a first copy. */
-export function copiedMs(copy: Dataset | undefined): number {
-  return 1000 * Math.max(0, ...(copy?.snapshots.map(runTime) ?? []));
 }
 
 /** Why a guest cannot run on a member, whatever its disks. */

@@ -1,26 +1,28 @@
 import { z } from "zod";
-import { editSections, type Section, type SectionEdit } from "../cluster/section-file.ts";
+import { editSections, type Section, type SectionEdit, setting } from "../cluster/section-file.ts";
 import type { ClusterFiles } from "../copies/facts.ts";
 import { change } from "../copies/zfs.ts";
 import { UserError } from "../errors.ts";
 import { REPLICATION_STATE } from "../health/replication.ts";
 import {
   nameOf,
-  parseTakeovers,
   TAKEOVERS_FILE,
   type Takeover,
   type TakeoverRecords,
+  takeoversIn,
   targetOf,
 } from "../health/takeovers.ts";
 import { bytesOf } from "../host/bytes.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { poll } from "../host/run.ts";
+import { isShared } from "../members/stranded-guests.ts";
+import { parseMembers } from "../proxmox/place.ts";
 import { changePve, readGuestNumbers } from "../proxmox/pve-files.ts";
 
 /** Throws E_TAKEOVER where the file is damaged, and E_COMMAND_FAILED where /etc/pve is not there. */
 export async function readRecords(here: Reader): Promise<TakeoverRecords> {
-  return parsed(await readFile(here, TAKEOVERS_FILE));
+  return takeoversIn(await readFile(here, TAKEOVERS_FILE));
 }
 
 /** Throws E_PVE_WRITE, as do all that write here. */
@@ -30,7 +32,7 @@ export async function editRecords(
   edit: (records: TakeoverRecords) => Partial<TakeoverRecords>,
 ): Promise<void> {
   await editFile(here, TAKEOVERS_FILE, what, (text) => {
-    const records = { ...parsed(text), ...edit(parsed(text)) };
+    const records = { ...takeoversIn(text), ...edit(takeoversIn(text)) };
     return records.takeovers.length + records.rehearsals.length === 0
       ? undefined
       : `${JSON.stringify(records)}\n`;
@@ -51,6 +53,35 @@ export async function note(
       return changes ? [{ ...one, ...changes }] : [];
     }),
   }));
+}
+
+/**
+ * After a boot or a network partition, /etc/pve is outdated until pmxcfs has synchronised with the other nodes. Going by
+ * it, a guest that has since failed back would be stopped. A write gets through only after the synchronisation, and its
+ * result shows in all files a second later.
+ */
+export async function hasCurrentFiles(here: Host): Promise<boolean> {
+  const { exitCode } = await here.change(
+    { what: "write the time of a directory", undo: "nothing" },
+    (writer) => writer.run(["touch", "-c", `/etc/pve/nodes/${here.name}`], { timeoutMs: 60_000 }),
+  );
+  await Bun.sleep(1_500);
+  return exitCode === 0;
+}
+
+export async function isOnline(here: Reader, node: string): Promise<boolean> {
+  return parseMembers((await here.text("/etc/pve/.members")) ?? "")?.nodes.get(node)?.online === true;
+}
+
+/** The datasets of all ZFS storages except `pools`: a disk that was removed from the guest may be on any of them. */
+export function otherPoolsOf(
+  { storages }: Pick<ClusterFiles, "storages">,
+  pools: readonly string[],
+): string[] {
+  const all = storages.flatMap(
+    (one) => (one.type === "zfspool" && !isShared(one) && setting(one, "pool")) || [],
+  );
+  return [...new Set(all)].filter((pool) => !pools.includes(pool));
 }
 
 export function jobsOf({ jobs }: Pick<ClusterFiles, "jobs">, guest: string): Section[] {
@@ -141,13 +172,4 @@ async function readFile(host: Reader, path: string): Promise<string | undefined>
   if (text !== undefined) return text;
   await readGuestNumbers(host);
   return host.text(path);
-}
-
-function parsed(text = ""): TakeoverRecords {
-  const records = parseTakeovers(text);
-  if (records) return records;
-  throw new UserError("E_TAKEOVER", `${TAKEOVERS_FILE} cannot be read`, {
-    likely: "somebody edited it, or a newer tailmox wrote it",
-    fix: "use the newest tailmox; leave disabled replication jobs as they are",
-  });
 }

@@ -1,5 +1,6 @@
 import { dirname } from "node:path/posix";
 import { z } from "zod";
+import { runTime } from "../copies/compare.ts";
 import { addressOf, type ClusterFiles, reach, readClusterFiles } from "../copies/facts.ts";
 import { change, readDatasets } from "../copies/zfs.ts";
 import { reasonOf, UserError } from "../errors.ts";
@@ -13,7 +14,7 @@ import { applySteps, type Step } from "../steps/step.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { assertAmong, foundLines, guestsOn, isChosen, leftOut } from "./find.ts";
 import { configPath, type GuestSetup, isRunning, isSet, order, readSetup } from "./guest.ts";
-import { type Placed, placeGuests, readRoom, runTime } from "./places.ts";
+import { type Placed, placeGuests, readRoom } from "./places.ts";
 import { editFile, editRecords } from "./records.ts";
 import type { TakeoverOptions } from "./takeover.ts";
 

@@ -1,26 +1,30 @@
 import { basename, dirname } from "node:path/posix";
 import { type Section, setting } from "../cluster/section-file.ts";
-import { commonSnapshot, extraSnapshots, missingStreams, writtenSince } from "../copies/compare.ts";
-import type { Member } from "../copies/facts.ts";
+import { commonSnapshot, extraSnapshots, missingStreams, runTime, writtenSince } from "../copies/compare.ts";
+import type { ClusterFiles, Member } from "../copies/facts.ts";
 import { feed, outputOf, paced } from "../copies/pipe.ts";
 import { assertRoom } from "../copies/refusals.ts";
-import { dropPart } from "../copies/snapshots.ts";
+import { dropPart, release } from "../copies/snapshots.ts";
 import {
   change,
   type Dataset,
+  type Datasets,
   endReceiver,
+  failure,
   readDatasets,
   receiver,
-  type Snapshot,
   streamSize,
 } from "../copies/zfs.ts";
 import { nameOf, type Takeover } from "../health/takeovers.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { isPin, isPinned, readKept, readVolumes } from "./pins.ts";
-import { runTime } from "./places.ts";
+import { isPin, isPinned, readFlushed, readKept, readVolumes, type Scope } from "./pins.ts";
+import { isCloudInit, isOfJob, mustSetAside } from "./unreplicated.ts";
 
 /** The end of its journal before this boot; else the time of the takeover. */
-export async function lastSignOfLife(lost: Reader, { copiedMs, takenMs }: Takeover): Promise<number> {
+export async function lastSignOfLife(
+  lost: Reader,
+  { copiedMs, takenMs }: Pick<Takeover, "copiedMs" | "takenMs">,
+): Promise<number> {
   const { stdout } = await lost.run([
     "journalctl",
     "--no-pager",
@@ -41,10 +45,32 @@ function keptName(takeover: Takeover, dataset: string): string {
   return `${dirname(dataset)}/kept-${nameOf(takeover)}-${basename(dataset)}`;
 }
 
-const isOfJob = ({ name }: Snapshot) => name.startsWith("__replicate_");
+/**
+ * Returns the datasets with this guest's VMID that any guest's configuration names. Reading all configurations is slow,
+ * so it is done only where some volume has no counterpart in `live`.
+ */
+export async function readAttached(
+  { here, storages }: ClusterFiles,
+  guest: string,
+  volumes: Datasets,
+  live: Datasets,
+): Promise<Set<string>> {
+  if ([...volumes.keys()].every((name) => live.has(name))) return new Set();
+  const volid = `[[:alnum:]_.-]+:([^ ,/]+/)?(vm|subvol)-${guest}-[[:alnum:]_.-]+`;
+  const argv = ["grep", "-E", "-rho", "--include=*.conf", volid, "/etc/pve/nodes"] as const;
+  const result = await here.run(argv, { timeoutMs: 120_000 });
+  if (result.exitCode !== 0 && result.exitCode !== 1) throw failure(here.name, argv, result);
+  return new Set(
+    result.stdout.split("\n").flatMap((found) => {
+      const storage = storages.find(({ id }) => id === found.split(":")[0]);
+      return storage ? [`${setting(storage, "pool")}/${found.split(/[:/]/).at(-1)}`] : [];
+    }),
+  );
+}
 
 /** Takes one step towards having all that the guest's home lacks out of the jobs' way. False where none is left. */
 export async function saveMore(
+  cluster: ClusterFiles,
   lost: Member,
   home: Member | undefined,
   takeover: Takeover,
@@ -55,15 +81,14 @@ export async function saveMore(
     home && readVolumes(home, takeover),
     home && readKept(home, takeover),
   ]);
+  const attached = await readAttached(cluster, takeover.guest, old, live ?? new Map());
   let didMore = false;
   for (const volume of old.values()) {
     const running = live?.get(volume.name);
     const name = keptName(takeover, volume.name);
     const base = running && commonSnapshot(running, volume);
     if (!home || !base) {
-      // A job would delete it as stale, or fail at it.
-      const isInTheWay = volume.snapshots.some(isOfJob) || (running && !isCloudInit(volume));
-      if (isInTheWay) await change(lost, ["zfs", "rename", volume.name, name]);
+      if (mustSetAside(volume, running, attached)) await change(lost, ["zfs", "rename", volume.name, name]);
       continue;
     }
     if (!isPinned(volume)) return true;
@@ -121,7 +146,10 @@ async function send({ lost, home, name, origin, words: whole, jobs }: Transfer):
     });
 }
 
-export async function keptVolumes(hosts: readonly Reader[], takeover: Takeover): Promise<Takeover["kept"]> {
+export async function keptVolumes(
+  hosts: readonly Reader[],
+  takeover: Scope & Pick<Takeover, "takenMs">,
+): Promise<Takeover["kept"]> {
   const found = hosts.map(async (host) => {
     const [kept, volumes] = await Promise.all([readKept(host, takeover), readVolumes(host, takeover)]);
     return [...kept.values()].map(({ name, used, origin = "" }) => {
@@ -134,6 +162,25 @@ export async function keptVolumes(hosts: readonly Reader[], takeover: Takeover):
 }
 
 /**
+ * Asks ZFS, not the record: an older /etc/pve may have brought back a record that says "saved" about a volume that has
+ * been written since.
+ */
+export async function isAllSaved(lost: Host, home: Reader | undefined, takeover: Takeover): Promise<boolean> {
+  const [old, live, kept] = await Promise.all([
+    readFlushed(lost, takeover),
+    home && readVolumes(home, takeover),
+    home && readKept(home, takeover),
+  ]);
+  return [...old.values()].every((volume) => {
+    const copies = [live?.get(volume.name), kept?.get(keptName(takeover, volume.name))];
+    const isRolledBack = !extraSnapshots(copies[0], volume).some(isPin);
+    const isReplicated = volume.snapshots.some(isOfJob) || commonSnapshot(volume, copies[0]) !== undefined;
+    if (isRolledBack || !isReplicated) return true;
+    return copies.some((copy) => writtenSince(volume, commonSnapshot(volume, copy)) === 0);
+  });
+}
+
+/**
  * Rolls the lost host's volumes back, as the job would, once all is saved. Gives the time of the job's newest snapshot
  * that all of them share with the guest's home; 0 where there is none.
  */
@@ -141,7 +188,7 @@ export async function makeCopyAgain(
   lost: Host,
   home: Host,
   takeover: Takeover,
-  job: string,
+  job: string | undefined,
 ): Promise<number> {
   const [old, live] = await Promise.all([readVolumes(lost, takeover), readVolumes(home, takeover)]);
   const runs: number[][] = [];
@@ -153,16 +200,17 @@ export async function makeCopyAgain(
     const later = extraSnapshots(running, volume);
     if (later.some(isPin)) {
       // By name, and not by rollback -r: HA's migration home may bring a snapshot meanwhile, and builds on it.
-      await change(lost, ["zfs", "destroy", `${volume.name}@${later.map(({ name }) => name).join(",")}`]);
+      await change(lost, [
+        "zfs",
+        "destroy",
+        "-d",
+        `${volume.name}@${later.map(({ name }) => name).join(",")}`,
+      ]);
+      for (const snapshot of later) await release(lost, volume.name, snapshot);
       await change(lost, ["zfs", "rollback", `${volume.name}@${base.name}`]);
     }
     const shared = volume.snapshots.filter(({ guid }) => running?.snapshots.some((one) => one.guid === guid));
     runs.push(shared.filter(({ name }) => name.startsWith(`__replicate_${job}_`)).map(runTime));
   }
   return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
-}
-
-/** Proxmox makes it anew at each start, and refuses to migrate a guest to a host that has an old one. */
-function isCloudInit({ name }: Dataset): boolean {
-  return /\/vm-\d+-cloudinit$/.test(name);
 }

@@ -3,23 +3,27 @@ import { isOnlyCopy } from "../copies/compare.ts";
 import { type ClusterFiles, type Member, reach, readClusterFiles } from "../copies/facts.ts";
 import { removeService, type Service } from "../copies/unit.ts";
 import { reasonOf, UserError } from "../errors.ts";
-import {
-  isOpen,
-  nameOf,
-  TAKEOVER_UNIT,
-  TAKEOVERS_FILE,
-  type Takeover,
-  targetOf,
-} from "../health/takeovers.ts";
-import type { Host, Reader } from "../host/host.ts";
-import { HA_MEMORY, isFencing } from "../proxmox/ha-stuck.ts";
+import { isOpen, nameOf, TAKEOVER_UNIT, type Takeover, targetOf } from "../health/takeovers.ts";
+import type { Host } from "../host/host.ts";
+import { GUEST_LIST, HA_MEMORY, isFencing } from "../proxmox/ha-stuck.ts";
 import { parseMembers } from "../proxmox/place.ts";
-import { readGuestNumbers } from "../proxmox/pve-files.ts";
+import { parseGuestNumbers, readGuestNumbers } from "../proxmox/pve-files.ts";
 import { syncDisk } from "../steps/publish-address.ts";
+import { restoreHa } from "./frozen.ts";
 import { readSetup } from "./guest.ts";
-import { deletePins, pin, readVolumes, setOrigins, stopStray, unpin } from "./pins.ts";
-import { holdersOf, jobsOf, note, readRecords, switchJobs, turnJobs } from "./records.ts";
-import { keptVolumes, lastSignOfLife, makeCopyAgain, saveMore } from "./save.ts";
+import { deletePins, isPin, pin, readVolumes, setOrigins, stopStray, unpin } from "./pins.ts";
+import { reconcile } from "./reconcile.ts";
+import {
+  hasCurrentFiles,
+  holdersOf,
+  isOnline,
+  jobsOf,
+  note,
+  readRecords,
+  switchJobs,
+  turnJobs,
+} from "./records.ts";
+import { isAllSaved, keptVolumes, lastSignOfLife, makeCopyAgain, saveMore } from "./save.ts";
 
 export const SERVICE: Service = {
   unit: TAKEOVER_UNIT,
@@ -42,9 +46,7 @@ export async function serve(here: Host): Promise<void> {
       return true;
     };
     for (;;) {
-      const isCurrent = await hasCurrentFiles(here);
-      await Bun.sleep(1_500);
-      if (!isCurrent) continue;
+      if (!(await hasCurrentFiles(here))) continue;
       const own = (await open()).filter(({ lost }) => lost === node);
       if (own.length === 0) return;
       const cluster = await readClusterFiles(here);
@@ -64,26 +66,22 @@ export async function serve(here: Host): Promise<void> {
         );
     }
   };
-  await Promise.all([...new Set((await open()).map(({ lost }) => lost))].map(watch));
+  // A record about another node may be opened at any time.
+  const watching = new Map<string, Promise<unknown>>();
+  for (;;) {
+    for (const { lost } of await open())
+      if (!watching.has(lost))
+        watching.set(
+          lost,
+          watch(lost).then(() => watching.delete(lost)),
+        );
+    if (watching.size === 0) break;
+    await Promise.race([Bun.sleep(3_000), ...watching.values()]);
+  }
   await removeService(here, SERVICE);
 }
 
 const RETRY_MS = 60_000;
-
-/**
- * After a boot or a cut /etc/pve here is old until pmxcfs has met the others: by that, a guest that has gone home
- * meanwhile would be stopped there. A write gets through only afterwards, and shows in all files a second later.
- */
-async function hasCurrentFiles(here: Host): Promise<boolean> {
-  const { exitCode } = await here.change({ what: "write the time of a file", undo: "nothing" }, (writer) =>
-    writer.run(["touch", "-c", TAKEOVERS_FILE], { timeoutMs: 60_000 }),
-  );
-  return exitCode === 0;
-}
-
-export async function isOnline(here: Reader, node: string): Promise<boolean> {
-  return parseMembers((await here.text("/etc/pve/.members")) ?? "")?.nodes.get(node)?.online === true;
-}
 
 /** First all guests are pinned, at once: HA soon migrates its own home, and a migration runs a disabled job, too. */
 async function welcome({ here }: ClusterFiles, lost: Member, takeovers: readonly Takeover[]): Promise<void> {
@@ -110,10 +108,25 @@ async function secure(here: Host, lost: Host, takeover: Takeover): Promise<boole
   const cluster = await readClusterFiles(here);
   const guest = cluster.homes.has(takeover.guest) ? await readSetup(cluster, takeover.guest) : undefined;
   if (guest?.home === lost.name || takeover.stage === "saved") return false;
-  // What runs there then is the other end of a migration.
-  const wasRunning = guest?.settings.get("lock") !== "migrate" && (await stopStray(lost, takeover.guest));
+  // During a migration, what runs there is its other end.
+  const mayStop = guest?.settings.get("lock") !== "migrate" && !(await claimsGuest(lost, takeover.guest));
+  const wasRunning = mayStop && (await stopStray(lost, takeover.guest));
   await pin(lost, takeover);
   return wasRunning;
+}
+
+/**
+ * Whether a node has a quorum of its own, and the guest in its /etc/pve. ssh works again before the two sides merge, and
+ * that /etc/pve may win: had this instance been stopped already, the guest would then run nowhere.
+ */
+async function claimsGuest(node: Host, guest: string): Promise<boolean> {
+  const [members = "", guests = ""] = await Promise.all([
+    node.text("/etc/pve/.members"),
+    node.text(GUEST_LIST),
+  ]);
+  return (
+    parseMembers(members)?.cluster?.quorate === true && parseGuestNumbers(guests)?.get(guest) === node.name
+  );
 }
 
 /** The command that wrote it down may still be about to move the guest. */
@@ -130,11 +143,11 @@ async function advance(here: Host, lost: Member, takeover: Takeover, wasRunning:
     // The list of guests is up to a second behind HA's own file.
     await Bun.sleep(1_500);
     if ((await readGuestNumbers(here)).get(guest) !== name) return;
-    await unpin(lost, takeover);
     return end(here, takeover);
   }
+  if (wasRunning) return note(here, [takeover], { ranTwice: true, endedMs: Date.now() });
   if (stage === "away") {
-    const endedMs = wasRunning ? Date.now() : await lastSignOfLife(lost, takeover);
+    const endedMs = takeover.endedMs ?? (await lastSignOfLife(lost, takeover));
     return note(here, [takeover], { stage: "saving", endedMs });
   }
   // Until it has heard of the takeover, it may start the guest again.
@@ -142,7 +155,7 @@ async function advance(here: Host, lost: Member, takeover: Takeover, wasRunning:
   // Of a guest that was deleted meanwhile all is put aside where it is.
   const home = name === undefined ? undefined : await reach(cluster, name);
   if (stage === "saving") {
-    if (await saveMore(lost, home, takeover, jobsOf(cluster, guest))) return;
+    if (await saveMore(cluster, lost, home, takeover, jobsOf(cluster, guest))) return;
     return note(here, [takeover], {
       stage: "saved",
       kept: await keptVolumes(home ? [home, lost] : [lost], takeover),
@@ -153,27 +166,48 @@ async function advance(here: Host, lost: Member, takeover: Takeover, wasRunning:
   await here.change({ what: "sync", undo: "nothing" }, syncDisk);
   if (takeover.kept.length > 0)
     for (const host of await reachHolders(cluster, takeover)) await setOrigins(host, takeover, "hold");
+  // The pins then stay, and `end` opens a new record for what has not been saved.
+  if (!(await isAllSaved(lost, home, takeover))) return end(here, takeover);
+  const lastSync = home ? await makeCopyAgain(lost, home, takeover, job?.id) : 0;
   await unpin(lost, takeover);
-  if (home && job && isOn(job, "disable"))
-    await turnJobs(cluster, guest, home, lost.name, await makeCopyAgain(lost, home, takeover, job.id));
+  if (home && job && isOn(job, "disable")) await turnJobs(cluster, guest, home, lost.name, lastSync);
   // The record alone knows that a guest is still to be started.
   if (takeover.mustStart && takeover.kept.length === 0 && Math.abs(Date.now() - takenMs) < UNDECIDED_MS)
     return;
   await end(here, takeover);
 }
 
+/** Closes a record, and enables the jobs that it held back. */
 async function end(here: Host, takeover: Takeover): Promise<void> {
-  const others = (await readRecords(here)).takeovers.filter((one) => nameOf(one) !== nameOf(takeover));
+  const { guest, pools } = takeover;
+  const readOthers = async () =>
+    (await readRecords(here)).takeovers.filter((one) => nameOf(one) !== nameOf(takeover));
   const cluster = await readClusterFiles(here);
-  if (!others.some((one) => one.guest === takeover.guest && isOpen(one)))
-    for (const host of await reachHolders(cluster, takeover)) await deletePins(host, takeover);
-  const jobs = freeJobs(cluster, takeover, others);
+  const freed = freeJobs(cluster, takeover, await readOthers()).map(({ target }) => target);
+  const holders = await reachHolders(cluster, takeover);
+  const home = holders.find(({ name }) => name === cluster.homes.get(guest));
+  for (const node of holders.filter((one) => one !== home)) {
+    // A third node's replica may be newer than the one that the guest started from, and its job would overwrite it.
+    const mustCompare =
+      node.name === takeover.lost ? await hasHeldPin(node, takeover) : freed.includes(node.name);
+    if (mustCompare && (await reconcile(cluster, node, guest, pools, takeover))?.state === "waiting") return;
+    if (!mustCompare && node.name === takeover.lost) await deletePins(node, takeover);
+  }
+  const others = await readOthers();
+  if (home && !others.some((one) => one.guest === guest && isOpen(one))) await deletePins(home, takeover);
+  await restoreHa(here, [takeover]);
+  const jobs = freeJobs(await readClusterFiles(here), takeover, others);
   await switchJobs(
     here,
     jobs.map(({ id }) => id),
     "enable",
   );
   await note(here, [takeover], takeover.kept.length > 0 ? { stage: "kept" } : undefined);
+}
+
+async function hasHeldPin(node: Host, takeover: Takeover): Promise<boolean> {
+  const volumes = [...(await readVolumes(node, takeover)).values()];
+  return volumes.some(({ snapshots }) => snapshots.some((one) => isPin(one) && one.isHeld));
 }
 
 /** One that is off is left as it is. */

@@ -2,14 +2,15 @@ import { isOn } from "../cluster/section-file.ts";
 import { type ClusterFiles, reach, readClusterFiles } from "../copies/facts.ts";
 import { programSteps } from "../copies/plan.ts";
 import { startService, stopService } from "../copies/unit.ts";
-import { change } from "../copies/zfs.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { guestWords } from "../format.ts";
 import { isOpen, type Takeover } from "../health/takeovers.ts";
 import type { Host } from "../host/host.ts";
+import { protectionSteps } from "../steps/protection.ts";
 import { syncDisk } from "../steps/publish-address.ts";
 import type { Step } from "../steps/step.ts";
 import type { Found } from "./find.ts";
+import { restoreHa, takeFromHa } from "./frozen.ts";
 import {
   byBootOrder,
   type GuestSetup,
@@ -20,10 +21,10 @@ import {
   readSetup,
   startupOf,
 } from "./guest.ts";
-import { pin } from "./pins.ts";
+import { endImports, pin } from "./pins.ts";
 import { missingCds, type Placed, readRoom } from "./places.ts";
-import { editRecords, jobsOf, note, readRecords, switchJobs } from "./records.ts";
-import { isOnline, SERVICE } from "./service.ts";
+import { editRecords, isOnline, jobsOf, note, otherPoolsOf, readRecords, switchJobs } from "./records.ts";
+import { SERVICE } from "./service.ts";
 
 /** In this order nothing is lost wherever the run ends: no guest moves before its jobs are held and the service waits. */
 export async function takeoverSteps(
@@ -45,6 +46,8 @@ export async function takeoverSteps(
       ? [secureCopies(living, node, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
     ...(toStart.length > 0 ? [startGuests(toStart)] : []),
+    // Last, since copying tailmox over a slow link must not delay the guests.
+    ...(await protectionSteps(living)).map((step) => ({ ...step, optional: step.title })),
   ];
 }
 
@@ -79,7 +82,7 @@ function holdJobs(living: readonly Host[], node: string, found: Found): Step {
 /** This host's service also takes on what another member's has begun. */
 export function withTakeovers(
   known: readonly Takeover[],
-  cluster: Pick<ClusterFiles, "jobs"> & { readonly here: { readonly name: string } },
+  cluster: Pick<ClusterFiles, "jobs" | "storages"> & { readonly here: { readonly name: string } },
   lost: string,
   { placed, byHa }: Pick<Found, "placed" | "byHa">,
 ): Takeover[] {
@@ -97,6 +100,8 @@ export function withTakeovers(
         takenMs,
         copiedMs,
         pools: [...guest.pools],
+        otherPools: otherPoolsOf(cluster, guest.pools),
+        ...(guest.ha !== undefined && placed.some((one) => one.guest === guest) && { haState: guest.ha }),
         jobs: jobsOf(cluster, guest.id)
           .filter((job) => !isOn(job, "disable") || held.includes(job.id))
           .map(({ id }) => id),
@@ -117,6 +122,10 @@ function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed
     usually: "usually 2 s",
     check: always,
     do: async (here) => {
+      await takeFromHa(
+        here,
+        placed.map(({ guest }) => guest),
+      );
       for (const { guest, room } of placed) {
         const host = await reach(cluster, room.name);
         if (await isOnline(here, node)) {
@@ -133,22 +142,15 @@ function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed
   };
 }
 
-/**
- * An import that still waits on its dead connection rolls the copy back when it gives up, under the running guest; so
- * it dies before its `zfs recv` (docs/facts/zfs.md#a-lost-host). A host that has the guest, or did not get its copy from
- * the lost one, has none: the jobs are held.
- */
+/** A node that has the guest, or did not get its replica from the lost one, has no import: the jobs are disabled. */
 function secureCopies(living: readonly Host[], node: string, guests: readonly string[]): Step {
-  const volume = `[:/](vm|subvol)-(${guests.join("|")})-`;
-  const imports = [`^[^ ]*perl (-T )?[^ ]*pvesm import [^ ]*${volume}`, `^[^ ]*zfs recv -F .*${volume}`];
-  const end = 'for one; do pkill -KILL -f "$one"; pidwait -f "$one"; [ $? -le 1 ] || exit; done';
   return {
     name: "copies",
     title: `end what is left of replication runs from ${node}`,
     usually: "usually 2 s",
     check: always,
     do: async () => {
-      await Promise.all(living.map((host) => change(host, ["sh", "-c", end, "tailmox", ...imports])));
+      await Promise.all(living.map((host) => endImports(host, guests)));
       await syncAll(living);
       return "none is left";
     },
@@ -191,9 +193,10 @@ function startGuests(ids: readonly string[]): Step {
         );
       }
       const started = (await readRecords(here)).takeovers.filter(
-        ({ guest }) => ids.includes(guest) && !failed.has(guest),
+        ({ guest, mustStart }) => mustStart && ids.includes(guest) && !failed.has(guest),
       );
-      await note(here, started, { mustStart: false });
+      await restoreHa(here, started);
+      await note(here, started, { mustStart: false, haState: undefined });
       if (failed.size === 0) return `${ids.length} running`;
       throw new UserError(
         "E_GUEST_FAILED",

@@ -1,5 +1,5 @@
 import { addressOf, type ClusterFiles, readClusterFiles } from "../copies/facts.ts";
-import { UserError } from "../errors.ts";
+import { afterChanges, UserError } from "../errors.ts";
 import { lookAtCluster, type Seen } from "../health/look.ts";
 import { assertNotShutOut } from "../health/votes.ts";
 import type { Gate, Host } from "../host/host.ts";
@@ -12,8 +12,8 @@ import {
   lookForMissing,
 } from "../members/recover-alone.ts";
 import { readSides, type Side, sideName } from "../members/recover-facts.ts";
-import { applySteps } from "../steps/step.ts";
-import { agreed, type Ui } from "../ui.ts";
+import { applySteps, type Step } from "../steps/step.ts";
+import { agreed, type Progress, type Ui } from "../ui.ts";
 import { type Choice, type Found, findGuests, foundLines } from "./find.ts";
 import { takeoverSteps } from "./steps.ts";
 
@@ -85,8 +85,21 @@ export async function takeOver(
         ];
   const plan = { command: options.command, title: `Plan: take over from ${node}`, steps, losses };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
-  await applySteps(here, steps, ui.progress);
+  await applyFailover(here, steps, ui.progress);
   return { outcome: "taken over", ...result };
+}
+
+/** Once the steps have begun, no error ends with the exit status of a refusal. */
+export async function applyFailover(
+  here: Host,
+  steps: readonly Step[],
+  progress: Pick<Progress, "step" | "note">,
+): Promise<void> {
+  try {
+    await applySteps(here, steps, progress);
+  } catch (error) {
+    throw afterChanges(error, "E_TAKEOVER");
+  }
 }
 
 /** Throws E_NODE_ALIVE where it is this host that is cut off. */

@@ -16,6 +16,7 @@ import { planHouses } from "../steps/house.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
 import { namesEverywhere, whoLacksNames } from "../steps/names-everywhere.ts";
 import { offerService } from "../steps/offer-service.ts";
+import { protectionSteps } from "../steps/protection.ts";
 import { publishAddress } from "../steps/publish-address.ts";
 import { type Renumbering, renumberGuests } from "../steps/renumber.ts";
 import type { Plan, Step } from "../steps/step.ts";
@@ -64,6 +65,7 @@ export async function planAll(context: UpContext, decision: PlannedDecision, fou
     ...web.steps,
     web.service && offerService(web.service),
     decision.kind === "create" ? undefined : await planHouse(context, decision.cluster, known),
+    ...(await protectionSteps([host])).map((step) => ({ ...step, optional: step.name })),
     join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
   ]);
   return {

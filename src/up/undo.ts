@@ -12,6 +12,7 @@ import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
 import { cleanTemplate, hasTemplateLines, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
 import { forgetHouse, knowsHouse } from "../steps/house.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
+import { hasProtection, removeProtection } from "../steps/protection.ts";
 import { publishAddress } from "../steps/publish-address.ts";
 import { applySteps, type Step } from "../steps/step.ts";
 import { removePackage } from "../steps/tailscale.ts";
@@ -77,6 +78,8 @@ async function planUndo(
   // The drop-in goes last: where it is left alone, an undo was cut, maybe before Proxmox had the old address again.
   const isCut = !hosts && hasOrder && publish && !(await publish.check(host));
   return [
+    // First, because it refuses while a hold is needed.
+    ...((await hasProtection(host)) ? [undoing(PROTECTION, removeProtection)] : []),
     ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [undoing(BANDWIDTH, unshape)]),
     ...(await undoWeb(host, node.name, tailnet)),
@@ -136,6 +139,11 @@ function removeList(host: Host): Promise<void> {
   );
 }
 
+const PROTECTION = {
+  name: "data protection",
+  title: "remove the service that protects unreplicated data, and release its ZFS holds",
+  usually: "usually 2 s",
+};
 const DROP_IN = {
   name: "corosync's order",
   title: "remove the systemd drop-in that starts corosync after tailscaled",

@@ -15,6 +15,8 @@ const BEARABLE = [
   "ha-no-spare-vote",
   ...["lossy", "restless", "repeated", "old-tailscale", "key-expires", "certificate", "same-name"],
   ...["replication-late", "first-copy", "migration-address", "ha-timers"],
+  // Guests are replicated before each reboot, so there is nothing for the protection to keep.
+  "unprotected",
   // The upgrade handles these itself, for each node that it restarts.
   ...["upgrade-unfinished", "router-guest", "control-server"],
 ];

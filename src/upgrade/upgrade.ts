@@ -5,7 +5,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { homeOf, reach, readClusterFiles } from "../copies/facts.ts";
-import { UserError } from "../errors.ts";
+import { afterChanges } from "../errors.ts";
 import type { Turn } from "../health/upgrade-record.ts";
 import { offOnPurpose } from "../health/votes.ts";
 import type { Host } from "../host/host.ts";
@@ -56,9 +56,8 @@ export async function upgradeCluster(
   try {
     return await upgradeAll({ id: randomUUID(), here, readFacts, waitMs: options.waitMs }, options, ui);
   } catch (error) {
-    // The checks run both before and between changes, and exit status 4 promises that nothing was changed.
-    if (!(error instanceof UserError) || error.exitCode !== 4 || ui.gate.passed === 0) throw error;
-    throw new UserError("E_UPGRADE", error.message, { likely: error.likely, fix: error.fix, cause: error });
+    // The checks run both before and between changes.
+    throw ui.gate.passed === 0 ? error : afterChanges(error, "E_UPGRADE");
   }
 }
 

@@ -22,13 +22,14 @@ export interface House extends Fixture {
 export async function startHouse(
   name: string,
   home: readonly string[],
-  { tailscale = true, far = true } = {},
+  { tailscale = true, far = true, zfs = false } = {},
 ): Promise<House> {
   const hosts = (far ? [...home, "far"] : home).map((host, index) => ({
     name: host,
     site: host === "far" ? "rented" : "home",
     release: index === 1 ? "pve8" : "pve9",
     tailscale,
+    zfs,
   }));
   const sites = [{ name: "home", nat: true }, ...(far ? [{ name: "rented" }] : [])];
   const input = { name, summary: name, tailnet: "headscale", sites, hosts, defaultLink: { rttMs: 30 } };

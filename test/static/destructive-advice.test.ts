@@ -15,7 +15,7 @@ const DESTRUCTIVE = new RegExp(
     .join("|"),
   "g",
 );
-const NAMES_THE_LOSS = /delet|discard|erase|overwrit|throws away|\blos(?:es?|t)\b/i;
+const NAMES_THE_LOSS = /delet|destroy|discard|erase|overwrit|throws away|\blos(?:es?|t)\b/i;
 
 /** docs/facts/ describes other programs and advises nothing, and docs/commands.md is made from src/. */
 const FILES = ["src/**/*.ts", "docs/*.md", "README.md", "packaging/{prerm,postinst}"];

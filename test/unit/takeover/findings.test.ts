@@ -24,7 +24,7 @@ function said(more: Partial<Takeover> | undefined, keeper: Partial<MemberFacts> 
 
 test("a guest that HA has taken is a danger until somebody looks after its last writes", () => {
   expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve3" }] })).toEqual([
-    "danger: when pve3 is back, Proxmox overwrites what it has of guest 104. before you switch it on: tailmox takeover pve3",
+    "danger: pve3 may have changes of guest 104 that were never replicated. before you switch it on: tailmox takeover pve3",
   ]);
   expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve1" }] })).toEqual([]);
 });
@@ -42,4 +42,43 @@ test("what is kept alarms until somebody has looked at it", () => {
     "danger: 12 min of guest 104 are kept. tailmox takeover --kept 104",
   ]);
   expect(said({ stage: "shown" }).join()).toStartWith("advice: ");
+});
+
+test("a guest that ran twice is a danger until somebody has looked at the other history", () => {
+  expect(said({ stage: "kept", ranTwice: true })[0]).toStartWith(
+    "danger: guest 104 ran on two nodes at once",
+  );
+  expect(said({ stage: "shown", ranTwice: true }).join()).not.toContain("danger");
+});
+
+const PROTECTED = { isNeeded: true, isRunning: true, isComparisonBroken: false, holdErrors: "", held: [] };
+
+test("a node without the protection is a danger also when it is back, and the advice to replicate names the loss", () => {
+  const failedCopies = [{ guest: "104", target: "pve3", times: 1, error: "", lastMs: 0 }];
+  const findings = (isRunning: boolean) =>
+    diagnose(
+      clusterOf({
+        pve2: { failedCopies, untriedJobs: [{ guest: "104", target: "pve3" }] },
+        pve3: { protection: { ...PROTECTED, isRunning } },
+      }),
+    );
+  expect(findings(false).map(({ id }) => id)).toEqual(["rollback-ahead", "unprotected", "replication"]);
+  expect(findings(false).at(-1)?.fix).toContain("erases any changes that only pve3 has");
+  expect(findings(true).map(({ id }) => id)).toEqual(["replication"]);
+});
+
+test.each([
+  [
+    { held: [{ guest: "104", isOwn: true, state: "waiting", reason: "pve3 is offline" }] },
+    "advice hold-waiting",
+  ],
+  [
+    { held: [{ guest: "104", isOwn: false, state: "failed", reason: "it is locked" }] },
+    "danger hold-stalled",
+  ],
+  [{ isComparisonBroken: true }, "danger hold-stalled"],
+  [{ holdErrors: "out of space" }, "danger hold-failed"],
+] as const)("holds that are not released are reported: %j", (more, expected) => {
+  const findings = diagnose(clusterOf({ pve2: { protection: { ...PROTECTED, ...more } } }));
+  expect(findings.map(({ level, id }) => `${level} ${id}`)).toEqual([expected]);
 });

@@ -32,7 +32,7 @@ test("a member takes on the open takeovers of this lost host, and leaves all oth
     { ...TAKEOVER, stage: "kept" },
     { ...TAKEOVER, guest: "200", lost: "d" },
   ];
-  const cluster = { here: { name: "c" }, jobs: [] };
+  const cluster = { here: { name: "c" }, jobs: [], storages: [] };
   const after = withTakeovers([...others, TAKEOVER], cluster, "a", { placed: [], byHa: [] });
   expect(after).toEqual([...others, { ...TAKEOVER, keeper: "c" }]);
 });
@@ -84,7 +84,7 @@ test("what is kept of a guest that was taken over twice goes only by its whole n
   const first: Takeover = { ...TAKEOVER, stage: "kept" };
   const second = { ...first, takenMs: first.takenMs + 1_000 };
   expect(findKept([first], "100")).toBe(first);
-  expect(() => findKept([first, second], "100")).toThrow("taken over 2 times");
+  expect(() => findKept([first, second], "100")).toThrow("2 sets of data are kept");
   expect(findKept([first, second], nameOf(second))).toBe(second);
   expect(() => findKept([TAKEOVER], "100")).toThrow('nothing is kept of "100" yet');
 });

@@ -1,0 +1,192 @@
+#!/bin/sh
+# Written by tailmox. Protects data that has not been replicated: a ZFS snapshot with a hold makes every incoming
+# replication run fail before it can roll a volume back. tailmox-compare.service releases the hold once nothing can be
+# lost. See: tailmox help takeover
+#
+#   hold     takes the holds that this boot still lacks
+#   watch    takes them again when quorum is lost, or when a guest changes its node without a migration
+#   remove   uninstalls the protection; on a cluster node it refuses while there are holds
+
+# The tests run this script against a directory of their own.
+root=${TAILMOX_ROOT:-}
+# "pool DATASET" and "job VMID" lines. /etc/pve is not mounted yet when the holds are taken at boot.
+known=$root/var/lib/tailmox/replicated
+run=$root/run/tailmox
+compare=tailmox-compare.service
+
+# Names may contain blanks, so only line breaks separate them.
+set -f
+IFS='
+'
+
+is_clustered() { [ -e "$root/etc/corosync/corosync.conf" ]; }
+pools() { [ ! -e "$known" ] || sed -n 's/^pool //p' "$known"; }
+has_line() { case "$IFS$1$IFS" in *"$IFS$2$IFS"*) ;; *) return 1 ;; esac; }
+
+# Prints the snapshots of a storage's volumes, oldest first. Returns 2 if the pool is not imported.
+snapshots() {
+  listed=$(zfs list -H -d 2 -t snapshot -s createtxg -o name,userrefs "$1" 2>&1) && { echo "$listed"; return; }
+  case $listed in *'does not exist'* | *'ZFS modules'*) return 2 ;; esac
+  echo "$listed" >&2
+  return 1
+}
+
+# Arguments: a storage's dataset, and a pattern for VMIDs. A volume is skipped if it has had a hold since its last sync.
+hold_pool() {
+  all=$(snapshots "$1") || return
+  jobs=$(sed -n 's/^job //p' "$known" | tr '\n' ' ')
+  wanted=$(echo "$all" | awk -F '\t' -v guests="$2" -v jobs=" $jobs" -v name="tailmox-lost-$(date +%s%3N)" '
+    { split($1, part, "@"); volume = part[1]; base = volume; sub(/.*\//, "", base); split(base, word, "-") }
+    base !~ "^(vm|subvol)-(" guests ")-" { next }
+    part[2] ~ /^(tailmox-lost-|recv-)/ && $2 > 0 { delete exposed[volume]; next }
+    part[2] ~ /^__replicate_[0-9]/ || index(jobs, " " word[2] " ") { exposed[volume] = 1 }
+    END { for (volume in exposed) print volume "@" name }')
+  [ -n "$wanted" ] || return 0
+  # shellcheck disable=SC2086
+  if zfs snapshot $wanted 2>/dev/null; then zfs hold tailmox $wanted; return; fi
+  # One volume without space for a snapshot must not leave the others unprotected.
+  status=0
+  for one in $wanted; do zfs snapshot "$one" && zfs hold tailmox "$one" || status=1; done
+  return $status
+}
+
+# Succeeds if it has dealt with a pool. One that failed, or is not imported yet, is tried again by the next call.
+hold_remaining() {
+  is_clustered || return 1
+  mkdir -p "$run" && chmod 700 "$run" && : >>"$run/held-pools"
+  progress=1
+  errors=''
+  for pool in $(pools); do
+    ! grep -qxF -- "$pool" "$run/held-pools" || continue
+    if said=$(hold_pool "$pool" '[0-9]+' 2>&1); then
+      echo "$pool" >>"$run/held-pools"
+      progress=0
+    elif [ -n "$said" ]; then
+      errors="$errors$said$IFS"
+    fi
+  done
+  printf %s "$errors" >"$run/hold-errors"
+  return $progress
+}
+
+start_comparison() { [ -z "$(pools)" ] || systemctl start --no-block $compare; }
+
+# A comparison that began earlier could release a hold that is needed now, so it is restarted.
+hold_again() {
+  systemctl stop $compare
+  if [ $# -eq 0 ]; then
+    rm -f "$run/held-pools"
+  else
+    for pool in $(pools); do
+      hold_pool "$pool" "$1"
+      [ $? -ne 1 ] || rm -f "$run/held-pools"
+    done
+  fi
+  hold_remaining
+  start_comparison
+}
+
+# Prints what this node's /etc/pve says, one fact per line.
+read_view() {
+  pve=$root/etc/pve
+  timeout 10 grep -hs '' "$pve/.members" "$pve/.vmlist" "$pve/storage.cfg" "$pve/replication.cfg" | awk '
+    { split($0, quoted, "\"") }
+    /^"nodename":/ { print "self " quoted[4] }
+    /^"cluster":.*"quorate": *1/ { print "quorate" }
+    /^ *"[^"]*": *\{ *"id":.*"online": *1/ { print "online " quoted[2] }
+    /^"[0-9]+": *\{ *"node":/ { print "guest " quoted[2] " " quoted[6] }
+    /^[a-z]+:/ { section = $1 }
+    section == "zfspool:" && $1 == "pool" { sub(/^[ \t]*pool[ \t]+/, ""); sub(/[ \t\r]+$/, ""); print "pool " $0 }
+    $1 == "local:" && $2 ~ /^[0-9]+-[0-9]+$/ { sub(/-.*/, "", $2); print "job " $2 }'
+}
+
+# A pool stays in the list when its storage is removed, because it may still have holds.
+remember() {
+  old=$(cat "$known" 2>/dev/null)
+  new=$({ echo "$old" | grep '^pool '; echo "$1" | grep -E '^(pool|job) '; } | sort -u)
+  [ "$new" != "$old" ] || return 0
+  echo "$new" >"$known.new" && sync "$known.new" && mv "$known.new" "$known" && sync "${known%/*}"
+}
+
+# Prints the guests that left this node, or an offline node, between two views. A migration has sent everything first.
+taken_guests() {
+  printf '%s\nnow\n%s\n' "$1" "$2" | awk '
+    $1 == "now" { now = 1; split("", online) }
+    $1 == "self" { self = $2 }
+    $1 == "online" { online[$2] = 1 }
+    $1 == "guest" && !now { was[$2] = $3 }
+    $1 == "guest" && now && ($2 in was) && was[$2] != $3 && (was[$2] == self || !(was[$2] in online)) { print $2 }' |
+    while read -r guest; do
+      [ -n "$(find "$root/var/log/pve/tasks" -name "UPID:*migrate:$guest:*" -mmin -1 2>/dev/null)" ] || echo "$guest"
+    done
+}
+
+watch() {
+  start_comparison
+  last='' misses=0 round=0
+  while :; do
+    view=$(read_view)
+    if has_line "$view" quorate; then
+      misses=0
+      if [ "$view" != "$last" ]; then
+        remember "$view"
+        taken=$(taken_guests "$last" "$view" | paste -s -d '|' -)
+        if [ -n "$taken" ]; then
+          echo "holding the volumes of guests that changed their node without a migration: $taken"
+          hold_again "$taken"
+        elif hold_remaining || [ "$(echo "$view" | grep -c '^online ')" -gt "$(echo "$last" | grep -c '^online ')" ]; then
+          # The /etc/pve of a node that returns may replace ours, and with it the list of saved data.
+          start_comparison
+        fi
+        last=$view
+      fi
+    elif is_clustered; then
+      # A restart of corosync or pve-cluster is over within three rounds.
+      misses=$((misses + 1))
+      if [ $misses -eq 3 ]; then
+        echo "no quorum: holding the replicated volumes"
+        hold_again
+      fi
+    fi
+    round=$((round + 1))
+    if [ $((round % 5)) -eq 0 ] && hold_remaining; then start_comparison; fi
+    sleep 2 || return
+  done
+}
+
+# Prints the snapshots that tailmox holds.
+holds() {
+  for pool in $(pools); do
+    all=$(snapshots "$pool") || [ $? -eq 2 ] || return 1
+    held=$(echo "$all" | awk -F '\t' '$2 > 0 { print $1 }')
+    [ -n "$held" ] || continue
+    # shellcheck disable=SC2086
+    tags=$(zfs holds -H $held) || return 1
+    echo "$tags" | awk -F '\t' '$2 == "tailmox" { print $1 }'
+  done
+}
+
+remove() {
+  systemctl stop tailmox-protect.service $compare
+  if ! left=$(holds) || { [ -n "$left" ] && is_clustered; }; then
+    systemctl start tailmox-protect.service
+    echo "These snapshots protect data that may exist only here: $(echo "${left:-unknown}" | paste -s -d ' ' -)" >&2
+    return 1
+  fi
+  # Nothing replicates to a standalone host, and the volumes themselves keep their data.
+  for one in $left; do
+    case ${one#*@} in tailmox-lost-* | recv-*) zfs destroy -d "$one" || return ;; esac
+    zfs release tailmox "$one" || return
+  done
+  systemctl disable --quiet tailmox-protect.service
+  units=$root/etc/systemd/system
+  rm -f "$units/tailmox-protect.service" "$units/$compare" "$known" "$run/held-pools" "$run/hold-errors" "$run/holds.json"
+  systemctl daemon-reload
+  rm -f "$root/var/lib/tailmox/protect.sh"
+}
+
+case $1 in
+  hold) hold_remaining; [ ! -s "$run/hold-errors" ] || { cat "$run/hold-errors" >&2; exit 1; } ;;
+  watch | remove) "$1" ;;
+  *) echo "usage: $0 hold|watch|remove" >&2; exit 2 ;;
+esac
