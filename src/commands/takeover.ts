@@ -199,7 +199,7 @@ async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): P
   const lines = [
     "",
     ...shownLines(volumes).map(plain),
-    ...wholeDiskLines({ ...takeover, kept: existing }),
+    ...wholeDiskLines({ ...takeover, kept: existing }, volumes).map(plain),
     "",
     `Copy what you need. To delete it permanently: tailmox takeover --kept ${word} --delete`,
   ];

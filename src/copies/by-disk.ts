@@ -47,7 +47,10 @@ export async function planByDisk(
     );
   }
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
-  const steps = [...(await protectionSteps([here])), ...planned.map((one) => writeStep(cluster, one, disk))];
+  const steps = [
+    ...(await protectionSteps([here], [here])),
+    ...planned.map((one) => writeStep(cluster, one, disk)),
+  ];
   const readable = "!! Whoever has the disk can read the guests' data, unless you have encrypted it.";
   return { title: "Plan", steps, losses: [readable, ...remarks(planned, request)] };
 }

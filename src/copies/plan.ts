@@ -131,7 +131,7 @@ export async function planCopies({ planned, whole }: Found, request: Request): P
     source,
     target,
   ]);
-  const steps = await protectionSteps(nodes);
+  const steps = await protectionSteps(nodes, sourcesOf(planned));
   for (const source of sourcesOf(planned)) {
     const own = planned.filter(({ facts }) => facts.source.name === source.name);
     steps.push(queueStep(source, own, request));

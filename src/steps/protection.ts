@@ -66,8 +66,14 @@ const FILES = [
   [`/etc/systemd/system/${PROTECT_UNIT}`, PROTECT],
 ] as const;
 
-/** Returns a step for each of these nodes that has ZFS and lacks the protection or has an outdated one. */
-export async function protectionSteps(nodes: readonly Host[]): Promise<Step[]> {
+/**
+ * Returns a step for each of these nodes that has ZFS and lacks the protection or has an outdated one. If a step fails,
+ * the command warns and goes on, unless the node is `required`: there it needs tailmox itself.
+ */
+export async function protectionSteps(
+  nodes: readonly Host[],
+  required: readonly Host[] = [],
+): Promise<Step[]> {
   const steps = [...new Map(nodes.map((node) => [node.name, node])).values()].map(async (node) => {
     const { stdout } = await node.run(LIST_POOLS, { timeoutMs: 60_000 });
     if (stdout.trim() === "" || (await isProtected(node))) return [];
@@ -76,6 +82,7 @@ export async function protectionSteps(nodes: readonly Host[]): Promise<Step[]> {
       title: protectionTitle(node.name),
       why: "after a boot or a loss of quorum, replication must not overwrite changes that exist only there",
       usually: "usually 3 s",
+      optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
       check: async () => false,
       do: () => installProtection(node),
     };
@@ -89,12 +96,14 @@ export function protectionTitle(node: string): string {
 }
 
 async function isProtected(node: Reader): Promise<boolean> {
-  const [state, hasProgram, ...texts] = await Promise.all([
+  const [state, version = "0.0.0", ...texts] = await Promise.all([
     node.run(["systemctl", "is-active", PROTECT_UNIT], { timeoutMs: 10_000 }),
-    hasCurrentProgram(node),
+    versionThere(node),
     ...FILES.map(([path]) => node.text(path)),
   ]);
-  return state.exitCode === 0 && hasProgram && FILES.every(([, text], index) => texts[index] === text);
+  const isCurrent = version === VERSION && FILES.every(([, text], index) => texts[index] === text);
+  // The files of a newer tailmox are left alone.
+  return state.exitCode === 0 && (isCurrent || Bun.semver.order(version, VERSION) > 0);
 }
 
 /** Whether the node has this version of tailmox or a newer one. */

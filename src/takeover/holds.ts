@@ -9,7 +9,7 @@ import { isOpen, nameOf, TAKEOVERS_FILE, type Takeover } from "../health/takeove
 import type { Host, Reader } from "../host/host.ts";
 import { parseMembers } from "../proxmox/place.ts";
 import { REPLICATED_FILE } from "../steps/protection.ts";
-import { deletePins, isPin } from "./pins.ts";
+import { deletePins, isPin, VOLUME } from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
 import { editRecords, hasCurrentFiles, readRecords } from "./records.ts";
 import { keptVolumes } from "./save.ts";
@@ -116,7 +116,7 @@ async function namesIn(here: Reader, pools: readonly string[]): Promise<string[]
 }
 
 function guestOf(dataset: string): string | undefined {
-  return /^(?:vm|subvol)-(\d+)-/.exec(basename(dataset))?.[1];
+  return new RegExp(`^${VOLUME}-(\\d+)-`).exec(basename(dataset))?.[1];
 }
 
 const KEPT = /\/kept-(\d{1,9})-(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-[\w.-]+$/;

@@ -169,17 +169,24 @@ export function shownLines(shown: readonly Shown[]): string[] {
   ];
 }
 
-/** How to attach the whole disks to a guest again. */
-export function wholeDiskLines({ guest, kept }: Takeover): string[] {
+/** How to attach the whole disks to a guest again. It includes undoing what `SHOW` did to them. */
+export function wholeDiskLines({ guest, kept }: Takeover, shown: readonly Shown[]): string[] {
   return kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
-    const [kind, tool] = dataset.includes("-subvol-") ? ["subvol", "pct"] : ["vm", "qm"];
+    const isContainer = dataset.includes("-subvol-");
+    const name = `${dirname(dataset)}/${isContainer ? "subvol" : "vm"}-${guest}-disk-N`;
+    const folders = shown.find((one) => one.node === node && one.dataset === dataset)?.folders ?? [];
     return [
       "",
       `${dataset} is a whole disk.`,
-      `To use it again, move guest ${guest} to ${node}, choose a free disk number N, and run there:`,
-      `  zfs rename ${dataset} ${dirname(dataset)}/${kind}-${guest}-disk-N`,
-      ...(kind === "subvol" ? [`  zfs set readonly=off ${dirname(dataset)}/${kind}-${guest}-disk-N`] : []),
-      `  ${tool} rescan --vmid ${guest}`,
+      ...wrap(
+        `To use it again, move guest ${guest} to ${node}, choose a free disk number N, and run there:`,
+        "",
+        "",
+      ),
+      ...(isContainer ? [] : folders.map((folder) => `  umount ${folder}`)),
+      `  zfs set readonly=off ${isContainer ? "setuid=on devices=on " : ""}${dataset}`,
+      `  zfs rename ${dataset} ${name}`,
+      `  ${isContainer ? "pct" : "qm"} rescan --vmid ${guest}`,
     ];
   });
 }

@@ -34,9 +34,12 @@ export async function endImports(host: Host, guests: readonly string[]): Promise
 /** One guest's volumes. `pools` must be imported; `otherPools` are searched where a node has them. */
 export type Scope = Pick<Takeover, "guest" | "pools" | "otherPools">;
 
+/** How the name of a guest's volume begins. A guest may be converted to a template while it has a pin. */
+export const VOLUME = "(?:vm|subvol|base|basevol)";
+
 /** By their names, since the guest may have dropped some since. Throws E_TAKEOVER where a pool is not there. */
 export function readVolumes(host: Reader, scope: Scope): Promise<Datasets> {
-  return readNamed(host, scope, new RegExp(`^(?:vm|subvol)-${scope.guest}-`));
+  return readNamed(host, scope, new RegExp(`^${VOLUME}-${scope.guest}-`));
 }
 
 export function readKept(host: Reader, takeover: Scope & Pick<Takeover, "takenMs">): Promise<Datasets> {

@@ -47,7 +47,7 @@ export async function takeoverSteps(
       : []),
     ...(toStart.length > 0 ? [startGuests(toStart)] : []),
     // Last, since copying tailmox over a slow link must not delay the guests.
-    ...(await protectionSteps(living)).map((step) => ({ ...step, optional: step.title })),
+    ...(await protectionSteps(living)),
   ];
 }
 

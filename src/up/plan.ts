@@ -65,7 +65,7 @@ export async function planAll(context: UpContext, decision: PlannedDecision, fou
     ...web.steps,
     web.service && offerService(web.service),
     decision.kind === "create" ? undefined : await planHouse(context, decision.cluster, known),
-    ...(await protectionSteps([host])).map((step) => ({ ...step, optional: step.name })),
+    ...(await protectionSteps([host])),
     join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
   ]);
   return {

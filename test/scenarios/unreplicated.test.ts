@@ -1,6 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { join } from "node:path";
 import { bootHost } from "../../lab/machines/boot.ts";
+import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
+import { projectDir } from "../../lab/paths.ts";
 import { TAKEOVERS_FILE } from "../../src/health/takeovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate } from "./copies.ts";
@@ -34,6 +37,12 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
 
   const crash = (node: string) => crashHost(lab.plan, lab.host(node));
   const boot = (node: string) => bootHost(lab.plan, lab.host(node));
+
+  /** Runs what dpkg runs before it removes the package. */
+  async function removePackage(node: string): Promise<string> {
+    await putFile(lab.plan, lab.host(node), join(projectDir, "packaging/prerm"), "/root/prerm");
+    return lab.sh(node, "sh /root/prerm remove");
+  }
 
   test("after an ordinary reboot the holds are released, and a failed job resumes within two minutes", async () => {
     // Reading a replica changes access times, and must not count as unreplicated data.
@@ -149,7 +158,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     // Its own quorum does not prove to pve2 that the guest was not failed over.
     await until(lab, "pve2", "tailmox takeover | grep 'pve1 is offline'");
     expect(await lab.holds("pve2", HAS_PIN)).toBe(true);
-    expect(await lab.holds("pve2", "sh /var/lib/tailmox/protect.sh remove")).toBe(false);
+    await expect(removePackage("pve2")).rejects.toThrow("Only tailmox releases those holds");
 
     await boot("pve1");
 
@@ -159,6 +168,16 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     await lab.sh("pve2", "pvesr run --id 100-0");
     for (const node of BOTH) expect(await checksumOf(lab, node, DISK)).toBe(afterRecovery);
     await succeeds(lab, "pve2", "takeover --kept 100 --delete");
+  });
+
+  test("removing the package removes the protection, and doctor --fix installs it again", async () => {
+    expect(await removePackage("pve1")).toContain("no longer protected");
+    expect(await findingsOn(lab, "pve2")).toContain("unprotected pve1");
+
+    await succeeds(lab, "pve2", "doctor --fix --wait 16s");
+
+    await untilReleased(lab, "pve1");
+    expect(await findingsOn(lab, "pve2")).not.toContain("unprotected pve1");
   });
 
   test("undo leaves no hold and no unit behind", async () => {

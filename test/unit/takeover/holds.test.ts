@@ -195,6 +195,12 @@ describe("the guest's own node", () => {
     expect(await outcome(cluster)).toStartWith("waiting: pve2 still treats");
   });
 
+  test("releases it also from a guest that has become a template meanwhile", async () => {
+    const cluster = new ZfsCluster().guest("pve1", []);
+    cluster.volume("pve1", { [synced(1000)]: 9, [PIN]: 4, __base__: 0 }, "base-100-disk-0");
+    expect(await outcome(cluster, "base-100-disk-0")).toBe("released");
+  });
+
   test("keeps it while HA is about to take the guest", async () => {
     const cluster = own();
     cluster.files.set("/etc/pve/ha/resources.cfg", "vm: 100\n");
