@@ -125,6 +125,23 @@ describe("a node that does not have the guest", () => {
     expect(await outcome(cluster)).toBe("released");
   });
 
+  test.each([
+    ["the last good run never reached this node", 1200, 0],
+    ["the volume was written to afterwards", 1000, 4],
+  ])("does not blame a broken run where %s", async (_, lastSync, written) => {
+    const cluster = booted({ [synced(1000)]: 9, [synced(1600)]: 4, [PIN]: written });
+    cluster.volume("pve2", { [synced(1000)]: 9, [synced(1200)]: 1 });
+    jobState(cluster, { last_sync: lastSync, fail_count: 1 });
+    expect(await outcome(cluster)).toStartWith("saving");
+  });
+
+  test("neither stops nor releases anything while the other node does not agree that it has the guest", async () => {
+    const cluster = booted({ [synced(1000)]: 9, [PIN]: 0 });
+    cluster.files.set("pve2:/etc/pve/.vmlist", '{"version":1,"ids":{"100":{"node":"pve1"}}}');
+    expect(await outcome(cluster)).toBe("waiting: the guest is moving");
+    expect(cluster.commands.join()).not.toContain("pkill");
+  });
+
   const task = (type: string, start: number, status = "OK") => {
     const hex = (value: number) => value.toString(16).toUpperCase().padStart(8, "0");
     return `UPID:pve1:000004D2:00001000:${hex(start)}:${type}:100:root@pam: ${hex(start + 60)} ${status}\n`;
@@ -343,6 +360,19 @@ describe("what is kept", () => {
     expect(await deletion(cluster, true)).toContain("destroys a WHOLE DISK");
     expect(cluster.volumes.has(`pve1:${DISK}`)).toBe(false);
     expect(cluster.records).toEqual([]);
+  });
+
+  test("an origin snapshot keeps its hold for as long as any clone needs it", async () => {
+    const cluster = new ZfsCluster().guest("pve1", []);
+    cluster.volume("pve1", { [synced(1400)]: 9 }).snapshots[0]?.holds.push("tailmox");
+    for (const name of [CHANGES, CHANGES.replace("003320", "003321")])
+      cluster.volume("pve1", { saved: 4 }, name).origin = `${POOL}/vm-100-disk-0@${synced(1400)}`;
+    await comparePass(cluster.host("pve1"));
+
+    await deletion(cluster, false);
+    expect(cluster.hasHold("pve1")).toBe(true);
+    await deletion(cluster, false);
+    expect(cluster.hasHold("pve1")).toBe(false);
   });
 
   test("a disk that the owner has taken back needs no risk, and its entry goes", async () => {
