@@ -100,8 +100,8 @@ export async function readFlushed(host: Host, scope: Scope): Promise<Datasets> {
  * A pin is a snapshot with a hold: no job can roll the volume back past it. A volume without any snapshot is in no such
  * danger.
  */
-export async function pin(host: Host, scope: Scope): Promise<void> {
-  const snapshots = [...(await readFlushed(host, scope)).values()]
+export async function pin(host: Host, scope: Scope, read = readFlushed): Promise<void> {
+  const snapshots = [...(await read(host, scope)).values()]
     .filter((volume) => volume.snapshots.length > 0 && !isPinned(volume))
     .map(({ name }) => `${name}@${PIN}${Date.now()}`);
   // One `zfs snapshot` cannot span pools.

@@ -11,7 +11,7 @@ import { parseGuestNumbers, readGuestNumbers } from "../proxmox/pve-files.ts";
 import { syncDisk } from "../steps/publish-address.ts";
 import { restoreHa } from "./frozen.ts";
 import { readSetup } from "./guest.ts";
-import { deletePins, isPin, pin, readVolumes, setOrigins, stopStray, unpin } from "./pins.ts";
+import { deletePins, isPin, pin, readFlushed, readVolumes, setOrigins, stopStray, unpin } from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
 import {
   hasCurrentFiles,
@@ -111,7 +111,8 @@ async function secure(here: Host, lost: Host, takeover: Takeover): Promise<boole
   // During a migration, what runs there is its other end.
   const mayStop = guest?.settings.get("lock") !== "migrate" && !(await claimsGuest(lost, takeover.guest));
   const wasRunning = mayStop && (await stopStray(lost, takeover.guest));
-  await pin(lost, takeover);
+  // Flushing in every round would be slow. `isAllSaved` flushes again before anything is rolled back.
+  await pin(lost, takeover, wasRunning || takeover.stage === "away" ? readFlushed : readVolumes);
   return wasRunning;
 }
 
