@@ -51,10 +51,10 @@ export async function takeFromHa(here: Host, guests: readonly HaGuest[]): Promis
   });
 }
 
-/** Gives the guests of these records back to HA. */
-export async function restoreHa(here: Host, takeovers: readonly Takeover[]): Promise<void> {
+/** Gives the guests of these records back to HA, in `state` or else in the one that they had. */
+export async function restoreHa(here: Host, takeovers: readonly Takeover[], state?: string): Promise<void> {
   const states = new Map(
-    takeovers.flatMap(({ guest, haState }) => (haState ? [[guest, haState] as const] : [])),
+    takeovers.flatMap(({ guest, haState }) => (haState ? [[guest, state ?? haState] as const] : [])),
   );
   if (states.size === 0) return;
   const what = `give ${guestWords([...states.keys()])} back to HA`;

@@ -195,7 +195,8 @@ function startGuests(ids: readonly string[]): Step {
       const started = (await readRecords(here)).takeovers.filter(
         ({ guest, mustStart }) => mustStart && ids.includes(guest) && !failed.has(guest),
       );
-      await restoreHa(here, started);
+      // HA would shut a guest down again whose state was "stopped".
+      await restoreHa(here, started, "started");
       await note(here, started, { mustStart: false, haState: undefined });
       if (failed.size === 0) return `${ids.length} running`;
       throw new UserError(

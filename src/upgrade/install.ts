@@ -92,6 +92,6 @@ async function journal(host: Reader, lines: number): Promise<string> {
 function failed(what: string, likely: string, { name }: Reader): UserError {
   return new UserError("E_UPGRADE", what, {
     likely: likely.trim() || "it gave no reason",
-    fix: `on ${name}: journalctl -u tailmox-upgrade; mend that, then tailmox upgrade goes on with ${name}`,
+    fix: `on ${name}: journalctl -u tailmox-upgrade; fix that, then tailmox upgrade goes on with ${name}`,
   });
 }

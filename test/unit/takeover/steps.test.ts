@@ -32,12 +32,12 @@ function failed(ha?: string, more: object = {}): ZfsCluster {
   return cluster;
 }
 
-async function plan(cluster: ZfsCluster) {
+async function plan(cluster: ZfsCluster, guests: readonly string[] = []) {
   const files = await readClusterFiles(cluster.host("pve2"));
   const found = await findGuests(
     files,
     [files.here],
-    { node: "pve1", guests: [], all: false, acceptRisks: [] },
+    { node: "pve1", guests, all: false, acceptRisks: [] },
     false,
   );
   const steps = await takeoverSteps(files, [files.here], "pve1", found);
@@ -54,6 +54,13 @@ test("a guest that HA has frozen is taken from HA, started from its replica, and
   expect(cluster.files.has("/etc/pve/nodes/pve2/qemu-server/100.conf")).toBe(true);
   expect(cluster.files.get(HA_MEMORY)).toBe("{}");
   expect(cluster.files.get(RESOURCES)).toBe("vm: 100\n\tstate started\n");
+});
+
+test("HA does not stop a frozen guest again that the owner has asked to start", async () => {
+  const cluster = failed("freeze");
+  cluster.files.set(RESOURCES, "vm: 100\n\tstate stopped\n");
+  await (await plan(cluster, ["100"])).apply();
+  expect(cluster.files.get(RESOURCES)).toContain("state started");
 });
 
 test("a second run gives it back to HA when the first one broke off while HA ignored it", async () => {
