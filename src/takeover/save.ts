@@ -4,7 +4,7 @@ import { commonSnapshot, extraSnapshots, missingStreams, runTime, writtenSince }
 import type { ClusterFiles, Member } from "../copies/facts.ts";
 import { feed, outputOf, paced } from "../copies/pipe.ts";
 import { assertRoom } from "../copies/refusals.ts";
-import { dropPart, release } from "../copies/snapshots.ts";
+import { dropPart } from "../copies/snapshots.ts";
 import {
   change,
   type Dataset,
@@ -198,7 +198,8 @@ export async function makeCopyAgain(
     const base = commonSnapshot(volume, running);
     if (!base) continue;
     const later = extraSnapshots(running, volume);
-    if (later.some(isPin)) {
+    const hasPin = later.some(isPin);
+    if (hasPin) {
       // By name, and not by rollback -r: HA's migration home may bring a snapshot meanwhile, and builds on it.
       await change(lost, [
         "zfs",
@@ -206,9 +207,14 @@ export async function makeCopyAgain(
         "-d",
         `${volume.name}@${later.map(({ name }) => name).join(",")}`,
       ]);
-      for (const snapshot of later) await release(lost, volume.name, snapshot);
-      await change(lost, ["zfs", "rollback", `${volume.name}@${base.name}`]);
+      // All at once: a pin that outlived the one that was saved would look like new data.
+      const held = later.filter(({ isHeld }) => isHeld).map(({ name }) => `${volume.name}@${name}`);
+      if (held.length > 0) await change(lost, ["zfs", "release", "tailmox", ...held]);
     }
+    // The service may have been killed between the release and the rollback.
+    const isUnfinished = later.length === 0 && takeover.kept.some(({ origin }) => origin === base.guid);
+    if (hasPin || (isUnfinished && volume.written > 0))
+      await change(lost, ["zfs", "rollback", `${volume.name}@${base.name}`]);
     const shared = volume.snapshots.filter(({ guid }) => running?.snapshots.some((one) => one.guid === guid));
     runs.push(shared.filter(({ name }) => name.startsWith(`__replicate_${job}_`)).map(runTime));
   }

@@ -303,6 +303,29 @@ describe("the service that saves", () => {
     expect(cluster.hasHold("pve1")).toBe(false);
   });
 
+  test.each(["destroy", "release", "rollback"])(
+    "saves nothing twice when it is killed after zfs %s",
+    async (verb) => {
+      const cluster = booted({ [synced(1000)]: 9, [PIN]: 4, "tailmox-lost-2": 0 });
+      const name = "kept-100-19700101-003320-vm-100-disk-0";
+      cluster.volume("pve2", { [PIN]: 4 }, name);
+      const kept = [{ node: "pve2", dataset: `${POOL}/${name}`, bytes: 4, origin: synced(1000) }];
+      cluster.records = [{ ...RECORD, stage: "saved", kept }];
+      cluster.killAfter = new RegExp(`^pve1: zfs ${verb}`);
+
+      await serveUntil(cluster, () => cluster.isKilled);
+      cluster.isKilled = false;
+      cluster.answers.set(/^pve1: zfs send/, { exitCode: 1 });
+      await serveUntil(cluster, () => cluster.records.some(({ trouble }) => trouble));
+
+      expect(cluster.records).toMatchObject([{ stage: "kept" }]);
+      expect(cluster.volumes.get("pve1:vm-100-disk-0")).toMatchObject({
+        written: 0,
+        snapshots: [{ name: synced(1000) }],
+      });
+    },
+  );
+
   /** The service ends when it cannot read its records. */
   async function serveUntil(cluster: ZfsCluster, isDone: () => boolean): Promise<void> {
     const errors = spyOn(console, "error").mockImplementation(() => undefined);

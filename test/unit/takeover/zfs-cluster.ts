@@ -44,6 +44,9 @@ export class ZfsCluster {
   /** Overrides the outcome of the commands that match. */
   readonly answers = new Map<RegExp, { exitCode?: number; stdout?: string; stderr?: string }>();
   isQuorate = true;
+  /** Once a command has matched this, all later ones fail without any effect until `isKilled` is reset. */
+  killAfter: RegExp | undefined;
+  isKilled = false;
 
   /** Puts VM 100 on a node, with a replication job to each target. */
   guest(home: string, targets: readonly string[], more = ""): this {
@@ -99,6 +102,8 @@ export class ZfsCluster {
       },
       run: async (argv, options) => {
         const line = `${node}: ${argv.join(" ")}`;
+        if (this.isKilled) throw new Error("killed");
+        if (this.killAfter?.test(line)) [this.isKilled, this.killAfter] = [true, undefined];
         this.commands.push(line);
         const base = { argv, timedOut: false, durationMs: 1, stdout: "", stderr: "", exitCode: 0 };
         if (this.offline.has(node)) return { ...base, exitCode: 255 };
