@@ -13,6 +13,7 @@ import {
   failure,
   readDatasets,
   receiver,
+  type Snapshot,
   streamSize,
 } from "../copies/zfs.ts";
 import { nameOf, type Takeover } from "../health/takeovers.ts";
@@ -200,16 +201,15 @@ export async function makeCopyAgain(
     const later = extraSnapshots(running, volume);
     const hasPin = later.some(isPin);
     if (hasPin) {
+      // The holds make these snapshots disappear together. One that outlived the snapshot that was saved would look
+      // like new data to a service that was killed in between.
+      const pathOf = ({ name }: Snapshot) => `${volume.name}@${name}`;
+      const unheld = later.filter(({ isHeld }) => !isHeld).map(pathOf);
+      if (unheld.length > 0) await change(lost, ["zfs", "hold", "tailmox", ...unheld]);
       // By name, and not by rollback -r: HA's migration home may bring a snapshot meanwhile, and builds on it.
-      await change(lost, [
-        "zfs",
-        "destroy",
-        "-d",
-        `${volume.name}@${later.map(({ name }) => name).join(",")}`,
-      ]);
-      // All at once: a pin that outlived the one that was saved would look like new data.
-      const held = later.filter(({ isHeld }) => isHeld).map(({ name }) => `${volume.name}@${name}`);
-      if (held.length > 0) await change(lost, ["zfs", "release", "tailmox", ...held]);
+      const names = later.map(({ name }) => name).join(",");
+      await change(lost, ["zfs", "destroy", "-d", `${volume.name}@${names}`]);
+      await change(lost, ["zfs", "release", "tailmox", ...later.map(pathOf)]);
     }
     // The service may have been killed between the release and the rollback.
     const isUnfinished = later.length === 0 && takeover.kept.some(({ origin }) => origin === base.guid);

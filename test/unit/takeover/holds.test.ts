@@ -303,12 +303,12 @@ describe("the service that saves", () => {
     expect(cluster.hasHold("pve1")).toBe(false);
   });
 
-  test.each(["destroy", "release", "rollback"])(
-    "saves nothing twice when it is killed after zfs %s",
-    async (verb) => {
-      const cluster = booted({ [synced(1000)]: 9, [PIN]: 4, "tailmox-lost-2": 0 });
+  test.each(["destroy", "release", "rollback"].flatMap((verb) => [PIN, "unheld"].map((one) => [verb, one])))(
+    "saves nothing twice when it is killed after zfs %s, and the saved snapshot is %s",
+    async (verb, saved) => {
+      const cluster = booted({ [synced(1000)]: 9, [saved]: 4, "tailmox-lost-2": 0 });
       const name = "kept-100-19700101-003320-vm-100-disk-0";
-      cluster.volume("pve2", { [PIN]: 4 }, name);
+      cluster.volume("pve2", { [saved]: 4 }, name);
       const kept = [{ node: "pve2", dataset: `${POOL}/${name}`, bytes: 4, origin: synced(1000) }];
       cluster.records = [{ ...RECORD, stage: "saved", kept }];
       cluster.killAfter = new RegExp(`^pve1: zfs ${verb}`);
