@@ -26,7 +26,7 @@ export async function startHosted(plan: LabPlan): Promise<void> {
       `-admin=${adminSocket(plan)}`,
       `-state=${join(tailnetDir(plan), "testcontrol.json")}`,
       `-domain=${MAGIC_DNS_DOMAIN.hosted}`,
-      "-tags=tag:tailmox",
+      "-tags=tag:tailmox,tag:qdevice",
     ],
     { namespace: plan.control.namespace },
   );

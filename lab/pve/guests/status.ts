@@ -1,5 +1,7 @@
+import { createReadStream } from "node:fs";
+import { buffer } from "node:stream/consumers";
 import { type Guest, listGuests } from "../api/guest-list.ts";
-import type { PveNode } from "../node/pve-node.ts";
+import { at, type PveNode } from "../node/pve-node.ts";
 import { findVolume } from "../storage/volume-files.ts";
 import { bootDrive } from "./drives.ts";
 import { type RunningVm, runningVm } from "./running.ts";
@@ -27,6 +29,21 @@ export async function vmStatus(node: PveNode, vmid: number): Promise<VmStatus> {
   if (!guest) return await vmStatus(node, vmid);
   const { agent = "" } = current;
   return { ...(await statusOf(node, guest)), ...(/^(enabled=)?1/.test(agent) && { agent: 1 }) };
+}
+
+/** The x86 instruction with which a boot sector calls the BIOS's disk service. */
+const INT_13H = Buffer.from("cd13", "hex");
+
+/**
+ * The part of a VM's status from which a test failover learns that it has booted. No guest code runs here, so a VM
+ * counts as having written one sector if the boot sector of the ZFS scratch disk (docs/lab.md#zfs) accesses the disk.
+ */
+export async function diskWrites(node: PveNode, vmid: number): Promise<{ blockstat?: object }> {
+  const [slot] = bootDrive((await loadVm(node, vmid)).current) ?? [];
+  if (slot === undefined || !(await runningVm(node, vmid))) return {};
+  const disk = createReadStream(at(node, "/dev/lab-zfs-scratch"), { end: 511 });
+  const sector = await buffer(disk).catch(() => undefined);
+  return sector?.includes(INT_13H) ? { blockstat: { [slot]: { wr_bytes: 512 } } } : {};
 }
 
 /** `running`, `stopped` or `paused`, as `qm status` says it. */

@@ -7,7 +7,7 @@ import { drivesOf } from "../../guests/drives.ts";
 import { assertNotPaused, resumeVm, shutdownVm, startVm, stopVm, suspendVm } from "../../guests/power.ts";
 import { rollbackVm } from "../../guests/rollback.ts";
 import { setVm } from "../../guests/set.ts";
-import { vmStatus, vmStatuses } from "../../guests/status.ts";
+import { diskWrites, vmStatus, vmStatuses } from "../../guests/status.ts";
 import { assertMayBeTemplate, templateVm } from "../../guests/template.ts";
 import { loadVm, vmDigest } from "../../guests/vm-files.ts";
 import { deleteSnapshot, mustFindSnapshot, snapshotVm } from "../../guests/vm-snapshots.ts";
@@ -64,6 +64,7 @@ export const qemuHandlers: Handlers = {
   [`GET ${VM}/feature`]: feature,
   [`GET ${VM}/status/current`]: async ({ node, params }) => ({
     ...(await vmStatus(node, Number(params.vmid))),
+    ...(await diskWrites(node, Number(params.vmid))),
     ha: { managed: 0 },
   }),
   [`POST ${VM}/status/start`]: task("qmstart", startVm),
