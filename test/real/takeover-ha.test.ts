@@ -8,17 +8,17 @@ import { describeLab } from "../lab-only.ts";
 import { DATA } from "../scenarios/copies.ts";
 import { findingsOn } from "../scenarios/findings.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
-import { copiedVm, deleteKept, runningOn, succeeds, untilSaved, Writers } from "../scenarios/takeovers.ts";
+import {
+  copiedVm,
+  deleteKept,
+  makeBootable,
+  runningOn,
+  succeeds,
+  untilSaved,
+  Writers,
+} from "../scenarios/takeovers.ts";
 
 const HOSTS = ["pve1", "pve2", "pve3"];
-
-/** A boot sector: writes itself to the next sector, waits for the ACPI power button, and switches the VM off. */
-const BOOT = Buffer.alloc(512);
-BOOT.write(
-  "b80103b90200b600bb007ccd13" + "fbba0206b80001ef" + "f4ba0006edf6c40174f6" + "ba0406b80020ef",
-  "hex",
-);
-BOOT.write("55aa", 510, "hex");
 
 /** Proxmox's own HA, watchdog, migration and QEMU. Each test goes on where the one before ended. */
 describeLab("a house with HA is lost", () => {
@@ -39,17 +39,10 @@ describeLab("a house with HA is lost", () => {
     for (const name of HOSTS) expect((await lab.up(name)).exitCode).toBe(0);
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
     for (const id of [100, 101]) await copiedVm(lab, id, "--boot order=scsi0", ["pve2", "pve3"]);
-    for (const name of HOSTS) await makeBootable(name);
+    for (const name of HOSTS) await makeBootable(lab, name);
     await lab.sh("pve1", "qm start 101; ha-manager add vm:100 --state started");
   });
   afterAll(() => lab.close());
-
-  /** To QEMU each volume of a host is the lab's scratch disk. */
-  const makeBootable = (host: string) =>
-    lab.sh(
-      host,
-      `base64 -d <<< ${BOOT.toString("base64")} | dd of=/dev/zvol/${DATA}/vm-100-disk-0 conv=fsync`,
-    );
 
   async function hostOf(id: number, among: readonly string[]): Promise<string> {
     const find = async () => {
@@ -104,7 +97,7 @@ describeLab("a house with HA is lost", () => {
     await heal(lab.plan);
     if (!(await isRunning(lab.plan, lab.host("pve1")))) await bootHost(lab.plan, lab.host("pve1"));
     await waitForVotes(lab.plan, HOSTS.map(lab.host), { quorate: true, votes: 3 });
-    await makeBootable("pve1");
+    await makeBootable(lab, "pve1");
     expect((await untilSaved(lab)).map(({ guest }) => guest).sort()).toEqual(["100", "101"]);
     await lab.sh("pve1", "until ha-manager status | grep 'vm:100 (pve1, started)'; do sleep 3; done");
     expect(await runningOn(lab, "pve1")).toEqual([100]);

@@ -18,6 +18,22 @@ export function lateSchedule(): string {
   return `${(new Date().getUTCHours() + 12) % 24}:07`;
 }
 
+/** A boot sector: writes itself to the next sector, waits for the ACPI power button, and switches the VM off. */
+const BOOT = Buffer.alloc(512);
+BOOT.write(
+  "b80103b90200b600bb007ccd13" + "fbba0206b80001ef" + "f4ba0006edf6c40174f6" + "ba0406b80020ef",
+  "hex",
+);
+BOOT.write("55aa", 510, "hex");
+
+/** Makes every VM of a host boot that sector: to QEMU each volume is the lab's scratch disk. */
+export async function makeBootable({ sh }: Fixture, host: string): Promise<void> {
+  await sh(
+    host,
+    `base64 -d <<< ${BOOT.toString("base64")} | dd of=/dev/zvol/${DATA}/vm-100-disk-0 conv=fsync`,
+  );
+}
+
 /** An empty VM does not hear its power button: this ends it 3 s after the next `qm shutdown`. */
 export async function obeyShutdown({ sh }: Fixture, host: string, id: number): Promise<void> {
   const asked = `until pgrep -f 'q[m] shutdown ${id}'; do sleep 0.2; done`;

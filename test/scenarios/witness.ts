@@ -8,7 +8,11 @@ import type { Fixture } from "./fixture.ts";
 /** Under a tag of its own, with root's keys of both members, and a name in their ssh configuration. */
 export async function logInWitness(fixture: Fixture): Promise<void> {
   await allowVotes(fixture);
-  const address = await logIn(fixture, "witness", "tag:vote");
+  await allowSsh(fixture, await logIn(fixture, "witness", "tag:vote"));
+}
+
+/** Lets root on both nodes log in to the witness at this address, also by its name. */
+export async function allowSsh(fixture: Fixture, address: string): Promise<void> {
   for (const host of ["pve1", "pve2"]) {
     const ownKey = (await fixture.sh(host, "cat /root/.ssh/id_rsa.pub")).trim();
     await fixture.sh("witness", `mkdir -p /root/.ssh; echo '${ownKey}' >> /root/.ssh/authorized_keys`);

@@ -1,0 +1,81 @@
+/** Reads the console blocks of a page of the manual, and writes output into them (docs/contributing.md#output-in-the-manual). */
+import { Glob } from "bun";
+import { projectDir } from "../../lab/paths.ts";
+
+export interface Command {
+  readonly host: string;
+  /** What is typed after the prompt. */
+  readonly typed: string;
+  readonly output: readonly string[];
+}
+
+export interface Block {
+  readonly kind: "block";
+  /** The line numbers of the two fences, counted from 1. */
+  readonly line: number;
+  readonly endLine: number;
+  /** A block in a numbered list is indented. */
+  readonly indent: string;
+  readonly commands: readonly Command[];
+  /** The exit status that each of its commands must have. */
+  readonly status: number;
+}
+
+/** Something that happens to the lab between two blocks. */
+export interface Action {
+  readonly kind: "action";
+  readonly line: number;
+  readonly name: string;
+}
+
+/** Paths from the project's root. */
+export function manualPages(): string[] {
+  return ["README.md", "SECURITY.md", ...[...new Glob("docs/*.md").scanSync(projectDir)].sort()];
+}
+
+const PROMPT = /^root@([\w-]+):~# (\S.*)$/;
+
+/** Returns the blocks and actions in the order of the page. Throws for a console block that cannot be run. */
+export function parsePage(text: string): (Block | Action)[] {
+  const lines = text.split("\n");
+  const steps: (Block | Action)[] = [];
+  let status = 0;
+  for (let index = 0; index < lines.length; index += 1) {
+    const line = index + 1;
+    const [, name] = /^ *<!-- lab: (.+) -->$/.exec(lines[index] ?? "") ?? [];
+    if (name !== undefined && /^exit \d+$/.test(name)) status = Number(name.slice("exit ".length));
+    else if (name !== undefined) steps.push({ kind: "action", line, name });
+
+    const [, indent = "", fence, language] = /^( *)(`{3,})(\w*)$/.exec(lines[index] ?? "") ?? [];
+    if (fence === undefined) continue;
+    index = lines.indexOf(`${indent}${fence}`, line);
+    if (index === -1) throw new Error(`line ${line}: the code block is never closed`);
+    if (language !== "console") continue;
+    const body = lines.slice(line, index).map((one) => one.replace(indent, ""));
+    steps.push({ kind: "block", line, endLine: index + 1, indent, commands: commandsOf(body, line), status });
+    status = 0;
+  }
+  return steps;
+}
+
+function commandsOf(body: readonly string[], line: number): Command[] {
+  const commands: (Command & { output: string[] })[] = [];
+  if (!PROMPT.test(body[0] ?? "")) throw new Error(`line ${line}: a console block must begin with a prompt`);
+  for (const text of body) {
+    const [, host, typed] = PROMPT.exec(text) ?? [];
+    if (host !== undefined && typed !== undefined) commands.push({ host, typed, output: [] });
+    else commands.at(-1)?.output.push(text);
+  }
+  return commands;
+}
+
+/** Returns the page with the contents of these blocks replaced. They must come from `parsePage(text)`, in its order. */
+export function rewritePage(text: string, blocks: readonly Block[]): string {
+  const lines = text.split("\n");
+  // From the end, so that the line numbers of the earlier blocks stay right.
+  for (const { line, endLine, indent, commands } of blocks.toReversed()) {
+    const body = commands.flatMap(({ host, typed, output }) => [`root@${host}:~# ${typed}`, ...output]);
+    lines.splice(line, endLine - line - 1, ...body.map((one) => `${indent}${one}`.trimEnd()));
+  }
+  return lines.join("\n");
+}

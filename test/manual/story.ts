@@ -1,0 +1,87 @@
+/** The lab in which the manual is followed, and what its pages can ask of that lab with `<!-- lab: NAME -->`. */
+import { takeDown } from "../../lab/down.ts";
+import { giveSecrets } from "../../lab/flows/give-secrets.ts";
+import { onRoots } from "../../lab/images/roots.ts";
+import { bootHost } from "../../lab/machines/boot.ts";
+import { crashHost } from "../../lab/machines/power.ts";
+import { planLab } from "../../lab/plan.ts";
+import { parseScenario } from "../../lab/scenarios/load.ts";
+import vote from "../../lab/scenarios/vote.ts";
+import { startControl, stopControl } from "../../lab/tailnet/control.ts";
+import { labUp } from "../../lab/up.ts";
+import { BOTH, DATA, untilQueue } from "../scenarios/copies.ts";
+import { type Fixture, fixtureOf, STARTABLE } from "../scenarios/fixture.ts";
+import { until, untilWritable } from "../scenarios/lan-house.ts";
+import { makeBootable, obeyShutdown, SMALL_DISK, untilSaved } from "../scenarios/takeovers.ts";
+import { fillVolume } from "../scenarios/volumes.ts";
+import { allowSsh, logIn } from "../scenarios/witness.ts";
+
+const DISK = "vm-100-disk-0";
+
+/** Boots two Proxmox hosts with ZFS and without Tailscale, and the host for the QDevice. */
+export async function bootStory(name: string, roots: readonly string[] = []): Promise<Fixture> {
+  const hosts = vote.hosts.map((host) =>
+    host.name === "witness" ? host : { ...host, release: "pve9", tailscale: false, zfs: true },
+  );
+  const scenario = onRoots(parseScenario({ ...vote, name, tailnet: "hosted", hosts }, name), roots);
+  await takeDown(planLab(name, scenario));
+  return fixtureOf(await labUp(name, scenario));
+}
+
+export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>>> = {
+  async "both hosts have local-zfs, and VM 100 runs on pve1"(lab) {
+    for (const host of BOTH) {
+      await until(lab, host, "pvesh get /version");
+      await lab.sh(host, `pvesm add zfspool local-zfs --pool ${DATA} --content images,rootdir --sparse 1`);
+    }
+    await lab.sh("pve1", `qm create 100 --name web ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK}`);
+    await fillVolume(lab, "pve1", DISK, 12);
+    await makeBootable(lab, "pve1");
+    await lab.sh("pve1", "qm start 100");
+  },
+
+  "save the auth key on both hosts": (lab) => giveSecrets(lab.plan),
+
+  async "log witness in, and let the nodes reach it by SSH"(lab) {
+    await allowSsh(lab, await logIn(lab, "witness", "tag:qdevice"));
+  },
+
+  async "wait for the initial sync"(lab) {
+    await untilQueue(lab, (queued) => queued.length === 0);
+    await makeBootable(lab, "pve2");
+  },
+
+  async "VM 100 writes to its disk, and pve1 loses power"(lab) {
+    await fillVolume(lab, "pve1", DISK, 2);
+    await crashHost(lab.plan, lab.host("pve1"));
+    await until(lab, "pve2", "grep -q 'pve1.*online.: 0' /etc/pve/.members");
+    await untilWritable(lab, ["pve2"], 2);
+  },
+
+  async "wait until the tailnet reports pve1 as offline"(lab) {
+    // By itself, the coordination server takes minutes to notice a dead connection.
+    await stopControl(lab.plan);
+    await startControl(lab.plan);
+    await until(lab, "pve2", "tailscale status | grep -q 'pve1.*offline'");
+    await until(lab, "pve2", "test $(tailscale status --json | grep -c '\"Online\": true') = 2");
+  },
+
+  async "pve1 boots"(lab) {
+    await bootHost(lab.plan, lab.host("pve1"));
+    await untilWritable(lab, BOTH, 3);
+    await makeBootable(lab, "pve1");
+    await until(lab, "pve1", "systemctl is-active pve-guests");
+  },
+
+  async "wait until the unreplicated changes are saved"(lab) {
+    await untilSaved(lab);
+    // To the host's kernel every volume is the lab's scratch disk, so that is where the guest's files have to be.
+    await lab.sh(
+      "pve2",
+      `set -e; files=$(mktemp -d); mkdir $files/srv; echo 1001 >$files/srv/orders.csv
+      mkfs.ext4 -qF -d $files /dev/zvol/${DATA}/${DISK}`,
+    );
+  },
+
+  "VM 100 obeys the next shutdown request": (lab) => obeyShutdown(lab, "pve2", 100),
+};
