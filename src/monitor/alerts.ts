@@ -124,7 +124,7 @@ export function messageOf(
 ): Message {
   const said = [
     ...came.map(({ what, why, fix }) => ({ what, more: [why, `Fix: ${fix}`] })),
-    ...went.map(({ what }) => ({ what: `over: ${what}`, more: [] })),
+    ...went.map(({ what }) => ({ what: `resolved: ${what}`, more: [] })),
   ];
   const [first, ...others] = said;
   const more = others.length > 0 ? ` (and ${others.length} more)` : "";
@@ -141,5 +141,5 @@ export function messageOf(
 const LONGEST_TITLE = 250;
 
 function sentence(words: string): string {
-  return `${words.replace(/^over/, "Over")}.`;
+  return `${words.replace(/^resolved/, "Resolved")}.`;
 }

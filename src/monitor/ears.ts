@@ -25,7 +25,7 @@ export function openEars(
       const isLate = error instanceof Error && "code" in error && error.code === "EADDRNOTAVAIL";
       const why = messageOf(error);
       if (!isLate && refused.get(address) !== why)
-        say(false, `The page cannot be shown at ${address}:${MONITOR_PORT}: ${why}`);
+        say(false, `The dashboard cannot listen on ${address}:${MONITOR_PORT}: ${why}`);
       refused.set(address, why);
     }
   };

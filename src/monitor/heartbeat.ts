@@ -28,7 +28,9 @@ export function openHeartbeat(address: string): Heartbeat {
       isBroken = trouble !== undefined;
       isBeating = !isBroken;
       if (isBroken === wasBroken) return [];
-      const words = isBroken ? `The heartbeat does not get out: ${trouble}` : "The heartbeat gets out again";
+      const words = isBroken
+        ? `The heartbeat cannot be sent: ${trouble}`
+        : "The heartbeat is being sent again";
       return [{ ok: !isBroken, words }];
     },
   };
@@ -42,7 +44,7 @@ export async function troubleWith(address: string): Promise<string | undefined> 
   try {
     // By GET, the only way that Uptime Kuma 1 takes. healthchecks.io answers a wrong address with HTTP 200, too.
     const answer = await call(new URL(address), { method: "GET" });
-    return answer.startsWith("OK (not found)") ? "the service does not know this address" : undefined;
+    return answer.startsWith("OK (not found)") ? "the service does not recognize this URL" : undefined;
   } catch (error) {
     return messageOf(error);
   }

@@ -79,7 +79,7 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
     const isNew = trouble === undefined;
     trouble = messageOf(error);
     // Read by other words every time it would be told every time.
-    if (isNew) said(false, `History is not kept: ${trouble}`);
+    if (isNew) said(false, `History cannot be saved: ${trouble}`);
     if (!isDamaged(error)) return;
     db?.close();
     db = undefined;
@@ -94,7 +94,10 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
         return undefined;
       }
       setAside(path);
-      said(false, "The history was damaged, and begins anew; the old file is beside it");
+      said(
+        false,
+        "The history database was damaged, so a new one was started. The old file was renamed to end in .damaged",
+      );
       try {
         return openFile(path);
       } catch (again) {
@@ -134,7 +137,7 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
     // Nothing less proves it: on a full disk reading works, and now and then a short note.
     if (!isKept || trouble === undefined) return;
     trouble = undefined;
-    said(true, "History is kept again");
+    said(true, "History is being saved again");
   }
 
   const history: History = {

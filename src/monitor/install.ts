@@ -127,11 +127,11 @@ WantedBy=multi-user.target
 /** Switches the monitor on, with these settings. */
 export function switchOn(settings: MonitorSettings): Step {
   const { node, address, dnsName, heartbeat } = settings;
-  const beats = heartbeat === undefined ? "" : `, ${heartbeat === "" ? "no" : "a"} heartbeat`;
+  const beats = heartbeat === undefined ? "" : `, ${heartbeat === "" ? "no " : ""}heartbeat`;
   return {
     name: "monitor",
-    title: `start the monitor: a page at http://${address}:${MONITOR_PORT}, history, alerts${beats}`,
-    why: "it only reads, as a user of its own",
+    title: `start the monitor: dashboard at http://${address}:${MONITOR_PORT}, history, alerts${beats}`,
+    why: "the monitor is read-only, and the dashboard runs as an unprivileged user",
     usually: "usually 5-20 s",
     check: async (host) => (await isAsWanted(host, settings)) && (await answers(address)),
     do: async (host, doing) => {
@@ -146,13 +146,13 @@ export function switchOn(settings: MonitorSettings): Step {
         await must(writer, ["systemctl", "start", READER_UNIT, UNIT]);
         if (dnsName !== undefined) await serveHttps(writer);
       });
-      doing("waiting for the first figures");
+      doing("waiting for the first data");
       if (await poll(120_000, 500, async () => ((await answers(address)) ? true : undefined))) {
         return pageOf(settings);
       }
-      throw new UserError("E_MONITOR", `the monitor of ${node} does not answer`, {
-        likely: "another program uses its port, or its unit ended",
-        fix: `journalctl -u tailmox-monitor -u tailmox-monitor-reader -n 30; ss -ltnp sport = :${MONITOR_PORT}`,
+      throw new UserError("E_MONITOR", `the monitor on ${node} does not respond`, {
+        likely: "another process is using its port, or its service has stopped",
+        fix: `on ${node}: journalctl -u tailmox-monitor -u tailmox-monitor-reader -n 30; ss -ltnp sport = :${MONITOR_PORT}`,
       });
     },
   };
@@ -169,7 +169,7 @@ export function pageOf({ address, dnsName }: Pick<MonitorSettings, "address" | "
 export function switchOff({ forget }: { readonly forget: boolean }): Step {
   return {
     name: "monitor",
-    title: `stop and remove the monitor${forget ? ", with its history" : ""}`,
+    title: `stop and remove the monitor${forget ? ", and delete its history, webhooks and heartbeat URL" : ""}`,
     usually: "usually 2 s",
     check: async (host) => !(await isInstalled(host)),
     do: async (host) => {
@@ -266,6 +266,6 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_MONITOR", `the monitor was not started: ${command} failed`, {
       likely,
-      fix: "systemctl status tailmox-monitor; then tailmox monitor on again",
+      fix: "check systemctl status tailmox-monitor on this node, then run tailmox monitor on again",
     }),
 );

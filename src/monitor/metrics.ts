@@ -16,36 +16,36 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
   const node = own?.name ?? "";
   const member = (name: string) => ({ node: name });
   return [
-    metric("ha_cluster_corosync_quorate", "Whether this member has a quorum.", [
+    metric("ha_cluster_corosync_quorate", "Whether this node has quorum.", [
       [{}, votes && Number(votes.quorate)],
     ]),
-    metric("ha_cluster_corosync_quorum_votes", "Votes as corosync of this member counts them.", [
+    metric("ha_cluster_corosync_quorum_votes", "Quorum votes as reported by corosync on this node.", [
       [{ type: "expected_votes" }, votes?.expectedVotes],
       [{ type: "highest_expected" }, votes?.expectedVotes],
       [{ type: "total_votes" }, votes?.totalVotes],
       [{ type: "quorum" }, votes?.neededVotes],
     ]),
-    metric("ha_cluster_corosync_ring_errors", "Links of this member's corosync that are down.", [
+    metric("ha_cluster_corosync_ring_errors", "Number of this node's corosync links that are down.", [
       [{}, own?.links && down],
     ]),
     metric(
       "tailmox_votes_spare",
-      "How many votes may be lost before nothing can be changed; below 0: how many are missing.",
+      "Number of votes that the cluster can lose and still have quorum. A negative value is the number of votes missing for quorum.",
       [[{}, wholeVotes && spareVotes(wholeVotes)]],
     ),
     metric(
       "tailmox_member_online",
-      "Whether corosync hears a member.",
+      "Whether the node is in the current corosync membership.",
       view.members.map(({ name, online }) => [member(name), online === null ? null : Number(online)]),
     ),
     metric(
       "tailmox_member_monitor_up",
-      "Whether the monitor of a member answers this one.",
+      "Whether the monitor on the node responds to this monitor.",
       view.members.map(({ name, monitor }) => [member(name), Number(monitor)]),
     ),
     metric(
       "tailmox_facts_age_seconds",
-      "How long ago the oldest of a member's figures was read, of those that change within minutes.",
+      "Age of the oldest frequently changing value that was collected from the node.",
       facts.members.map(({ name, silent, ageMs }) => [
         member(name),
         silent === undefined ? Math.round(ageMs / 1000) : null,
@@ -53,27 +53,27 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
     ),
     metric(
       "tailmox_link_rtt_seconds",
-      "Median round trip of five echoes through the tailnet, as the member `from` measured it.",
+      "Median round-trip time of five pings over the tailnet, measured by the node `from`.",
       view.links.map(({ from, to, rttSeconds }) => [{ from, to }, rttSeconds]),
     ),
     metric(
       "tailmox_link_loss_ratio",
-      "Share of corosync's own pings in the last five minutes that were not answered.",
+      "Fraction of corosync's pings that went unanswered in the last five minutes.",
       view.links.map(({ from, to, lossRatio }) => [{ from, to }, lossRatio]),
     ),
     metric(
       "tailmox_link_up",
-      "Whether corosync of `from` hears `to` directly.",
+      "Whether the corosync link from the node `from` to the node `to` is up.",
       view.links.map(({ from, to, up }) => [{ from, to }, up === null ? null : Number(up)]),
     ),
     metric(
       "tailmox_write_seconds",
-      "Expected time of a small change in /etc/pve: two turns of corosync's token, computed from the round trips. Nothing is written to measure it.",
+      "Estimated duration of a small write to /etc/pve: two rotations of the corosync token, calculated from the round-trip times. No test write is made.",
       [[{}, view.ring.writeSeconds]],
     ),
     metric(
       "tailmox_findings",
-      "Findings of `tailmox doctor` that a monitor can see, by level.",
+      "Number of `tailmox doctor` findings that the monitor can detect, by level.",
       (["broken", "danger", "advice"] as const).map((level) => [
         { level },
         view.findings.filter((finding) => finding.level === level).length,
@@ -81,10 +81,12 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
     ),
     metric(
       "tailmox_copy_timestamp_seconds",
-      "When the last good replica or backup of a guest was made.",
+      "Unix time of the guest's last successful replication or backup.",
       view.copies.map(({ guest, node, kind, place, time }) => [{ guest, node, kind, target: place }, time]),
     ),
-    metric("tailmox_monitor_info", "The member that was asked.", [[{ node, cluster: facts.name }, 1]]),
+    metric("tailmox_monitor_info", "The node and cluster that serve these metrics.", [
+      [{ node, cluster: facts.name }, 1],
+    ]),
   ].join("");
 }
 

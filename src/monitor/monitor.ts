@@ -68,7 +68,7 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
     const seenMs = writtenMs(factsDir);
     await monitor
       .round()
-      .catch((error: unknown) => console.error(`a round failed: ${messageOfError(error)}`));
+      .catch((error: unknown) => console.error(`a monitoring cycle failed: ${messageOfError(error)}`));
     // The others' news are asked for: they come at the same time, and after a change soon.
     const dueMs = performance.now() + 1_000 * (monitor.isMoving ? MOVING_S : ROUND_S + 5);
     do await Bun.sleep(2_000);
@@ -151,7 +151,7 @@ export function startMonitor(place: MonitorPlace): Monitor {
       isTold(facts, ...about),
     );
     for (const { level, what } of watch.came) note(level, what);
-    for (const { what } of watch.went) note("good", `Over: ${what}`);
+    for (const { what } of watch.went) note("good", `Resolved: ${what}`);
     const heard = nodes.map(({ name }) => name).filter((name) => name === here || told.has(name));
     const speakers = { here, heard, total: nodes.length, quorate: quorate ?? false };
     const tell = toTell(watch, speakers, Object.assign({}, ...[...told.values()].map((one) => one.told)));
@@ -264,7 +264,7 @@ function clockWatch(say: (ok: boolean, words: string) => void) {
       const passedMs = now.ms - last.ms;
       const jumpS = Math.round((now.wallMs - last.wallMs - passedMs) / 1000);
       if (Math.abs(jumpS) >= 30) {
-        say(false, `The clock of this host jumped ${Math.abs(jumpS)} s ${jumpS > 0 ? "ahead" : "back"}`);
+        say(false, `This node's clock jumped ${jumpS > 0 ? "forward" : "back"} by ${Math.abs(jumpS)} s`);
       }
       last = now;
       return passedMs / 1000;

@@ -133,8 +133,8 @@ export function viewOf(
       text: worst
         ? sentence(worst.what, facts)
         : votes
-          ? `${votes.totalVotes} of ${votes.expectedVotes} votes are there${purposeWords(facts)}.`
-          : "The votes are not known.",
+          ? `${votes.totalVotes} of ${votes.expectedVotes} votes are present${purposeWords(facts)}.`
+          : "The quorum status is unknown.",
       mayFail: spare?.count ?? null,
       ...(spare && { spare: spareSentence(spare) }),
     },

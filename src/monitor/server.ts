@@ -41,7 +41,7 @@ export function listen(
 ): Promise<{ stop(): void }> {
   const server = createServer(TIMES, (request, response) => {
     answer(request, response, { address, served: served() }).catch(() =>
-      say(response, 500, "The monitor failed to answer this."),
+      say(response, 500, "The monitor could not process this request."),
     );
   });
   server.on(
@@ -106,17 +106,17 @@ async function answer(
   { address, served }: { readonly address: string; readonly served: Served | undefined },
 ): Promise<void> {
   if (request.method !== "GET" && request.method !== "HEAD")
-    return say(response, 405, "This page can only be read.", { allow: "GET, HEAD" });
+    return say(response, 405, "The dashboard is read-only.", { allow: "GET, HEAD" });
   if (!isOwnName(request.headers.host ?? "", [address, ...(served?.names ?? [])]))
     return say(
       response,
       421,
-      `This is no name of this host. Its page: http://${inUrl(address)}:${MONITOR_PORT}/`,
+      `This node is not known by that hostname. Open the dashboard at http://${inUrl(address)}:${MONITOR_PORT}/`,
     );
   const { pathname, searchParams } = new URL(request.url ?? "/", "http://here");
   const isData = pathname.startsWith("/api/") || pathname === "/metrics";
   if (isData && !served)
-    return say(response, 503, "The first figures are still being read.", { "retry-after": "5" });
+    return say(response, 503, "The monitor is still collecting its first data.", { "retry-after": "5" });
   if (served) {
     if (pathname === "/api/view") return give(request, response, served.view, JSON_TYPE);
     if (pathname === "/metrics")
@@ -125,18 +125,18 @@ async function answer(
       const span = SPANS.find((one) => one === (searchParams.get("span") ?? "day"));
       return span
         ? give(request, response, served.history(span), JSON_TYPE)
-        : say(response, 400, `span is one of: ${SPANS.join(", ")}`);
+        : say(response, 400, `span must be one of: ${SPANS.join(", ")}`);
     }
     if (pathname === "/api/facts") {
       // Within the tailnet nobody can take another one's address.
       return served.members.includes(request.socket.remoteAddress ?? "")
         ? give(request, response, served.facts, JSON_TYPE, { [CLOCK_HEADER]: String(Date.now()) })
-        : say(response, 403, "This is for members.");
+        : say(response, 403, "Only cluster nodes can use this endpoint.");
     }
   }
   // Loaded with the first page: few members are ever asked for one.
   const file = (await import("./page-files.ts")).PAGE_FILES.get(pathname);
-  if (!file) return say(response, 404, "There is no such page.");
+  if (!file) return say(response, 404, "Page not found.");
   if (request.headers["if-none-match"] === file.headers.etag) {
     response.writeHead(304, { ...HEADERS, ...file.headers }).end();
     return;

@@ -57,16 +57,16 @@ function sendMail(port: number, lines: readonly string[]): Promise<void> {
       socket.destroy();
       reject(new Error(why));
     };
-    socket.once("timeout", () => fail("the mail server of this host does not answer"));
-    socket.once("error", () => fail("no mail server answers on this host"));
-    socket.once("close", () => reject(new Error("the mail server hung up")));
+    socket.once("timeout", () => fail("the mail server on this node timed out"));
+    socket.once("error", () => fail("cannot connect to a mail server on this node"));
+    socket.once("close", () => reject(new Error("the mail server closed the connection")));
     socket.on("data", (data) => {
       heard += data.toString();
       const answer = /^(\d)\d\d(?: .*)?\r?\n/m.exec(heard);
       if (!answer) return;
       heard = "";
       if (answer[1] !== "2" && answer[1] !== "3")
-        return fail(`the mail server refused: ${line.parse(answer[0])}`);
+        return fail(`the mail server rejected the message: ${line.parse(answer[0])}`);
       const next = left.shift();
       // After the answer to the end of the data the mail is the server's.
       if (next === "QUIT") resolve();
@@ -83,7 +83,7 @@ export function webhook(address: string): Channel {
   const url = new URL(address.replace(/^ntfy\+/, ""));
   const isNtfy = address.startsWith("ntfy+") || url.hostname.startsWith("ntfy.");
   return {
-    name: "the webhook",
+    name: "webhook",
     async tell({ title, text, level }) {
       const priority = { good: "default", danger: "high", broken: "urgent" }[level];
       const words = `${title}\n\n${text}`;
@@ -102,12 +102,12 @@ export function webhook(address: string): Channel {
 export async function call(url: URL, request: BunFetchRequestInit): Promise<string> {
   const signal = AbortSignal.timeout(TELL_MS);
   const response = await trustedFetch(url, { ...request, redirect: "manual", signal }).catch(() => {
-    throw new Error(signal.aborted ? "no answer in 10 s" : "no connection");
+    throw new Error(signal.aborted ? "no response within 10 s" : "the connection failed");
   });
   const body = response.body?.getReader();
   const first = await body?.read().catch(() => undefined);
   await body?.cancel().catch(() => undefined);
-  if (!response.ok) throw new Error(`it answers with HTTP ${response.status}`);
+  if (!response.ok) throw new Error(`the server returned HTTP ${response.status}`);
   return new TextDecoder().decode(first?.value);
 }
 
@@ -149,15 +149,15 @@ export function openOutbox(channels: readonly Channel[]): Outbox {
             } catch (error) {
               way.isBroken = true;
               way.rests = RESTS;
-              const why = error instanceof Error ? error.message : "for an unknown reason";
+              const why = error instanceof Error ? error.message : "the reason is unknown";
               return isBroken
                 ? []
-                : [{ ok: false, words: `Alerts do not get out by ${channel.name}: ${why}` }];
+                : [{ ok: false, words: `Alerts cannot be sent by ${channel.name}: ${why}` }];
             }
             way.isBroken = false;
           }
           return isBroken && !way.isBroken
-            ? [{ ok: true, words: `Alerts get out by ${channel.name} again` }]
+            ? [{ ok: true, words: `Alerts are being sent by ${channel.name} again` }]
             : [];
         }),
       );

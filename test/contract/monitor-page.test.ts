@@ -46,7 +46,7 @@ describeLab("the page of tailmox monitor", () => {
     const { links } = lossy(3);
     told.view = { ...healthy(3), links };
     const { page } = await open();
-    expect(await page.locator("header").innerText()).toContain("parents – vps loses 3.1 % of its pings");
+    expect(await page.locator("header").innerText()).toContain("parents – vps has 3.1 % packet loss");
     await page.close();
   });
 
@@ -81,7 +81,7 @@ describeLab("the page of tailmox monitor", () => {
   test("the last rehearsal stands with the copies", async () => {
     told.view = healthy(3);
     const { page } = await open();
-    await page.getByText(/The loss of home was rehearsed 3 days ago: 2 of 2 guests came up/).waitFor();
+    await page.getByText(/Failover of home was tested 3 days ago: 2 of 2 guests came up/).waitFor();
     await page.close();
   });
 
@@ -91,7 +91,7 @@ describeLab("the page of tailmox monitor", () => {
     await page.getByRole("radio", { name: "Day" }).focus();
     await page.keyboard.press("ArrowRight");
     expect(await page.getByRole("radio", { name: "Month" }).isChecked()).toBe(true);
-    await page.getByText(/Bad from 20:00 to 22:00 on \d+ of \d+ days/).waitFor();
+    await page.getByText(/Degraded from 20:00 to 22:00 on \d+ of \d+ days/).waitFor();
     await page.close();
   });
 
@@ -99,9 +99,9 @@ describeLab("the page of tailmox monitor", () => {
     told.view = healthy(3);
     const { page } = await open();
     await page.route("**/api/*", (route) => route.abort());
-    await page.getByRole("alert").getByText("home does not answer.").waitFor();
+    await page.getByRole("alert").getByText("home is not responding.").waitFor();
     const notice = page.locator(".connection");
-    expect(await notice.innerText()).toContain("All below is of 21:04:00");
+    expect(await notice.innerText()).toContain("The data below is from 21:04:00");
     expect(await notice.getByRole("link", { name: "parents" }).getAttribute("href")).toBe(
       `http://100.64.0.2:${server.port}/`,
     );

@@ -24,7 +24,7 @@ describeLab("the heartbeat of the monitor", () => {
 
   test("is refused where the service does not know the address", async () => {
     const { exitCode, text } = await on("pve1", `${service}/wrong`);
-    expect(text).toMatch(/the service does not know this address.*Nothing was changed/);
+    expect(text).toMatch(/the service does not recognize this URL.*Nothing was changed/);
     expect(exitCode).toBe(5);
     expect(await lab.holds("pve1", "systemctl cat tailmox-monitor")).toBe(false);
   });

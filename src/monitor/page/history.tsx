@@ -17,7 +17,7 @@ export function History() {
   return (
     <Section id="history" title="History">
       <fieldset class="spans">
-        <legend class="unseen">Time that is shown</legend>
+        <legend class="unseen">Time range</legend>
         {(Object.keys(SPANS) as Span[]).map((name) => (
           <label key={name}>
             <input type="radio" name="span" checked={span === name} onChange={() => setSpan(name)} />
@@ -26,13 +26,13 @@ export function History() {
         ))}
       </fieldset>
       <p class="quiet key">
-        <span class="key-rtt">Round trip</span> <span class="key-loss">Lost packets</span>
+        <span class="key-rtt">Round-trip time</span> <span class="key-loss">Packet loss</span>
       </p>
-      {history === undefined && <p>Asking for it.</p>}
-      {history && charts.length === 0 && <p>Nothing was measured yet.</p>}
+      {history === undefined && <p>Loading the history.</p>}
+      {history && charts.length === 0 && <p>No measurements yet.</p>}
       {history && <Quorum quorate={history.quorate} />}
       {history && (
-        <Fold rows={charts} what="lines">
+        <Fold rows={charts} what="link">
           {(shown) => (
             <div class="charts">
               {shown.map((chart) => (
@@ -82,7 +82,7 @@ function Quorum({ quorate }: { quorate: HistoryView["quorate"] }) {
   const share = known.reduce((sum, value) => sum + value, 0) / known.length;
   return (
     <p>
-      The cluster could work{" "}
+      This node had quorum{" "}
       <strong>{share === 1 ? "all the time" : `${floorPercent(share)} of the time`}</strong>.
     </p>
   );
@@ -105,12 +105,13 @@ function LineChart({ chart, history }: { chart: Chart; history: HistoryView }) {
       <figcaption>
         <h3>{chart.name}</h3>
         <span class="quiet">
-          usually {roundTrip(rtts.length > 0 ? median(rtts) : null)}, at worst {roundTrip(worst(rtts))}
-          {worst(chart.lossRatio) !== null && ` and ${percent(worst(chart.lossRatio))} lost`}
+          median {roundTrip(rtts.length > 0 ? median(rtts) : null)}, maximum {roundTrip(worst(rtts))}
+          {worst(chart.lossRatio) !== null && `, up to ${percent(worst(chart.lossRatio))} loss`}
         </span>
         {pattern && (
           <strong>
-            Bad from {pattern.fromHour}:00 to {pattern.toHour}:00 on {pattern.badDays} of {pattern.days} days
+            Degraded from {pattern.fromHour}:00 to {pattern.toHour}:00 on {pattern.badDays} of {pattern.days}{" "}
+            days
           </strong>
         )}
       </figcaption>

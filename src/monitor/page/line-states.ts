@@ -30,7 +30,7 @@ export function linesOf({ members, links }: Pick<ClusterView, "members" | "links
     const off = [a, b].filter((name) => isOff.get(name));
     const isHeard = seen.some(({ up }) => up === true);
     const state = off.length > 0 && !isHeard ? "away" : stateOf(seen, lossRatio);
-    const words = state === "away" ? `${off.join(" and ")} away` : wordsOf(state, seen);
+    const words = state === "away" ? `${off.join(" and ")} offline` : wordsOf(state, seen);
     // That nothing comes back from a member that is off says nothing of the line.
     return { ends: [a, b], state, rttSeconds, lossRatio: state === "away" ? null : lossRatio, words };
   });
@@ -49,15 +49,15 @@ function stateOf(seen: readonly Link[], lossRatio: number | null): LineState {
 }
 
 function wordsOf(state: LineState, seen: readonly Link[]): string {
-  if (state === "unknown") return "not known";
+  if (state === "unknown") return "unknown";
   if (state === "down") {
     const deaf = seen.filter(({ up }) => up === false);
     const [only] = deaf;
     return deaf.length === 1 && only && seen.length > 1
-      ? `down: ${only.from} does not hear ${only.to}`
+      ? `down: ${only.from} receives nothing from ${only.to}`
       : "down";
   }
-  if (seen.some(({ path }) => path === "relay")) return "relay";
+  if (seen.some(({ path }) => path === "relay")) return "DERP relay";
   return seen.some(({ path }) => path === "direct") ? "direct" : "up";
 }
 

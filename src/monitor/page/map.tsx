@@ -8,9 +8,9 @@ import { percent, roundTrip } from "./words.ts";
 export function Lines({ view }: { view: ClusterView }) {
   const lines = linesOf(view);
   return (
-    <Section id="lines" title="Lines">
+    <Section id="lines" title="Links between nodes">
       {lines.length === 0 ? (
-        <p>One member has no lines.</p>
+        <p>The cluster has only one node, so there are no links.</p>
       ) : (
         <div class="beside">
           <LineMap members={view.members} lines={lines} />
@@ -41,7 +41,7 @@ function LineMap({ members, lines }: { members: ClusterView["members"]; lines: r
   const labels = placeLabels(edges, nodes);
   return (
     <svg class="map" viewBox={`0 0 ${MAP_WIDTH} ${height}`} role="img" aria-labelledby="map-title">
-      <title id="map-title">Map of the lines. The table has the same figures.</title>
+      <title id="map-title">Map of the links between nodes. The table shows the same data.</title>
       {/* The worst are drawn last, over the others. */}
       {edges.toReversed().map(({ line, from, to }) => (
         <line
@@ -100,7 +100,7 @@ function LineMap({ members, lines }: { members: ClusterView["members"]; lines: r
 function labelOf({ state, rttSeconds, lossRatio }: Line, members: number): string {
   if (state === "down") return "down";
   if (state === "away" || state === "unknown") return "";
-  if (state === "bad" || state === "lossy") return `${percent(lossRatio)} lost`;
+  if (state === "bad" || state === "lossy") return `${percent(lossRatio)} loss`;
   return members > 5 ? "" : roundTrip(rttSeconds);
 }
 
@@ -117,17 +117,17 @@ function LineTable({ lines }: { lines: readonly Line[] }) {
   ));
   return (
     <div>
-      <Fold rows={rows} what="lines">
+      <Fold rows={rows} what="link">
         {(shown) => (
           <table>
             <thead>
               <tr>
-                <th scope="col">Between</th>
+                <th scope="col">Link</th>
                 <th scope="col" class="figure">
-                  Round trip
+                  Latency (RTT)
                 </th>
                 <th scope="col" class="figure">
-                  Lost
+                  Loss
                 </th>
                 <th scope="col">Path</th>
               </tr>

@@ -19,7 +19,7 @@ function Page() {
       <Connection seen={seen} trouble={trouble} now={now} />
       {view && <Verdict view={view} />}
       <main>
-        {!view && !trouble && <p>Asking the members.</p>}
+        {!view && !trouble && <p>Loading the cluster status.</p>}
         {view && (
           <>
             <Lines view={view} />

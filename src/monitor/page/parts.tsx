@@ -7,7 +7,7 @@ import { ago, exactTime } from "./words.ts";
 export type Level = "good" | "advice" | "danger" | "broken" | "unknown";
 
 const SHAPES: Readonly<Record<Level, { name: string; outline: string; sign: string }>> = {
-  good: { name: "Good", outline: "M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1z", sign: "M4.8 8.3 7.1 10.6 11.3 5.8" },
+  good: { name: "OK", outline: "M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1z", sign: "M4.8 8.3 7.1 10.6 11.3 5.8" },
   advice: { name: "Advice", outline: "M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1z", sign: "M8 7.3V11.6M8 4.4V4.6" },
   danger: { name: "Danger", outline: "M8 1 15.6 14.5H.4z", sign: "M8 6V9.6M8 11.9V12.1" },
   broken: {
@@ -15,7 +15,7 @@ const SHAPES: Readonly<Record<Level, { name: string; outline: string; sign: stri
     outline: "M4.8 .8H11.2L15.2 4.8V11.2L11.2 15.2H4.8L.8 11.2V4.8z",
     sign: "M5.3 5.3 10.7 10.7M10.7 5.3 5.3 10.7",
   },
-  unknown: { name: "Not known", outline: "M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1z", sign: "M5 8H11" },
+  unknown: { name: "Unknown", outline: "M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1z", sign: "M5 8H11" },
 };
 
 /** Told by shape as well as by colour. */
@@ -75,7 +75,7 @@ export function Fold<Row>({
       {rest.length > 0 && (
         <details>
           <summary>
-            {rest.length} more {what}
+            {rest.length} more {rest.length === 1 ? what : `${what}s`}
           </summary>
           {children(rest)}
         </details>

@@ -9,19 +9,19 @@ export function Ring({ view: { ring, members } }: { view: ClusterView }) {
   const place = ({ name }: { name: string }) =>
     ring.order.includes(name) ? ring.order.indexOf(name) : Infinity;
   return (
-    <Section id="ring" title="Ring">
+    <Section id="ring" title="Nodes">
       {ring.writeSeconds !== null && (
         <p>
-          A click that changes something takes about <strong>{wait(ring.writeSeconds)}</strong>.
+          A configuration change takes about <strong>{wait(ring.writeSeconds)}</strong>.
         </p>
       )}
       {ring.order.length > 1 && (
-        <p class="quiet">Corosync's token goes {[...ring.order, ring.order[0]].join(" → ")}.</p>
+        <p class="quiet">Corosync ring order: {[...ring.order, ring.order[0]].join(" → ")}.</p>
       )}
       <table>
         <thead>
           <tr>
-            <th scope="col">Member</th>
+            <th scope="col">Node</th>
             <th scope="col">Address</th>
             <th scope="col">Proxmox VE</th>
           </tr>
@@ -34,9 +34,9 @@ export function Ring({ view: { ring, members } }: { view: ClusterView }) {
                 <th scope="row">
                   <Sign level={levelOf(member)} /> {member.name}
                   {member.online === false && (
-                    <small> {member.offOnPurpose ? "off on purpose" : "away"}</small>
+                    <small> {member.offOnPurpose ? "offline (planned)" : "offline"}</small>
                   )}
-                  {member.online !== false && !member.monitor && <small> its monitor is silent</small>}
+                  {member.online !== false && !member.monitor && <small> monitor not responding</small>}
                 </th>
                 <td>{member.address}</td>
                 <td>{member.pve ?? "–"}</td>
@@ -50,8 +50,8 @@ export function Ring({ view: { ring, members } }: { view: ClusterView }) {
 
 export function Findings({ findings }: { findings: ClusterView["findings"] }) {
   return (
-    <Section id="findings" title="To fix">
-      {findings.length === 0 && <p>Nothing.</p>}
+    <Section id="findings" title="Findings">
+      {findings.length === 0 && <p>No problems found.</p>}
       <ul class="findings">
         {findings.map(({ id, level, members, what, why, fix, fixable }) => (
           <li key={`${id} ${members.join(" ")} ${what}`}>
@@ -64,7 +64,7 @@ export function Findings({ findings }: { findings: ClusterView["findings"] }) {
               </p>
               {fixable && !fix.includes("doctor --fix") && (
                 <p class="fix">
-                  or let tailmox do it: <code>tailmox doctor --fix</code>
+                  To fix this automatically, run <code>tailmox doctor --fix</code>
                 </p>
               )}
             </div>
@@ -97,23 +97,23 @@ export function Copies({
         <td>
           <Sign level={!ok ? "danger" : time === null ? "advice" : "good"} />{" "}
           {time === null ? untimed(kind, ok) : <Ago time={time} now={now} />}
-          {!ok && <small>, the last one failed</small>}
+          {!ok && <small>, the last attempt failed</small>}
         </td>
       </tr>
     ));
   return (
-    <Section id="copies" title="Copies of guests">
+    <Section id="copies" title="Replicas and backups">
       {rows.length === 0 ? (
-        <p>No guest has a replica or a backup that is known here.</p>
+        <p>No replicas or backups were found.</p>
       ) : (
-        <Fold rows={rows} what="copies">
+        <Fold rows={rows} what="row">
           {(shown) => (
             <table>
               <thead>
                 <tr>
                   <th scope="col">Guest</th>
-                  <th scope="col">Copy</th>
-                  <th scope="col">Last good one</th>
+                  <th scope="col">Type and location</th>
+                  <th scope="col">Last success</th>
                 </tr>
               </thead>
               <tbody>{shown}</tbody>
@@ -123,18 +123,19 @@ export function Copies({
       )}
       {firstCopies.map(({ guest, node, target, words, ok }) => (
         <p key={`${guest} ${target}`}>
-          <Sign level={ok ? "advice" : "danger"} /> First copy of {guest} from {node} to {target}: {words}.
+          <Sign level={ok ? "advice" : "danger"} /> Initial sync of guest {guest} from {node} to {target}:{" "}
+          {words}.
         </p>
       ))}
       {rehearsals.map(({ node, time, words, ok }) => (
         <p key={node}>
-          <Sign level={ok ? "good" : "danger"} /> The loss of {node} was rehearsed{" "}
-          <Ago time={time} now={now} />: {words}.
+          <Sign level={ok ? "good" : "danger"} /> Failover of {node} was tested <Ago time={time} now={now} />:{" "}
+          {words}.
         </p>
       ))}
       {notSaved.length > 0 && (
         <p>
-          No known backup:{" "}
+          Guests with no known backup:{" "}
           {notSaved
             .slice(0, 12)
             .map(({ guest, name }) => (name === null ? guest : `${guest} ${name}`))
@@ -149,7 +150,7 @@ export function Copies({
 /** Of a backup only the log of the last try is left. */
 function untimed(kind: "replica" | "backup", ok: boolean): string {
   if (kind === "replica") return "never";
-  return ok ? "not finished" : "not known";
+  return ok ? "not finished" : "unknown";
 }
 
 export function Events({ events, now }: { events: ClusterView["events"]; now: number }) {
@@ -164,9 +165,9 @@ export function Events({ events, now }: { events: ClusterView["events"]; now: nu
   return (
     <Section id="events" title="Events">
       {rows.length === 0 ? (
-        <p>None yet.</p>
+        <p>No events yet.</p>
       ) : (
-        <Fold rows={rows} what="events">
+        <Fold rows={rows} what="event">
           {(shown) => <ul class="events">{shown}</ul>}
         </Fold>
       )}

@@ -6,11 +6,11 @@ import { ago, clock, duration, exactTime, percent } from "./words.ts";
 
 /** Before how long it has been so. */
 const SINCE: Readonly<Record<Level, string>> = {
-  good: "For",
-  advice: "Like this for",
+  good: "Healthy for",
+  advice: "In this state for",
   danger: "Not healthy for",
   broken: "Not healthy for",
-  unknown: "For",
+  unknown: "In this state for",
 };
 
 interface Headline {
@@ -36,8 +36,8 @@ export function headlineOf({
   if (mayFail === null) return { level: "unknown", words: text, more: "" };
   const lossy = linesOf({ members, links }).find(({ state }) => state === "bad" || state === "lossy");
   if (lossy) {
-    const more = `The line ${lossy.ends.join(" – ")} loses ${percent(lossy.lossRatio)} of its pings.`;
-    return { level: "danger", words: "Works, with a bad line", more, isOfNow: true };
+    const more = `The link ${lossy.ends.join(" – ")} has ${percent(lossy.lossRatio)} packet loss.`;
+    return { level: "danger", words: "Working, but a link is losing packets", more, isOfNow: true };
   }
   return { level: level === "advice" ? "advice" : "good", words: "Healthy", more: text };
 }
@@ -67,11 +67,9 @@ export function Verdict({ view }: { view: ClusterView }) {
             ,{" "}
           </>
         )}
-        {isOfNow ? "As" : "as"} {asked} saw it at {clock(verdict.asOf ?? time)}.{" "}
+        {isOfNow ? "As" : "as"} seen by {asked} at {clock(verdict.asOf ?? time)}.{" "}
         {findings.length > 0 && (
-          <a href="#findings">
-            {findings.length === 1 ? "1 thing to fix" : `${findings.length} things to fix`}
-          </a>
+          <a href="#findings">{findings.length === 1 ? "1 finding" : `${findings.length} findings`}</a>
         )}
       </p>
     </header>
@@ -95,17 +93,17 @@ export function Connection({
   const isOld = ageMs >= (trouble ? FEW_ANSWERS_MS : OLD_MS);
   return (
     <div class="connection">
-      {!seen && trouble === "silent" && <p role="alert">The monitor does not answer. Trying again.</p>}
+      {!seen && trouble === "silent" && <p role="alert">The monitor is not responding. Retrying.</p>}
       {!seen && trouble === "starting" && (
-        <p>The monitor has just begun. Its first figures are on their way.</p>
+        <p>The monitor has just started and is collecting its first data.</p>
       )}
       {seen && isOld && (
         <>
           <p>
             <strong role="alert">
-              {seen.view.asked} {trouble === "silent" ? "does not answer." : "has no new figures."}
+              {seen.view.asked} {trouble === "silent" ? "is not responding." : "has no new data."}
             </strong>{" "}
-            All below is of {clock(seen.view.time)}, {ago(0, ageMs / 1000)}.
+            The data below is from {clock(seen.view.time)}, {ago(0, ageMs / 1000)}.
           </p>
           <OtherMembers view={seen.view} />
         </>
@@ -122,7 +120,7 @@ function OtherMembers({ view }: { view: ClusterView }) {
   if (others.length === 0) return null;
   return (
     <p>
-      Ask another member:
+      Open the dashboard on another node:
       {others.map((member) => (
         <a key={member.name} href={pageOf(member, view, location)}>
           {member.name}

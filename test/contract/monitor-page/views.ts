@@ -20,7 +20,7 @@ export function healthy(count: number): ClusterView {
     cluster: "family",
     verdict: {
       level: "healthy",
-      text: `${count} of ${count} votes are there.`,
+      text: `${count} of ${count} votes are present.`,
       ...mayFail(Math.ceil(count / 2) - 1),
       since: NOW - 12 * DAY,
     },

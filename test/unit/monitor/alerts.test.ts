@@ -125,8 +125,8 @@ describe("its message", () => {
     expect(title).toBe("home: pve3 is off (and 1 more)");
     expect(text.match(/is off/g)).toHaveLength(1);
     expect(messageOf({ came: [], went: both }, "home", page)).toEqual({
-      title: "home: over: pve3 is off (and 1 more)",
-      text: `Over: pve2 is off.\n\n${page}`,
+      title: "home: resolved: pve3 is off (and 1 more)",
+      text: `Resolved: pve2 is off.\n\n${page}`,
       level: "good",
     });
   });

@@ -17,7 +17,7 @@ test("an address that comes late is no news; a port that is taken is said once, 
     await late?.open(LATE);
     expect(said).toEqual([]);
     for (let round = 0; round < 3; round++) await taken?.open(LATE);
-    expect(said).toEqual([expect.stringContaining(`cannot be shown at 127.0.0.1:${MONITOR_PORT}`)]);
+    expect(said).toEqual([expect.stringContaining(`cannot listen on 127.0.0.1:${MONITOR_PORT}`)]);
     other.stop();
     await taken?.open(LATE);
     expect((await fetch(`http://127.0.0.1:${MONITOR_PORT}/`)).headers.get("x-frame-options")).toBe("DENY");

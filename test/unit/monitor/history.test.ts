@@ -104,10 +104,10 @@ test.skipIf(process.getuid?.() !== 0)("on a full disk it goes on, and says so on
     // The page is still looked at.
     expect(history.read("day", START + 3_600).lines).toHaveLength(1);
     hours(100, 101);
-    expect(said).toEqual([expect.stringMatching(/^- History is not kept: .*full/)]);
+    expect(said).toEqual([expect.stringMatching(/^- History cannot be saved: .*full/)]);
     await rm(ballast);
     hours(101, 103);
-    expect(said.slice(1)).toEqual(["+ History is kept again"]);
+    expect(said.slice(1)).toEqual(["+ History is being saved again"]);
     expect(history.read("month", START + 103 * 3_600).lines[0]?.rttSeconds.at(-2)).toBe(0.02);
   } finally {
     history.close();

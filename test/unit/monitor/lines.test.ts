@@ -26,7 +26,7 @@ describe("the lines of the page", () => {
     );
     expect(linesOf({ ...view, links })[0]).toMatchObject({
       state: "down",
-      words: "down: vps does not hear home",
+      words: "down: vps receives nothing from home",
     });
   });
 
@@ -34,7 +34,7 @@ describe("the lines of the page", () => {
     const lines = linesOf(off(3, ["vps"]));
     expect(between(lines, "home", "vps")).toMatchObject({
       state: "away",
-      words: "vps away",
+      words: "vps offline",
       lossRatio: null,
     });
     expect(between(lines, "home", "parents")?.state).toBe("good");

@@ -198,7 +198,7 @@ describe("the monitor", () => {
     await writeAll([1, 2, 3]);
     await rounds(start(channel));
     expect(told).toHaveLength(2);
-    expect(told[1]).toContain("over: pve3 is off");
+    expect(told[1]).toContain("resolved: pve3 is off");
   });
 
   test("tells of a third vote that has given up one member, while all are up", async () => {
@@ -238,7 +238,7 @@ describe("the monitor", () => {
     const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
     expect(view.verdict).toMatchObject({
       level: "healthy",
-      text: "2 of 3 votes are there; pve3 is off on purpose.",
+      text: "2 of 3 votes are present; pve3 is off on purpose.",
     });
     monitor.close();
   });
@@ -257,7 +257,7 @@ describe("the monitor", () => {
       setSystemTime();
     }
     const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
-    expect(view.events.map(({ text }) => text)).toEqual(["The clock of this host jumped 7200 s ahead"]);
+    expect(view.events.map(({ text }) => text)).toEqual(["This node's clock jumped forward by 7200 s"]);
     expect(view.verdict).toMatchObject({ level: "healthy", mayFail: 1 });
     monitor.close();
   });
@@ -328,7 +328,7 @@ describe("its server", () => {
       const said = await ask(path, "pve1.example.com:28018");
       expect([said.status, await said.text()]).toEqual([
         421,
-        "This is no name of this host. Its page: http://127.0.0.1:8016/\n",
+        "This node is not known by that hostname. Open the dashboard at http://127.0.0.1:8016/\n",
       ]);
     }
     server.stop();

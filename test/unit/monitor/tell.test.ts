@@ -56,7 +56,7 @@ describe("mail to root", () => {
     expect(mailToRoot("pve1", server.port).tell(message)).rejects.toThrow("550 no such user");
     await Bun.sleep(100);
     server.stop();
-    expect(mailToRoot("pve1", 1).tell(message)).rejects.toThrow("no mail server");
+    expect(mailToRoot("pve1", 1).tell(message)).rejects.toThrow("cannot connect to a mail server");
   });
 });
 
@@ -82,8 +82,8 @@ describe("a webhook", () => {
     }
     await server.stop(true);
     expect(said).toEqual([
-      "Alerts do not get out by the webhook: it answers with HTTP 500",
-      "Alerts get out by the webhook again",
+      "Alerts cannot be sent by webhook: the server returned HTTP 500",
+      "Alerts are being sent by webhook again",
     ]);
     expect(got).toMatchObject([{ title: message.title, level: "broken" }, { title: "second" }]);
   });
