@@ -51,7 +51,10 @@ export async function checkPeers(
   try {
     const asking = askingFrom(host, address, { ...options, join: undefined }, { beacon });
     const asked = await askPeers(asking, peers, [], options, { progress, ask: undefined });
-    const phase = progress.phase("Network", `trying ports and packets to ${peers.length} (usually 2-4 s)`);
+    const phase = progress.phase(
+      "Network",
+      `testing the connection to ${peers.length} ${peers.length === 1 ? "host" : "hosts"} (usually 2-4 s)`,
+    );
     const reached = await preflight(host, own, peers, beacon, async (peer) => {
       const contact = asked.find((one) => one.address === peer)?.contact;
       return contact && lookByShell(contact, { own: address, peer }, beacon.answering);
@@ -77,9 +80,9 @@ async function findPeers(
   const areThere = (peers: readonly VisiblePeer[]) =>
     peers.length > 0 && wanted.every((word) => findPeer(peers, word));
   if (areThere(first)) return first;
-  const phase = progress.phase("Peers", `not found yet; looking for ${PEER_WAIT_MS / 1000} s`);
+  const phase = progress.phase("Peers", `not found yet; waiting up to ${PEER_WAIT_MS / 1000} s`);
   const peers = await awaitPeers(host, { tag, first, waitMs: PEER_WAIT_MS }, areThere);
-  if (areThere(peers)) phase.ok(`${peers.length} with ${tag}`);
+  if (areThere(peers)) phase.ok(`${peers.length} found with ${tag}`);
   else phase.warn(`${peers.length} found with ${tag}`);
   return peers;
 }
@@ -96,7 +99,7 @@ function chosen(peers: readonly VisiblePeer[], { peers: wanted, tag }: CheckOpti
 
 function notFound(what: string): UserError {
   return new UserError("E_PEER_NOT_FOUND", what, {
-    likely: "it is not in the tailnet, has another tag, or the tailnet policy hides it",
-    fix: "tailscale status shows names and addresses; tailmox tailnet policy check",
+    likely: "the host is not in the tailnet, has a different tag, or is hidden by the tailnet policy",
+    fix: "on this host, look up the name with tailscale status, then run tailmox tailnet policy check",
   });
 }

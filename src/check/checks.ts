@@ -23,8 +23,8 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
       ? [
           {
             ...common,
-            what: `ping: no answer to any of ${sent}`,
-            likely: "the tailnet policy or a firewall drops them",
+            what: `ping: no reply to any of ${sent} packets`,
+            likely: "the tailnet policy or a firewall drops ICMP",
             fix: "tailmox tailnet policy check",
           },
         ]
@@ -33,7 +33,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
             ...common,
             what: `ping: refused (${refusal})`,
             likely: "a firewall on one of the two hosts rejects pings",
-            fix: "nft list ruleset, on both",
+            fix: "check the firewall on both hosts: nft list ruleset",
           },
         ];
   }
@@ -43,8 +43,8 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
       ...common,
       check: "loss",
       what: `${lost} of ${sent} pings were lost`,
-      likely: "the internet line of one of the two is overloaded or broken",
-      fix: "tailmox latency --for 60s shows how much is lost, and between which hosts",
+      likely: "the internet connection of one of the two hosts is saturated or faulty",
+      fix: "measure the packet loss of each link: tailmox latency --duration 60s",
     },
   ];
 }
@@ -57,8 +57,8 @@ export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
     {
       check: "loss",
       what: `${lost} of ${sent} pings ${lost === 1 ? "was" : "were"} lost`,
-      likely: `chance, or a bad line: ${sent} pings are too few to tell`,
-      fix: "tailmox latency --for 60s, then tailmox forecast",
+      likely: `chance or a lossy link; ${sent} pings are too few to tell which`,
+      fix: "run tailmox latency --duration 60s, then tailmox forecast",
     },
   ];
 }
@@ -69,7 +69,7 @@ export const NEEDED_PORTS = [22, 8006] as const;
 export const WEB_PORT = 443;
 
 /** Linux sends each host one refusal a second, and the pings have used them up. */
-export const REJECTS = "the same firewall that rejects the pings";
+export const REJECTS = "the firewall that rejects the pings blocks this as well";
 
 const SERVICES = { 22: "sshd", 8006: "pveproxy" } as const;
 const UNITS = { 22: "ssh", 8006: "pveproxy" } as const;
@@ -85,23 +85,25 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
       case "refused":
         return {
           ...common,
-          what: `TCP ${port}: refused`,
-          likely: `${SERVICES[port]} does not run there, or a firewall there rejects it`,
-          fix: `there: systemctl status ${UNITS[port]}; nft list ruleset`,
+          what: `TCP ${port}: connection refused`,
+          likely: `${SERVICES[port]} is not running on that host, or its firewall rejects the connection`,
+          fix: `on that host: systemctl status ${UNITS[port]}; nft list ruleset`,
         };
       case "silent":
         return {
           ...common,
-          what: `TCP ${port}: no answer in ${answer.afterMs / 1000} s`,
-          likely: pingsRefused ? REJECTS : "something on the way drops it, most often the tailnet policy",
-          fix: pingsRefused ? "nft list ruleset, on both" : "tailmox tailnet policy check",
+          what: `TCP ${port}: no response within ${answer.afterMs / 1000} s`,
+          likely: pingsRefused ? REJECTS : "the packets are dropped, usually by the tailnet policy",
+          fix: pingsRefused
+            ? "check the firewall on both hosts: nft list ruleset"
+            : "tailmox tailnet policy check",
         };
       default:
         return {
           ...common,
-          what: `TCP ${port}: ${answer?.reason ?? "not tried"}`,
-          likely: "a firewall on one of the two hosts rejects it",
-          fix: "nft list ruleset, on both",
+          what: `TCP ${port}: ${answer?.reason ?? "not tested"}`,
+          likely: "a firewall on one of the two hosts rejects the connection",
+          fix: "check the firewall on both hosts: nft list ruleset",
         };
     }
   });
@@ -114,7 +116,7 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
 export const LADDER = [1280, 1200, 576] as const;
 const [WHOLE, ENOUGH] = LADDER;
 
-const LIKELY = "a network on the way has an MTU below 1360, and its router does not report it";
+const LIKELY = "a network between the hosts has an MTU below 1360, and its router does not report it";
 
 /** Tokens pass, the data of /etc/pve does not: a cluster that is quorate and hangs (docs/facts/corosync.md#mtu). */
 export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolean): Obstacle[] {
@@ -125,25 +127,26 @@ export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolea
       check: "mtu",
       code: "E_MTU",
       what: own
-        ? `packets of ${ENOUGH} bytes do not leave this host: tailscale0 has an MTU of ${ownMtu}`
-        : `packets of ${ENOUGH} bytes ${largest === undefined ? "and smaller ones are" : "are"} lost on the way`,
-      likely: own ? "TS_DEBUG_MTU in /etc/default/tailscaled" : LIKELY,
+        ? `packets of ${ENOUGH} bytes cannot leave this host: tailscale0 has an MTU of ${ownMtu}`
+        : `packets of ${ENOUGH} bytes ${largest === undefined ? "and smaller are" : "are"} dropped between the hosts`,
+      likely: own ? "TS_DEBUG_MTU is set in /etc/default/tailscaled" : LIKELY,
       fix: own
-        ? "remove it there, then: systemctl restart tailscaled"
-        : "set an MTU of at least 1360 on the way between the two hosts: tailmox help lines (Packet size)",
+        ? "remove that setting on this host, then run systemctl restart tailscaled"
+        : "raise the MTU of the path between the two hosts to at least 1360; see tailmox help ports",
     },
   ];
 }
 
 export function mtuWarnings({ largest, ownMtu }: PacketSizes): Finding[] {
   if (largest === undefined || largest < ENOUGH || largest >= WHOLE) return [];
-  const why = ownMtu === undefined ? "are lost on the way" : `do not leave this host (MTU ${ownMtu})`;
+  const why =
+    ownMtu === undefined ? "are dropped between the hosts" : `cannot leave this host (MTU ${ownMtu})`;
   return [
     {
       check: "mtu",
-      what: `packets of ${WHOLE} bytes ${why}; ${largest} bytes get through`,
-      likely: ownMtu === undefined ? LIKELY : "TS_DEBUG_MTU in /etc/default/tailscaled",
-      fix: `run tailmox tune after the join: it sets knet_mtu to ${ENOUGH}`,
+      what: `packets of ${WHOLE} bytes ${why}; packets of ${largest} bytes get through`,
+      likely: ownMtu === undefined ? LIKELY : "TS_DEBUG_MTU is set in /etc/default/tailscaled",
+      fix: `after the join, run tailmox tune on any node; it sets knet_mtu to ${ENOUGH}`,
     },
   ];
 }
@@ -162,8 +165,9 @@ export function clockWarnings(skew: ClockSkew | undefined): Finding[] {
     {
       check: "clock",
       what: `its clock is ${seconds(skew.aheadMs)} ${skew.aheadMs > 0 ? "ahead of" : "behind"} this host's`,
-      likely: "one of the two clocks is not synchronised; if it drifts further, logins between them fail",
-      fix: "timedatectl, on both; on the one that is not synchronised: apt-get install chrony",
+      likely:
+        "one of the two clocks is not synchronized; if it drifts further, logins between the nodes will fail",
+      fix: "run timedatectl on both hosts; on the one that is not synchronized, run apt-get install chrony",
     },
   ];
 }
@@ -174,9 +178,9 @@ export function versionWarnings(own: string, peer: string | undefined): Finding[
   return [
     {
       check: "version",
-      what: `Proxmox VE ${peer} there, ${own} here`,
-      likely: "one of the two was not upgraded; Proxmox supports a mixed cluster only during an upgrade",
-      fix: "upgrade the older one when you can",
+      what: `it runs Proxmox VE ${peer}, but this host runs ${own}`,
+      likely: "one host has not been upgraded; Proxmox supports mixed major versions only during an upgrade",
+      fix: "upgrade the host with the older version when you can",
     },
   ];
 }
@@ -188,13 +192,13 @@ function major(version: string): string {
 /** A relayed path works; the forecast says whether it is good enough. Source: docs/facts/tailscale.md#paths. */
 export function pathWarnings(name: string, path: Path): Finding[] {
   if (path.kind !== "DERP") return [];
-  const relay = path.region === "" ? "DERP" : `DERP ${path.region}`;
+  const region = path.region === "" ? "" : ` (${path.region})`;
   return [
     {
       check: "path",
-      what: `reached only through a relay (${relay}), which is slower`,
-      likely: "neither of the two routers lets UDP through",
-      fix: `open UDP 41641 on the router of ${name} or of this host: tailmox help lines (Relays)`,
+      what: `reachable only through a DERP relay${region}, which is slower`,
+      likely: "the routers at both sites block direct UDP connections",
+      fix: `open UDP 41641 on the router of ${name} or of this host; see tailmox help ports`,
     },
   ];
 }
@@ -208,8 +212,8 @@ export function offline(): Obstacle {
     ...UNREACHABLE,
     check: "online",
     what: "offline",
-    likely: "it is off, or tailscaled does not run there",
-    fix: "start it; there: systemctl status tailscaled",
+    likely: "the host is powered off, or tailscaled is not running on it",
+    fix: "power on that host, then check on it: systemctl status tailscaled",
   };
 }
 
@@ -218,9 +222,9 @@ export function noPong(name: string): Obstacle {
   return {
     ...UNREACHABLE,
     check: "online",
-    what: `no answer to ${WAKING_PINGS} Tailscale pings`,
-    likely: "it went offline a moment ago, and the control server does not know yet",
-    fix: `tailscale ping ${name}; there: tailscale netcheck`,
+    what: `no reply to ${WAKING_PINGS} Tailscale pings`,
+    likely: "the host has just gone offline, and the control server has not noticed yet",
+    fix: `on this host: tailscale ping ${name}; on ${name}: tailscale netcheck`,
   };
 }
 
@@ -245,7 +249,7 @@ export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] 
         {
           ...common,
           what: `it has the same address as ${other.name}, ${one.address}`,
-          likely: "one was cloned from the other, with /var/lib/tailscale",
+          likely: "one host was cloned from the other, including /var/lib/tailscale",
           fix: "on the clone: tailscale logout, then tailmox up",
         },
       ];
@@ -255,8 +259,8 @@ export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] 
       {
         ...common,
         what: `it has the same node name as ${other.name} (${other.address}): ${one.node}`,
-        likely: "one was cloned from the other, or both have the installer's default name",
-        fix: "rename one of them first: https://pve.proxmox.com/wiki/Renaming_a_PVE_node",
+        likely: "one host was cloned from the other, or both have the installer's default name",
+        fix: "rename one of the hosts first: https://pve.proxmox.com/wiki/Renaming_a_PVE_node",
       },
     ];
   });
@@ -281,9 +285,9 @@ export function routeWarnings(
       });
       return taken.map(({ network, device }) => ({
         check: "routes",
-        what: `packets for its own network ${network} (${device}) go to ${name}, which advertises ${route}`,
+        what: `traffic for the local network ${network} (${device}) is routed to ${name}, which advertises ${route}`,
         likely: "accept-routes is on, and both networks use the same addresses",
-        fix: "tailscale set --accept-routes=false",
+        fix: "on this host: tailscale set --accept-routes=false",
       }));
     }),
   );

@@ -68,13 +68,13 @@ interface Outcome {
 export function outcomeOf(peers: readonly ReachedPeer[]): Outcome {
   const names = (of: readonly ReachedPeer[]) => of.map(({ node }) => node.name).join(", ");
   const bad = peers.filter(({ reach }) => reach.obstacles.length > 0);
-  if (bad.length > 0) return { verdict: "failed", words: `no cluster is possible with ${names(bad)}` };
+  if (bad.length > 0) return { verdict: "failed", words: `cannot form a cluster with ${names(bad)}` };
   const open = peers.filter(({ reach }) => reach.unproven.length > 0);
-  if (open.length > 0) return { verdict: "unproven", words: `UDP could not be tested to ${names(open)}` };
+  if (open.length > 0) return { verdict: "unproven", words: `could not test UDP to ${names(open)}` };
   const distances = peers.map(({ node, reach }) => {
     return `${node.name} ${milliseconds(rttFigures(reach.echoes.rttMs)?.median)}`;
   });
-  return { verdict: "ok", words: `${distances.join(", ")}; everything a cluster needs gets through` };
+  return { verdict: "ok", words: `${distances.join(", ")}; all network checks passed` };
 }
 
 /** Ends a phase with it. Not tested is not wrong. */
@@ -145,7 +145,7 @@ export function findingWords(name: string, { what, likely, fix }: Finding, mark 
 }
 
 function row(name: string, reach: ReachedPeer["reach"], served: boolean): string[] {
-  if (reach.kind !== "tried") return [name, reach.kind === "offline" ? "offline" : "no answer"];
+  if (reach.kind !== "tried") return [name, reach.kind === "offline" ? "offline" : "no reply"];
   const { path, echoes, packets, ports, udp } = reach;
   const rtt = rttFigures(echoes.rttMs);
   const lost = 1 - echoes.rttMs.length / echoes.sent;
@@ -164,7 +164,7 @@ function row(name: string, reach: ReachedPeer["reach"], served: boolean): string
   ];
 }
 
-const UDP_WORDS = { "both ways": "both ways", lost: "!! lost", unproven: "unproven" } as const;
+const UDP_WORDS = { "both ways": "both ways", lost: "!! blocked", unproven: "untested" } as const;
 
 function portMark(answer: TcpAnswer | undefined): string {
   return answer?.kind === "open" ? "ok" : "!!";

@@ -53,33 +53,33 @@ export function udpObstacles(
       return [
         {
           ...common,
-          what: `UDP 5405-5412: no answer in 3 s${tcpFine ? "; TCP 22 and 8006 work" : ""}`,
+          what: `UDP 5405-5412: no response within 3 s${tcpFine ? "; TCP 22 and 8006 work" : ""}`,
           likely: tcpFine
             ? `the tailnet policy allows TCP to ${tag}, but not UDP 5405-5412; or a firewall on one of the ` +
-              "two hosts drops it"
+              "two hosts drops UDP"
             : pingsRefused
               ? REJECTS
-              : "the same that blocks the other ports",
-          fix: "tailmox tailnet policy check; nft list ruleset, on both",
+              : "whatever blocks the other ports also blocks UDP",
+          fix: "run tailmox tailnet policy check, and check the firewall on both hosts: nft list ruleset",
         },
       ];
     case "port 5405":
       return [
         {
           ...common,
-          what: "UDP 5405: no answer in 3 s; the ports up to 5412 answer",
+          what: "UDP 5405: no response within 3 s; the other ports up to 5412 respond",
           likely: "a firewall on one of the two hosts drops this port",
-          fix: "nft list ruleset, on both",
+          fix: "check the firewall on both hosts: nft list ruleset",
         },
       ];
     case "way back":
       return [
         {
           ...common,
-          what: "UDP 5405-5412: packets arrive there, but the answers are lost",
+          what: "UDP 5405-5412: packets reach that host, but its replies are lost",
           likely:
             "a firewall on one of the two hosts drops them, or the tailnet policy does not allow this direction",
-          fix: "nft list ruleset, on both; tailmox tailnet policy check",
+          fix: "check the firewall on both hosts with nft list ruleset, and run tailmox tailnet policy check",
         },
       ];
     case "rejected":
@@ -87,8 +87,8 @@ export function udpObstacles(
         {
           ...common,
           what: "UDP 5405-5412: refused",
-          likely: "a firewall there rejects it",
-          fix: "there: nft list ruleset",
+          likely: "the firewall on that host rejects these ports",
+          fix: "on that host: nft list ruleset",
         },
       ];
   }
@@ -100,9 +100,9 @@ export function udpUnproven(result: UdpResult): Obstacle[] {
     {
       check: "udp",
       code: "E_UDP_UNPROVEN",
-      what: "UDP 5405-5412: not tested, since nothing there answers",
-      likely: "tailmox does not run there right now, and root cannot log in there over ssh",
-      fix: "run tailmox up, check or admit there at the same time; or accept this risk: --accept-risk udp-unproven",
+      what: "UDP 5405-5412: not tested, because nothing on that host can reply",
+      likely: "tailmox is not running on that host, and root cannot log in to it over SSH",
+      fix: "run tailmox up, check or admit on that host at the same time; or, to join without this test, add --accept-risk udp-unproven to tailmox up",
     },
   ];
 }
@@ -113,9 +113,9 @@ export function linkWarnings(knet: KnetStats | undefined): Finding[] {
   return [
     {
       check: "link",
-      what: "corosync's link to it is down",
-      likely: "corosync does not run there, or UDP 5405 is lost on the way",
-      fix: "there: systemctl status corosync; tailmox status",
+      what: "the corosync link to that node is down",
+      likely: "corosync is not running on that node, or UDP 5405 is blocked",
+      fix: "on that node: systemctl status corosync; tailmox status",
     },
   ];
 }

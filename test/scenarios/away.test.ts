@@ -69,7 +69,7 @@ describeLab("a member that is off on purpose", () => {
     await votes(3);
     const { exitCode, text } = await lab.up("pve5");
     expect(text).toMatch(/pve3 is off on purpose, and catches up.*4 of 5 votes/);
-    expect(text).not.toContain("no cluster is possible");
+    expect(text).not.toContain("cannot form a cluster");
     expect(exitCode).toBe(0);
   });
 

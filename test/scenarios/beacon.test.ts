@@ -25,9 +25,9 @@ describeLab("hosts that hold no key and no password of each other", () => {
   test("find each other, prove UDP both ways, and elect one founder", async () => {
     const [created, looked] = await Promise.all([up("pve1"), up("pve2", "--dry-run")]);
     expect(created.exitCode).toBe(0);
-    expect(created.text).toMatch(/pve2 [\d.]+ ms; everything a cluster needs gets through/);
+    expect(created.text).toMatch(/pve2 [\d.]+ ms; all network checks passed/);
     expect(created.text).toContain("pve2 standalone");
-    expect(looked.text).toMatch(/pve1 [\d.]+ ms; everything a cluster needs gets through/);
+    expect(looked.text).toMatch(/pve1 [\d.]+ ms; all network checks passed/);
     expect(looked.text).toMatch(/pve1 \(100\.64\.0\.1\) goes first/);
   });
 
@@ -37,7 +37,7 @@ describeLab("hosts that hold no key and no password of each other", () => {
     await drop("in", "5405-5412");
     const shut = await up("pve2", "--join", "pve1", "--wait", "0s");
     await allow();
-    expect(shut.text).toContain("packets arrive there, but the answers are lost");
+    expect(shut.text).toContain("packets reach that host, but its replies are lost");
     expect(shut.text).toContain("E_UDP_FILTERED, exit 4");
 
     await drop("out", "5405");

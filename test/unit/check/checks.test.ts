@@ -34,7 +34,7 @@ describe("pings", () => {
   test("that are refused are distinguished from those that get no answer", () => {
     const [silence] = icmpObstacles(echoes(0));
     const [refused] = icmpObstacles({ ...echoes(0), refusal: "Packet filtered (from 100.64.0.2)" });
-    expect(silence?.what).toContain("no answer");
+    expect(silence?.what).toContain("no reply");
     expect(silence?.fix).toBe("tailmox tailnet policy check");
     expect(refused?.what).toContain("Packet filtered");
     expect(refused?.fix).toContain("nft");
@@ -51,8 +51,11 @@ describe("TCP 22 and 8006", () => {
       ports({ kind: "silent", afterMs: 4_000 }, { kind: "refused" }),
       false,
     );
-    expect(silent).toMatchObject({ what: "TCP 22: no answer in 4 s", fix: "tailmox tailnet policy check" });
-    expect(refused?.what).toBe("TCP 8006: refused");
+    expect(silent).toMatchObject({
+      what: "TCP 22: no response within 4 s",
+      fix: "tailmox tailnet policy check",
+    });
+    expect(refused?.what).toBe("TCP 8006: connection refused");
     expect(refused?.fix).toContain("systemctl status pveproxy");
   });
 
@@ -68,7 +71,7 @@ describe("TCP 22 and 8006", () => {
       false,
     );
     expect(failed?.what).toBe("TCP 22: EHOSTUNREACH");
-    expect(untried?.what).toBe("TCP 8006: not tried");
+    expect(untried?.what).toBe("TCP 8006: not tested");
   });
 });
 
@@ -93,7 +96,7 @@ describe("packets", () => {
 
   test("that are all lost stop a cluster only where small pings get through", () => {
     expect([mtuObstacles(sizes(undefined), false), mtuWarnings(sizes(undefined))]).toEqual([[], []]);
-    expect(mtuObstacles(sizes(undefined), true)[0]?.what).toContain("and smaller ones");
+    expect(mtuObstacles(sizes(undefined), true)[0]?.what).toContain("and smaller are dropped");
   });
 });
 
@@ -108,7 +111,9 @@ describe("clocks", () => {
 test("different major versions of Proxmox VE warn, and an unknown one does not", () => {
   expect(versionWarnings("9.1.2", "9.0.1")).toEqual([]);
   expect(versionWarnings("9.1.2", undefined)).toEqual([]);
-  expect(versionWarnings("9.1.2", "8.4.1")[0]?.what).toBe("Proxmox VE 8.4.1 there, 9.1.2 here");
+  expect(versionWarnings("9.1.2", "8.4.1")[0]?.what).toBe(
+    "it runs Proxmox VE 8.4.1, but this host runs 9.1.2",
+  );
 });
 
 test("two hosts of one node name, or of one address, cannot be clustered", () => {
@@ -121,7 +126,7 @@ test("two hosts of one node name, or of one address, cannot be clustered", () =>
 });
 
 test("a relayed path warns and names the relay; a direct one does not", () => {
-  expect(pathWarnings("pve2", { kind: "DERP", region: "fra" })[0]?.what).toContain("DERP fra");
+  expect(pathWarnings("pve2", { kind: "DERP", region: "fra" })[0]?.what).toContain("DERP relay (fra)");
   expect(pathWarnings("pve2", { kind: "direct", via: "192.0.2.1:41641" })).toEqual([]);
 });
 
@@ -143,7 +148,7 @@ describe("a subnet route of another node", () => {
     if (!status) throw new Error("the test's own answer cannot be read");
     expect(routeWarnings({ acceptRoutes: true }, status, lans)).toMatchObject([
       {
-        what: "packets for its own network 192.168.1.0/24 (vmbr0) go to router, which advertises 192.168.0.0/16",
+        what: "traffic for the local network 192.168.1.0/24 (vmbr0) is routed to router, which advertises 192.168.0.0/16",
       },
     ]);
     expect(routeWarnings({ acceptRoutes: false }, status, lans)).toEqual([]);

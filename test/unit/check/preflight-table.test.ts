@@ -44,7 +44,7 @@ test("what failed is below the table with its likely cause and fix, also for pee
     peer("pve2", { kind: "offline" }),
   ]);
   expect(lines).toContain("pve2  offline");
-  expect(lines).toContain("!! pve1  TCP 8006: no answer in 4 s");
+  expect(lines).toContain("!! pve1  TCP 8006: no response within 4 s");
   expect(lines.filter((line) => line.startsWith("   Likely: "))).toHaveLength(3);
   expect(lines.filter((line) => line.startsWith("   Fix: "))).toHaveLength(3);
 });
@@ -67,12 +67,12 @@ test.each(["a-host-with-quite-a-long-name", "x", "pve-frankfurt-am-main-rack-12-
 test("the verdict is ok only where everything works", () => {
   expect(outcomeOf([peer("pve1")])).toEqual({
     verdict: "ok",
-    words: "pve1 91 ms; everything a cluster needs gets through",
+    words: "pve1 91 ms; all network checks passed",
   });
   expect(outcomeOf([peer("pve1", { udp: { kind: "unproven" } })])).toMatchObject({ verdict: "unproven" });
   expect(outcomeOf([peer("pve1"), peer("pve2", { kind: "no pong" })])).toEqual({
     verdict: "failed",
-    words: "no cluster is possible with pve2",
+    words: "cannot form a cluster with pve2",
   });
 });
 
