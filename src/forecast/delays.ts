@@ -85,13 +85,13 @@ function whyImpossible(mesh: Mesh, timers: TotemTimers, turn: number): string[] 
   const reasons: string[] = [];
   if (turn >= timers.tokenMs) {
     reasons.push(
-      `one rotation takes ${Math.round(turn)} ms, the token is given up after ${timers.tokenMs} ms`,
+      `one token rotation takes ${Math.round(turn)} ms, but the token timeout is ${timers.tokenMs} ms`,
     );
   }
   for (const { from, to, link } of linksOf(mesh)) {
     if (from > to || link.rttMs < timers.pingTimeoutMs) continue;
     reasons.push(
-      `${nameOf(mesh, from)} and ${nameOf(mesh, to)} are ${Math.round(link.rttMs)} ms apart: knet throws away pongs later than ${timers.pingTimeoutMs} ms, so that link never comes up`,
+      `the RTT between ${nameOf(mesh, from)} and ${nameOf(mesh, to)} is ${Math.round(link.rttMs)} ms, but knet_ping_timeout is ${timers.pingTimeoutMs} ms, so that link never comes up`,
     );
   }
   return reasons;

@@ -38,14 +38,14 @@ export interface LatencyMatrix {
   links: readonly (readonly (Link | undefined)[])[];
 }
 
-const ms = z.number().min(0).max(10_000, "more than 10 s is no delay that corosync could live with");
+const ms = z.number().min(0).max(10_000, "corosync cannot work with a delay of more than 10 s");
 const linkSchema = z.object({
   from: z.string(),
   to: z.string(),
   rttMs: ms,
   oneWayMs: ms.optional(),
   jitterMs: ms.optional(),
-  loss: z.number().min(0).max(1, "loss is a fraction: 5 % is 0.05").optional(),
+  loss: z.number().min(0).max(1, "loss must be a fraction, such as 0.05 for 5 %").optional(),
   sent: z.int().min(1).optional(),
   lost: z.int().min(0).optional(),
   mtu: z.int().min(68).max(65_535).optional(),
@@ -53,8 +53,8 @@ const linkSchema = z.object({
 });
 const burstsSchema = z.object({
   perHour: z.number().min(0).max(3600),
-  meanMs: z.number().min(1).max(60_000, "what lasts more than a minute is no burst"),
-  loss: z.number().min(0).max(1, "loss is a fraction: 50 % is 0.5").default(1),
+  meanMs: z.number().min(1).max(60_000, "a burst cannot last longer than a minute"),
+  loss: z.number().min(0).max(1, "loss must be a fraction, such as 0.5 for 50 %").default(1),
 });
 const matrixSchema = z.object({
   schemaVersion: z.literal(1),
@@ -66,7 +66,7 @@ const matrixSchema = z.object({
         bursts: burstsSchema.optional(),
       }),
     )
-    .min(1, "names no host"),
+    .min(1, "at least one host is required"),
   links: z.array(linkSchema),
 });
 
@@ -94,10 +94,7 @@ function parseJson(text: string, file: string): unknown {
   try {
     return JSON.parse(text);
   } catch (error) {
-    throw badMatrix(
-      file,
-      `it does not parse as JSON (${error instanceof Error ? error.message : "unknown"})`,
-    );
+    throw badMatrix(file, `it is not valid JSON (${error instanceof Error ? error.message : "unknown"})`);
   }
 }
 
@@ -114,7 +111,7 @@ function whereInMatrix(raw: unknown, path: readonly PropertyKey[]): string {
     .safeParse(raw);
   const link = list === "links" && named.success ? named.data.links[Number(index)] : undefined;
   if (link === undefined) return `${path.join(".")}: `;
-  return `link ${link.from ?? "?"} to ${link.to ?? "?"}, ${rest.join(".") || "all of it"}: `;
+  return `link ${link.from ?? "?"} to ${link.to ?? "?"}, ${rest.join(".") || "whole entry"}: `;
 }
 
 /** Puts the parsed file into a square, refusing what contradicts itself. Names have no letter case. */
@@ -122,8 +119,8 @@ function latencyMatrix(read: LatencyMatrixFile, file: string): LatencyMatrix {
   const place = new Map<string, number>();
   const ids = new Set<number>();
   for (const [index, { name, nodeid }] of read.hosts.entries()) {
-    if (place.has(name.toLowerCase())) throw badMatrix(file, `host ${name} is there twice`);
-    if (nodeid !== undefined && ids.has(nodeid)) throw badMatrix(file, `nodeid ${nodeid} is there twice`);
+    if (place.has(name.toLowerCase())) throw badMatrix(file, `host ${name} is listed twice`);
+    if (nodeid !== undefined && ids.has(nodeid)) throw badMatrix(file, `nodeid ${nodeid} is listed twice`);
     place.set(name.toLowerCase(), index);
     if (nodeid !== undefined) ids.add(nodeid);
   }
@@ -136,11 +133,12 @@ function latencyMatrix(read: LatencyMatrixFile, file: string): LatencyMatrix {
       return found;
     });
     const key = `${from} ${to}`;
-    if (from === to) throw badMatrix(file, `${between}: a host has no link to itself`);
-    if (told.has(key)) throw badMatrix(file, `${between} is there twice`);
-    if ((link.oneWayMs ?? 0) > link.rttMs) throw badMatrix(file, `${between}: oneWayMs is longer than rttMs`);
+    if (from === to) throw badMatrix(file, `${between}: a host cannot have a link to itself`);
+    if (told.has(key)) throw badMatrix(file, `${between} is listed twice`);
+    if ((link.oneWayMs ?? 0) > link.rttMs)
+      throw badMatrix(file, `${between}: oneWayMs is greater than rttMs`);
     if (link.lost !== undefined && link.lost > (link.sent ?? 0))
-      throw badMatrix(file, `${between}: more probes lost than sent`);
+      throw badMatrix(file, `${between}: lost is greater than sent`);
     told.set(key, link);
   }
   const links = read.hosts.map((_, from) =>
@@ -189,10 +187,7 @@ export function parseLatencyCsv(text: string, file: string): unknown {
   const [divider = ","] = /[,;\t]/.exec(all[top] ?? "") ?? [];
   const header = cellsOf(all[top] ?? "", divider).filter((cell) => cell !== "");
   if (top < 0 || header.join().toLowerCase() !== COLUMNS.slice(0, header.length).join()) {
-    throw badMatrix(
-      file,
-      `it is no JSON, and as CSV the line above its figures must be ${COLUMNS.join(",")}`,
-    );
+    throw badMatrix(file, `it is neither JSON nor CSV with the header ${COLUMNS.join(",")}`);
   }
   const hosts = new Map<string, { readonly name: string }>();
   const links = all.slice(top + 1).flatMap((line, index) => {
@@ -204,11 +199,11 @@ export function parseLatencyCsv(text: string, file: string): unknown {
     const [from = "", to = "", rtt = "", jitter = "", loss = ""] = cells;
     if (from === "" || to === "") throw badMatrix(file, `line ${number} does not name two hosts`);
     if (rtt === "")
-      throw badMatrix(file, `line ${number} has no rtt_ms; leave out the line of an unknown link`);
+      throw badMatrix(file, `line ${number} has no rtt_ms; omit the line if the link was not measured`);
     for (const name of [from, to].filter((name) => !hosts.has(name.toLowerCase())))
       hosts.set(name.toLowerCase(), { name });
     const figure = (cell: string, name: string) =>
-      figureOf(cell, () => badMatrix(file, `line ${number}: ${name} is no number`));
+      figureOf(cell, () => badMatrix(file, `line ${number}: ${name} is not a number`));
     return {
       from,
       to,
@@ -236,7 +231,7 @@ function figureOf(cell: string, error: () => Error): number | undefined {
 /** The error for a file that is no matrix. */
 export function badMatrix(file: string, what: string): UserError {
   return new UserError("E_MATRIX", `${file} is not a usable latency matrix: ${what}.`, {
-    likely: "the file was edited or made by hand, or is not a matrix at all",
-    fix: "for both forms of the file: tailmox help lines (The matrix)",
+    likely: "the file was written or edited by hand, or it is not a latency matrix",
+    fix: "correct the file; tailmox help latency describes the JSON and CSV formats",
   });
 }

@@ -20,9 +20,9 @@ export function fullMesh(matrix: LatencyMatrix): Mesh {
   if (matrix.hosts.length < 2) {
     throw new UserError(
       "E_MATRIX",
-      `The matrix has one host, ${only?.name ?? "none"}: there is no ring of one.`,
+      `The matrix has ${only ? `only one host, ${only.name}` : "no hosts"}, but a forecast needs at least two.`,
       {
-        likely: "only one host was measured so far",
+        likely: "only one host has been measured, or the others were excluded",
         fix: "measure at least two hosts",
       },
     );
@@ -30,22 +30,22 @@ export function fullMesh(matrix: LatencyMatrix): Mesh {
   if (matrix.hosts.length > MOST_HOSTS) {
     throw new UserError(
       "E_MATRIX",
-      `The matrix has ${matrix.hosts.length} hosts; the forecast takes ${MOST_HOSTS}, which is more than a cluster has.`,
-      { likely: "it is a list of all machines", fix: "leave out those that are no Proxmox hosts" },
+      `The matrix has ${matrix.hosts.length} hosts, but the forecast supports at most ${MOST_HOSTS}.`,
+      { likely: "the file lists all of your machines", fix: "keep only the Proxmox VE hosts in the file" },
     );
   }
   const dead = pairsWhere(matrix, (link) => link !== undefined && (link.loss ?? 0) >= 1);
   if (dead.length > 0) {
     throw new UserError(
       "E_DEAD_PAIR",
-      `No packet passes between ${pairList(dead)}. Corosync needs a full mesh: with one dead pair of five hosts it changed its members 23 times in 25 s and never settled.`,
-      { likely: "a firewall, a tailnet policy or a router between them", fix: fixFor(matrix, dead) },
+      `No packets get through between ${pairList(dead)}. Corosync needs a full mesh: in a test with five nodes, one broken link caused 23 membership changes in 25 s, and the cluster never stabilized.`,
+      { likely: "a firewall, the tailnet policy or a router blocks the traffic", fix: fixFor(matrix, dead) },
     );
   }
   const holes = pairsWhere(matrix, (link) => link === undefined);
   if (holes.length > 0) {
-    throw new UserError("E_MATRIX_HOLES", `The matrix says nothing about ${pairList(holes)}.`, {
-      likely: "these hosts were not probed from either end",
+    throw new UserError("E_MATRIX_HOLES", `The matrix has no measurement between ${pairList(holes)}.`, {
+      likely: "the link was not measured from either end",
       fix: fixFor(matrix, holes),
     });
   }
@@ -80,8 +80,8 @@ export function without<M extends LatencyMatrix>(matrix: M, names: readonly stri
   for (const name of names) {
     if (!matrix.hosts.some((host) => same(name)(host.name))) {
       throw new UserError("E_MATRIX", `The matrix has no host ${name}.`, {
-        likely: "a slip of the pen",
-        fix: `its hosts are ${matrix.hosts.map((host) => host.name).join(", ")}`,
+        likely: "a typo",
+        fix: `use one of these names: ${matrix.hosts.map((host) => host.name).join(", ")}`,
       });
     }
   }
@@ -115,7 +115,7 @@ function pairsWhere(matrix: LatencyMatrix, test: (link: Link | undefined) => boo
 
 function pairList(pairs: readonly Pair[]): string {
   const shown = pairs.slice(0, 6).map(([a, b]) => `${a} and ${b}`);
-  if (pairs.length > shown.length) shown.push(`${pairs.length - shown.length} more pairs`);
+  if (pairs.length > shown.length) shown.push(`${pairs.length - shown.length} more`);
   return shown.join(", ");
 }
 
@@ -131,6 +131,8 @@ function fixFor(matrix: LatencyMatrix, pairs: readonly Pair[]): string {
   }
   const rest = matrix.hosts.length - out.length;
   const instead =
-    rest < 2 ? "" : `, or ask about the other ${rest}: ${out.map((name) => `--without ${name}`).join(" ")}`;
-  return `fix or measure that path${instead}`;
+    rest < 2
+      ? ""
+      : `, or limit the forecast to the other ${rest} hosts: ${out.map((name) => `--without ${name}`).join(" ")}`;
+  return `repair or measure ${pairs.length === 1 ? "that link" : "those links"}${instead}`;
 }

@@ -85,16 +85,19 @@ export function ringPlace(members: readonly Member[], joiner: string, rttMs: Rtt
   if (members.length < 3) return { nodeid: end };
   const [from, to] = firstHole([...members.map(({ name }) => name), joiner], rttMs) ?? [];
   if (from !== undefined) {
-    return { nodeid: end, why: `the end of the ring, since the way between ${from} and ${to} is not known` };
+    return {
+      nodeid: end,
+      why: `placed last in the ring, because the latency between ${from} and ${to} is unknown`,
+    };
   }
   const placed = members.map(({ name, id }) => ({ name, nodeid: id }));
   const matrix = matrixOf([...placed, { name: joiner }], rttMs);
   const { nodeid, after, before } = insertionId(fullMesh(matrix), members.length);
   const mesh = fullMesh({ ...matrix, hosts: [...placed, { name: joiner, nodeid }] });
-  const round = `${Math.round(rotationMs(mesh, ringOrder(mesh)))} ms round`;
+  const round = `${Math.round(rotationMs(mesh, ringOrder(mesh)))} ms per token rotation`;
   const id = (name: string) => members.find((member) => member.name === name)?.id;
   const where = `between ${after} (${id(after)}) and ${before} (${id(before)})`;
-  return { nodeid, why: `${where} the ring is shortest, ${round}` };
+  return { nodeid, why: `placed ${where} for the shortest ring, ${round}` };
 }
 
 /** The first free id after all members, with room before it for later ones. */
@@ -162,9 +165,9 @@ export function insertionId(mesh: Mesh, joiner: number): InsertionId {
     best = { nodeid, after: nameOf(mesh, after), before: nameOf(mesh, before), addsMs };
   }
   if (best === undefined) {
-    throw new UserError("E_NO_NODEID", "No nodeid is free next to any member of this ring.", {
-      likely: "the members' ids are consecutive and reach up to 65535",
-      fix: "choose an id by hand, or give one member a new id (remove and join it anew)",
+    throw new UserError("E_NO_NODEID", "No node ID is free next to any node in the corosync ring.", {
+      likely: "the node IDs are consecutive and end at 65535",
+      fix: "choose a node ID manually, or give one node a new ID by removing it and joining it again",
     });
   }
   return best;

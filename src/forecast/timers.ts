@@ -31,7 +31,7 @@ export const totemSettings = z
     knet_mtu: z.int().min(0).default(0),
   })
   .refine((keys) => (keys.knet_ping_interval === undefined) === (keys.knet_ping_timeout === undefined), {
-    error: "knet_ping_interval and knet_ping_timeout are a pair: give both or neither",
+    error: "knet_ping_interval and knet_ping_timeout must be set together, or not at all",
     path: ["knet_ping_interval"],
   });
 
@@ -148,12 +148,12 @@ export function tunedSettings(
       knet_mtu: mtu,
     }),
     reasons: {
-      token: `a silence of ${seconds(token)} must pass before a host counts as gone; a rotation takes ${seconds(turn)}`,
-      token_coefficient: "so that a join does not shift every timer",
-      token_retransmits_before_loss_const: `a lost token is sent again after ${retransmitMs} ms, a little more than a rotation`,
-      knet_ping_interval: "often enough that many pings must be lost in a row",
+      token: `a node is declared failed after ${seconds(token)} without a response; one token rotation takes ${seconds(turn)}`,
+      token_coefficient: "the timeouts then stay the same when a node joins",
+      token_retransmits_before_loss_const: `a lost token is retransmitted after ${retransmitMs} ms, which is longer than one rotation`,
+      knet_ping_interval: "with frequent pings, many must be lost in a row before a link is marked down",
       knet_ping_timeout:
-        "one link has nothing to fail over to, so patience costs nothing; the default drops it after one or two lost pings",
+        "there is no second link to switch to, so a long timeout costs nothing; the default marks the link down after one or two lost pings",
       knet_mtu: why,
     },
     fits: token <= bound,
@@ -168,12 +168,12 @@ function knetMtu(mesh: Mesh): { mtu: number; why: string } {
   if (measured.length < known.length) {
     return {
       mtu: Math.min(CAREFUL_MTU, least),
-      why: "the MTU of some paths was not measured; this passes in every tunnel",
+      why: "the MTU of some paths was not measured; this size fits through every tunnel",
     };
   }
   return least === TUNNEL_MTU
-    ? { mtu: TUNNEL_MTU, why: "full packets of the tunnel pass between every pair" }
-    : { mtu: least, why: "the largest packet that passes between every pair" };
+    ? { mtu: TUNNEL_MTU, why: "packets of the tunnel's full MTU get through on every link" }
+    : { mtu: least, why: "this is the largest packet size that gets through on every link" };
 }
 
 function clamp(value: number, low: number, high: number): number {
@@ -196,7 +196,7 @@ export function parseSettingsFile(text: string, file: string): TotemSettings {
   const read = totemSettings.safeParse(raw);
   if (read.success) return read.data;
   const [issue] = read.error.issues;
-  throw badSettings(file, `${issue?.path.join(".") ?? "it"}: ${issue?.message ?? "not understood"}`);
+  throw badSettings(file, `${issue?.path.join(".") ?? "it"}: ${issue?.message ?? "invalid value"}`);
 }
 
 function fromJson(text: string, file: string): unknown {
@@ -204,26 +204,23 @@ function fromJson(text: string, file: string): unknown {
   try {
     raw = JSON.parse(text);
   } catch (error) {
-    throw badSettings(
-      file,
-      `it does not parse as JSON (${error instanceof Error ? error.message : "unknown"})`,
-    );
+    throw badSettings(file, `it is not valid JSON (${error instanceof Error ? error.message : "unknown"})`);
   }
   const settings = jsonSettings.catch({}).parse(raw);
   const known = Object.keys(totemSettings.shape);
   const given = Object.keys(z.record(z.string(), z.unknown()).catch({}).parse(settings));
   if (given.some((key) => known.includes(key))) return settings;
-  throw badSettings(file, "none of the keys of totem is in it");
+  throw badSettings(file, "it contains none of the totem keys");
 }
 
 /** As Proxmox 8 writes it, with none of the keys, it means corosync's defaults. */
 function fromCorosyncConf(text: string, file: string): unknown {
   const root = parseSections(text);
-  if (root === undefined) throw badSettings(file, "a brace is missing in it");
+  if (root === undefined) throw badSettings(file, "a brace is missing");
   const totem = root.sections.find(({ name }) => name === "totem");
-  if (totem === undefined) throw badSettings(file, "it has no totem section, so it is no corosync.conf");
+  if (totem === undefined) throw badSettings(file, "it has no totem section, so it is not a corosync.conf");
   const shared = sharedIds(parseCorosyncConf(text)?.nodes ?? []);
-  if (shared !== undefined) throw badSettings(file, `corosync does not start with it: ${shared}`);
+  if (shared !== undefined) throw badSettings(file, `corosync would not start with it: ${shared}`);
   const links = totem.sections.filter(({ name }) => name === "interface");
   const nodes = root.sections.find(({ name }) => name === "nodelist")?.sections ?? [];
   const addresses = nodes.flatMap(({ keys }) =>
@@ -239,9 +236,9 @@ function fromCorosyncConf(text: string, file: string): unknown {
 }
 
 function badSettings(file: string, what: string): UserError {
-  return new UserError("E_SETTINGS", `${file} gives no totem settings: ${what}.`, {
-    likely: "another file was meant, or it was edited by hand",
-    fix: "give pve-8, pve-9, tuned, a corosync.conf, or JSON with its keys",
+  return new UserError("E_SETTINGS", `${file} does not contain usable corosync settings: ${what}.`, {
+    likely: "this is the wrong file, or it was edited by hand",
+    fix: "specify pve-8, pve-9, tuned, a corosync.conf, or a JSON file with the totem keys",
   });
 }
 

@@ -28,29 +28,32 @@ export function ratingOf(
 ): Rating {
   const reasons: Rating["reasons"] = figures.impossible.map((text) => ({
     colour: "red",
-    text: `no ring: ${text}`,
+    text: `the cluster cannot form: ${text}`,
   }));
   const add = (colour: Colour, text: string) => reasons.push({ colour, text });
   if (figures.impossible.length === 0) {
-    if (changes.mean >= RED_FROM) add("red", `${perTime(changes.mean)}: it would hardly stay together`);
+    if (changes.mean >= RED_FROM) add("red", `${perTime(changes.mean)} would make the cluster unstable`);
     else if (changes.mean >= GREEN_BELOW) add("amber", `${perTime(changes.mean)} are expected`);
     else if (changes.highByMeasurement >= GREEN_BELOW) {
-      add("amber", `what was measured of the loss leaves ${perTime(changes.highByMeasurement)} possible`);
+      add(
+        "amber",
+        `the packet loss is not known precisely enough to rule out ${perTime(changes.highByMeasurement)}`,
+      );
     }
   }
   const { crash } = figures.outageMs;
-  const crashText = `a power cut of one host stops all writes for ${Math.round(crash / 1000)} s`;
+  const crashText = `a node failure blocks configuration changes for ${Math.round(crash / 1000)} s`;
   if (ha && crash > OUTAGE_LIMIT_MS) {
     add(
       "red",
-      `${crashText}; HA resets hosts at ${WATCHDOG_MS / 1000} s, so ${OUTAGE_LIMIT_MS / 1000} s is the limit`,
+      `${crashText}; HA fences nodes after ${WATCHDOG_MS / 1000} s, so the limit is ${OUTAGE_LIMIT_MS / 1000} s`,
     );
   } else if (crash > OUTAGE_LIMIT_WITHOUT_HA_MS) add("red", crashText);
-  else if (crash > OUTAGE_LIMIT_MS) add("amber", `${crashText}: too long for HA`);
+  else if (crash > OUTAGE_LIMIT_MS) add("amber", `${crashText}, which is too long for HA`);
   if (figures.fileChangeMs >= SLOW_FILE_CHANGE_MS) {
     add(
       "amber",
-      `a small change in /etc/pve takes ${(figures.fileChangeMs / 1000).toFixed(1)} s, so every click is slow`,
+      `a small change in /etc/pve takes ${(figures.fileChangeMs / 1000).toFixed(1)} s, so the web interface will be slow`,
     );
   }
   if (beyond.loss !== undefined) add("amber", beyond.loss);
@@ -163,13 +166,13 @@ export function beyondMeasured(mesh: Mesh): BeyondMeasured {
   const far = links.find(({ link }) => link.rttMs > MEASURED.rttMs);
   return {
     ...(lossy && {
-      loss: `${between(lossy)} loses ${Math.round((lossy.link.loss ?? 0) * 100)} %: clusters were measured up to ${MEASURED.loss * 100} %`,
+      loss: `the link from ${between(lossy)} has ${Math.round((lossy.link.loss ?? 0) * 100)} % packet loss, and the model was tested only up to ${MEASURED.loss * 100} %`,
     }),
     ...(far && {
-      rtt: `${between(far)} is ${Math.round(far.link.rttMs)} ms away: measured up to ${MEASURED.rttMs} ms`,
+      rtt: `the RTT from ${between(far)} is ${Math.round(far.link.rttMs)} ms, and the model was tested only up to ${MEASURED.rttMs} ms`,
     }),
     ...(mesh.hosts.length > MEASURED.hosts && {
-      hosts: `${mesh.hosts.length} hosts: measured up to ${MEASURED.hosts}`,
+      hosts: `there are ${mesh.hosts.length} nodes, and the model was tested only with up to ${MEASURED.hosts}`,
     }),
   };
 }

@@ -40,7 +40,7 @@ export async function readRoster(reader: Reader, tag: string): Promise<Roster> {
 
 /** The members of a cluster, with `own` as this host. Throws E_NOTHING_TO_MEASURE where it is the only one. */
 export async function memberRoster(reader: Reader, { name, members }: Cluster, own: string): Promise<Roster> {
-  if (members.length < 2) throw nobodyElse(`"${name}" has one member`, "tailmox up on the next host");
+  if (members.length < 2) throw nobodyElse(`"${name}" has only one node`, "run tailmox up on the next host");
   const hosts = members.map(async (member) => ({
     name: member.name,
     nodeid: member.id,
@@ -61,14 +61,18 @@ async function addressOf(reader: Reader, link0: string): Promise<string> {
 async function tagged(reader: Reader, tag: string): Promise<Roster> {
   const tailnet = await readTailnet(reader);
   if (tailnet.kind !== "answers" || tailnet.status.self.address === undefined) {
-    throw nobodyElse("this host is neither in a cluster nor in a tailnet", "tailmox up");
+    throw nobodyElse("this host is neither in a cluster nor in a tailnet", "run tailmox up on this host");
   }
   const { self, peers } = tailnet.status;
   const hosts = [self, ...withTag(peers, tag)].flatMap(({ name, address }) =>
     address === undefined ? [] : [{ name, nodeid: undefined, address, here: address === self.address }],
   );
   hosts.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
-  if (hosts.length < 2) throw nobodyElse(`no other host with ${tag} is visible`, "tailscale status");
+  if (hosts.length < 2)
+    throw nobodyElse(
+      `no other host with ${tag} is visible`,
+      "list the hosts that this one can see: tailscale status",
+    );
   return { scope: { kind: "peers", tag }, hosts };
 }
 

@@ -30,7 +30,7 @@ describeLab("tailmox up on hosts of two sites", () => {
       expect(said.exitCode).toBe(0);
       // Both sides of pve2 are as good: the echoes of the day decide.
       if (index === 3)
-        expect(said.text).toMatch(/between (pve1|pve2) .* and (pve2|pve3) .* the ring is shortest/);
+        expect(said.text).toMatch(/between (pve1|pve2) .* and (pve2|pve3) .* for the shortest ring/);
     }
     const conf = await fixture.sh("pve1", "cat /etc/pve/corosync.conf");
     const ids = [...conf.matchAll(/name: (\S+)\s+nodeid: (\d+)/g)].map(([, name, id]) => [name, Number(id)]);

@@ -34,7 +34,7 @@ describe("the timers at the end of up", () => {
     const { outcome, lines, changes } = await look(pve9);
     expect(outcome).toBe("would change");
     expect(lines[0]).toContain("tailmox tune would change token 3000 -> 10000, ");
-    expect(lines[0]).toContain(": a silence of 10 s must pass before");
+    expect(lines[0]).toContain(": a node is declared failed after 10 s");
     expect(lines[0]).toContain("knet_ping_timeout default -> 8000");
     expect(changes).toEqual([]);
   });

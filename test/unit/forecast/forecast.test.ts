@@ -33,7 +33,12 @@ describe("the verdict", () => {
     const { verdict } = judge(evenMesh(5, 150, 0));
     expect(verdict).toEqual({
       colour: "amber",
-      reasons: [{ colour: "amber", text: "a small change in /etc/pve takes 0.8 s, so every click is slow" }],
+      reasons: [
+        {
+          colour: "amber",
+          text: "a small change in /etc/pve takes 0.8 s, so the web interface will be slow",
+        },
+      ],
     });
   });
 
@@ -54,13 +59,17 @@ describe("the verdict", () => {
   test("does not promise what few probes cannot show", () => {
     const seen = (sent: number) => judge(evenMesh(7, 300, 0, { sent, lost: 0 }));
     const few = seen(40);
-    expect(few.verdict.reasons.map(({ text }) => text).join()).toContain("leaves");
+    expect(few.verdict.reasons.map(({ text }) => text).join()).toContain(
+      "not known precisely enough to rule out",
+    );
     expect(few.changes?.mean ?? 1).toBeLessThan(0.1);
     expect(few.changes?.highByMeasurement ?? 0).toBeGreaterThan(0.1);
     expect(few.measured.wanted?.probes).toBeGreaterThan(40);
     expect(few.measured.lossBound).toBeCloseTo(0.072, 3);
     const many = seen(10_000);
-    expect(many.verdict.reasons.map(({ text }) => text).join()).not.toContain("leaves");
+    expect(many.verdict.reasons.map(({ text }) => text).join()).not.toContain(
+      "not known precisely enough to rule out",
+    );
     expect(many.measured.wanted).toBeUndefined();
   });
 });
@@ -72,7 +81,9 @@ describe("beyond what was measured", () => {
       colour: "amber",
       reasons: [{ text: expect.stringContaining("15 %") }],
     });
-    expect(judge(evenMesh(8, 10, 0)).beyond).toEqual({ hosts: "8 hosts: measured up to 7" });
+    expect(judge(evenMesh(8, 10, 0)).beyond).toEqual({
+      hosts: "there are 8 nodes, and the model was tested only with up to 7",
+    });
     expect(judge(evenMesh(2, 1200, 0)).beyond.rtt).toContain("1200 ms");
     expect(judge(evenMesh(7, 20, 0.1)).beyond).toEqual({});
   });

@@ -66,7 +66,7 @@ describe("a latency matrix from JSON", () => {
     ["a negative RTT", [{ from: "a", to: "b", rttMs: -1 }], "link a to b, rttMs"],
     ["an absurd RTT", [{ from: "a", to: "b", rttMs: 90_000 }], "10 s"],
     ["a negative jitter", [{ from: "a", to: "b", rttMs: 1, jitterMs: -1 }], "jitterMs"],
-    ["loss in per cent", [{ from: "a", to: "b", rttMs: 1, loss: 5 }], "5 % is 0.05"],
+    ["loss in per cent", [{ from: "a", to: "b", rttMs: 1, loss: 5 }], "0.05 for 5 %"],
     ["a host that is not in the file", [{ from: "a", to: "x", rttMs: 1 }], "no host x"],
     ["a link to itself", [{ from: "a", to: "a", rttMs: 1 }], "to itself"],
     [
@@ -75,10 +75,14 @@ describe("a latency matrix from JSON", () => {
         { from: "a", to: "b", rttMs: 1 },
         { from: "a", to: "b", rttMs: 2 },
       ],
-      "there twice",
+      "listed twice",
     ],
-    ["one way longer than both", [{ from: "a", to: "b", rttMs: 1, oneWayMs: 2 }], "longer than rttMs"],
-    ["more lost than sent", [{ from: "a", to: "b", rttMs: 1, sent: 2, lost: 3 }], "more probes lost"],
+    ["one way longer than both", [{ from: "a", to: "b", rttMs: 1, oneWayMs: 2 }], "greater than rttMs"],
+    [
+      "more lost than sent",
+      [{ from: "a", to: "b", rttMs: 1, sent: 2, lost: 3 }],
+      "lost is greater than sent",
+    ],
     ["a text for a number", [{ from: "a", to: "b", rttMs: "1" }], "rttMs"],
   ])("refuses %s, and names it", (_, links, words) => {
     const error = errorOf(() => json(links));
@@ -87,13 +91,13 @@ describe("a latency matrix from JSON", () => {
   });
 
   test.each([
-    ["no JSON", "{", "does not parse"],
+    ["no JSON", "{", "not valid JSON"],
     ["another version", '{"schemaVersion":2,"hosts":[{"name":"a"}],"links":[]}', "schemaVersion"],
-    ["no host", '{"schemaVersion":1,"hosts":[],"links":[]}', "names no host"],
+    ["no host", '{"schemaVersion":1,"hosts":[],"links":[]}', "at least one host is required"],
     [
       "a host twice",
       '{"schemaVersion":1,"hosts":[{"name":"a"},{"name":"a"}],"links":[]}',
-      "a is there twice",
+      "a is listed twice",
     ],
     [
       "an id twice",
@@ -117,9 +121,9 @@ describe("a latency matrix from CSV", () => {
   });
 
   test.each([
-    ["another header", "von,nach\na,b", "the line above its figures"],
-    ["nothing", "", "the line above its figures"],
-    ["a word for a number", "from,to,rtt_ms,jitter_ms,loss\na,b,fast,,", "line 2: rtt_ms is no number"],
+    ["another header", "von,nach\na,b", "CSV with the header"],
+    ["nothing", "", "CSV with the header"],
+    ["a word for a number", "from,to,rtt_ms,jitter_ms,loss\na,b,fast,,", "line 2: rtt_ms is not a number"],
     ["a line without RTT", "from,to,rtt_ms,jitter_ms,loss\na,b,,,", "line 2 has no rtt_ms"],
     ["a line without host", "from,to,rtt_ms,jitter_ms,loss\na,,1,,", "line 2"],
     ["six columns", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,0,9", "line 2"],

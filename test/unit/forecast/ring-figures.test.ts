@@ -64,6 +64,6 @@ describe("the figures of a ring", () => {
     expect(figures(3, 320, short).impossible.length).toBe(3);
     const far = meshOf(12, () => ({ rttMs: 900 }));
     const { impossible } = ringFigures(far, inOrder(12), PROXMOX_DEFAULTS["pve-9"]);
-    expect(impossible[0]).toContain("one rotation takes 5400 ms");
+    expect(impossible[0]).toContain("one token rotation takes 5400 ms");
   });
 });

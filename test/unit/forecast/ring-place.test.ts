@@ -18,7 +18,7 @@ test("a joiner goes where the ring grows least, into the gap between the ids", (
   const members = [member("home1", 10), member("rented1", 20), member("home2", 30)];
   expect(ringPlace(members, "rented2", twoSites)).toEqual({
     nodeid: 15,
-    why: "between home1 (10) and rented1 (20) the ring is shortest, 102 ms round",
+    why: "placed between home1 (10) and rented1 (20) for the shortest ring, 102 ms per token rotation",
   });
 });
 
@@ -37,7 +37,7 @@ test("what nobody measured is said, and guessed by nobody", () => {
   const place = ringPlace(members, "d", (a, b) => (a === "b" && b === "c" ? undefined : 20));
   expect(place).toEqual({
     nodeid: 40,
-    why: "the end of the ring, since the way between b and c is not known",
+    why: "placed last in the ring, because the latency between b and c is unknown",
   });
 });
 

@@ -101,12 +101,12 @@ describe("totem settings from a file", () => {
       CONF.replace("ring0_addr: 100.64.0.1", "ring0_addr: 100.64.0.1\n ring1_addr: 10.0.0.1"),
       "more than one link",
     ],
-    ["half a pair of ping keys", CONF.replace("knet_ping_timeout: 4000", ""), "are a pair"],
+    ["half a pair of ping keys", CONF.replace("knet_ping_timeout: 4000", ""), "must be set together"],
     ["a word for a number", CONF.replace("5000", "long"), "token"],
     ["a missing brace", CONF.replace("nodelist {", "nodelist"), "brace"],
-    ["another file", "hello: world\n", "no corosync.conf"],
-    ["JSON without any key", "{}", "none of the keys"],
-    ["broken JSON", "{", "does not parse"],
+    ["another file", "hello: world\n", "not a corosync.conf"],
+    ["JSON without any key", "{}", "none of the totem keys"],
+    ["broken JSON", "{", "not valid JSON"],
   ])("are refused with %s", (_, text, words) => {
     expect(() => parseSettingsFile(text, "f")).toThrow(words);
   });

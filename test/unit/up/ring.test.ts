@@ -138,7 +138,7 @@ describe("a join", () => {
   test("is placed in the ring by the same round trips, and packets count for both ways", async () => {
     const near = { "pve1 pve3": 2, "pve3 pve1": 2 };
     const { ringPlace, mesh } = await preview({ members: 3, between: near });
-    expect(ringPlace.why).toContain("the ring is shortest");
+    expect(ringPlace.why).toContain("for the shortest ring");
     expect(mesh?.hosts.map(({ nodeid }) => nodeid)).toEqual([10, 20, 30, ringPlace.nodeid]);
     expect(mesh?.links.flat().flatMap((link) => (link ? [link.mtu] : []))).toEqual(Array(12).fill(1280));
   });
@@ -200,10 +200,10 @@ describe("what is not known of a join", () => {
     const context = await preview({ members: 3, shells: ["pve1"] });
     expect(context.mesh).toBeUndefined();
     expect(forecastWords(context)).toBe(
-      "Forecast: unknown. Not every link was measured. The matrix says nothing about pve2 and pve3.",
+      "Forecast: unknown. Not every link was measured. The matrix has no measurement between pve2 and pve3.",
     );
     expect(context.ringPlace.why).toBe(
-      "the end of the ring, since the way between pve2 and pve3 is not known",
+      "placed last in the ring, because the latency between pve2 and pve3 is unknown",
     );
   });
 
@@ -228,6 +228,6 @@ describe("two members between which no echo passes", () => {
 
   test("are unknown where corosync tells nothing", async () => {
     const words = forecastWords(await preview({ between: silence, knet: "not told" }));
-    expect(words).toContain("The matrix says nothing about pve1 and pve2");
+    expect(words).toContain("The matrix has no measurement between pve1 and pve2");
   });
 });
