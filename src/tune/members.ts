@@ -56,12 +56,12 @@ export function faults(
     );
     const wrong = [...timers].filter(([key, value]) => runtime.get(key) !== String(value));
     return [
-      ...(conf === wanted.conf ? [] : [`${name} has another corosync.conf`]),
+      ...(conf === wanted.conf ? [] : [`${name} has a different corosync.conf`]),
       ...(quorate ? [] : [`${name} has no quorum`]),
       ...(joined.length >= members.length
         ? []
-        : [`${name} sees ${joined.length} of ${members.length} members`]),
-      ...(linksDown.length === 0 ? [] : [`${name} has links down to node ${linksDown.join(", ")}`]),
+        : [`${name} sees ${joined.length} of ${members.length} nodes`]),
+      ...(linksDown.length === 0 ? [] : [`${name} has no corosync link to node ID ${linksDown.join(", ")}`]),
       ...wrong.map(([key, value]) => `${name}: ${key} is ${runtime.get(key) ?? "unknown"}, not ${value}`),
     ];
   });
@@ -108,25 +108,25 @@ export async function commonConf(here: Host, hosts: ReadonlyMap<string, Host>, o
     const words = away.map(({ name, quorate }) => `${name} ${quorate ? "has a link down" : "has no quorum"}`);
     throw new UserError(
       "E_CLUSTER_NOT_WHOLE",
-      `members of the cluster are missing: ${words.join(", ") || "no node list"}`,
+      `not all nodes are online: ${words.join(", ") || "the node list is missing or has changed"}`,
       {
-        likely: "a host is off, or a firewall drops UDP 5405",
-        fix: "tailmox status; run tailmox tune when all members are online",
+        likely: "a node is powered off, or a firewall drops UDP 5405",
+        fix: "check tailmox status, and run tailmox tune again when all nodes are online",
       },
     );
   }
   const other = members.filter(({ conf }) => conf !== master).map(({ name }) => name);
   if (other.length > 0) {
     throw new UserError("E_TUNE_DRIFT", `corosync.conf on ${other.join(", ")} differs from the cluster's`, {
-      likely: "a change is being copied right now, or the file was edited on that host only",
-      fix: "compare /etc/pve/corosync.conf with /etc/corosync/corosync.conf there; go on when they are the same",
+      likely: "a change is still being distributed, or the file was edited on that node only",
+      fix: "on that node, compare /etc/pve/corosync.conf with /etc/corosync/corosync.conf, and try again when they are identical",
     });
   }
   const guarded = await Promise.all([...hosts.values()].map(isGuarded));
   if (guarded.includes(true)) {
-    throw new UserError("E_TUNE_UNDERWAY", "another tailmox tune has not finished", {
-      likely: "tailmox tune runs on another member, or was interrupted less than two minutes ago",
-      fix: "wait until it is confirmed or undone: journalctl -u tailmox-tune",
+    throw new UserError("E_TUNE_UNDERWAY", "another run of tailmox tune has not finished", {
+      likely: "tailmox tune is running on another node, or was interrupted less than two minutes ago",
+      fix: "wait until that run is confirmed or rolled back; to follow it on any node: journalctl -u tailmox-tune",
     });
   }
   return master;

@@ -13,7 +13,7 @@ const CONF_LOCK = "file-corosync_conf";
  */
 export async function untilConfUnlocked(host: Host, doing: (words: string) => void): Promise<void> {
   if (!(await host.list(LOCKS)).includes(CONF_LOCK)) return;
-  doing("waiting for the lock of corosync.conf, which ends 2 min after its holder");
+  doing("waiting for the lock on corosync.conf; a stale lock expires after 2 min");
   await host.change({ what: `wait for ${LOCKS}/${CONF_LOCK}`, undo: "nothing" }, async (writer) => {
     const free = await takePveLock(writer, CONF_LOCK, 140_000);
     if (!free) throw underway();
@@ -59,7 +59,7 @@ export async function publishConf(
 export async function assertConf(reader: Pick<Reader, "text">, text: string): Promise<void> {
   if ((await reader.text(MASTER_CONF)) === text) return;
   throw new UserError("E_TUNE_CHANGED", "the cluster's corosync.conf has changed since the plan was made", {
-    likely: "somebody edited it, or a host has joined",
+    likely: "someone edited it, or a node has joined",
     fix: "run the same command again",
   });
 }
@@ -78,20 +78,20 @@ export async function reloadAll(host: Host): Promise<void> {
 }
 
 function underway(): UserError {
-  return new UserError("E_TUNE_UNDERWAY", "another program is changing corosync.conf", {
-    likely: "pvecm runs on a member, or was stopped there less than two minutes ago",
+  return new UserError("E_TUNE_UNDERWAY", "another process is changing corosync.conf", {
+    likely: "pvecm is running on a node, or was interrupted less than two minutes ago",
     fix: "nothing was changed; try again in two minutes",
   });
 }
 
 async function orFail(writer: Writer, argv: Argv, input?: string): Promise<void> {
   const result = await writer.run(argv, { timeoutMs: 40_000, ...(input !== undefined && { input }) });
-  if (result.exitCode !== 0) throw failed(result.stderr.trim() || `${argv[0]} did not end in 40 s`);
+  if (result.exitCode !== 0) throw failed(result.stderr.trim() || `${argv[0]} did not finish within 40 s`);
 }
 
 function failed(likely: string): UserError {
   return new UserError("E_TUNE_WRITE", "the cluster's corosync.conf could not be replaced", {
-    likely: likely || "quorum was lost at this moment",
-    fix: "pvecm status; if the file was changed anyway, the guards restore it",
+    likely: likely || "the cluster lost quorum during the write",
+    fix: "check pvecm status on this node; if tailmox tune changed the file anyway, its automatic rollback restores it",
   });
 }

@@ -15,7 +15,7 @@ const UNIT_PATH = `/etc/systemd/system/${GUARD_UNIT}`;
 /** Starts the guard on one member, for this boot and the next ones. Throws E_TUNE_GUARD. */
 export async function armTuneGuard(host: Host, spec: TuneGuardSpec, texts: GuardTexts): Promise<void> {
   const undo = `systemctl disable --now ${GUARD_UNIT}; rm ${UNIT_PATH}`;
-  await host.change({ what: `arm the guard of tune ${spec.id}`, undo }, async (writer) => {
+  await host.change({ what: `arm the automatic rollback of tune ${spec.id}`, undo }, async (writer) => {
     const folder = guardFolder(spec);
     // At the same time: over ssh each takes some round trips.
     await Promise.all([
@@ -31,12 +31,12 @@ export async function armTuneGuard(host: Host, spec: TuneGuardSpec, texts: Guard
     // The guard has to survive a power cut.
     await orFail(writer, ["sync", "--file-system", folder, UNIT_PATH]);
   });
-  if (!(await isGuarded(host))) throw guardFailed(host.name, "its unit does not run");
+  if (!(await isGuarded(host))) throw guardFailed(host.name, "its service is not running");
 }
 
 /** Removes the guard: only for a change that was never made. */
 export async function disarmTuneGuard(host: Host): Promise<void> {
-  await host.change({ what: "remove the guard", undo: "tailmox tune" }, async (writer) => {
+  await host.change({ what: "disarm the automatic rollback", undo: "tailmox tune" }, async (writer) => {
     await writer.run(["systemctl", "disable", "--quiet", "--now", GUARD_UNIT], { timeoutMs: 30_000 });
     await writer.remove(UNIT_PATH);
     await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 30_000 });
@@ -55,14 +55,10 @@ async function orFail(writer: Writer, argv: readonly [string, ...string[]]): Pro
 }
 
 function guardFailed(name: string, likely: string): UserError {
-  return new UserError(
-    "E_TUNE_GUARD",
-    `the guard that can restore the old settings did not start on ${name}`,
-    {
-      likely,
-      fix: `systemctl status ${GUARD_UNIT}, on ${name}. corosync.conf was not changed`,
-    },
-  );
+  return new UserError("E_TUNE_GUARD", `the automatic rollback could not be armed on ${name}`, {
+    likely,
+    fix: `corosync.conf was not changed. On ${name}, check systemctl status ${GUARD_UNIT}`,
+  });
 }
 
 /** What one member's guard needs to know. */

@@ -56,13 +56,13 @@ export async function tuneMembers(
   tuning: Tuning,
   ui: TuneUi,
 ): Promise<Watched> {
-  const arming = ui.display.step("1 of 4", `guards on ${hosts.size} members`, "usually 3 s");
+  const arming = ui.display.step("1 of 4", `arming automatic rollback on ${hosts.size} nodes`, "usually 3 s");
   const nodes = [...(parseCorosyncConf(tuning.texts.old)?.nodes ?? [])].sort((a, b) => a.id - b.id);
   const keeper = hosts.get(nodes[0]?.name ?? "");
   const address = nodes.find(({ name }) => name === here.name)?.links.get(0);
   if (!keeper || address === undefined) {
-    throw new UserError("E_INTERNAL", "the hosts to tune are not those of corosync.conf", {
-      likely: "a fault in tailmox; nothing was changed",
+    throw new UserError("E_INTERNAL", "the nodes to tune do not match those in corosync.conf", {
+      likely: "a bug in tailmox; nothing was changed",
       fix: "please report this with the log",
     });
   }
@@ -88,30 +88,35 @@ async function tuneUnderLock(
   const started = performance.now();
   const deadline = started + tuning.confirmWithinMs - MARGIN_MS;
   await armAll(here, all, tuning);
-  arming.ok("they restore the old settings unless you confirm the new ones");
+  arming.ok("armed; the old settings return unless you confirm");
 
   try {
-    const writing = display.step("2 of 4", "new corosync.conf on all members", "usually 3 s");
-    const undo = `tailmox tune --undo; the old text is in ${guardFolder({ id })}`;
+    const writing = display.step("2 of 4", "updating corosync.conf on all nodes", "usually 3 s");
+    const undo = `tailmox tune --undo; the old file is in ${guardFolder({ id })}`;
     await publishConf(here, texts.old, texts.new, { what: `settings of tune ${id}`, undo });
     writing.ok("written and reloaded");
 
-    const watching = display.step("3 of 4", "watching the ring", "usually 25 s");
+    const watching = display.step("3 of 4", "checking that the cluster is stable", "usually 25 s");
     const spec = { conf: texts.new, settings: settings.new, before, deadline, back: texts.back };
     const stuck = () => reloadAll(here);
     const watched = await watchRing(all, spec, { doing: watching.doing, stuck });
     if (watched.kind === "bad") throw new Worse(watched.why);
     watching.ok("stable for 20 s");
-    if (!(await keep(watched, deadline - performance.now()))) throw new Worse("they were not confirmed");
+    if (!(await keep(watched, deadline - performance.now()))) throw new Worse("you did not confirm them");
 
     const confirming = display.step("4 of 4", "confirming", "usually 5 s");
     const last = faults(await Promise.all(all.map(readMember)), { conf: texts.new, settings: settings.new });
     if (last[0] !== undefined) throw new Worse(last[0]);
-    if ((await here.text(MASTER_CONF)) !== texts.new) throw new Worse(`${MASTER_CONF} no longer has them`);
+    if ((await here.text(MASTER_CONF)) !== texts.new)
+      throw new Worse(`${MASTER_CONF} no longer contains them`);
     if (performance.now() > deadline + MARGIN_MS / 2) throw new Worse("they were not confirmed in time");
     await confirm(here, { id, by: here.name, old: edits.old, new: edits.new });
     const left = await guardsLeft(all, 40_000);
-    confirming.ok(left.length === 0 ? "kept" : `kept; the guards on ${left.join(", ")} stop a little later`);
+    confirming.ok(
+      left.length === 0
+        ? "confirmed"
+        : `confirmed; the rollback service on ${left.join(", ")} will stop shortly`,
+    );
     return watched;
   } catch (error) {
     throw await takeBack(here, all, tuning, error, display);
@@ -165,7 +170,7 @@ async function takeBack(
   cause: unknown,
   display: StepDisplay,
 ): Promise<UserError> {
-  const shown = display.step("4 of 4", "restoring the old settings", "usually 5 s, without quorum 40 s");
+  const shown = display.step("4 of 4", "restoring the old settings", "usually 5 s, or 40 s without quorum");
   const why = messageOf(cause);
   const isOld = (await here.text(MASTER_CONF).catch(() => undefined)) === texts.old;
   // /etc/pve may have lost a change that corosync has (docs/facts/proxmox.md#corosync-conf).
@@ -181,10 +186,10 @@ async function takeBack(
       await reloadAll(here);
     }
   } catch (error) {
-    shown.doing(`waiting for the guards: ${messageOf(error)}`);
+    shown.doing(`waiting for the automatic rollback: ${messageOf(error)}`);
   }
   const wanted = { conf: isUnchanged ? texts.old : texts.back, settings: settings.old };
-  let left = ["no member answers"];
+  let left = ["no node responds"];
   await poll(confirmWithinMs + 150_000, 2_000, async () => {
     left = faults(await Promise.all(all.map(readMember)), wanted);
     // Timers that followed from an older token may differ from these settings: that was so before.
@@ -193,14 +198,14 @@ async function takeBack(
     return left.length === 0 ? true : undefined;
   });
   const guards = left.length === 0 ? await guardsLeft(all, 40_000) : [];
-  if (left.length === 0) shown.ok("done on all members");
-  const still = [...left, ...guards.map((name) => `the guard on ${name} is still active`)];
-  return new UserError("E_TUNE_TAKEN_BACK", `the new settings were undone: ${why}`, {
+  if (left.length === 0) shown.ok("restored on all nodes");
+  const still = [...left, ...guards.map((name) => `the rollback service on ${name} is still running`)];
+  return new UserError("E_TUNE_TAKEN_BACK", `the new settings were rolled back: ${why}`, {
     likely:
       still.length === 0
-        ? "all members have the old settings again, and the cluster is quorate"
-        : `not all members have the old settings yet: ${still.slice(0, 4).join("; ")}`,
-    fix: `tailmox status; journalctl -u tailmox-tune; both versions of the file are in ${guardFolder({ id })}`,
+        ? "all nodes have the old settings again, and the cluster is quorate"
+        : `not all nodes have the old settings yet: ${still.slice(0, 4).join("; ")}`,
+    fix: `on this node, check tailmox status and journalctl -u tailmox-tune; both versions of the file are in ${guardFolder({ id })}`,
     cause,
   });
 }
@@ -231,8 +236,8 @@ async function writeRecord(writer: Writer, record: TuneRecord): Promise<void> {
   });
   if (exitCode === 0) return;
   throw new UserError("E_TUNE_WRITE", "the confirmation could not be written to /etc/pve", {
-    likely: stderr.trim() || "quorum was lost at this moment",
-    fix: "pvecm status; the guards restore the old settings",
+    likely: stderr.trim() || "the cluster lost quorum during the write",
+    fix: "check pvecm status on this node; the automatic rollback restores the old settings",
   });
 }
 
@@ -248,8 +253,8 @@ export const TUNE_STATE: StateFile<TuneRecord> = {
 export async function readRecord(reader: Reader): Promise<TuneRecord> {
   const record = await readState(reader, TUNE_STATE);
   if (record) return record;
-  throw new UserError("E_TUNE_NO_RECORD", "there is no change of tailmox tune to undo", {
-    likely: "tailmox tune was never confirmed here",
-    fix: "tailmox tune --to pve-9 sets Proxmox's defaults",
+  throw new UserError("E_TUNE_NO_RECORD", "there is no change by tailmox tune to undo", {
+    likely: "no run of tailmox tune has been confirmed on this cluster",
+    fix: "to set Proxmox's defaults, run tailmox tune --to pve-9",
   });
 }

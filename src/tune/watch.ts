@@ -60,25 +60,24 @@ export async function watchRing(
       };
     }
     const backOn = members.find(({ conf }) => conf === spec.back);
-    if (backOn)
-      return { kind: "bad", why: `${backOn.name} had no quorum for 20 s, or a member was restarted` };
-    if (stopAsked()) return { kind: "bad", why: "you stopped it" };
+    if (backOn) return { kind: "bad", why: `${backOn.name} had no quorum for 20 s, or a node was rebooted` };
+    if (stopAsked()) return { kind: "bad", why: "you interrupted the command" };
     if (now > spec.deadline) {
       return {
         kind: "bad",
-        why: wrong[0] ?? "members or links came and went",
+        why: wrong[0] ?? "the membership kept changing, or links kept going down",
       };
     }
     const onlyTimers = wrong.length > 0 && wrong.every((fault) => fault.includes("runtime."));
     onlyTimersSince = onlyTimers ? (onlyTimersSince ?? now) : undefined;
     const lagMs = now - (onlyTimersSince ?? now);
-    if (lagMs > 15_000) return { kind: "bad", why: `corosync does not use them: ${wrong[0]}` };
+    if (lagMs > 15_000) return { kind: "bad", why: `corosync did not apply them: ${wrong[0]}` };
     if (lagMs > 5_000 && !reloaded) {
       reloaded = true;
       await stuck();
     }
     const seconds = Math.ceil((QUIET_MS - (now - quietSince)) / 1000);
-    doing(wrong[0] ?? `stable; ${seconds} s more`);
+    doing(wrong[0] ?? `stable so far; ${seconds} s left`);
     await Bun.sleep(2_000);
   }
 }

@@ -6,7 +6,7 @@ import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 
 /** Lines of the log of pve2, which tunes; pve1 keeps the lock. */
-const ARMING = '"event":"change".*arm the guard';
+const ARMING = '"event":"change".*arm the automatic rollback';
 const REPLACING = '"event":"change".*replace /etc/pve/corosync.conf';
 const REPLACED = '"event":"changed".*replace /etc/pve/corosync.conf.*"ok":true';
 const CONFIRMING = '"event":"change".*confirm tune';

@@ -50,12 +50,12 @@ describe("what is wrong with the members of a ring", () => {
     );
     const conf = `totem {\n cluster_name: farm\n}\nnodelist {\n${nodes.join("")}}\n`;
     const members = three({ linksDown: [2, 4] }).map((one) => ({ ...one, conf }));
-    expect(faults(members, { conf, settings })).toEqual(["pve3 has links down to node 2"]);
+    expect(faults(members, { conf, settings })).toEqual(["pve3 has no corosync link to node ID 2"]);
   });
 
   test("a file that did not arrive", () => {
-    expect(found({ conf: "old" })).toEqual(["pve3 has another corosync.conf"]);
-    expect(found({ conf: undefined })).toEqual(["pve3 has another corosync.conf"]);
+    expect(found({ conf: "old" })).toEqual(["pve3 has a different corosync.conf"]);
+    expect(found({ conf: undefined })).toEqual(["pve3 has a different corosync.conf"]);
   });
 
   test("a timer that corosync did not take over", () => {
@@ -71,8 +71,8 @@ describe("what is wrong with the members of a ring", () => {
     );
     expect(found({ runtime: left, linksDown: [2], quorate: false })).toEqual([
       "pve3 has no quorum",
-      "pve3 sees 2 of 3 members",
-      "pve3 has links down to node 2",
+      "pve3 sees 2 of 3 nodes",
+      "pve3 has no corosync link to node ID 2",
     ]);
   });
 

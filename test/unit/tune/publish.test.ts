@@ -70,6 +70,6 @@ describe("waiting for the lock of corosync.conf", () => {
     const said: string[] = [];
     await untilConfUnlocked(host, (words) => said.push(words));
     expect(changes.slice(-3)).toEqual([`run touch -d @0 ${LOCK}`, `run mkdir ${LOCK}`, `run rmdir ${LOCK}`]);
-    expect(said).toEqual(["waiting for the lock of corosync.conf, which ends 2 min after its holder"]);
+    expect(said).toEqual(["waiting for the lock on corosync.conf; a stale lock expires after 2 min"]);
   });
 });
