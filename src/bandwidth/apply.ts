@@ -22,11 +22,19 @@ export async function shapeMembers(
 ): Promise<string[]> {
   const hosts = wanted.map(({ member }) => member.host);
   const before = await Promise.all(hosts.map(readMember));
-  const shaping = display.step("1 of 2", `lines of ${hosts.length} members`, "usually 3 s");
+  const shaping = display.step(
+    "1 of 2",
+    `shaping traffic on ${hosts.length} ${hosts.length === 1 ? "node" : "nodes"}`,
+    "usually 3 s",
+  );
   try {
     const words = await Promise.all(wanted.map(({ member, shaper }) => start(member.host, shaper)));
-    shaping.ok("corosync goes first, the rest is shared");
-    const watching = display.step("2 of 2", "watching the ring", `usually ${WATCH_MS / 1000} s`);
+    shaping.ok("corosync has priority; other traffic shares the rest");
+    const watching = display.step(
+      "2 of 2",
+      "checking that the cluster is stable",
+      `usually ${WATCH_MS / 1000} s`,
+    );
     await Bun.sleep(WATCH_MS);
     const [after, lines] = await Promise.all([
       Promise.all(hosts.map(readMember)),
@@ -34,14 +42,16 @@ export async function shapeMembers(
     ]);
     const worse = after.flatMap(({ name, quorate, ringsFormed, linksDown }, place) => [
       ...(quorate ? [] : [`${name} has no quorum`]),
-      ...(ringsFormed === before[place]?.ringsFormed ? [] : [`the membership changed as ${name} saw it`]),
-      ...(linksDown.length === 0 ? [] : [`${name} has links down`]),
+      ...(ringsFormed === before[place]?.ringsFormed ? [] : [`${name} saw a membership change`]),
+      ...(linksDown.length === 0 ? [] : [`${name} has a corosync link down`]),
     ]);
     const unset = lines.filter(({ shaping }, place) => shaping !== "ours" && words[place] === "");
-    worse.push(...unset.map(({ host }) => `${host.name} does not shape, and does not say why`));
+    worse.push(
+      ...unset.map(({ host }) => `traffic shaping is not active on ${host.name}, and no reason was reported`),
+    );
     if (worse[0] !== undefined) throw new Error(worse.join("; "));
     await Promise.all(hosts.map(keep));
-    watching.ok("stable, and kept for the next boots");
+    watching.ok("stable; traffic shaping will persist across reboots");
     return words.flatMap((said, place) => (said === "" ? [] : [`${hosts[place]?.name}: ${said}`]));
   } catch (error) {
     const left = await unshapeMembers(hosts);
@@ -51,7 +61,7 @@ export async function shapeMembers(
 
 /** Gives what it said: why something of it could not be had there. */
 async function start(host: Host, shaper: string): Promise<string> {
-  const change = { what: "shape what goes through the tunnel", undo: "tailmox bandwidth undo" };
+  const change = { what: "start traffic shaping on tailscale0", undo: "tailmox bandwidth undo" };
   return host.change(change, async (writer) => {
     await Promise.all([
       writer.write(SHAPER, shaper, 0o755),
@@ -68,7 +78,7 @@ async function start(host: Host, shaper: string): Promise<string> {
 
 async function keep(host: Host): Promise<void> {
   await host.change(
-    { what: "keep it for the next boots", undo: "tailmox bandwidth undo" },
+    { what: "enable traffic shaping at boot", undo: "tailmox bandwidth undo" },
     async (writer) => {
       await orFail(writer, ["systemctl", "enable", "--quiet", SHAPER_UNIT]);
       await orFail(writer, ["systemctl", "enable", "--quiet", "--now", SHAPER_PATH_UNIT]);
@@ -98,7 +108,7 @@ export async function unshapeMembers(hosts: readonly Host[]): Promise<string[]> 
 /** All as before, and no file left. */
 export function unshape(host: Host): Promise<void> {
   return host.change(
-    { what: "no longer shape the tunnel", undo: "tailmox bandwidth apply" },
+    { what: "remove traffic shaping from tailscale0", undo: "tailmox bandwidth apply" },
     async (writer) => {
       const units = [SHAPER_UNIT, SHAPER_PATH_UNIT] as const;
       await writer.run(["systemctl", "disable", "--quiet", "--now", ...units], { timeoutMs: 30_000 });
@@ -114,11 +124,11 @@ export function unshape(host: Host): Promise<void> {
 function takenBack(cause: unknown, left: readonly string[]): UserError {
   const likely =
     left.length === 0
-      ? "no line is shared out now"
-      : `${left.join(", ")} could not be asked: its settings go by themselves within ${GUARD_S} s`;
-  return new UserError("E_BANDWIDTH_TAKEN_BACK", `the lines were not shaped: ${reasonOf(cause)}`, {
+      ? "traffic shaping has been removed from the nodes that were being changed"
+      : `${left.join(", ")} could not be reached; the automatic rollback removes the traffic shaping there within ${GUARD_S} s`;
+  return new UserError("E_BANDWIDTH_TAKEN_BACK", `traffic shaping was rolled back: ${reasonOf(cause)}`, {
     likely,
-    fix: `tailmox status; journalctl -u ${SHAPER_UNIT} on the host that is named`,
+    fix: `check tailmox status, then run journalctl -u ${SHAPER_UNIT} on the affected node`,
     cause,
   });
 }
@@ -127,7 +137,7 @@ async function orFail(writer: Writer, argv: Argv) {
   const result = await writer.run(argv, { timeoutMs: 45_000 });
   if (result.exitCode === 0) return result;
   throw new UserError("E_COMMAND_FAILED", `${argv.join(" ")} failed on ${writer.name}`, {
-    likely: lastLines(result.stderr, 3) || "it gave no reason",
-    fix: `run it by hand on ${writer.name}`,
+    likely: lastLines(result.stderr, 3) || "the command printed no error message",
+    fix: `run the command manually on ${writer.name}`,
   });
 }

@@ -122,8 +122,8 @@ export function rateWords(mbit: number): string {
 /** A rate as a contract or `tc` writes it: 40mbit, 1gbit, 500kbit; in Mbit/s. */
 export const rateFlag = z
   .string()
-  .regex(/^\d{1,9}(?:\.\d{1,3})?[kmg]bit$/i, "a number with its unit is wanted, such as 40mbit or 1gbit")
+  .regex(/^\d{1,9}(?:\.\d{1,3})?[kmg]bit$/i, "expected a number with a unit, such as 40mbit or 1gbit")
   .transform((text) => Number.parseFloat(text) * (UNITS[text.at(-4)?.toLowerCase() ?? ""] ?? Number.NaN))
-  .refine((mbit) => rate.safeParse(mbit).success, "between 1mbit and 100gbit");
+  .refine((mbit) => rate.safeParse(mbit).success, "must be between 1mbit and 100gbit");
 
 const UNITS: Readonly<Record<string, number>> = { k: 0.001, m: 1, g: 1000 };

@@ -54,9 +54,9 @@ export async function measureWays(
 function assertRing(before: MemberState, now: MemberState, from: StreamEnd, to: StreamEnd): void {
   if (now.ringsFormed === before.ringsFormed && now.quorate) return;
   const way = `${from.host.name} to ${to.host.name}`;
-  throw new UserError("E_BANDWIDTH_RING", `the cluster formed anew while ${way} was measured`, {
-    likely: "the line was full, and corosync's timers are too short for that",
-    fix: "tailmox tune first; or say what the line carries: tailmox bandwidth measure --help",
+  throw new UserError("E_BANDWIDTH_RING", `the cluster membership changed while measuring from ${way}`, {
+    likely: "the measurement saturated the link, and corosync's timeouts are too short to tolerate that",
+    fix: "run tailmox tune first, or enter the rates yourself: tailmox bandwidth measure NODE --up RATE --down RATE",
   });
 }
 
@@ -78,7 +78,7 @@ export function parseRouter(routes: string, neighbours: string): string | null {
 export async function timeWrite(host: Host): Promise<number | undefined> {
   const path = `/etc/pve/tailmox-write-${host.name}`;
   const times = await host.change(
-    { what: "a file in /etc/pve, to time it", undo: `rm ${path}` },
+    { what: "time a test write to /etc/pve", undo: `rm ${path}` },
     async (writer) => {
       const write = () =>
         writer.run(["dd", `of=${path}`, "status=none"], { input: "a small change\n", timeoutMs: 20_000 });

@@ -23,7 +23,7 @@ export type MigrationPlan =
 export async function planMigration(here: Host, members: readonly MemberLine[]): Promise<MigrationPlan> {
   const from = await readMigration(here);
   if (goesThroughTunnel(from)) return { kind: "is set" };
-  if (from.includes("network=")) return { kind: "left", why: `it has a network already (${from})` };
+  if (from.includes("network=")) return { kind: "left", why: `it already specifies a network (${from})` };
   const unfit = await Promise.all(members.map(addressTrouble));
   const why = unfit.find((words) => words !== undefined) ?? (await portTrouble(here, members));
   return why === undefined ? { kind: "set", from, to: THROUGH_TUNNEL } : { kind: "left", why };
@@ -89,7 +89,7 @@ async function portTrouble(here: Host, members: readonly MemberLine[]): Promise<
   const answers = await Promise.all(others.map(({ address }) => getsThrough(address)));
   const closed = others.filter((_, place) => !answers[place]).map(({ host }) => host.name);
   if (closed.length === 0) return undefined;
-  return `TCP 60000-60050 does not get through to ${closed.join(", ")}: tailmox tailnet policy apply`;
+  return `TCP 60000-60050 to ${closed.join(", ")} is blocked; to allow it, run tailmox tailnet policy apply`;
 }
 
 /** A port that is let through and has no listener refuses at once; one that the policy forbids is silent. */
@@ -106,8 +106,8 @@ export async function setMigration(host: Host, value: string, undo: string): Pro
     writer.run(["pvesh", "set", "/cluster/options", ...what], { timeoutMs: PROXMOX_MS }),
   );
   if (isSame(await readMigration(host), value)) return;
-  throw new UserError("E_COMMAND_FAILED", "Proxmox did not take its new migration setting", {
-    likely: lastLines(stderr, 3) || "it gave no reason",
-    fix: `pvesh set /cluster/options ${what.join(" ")}`,
+  throw new UserError("E_COMMAND_FAILED", "Proxmox did not accept the new migration setting", {
+    likely: lastLines(stderr, 3) || "pvesh printed no error message",
+    fix: `on this node: pvesh set /cluster/options ${what.join(" ")}`,
   });
 }

@@ -71,11 +71,11 @@ function notConnected(
 ): UserError {
   const words = results.map(({ stderr }) => lastLines(stderr)).filter((one) => one !== "");
   const isPerl = results.some(isMissing);
-  return new UserError("E_BANDWIDTH_PORT", `TCP ${PROBE_PORT} does not get through from ${from} to ${to}`, {
+  return new UserError("E_BANDWIDTH_PORT", `cannot connect from ${from} to ${to} on TCP ${PROBE_PORT}`, {
     likely: isPerl
-      ? "perl is missing on one of them"
-      : `the tailnet policy does not allow TCP 60000-60050 between members (${words.join("; ") || "no answer"})`,
-    fix: "tailmox tailnet policy apply; or say what the line carries: tailmox bandwidth measure --help",
+      ? "perl is not installed on one of the two nodes"
+      : `the tailnet policy does not allow TCP 60000-60050 between the nodes (${words.join("; ") || "no response"})`,
+    fix: "run tailmox tailnet policy apply, or enter the rates yourself: tailmox bandwidth measure NODE --up RATE --down RATE",
   });
 }
 

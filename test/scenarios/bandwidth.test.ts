@@ -240,7 +240,7 @@ describeLab("tailmox bandwidth", () => {
     }
     const { exitCode, text } = await fixture.tailmox("pve1", "bandwidth", "apply", "--yes");
     expect(exitCode).toBe(0);
-    expect(text).toContain("TCP 60000-60050 does not get through");
+    expect(text).toMatch(/TCP 60000-60050 to [^;]+ is blocked/);
     expect(await fixture.holds("pve1", "grep -q ^migration /etc/pve/datacenter.cfg")).toBe(false);
     await setPolicy(fixture.plan, DEFAULT_POLICY);
   });

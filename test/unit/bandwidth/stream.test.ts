@@ -47,5 +47,5 @@ test("without an address to listen on it says which port does not get through", 
   const far = { host, address: "192.0.2.1" };
   const near = { host, address: "127.0.0.1" };
   const failed = stream(near, far, { seconds: 0, megabytes: 0 });
-  await expect(failed).rejects.toThrow(`TCP ${PROBE_PORT} does not get through`);
+  await expect(failed).rejects.toThrow(`cannot connect from here to here on TCP ${PROBE_PORT}`);
 }, 30_000);
