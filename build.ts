@@ -166,7 +166,12 @@ async function sourcesDigest(): Promise<string> {
     .filter((entry) => entry.isFile())
     .map((entry) => join(entry.parentPath, entry.name));
   const hash = createHash("sha256").update(Bun.version);
-  for (const file of [...files.sort(), join(project, "package-lock.json"), join(project, "build.ts")]) {
+  for (const file of [
+    ...files.sort(),
+    join(project, "package-lock.json"),
+    join(project, "build.ts"),
+    join(project, "SECURITY.md"),
+  ]) {
     hash.update(`\0${file}\0`).update(await readFile(file));
   }
   return hash.digest("hex");

@@ -56,7 +56,8 @@ function wordOf({ name, summary }: Command | CommandGroup): Word {
   return { name, help: summary };
 }
 
-function valueWords([words, , takes]: Flag): Value {
+function valueWords([words, , takes, risks]: Flag): Value {
+  if (risks) return risks.shown.map(([name]) => name);
   if (takes === undefined) return "none";
   const known = wordsOf(takes);
   if (known.length > 0) return known;

@@ -6,6 +6,7 @@ import {
   changeFlags,
   defaultWords,
   type Flags,
+  helpText,
   lookFlags,
   type Command as OwnCommand,
 } from "./src/cli/command.ts";
@@ -114,7 +115,7 @@ On the first host, on each further one, and afterwards:
   tailmox up
   tailmox status
 
-The whole manual is in the program, and needs no network: tailmox help guide`)}
+The whole manual is in the program, and needs no network: tailmox help`)}
 ${groups.join("\n")}
 .SH FLAGS OF MOST COMMANDS
 ${flagParts({ ...lookFlags, ...changeFlags, help: ["--help", "print the help of a command"] })}
@@ -148,7 +149,7 @@ function commandPart(parent: string, command: OwnCommand | CommandGroup): string
     `.SS tailmox ${name}${roff(args)}`,
     roff(command.summary),
     ...(own.length > 0 ? [flagParts(Object.fromEntries(own))] : []),
-    `.PP\n${roff(command.help)}`,
+    `.PP\n${roff(helpText(command))}`,
     ...(isGroup ? command.commands.flatMap((one) => commandPart(`${name} `, one)) : []),
   ];
 }

@@ -1,4 +1,5 @@
 import { CommanderError, Command as Parser } from "commander";
+import { normalize, operandPositions } from "./cli/argv.ts";
 import { addCommand, type Command, type CommandGroup, inherit } from "./cli/command.ts";
 import { takeSecrets } from "./cli/flags.ts";
 import { reportError } from "./cli/report-error.ts";
@@ -95,36 +96,15 @@ export async function runProgram(argv: readonly string[]): Promise<number> {
   }
 }
 
-/**
- * `tailmox` alone is `tailmox up`, and `tailmox help COMMAND` the help of one that has no page of its own. What was
- * released under other names goes on under them.
- */
+/** The command line under its primary names. `tailmox help COMMAND` is `--help` unless a page has that name. */
 export function whatIsMeant(argv: readonly string[]): string[] {
-  const [first = "", second] = argv;
-  if (first === "--help" || first === "--version") return [...argv];
-  if (tailnetCommands.commands.some(({ name }) => name === first)) return ["tailnet", ...argv];
-  if (first === "ring") return ["forecast", "--ring", ...argv.slice(1)];
-  if (first === "spare") {
-    return [argv.includes("--undo") ? "back" : "away", ...argv.slice(1).filter((word) => word !== "--undo")];
-  }
-  const isCommand = (word: string | undefined) =>
-    Object.values(COMMANDS)
-      .flat()
-      .some(({ name }) => name === word);
-  if (first === "" || first.startsWith("-")) {
-    // `tailmox --json status`: a command's name is no host, unless a flag takes it.
-    const names = (word: string) => isCommand(word) || word === "ring" || word === "spare";
-    const place = argv.findIndex((word, index) => names(word) && !takesValue(argv[index - 1]));
-    return place < 0 ? ["up", ...argv] : whatIsMeant([String(argv[place]), ...argv.toSpliced(place, 1)]);
-  }
-  const asksForFlags = first === "help" && isCommand(second) && pageOf(String(second)) === undefined;
-  return asksForFlags ? [...argv.slice(1), "--help"] : [...argv];
-}
-
-function takesValue(flag: string | undefined): boolean {
-  return Object.values(upCommand.flags).some(
-    ([words]) => words.includes("<") && words.split(" ")[0] === flag,
-  );
+  const commands = Object.values(COMMANDS).flat();
+  const meant = normalize(commands, argv);
+  if (meant[0] !== "help") return meant;
+  const words = meant.filter((_, position) => operandPositions(commands, meant).includes(position)).slice(1);
+  if (words.length === 0 || pageOf(words.join(" ")) !== undefined) return meant;
+  const asked = normalize(commands, words);
+  return commands.some(({ name }) => name === asked[0]) ? [...asked, "--help"] : meant;
 }
 
 /** All commands; `done` is told the exit status of the one that ran. */

@@ -1,18 +1,32 @@
 import { Option, type Command as Parser } from "commander";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
+import { wrap } from "../format.ts";
 import { VERSION } from "../version.ts";
 
 /**
  * A flag: its words as they are typed, what it is for, and what it takes; without the last it is only given or not. One
  * that is for nothing is in no help.
  */
-export type Flag = readonly [words: string, help: string, takes?: z.ZodType];
+export type Flag = readonly [words: string, help: string, takes?: z.ZodType, risks?: RiskNames];
 export type Flags = Readonly<Record<string, Flag>>;
+
+/** What `--accept-risk` takes in one command. */
+interface RiskNames {
+  /** The risks that the command reads, by primary name, each with its explanation. */
+  readonly shown: readonly (readonly [name: string, help: string])[];
+  /** Every name that may be typed, including old ones. */
+  readonly accepted: readonly string[];
+}
 
 /** What a command gets for its flags. */
 export type Given<F extends Flags> = {
-  readonly [Name in keyof F]: F[Name] extends readonly [string, string, infer Takes extends z.ZodType]
+  readonly [Name in keyof F]: F[Name] extends readonly [
+    string,
+    string,
+    infer Takes extends z.ZodType,
+    ...unknown[],
+  ]
     ? z.output<Takes>
     : boolean;
 };
@@ -95,12 +109,14 @@ export function addCommand(
 ): Parser {
   const parser = inherit(parent.command(command.name, { isDefault }))
     .description(command.summary)
-    .addHelpText("after", `\n${command.help}`);
+    .addHelpText("after", `\n${helpText(command)}`);
   if ("commands" in command) {
     for (const one of command.commands) addCommand(parser, one, done, one.name === command.usual);
     return parser;
   }
-  if (command.args !== undefined) parser.arguments(command.args);
+  // The parser allows nothing after a list, so it reads "[VMID... NODE]" as one list.
+  if (command.args !== undefined)
+    parser.arguments(command.args.replace(/\.\.\. \w+/, "...")).usage(`[options] ${command.args}`);
   const names = Object.entries(command.flags).map(([name, [words, help, takes]]) => {
     const option = new Option(words, `${help}${defaultWords(takes)}`).hideHelp(help === "");
     parser.addOption(option);
@@ -118,6 +134,18 @@ export function addCommand(
     });
     done(await command.run(Object.fromEntries(given), args));
   });
+}
+
+/** What stands below the flags: the risks that the command reads, then its own help. */
+export function helpText(command: Command | CommandGroup): string {
+  const risks =
+    "flags" in command ? Object.values(command.flags).flatMap((flag) => flag[3]?.shown ?? []) : [];
+  if (risks.length === 0) return command.help;
+  const width = Math.max(...risks.map(([name]) => name.length));
+  const lines = risks.flatMap(([name, help]) =>
+    wrap(help, `  ${name.padEnd(width)}  `, " ".repeat(width + 4)),
+  );
+  return ["Risks for --accept-risk:", ...lines, "", command.help].join("\n");
 }
 
 /** How a parser behaves. */

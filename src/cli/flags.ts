@@ -2,7 +2,7 @@ import { z } from "zod";
 import { messageOf, UserError } from "../errors.ts";
 import { keyLines, readGiven } from "../host/given-file.ts";
 import { keepSecret } from "../host/log.ts";
-import type { Flags, Given } from "./command.ts";
+import type { Flag, Flags, Given } from "./command.ts";
 
 /** A time such as 500ms, 90s, 10m, 12h or 7d, between two others; in ms. */
 export function duration(least: string, most: string) {
@@ -19,6 +19,37 @@ const UNITS: Readonly<Record<string, number>> = { ms: 1, s: 1000, m: 60_000, h: 
 function inMs(text: string): number {
   const [, number, unit = ""] = DURATION.exec(text) ?? [];
   return Number(number) * (UNITS[unit] ?? Number.NaN);
+}
+
+/** The explanation of a risk; with `name` if people know it under another name than the code does. */
+type RiskHelp = string | { readonly name: string; readonly help: string };
+
+/**
+ * Declares `--accept-risk`. `reads` lists the risks that the command acts on, and its help explains exactly those. The
+ * command receives the keys of `reads`, which can always be typed as well. `ignored` lists names that earlier versions
+ * accepted here without reading them.
+ */
+export function riskFlag<Risk extends string>(
+  reads: Readonly<Record<Risk, RiskHelp>>,
+  ignored: readonly string[] = [],
+) {
+  const risks = (Object.entries(reads) as [Risk, RiskHelp][]).map(([key, help]) =>
+    typeof help === "string" ? { key, name: key, help } : { key, ...help },
+  );
+  const accepted = [...risks.flatMap(({ key, name }) => [key, name]), ...ignored];
+  const takes = z
+    .array(z.enum(accepted, `expected one of: ${risks.map(({ name }) => name).join(", ")}`))
+    .default([])
+    .transform((typed) =>
+      risks.filter(({ key, name }) => typed.includes(key) || typed.includes(name)).map(({ key }) => key),
+    );
+  const shown = risks.map(({ name, help }) => [name, help] as const);
+  return [
+    "--accept-risk <RISK...>",
+    "accept a risk that --yes does not cover (see below)",
+    takes,
+    { shown, accepted },
+  ] as const satisfies Flag;
 }
 
 /** Secrets that may come by the environment. */

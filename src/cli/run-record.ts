@@ -2,6 +2,7 @@ import { appendFileSync, mkdirSync, readFileSync, renameSync, writeFileSync } fr
 import { dirname } from "node:path";
 import { z } from "zod";
 import { parseJson } from "../host/json.ts";
+import { recordedCommand } from "./aliases.ts";
 import type { Output } from "./screen.ts";
 
 /** What the last run that changed this host said: text, mode 0600. */
@@ -65,7 +66,12 @@ export function keepApply(command: string, { log = APPLY_LOG, file = APPLY_FILE 
     },
     begin() {
       const { pid } = process;
-      record = { command, pid, ticks: startTicks(pid), startedAt: new Date().toISOString() };
+      record = {
+        command: recordedCommand(command),
+        pid,
+        ticks: startTicks(pid),
+        startedAt: new Date().toISOString(),
+      };
       harmless(() => {
         mkdirSync(dirname(log), { recursive: true, mode: 0o700 });
         replace(log, early.join(""));

@@ -1,4 +1,5 @@
 import { readFile } from "node:fs/promises";
+import { displayedCommand } from "../cli/aliases.ts";
 import { defineCommand, lookFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot } from "../cli/run.ts";
@@ -27,16 +28,16 @@ Examples:
       if (json) process.stdout.write(`${envelope({ ok: true, result: null })}\n`);
       return 0;
     }
+    const command = displayedCommand(record.command);
     const wasRunning = isRunning(record);
-    if (wasRunning)
-      say(`${record.command} runs since ${time(record.startedAt)}. Ctrl-C here does not stop it.\n`);
-    else say(`${record.command} began at ${time(record.startedAt)}, and said:\n`);
+    if (wasRunning) say(`${command} runs since ${time(record.startedAt)}. Ctrl-C here does not stop it.\n`);
+    else say(`${command} began at ${time(record.startedAt)}, and said:\n`);
     await follow(record, wasRunning, json);
     const { end } = readApply() ?? record;
     if (!end) throw killed(record);
     if (json)
       process.stdout.write(`${envelope({ ok: true, result: { ...record, end, said: await said() } })}\n`);
-    say(`\n${record.command} ended at ${time(end.at)} with exit ${end.status}.`);
+    say(`\n${command} ended at ${time(end.at)} with exit ${end.status}.`);
     return end.status;
   },
 });
@@ -61,8 +62,12 @@ function time(iso: string): string {
 }
 
 function killed({ command, pid }: ApplyRecord): UserError {
-  return new UserError("E_APPLY_KILLED", `${command} (process ${pid}) was killed before it finished`, {
-    likely: "somebody killed it, the host was out of memory, or the guard of a join ended it",
-    fix: "tailmox up says what the guard did, and goes on from there",
-  });
+  return new UserError(
+    "E_APPLY_KILLED",
+    `${displayedCommand(command)} (process ${pid}) was killed before it finished`,
+    {
+      likely: "somebody killed it, the host was out of memory, or the guard of a join ended it",
+      fix: "tailmox up says what the guard did, and goes on from there",
+    },
+  );
 }

@@ -18,13 +18,13 @@ import { type ChangeFlags, dryRun, type Found, ui } from "./bandwidth-members.ts
 
 export async function applyLines(
   { here, roster, members, lines }: Found,
-  flags: ChangeFlags & { readonly acceptRisk: "qdisc" | undefined },
+  flags: ChangeFlags & { readonly acceptRisk: readonly "qdisc"[] },
   place: CommandContext,
 ): Promise<Done> {
   const wanted = members.map((member) => ({ member, shaper: wantedShaper(member.host.name, lines) }));
   const known = wanted.flatMap(({ member, shaper }) => (shaper === undefined ? [] : [{ member, shaper }]));
   assertKnown(wanted.flatMap(({ member, shaper }) => (shaper === undefined ? [member.host.name] : [])));
-  const foreign = foreignQdiscs(members, flags.acceptRisk);
+  const foreign = foreignQdiscs(members, flags.acceptRisk[0]);
   const kept = await Promise.all(members.map(async ({ host }) => ((await isKept(host)) ? host.name : "")));
   const isDone = (member: MemberLine) =>
     isShared(member.host.name, member, lines) && kept.includes(member.host.name);

@@ -1,9 +1,9 @@
-import { z } from "zod";
 import { rateFlag, rateWords, THIN_MBIT, withGiven, withMeasured } from "../bandwidth/lines.ts";
 import { LIMITS, limitsFor, measureWays, routerOf, timeWrite, waysAmong } from "../bandwidth/measure.ts";
 import { readLines, writeLines } from "../bandwidth/members.ts";
 import { getsThrough } from "../bandwidth/migration.ts";
 import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
 import type { Cluster } from "../cluster/types.ts";
@@ -88,11 +88,9 @@ const applyCommand = defineCommand({
   name: "apply",
   summary: "Let corosync go first on every member's line, and share the rest.",
   flags: {
-    acceptRisk: [
-      "--accept-risk <RISK>",
-      "qdisc: replace what somebody else has set on tailscale0",
-      z.literal("qdisc", "only qdisc").optional(),
-    ],
+    acceptRisk: riskFlag({
+      qdisc: "replace traffic shaping that another program has set on tailscale0",
+    }),
     ...changeFlags,
   },
   help: `First: tailmox bandwidth measure

@@ -39,16 +39,16 @@ const folder = z
 
 const copyFlags = {
   all: ["--all", "instead of GUEST: all guests that are not on HOST"],
-  only: ["--only <HOURS>", "send the first copy only then, such as 23:00-07:00", timeWindow.optional()],
+  only: ["--window <HOURS>", "send the first copy only then, such as 23:00-07:00", timeWindow.optional()],
   limitMbit: ["--rate <RATE>", "send no faster, such as 5mbit", rateFlag.optional()],
   schedule: [
     "--schedule <WHEN>",
     'when Proxmox updates the copy (default: "*/15", every 15 min)',
     schedule.optional(),
   ],
-  byDisk: ["--by-disk <DIR>", "write the first copy to the disk that is mounted there", folder.optional()],
-  fromDisk: ["--from-disk <DIR>", "on HOST: read that disk in", folder.optional()],
-  stop: ["--stop", "stop copying, and delete the copy"],
+  byDisk: ["--seed-to <DIR>", "write the first copy to the disk that is mounted there", folder.optional()],
+  fromDisk: ["--seed-from <DIR>", "on HOST: read that disk in", folder.optional()],
+  stop: ["--remove", "stop copying, and delete the copy"],
   keep: ["--keep", "with --stop: leave the copy on HOST"],
   service: ["--service", ""],
   ...changeFlags,
@@ -56,9 +56,9 @@ const copyFlags = {
 type CopyFlags = Given<typeof copyFlags>;
 
 export const copyCommand = defineCommand({
-  name: "copy",
+  name: "replicate",
   summary: "Keep a copy of guests on another member; alone, list all copies.",
-  args: "[GUESTS_AND_HOST...]",
+  args: "[VMID... NODE]",
   flags: copyFlags,
   help: `The first copy runs as a service, and resumes after a broken line or a reboot.
 Then Proxmox's own replication keeps it up to date. Both hosts need ZFS.
@@ -77,7 +77,7 @@ Examples:
     assertRoot();
     if (mode === "service") await serve(await ownHost(openGate(serviceJournal), noJournal));
     else if (mode === "list") await list(flags);
-    else return changeHere("tailmox copy", flags, (place) => changeCopies(flags, args, place));
+    else return changeHere("tailmox replicate", flags, (place) => changeCopies(flags, args, place));
     return 0;
   },
 });

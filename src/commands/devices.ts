@@ -1,5 +1,5 @@
-import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { lookJournal } from "../cli/run.ts";
 import { parseCorosyncConf } from "../cluster/corosync-conf.ts";
@@ -49,11 +49,9 @@ const pruneCommand = defineCommand({
   args: "[NAME...]",
   flags: {
     ...tagFlag,
-    acceptRisk: [
-      "--accept-risk <RISK>",
-      "online: delete a named device though it is online or a member",
-      z.literal("online", "only online").optional(),
-    ],
+    acceptRisk: riskFlag({
+      online: "delete a named device although it is online or is a cluster node",
+    }),
     ...apiFlags,
     ...changeFlags,
   },
@@ -66,7 +64,7 @@ const pruneCommand = defineCommand({
       async (plane, { host, screen, ask, journal }) => {
         const tagged = withTag(await plane.devices(), flags.tag);
         const members = await memberAddresses(host);
-        const options = { wanted, members, acceptOnline: flags.acceptRisk === "online" };
+        const options = { wanted, members, acceptOnline: flags.acceptRisk.includes("online") };
         const chosen = chooseDevices(tagged, options, Date.now());
         const plan = {
           command: "tailnet devices prune",

@@ -1,61 +1,81 @@
-import copies from "../../docs/copies.md" with { type: "text" };
+import cluster from "../../docs/cluster.md" with { type: "text" };
+import commands from "../../docs/commands.md" with { type: "text" };
 import errors from "../../docs/errors.md" with { type: "text" };
-import guide from "../../docs/guide.md" with { type: "text" };
-import lines from "../../docs/lines.md" with { type: "text" };
-import monitor from "../../docs/monitor.md" with { type: "text" };
-import policy from "../../docs/policy.md" with { type: "text" };
-import takeover from "../../docs/takeover.md" with { type: "text" };
+import existingGuests from "../../docs/existing-guests.md" with { type: "text" };
+import failback from "../../docs/failback.md" with { type: "text" };
+import failover from "../../docs/failover.md" with { type: "text" };
+import failures from "../../docs/failures.md" with { type: "text" };
+import glossary from "../../docs/glossary.md" with { type: "text" };
+import hostChanges from "../../docs/host-changes.md" with { type: "text" };
+import howItWorks from "../../docs/how-it-works.md" with { type: "text" };
+import install from "../../docs/install.md" with { type: "text" };
+import latency from "../../docs/latency.md" with { type: "text" };
+import migrate from "../../docs/migrate.md" with { type: "text" };
+import monitoring from "../../docs/monitoring.md" with { type: "text" };
+import ports from "../../docs/ports.md" with { type: "text" };
+import qdevice from "../../docs/qdevice.md" with { type: "text" };
+import quickStart from "../../docs/quick-start.md" with { type: "text" };
+import recovery from "../../docs/recovery.md" with { type: "text" };
+import remove from "../../docs/remove.md" with { type: "text" };
+import replication from "../../docs/replication.md" with { type: "text" };
+import requirements from "../../docs/requirements.md" with { type: "text" };
+import scripting from "../../docs/scripting.md" with { type: "text" };
+import tailnet from "../../docs/tailnet.md" with { type: "text" };
 import testbed from "../../docs/testbed.md" with { type: "text" };
 import testbedTemplate from "../../docs/testbed-template.md" with { type: "text" };
-import trouble from "../../docs/trouble.md" with { type: "text" };
+import troubleshooting from "../../docs/troubleshooting.md" with { type: "text" };
 import upgrade from "../../docs/upgrade.md" with { type: "text" };
-import vote from "../../docs/vote.md" with { type: "text" };
+import web from "../../docs/web.md" with { type: "text" };
+import security from "../../SECURITY.md" with { type: "text" };
 import { defineCommand, lookFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { UserError } from "../errors.ts";
-import { alignColumns, wrap } from "../format.ts";
+import { wrap } from "../format.ts";
+
+type Pages = Readonly<Record<string, string>>;
 
 /** The pages that the executable carries, in the order in which they are listed. */
-export const TOPICS: Readonly<Record<string, string>> = {
-  guide,
-  trouble,
-  copies,
-  takeover,
-  upgrade,
-  lines,
-  monitor,
-  vote,
-  policy,
-  testbed,
-  "testbed-template": testbedTemplate,
-  errors,
+const GROUPS: Readonly<Record<string, Pages>> = {
+  "Start here": { "how-it-works": howItWorks, requirements, install, "quick-start": quickStart },
+  "Set up": { tailnet, cluster, "existing-guests": existingGuests, qdevice, web },
+  "Replication and disaster recovery": { replication, failover, failback, failures },
+  Operate: { monitoring, latency, migrate, upgrade, remove },
+  Troubleshoot: { troubleshooting, recovery },
+  Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },
+  "Test VMs": { testbed, "testbed-template": testbedTemplate },
 };
 
-/** Names that pages had before: the page that has their subject now, from its heading on. */
-export const MOVED: Readonly<Record<string, readonly [topic: string, heading?: string]>> = {
-  login: ["guide", "Logging in to Tailscale"],
-  forming: ["guide", "Who creates the cluster"],
-  guests: ["guide", "Guests and settings"],
-  admit: ["guide", "Letting a host in"],
-  web: ["guide", "The web page"],
-  attach: ["guide", "When the terminal closes"],
-  status: ["guide", "Living with it"],
-  undo: ["guide", "Taking it off again"],
-  doctor: ["trouble"],
-  recover: ["trouble", "No quorum"],
-  guard: ["trouble", "A join that hung"],
-  "undo-by-hand": ["trouble", "A join that hung"],
-  check: ["lines", "What must get through"],
-  latency: ["lines", "Measuring"],
-  forecast: ["lines", "The forecast"],
-  tune: ["lines", "Timers"],
-  bandwidth: ["lines", "Full lines"],
+export const TOPICS: Pages = Object.fromEntries(Object.values(GROUPS).flatMap(Object.entries));
+
+/** Topics of earlier versions, and the page that covers each now. */
+export const MOVED: Readonly<Record<string, string>> = {
+  guide: "cluster",
+  trouble: "troubleshooting",
+  copies: "replication",
+  takeover: "failover",
+  lines: "latency",
+  monitor: "monitoring",
+  vote: "qdevice",
+  policy: "tailnet",
+  login: "tailnet",
+  forming: "cluster",
+  guests: "existing-guests",
+  admit: "cluster",
+  attach: "cluster",
+  status: "monitoring",
+  undo: "remove",
+  doctor: "troubleshooting",
+  recover: "recovery",
+  guard: "recovery",
+  check: "ports",
+  forecast: "latency",
+  tune: "latency",
+  bandwidth: "latency",
+  "undo-by-hand": "recovery",
 };
 
 export function pageOf(topic: string): string | undefined {
-  const [now, heading] = MOVED[topic] ?? [topic];
-  const page = TOPICS[now];
-  return heading === undefined ? page : page?.slice(page.indexOf(`\n## ${heading}\n`) + 1);
+  return TOPICS[MOVED[topic] ?? topic];
 }
 
 export const helpCommand = defineCommand({
@@ -69,7 +89,7 @@ topic shows the flags of that command.
 
 Examples:
   tailmox help
-  tailmox help guide
+  tailmox help failover
   tailmox help errors`.trim(),
   async run({ json }, [topic]) {
     const page = topic === undefined ? topicList() : pageOf(topic);
@@ -82,8 +102,13 @@ Examples:
 });
 
 function topicList(): string {
-  const rows = Object.entries(TOPICS).map(([topic, page]) => [`  ${topic}`, readable(titleOf(page))]);
-  return ["tailmox help TOPIC shows one of these pages:", "", ...alignColumns(rows)].join("\n");
+  const width = Math.max(...Object.keys(TOPICS).map((topic) => topic.length));
+  const groups = Object.entries(GROUPS).flatMap(([group, pages]) => [
+    "",
+    `${group}:`,
+    ...Object.entries(pages).map(([topic, page]) => `  ${topic.padEnd(width)}  ${titleOf(page)}`),
+  ]);
+  return ["tailmox help TOPIC shows one of these pages.", ...groups].join("\n");
 }
 
 function titleOf(page: string): string {

@@ -19,7 +19,7 @@ export const latencyCommand = defineCommand({
   summary: "Measure the links between all members, or between this host and the tagged peers.",
   flags: {
     for: [
-      "--for <TIME>",
+      "--duration <TIME>",
       "how long echoes are sent, such as 60s or 10m",
       duration("1s", "1h").prefault("5s"),
     ],

@@ -1,17 +1,19 @@
-import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { LEAVE_RISKS, type LeaveResult, leaveCluster } from "../members/leave.ts";
+import { type LeaveResult, leaveCluster } from "../members/leave.ts";
 
 export const leaveCommand = defineCommand({
   name: "leave",
   summary: "Take this host out of its cluster; it keeps its guests, which keep running.",
   flags: {
-    acceptRisk: [
-      "--accept-risk <RISK...>",
-      "alone: although no member can be asked; away: although another member is off",
-      z.array(z.enum(LEAVE_RISKS, `one of: ${LEAVE_RISKS.join(", ")}`)).default([]),
-    ],
+    acceptRisk: riskFlag({
+      alone: {
+        name: "no-contact",
+        help: "leave although no other node can be reached, for example after this node was removed while it was off",
+      },
+      away: "leave although another node is offline",
+    }),
     ...changeFlags,
   },
   help: `The host keeps its guests, storages, users and tokens, and nothing of the

@@ -189,7 +189,7 @@ async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" 
 const offCommand = defineCommand({
   name: "off",
   summary: "Stop the monitor on this member, and remove it.",
-  flags: { forget: ["--forget", "delete its history, webhooks and heartbeat, too"], ...changeFlags },
+  flags: { forget: ["--purge", "delete its history, webhooks and heartbeat, too"], ...changeFlags },
   help: `Examples:
   tailmox monitor off
   tailmox monitor off --forget`,

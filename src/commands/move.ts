@@ -1,6 +1,7 @@
 import { z } from "zod";
 import { rateFlag } from "../bandwidth/lines.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { readClusterFiles } from "../copies/facts.ts";
 import { afterChanges, UserError } from "../errors.ts";
@@ -13,9 +14,9 @@ import { guestNumbers, typedCommand } from "./copy.ts";
 import { ownHost } from "./tune-plan.ts";
 
 export const moveCommand = defineCommand({
-  name: "move",
+  name: "migrate",
   summary: "Move guests to another member, with the shortest stop.",
-  args: "[GUESTS_AND_HOST...]",
+  args: "[VMID... NODE]",
   flags: {
     all: ["--all", "instead of GUEST: all guests that are not on HOST"],
     from: ["--from <NODE>", "with --all: only the guests of this member", z.string().optional()],
@@ -25,11 +26,9 @@ export const moveCommand = defineCommand({
       "send memory and first copies no faster, such as 50mbit",
       rateFlag.optional(),
     ],
-    acceptRisk: [
-      "--accept-risk <RISK>",
-      "memory: although HOST has too little free",
-      z.literal("memory", "only: memory").optional(),
-    ],
+    acceptRisk: riskFlag({
+      memory: "migrate although NODE has too little free memory",
+    }),
     ...changeFlags,
   },
   help: `Sends what has changed while the guest runs. Then a VM migrates live if the line
@@ -56,9 +55,9 @@ Examples:
       ...flags,
       guests,
       target: args.at(-1) ?? "",
-      overcommit: flags.acceptRisk === "memory",
+      overcommit: flags.acceptRisk.includes("memory"),
     } as const;
-    return changeHere("tailmox move", flags, (place) => move(request, place));
+    return changeHere("tailmox migrate", flags, (place) => move(request, place));
   },
 });
 

@@ -1,7 +1,8 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { RECOVER_RISKS, type RecoverResult, recoverCluster } from "../members/recover.ts";
+import { type RecoverResult, recoverCluster } from "../members/recover.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",
@@ -12,11 +13,13 @@ export const recoverCommand = defineCommand({
       "after a split: a member of the side to keep (default: asks)",
       z.string().optional(),
     ],
-    acceptRisk: [
-      "--accept-risk <RISK...>",
-      "alone: somebody has seen that the missing hosts are off; alive: although one seems to run",
-      z.array(z.enum(RECOVER_RISKS, `one of: ${RECOVER_RISKS.join(", ")}`)).default([]),
-    ],
+    acceptRisk: riskFlag({
+      alone: {
+        name: "node-is-off",
+        help: "you have confirmed that the missing nodes are powered off. If one is still running, the cluster has a split brain",
+      },
+      alive: "continue although a missing node shows signs of life",
+    }),
     ...changeFlags,
   },
   help: `Works on any Proxmox cluster, even one that tailmox did not make.

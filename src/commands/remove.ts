@@ -1,7 +1,7 @@
-import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { REMOVE_RISKS, type RemoveResult, removeMember } from "../members/remove.ts";
+import { type RemoveResult, removeMember } from "../members/remove.ts";
 import { apiFlags, planeIfGiven } from "./control-server.ts";
 
 export const removeCommand = defineCommand({
@@ -9,11 +9,14 @@ export const removeCommand = defineCommand({
   summary: "On a member: remove a dead host from the cluster.",
   args: "<NODE>",
   flags: {
-    acceptRisk: [
-      "--accept-risk <RISK...>",
-      "alive: although it answers; alone: this is the only member left of two; away: another member is off, too",
-      z.array(z.enum(REMOVE_RISKS, `one of: ${REMOVE_RISKS.join(", ")}`)).default([]),
-    ],
+    acceptRisk: riskFlag({
+      alone: {
+        name: "node-is-off",
+        help: "this is the only remaining node of two, and you have confirmed that NODE is powered off",
+      },
+      alive: "remove NODE although it still answers",
+      away: "remove NODE although another node is offline as well",
+    }),
     ...apiFlags,
     ...changeFlags,
   },

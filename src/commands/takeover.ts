@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
 import { readClusterFiles } from "../copies/facts.ts";
@@ -29,22 +30,36 @@ import { agreed, type Ui } from "../ui.ts";
 import { guestNumbers, typedCommand } from "./copy.ts";
 import { ownHost } from "./tune-plan.ts";
 
-const RISKS = ["alone", "alive", "memory", "whole-disk"] as const;
+const bootTime = duration("1s", "1h");
 
 const takeoverFlags = {
   all: ["--all", "also the guests that do not start at boot"],
-  acceptRisks: [
-    "--accept-risk <RISK...>",
-    "alone: somebody has seen that NODE is off; alive: although it seems to run; memory: although too little is free; whole-disk: --delete also destroys whole disks",
-    z.array(z.enum(RISKS, `one of: ${RISKS.join(", ")}`)).default([]),
+  acceptRisks: riskFlag({
+    alone: {
+      name: "node-is-off",
+      help: "you have confirmed that NODE is powered off. If it is still running, its guests can run twice",
+    },
+    alive: "fail over although NODE shows signs of life",
+    memory: "start guests although the target node has too little free memory",
+    "whole-disk": "let --delete destroy whole disks as well",
+  }),
+  rehearse: ["--test", "start clones without network instead, and delete them"],
+  bootTimeout: [
+    "--boot-timeout <TIME>",
+    "with --test: how long a guest may take to boot (default: 3m)",
+    bootTime.optional(),
   ],
-  rehearse: ["--rehearse", "start clones without network instead, and delete them"],
+  // The old name of --boot-timeout, where a number without a unit means seconds.
   wait: [
     "--wait <SECONDS>",
-    "with --rehearse: how long a guest may boot (default: 180)",
-    z.coerce.number().int().min(1).max(3_600).optional(),
+    "",
+    z
+      .string()
+      .transform((text) => (/\d$/.test(text) ? `${text}s` : text))
+      .pipe(bootTime)
+      .optional(),
   ],
-  kept: ["--kept <GUEST>", "show what a guest wrote after its last copy", z.string().min(1).optional()],
+  kept: ["--unreplicated <ID>", "show what a guest wrote after its last copy", z.string().min(1).optional()],
   delete: ["--delete", "with --kept: destroy it permanently"],
   service: ["--service", ""],
   compare: ["--compare", ""],
@@ -53,9 +68,9 @@ const takeoverFlags = {
 type TakeoverFlags = Given<typeof takeoverFlags>;
 
 export const takeoverCommand = defineCommand({
-  name: "takeover",
+  name: "failover",
   summary: "Start the guests of a lost member from their copies.",
-  args: "[NODE] [GUEST...]",
+  args: "[NODE] [VMID...]",
   flags: takeoverFlags,
   help: `Takes the guests that start at boot, or those that you name. When NODE is back,
 what they wrote there after their last copy is saved; Proxmox would delete it.
@@ -75,7 +90,7 @@ Examples:
     if (flags.service) await serve(await ownHost(openGate(serviceJournal), noJournal));
     else if (flags.compare) await compareHolds(await ownHost(openGate(serviceJournal), noJournal));
     else if (args.length === 0 && flags.kept === undefined) await list(flags);
-    else return changeHere("tailmox takeover", flags, (place) => act(flags, args, place));
+    else return changeHere("tailmox failover", flags, (place) => act(flags, args, place));
     return 0;
   },
 });
@@ -84,7 +99,7 @@ function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
   const rules = [
     [flags.delete && !flags.kept, "--delete needs --kept"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
-    [flags.wait && !flags.rehearse, "--wait needs --rehearse"],
+    [(flags.bootTimeout ?? flags.wait) && !flags.rehearse, "--boot-timeout needs --test"],
     [flags.kept && (args.length > 0 || flags.all || flags.rehearse), "--kept takes one guest, and no host"],
     [
       args.length === 0 &&
@@ -135,7 +150,8 @@ async function act(
   const here = await ownHost(place.gate, place.journal);
   const options = { ...flags, node, guests: guestNumbers(named), command: typedCommand() };
   if (flags.kept !== undefined) return onKept(here, flags.kept, flags, ui);
-  if (flags.rehearse) return onRehearsal(here, { ...options, waitMs: (flags.wait ?? 180) * 1000 }, ui);
+  if (flags.rehearse)
+    return onRehearsal(here, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
   const result = await takeOver(here, options, ui);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix = `restore it from a backup; or mend that, in /etc/pve/nodes/${node} if need be, and run this again`;

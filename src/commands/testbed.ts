@@ -4,7 +4,7 @@ import { writeFile } from "node:fs/promises";
 import { isAbsolute } from "node:path";
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration, givenSecret, loginFlags, readAuthKey } from "../cli/flags.ts";
+import { duration, givenSecret, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
 import type { ControlPlane } from "../control/server.ts";
@@ -93,11 +93,9 @@ const createCommand = defineCommand({
       "the snapshot that revert goes back to",
       z.string().default(READY_SNAPSHOT),
     ],
-    acceptRisk: [
-      "--accept-risk <NAME...>",
-      "no-nested: make them where they cannot start guests",
-      z.array(z.enum(["no-nested"], "one of: no-nested")).default([]),
-    ],
+    acceptRisk: riskFlag({
+      "no-nested": "create the test VMs although they cannot start guests of their own",
+    }),
     ...testbedFlags,
   },
   help: `Looks first: storage, space, memory, bridge, nested virtualisation. A second run

@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration } from "../cli/flags.ts";
+import { duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, changeHere } from "../cli/run.ts";
 import { awayWords } from "../cluster/away.ts";
@@ -49,11 +49,10 @@ const tuneFlags = {
     "with --matrix: compare with pve-8, pve-9, or a FILE",
     z.string().default("pve-9"),
   ],
-  acceptRisk: [
-    "--accept-risk <RISK...>",
-    "no-ha: without HA, let an outage last up to 90 s instead of 40 s; worse: settings that the forecast calls red",
-    z.array(z.enum(["no-ha", "worse"], "one of: no-ha, worse")).default([]),
-  ],
+  acceptRisk: riskFlag({
+    "no-ha": "HA is never used here, so an outage may last up to 90 s instead of 40 s",
+    worse: "apply settings that the forecast rates red",
+  }),
   ...changeFlags,
   yes: ["--yes", "agree to the plan, and confirm it when the ring stays quiet for 20 s"],
   dryRun: ["--dry-run", "show settings and plan, change nothing; what --matrix always needs"],

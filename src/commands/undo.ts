@@ -1,14 +1,15 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
+import { RISKS } from "../up/context.ts";
 import { type UndoResult, undo } from "../up/undo.ts";
-import { riskFlag } from "./up.ts";
 
 export const undoCommand = defineCommand({
   name: "undo",
   summary: "Take back what up changed on this host, after it has left its cluster.",
   flags: {
     tailscale: ["--tailscale", "Tailscale, too: log out, remove it and its apt repository"],
-    ...riskFlag,
+    acceptRisk: riskFlag({ "lose-ssh": "remove Tailscale although an SSH session runs over it" }, RISKS),
     ...changeFlags,
   },
   help: `Takes back the names in /etc/hosts, the web page on the tailnet and its

@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration, loginFlags, readAuthKey, readSecretFile } from "../cli/flags.ts";
+import { duration, loginFlags, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere, type Done } from "../cli/run.ts";
 import { awayIn } from "../cluster/away.ts";
 import type { Cluster } from "../cluster/types.ts";
@@ -18,7 +18,7 @@ import { isNodeName } from "../proxmox/node.ts";
 import type { SeatOptions, SeatResult } from "../seat/hosts.ts";
 import { upFromSeat } from "../seat/seat.ts";
 import { makeConnections, parseTargets, type Target } from "../seat/ssh.ts";
-import { type LocalFacts, RISKS } from "../up/context.ts";
+import type { LocalFacts, Risk } from "../up/context.ts";
 import { type UpResult, up } from "../up/up.ts";
 import { VERSION } from "../version.ts";
 import { thinLine } from "./bandwidth.ts";
@@ -33,14 +33,6 @@ export const clusterName = z
     (name) => isNodeName(name) && name.length <= 15,
     "1 to 15 letters, digits and hyphens, with no hyphen at either end",
   );
-
-export const riskFlag = {
-  acceptRisk: [
-    "--accept-risk <NAME...>",
-    `agree to a risk that --yes does not cover: ${RISKS.join(", ")}`,
-    z.array(z.enum(RISKS, `one of: ${RISKS.join(", ")}`)).default([]),
-  ],
-} as const satisfies Flags;
 
 const upFlags = {
   ...loginFlags,
@@ -92,7 +84,16 @@ const upFlags = {
     z.string().optional(),
   ],
   ...tagFlag,
-  ...riskFlag,
+  acceptRisk: riskFlag<Risk>({
+    "lose-ssh": "turn off a Tailscale setting although an SSH session depends on it",
+    cgnat: "this host uses 100.64.0.0/10 outside the tailnet, and Tailscale's firewall drops that traffic",
+    "router-guest":
+      "this host's router or DNS server is one of its own guests, which do not start without quorum",
+    "storage-name": "a storage names a node as its server, and will be reached over the tailnet",
+    "firewall-switch": "joining turns this host's firewall on or off, to match the cluster",
+    "udp-unproven": "corosync's UDP ports to a peer could not be tested",
+    "forecast-red": "the forecast says that the cluster will be unstable on these links",
+  }),
   passwordFile: [
     "--password-file <FILE>",
     "root's password of a member: a line HOST=PASSWORD, or with --join only PASSWORD",

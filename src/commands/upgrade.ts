@@ -1,9 +1,8 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
-import { duration } from "../cli/flags.ts";
+import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { wrap } from "../format.ts";
-import { RISKS } from "../upgrade/context.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 import { guestNumbers, typedCommand } from "./copy.ts";
 import { ownHost } from "./tune-plan.ts";
@@ -22,11 +21,11 @@ export const upgradeCommand = defineCommand({
       "how long to wait for a node to come back, or for Ceph",
       duration("10s", "1d").prefault("20m"),
     ],
-    acceptRisk: [
-      "--accept-risk <RISK...>",
-      `agree to a risk that --yes does not cover: ${RISKS.join(", ")}`,
-      z.array(z.enum(RISKS, `one of: ${RISKS.join(", ")}`)).default([]),
-    ],
+    acceptRisk: riskFlag({
+      "no-quorum": "the other nodes are read-only while a node restarts",
+      "router-guest": "a node's router, DNS or control server is its own guest",
+      "no-control-server": "a node cannot reach Tailscale's control server right now",
+    }),
     ...changeFlags,
   },
   help: `Installs what apt-get dist-upgrade would, keeps the files that you have changed,
@@ -38,11 +37,6 @@ A node is rebooted only for a new kernel, or if a package asks for it. Its
 guests are shut down and replicated first, and all that ran are started again.
 A guest of --move needs a copy on another member, or a shared disk. The next
 host begins when this one is a member again, and its replication jobs have run.
-
-Risks that you can accept (see tailmox help upgrade):
-  no-quorum          the other nodes are read-only while a node restarts
-  router-guest       a node's router, DNS or control server is its own guest
-  no-control-server  a node cannot reach Tailscale's control server right now
 
 This host comes last, and its reboot ends the run. Run it again then, as after
 any interruption, on any member: it goes on where it stopped.

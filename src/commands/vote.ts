@@ -1,9 +1,10 @@
 import { isIPv4 } from "node:net";
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import type { Host } from "../host/host.ts";
-import { addVote, removeVoteHere, VOTE_RISKS, type VoteResult } from "../members/vote.ts";
+import { addVote, removeVoteHere, type VoteResult } from "../members/vote.ts";
 import { makeConnections, needsPerson, parseTargets } from "../seat/ssh.ts";
 
 const addCommand = defineCommand({
@@ -16,11 +17,9 @@ const addCommand = defineCommand({
       "where the members reach HOST (default: its address in the tailnet)",
       z.string().refine(isIPv4, "an IPv4 address").optional(),
     ],
-    acceptRisk: [
-      "--accept-risk <RISK...>",
-      "guest: HOST is a guest of this very cluster",
-      z.array(z.enum(VOTE_RISKS, `one of: ${VOTE_RISKS.join(", ")}`)).default([]),
-    ],
+    acceptRisk: riskFlag({
+      guest: "HOST is a guest of this cluster, so its vote fails together with its node",
+    }),
     ...changeFlags,
   },
   help: `HOST is what you would give to ssh, as root or with sudo: root@100.64.0.9,
@@ -34,7 +33,7 @@ Examples:
   async run(flags, [host = ""]) {
     assertRoot();
     const [target] = parseTargets([host]);
-    return changeHere("tailmox vote add", flags, async (place) => {
+    return changeHere("tailmox qdevice add", flags, async (place) => {
       const there = target && (await openWitness(place, target));
       if (!there) throw new Error("a host was named, and none was parsed");
       const options = { ...flags, acceptRisks: flags.acceptRisk };
@@ -55,14 +54,14 @@ Examples:
   tailmox vote remove`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox vote remove", flags, async (place) =>
+    return changeHere("tailmox qdevice remove", flags, async (place) =>
       closing(await removeVoteHere(place.host, flags, { ...place, progress: place.screen })),
     );
   },
 });
 
 export const voteCommands: CommandGroup = {
-  name: "vote",
+  name: "qdevice",
   summary: "A third vote for two members (or one more for any even number): one may fail then.",
   commands: [addCommand, removeCommand],
   help: `Two members need both votes: when one is off, the other is read-only. With a

@@ -14,7 +14,7 @@ import { isStandalone } from "./leave-here.ts";
 import { planLeaving, sharedStorages } from "./leave-plan.ts";
 
 /** What --yes does not cover. */
-export const LEAVE_RISKS = ["alone", "away"] as const;
+const LEAVE_RISKS = ["alone", "away"] as const;
 
 interface LeaveOptions {
   readonly acceptRisks: readonly (typeof LEAVE_RISKS)[number][];

@@ -21,7 +21,7 @@ import { hears, planSplit, unfinished } from "./recover-split.ts";
 import { changesOf, type SideChange, salvage, wins } from "./split.ts";
 
 /** What --yes does not cover. */
-export const RECOVER_RISKS = ["alone", "alive"] as const;
+const RECOVER_RISKS = ["alone", "alive"] as const;
 
 interface RecoverOptions {
   /** A member of the side that is to live. */

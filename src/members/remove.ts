@@ -33,7 +33,7 @@ import {
 import { type StrandedGuest, strandedGuests } from "./stranded-guests.ts";
 
 /** What --yes does not cover. */
-export const REMOVE_RISKS = ["alive", "alone", "away"] as const;
+const REMOVE_RISKS = ["alive", "alone", "away"] as const;
 
 export interface RemoveOptions {
   readonly node: string;

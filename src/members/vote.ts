@@ -31,7 +31,7 @@ import {
 } from "./vote-steps.ts";
 
 /** What --yes does not cover. */
-export const VOTE_RISKS = ["guest"] as const;
+const VOTE_RISKS = ["guest"] as const;
 
 interface VoteOptions {
   readonly yes: boolean;

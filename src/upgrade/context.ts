@@ -4,7 +4,7 @@ import type { Ui } from "../ui.ts";
 
 export type UpgradeUi = Ui & { readonly gate: Gate };
 
-export const RISKS = ["no-quorum", "router-guest", "no-control-server"] as const;
+const RISKS = ["no-quorum", "router-guest", "no-control-server"] as const;
 export type RiskName = (typeof RISKS)[number];
 
 /** What all parts of one run of `tailmox upgrade` share. */

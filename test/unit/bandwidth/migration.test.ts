@@ -57,7 +57,7 @@ describe("Proxmox's migration setting", () => {
       json: false,
       verbose: false,
       logFile: "",
-      acceptRisk: undefined,
+      acceptRisk: [],
     };
     await applyLines({ here, roster, members: [], lines: NO_LINES }, flags, place);
     const order = fake.changes.filter((change) => /tailmox-bandwidth.json|--migration/.test(change));

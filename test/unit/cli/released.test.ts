@@ -12,7 +12,9 @@ import released from "./released.json" with { type: "json" };
 describe.each(Object.entries(released))("tailmox %s", (name, flags) => {
   test("takes the flags that were released", () => {
     const command = find(whatIsMeant(name.split(" ")));
-    expect(flags.filter((words) => !takes(command, new Option(words)))).toEqual([]);
+    const primary = (words: string) =>
+      words.replace(/^\S+/, (flag) => whatIsMeant([...name.split(" "), flag]).at(-1) ?? flag);
+    expect(flags.filter((words) => !takes(command, new Option(primary(words))))).toEqual([]);
   });
 });
 
@@ -35,7 +37,7 @@ function takes(command: Command, { long, required, optional, variadic }: Option)
       own.long === long &&
       own.required === required &&
       own.optional === optional &&
-      own.variadic === variadic,
+      (own.variadic || !variadic),
   );
 }
 

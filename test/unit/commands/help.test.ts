@@ -18,17 +18,15 @@ describe("a page in the terminal", () => {
   });
 
   test("names the command that shows another page, and leaves out what is not there", () => {
-    const page = "See [votes](vote.md#which-host), [why](decisions.md#leaving), [it](https://example.com).";
-    expect(readable(page)).toBe("See votes (tailmox help vote), why, it (https://example.com).");
+    const page =
+      "See [votes](qdevice.md#which-host), [why](decisions.md#leaving), [it](https://example.com).";
+    expect(readable(page)).toBe("See votes (tailmox help qdevice), why, it (https://example.com).");
   });
 });
 
-test.each(Object.entries(MOVED))(
-  "%s, the name of an earlier page, shows where its subject is now",
-  (old, [, heading]) => {
-    expect(pageOf(old)).toStartWith(heading === undefined ? "# " : `## ${heading}\n`);
-  },
-);
+test.each(Object.keys(MOVED))("%s, the name of an earlier page, still shows a page", (old) => {
+  expect(pageOf(old)).toStartWith("# ");
+});
 
 test.each(Object.entries(TOPICS))("%s breaks no word that somebody might copy", (_, page) => {
   const shown = readable(page);
