@@ -133,6 +133,7 @@ async function show(text: string): Promise<void> {
 export function readable(markdown: string): string {
   const text = markdown
     .replace(/^!\[.*\n/gm, "")
+    .replace(/^ *<!--.*-->\n/gm, "")
     .replace(/^\|.*\|\n\|[-|: ]+\|\n(?:\|.*\|(?:\n|$))*/gm, listOfTable)
     .replace(/\[([^\]]+)\]\(([^)\s]+)\)/g, linkWords);
   let isCode = false;

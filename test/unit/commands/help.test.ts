@@ -17,6 +17,10 @@ describe("a page in the terminal", () => {
     expect(readable("One.\n\n![a page](a.png)\n\nTwo.\n")).toBe("One.\n\nTwo.");
   });
 
+  test("leaves out the comments that instruct the lab", () => {
+    expect(readable("One.\n\n<!-- lab: pve1 boots -->\n\nTwo.\n")).toBe("One.\n\nTwo.");
+  });
+
   test("names the command that shows another page, and leaves out what is not there", () => {
     const page =
       "See [votes](qdevice.md#which-host), [why](decisions.md#leaving), [it](https://example.com).";
