@@ -55,7 +55,7 @@ async function tell(plan: LabPlan, say: (line: string) => void): Promise<Record<
   await waiting(plan, joiner);
   await crashHost(plan, member);
   const text = await cut;
-  if (!text.includes("unknown, it did not answer")) throw new Error("the member's silence was not told");
+  if (!text.includes("did not respond, so")) throw new Error("the member's silence was not told");
   await same(plan, joiner, before);
   await bootHost(plan, member);
   // Its web page waits some 80 s for the quorum that it lost with the joiner's entry

@@ -90,7 +90,7 @@ async function keepProgram(writer: Writer, [file, ...script]: GuardSpec["program
   }
   throw new UserError(
     "E_GUARD",
-    `the join was not started, since nothing could undo it: ${copy} cannot be run`,
+    `the join was not started, because it could not be rolled back: ${copy} cannot be executed`,
     {
       likely: "/var is mounted with noexec",
       fix: `install -m 0755 ${file} ${PROGRAM}; then run ${PROGRAM} up`,
@@ -102,7 +102,7 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_GUARD", `the join was not started: ${command} failed`, {
       likely,
-      fix: "systemctl status; df -h /var/lib; then run tailmox up again",
+      fix: "check systemctl status and df -h /var/lib, then run tailmox up again",
     }),
 );
 

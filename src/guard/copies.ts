@@ -47,7 +47,7 @@ export async function makeCopies(writer: Writer, folder: string): Promise<Copies
     await must(writer, ["install", "-d", dirname(copy)]);
     await must(writer, ["cp", "-a", "-T", "--", path, copy]);
     if (!(await isSame(writer, copy, path)))
-      throw failed(`the copy of ${path} differs from it`, "the file was changed meanwhile");
+      throw failed(`the backup of ${path} differs from the original`, "the file changed during the backup");
     copies.saved.push(path);
   }
   await writer.write(`${folder}/authorized_keys`, (await writer.text(ROOT_KEYS)) ?? "", 0o600);
@@ -114,12 +114,16 @@ async function copyDatabase(writer: Writer, folder: string): Promise<void> {
   const copy = `${folder}/config.db`;
   const { exitCode, stderr } = await writer.run([...COPY_DATABASE, copy], { timeoutMs: 120_000 });
   if (exitCode === LOST_LOG) {
-    throw new UserError("E_GUARD", `nothing was changed, since /etc/pve of ${writer.name} cannot be copied`, {
-      likely: stderr.trim(),
-      fix: "tailmox doctor --fix (guests run on); then run the same command again",
-    });
+    throw new UserError(
+      "E_GUARD",
+      `nothing was changed, because /etc/pve on ${writer.name} cannot be backed up`,
+      {
+        likely: stderr.trim(),
+        fix: `run tailmox doctor --fix on ${writer.name} (guests keep running), then run the same command again`,
+      },
+    );
   }
-  if (exitCode !== 0) throw failed("the database of /etc/pve could not be copied", stderr);
+  if (exitCode !== 0) throw failed("the database behind /etc/pve could not be copied", stderr);
   await archivePve(writer, `${folder}/etc-pve.tar`);
 }
 
@@ -143,8 +147,8 @@ export async function archivePve(writer: Writer, archive: string): Promise<void>
 const must = orFail((command, likely) => failed(`${command} failed`, likely));
 
 function failed(what: string, likely: string): UserError {
-  return new UserError("E_GUARD", `nothing was changed, since there is no copy: ${what}`, {
-    likely: lastLines(likely, 3) || "it gave no reason",
-    fix: "df -h /var/lib; then run the same command again",
+  return new UserError("E_GUARD", `nothing was changed, because the configuration backup failed: ${what}`, {
+    likely: lastLines(likely, 3) || "the command gave no reason",
+    fix: "check the free space (df -h /var/lib), then run the same command again",
   });
 }

@@ -130,14 +130,14 @@ export async function finishJoin(writer: Writer, armed: Armed): Promise<number> 
     }
     return undefined;
   });
-  if (!areAdded) throw unfinished(armed, "root's earlier ssh keys do not work in it yet", trouble);
+  if (!areAdded) throw unfinished(armed, "root's previous SSH keys have not been imported yet", trouble);
   return added;
 }
 
 function unfinished({ node, cluster, copies }: Armed, what: string, likely: string): UserError {
-  return new UserError("E_GUARD", `${node} is a member of "${cluster}", but ${what}`, {
+  return new UserError("E_GUARD", `${node} has joined "${cluster}", but ${what}`, {
     likely: likely || "the cluster has no quorum at the moment",
-    fix: `run tailmox up when the cluster is quorate; the keys are saved in ${copies}/authorized_keys`,
+    fix: `run tailmox up when the cluster is quorate; the keys are backed up in ${copies}/authorized_keys`,
   });
 }
 

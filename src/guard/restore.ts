@@ -73,7 +73,7 @@ async function reloadSshd(writer: Writer): Promise<string | undefined> {
   // Without this folder, which goes with the service, sshd refuses everything.
   await writer.run(["install", "-d", "-m", "0755", "/run/sshd"]);
   const { exitCode, stderr } = await writer.run(["/usr/sbin/sshd", "-t"], { timeoutMs: 10_000 });
-  if (exitCode !== 0) return `sshd was not reloaded, since its configuration is not valid: ${stderr.trim()}`;
+  if (exitCode !== 0) return `sshd was not reloaded, because its configuration is invalid: ${stderr.trim()}`;
   await writer.run(["systemctl", "reload-or-restart", "ssh"], { timeoutMs: 30_000 });
   return undefined;
 }
@@ -85,7 +85,7 @@ export async function endUnits(writer: Writer, units: readonly string[]): Promis
     if (await isOff(writer, unit)) continue;
     await writer.run(["systemctl", "kill", "--signal=KILL", unit], { timeoutMs: 10_000 });
     const off = await poll(5_000, 500, async () => ((await isOff(writer, unit)) ? true : undefined));
-    if (!off) throw failed(`${unit} does not stop, even after a kill`, "it is stuck in the kernel");
+    if (!off) throw failed(`${unit} does not stop, even after SIGKILL`, "it is stuck in the kernel");
   }
   await writer.run(["systemctl", "reset-failed", ...units], { timeoutMs: 10_000 });
 }
@@ -129,7 +129,8 @@ async function untilMounted(writer: Writer, node: string): Promise<void> {
     const members = text === undefined ? undefined : parseMembers(text);
     return members && !members.cluster ? true : undefined;
   });
-  if (!mounted) throw failed(`/etc/pve of ${node} did not come back`, "journalctl -u pve-cluster says why");
+  if (!mounted)
+    throw failed(`/etc/pve on ${node} was not mounted again`, "journalctl -u pve-cluster shows why");
 }
 
 /** Which files are as they were, by two lists of sha256sum. */
@@ -148,11 +149,11 @@ export function compare(before: string, after: string): Restored {
   return { files: names.size - differing.length, differing };
 }
 
-const must = orFail((command, likely) => failed(`${command} failed while this host was restored`, likely));
+const must = orFail((command, likely) => failed(`${command} failed while restoring this host`, likely));
 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_GUARD", what, {
-    likely: likely || "it gave no reason",
-    fix: "the guard tries again every 20 s; by hand: tailmox help trouble (A join that hung)",
+    likely: likely || "the command gave no reason",
+    fix: "the automatic rollback retries every 20 s; for the manual procedure, see tailmox help recovery",
   });
 }

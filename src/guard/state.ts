@@ -59,7 +59,7 @@ async function withAllCopies(reader: Reader, armed: Armed): Promise<Armed> {
 /** When an armed guard acts. After a reboot the timer of the boot counts. */
 export function whenItFires({ firesAt }: Armed, now = new Date()): string {
   const time = new Date(firesAt);
-  return time > now ? `at ${time.toTimeString().slice(0, 8)}` : `${AFTER_BOOT_S} s after the boot`;
+  return time > now ? `at ${time.toTimeString().slice(0, 8)}` : `${AFTER_BOOT_S} s after boot`;
 }
 
 /** What an armed guard means for this host, and what to do; undefined when none is armed. */
@@ -70,10 +70,12 @@ export async function guardWords(reader: Reader): Promise<string | undefined> {
   if (!armed) return undefined;
   const report = await readReport(reader);
   const tried =
-    report?.outcome === "failed" ? ` That failed, and is tried again every 20 s: ${report.trouble}.` : "";
+    report?.outcome === "failed"
+      ? ` The last attempt failed and is retried every 20 s: ${report.trouble}.`
+      : "";
   return (await isJoining(reader))
-    ? `The join to "${armed.cluster}" has not finished. The guard restores this host ${whenItFires(armed)}, unless the ` +
-        `join succeeds before that.${tried} Fix: wait; or restore it now: systemctl start tailmox-guard`
+    ? `The join to "${armed.cluster}" has not finished. The automatic rollback restores this host ${whenItFires(armed)}, ` +
+        `unless the join succeeds first.${tried} Fix: wait, or roll back now: systemctl start tailmox-guard`
     : `This host has joined "${armed.cluster}", but tailmox up did not finish.${tried} Fix: tailmox up`;
 }
 
@@ -107,7 +109,10 @@ export function notAsBefore({
   trouble,
 }: Pick<GuardReport, "differing" | "trouble">): string | undefined {
   const more = differing.length > 5 ? `, and ${differing.length - 5} more` : "";
-  const files = differing.length > 0 ? [`not as before: ${differing.slice(0, 5).join(", ")}${more}`] : [];
+  const files =
+    differing.length > 0
+      ? [`files that differ from the backup: ${differing.slice(0, 5).join(", ")}${more}`]
+      : [];
   return [...files, ...(trouble === undefined ? [] : [trouble])].join("; ") || undefined;
 }
 
@@ -124,7 +129,7 @@ export const ARMED_STATE: StateFile<Armed> = {
   schema: armedJson,
   records: "how to roll this host back if its join fails",
   fix:
-    "if /etc/pve is empty or read-only, first restore this host: tailmox help trouble (A join that hung). " +
+    "if /etc/pve is empty or read-only, first restore this host as described in tailmox help recovery. " +
     `Then give up the automatic rollback and continue: rm ${ARMED_FILE}; tailmox up`,
 };
 

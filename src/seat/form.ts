@@ -26,16 +26,16 @@ export async function formCluster(seat: Seat, hosts: readonly InTailnet[]): Prom
 
 function noMember(name: string): UserError {
   return new UserError("E_CLUSTER_NOT_WHOLE", `there is no healthy cluster that ${name} could join`, {
-    likely: "the host that has the cluster, or was to create it, did not make it",
-    fix: "fix what is said about that one, then run the same command again",
+    likely: "setup failed on the existing node, or on the host that was to create the cluster",
+    fix: "fix the error reported for that host, then run the same command again",
   });
 }
 
 /** Members have little left to do, mostly nothing. Gives those that are well. */
 async function renewMembers(seat: Seat, members: readonly InTailnet[]): Promise<InTailnet[]> {
-  const planned = await seat.onAll(members, "checking this member", async (one, line) => {
+  const planned = await seat.onAll(members, "checking this node", async (one, line) => {
     const end = await planOf(seat, one, line, seat.options.flags);
-    return [{ one, end }, end.plans.length === 0 ? "nothing to do" : "has a plan"];
+    return [{ one, end }, end.plans.length === 0 ? "nothing to do" : "changes planned"];
   });
   const well: InTailnet[] = [];
   for (const { one, end } of planned) {
@@ -55,7 +55,7 @@ async function found(seat: Seat, hosts: readonly InTailnet[]): Promise<InTailnet
     // They stand alone, as was seen here: nobody there has to answer.
     const without = visible.length === 0 ? [] : ["--without", ...visible];
     const flags = [...seat.options.flags, "--create", ...without];
-    const end = await planOn(seat, one, "looking at its plan", flags);
+    const end = await planOn(seat, one, "planning", flags);
     if (!end) continue;
     const isKnown = (line: string) =>
       line.startsWith("Without ") && visible.some((address) => line.includes(`(${address})`));
@@ -75,8 +75,8 @@ async function assertAlone(hosts: readonly Seated[]): Promise<void> {
   const places = await Promise.all(hosts.map(({ host }) => readPlace(host)));
   const member = hosts[places.findIndex(({ kind }) => kind === "member")];
   if (!member) return;
-  throw new UserError("E_CLUSTER_CHANGED", `${member.name} has become a member of a cluster meanwhile`, {
-    likely: "somebody ran tailmox up, or created a cluster, there",
+  throw new UserError("E_CLUSTER_CHANGED", `${member.name} has joined a cluster in the meantime`, {
+    likely: "someone ran tailmox up or created a cluster on that host",
     fix: "run the same command again",
   });
 }
@@ -98,14 +98,14 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
   const { options, ui } = seat;
   const title = `join the cluster of ${member.name}`;
   if (options.dryRun) {
-    const why = "its whole plan can be told only when its key is accepted there";
+    const why = "the full plan is available only after the cluster has authorized this host's SSH key";
     ui.progress.plan(`Plan for ${one.name}`, [{ title, why }], []);
     return seat.end(one.name, "dry run");
   }
   try {
     const key = await readRootKey(one.host);
     if (key === undefined) throw noKey(one.name);
-    const change = { what: `accept the root key of ${one.name}`, undo: "it goes by itself after its time" };
+    const change = { what: `accept the root key of ${one.name}`, undo: "it expires automatically" };
     const forMs = options.upMs + PERSON_MS;
     const flags = [...options.flags, "--join", member.address];
     // One change, so that a Ctrl-C does not leave the key there.
@@ -134,9 +134,9 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
 const PERSON_MS = 15 * 60_000;
 
 function noKey(name: string): UserError {
-  return new UserError("E_PVE_DOWN", `${name} has no root key, /root/.ssh/id_rsa.pub`, {
-    likely: "Proxmox makes it when pve-cluster starts, and that has failed there",
-    fix: "there: pvecm updatecerts; then run the same command again",
+  return new UserError("E_PVE_DOWN", `${name} has no SSH key for root (/root/.ssh/id_rsa.pub)`, {
+    likely: "Proxmox generates the key when pve-cluster starts, and that failed",
+    fix: `run pvecm updatecerts on ${name}, then run the same command here again`,
   });
 }
 
@@ -148,7 +148,7 @@ async function planOn(
 ): Promise<RemoteEnd | undefined> {
   const [end] = await seat.onAll([one], doing, async (_, line) => {
     const end = await planOf(seat, one, line, flags);
-    return [end, "has a plan"];
+    return [end, "changes planned"];
   });
   return end;
 }
@@ -184,8 +184,8 @@ async function apply(
 }
 
 const OUTCOMES = [
-  ["created", "has created the cluster"],
-  ["joined", "has joined the cluster"],
-  ["changed", "is up to date"],
-  ["nothing to do", "is a member"],
+  ["created", "created the cluster"],
+  ["joined", "joined the cluster"],
+  ["changed", "updated"],
+  ["nothing to do", "already in the cluster"],
 ] as const;

@@ -78,7 +78,7 @@ export function makeSeat(options: SeatOptions, ui: SeatUi): Seat {
       cause instanceof UserError
         ? cause
         : new UserError("E_INTERNAL", messageOf(cause), {
-            likely: "a fault in tailmox, or an answer that it does not know",
+            likely: "a bug in tailmox, or unexpected output from another program",
             fix: "please report this with the log",
             cause,
           });
@@ -169,7 +169,7 @@ export function planFor(hosts: readonly Planned[]): ShownPlan {
       return { title: on === "" ? line : `${on}: ${line}`, ...(why !== undefined && { why }) };
     }),
     losses: of(losses).map(({ line, on }) => (on === "" ? line : `${on}: ${line}`)),
-    question: `Go on with ${names}?`,
+    question: `Continue with ${names}?`,
   };
 }
 

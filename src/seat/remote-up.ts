@@ -36,7 +36,7 @@ export function planThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
  * way, this waits for that one and asks again. Throws what it throws there.
  */
 export function upThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
-  const change = { what: `run tailmox up on ${host.name}`, undo: "tailmox undo, there" };
+  const change = { what: `run tailmox up on ${host.name}`, undo: `tailmox undo on ${host.name}` };
   return untilSaid(host, run, (options) =>
     host.change(change, (writer) => writer.run(argvOf("--yes", run), options)),
   );
@@ -70,7 +70,7 @@ async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<
       throw unheard(host.name, result);
     }
     if (said && performance.now() >= deadline) throw asError(said.error);
-    run.doing(isBusy ? "another tailmox is busy there; waiting for it" : "connection lost; trying again");
+    run.doing(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
     await Bun.sleep(AGAIN_MS);
     // Ends with the run that it shows.
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: leftMs() });
@@ -83,11 +83,11 @@ const MOST_LOST = 5;
 const AGAIN_MS = 3_000;
 
 function unheard(name: string, { stderr, timedOut, durationMs }: RunResult): UserError {
-  const late = `it did not end in ${Math.round(durationMs / 60_000)} min`;
-  return new UserError("E_SEAT_LOST", `nobody knows how tailmox up ended on ${name}`, {
+  const late = `it did not finish within ${Math.round(durationMs / 60_000)} min`;
+  return new UserError("E_SEAT_LOST", `the result of tailmox up on ${name} is unknown`, {
     // What tailmox says there goes on is indented; ssh's own words are not.
     likely: timedOut ? late : lastLines(stderr.replace(/^\s.*$/gm, "")) || "the connection was lost",
-    fix: "it may go on there by itself; run the same command again: it waits for it, and goes on from there",
+    fix: "it may still be running on that host; run the same command again to wait for it and resume",
   });
 }
 

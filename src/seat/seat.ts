@@ -55,9 +55,9 @@ async function reachAll(seat: Seat, here: Host, connections: Connections): Promi
   const look = async (target: Target, line: Phase): Promise<readonly [Seated, string]> => {
     const host = here.other(await connections.open(target));
     // What an earlier run of this has left under way there goes first: in the middle of a join nothing is certain.
-    line.doing("waiting for the tailmox that runs there, if any");
+    line.doing("waiting for any running tailmox command");
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: options.upMs });
-    line.doing("looking at this host");
+    line.doing("checking this host");
     const node = await readLocalNode(host);
     const [place, address] = [await readPlace(host), await tailnetAddress(host, options.tag)];
     const program = await programFor(host);
@@ -75,13 +75,13 @@ async function reachAll(seat: Seat, here: Host, connections: Connections): Promi
       } catch (error) {
         if (!ui.ask || !needsPerson(error)) throw error;
         asking.push(target);
-        line.absent("ssh has a question");
+        line.absent("SSH needs your input");
         return [undefined, ""];
       }
     },
   );
   for (const target of asking) {
-    ui.progress.note(`ssh asks about ${target.name}:`);
+    ui.progress.note(`SSH prompt for ${target.name}:`);
     await connections.ask(target);
   }
   // The connections are open now.
@@ -106,7 +106,7 @@ function assertOneCluster(hosts: readonly Seated[]): void {
   if (!first || !other) return;
   throw new UserError("E_SEVERAL_CLUSTERS", `${first.name} and ${other.name} are in different clusters`, {
     likely: `"${first.cluster.name}" and "${other.cluster.name}"; Proxmox cannot merge two clusters`,
-    fix: "name the hosts of one of them only",
+    fix: "list the nodes of only one of these clusters",
   });
 }
 
@@ -120,25 +120,25 @@ async function putTailmox(seat: Seat, hosts: readonly Seated[]): Promise<Seated[
     title: `Plan for ${names}`,
     steps: [
       {
-        title: `copy tailmox ${options.version} there, to ${PROGRAM}`,
-        why: "each host does its own part, and shows its plan before",
+        title: `install tailmox ${options.version} as ${PROGRAM}`,
+        why: "each host runs its own setup, and shows its plan first",
       },
     ],
     losses: without.flatMap(({ name }, index) =>
       newer[index] === undefined
         ? []
-        : `!! ${name} has a newer tailmox, ${newer[index]}; this one would take its place.`,
+        : `!! ${name} has a newer version of tailmox (${newer[index]}), which would be replaced.`,
     ),
-    question: `Go on with ${names}?`,
+    question: `Continue with ${names}?`,
   };
   if (!(await agreed(plan, options, ui))) {
     for (const { name } of without) seat.end(name, "dry run");
-    ui.progress.note(`What tailmox would do on ${names} can be told only when it is there.`);
+    ui.progress.note(`The remaining steps for ${names} can be planned only after tailmox is installed.`);
     return hosts.filter(({ isReady }) => isReady);
   }
   const copied = await seat.onAll(without, "copying tailmox", async (one) => {
     await copyProgram(one.host, one.program, options.version);
-    return [one, `has tailmox ${options.version}`];
+    return [one, `tailmox ${options.version} installed`];
   });
   return hosts.filter((one) => one.isReady || copied.includes(one));
 }
@@ -149,9 +149,9 @@ async function joinTailnet(seat: Seat, hosts: readonly Seated[]): Promise<InTail
   const isIn = (one: Seated): one is InTailnet => one.address !== undefined;
   const lacking = hosts.filter((one) => options.staging || !isIn(one));
   const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none"])];
-  const planned = await seat.onAll(lacking, "looking at Tailscale", async (one, line) => {
+  const planned = await seat.onAll(lacking, "checking Tailscale", async (one, line) => {
     const end = await planOf(seat, one, line, flags);
-    return [{ ...one, end }, end.plans.length === 0 ? "nothing to do" : "has a plan"];
+    return [{ ...one, end }, end.plans.length === 0 ? "nothing to do" : "changes planned"];
   });
   const changing = planned.filter((one) => one.end.plans.length > 0 || !isIn(one));
   if (changing.length > 0 && !(await agreed(planFor(changing), options, ui))) {
@@ -163,8 +163,8 @@ async function joinTailnet(seat: Seat, hosts: readonly Seated[]): Promise<InTail
     const address = await tailnetAddress(one.host, options.tag);
     if (address !== undefined) return [{ ...one, address }, `in the tailnet, ${address}`];
     throw new UserError("E_TAILSCALE_DOWN", `${one.name} has no address in the tailnet`, {
-      likely: "Tailscale was stopped there a moment ago",
-      fix: "look there: tailscale status; then run the same command again",
+      likely: "Tailscale was stopped on that host a moment ago",
+      fix: `check tailscale status on ${one.name}, then run the same command again`,
     });
   });
   return hosts.flatMap((one) => {

@@ -23,7 +23,7 @@ export interface Target {
 export function parseTargets(words: readonly string[]): Target[] {
   const targets = words.map(parseTarget);
   const twice = targets.find(({ name }, index) => targets.findIndex((one) => one.name === name) !== index);
-  if (twice) throw badTarget(`${twice.name} is named twice`);
+  if (twice) throw badTarget(`${twice.name} is listed twice`);
   return targets;
 }
 
@@ -32,7 +32,7 @@ function parseTarget(word: string): Target {
   // The name includes the port, because several hosts behind one router share an address.
   const [, scheme, user = "", name] =
     /^(ssh:\/\/)?([^@\s/]+@)?(\[[0-9A-Fa-f:.]+\](?::\d+)?|\w[\w.:%-]*)\/?$/.exec(word) ?? [];
-  if (name === undefined || user.startsWith("-")) throw badTarget(`"${word}" is no host`);
+  if (name === undefined || user.startsWith("-")) throw badTarget(`"${word}" is not a valid host`);
   const port = /^(?:\[.+\]|[^:]+):(\d+)$/.exec(name)?.[1];
   if (port !== undefined && (Number(port) < 1 || Number(port) > 65_535))
     throw badTarget(`the port in "${word}" is not between 1 and 65535`);
@@ -50,7 +50,7 @@ export function destinationOf({ ssh, port }: Target): string[] {
 function badTarget(what: string): UserError {
   return new UserError("E_USAGE", what, {
     likely: "a typo",
-    fix: "name each host once, as ssh takes it: tailmox up root@home.lan root@parents.example.org",
+    fix: "list each host once, in a form that ssh accepts: tailmox up root@home.lan root@parents.example.org",
   });
 }
 
@@ -153,10 +153,10 @@ export function needsPerson(error: unknown): boolean {
 }
 
 function notIn(target: Target, { stderr, timedOut }: RunResult): UserError {
-  const late = `no answer in ${LOGIN_MS / 1000} s`;
-  return new UserError("E_SEAT_LOGIN", `ssh does not get in to ${target.name}`, {
+  const late = `no response within ${LOGIN_MS / 1000} s`;
+  return new UserError("E_SEAT_LOGIN", `cannot log in to ${target.name} over SSH`, {
     likely: lastLines(stderr, 2) || (timedOut ? late : "ssh gave no reason"),
-    fix: `try it by hand: ssh ${destinationOf(target).join(" ")}`,
+    fix: `test the login manually: ssh ${destinationOf(target).join(" ")}`,
   });
 }
 
@@ -183,9 +183,9 @@ async function asRoot(target: Target, there: Writer["run"], isLocal: boolean): P
 }
 
 function notRoot(name: string): UserError {
-  return new UserError("E_NOT_ROOT", `the login on ${name} is not root's, and sudo does not work there`, {
+  return new UserError("E_NOT_ROOT", `the user on ${name} is not root and cannot use sudo`, {
     likely: "sudo asks for a password, which tailmox does not send",
-    fix: `log in as root (root@${name}), or let this user run sudo without a password there`,
+    fix: `log in as root (root@${name}), or allow this user to run sudo without a password`,
   });
 }
 

@@ -98,7 +98,7 @@ export async function bringAlong(
   assertNoClash(clashes, cluster.name);
   await assertIdle(host, node, merge);
   if (merge.changes.length === 0) return merge.guests;
-  doing(`bringing along ${guestList(merge.guests.map(({ id }) => id)) ?? "this host's settings"}`);
+  doing(`importing ${guestList(merge.guests.map(({ id }) => id)) ?? "this host's settings"}`);
   const authority = await member.text(AUTHORITY);
   await writeRecord(host, {
     cluster: cluster.name,
@@ -117,7 +117,7 @@ export async function bringAlong(
   const left = await takeBack(host, [member]);
   throw new UserError(
     "E_JOIN_FAILED",
-    `the guests and settings of ${node} could not be put into "${cluster.name}"${left === undefined ? "" : `\n${left}`}`,
+    `the guests and settings of ${node} could not be imported into "${cluster.name}"${left === undefined ? "" : `\n${left}`}`,
     { likely: trouble.slice(0, 5).join("\n"), fix: "nothing was changed on this host; run tailmox up again" },
   );
 }
@@ -177,7 +177,7 @@ export async function finishBringing(host: Host): Promise<string | undefined> {
   });
   let trouble: string[] = [];
   if (changes.length > 0) {
-    const change = { what: "bring the latest changes of guests along", undo: "nothing" };
+    const change = { what: "import the latest changes to guests", undo: "nothing" };
     // Writable some seconds after the quorum (docs/facts/proxmox.md#cluster-file-system).
     await poll(20_000, 2_000, async () => {
       trouble = await host.change(change, (writer) => changePve(writer, [changes], { goesOn: true }));
@@ -192,9 +192,9 @@ export async function finishBringing(host: Host): Promise<string | undefined> {
   const ids = [...put.keys()].flatMap((path) => /\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path)?.[1] ?? []);
   const missing = ids.filter((id) => !there.has(`${id}.conf`));
   if (missing.length > 0 || trouble.length > 0) {
-    throw new UserError("E_GUESTS", `not every guest of ${node} is in the cluster as it was here`, {
+    throw new UserError("E_GUESTS", `not every guest of ${node} was imported completely`, {
       likely: [...missing.map((id) => `${id} is missing`), ...trouble].join("; "),
-      fix: `pvecm status; then run tailmox up again. If you changed or moved them yourself since, delete the record of what the join copied: rm ${RECORD}`,
+      fix: `check pvecm status, then run tailmox up again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${RECORD}`,
     });
   }
   await renameInDefaults(host, storages);
@@ -208,7 +208,7 @@ async function renameInDefaults(host: Host, storages: ReadonlyMap<string, string
   const text = (await host.text(VZDUMP_CONF)) ?? "";
   const renamed = withStorageIds(text, storages);
   if (renamed === text) return;
-  const change = { what: `name the storages of ${VZDUMP_CONF} as they are called now`, undo: "edit it" };
+  const change = { what: `update the renamed storages in ${VZDUMP_CONF}`, undo: "edit it" };
   await host.change(change, (writer) => writer.write(VZDUMP_CONF, renamed, 0o644));
 }
 
@@ -236,15 +236,15 @@ const GUESTS_IN_DUMP = ["zgrep", "-aohE", "'[0-9]+\\.conf',X'[0-9A-Fa-f]*'"] as 
 export function assertNoClash(clashes: readonly Clash[], cluster: string): void {
   if (clashes.length === 0) return;
   const words = clashes.map(
-    ({ id, name, on }) => `${id}${name === "" ? "" : ` (${name})`}: ${on} has a guest ${id}, too`,
+    ({ id, name, on }) => `${id}${name === "" ? "" : ` (${name})`}: ${on} also has a guest ${id}`,
   );
   const what =
     clashes.length === 1
-      ? "a guest of this host has a number"
-      : `${clashes.length} guests of this host have numbers`;
-  throw new UserError("E_GUESTS", `${what} that "${cluster}" uses already`, {
+      ? "a guest on this host has a VMID"
+      : `${clashes.length} guests on this host have VMIDs`;
+  throw new UserError("E_GUESTS", `${what} that "${cluster}" already uses`, {
     likely: words.join("\n"),
-    fix: "give them free numbers, disks included (only while they are off): tailmox up --renumber",
+    fix: "shut down these guests, then assign free VMIDs and rename their disks: tailmox up --renumber",
   });
 }
 
@@ -263,14 +263,14 @@ export async function assertIdle(
     return id === undefined || lock === undefined ? [] : [`guest ${id} is locked (${lock})`];
   });
   const busy = guests.length === 0 ? [] : await activeTasks(reader, node);
-  const why = [...obstacles.map((words) => `${words} cannot come along`), ...locked, ...busy];
+  const why = [...obstacles.map((words) => `${words} cannot be imported`), ...locked, ...busy];
   if (why.length === 0) return;
-  throw new UserError("E_GUESTS", "this host cannot join as it is now", {
+  throw new UserError("E_GUESTS", "this host cannot join in its current state", {
     likely: why.join("\n"),
     fix:
       obstacles.length > 0
-        ? "remove them here, and set them up again in the cluster; then run tailmox up again"
-        : "wait until that has ended (qm unlock ID, if nothing works on it any more); then run tailmox up again",
+        ? "remove them from this host and run tailmox up again; after the join, set them up again in the cluster"
+        : "wait for the task to finish (to clear a stale lock: qm unlock VMID), then run tailmox up again",
   });
 }
 

@@ -59,14 +59,14 @@ function broughtState(path: string): StateFile<Brought> {
     schema: recordJson,
     records: "the guests, settings and secrets that an unfinished join copied from this host into a cluster",
     fix:
-      "if this host is not a member of that cluster, run tailmox remove with this host's name there, and delete the " +
-      `users and storages that came from here. Then delete the record, which tailmox needs only for that: rm ${path}`,
+      "if this host is not in that cluster, run tailmox remove with this host's name on one of its nodes, and delete the " +
+      `users and storages that came from this host. Then delete the record, which tailmox needs only for that: rm ${path}`,
   };
 }
 
 export async function writeRecord(host: Host, record: Brought): Promise<void> {
   await setAside(host);
-  await host.change({ what: "write down what goes into the cluster", undo: "nothing" }, (writer) =>
+  await host.change({ what: "record what is imported into the cluster", undo: "nothing" }, (writer) =>
     writer.write(RECORD, JSON.stringify(record), 0o600),
   );
 }
@@ -110,10 +110,10 @@ export async function memberFor<Member extends Reader>(
 export function owedWords(record: BroughtRecord): string {
   const storages = record.storages.map(([, id]) => id);
   const secrets = [...new Set(record.changes.flat().flatMap((change) => secretsIn(change, storages)))];
-  const change = secrets.length === 0 ? "" : ` Change what is secret in them: ${secrets.join(", ")}.`;
+  const change = secrets.length === 0 ? "" : ` Change the secrets that they contain: ${secrets.join(", ")}.`;
   return (
-    `"${record.cluster}" has settings of this host from a join that broke off, and cannot be reached from here.${change} ` +
-    `Then, on a member there: tailmox remove ${record.node}; and here, delete the record of it: rm ${besides(record)}`
+    `"${record.cluster}" still has settings from an interrupted join of this host, and is unreachable from here.${change} ` +
+    `To clean up, run tailmox remove ${record.node} on one of its nodes, then delete the record on this host: rm ${besides(record)}`
   );
 }
 
@@ -121,14 +121,14 @@ function secretsIn({ path, was = "", is = "" }: PveChange, storages: readonly st
   const storage = storageOfSecret(path, storages);
   if (storage !== undefined) return [`password or key of the storage "${storage}"`];
   const [, portal] = /^priv\/zfs\/(.+)_id_rsa$/.exec(path) ?? [];
-  if (portal !== undefined) return [`ssh key for the storage at ${portal}`];
+  if (portal !== undefined) return [`SSH key for the storage at ${portal}`];
   const [, realm] = /^priv\/realm\/(.+)\.pw$/.exec(path) ?? [];
-  if (realm !== undefined) return [`password of the login realm "${realm}"`];
+  if (realm !== undefined) return [`password of the authentication realm "${realm}"`];
   const known = new Set(was.split("\n"));
   const lines = is.split("\n").filter((line) => line !== "" && !known.has(line));
   if (path === "priv/token.cfg") return lines.map((line) => `API token ${line.split(" ")[0]}`);
   if (path === "priv/shadow.cfg") return lines.map((line) => `password of ${line.split(":")[0]}@pve`);
   if (path === "priv/tfa.cfg") return ["second factors"];
   if (path.startsWith("priv/acme/")) return ["ACME accounts and plugins"];
-  return path.endsWith(".key") ? ["key of the web page's certificate"] : [];
+  return path.endsWith(".key") ? ["private key of the web interface's certificate"] : [];
 }

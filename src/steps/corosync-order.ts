@@ -11,8 +11,9 @@ const SCRIPT_PATH = "/etc/systemd/system/corosync.service.d/tailmox-newest-conf"
  */
 export function corosyncOrder(): Step {
   return {
-    name: "corosync after tailscaled",
-    title: "at boot start corosync with the cluster's newest corosync.conf; stop it before Tailscale",
+    name: "corosync drop-in",
+    title: "install a systemd drop-in for corosync",
+    why: "at boot, it fetches the newest corosync.conf from the other nodes; at shutdown, corosync stops before Tailscale",
     usually: "usually 1 s",
     check: async (host) => {
       const texts = await Promise.all(DROP_IN_FILES.map(([path]) => host.text(path)));
@@ -24,7 +25,7 @@ export function corosyncOrder(): Step {
         for (const [path, text] of DROP_IN_FILES) await writer.write(path, text, 0o644);
         await writer.run(["systemctl", "daemon-reload"]);
       });
-      return "written";
+      return "installed";
     },
   };
 }

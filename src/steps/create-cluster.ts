@@ -14,6 +14,9 @@ import { MASTER_CONF } from "../tune/tune-guard.ts";
 import { syncDisk, untilProxmoxAnswers } from "./publish-address.ts";
 import type { Step } from "./step.ts";
 
+const WHY_TIMEOUTS =
+  "the default timeouts assume a LAN; over the internet, even slight packet loss makes nodes drop out";
+
 interface CreateSpec {
   readonly node: string;
   readonly clusterName: string;
@@ -31,8 +34,8 @@ export function createCluster(spec: CreateSpec): Step {
   const { node, clusterName, address } = spec;
   return {
     name: "create",
-    title: `create the cluster "${clusterName}", link0 ${address}, node id ${FIRST_ID}, timers for long distances`,
-    why: "Proxmox's own timers are for one room: over the internet little loss makes members come and go",
+    title: `create the cluster "${clusterName}" (link0 ${address}, node ID ${FIRST_ID}) with corosync timeouts for a WAN`,
+    why: WHY_TIMEOUTS,
     usually: "usually 5 s",
     check: async (host) => isQuorateIn(await readPlace(host), clusterName),
     do: (host, doing) => {
@@ -50,7 +53,7 @@ async function create(
   await untilProxmoxAnswers(host);
   await assertStillFirst();
   const output = await host.change(
-    { what: `pvecm create ${clusterName}`, undo: "tailmox help trouble (Leaving by hand)" },
+    { what: `pvecm create ${clusterName}`, undo: "tailmox help recovery" },
     async (writer) => {
       // Before, so that a run cut off here knows its own work again.
       await noteCreated(writer, { cluster: clusterName, by: "tailmox up", at: new Date().toISOString() });
@@ -67,7 +70,7 @@ async function create(
   const end = await poll(30_000, 500, () => placeAfterCreate(host, clusterName));
   const done = end?.kind === "member";
   const timers = done ? await setFoundersTimers(host) : "";
-  await host.change({ what: "bring it to the disk", undo: "nothing" }, async (writer) => {
+  await host.change({ what: "flush the changes to disk", undo: "nothing" }, async (writer) => {
     // pvecm makes its key first. Left behind, it would stop the next run as a file of an earlier cluster.
     if (end?.kind === "standalone") await writer.remove(AUTHKEY);
     if (!done) await forgetCreated(writer);
@@ -96,9 +99,9 @@ function isQuorateIn(place: Place, clusterName: string): boolean {
 
 function failed(clusterName: string, output: string): UserError {
   const words = lastLines(output, 4);
-  return new UserError("E_CREATE_FAILED", `no quorate cluster "${clusterName}" came into being`, {
+  return new UserError("E_CREATE_FAILED", `the cluster "${clusterName}" was not created, or has no quorum`, {
     likely: words || "pvecm printed nothing",
-    fix: "journalctl -u corosync -u pve-cluster; to start over: tailmox help trouble (Leaving by hand)",
+    fix: "check journalctl -u corosync -u pve-cluster; to start over, see tailmox help recovery",
   });
 }
 
@@ -108,9 +111,9 @@ function failed(clusterName: string, output: string): UserError {
  */
 export function foundersKey(cluster: Cluster): Step {
   return {
-    name: "corosync's key",
-    title: "a new key for corosync, whose file a power cut left empty",
-    why: "without it corosync does not start, and this host is its cluster's only member",
+    name: "corosync key",
+    title: "generate a new corosync key, because a power failure left the key file empty",
+    why: "corosync cannot start without a key, and no other node depends on the old one",
     usually: "usually 5 s",
     check: async (host) => !(await lacksKey(host, cluster)),
     do: async (host, doing) => {
@@ -125,13 +128,13 @@ export function foundersKey(cluster: Cluster): Step {
         const place = await readPlace(host).catch(() => undefined);
         return place?.kind === "member" && place.cluster.quorate ? true : undefined;
       });
-      if (quorate) return "written, the cluster is quorate";
+      if (quorate) return "generated; the cluster is quorate";
       throw new UserError(
         "E_CREATE_FAILED",
-        "corosync has a new key, and the cluster is not quorate after 30 s",
+        "corosync has a new key, but the cluster has no quorum after 30 s",
         {
-          likely: "corosync does not start, for another reason",
-          fix: "journalctl -u corosync -u pve-cluster; to start over: tailmox help trouble (Leaving by hand)",
+          likely: "corosync fails to start for another reason",
+          fix: "check journalctl -u corosync -u pve-cluster; to start over, see tailmox help recovery",
         },
       );
     },
@@ -175,13 +178,13 @@ export function foundersTimers(
   patience: CreateTimeouts = { lockMs: LOCK_MS, restMs: REST_MS },
 ): Step {
   return {
-    name: "timers for long distances",
-    title: "timers for long distances, which an earlier run could not set any more",
-    why: "Proxmox's own timers are for one room: over the internet little loss makes members come and go",
-    usually: "usually 1 s; 2 min where a power cut left the lock of corosync.conf",
+    name: "corosync timeouts",
+    title: "set corosync timeouts for a WAN, which an earlier run did not complete",
+    why: WHY_TIMEOUTS,
+    usually: "usually 1 s; 2 min if a power failure left corosync.conf locked",
     check: async (host) => !(await lacksTimers(host, cluster)),
     do: (host, doing) => {
-      const holder = { name, address, work: "is setting corosync's timers" };
+      const holder = { name, address, work: "is setting the corosync timeouts" };
       return underJoinLock(host, holder, { waitMs, doing }, async () => {
         const trouble = await publishPatiently(host, patience, doing);
         if (trouble !== undefined) throw trouble;
@@ -200,7 +203,7 @@ async function lacksTimers(reader: Reader, cluster: Cluster): Promise<boolean> {
 async function setFoundersTimers(host: Host): Promise<string> {
   const trouble = await publishPatiently(host, { lockMs: REST_MS, restMs: REST_MS }, () => undefined);
   if (trouble === undefined) return "";
-  return `, with Proxmox's own timers (${messageOf(trouble)})`;
+  return `, but still has the default corosync timeouts (${messageOf(trouble)})`;
 }
 
 /** Gives what stood in the way last, when the time for that is over. */
@@ -217,7 +220,7 @@ async function publishPatiently(
     );
     const isLock = trouble instanceof UserError && trouble.code === "E_TUNE_UNDERWAY";
     if (trouble === undefined || performance.now() - begun >= (isLock ? lockMs : restMs)) return trouble;
-    if (isLock) doing("waiting for the lock of corosync.conf, which ends 2 min after its holder");
+    if (isLock) doing("waiting for the lock on corosync.conf; a stale lock expires after 2 min");
     await Bun.sleep(1_000);
   }
 }
@@ -226,7 +229,7 @@ async function publishFoundersTimers(host: Host): Promise<void> {
   const old = (await host.text(MASTER_CONF)) ?? "";
   const { texts } = tuneTexts(old, settingsEdit(FOUNDERS_SETTINGS));
   await publishConf(host, old, texts.new, {
-    what: "timers for long distances",
+    what: "corosync timeouts for a WAN",
     undo: "tailmox tune --to pve-9",
   });
 }

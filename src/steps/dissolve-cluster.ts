@@ -28,17 +28,17 @@ interface DissolveSpec {
 export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec): Step {
   return {
     name: "dissolve",
-    title: `dissolve this host's own cluster "${cluster.name}", which has no other member and no guest`,
-    why: "tailmox up made it within the last hour, and there is another one; the rest of /etc/pve stays",
+    title: `dissolve this host's own cluster "${cluster.name}", which has no other nodes and no guests`,
+    why: "tailmox up created it within the last hour, and another cluster exists; the rest of /etc/pve is kept",
     usually: "usually 10-20 s",
     check: async (host) => (await readPlace(host)).kind === "standalone",
     do: async (host, doing) => {
       const holder = { name: node, address, work: "is dissolving this cluster" };
       return underJoinLock(host, holder, { waitMs, doing }, async () => {
         await assertAlone(host, cluster);
-        const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help trouble (Copies)" };
+        const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help recovery" };
         return await host.change(change, async (writer) => {
-          doing("copying what is changed");
+          doing("backing up the configuration");
           const folder = `${BACKUPS}/dissolve-${new Date().toISOString().replace(/[:.]/g, "-")}`;
           const copies = { copies: folder, ...(await makeCopies(writer, folder)) };
           const created = await readCreated(writer);
@@ -54,13 +54,13 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
 export function finishDissolving(folder: string): Step {
   return {
     name: "dissolve",
-    title: "go on with dissolving this host's own cluster of one",
-    why: "an earlier run of tailmox up was ended in the middle of it",
+    title: "finish dissolving this host's single-node cluster",
+    why: "an earlier run of tailmox up was interrupted",
     usually: "usually 10-20 s",
     check: async () => false,
     do: (host, doing) =>
       host.change(
-        { what: "go on dissolving the own cluster", undo: "tailmox help trouble (Copies)" },
+        { what: "finish dissolving this host's cluster", undo: "tailmox help recovery" },
         (writer) => becomeStandalone(writer, { copies: folder, saved: [], absent: [] }, doing),
       ),
   };
@@ -90,10 +90,10 @@ async function assertAlone(host: Host, { name }: Cluster): Promise<void> {
   const now =
     place.kind === "standalone"
       ? "this host is standalone"
-      : `members: ${place.cluster.members.map((member) => member.name).join(", ")}`;
-  throw new UserError("E_CLUSTER_CHANGED", `"${name}" is not any more what was to be dissolved: ${now}`, {
-    likely: "another host joined it meanwhile, or guests were made",
-    fix: "tailmox up again looks anew",
+      : `its nodes are ${place.cluster.members.map((member) => member.name).join(", ")}`;
+  throw new UserError("E_CLUSTER_CHANGED", `"${name}" has changed and will not be dissolved: ${now}`, {
+    likely: "another host joined it in the meantime, or guests were created",
+    fix: "run tailmox up again",
   });
 }
 
@@ -124,14 +124,14 @@ async function becomeStandalone(
   if (rings.length > 0) await must(writer, ["rm", "-f", "--", ...rings]);
   const { files, differing } = compare(before, await digestPve(writer));
   const others = differing.filter((name) => !/\/corosync\.conf(\.new)?$/.test(name));
-  doing("making a certificate");
+  doing("generating a certificate");
   await untilProxmoxAnswers(writer);
   await must(writer, ["pvecm", "updatecerts", "--force"]);
   await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
   await forgetCreated(writer);
   await syncDisk(writer);
-  const rest = others.length === 0 ? "" : `, changed meanwhile: ${others.join(", ")}`;
-  return `standalone, ${files} files of /etc/pve as before${rest}`;
+  const rest = others.length === 0 ? "" : `, changed in the meantime: ${others.join(", ")}`;
+  return `standalone, ${files} files in /etc/pve unchanged${rest}`;
 }
 
 /** pmxcfs in local mode: without a quorum it lets corosync.conf be removed. A unit, so that its end can be seen. */
@@ -144,7 +144,7 @@ async function withoutCluster(writer: Writer): Promise<void> {
     `--unit=${LOCAL_UNIT}`,
   ] as const;
   await must(writer, [...start, "--", "pmxcfs", "-l"]);
-  await until(writer, "/etc/pve does not come up in local mode", (text) => text !== undefined);
+  await until(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
   await writer.remove("/etc/pve/corosync.conf");
   await must(writer, [
     "rm",
@@ -153,7 +153,7 @@ async function withoutCluster(writer: Writer): Promise<void> {
     ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`),
   ]);
   await endUnits(writer, [LOCAL_UNIT]);
-  await until(writer, "/etc/pve stays mounted", (text) => text === undefined);
+  await until(writer, "/etc/pve is still mounted", (text) => text === undefined);
 }
 
 const LOCAL_UNIT = "tailmox-pmxcfs.service";
@@ -168,7 +168,7 @@ export async function untilStandalone(writer: Writer): Promise<void> {
     const place = await readPlace(writer).catch(() => undefined);
     return place?.kind === "standalone" ? true : undefined;
   });
-  if (!done) throw new Error("it is not standalone after 30 s");
+  if (!done) throw new Error("the host is still not standalone after 30 s");
 }
 
 /** Gives the error that says what stands now. */
@@ -176,12 +176,16 @@ async function backAgain(writer: Writer, copies: Copies, cause: unknown): Promis
   const failed = reasonOf(cause);
   // A run that goes on with an earlier one has no list of what was saved; the copies stay for a hand.
   const back =
-    copies.saved.length === 0 ? "nothing was put back" : await restore(writer, copies).catch(reasonOf);
+    copies.saved.length === 0
+      ? "the backup has to be restored manually"
+      : await restore(writer, copies).catch(reasonOf);
   const here =
-    back === undefined ? "it was put back, and is a cluster of one as before" : `not put back: ${back}`;
+    back === undefined
+      ? "it was rolled back and is a single-node cluster again"
+      : `it was not rolled back: ${back}`;
   return new UserError("E_DISSOLVE", `this host's own cluster could not be dissolved; ${here}`, {
     likely: failed,
-    fix: `journalctl -u pve-cluster -u corosync; copies: ${copies.copies}; then tailmox up again`,
+    fix: `check journalctl -u pve-cluster -u corosync, then run tailmox up again; the backup is in ${copies.copies}`,
     cause,
   });
 }
@@ -215,8 +219,8 @@ async function until(
 
 const must = orFail(
   (command, likely) =>
-    new UserError("E_DISSOLVE", `${command} failed while the own cluster was dissolved`, {
+    new UserError("E_DISSOLVE", `${command} failed while dissolving this host's cluster`, {
       likely,
-      fix: "journalctl -u pve-cluster; then tailmox up again",
+      fix: "check journalctl -u pve-cluster, then run tailmox up again",
     }),
 );

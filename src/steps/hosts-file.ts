@@ -21,13 +21,13 @@ export interface HostsFileSpec {
 
 /** The node's own name resolves to its tailnet address: from it Proxmox takes the address that it publishes. */
 export function hostsFile({ node, address, before, entries }: HostsFileSpec): Step {
-  const now = before === undefined ? "" : ` (now ${before}, then ${node}.lan)`;
+  const now = before === undefined ? "" : ` (${before} becomes ${node}.lan)`;
   return {
     name: "hosts file",
     ...(before === address
-      ? { title: `${HOSTS}: the names of all members` }
-      : { title: `${HOSTS}: ${node} -> ${address}${now}` }),
-    usually: "at once",
+      ? { title: `add the names of all nodes to ${HOSTS}` }
+      : { title: `point ${node} to ${address} in ${HOSTS}${now}` }),
+    usually: "usually under 1 s",
     check: async (host) => {
       const text = (await host.text(HOSTS)) ?? "";
       return text === editHosts(text, entries);
@@ -35,7 +35,7 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
     do: async (host) => {
       await writeHosts(host, (await host.text(HOSTS)) ?? "", entries);
       const [first] = resolveIn((await host.text(HOSTS)) ?? "", node);
-      return first === address ? `${node} is ${address}` : `${node} is ${first ?? "nowhere"}`;
+      return first === undefined ? `${node} does not resolve` : `${node} resolves to ${first}`;
     },
   };
 }
@@ -55,9 +55,9 @@ const HOSTS = "/etc/hosts";
 export function hostsTemplate({ entries }: { readonly entries: readonly HostsEntry[] }): Step {
   return {
     name: "cloud-init",
-    title: `${HOSTS_TEMPLATE}: the same names`,
-    why: "cloud-init writes /etc/hosts from it at each boot (manage_etc_hosts)",
-    usually: "at once",
+    title: `add the same names to ${HOSTS_TEMPLATE}`,
+    why: "cloud-init regenerates /etc/hosts from this template at every boot (manage_etc_hosts)",
+    usually: "usually under 1 s",
     check: async (host) => {
       const text = await host.text(HOSTS_TEMPLATE);
       return text === undefined || text === editTemplate(text, entries);
@@ -70,7 +70,7 @@ export function hostsTemplate({ entries }: { readonly entries: readonly HostsEnt
         await writer.write(backup, text, 0o600);
         await writer.write(HOSTS_TEMPLATE, editTemplate(text, entries), 0o644);
       });
-      return "edited";
+      return "updated";
     },
   };
 }
@@ -116,10 +116,10 @@ export async function planRestoredHosts(reader: Reader, node: string): Promise<R
   if (address !== undefined) return { text, address };
   throw new UserError(
     "E_UNDO_HOSTS",
-    `without tailmox's lines in ${HOSTS} the name ${node} would be nowhere`,
+    `without tailmox's entries in ${HOSTS}, the name ${node} would not resolve`,
     {
-      likely: `the file was edited since, and no saved one in ${BACKUPS} knows its address`,
-      fix: `put a line "ADDRESS ${node}" into ${HOSTS}, then run tailmox undo again`,
+      likely: `the file has been edited, and no backup in ${BACKUPS} contains the original address`,
+      fix: `add the line "ADDRESS ${node}" to ${HOSTS}, then run tailmox undo again`,
     },
   );
 }
@@ -137,14 +137,14 @@ async function savedHosts(reader: Reader): Promise<string | undefined> {
 export function restoreHostsFile(node: string, { text, address }: RestoredHosts): Step {
   return {
     name: "hosts file",
-    title: `${HOSTS}: ${node} -> ${address} again, tailmox's lines away`,
-    usually: "at once",
+    title: `remove tailmox's entries from ${HOSTS}, and point ${node} back to ${address}`,
+    usually: "usually under 1 s",
     check: async (host) => (await host.text(HOSTS)) === text,
     do: async (host) => {
       await host.change({ what: `take tailmox's lines out of ${HOSTS}`, undo: "tailmox up" }, (writer) =>
         writer.write(HOSTS, text, 0o644),
       );
-      return `${node} is ${address}`;
+      return `${node} resolves to ${address}`;
     },
   };
 }

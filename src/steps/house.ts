@@ -36,19 +36,19 @@ export async function planHouses(members: readonly HouseMember[]): Promise<Step 
   if (changes.length === 0) return undefined;
   const sharing = changes.filter(({ text }) => text !== "").map(({ name }) => name);
   return {
-    name: "LAN without internet",
+    name: "LAN fallback",
     ...(sharing.length > 0
       ? {
-          title: `${sharing.join(", ")}: use the LAN while the tailnet is gone`,
-          why: "a house that has the majority then starts its guests without internet",
+          title: `let corosync on ${sharing.join(", ")} use the LAN while the tailnet is down`,
+          why: "a site with a majority of the votes can then start its guests without an internet connection",
         }
-      : { title: `${changes.map(({ name }) => name).join(", ")}: forget the LAN of other members` }),
+      : { title: `remove the LAN fallback from ${changes.map(({ name }) => name).join(", ")}` }),
     usually: "usually 2 s",
     optional: "house",
     check: async () => false,
     do: async () => {
       await Promise.all(changes.map(({ shell, text }) => (text ? install(shell, text) : forgetHouse(shell))));
-      return sharing.length > 0 ? `${UNIT} runs` : "forgotten";
+      return sharing.length > 0 ? `${UNIT} is running` : "removed";
     },
   };
 }
@@ -93,7 +93,7 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_COMMAND_FAILED", `${command} failed`, {
       likely,
-      fix: `systemctl status ${UNIT}; then tailmox up again`,
+      fix: `check systemctl status ${UNIT}, then run tailmox up again`,
     }),
 );
 

@@ -48,10 +48,10 @@ export const JOIN_UNIT = `tailmox-join-${process.pid}`;
 /** This host becomes a member: `pvecm add`, watched, with a deadline. Source: docs/facts/proxmox.md#join. */
 export function joinCluster(spec: JoinSpec): Step {
   const { cluster, through, ringPlace, brings } = spec;
-  const place = ringPlace ? `, as node ${ringPlace.nodeid}` : "";
+  const place = ringPlace ? ` (node ID ${ringPlace.nodeid})` : "";
   return {
     name: `join through ${through.name}`,
-    title: `join "${cluster.name}" through ${through.name}${place}${brings === undefined ? "" : `, with ${brings}`}`,
+    title: `join "${cluster.name}" through ${through.name}${place}${brings === undefined ? "" : `, importing ${brings}`}`,
     ...(ringPlace?.why !== undefined && { why: ringPlace.why }),
     usually: "usually 10-20 s",
     check: async (host) => {
@@ -78,7 +78,7 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
   await untilProxmoxAnswers(host);
   const key = await host.change({ what: "root's own ssh key", undo: "nothing" }, ownKey);
   const forgetKey = await keyForgetter(host, member, node);
-  const letIn = { what: `accept the root key of ${node}`, undo: "it goes by itself, by a timer" };
+  const letIn = { what: `accept the root key of ${node}`, undo: "a timer removes it automatically" };
   const forMs = timeoutMs + 600_000;
   const grant = await member.change(letIn, (there) => acceptKey(there, { address, key, forMs }));
   let joined: { readonly node: string } | false = false;
@@ -103,7 +103,7 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
       throw await explain(host, { ...spec, forgetKey }, result, output, doing);
     }
     joined = { node };
-    return `taken in${await carryKeys(host)}`;
+    return `joined${await carryKeys(host)}`;
   } finally {
     // After the undo, since a cluster that still counts this host cannot write its files. Where it cannot be done now,
     // the timer does it.
@@ -119,8 +119,8 @@ async function ownKey(writer: Writer): Promise<string> {
   const made = await writer.run(["ssh-keygen", "-q", "-t", "rsa", "-b", "4096", "-N", "", "-f", ROOT_KEY]);
   const key = await readRootKey(writer);
   if (key !== undefined) return key;
-  throw new UserError("E_JOIN_FAILED", "root has no ssh key here, and none could be made", {
-    likely: made.stderr.trim() || `${ROOT_KEY} is there, and ${ROOT_KEY}.pub is not`,
+  throw new UserError("E_JOIN_FAILED", "root has no SSH key on this host, and none could be generated", {
+    likely: made.stderr.trim() || `${ROOT_KEY} exists, but ${ROOT_KEY}.pub is missing`,
     fix: `ssh-keygen -y -f ${ROOT_KEY} > ${ROOT_KEY}.pub; then run tailmox up again`,
   });
 }
@@ -181,7 +181,7 @@ async function carryKeys(host: Host): Promise<string> {
   if (!armed) return "";
   const change = { what: "carry root's authorized keys over", undo: "edit /etc/pve/priv/authorized_keys" };
   const added = await host.change(change, (writer) => finishJoin(writer, armed));
-  return added === 0 ? "" : `, ${added} of root's authorized keys carried over`;
+  return added === 0 ? "" : `; imported ${added} of root's authorized keys`;
 }
 
 /** Takes the join back, and gives the error that says at which step it failed and what stands now. */
@@ -192,27 +192,28 @@ async function explain(
   output: JoinOutput,
   doing: (words: string) => void,
 ): Promise<UserError> {
-  doing(`ended at "${output.stage}"; taking it back`);
+  doing(`stopped at "${output.stage}"; rolling back`);
   const undone = await undoJoin(host, { ...spec, unit: JOIN_UNIT });
   // A host that may still be a member needs its guests there.
   const inCluster = undone.left === undefined ? await takeBack(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;
-  const now = `${undone.left === undefined ? "Undone: " : ""}${undone.words}${there}`;
+  const now = `${undone.left === undefined ? "Rolled back: " : ""}${undone.words}${there}`;
   const fix = undone.left ?? "fix the cause, then run tailmox up again";
   const said = output.complaints.slice(-6).join("\n");
   if (!result.timedOut) {
-    return new UserError("E_JOIN_FAILED", `${spec.through.name} did not take this host in\n${now}`, {
-      likely: said || `pvecm ended at "${output.stage}" without a reason`,
+    return new UserError("E_JOIN_FAILED", `the join through ${spec.through.name} failed\n${now}`, {
+      likely: said || `pvecm stopped at "${output.stage}" without giving a reason`,
       fix,
     });
   }
   const after = `${(result.durationMs / 1000).toFixed(0)} s`;
-  const dropped = "UDP 5405 between this host and a member is dropped: by the tailnet policy or a firewall";
+  const dropped = "the tailnet policy or a firewall blocks UDP 5405 between this host and a cluster node";
   return new UserError(
     "E_JOIN_TIMEOUT",
-    `the join did not get past "${output.stage}" within ${after}, and was ended\n${now}`,
+    `the join did not get past "${output.stage}" within ${after} and was aborted\n${now}`,
     {
-      likely: output.stage === "waiting for quorum" ? dropped : said || "the member did not answer",
+      likely:
+        output.stage === "waiting for quorum" ? dropped : said || `${spec.through.name} did not respond`,
       fix,
     },
   );
@@ -232,15 +233,16 @@ export interface JoinLock {
 export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
   const firesAfterMs = spec.joinTimeoutMs + AFTER_TIMEOUT_S * 1000;
   return {
-    name: "arm the guard",
-    title: `arm the guard: if the join hangs, ${spec.node} is put back as it is now after ${timeSpan(firesAfterMs)}, or ${AFTER_BOOT_S} s after a boot`,
+    name: "automatic rollback",
+    title: "back up the configuration, and arm the automatic rollback",
+    why: `if the join hangs, ${spec.node} is restored after ${timeSpan(firesAfterMs)}, or ${AFTER_BOOT_S} s after a reboot`,
     usually: "usually 2 s",
     // Copies that are older than the join would bring back an older host.
     check: async () => false,
     do: async (host, doing) => {
       // Before the guard's clock runs: another host's join may take minutes.
       await turn.take(doing);
-      doing("copying what the join replaces");
+      doing("backing up the configuration");
       const change = { what: "arm the guard", undo: "systemctl start tailmox-guard" };
       const armed = await host
         .change(change, (writer) => armGuard(writer, spec))
@@ -248,7 +250,7 @@ export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
           await turn.release();
           throw error;
         });
-      return `armed until ${new Date(armed.firesAt).toTimeString().slice(0, 8)}`;
+      return `armed, due at ${new Date(armed.firesAt).toTimeString().slice(0, 8)}`;
     },
   };
 }
@@ -272,9 +274,9 @@ interface OwnEntrySpec {
 export function removeOwnEntry(spec: OwnEntrySpec): Step {
   const { node, cluster, through, askMember, takeOut, forgetKey } = spec;
   return {
-    name: "remove the old entry",
-    title: `take ${node} out of the node list of "${cluster.name}", through ${through.name}`,
-    why: "an earlier join was undone on this host, and the cluster still counts its vote",
+    name: "stale node entry",
+    title: `remove ${node} from the node list of "${cluster.name}", through ${through.name}`,
+    why: "an earlier join was rolled back on this host, but the cluster still counts its vote",
     usually: "usually 2 s",
     check: async () => {
       const now = await askMember();
@@ -293,8 +295,8 @@ export function removeOwnEntry(spec: OwnEntrySpec): Step {
         return `removed; "${cluster.name}" is ${votesOf(now)}`;
       }
       throw new UserError("E_DELNODE", `${through.name} still lists ${node}, or is not quorate`, {
-        likely: now ? votesOf(now) : "it does not answer any more",
-        fix: `on ${through.name}: pvecm status; pvecm delnode ${node}`,
+        likely: now ? votesOf(now) : "it no longer responds",
+        fix: `on ${through.name}, check pvecm status, then run: pvecm delnode ${node}`,
       });
     },
   };

@@ -33,13 +33,13 @@ export async function acceptKey(
   await withdrawKey(writer, grant, { joined: false });
   if (trouble !== undefined) {
     throw new UserError("E_ADMIT_KEY", `the key could not be written to ${CLUSTER_KEYS}: ${trouble}`, {
-      likely: "without quorum /etc/pve cannot be written",
-      fix: "pvecm status; then try again",
+      likely: "/etc/pve is read-only because the node has no quorum",
+      fix: `check pvecm status on ${writer.name}, then try again`,
     });
   }
-  throw new UserError("E_ADMIT_KEY", `${ROOT_KEYS} does not lead to ${CLUSTER_KEYS}`, {
-    likely: "it was a link, and somebody put a file in its place",
-    fix: `merge the file into ${CLUSTER_KEYS}, then: ln -sf ${CLUSTER_KEYS} ${ROOT_KEYS}`,
+  throw new UserError("E_ADMIT_KEY", `${ROOT_KEYS} is not a link to ${CLUSTER_KEYS}`, {
+    likely: "the symbolic link was replaced with a regular file",
+    fix: `on ${writer.name}, merge the file into ${CLUSTER_KEYS}, then run: ln -sf ${CLUSTER_KEYS} ${ROOT_KEYS}`,
   });
 }
 
@@ -59,8 +59,8 @@ export async function withdrawKey(
   ]);
   if (trouble !== undefined) {
     throw new UserError("E_ADMIT_KEY", `the key is still in ${CLUSTER_KEYS}: ${trouble}`, {
-      likely: "without quorum /etc/pve cannot be written",
-      fix: `it goes by itself when it can: systemctl list-timers "${unit(id)}*"; sshd takes it no longer after its time`,
+      likely: "/etc/pve is read-only because the node has no quorum",
+      fix: `none needed: sshd rejects the key once it expires, and a timer on ${writer.name} removes it (systemctl list-timers "${unit(id)}*")`,
     });
   }
   await writer.run(["systemctl", "stop", `${unit(id)}.timer`], { timeoutMs: 20_000 });
@@ -86,8 +86,8 @@ export async function withdrawRootKey(
 
 function keyStays(node: string, trouble: string): UserError {
   return new UserError("E_ADMIT_KEY", `${node}'s key is still in ${CLUSTER_KEYS}: ${trouble}`, {
-    likely: "without quorum /etc/pve cannot be written",
-    fix: `on a member, when it has quorum: take the line that ends with root@${node} out of ${CLUSTER_KEYS}`,
+    likely: "/etc/pve is read-only because the node has no quorum",
+    fix: `on a node that has quorum, remove the line that ends with root@${node} from ${CLUSTER_KEYS}`,
   });
 }
 
@@ -166,7 +166,7 @@ async function edit(
   ms: number,
   leftToDo: (text: string) => readonly string[],
 ): Promise<string | undefined> {
-  let trouble = "it does not stay as it was written";
+  let trouble = "the change does not persist";
   const look = async () => leftToDo((await writer.text(CLUSTER_KEYS)) ?? "");
   const done = await poll(ms, 1_000, async () => {
     try {
@@ -216,10 +216,10 @@ async function arm(writer: Writer, id: string, forMs: number): Promise<void> {
   if (exitCode === 0) return;
   throw new UserError(
     "E_ADMIT_KEY",
-    "what takes the key away again could not be started, so it was not accepted",
+    "the key was not authorized, because the timer that revokes it could not be started",
     {
       likely: stderr.trim() || "systemd-run gave no reason",
-      fix: "systemctl status; then try again",
+      fix: `check systemctl status on ${writer.name}, then try again`,
     },
   );
 }

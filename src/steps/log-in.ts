@@ -26,12 +26,12 @@ interface LoginSpec {
 
 /** A fresh login, by key or by link, with the settings that a cluster needs from the first moment on. */
 export function logIn(spec: LoginSpec): Step {
-  const way = spec.authKey === undefined ? ", by a link that somebody opens" : "";
+  const way = spec.authKey === undefined ? ", using a login link" : "";
   return {
     name: "log in",
     title: `log in to ${spec.loginServer ?? "Tailscale"} as ${spec.tag}${way}`,
-    why: "with accept-dns, accept-routes, shields-up and auto-update off: each of them can break a cluster",
-    usually: spec.authKey === undefined ? "as long as you need" : "usually 2-5 s",
+    why: "accept-dns, accept-routes, shields-up and auto-update are disabled, because each can break a cluster",
+    usually: spec.authKey === undefined ? "waits for you to log in" : "usually 2-5 s",
     check: async (host) => {
       const facts = await readTailnet(host);
       return facts.kind === "answers" && facts.status.state === "Running";
@@ -46,7 +46,7 @@ export function logIn(spec: LoginSpec): Step {
         },
       );
       await host.change(
-        { what: "switch Tailscale's updates by itself off", undo: "tailscale set --auto-update" },
+        { what: "disable Tailscale auto-update", undo: "tailscale set --auto-update" },
         (writer) => disableAutoUpdate(writer),
       );
       return `logged in as ${status.self.name}, ${status.self.address}`;
@@ -64,7 +64,7 @@ async function loginByLink(
   spec: LoginSpec,
   doing: (words: string) => void,
 ): Promise<TailnetStatus> {
-  doing("asking for a login link");
+  doing("requesting a login link");
   const flags = loginFlags(spec, { askForTag: true });
   assertLoggedIn(await tailscaleUp(writer, flags, { ...spec, byLink: true }, spec.patience, doing), spec);
   return running(host);
@@ -97,7 +97,7 @@ async function loginByKey(
   }
   const status = await running(host);
   if (status.self.tags.includes(spec.tag) || askFirst) return status;
-  doing(`asking for ${spec.tag}`);
+  doing(`requesting ${spec.tag}`);
   // Nobody can be connected through this login yet: it is seconds old. So a new login cuts nobody off.
   const second = await attempt({ askForTag: true, again: true });
   return second.kind === "ok" ? await running(host) : status;
@@ -123,25 +123,26 @@ function assertLoggedIn(answer: LoginAnswer, { loginServer, patience }: LoginSpe
   if (answer.kind === "nobody came" && answer.waitingFor !== "control server") {
     throw answer.waitingFor === "login" ? notOpened(patience) : notApproved(loginServer, patience);
   }
-  const words = answer.kind === "nobody came" ? "it did not answer in 60 s" : answer.words;
-  throw new UserError("E_LOGIN_FAILED", `${loginServer ?? "Tailscale"} did not let this host in`, {
+  const words =
+    answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.words;
+  throw new UserError("E_LOGIN_FAILED", `the login to ${loginServer ?? "Tailscale"} failed`, {
     likely: lastLines(words, 3) || "tailscale up gave no reason",
     fix: FIXES[answer.kind],
   });
 }
 
 const FIXES: Record<Exclude<LoginAnswer["kind"], "ok">, string> = {
-  "key refused": "make a new auth key (reusable, pre-approved, with the tag), then run tailmox up again",
+  "key refused": "create a new auth key (reusable, pre-approved, with the tag), then run tailmox up again",
   "tags refused":
-    "let the key carry the tag, or add the tag to tagOwners in the policy; then tailmox up again",
-  "nobody came": "look whether this host reaches the control server, then run tailmox up again",
-  failed: "look at: tailscale status; journalctl -u tailscaled. Then run tailmox up again",
+    "use an auth key that has the tag, or add the tag to tagOwners in the tailnet policy; then run tailmox up again",
+  "nobody came": "check that this host can reach the control server, then run tailmox up again",
+  failed: "check tailscale status and journalctl -u tailscaled, then run tailmox up again",
 };
 
 function notOpened({ personMs }: LoginTimeouts): UserError {
-  return new UserError("E_LOGIN_TIMEOUT", `nobody logged in at the link within ${timeSpan(personMs)}`, {
-    likely: "the link was not opened, or the login was not finished",
-    fix: "tailmox up shows a new link; --login-timeout 30m waits longer; --auth-key-file FILE needs nobody",
+  return new UserError("E_LOGIN_TIMEOUT", `the login was not completed within ${timeSpan(personMs)}`, {
+    likely: "the login link was not opened, or the login in the browser was not finished",
+    fix: "run tailmox up again for a new link; add --login-timeout 30m to wait longer, or --auth-key-file FILE to log in unattended",
   });
 }
 
@@ -152,10 +153,14 @@ async function running(host: Host): Promise<TailnetStatus> {
     return facts.kind === "answers" && isUp ? facts.status : undefined;
   });
   if (status) return status;
-  throw new UserError("E_LOGIN_FAILED", "the login went through, but no tailnet address came within 30 s", {
-    likely: "the control server is slow, or IPv4 is switched off for this host",
-    fix: "tailscale status; then run tailmox up again",
-  });
+  throw new UserError(
+    "E_LOGIN_FAILED",
+    "the login succeeded, but no tailnet address was assigned within 30 s",
+    {
+      likely: "the control server is slow, or IPv4 is disabled for this host",
+      fix: "check tailscale status, then run tailmox up again",
+    },
+  );
 }
 
 /** Builds without an updater of their own (a distribution's) refuse this setting: then there is none to fear. */
@@ -163,7 +168,7 @@ async function disableAutoUpdate(writer: Writer): Promise<void> {
   const argv = ["tailscale", "set", "--auto-update=false"] as const;
   const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 15_000 });
   if (exitCode === 0 || stderr.includes("not supported")) return;
-  throw new UserError("E_LOGIN_FAILED", "Tailscale's updates by itself could not be switched off", {
+  throw new UserError("E_LOGIN_FAILED", "Tailscale auto-update could not be disabled", {
     likely: stderr.trim(),
     fix: "tailscale set --auto-update=false",
   });
@@ -297,19 +302,19 @@ const SERVER_MS = 60_000;
 
 const WORDS: Record<WaitingFor, string> = {
   login: "Open this page and log in",
-  approval: "An administrator of the tailnet has to approve this host",
+  approval: "A tailnet administrator must approve this host",
   "control server": "",
 };
 
 const DOING: Record<Exclude<WaitingFor, "control server">, string> = {
-  login: "waiting for somebody to open the login link",
+  login: "waiting for you to open the login link",
   approval: "waiting for an administrator's approval",
 };
 
 function stopped(): UserError {
-  return new UserError("E_INTERRUPTED", "stopped while waiting for the login, as you asked", {
+  return new UserError("E_INTERRUPTED", "interrupted while waiting for the login", {
     likely: "Ctrl-C, a signal, or a closed terminal",
-    fix: "tailmox up goes on from there, with a new login link",
+    fix: "run tailmox up again to resume with a new login link",
   });
 }
 
@@ -317,9 +322,9 @@ function stopped(): UserError {
 export function awaitApproval(loginServer: string | undefined, patience: LoginTimeouts): Step {
   return {
     name: "approval",
-    title: "wait until an administrator of the tailnet has approved this host",
-    why: "this tailnet lets new hosts in only with an administrator's word",
-    usually: "as long as you need",
+    title: "wait for a tailnet administrator to approve this host",
+    why: "this tailnet requires approval for new devices",
+    usually: "waits for an administrator",
     check: async (host) => {
       const facts = await readTailnet(host);
       return facts.kind === "answers" && facts.status.state !== "NeedsMachineAuth";
@@ -334,8 +339,8 @@ export function awaitApproval(loginServer: string | undefined, patience: LoginTi
 
 /** For a login that ended here, too. */
 function notApproved(loginServer: string | undefined, { personMs }: LoginTimeouts): UserError {
-  return new UserError("E_NOT_APPROVED", `nobody approved this host within ${timeSpan(personMs)}`, {
-    likely: "this tailnet lets new hosts in only with an administrator's word",
-    fix: `approve it at ${adminPage(loginServer)}, then run tailmox up again; --login-timeout 30m waits longer`,
+  return new UserError("E_NOT_APPROVED", `this host was not approved within ${timeSpan(personMs)}`, {
+    likely: "this tailnet requires approval for new devices",
+    fix: `approve it at ${adminPage(loginServer)}, then run tailmox up again; add --login-timeout 30m to wait longer`,
   });
 }

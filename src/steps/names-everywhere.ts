@@ -4,6 +4,7 @@ import { messageOf } from "../errors.ts";
 import { readHostsManager } from "../host/cloud-init.ts";
 import { BACKUPS, type Host, type Reader } from "../host/host.ts";
 import { poll } from "../host/run.ts";
+import { counted } from "../merge/words.ts";
 import { readPlace } from "../proxmox/place.ts";
 import { hostsTemplate, writeHosts } from "./hosts-file.ts";
 import type { JoinLock } from "./join-cluster.ts";
@@ -27,15 +28,15 @@ export type ReachMember = (member: Member) => Promise<Host | string>;
 /** After a join: every member knows the name of this host, and this host the names of all that are members now. */
 export function namesEverywhere(spec: NamesEverywhereSpec): Step {
   return {
-    name: "names on all members",
-    title: `/etc/hosts on ${spec.lackedBy?.join(", ") ?? "the other members"}: ${spec.node}, too`,
+    name: "node names",
+    title: `add ${spec.node} to /etc/hosts on ${spec.lackedBy?.join(", ") ?? "the other nodes"}`,
     usually: "usually 2-5 s",
     // What stands on the others is seen only when they are reached.
     check: async () => spec.lackedBy?.length === 0,
     do: async (host) => {
       try {
         return await host.change(
-          { what: "the names of all members on all", undo: `the copies in ${BACKUPS}` },
+          { what: "update /etc/hosts on all nodes", undo: `the backups in ${BACKUPS}` },
           () => spread(host, spec),
         );
       } finally {
@@ -56,8 +57,8 @@ async function spread(host: Host, { node, dnsName, address, reach }: NamesEveryw
     }),
   );
   const left = missed.flat();
-  const done = `${others.length - left.length} of ${others.length} members know all names`;
-  return left.length === 0 ? done : `${done}; not ${left.join(", ")}: tailmox up there writes them`;
+  const done = `updated on ${others.length - left.length} of ${counted(others.length, "other node")}`;
+  return left.length === 0 ? done : `${done}; run tailmox up later on ${left.join(", ")}`;
 }
 
 async function membersOf(host: Host): Promise<readonly Member[]> {
@@ -75,7 +76,7 @@ async function nameOn(
   members: readonly Member[],
   reach: ReachMember,
 ): Promise<string | undefined> {
-  if (member.away) return "off on purpose";
+  if (member.away) return "offline on purpose";
   try {
     const shell = await reach(member);
     if (typeof shell === "string") return shell;

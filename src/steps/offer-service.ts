@@ -15,8 +15,8 @@ export function offerService(name: ServiceName): Step {
   const { service, dnsName } = name;
   return {
     name: "Service",
-    title: `offer to answer for ${service}: the web page at https://${dnsName} (tailscale serve --service)`,
-    why: "one name for all members; the control server sends each browser to one that answers",
+    title: `advertise ${service}, and serve the web interface at https://${dnsName} (tailscale serve --service)`,
+    why: "all nodes share this name; Tailscale sends each browser to a node that is available",
     usually: "usually 2 s",
     check: (host) => isOffered(host, name),
     do: async (host) => {
@@ -25,11 +25,13 @@ export function offerService(name: ServiceName): Step {
       const result = await host.change(change, (writer) => writer.run(argv, { timeoutMs: LONGEST_MS }));
       // Whether it is approved is said by older facts, and exit 0 may mean that nothing was done
       // (docs/facts/tailscale.md#serve).
-      if (await isOffered(host, name)) return `offered`;
-      const words = result.timedOut ? `it did not end in ${LONGEST_MS / 1000} s` : result.stderr.trim();
-      throw new UserError("E_WEB_FAILED", `Tailscale does not offer ${service}`, {
-        likely: words || result.stdout.trim() || "it gave no reason",
-        fix: "tailscale serve status --json; then tailmox up again, or without --service",
+      if (await isOffered(host, name)) return "advertised";
+      const words = result.timedOut
+        ? `tailscale serve did not finish within ${LONGEST_MS / 1000} s`
+        : result.stderr.trim();
+      throw new UserError("E_WEB_FAILED", `Tailscale is not advertising ${service}`, {
+        likely: words || result.stdout.trim() || "tailscale serve gave no reason",
+        fix: "check tailscale serve status --json, then run tailmox up again, or omit --service",
       });
     },
   };

@@ -24,19 +24,19 @@ interface OwnName {
 export function ownNameBack({ self, members, runs }: OwnName): Step {
   const { name, address } = self;
   return {
-    name: "own name",
-    title: `/etc/hosts: ${name} -> ${address}${runs ? "" : "; start pve-cluster"}`,
+    name: "hostname",
+    title: `point ${name} to ${address} in /etc/hosts${runs ? "" : ", and start pve-cluster"}`,
     usually: "usually 5-10 s",
     check: async (host) => (await hasOwnName(host, name)) && (await isMounted(host)),
     do: async (host, doing) => {
       await bringNames(host, () => namesOfAll(self, members));
-      if (await isMounted(host)) return `${name} is ${address}`;
+      if (await isMounted(host)) return `${name} resolves to ${address}`;
       const published = await publishAddress({ node: name, address, renewCertificate: false }).do(
         host,
         doing,
       );
       const others = await host.change(
-        { what: "start what failed without /etc/pve", undo: "-" },
+        { what: "start the services that failed without /etc/pve", undo: "-" },
         startFailed,
       );
       return others.length === 0 ? published : `${published}; starting ${others.join(", ")}`;
@@ -80,8 +80,8 @@ export async function readLostName(host: Reader): Promise<OwnName | undefined> {
     return { self: { name, address, dnsName: status?.dnsName ?? "" }, members, runs: false };
   }
   throw new UserError("E_PVE_DOWN", `/etc/hosts on ${name} has no address for ${name}`, {
-    likely: "another program wrote it anew; pve-cluster does not start without that line",
-    fix: `put a line "ADDRESS ${name}" into /etc/hosts, then: systemctl restart pve-cluster`,
+    likely: "another program overwrote the file; pve-cluster cannot start without that entry",
+    fix: `on ${name}, add the line "ADDRESS ${name}" to /etc/hosts, then run: systemctl restart pve-cluster`,
   });
 }
 

@@ -80,7 +80,7 @@ export async function protectionSteps(
     const step: Step = {
       name: "data protection",
       title: protectionTitle(node.name),
-      why: "after a boot or a loss of quorum, replication must not overwrite changes that exist only there",
+      why: "after a boot or a loss of quorum, replication must not overwrite changes that exist only on that node",
       usually: "usually 3 s",
       optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
       check: async () => false,
@@ -121,7 +121,7 @@ export async function installProtection(node: Host): Promise<string> {
     await must(writer, ["sync", "--file-system", SCRIPT_PATH, "/etc/systemd/system"]);
     await must(writer, ["systemctl", "restart", PROTECT_UNIT]);
   });
-  return `${PROTECT_UNIT} runs on ${node.name}`;
+  return `${PROTECT_UNIT} is running on ${node.name}`;
 }
 
 export async function hasProtection(node: Reader): Promise<boolean> {
@@ -137,7 +137,7 @@ export async function removeProtection(node: Host): Promise<void> {
   if (exitCode === 0) return;
   throw new UserError("E_COPY_IN_THE_WAY", `${node.name} still has ZFS holds that only tailmox releases`, {
     likely: lastLines(stderr, 3),
-    fix: "tailmox takeover lists what they wait for; run this command again when it lists nothing",
+    fix: `on ${node.name}, tailmox failover without arguments shows what each hold is waiting for; run this command again when it lists none`,
   });
 }
 
@@ -145,6 +145,6 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_COMMAND_FAILED", `${command} failed`, {
       likely,
-      fix: `systemctl status ${PROTECT_UNIT}; then run the same command again`,
+      fix: `check systemctl status ${PROTECT_UNIT}, then run the same command again`,
     }),
 );

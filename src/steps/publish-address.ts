@@ -19,10 +19,10 @@ interface PublishAddressSpec {
  * pmxcfs resolves its own name at its start only, so it is restarted. Source: docs/facts/proxmox.md#name-and-address.
  */
 export function publishAddress({ node, address, renewCertificate }: PublishAddressSpec): Step {
-  const certificate = renewCertificate ? "; renew its certificate, and restart the web page" : "";
+  const certificate = renewCertificate ? "; renew the node's certificate and restart the web interface" : "";
   return {
     name: "restart pve-cluster",
-    title: `restart pve-cluster, so that the cluster reaches ${node} at ${address}${certificate}`,
+    title: `restart pve-cluster so that ${node} advertises ${address}${certificate}`,
     usually: renewCertificate ? "usually 5-10 s" : "usually 2 s",
     // A run that was cut after the restart has left a certificate for the address of before.
     check: async (host) =>
@@ -38,8 +38,8 @@ export function publishAddress({ node, address, renewCertificate }: PublishAddre
       });
       await assertPublished(host, node, address);
       await untilProxmoxAnswers(host);
-      if (!renewCertificate) return `publishes ${address}`;
-      doing("making a certificate for the new address");
+      if (!renewCertificate) return `advertises ${address}`;
+      doing("generating a certificate for the new address");
       await host.change(
         { what: "renew the node's certificate", undo: "pvecm updatecerts --force" },
         async (writer) => {
@@ -47,7 +47,7 @@ export function publishAddress({ node, address, renewCertificate }: PublishAddre
           await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
         },
       );
-      return `publishes ${address}, certificate renewed`;
+      return `advertises ${address}, certificate renewed`;
     },
   };
 }
@@ -62,10 +62,10 @@ async function assertPublished(host: Host, node: string, address: string): Promi
   const seen = await readPublishedAddress(host, node);
   throw new UserError(
     "E_NAMES_FAILED",
-    `Proxmox publishes ${seen ?? "no address"} for ${node}, not ${address}`,
+    `Proxmox advertises ${seen ?? "no address"} for ${node}, not ${address}`,
     {
-      likely: "another source of names (nsswitch.conf, cloud-init) answers before /etc/hosts",
-      fix: `getent ahosts ${node}; journalctl -u pve-cluster. Then run tailmox up again`,
+      likely: "another source of hostnames (nsswitch.conf, cloud-init) takes precedence over /etc/hosts",
+      fix: `check getent ahosts ${node} and journalctl -u pve-cluster, then run tailmox up again`,
     },
   );
 }
@@ -74,7 +74,7 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_NAMES_FAILED", `${command} failed`, {
       likely,
-      fix: "systemctl status pve-cluster; journalctl -u pve-cluster. Then run tailmox up again",
+      fix: "check systemctl status pve-cluster and journalctl -u pve-cluster, then run tailmox up again",
     }),
 );
 
@@ -91,9 +91,9 @@ export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
     return result.exitCode === 0 ? true : undefined;
   });
   if (answered) return;
-  throw new UserError("E_PVE_DOWN", `Proxmox's tools on ${reader.name} get no answer`, {
-    likely: lastLines(words) || "pmxcfs does not run",
-    fix: "systemctl status pve-cluster; journalctl -u pve-cluster",
+  throw new UserError("E_PVE_DOWN", `pve-cluster on ${reader.name} does not respond to the Proxmox tools`, {
+    likely: lastLines(words) || "pmxcfs is not running",
+    fix: `on ${reader.name}, check systemctl status pve-cluster and journalctl -u pve-cluster`,
   });
 }
 

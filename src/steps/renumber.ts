@@ -29,9 +29,9 @@ export function renumberGuests(node: string, renumberings: readonly Renumbering[
   const list = renumberings.map(({ kind, from, to }) => `${wordsOf({ kind, id: from })} -> ${to}`).join(", ");
   return {
     name: "renumber",
-    title: `give guests another number, disks included: ${list}`,
-    why: "a number belongs to one guest of a cluster; backups made before stay under the old number",
-    usually: "usually 5 s for each",
+    title: `assign new VMIDs and rename the disks: ${list}`,
+    why: "VMIDs must be unique in a cluster; existing backups keep the old VMID",
+    usually: "usually 5 s per guest",
     check: async (host) => {
       const left = await Promise.all(
         renumberings.map(({ kind, from }) => host.text(configFile(node, from, kind))),
@@ -67,7 +67,7 @@ export async function unfinishedRenumbering(reader: Reader, node: string): Promi
 export function finishRenumbering(node: string, renumberings: readonly Renumbering[]): Step {
   return {
     ...renumberGuests(node, renumberings),
-    why: "an earlier run of tailmox up was ended in the middle of it, and they cannot be started before",
+    why: "an earlier run of tailmox up was interrupted, and these guests cannot start until this step is finished",
   };
 }
 
@@ -82,12 +82,12 @@ export async function whyNotRenumbered(
   if (config === undefined) return "it does not exist on this host";
   const current = config.split(/^\[/m)[0] ?? "";
   const lock = /^lock:[ \t]*(\S+)/m.exec(current)?.[1];
-  if (lock !== undefined) return `Proxmox has locked it (${lock})`;
+  if (lock !== undefined) return `it is locked (${lock})`;
   if (/^template:[ \t]*1/m.test(current)) return "it is a template, whose disks cannot be renamed";
   if ((await readPower(reader, node, id)) !== "stopped") return "it is not stopped";
   const pve = async (name: string) => (await reader.text(`/etc/pve/${name}`)) ?? "";
   if (new RegExp(`^vm:[ \\t]*${id}\\s*$`, "m").test(await pve("ha/resources.cfg"))) {
-    return "high availability manages it";
+    return "it is managed by HA";
   }
   if (new RegExp(`^\\w+:[ \\t]*${id}-\\d+\\s*$`, "m").test(await pve("replication.cfg"))) {
     return "it has a replication job";
@@ -110,13 +110,15 @@ function whyDisksStay(
       "m",
     );
     const [, type = "unknown", options = ""] = section.exec(storages) ?? [];
-    if (volume.owner !== id) return `its disk ${volume.id} has the number of another guest`;
-    if (volume.isBase) return `linked clones may stand on its disk ${volume.id}`;
-    if (user !== undefined) return `VM ${user} uses its disk ${volume.id}, too`;
-    if (!RENAMING.includes(type)) return `its disk ${volume.id} is on a storage of type ${type}`;
+    if (volume.owner !== id) return `its disk ${volume.id} is named after another guest's VMID`;
+    if (volume.isBase) return `linked clones may depend on its disk ${volume.id}`;
+    if (user !== undefined) return `VM ${user} also uses its disk ${volume.id}`;
+    if (!RENAMING.includes(type))
+      return `its disk ${volume.id} is on a storage of type ${type}, where tailmox cannot rename disks`;
     // There a snapshot is a volume of its own, which keeps its name.
     const ofTheirOwn = type === "lvmthin" || /^\s+snapshot-as-volume-chain\s+1/m.test(options);
-    if (hasSnapshots && ofTheirOwn) return `it has snapshots on the storage "${volume.storage}"`;
+    if (hasSnapshots && ofTheirOwn)
+      return `it has snapshots on the storage "${volume.storage}", which cannot be renamed`;
   }
   return undefined;
 }
@@ -209,20 +211,20 @@ sub rename_disk {
   my ($old, $number, $new) = @_;
   my ($name) = $new =~ m!([^/:]+)$!;
   PVE::Storage::rename_volume($storages, $old, $number, $name);
-  die "$old was renamed, and is not $new\\n" if !exists_now($new);
+  die "$old was renamed, but $new does not exist\\n" if !exists_now($new);
 }
 
 sub sync_all { system('sync') == 0 or die "sync failed\\n" }
 
 sub move {
-  die "its configuration was changed meanwhile\\n" if PVE::Tools::file_get_contents($old_file) ne $read;
-  die "it runs\\n" if PVE::QemuServer::check_running($from);
+  die "its configuration was changed in the meantime\\n" if PVE::Tools::file_get_contents($old_file) ne $read;
+  die "it is running\\n" if PVE::QemuServer::check_running($from);
   my $again = -e $new_file;
-  die "the number $to is taken\\n" if $again && PVE::Tools::file_get_contents($new_file) ne $reserved;
+  die "VMID $to is already in use\\n" if $again && PVE::Tools::file_get_contents($new_file) ne $reserved;
   my (@left, @done);
   while (my ($old, $new) = splice(@disks, 0, 2)) {
     my ($is_old, $is_new) = (exists_now($old), exists_now($new));
-    die "there is a disk $new already\\n" if $is_new && ($is_old || !$again);
+    die "the disk $new already exists\\n" if $is_new && ($is_old || !$again);
     die "its disk $old cannot be found\\n" if !$is_old && !$is_new;
     die "Proxmox cannot rename its disk $old\\n"
       if $is_old && !PVE::Storage::volume_has_feature($storages, 'rename', $old);
@@ -261,13 +263,13 @@ async function must(
 ): Promise<void> {
   const { exitCode, stderr } = await writer.run(argv, { input: texts.join("\0"), timeoutMs: 300_000 });
   if (exitCode !== 0)
-    throw failed({ kind: "qemu", id: from }, to, lastLines(stderr, 3) || "it gave no reason");
+    throw failed({ kind: "qemu", id: from }, to, lastLines(stderr, 3) || "Proxmox gave no reason");
 }
 
 function failed(guest: { kind: "qemu" | "lxc"; id: number }, to: number, likely: string): UserError {
-  return new UserError("E_RENUMBER", `${wordsOf(guest)} did not get the number ${to}`, {
+  return new UserError("E_RENUMBER", `${wordsOf(guest)} could not be renumbered to ${to}`, {
     likely,
-    fix: "change that, then tailmox up again, which goes on from there",
+    fix: "fix the cause, then run tailmox up again to resume",
   });
 }
 

@@ -41,11 +41,11 @@ export async function applySteps(
     const shown = display.step(`${all.indexOf(step) + 1} of ${all.length}`, step.name, step.usually);
     const { optional = "" } = step;
     if (failed.has(optional)) {
-      shown.warn("left out");
+      shown.warn("skipped");
       continue;
     }
     if (await step.check(host)) {
-      shown.ok("holds already");
+      shown.ok("already done");
       continue;
     }
     try {

@@ -13,7 +13,7 @@ export function installTailscale(codename: Codename): Step {
     usually: "usually 10-30 s",
     check: async (host) => (await readTailnet(host)).kind !== "not installed",
     do: async (host, doing) => {
-      doing("fetching the repository's key");
+      doing("fetching the repository's signing key");
       const keyring = await fetchKeyring(codename);
       await host.change(
         { what: "add Tailscale's apt repository", undo: `rm ${KEYRING_PATH} ${LIST_PATH}` },
@@ -44,7 +44,7 @@ export function removePackage(host: Host): Promise<void> {
 }
 
 async function installPackage(writer: Writer, doing: (words: string) => void): Promise<void> {
-  doing("reading the repository");
+  doing("updating the package list");
   // This list only: Proxmox's enterprise repository fails without subscription, and is not our business.
   await apt(writer, [
     "update",
@@ -74,7 +74,7 @@ async function apt(writer: Writer, words: readonly string[]): Promise<void> {
   if (result.exitCode === 0 && !(words[0] === "update" && broken.length > 0)) return;
   throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${words[0]} failed`, {
     likely: broken.slice(-3).join("\n") || result.stderr.trim() || "apt printed nothing",
-    fix: "run it by hand, fix what it says, then run tailmox up again: it goes on from there",
+    fix: "run apt-get manually on this host and fix the errors that it reports, then run the tailmox command again",
   });
 }
 
@@ -84,9 +84,9 @@ async function runningVersion(host: Host): Promise<string> {
     return facts.kind === "answers" ? facts.status.version.split("-")[0] : undefined;
   });
   if (version !== undefined) return version;
-  throw new UserError("E_TAILSCALE_DOWN", "tailscaled was installed but does not answer after 30 s", {
-    likely: "the service tailscaled does not start, often because /dev/net/tun is missing",
-    fix: "systemctl status tailscaled; journalctl -u tailscaled",
+  throw new UserError("E_TAILSCALE_DOWN", "tailscaled was installed but does not respond after 30 s", {
+    likely: "the tailscaled service fails to start, often because /dev/net/tun is missing",
+    fix: "check systemctl status tailscaled and journalctl -u tailscaled",
   });
 }
 
@@ -94,8 +94,8 @@ async function runningVersion(host: Host): Promise<string> {
 export function startTailscaled(): Step {
   return {
     name: "start tailscaled",
-    title: "start the service tailscaled",
-    why: "Tailscale is installed, but its service does not answer",
+    title: "enable and start the tailscaled service",
+    why: "Tailscale is installed, but its service does not respond",
     usually: "usually 2 s",
     check: async (host) => (await readTailnet(host)).kind === "answers",
     do: async (host) => {
@@ -110,16 +110,16 @@ export function startTailscaled(): Step {
       const answers = await poll(30_000, 500, async () =>
         (await readTailnet(host)).kind === "answers" ? true : undefined,
       );
-      if (!answers) throw down("it started, but does not answer after 30 s");
-      return "tailscaled runs";
+      if (!answers) throw down("it started, but does not respond after 30 s");
+      return "running";
     },
   };
 }
 
 function down(likely: string): UserError {
-  return new UserError("E_TAILSCALE_DOWN", "tailscaled does not run", {
+  return new UserError("E_TAILSCALE_DOWN", "tailscaled is not running", {
     likely: likely || "systemctl gave no reason",
-    fix: "systemctl status tailscaled; journalctl -u tailscaled",
+    fix: "check systemctl status tailscaled and journalctl -u tailscaled",
   });
 }
 
@@ -127,8 +127,8 @@ function down(likely: string): UserError {
 export function resumeTailscale(): Step {
   return {
     name: "tailscale up",
-    title: "tailscale up",
-    why: "this host is logged in, but Tailscale was taken down",
+    title: "reconnect to the tailnet (tailscale up)",
+    why: "this host is logged in, but Tailscale is stopped",
     usually: "usually 2 s",
     check: async (host) => {
       const facts = await readTailnet(host);
@@ -139,12 +139,12 @@ export function resumeTailscale(): Step {
         // Without any flag: with one, `up` would ask for all settings (docs/facts/tailscale.md#all-settings-or-none).
         const result = await writer.run(["tailscale", "up"], { timeoutMs: 30_000 });
         if (result.exitCode === 0) return;
-        throw new UserError("E_TAILSCALE_DOWN", "Tailscale did not come up again", {
-          likely: result.timedOut ? "no answer in 30 s" : result.stderr.trim(),
-          fix: "tailscale status",
+        throw new UserError("E_TAILSCALE_DOWN", "Tailscale did not reconnect", {
+          likely: result.timedOut ? "no response within 30 s" : result.stderr.trim(),
+          fix: "check tailscale status",
         });
       });
-      return "up";
+      return "connected";
     },
   };
 }
@@ -156,10 +156,10 @@ export function resumeTailscale(): Step {
 export function changeSetting({ name, why }: HurtfulSetting, { mayLoseSsh }: { mayLoseSsh: boolean }): Step {
   const off = `tailscale set --${name}=false`;
   return {
-    name: `${name} off`,
+    name: `disable ${name}`,
     title: off,
-    why,
-    usually: "at once",
+    why: `with this setting enabled, ${why}`,
+    usually: "usually under 1 s",
     check: async (host) => {
       const facts = await readTailnet(host);
       return facts.kind === "answers" && !hurtfulSettings(facts.prefs).some((one) => one.name === name);
@@ -171,7 +171,7 @@ export function changeSetting({ name, why }: HurtfulSetting, { mayLoseSsh }: { m
         const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 20_000 });
         if (exitCode === 0) return;
         throw new UserError("E_TAILNET_UNFIT", `${off} failed`, {
-          likely: stderr.trim() || "it gave no reason",
+          likely: stderr.trim() || "tailscale gave no reason",
           fix: off,
         });
       });

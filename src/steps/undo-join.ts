@@ -46,7 +46,7 @@ export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
   const seen = await readJoinState(host, spec);
   if (!seen.hereTouched && seen.listed === false) {
     const here = await restore(host, spec.node, false);
-    const nothing = "Nothing of the join is left.";
+    const nothing = "The join left nothing behind.";
     return { words: `${seen.words}\n${here.left === undefined ? nothing : here.words}`, left: here.left };
   }
   const ended = await host
@@ -55,7 +55,7 @@ export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
       if (seen.hereTouched) await endUnits(writer, ["pve-cluster", "corosync"]);
     })
     .then(() => undefined, messageOf);
-  if (ended !== undefined) return { words: `${seen.words}\nNot undone: ${ended}`, left: BY_HAND };
+  if (ended !== undefined) return { words: `${seen.words}\nNot rolled back: ${ended}`, left: BY_HAND };
   const there = await forget(spec, seen.listed);
   const here = await restore(host, spec.node, seen.hereTouched);
   const key = there.left ?? (await spec.forgetKey().then(() => undefined, messageOf));
@@ -72,12 +72,12 @@ async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side
   const { node, through } = spec;
   if (listed === undefined) {
     return {
-      words: `${through.name}: unknown, it did not answer; it may list ${node}`,
-      left: `when ${through.name} answers again, tailmox up here removes the entry first`,
+      words: `${through.name} did not respond, so it is unknown whether it still lists ${node}`,
+      left: `when ${through.name} responds again, run tailmox up here; it removes the stale entry first`,
     };
   }
   const trouble = listed
-    ? await withDeadline(spec.takeOut(), 90_000, () => new Error("no answer for 90 s")).then(
+    ? await withDeadline(spec.takeOut(), 90_000, () => new Error("no response within 90 s")).then(
         () => undefined,
         messageOf,
       )
@@ -92,11 +92,11 @@ async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side
     return { words: `${how} (${votesOf(cluster)})`, left: undefined };
   }
   const state = cluster
-    ? `${isListed(cluster, spec) ? "lists" : "does not list"} ${node}, ${votesOf(cluster)}`
-    : "gives no answer";
+    ? `${isListed(cluster, spec) ? "lists" : "does not list"} ${node} (${votesOf(cluster)})`
+    : "does not respond";
   return {
     words: `${through.name} ${state}${trouble === undefined ? "" : `: ${trouble}`}`,
-    left: `on ${through.name}, only if it is not quorate: pvecm expected 1; then: pvecm delnode ${node}`,
+    left: `on ${through.name}, run pvecm expected 1 (only if it has no quorum), then: pvecm delnode ${node}`,
   };
 }
 
@@ -104,7 +104,7 @@ async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side
 function restore(host: Host, node: string, touched: boolean): Promise<Side> {
   const restored = touched ? byGuard(host, node) : withoutGuard(host, node);
   return restored.catch((error: unknown) => ({
-    words: `${node} is not as it was: ${messageOf(error)}`,
+    words: `${node} could not be restored: ${messageOf(error)}`,
     left: BY_HAND,
   }));
 }
@@ -112,19 +112,26 @@ function restore(host: Host, node: string, touched: boolean): Promise<Side> {
 /** pvecm did not come to replace /etc/pve, but has changed sshd's configuration before it logs in at the member. */
 async function withoutGuard(host: Host, node: string): Promise<Side> {
   const armed = await readArmed(host);
-  const change = { what: "put back root's ssh, take the guard away", undo: "nothing" };
+  const change = {
+    what: "restore the SSH configuration, and disarm the automatic rollback",
+    undo: "nothing",
+  };
   return host.change(change, async (writer) => {
     const wrong = armed && notAsBefore(await restoreOutside(writer, armed));
     await disarmGuard(writer);
     return wrong === undefined
-      ? { words: `${node} is standalone, nothing of it was replaced`, left: undefined }
-      : { words: `${node} is standalone; ${wrong}`, left: `compare with the copies in ${armed?.copies}` };
+      ? { words: `${node} is standalone, and its configuration was not replaced`, left: undefined }
+      : {
+          words: `${node} is standalone; ${wrong}`,
+          left: `compare these files with the backup in ${armed?.copies}`,
+        };
   });
 }
 
 /** The same that would restore it without tailmox. */
 async function byGuard(host: Host, node: string): Promise<Side> {
-  if (!(await readArmed(host))) return { words: `${node} has no guard that could restore it`, left: BY_HAND };
+  if (!(await readArmed(host)))
+    return { words: `${node} cannot be restored, because no automatic rollback is armed`, left: BY_HAND };
   const change = { what: "let the guard restore this host", undo: "tailmox up" };
   return host.change(change, async (writer) => {
     // By its own clock the guard ends this run first; now that would end the one that tells what came of it.
@@ -134,8 +141,8 @@ async function byGuard(host: Host, node: string): Promise<Side> {
     if (report?.outcome === "restored") await writer.remove(REPORT_FILE);
     // The guard goes only when it is done; a full disk takes no report of it.
     if (!report && !(await readArmed(writer))) {
-      const left = `journalctl -u ${GUARD_SERVICE} tells what it did`;
-      return { words: `${node} was put back by its guard, which could not write a report`, left };
+      const left = `check what the rollback did: journalctl -u ${GUARD_SERVICE}`;
+      return { words: `${node} was rolled back, but the rollback could not write a report`, left };
     }
     return restoredSide(node, report);
   });
@@ -143,23 +150,26 @@ async function byGuard(host: Host, node: string): Promise<Side> {
 
 function restoredSide(node: string, report: GuardReport | undefined): Side {
   if (report?.outcome !== "restored") {
-    const why = report?.trouble ?? "its guard left no report";
+    const why = report?.trouble ?? "the automatic rollback left no report";
     return {
-      words: `${node} is not restored yet: ${why}`,
-      left: `journalctl -u ${GUARD_SERVICE}; then ${BY_HAND}`,
+      words: `${node} has not been rolled back yet: ${why}`,
+      left: `check journalctl -u ${GUARD_SERVICE}, then ${BY_HAND}`,
     };
   }
   const { files, copies } = report;
   const wrong = notAsBefore(report);
   return wrong === undefined
     ? {
-        words: `${node} is standalone again with its own /etc/pve as it was (checked, ${files} files)`,
+        words: `${node} is standalone again with its original /etc/pve (${files} files verified)`,
         left: undefined,
       }
-    : { words: `${node} is standalone again; ${wrong}`, left: `compare with the copies in ${copies}` };
+    : {
+        words: `${node} is standalone again; ${wrong}`,
+        left: `compare these files with the backup in ${copies}`,
+      };
 }
 
-const BY_HAND = "tailmox help trouble (A join that hung)";
+const BY_HAND = "restore this host manually, as described in tailmox help recovery";
 
 interface JoinState {
   /** What stands on both sides, a line each. */
@@ -187,8 +197,8 @@ async function readJoinState(
   const listed = member && isListed(member, spec);
   const there =
     member === undefined
-      ? `${spec.through.name}: unknown, it did not answer`
-      : `${spec.through.name}: ${listed ? "lists" : "does not list"} ${spec.node}, ${votesOf(member)}`;
+      ? `${spec.through.name} did not respond, so its state is unknown`
+      : `${spec.through.name} ${listed ? "lists" : "does not list"} ${spec.node} (${votesOf(member)})`;
   return { words: `${here.words}\n${there}`, hereTouched: here.touched, listed };
 }
 
@@ -207,10 +217,13 @@ async function describeHere(host: Host, node: string): Promise<{ words: string; 
   ]);
   const leftovers = conf.includes("authkey") || conf.includes("corosync.conf");
   if (place?.kind === "standalone") {
-    const rest = leftovers ? ", but files of the cluster stand in /etc/corosync" : " and as it was";
-    return { words: `${node}: standalone${rest}`, touched: leftovers };
+    const rest = leftovers ? ", but cluster files remain in /etc/corosync" : " and unchanged";
+    return { words: `${node} is standalone${rest}`, touched: leftovers };
   }
-  if (place === undefined) return { words: `${node}: /etc/pve is not there`, touched: true };
-  const readOnly = place.cluster.quorate ? "" : ", /etc/pve is read-only";
-  return { words: `${node}: configured as a member${readOnly}, ${votesOf(place.cluster)}`, touched: true };
+  if (place === undefined) return { words: `/etc/pve is not mounted on ${node}`, touched: true };
+  const readOnly = place.cluster.quorate ? "" : " with a read-only /etc/pve";
+  return {
+    words: `${node} is configured as a cluster node${readOnly} (${votesOf(place.cluster)})`,
+    touched: true,
+  };
 }

@@ -22,9 +22,9 @@ interface ServeSpec {
 /** The web page of Proxmox at https://NAME, without a port and with a certificate that browsers know. */
 export function serveWeb({ dnsName, address }: ServeSpec): Step {
   return {
-    name: "web page",
-    title: `show the web page at https://${dnsName} (tailscale serve, 443 to 8006)`,
-    why: "only inside the tailnet",
+    name: "web interface",
+    title: `serve the web interface at https://${dnsName} (tailscale serve, port 443 to 8006)`,
+    why: "it is reachable only from inside the tailnet",
     usually: "usually 2 s",
     check: async (host) => (await askPort443(host, dnsName))?.kind === "web page",
     do: async (host, doing) => {
@@ -33,13 +33,13 @@ export function serveWeb({ dnsName, address }: ServeSpec): Step {
         { what: "tailscale serve 443 to 8006", undo: "tailscale serve --https=443 off" },
         (writer) => serve(writer, dnsName),
       );
-      doing("trying it");
+      doing("testing the connection");
       // tailscaled loads the certificate with the first connection.
       const verified = await poll(45_000, 1_000, async () => {
         const answer = await tryTls({ address, port: 443, name: dnsName });
         return answer.kind === "verified" ? true : undefined;
       });
-      if (!verified) throw failed("its certificate could not be verified", "journalctl -u tailscaled");
+      if (!verified) throw failed("its certificate could not be verified", "check journalctl -u tailscaled");
       return `https://${dnsName}`;
     },
   };
@@ -74,26 +74,29 @@ async function serve(writer: Writer, dnsName: string): Promise<void> {
     result = await writer.run(argv, { timeoutMs: LONGEST_MS });
   }
   if ((await askPort443(writer, dnsName))?.kind === "web page") return;
-  throw failed(why(result), consentPage(result) ?? "tailscale serve status; journalctl -u tailscaled");
+  throw failed(
+    why(result),
+    consentPage(result) ?? "check tailscale serve status and journalctl -u tailscaled",
+  );
 }
 
 const LONGEST_MS = 30_000;
 
 function why(result: RunResult): string {
-  if (consentPage(result)) return "the tailnet wants a person's consent to it first";
-  if (result.timedOut) return `tailscale serve did not end in ${LONGEST_MS / 1000} s`;
-  return result.stderr.trim() || result.stdout.trim() || "tailscale serve did nothing, and gave no reason";
+  if (consentPage(result)) return "a tailnet administrator must enable Tailscale Serve first";
+  if (result.timedOut) return `tailscale serve did not finish within ${LONGEST_MS / 1000} s`;
+  return result.stderr.trim() || result.stdout.trim() || "tailscale serve did nothing and gave no reason";
 }
 
 function consentPage({ stdout, stderr }: RunResult): string | undefined {
   const url = /https?:\/\/\S+\/f\/\S+/.exec(stdout + stderr)?.[0];
-  return url === undefined ? undefined : `open ${url}, switch it on`;
+  return url === undefined ? undefined : `open ${url} and enable it`;
 }
 
 function failed(likely: string, fix: string): UserError {
-  return new UserError("E_WEB_FAILED", "Tailscale does not serve the web page", {
+  return new UserError("E_WEB_FAILED", "Tailscale is not serving the web interface", {
     likely,
-    fix: `${fix}; then tailmox up again, or without it: tailmox up --web none`,
+    fix: `${fix}, then run tailmox up again; to skip this step: tailmox up --web none`,
   });
 }
 
@@ -110,13 +113,13 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
     // tailscaled answers from what it has kept, so asking again costs nothing.
     check: async () => false,
     do: async (host, doing) => {
-      doing("asking the certificate authority");
+      doing("waiting for the certificate authority");
       const pem = await host.change(
         { what: `fetch a certificate for ${dnsName}`, undo: `rm -r ${CERTIFICATE.folder}` },
         (writer) => (toFiles ? fetchFiles(writer, dnsName) : fetchCached(writer, dnsName)),
       );
       const days = daysLeft(pem);
-      if (days === undefined) throw notIssued("what came is no certificate");
+      if (days === undefined) throw notIssued("the response is not a certificate");
       return `valid for ${days} days`;
     },
   };
@@ -124,7 +127,7 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
 
 /** Said before the question. */
 const PUBLIC =
-  "the name becomes public by it, for good: every certificate is listed (certificate transparency)";
+  "this publishes the hostname permanently, because every certificate is listed in Certificate Transparency logs";
 
 /** Certificate and key that `up` keeps for pveproxy. */
 export async function removeCertificate(host: Host): Promise<void> {
@@ -152,16 +155,16 @@ async function cert(writer: Writer, words: readonly string[]): Promise<string> {
   const argv: Argv = ["tailscale", "cert", ...words];
   const result = await writer.run(argv, { timeoutMs: ISSUE_MS });
   if (result.exitCode === 0) return result.stdout;
-  throw notIssued(result.timedOut ? `no answer in ${ISSUE_MS / 1000} s` : result.stderr.trim());
+  throw notIssued(result.timedOut ? `no response within ${ISSUE_MS / 1000} s` : result.stderr.trim());
 }
 
 /** The authority asks for a DNS record, and looks for it from several places. */
 const ISSUE_MS = 120_000;
 
 function notIssued(likely: string): UserError {
-  return new UserError("E_WEB_FAILED", "no certificate came through Tailscale", {
+  return new UserError("E_WEB_FAILED", "no certificate could be fetched through Tailscale", {
     likely: likely || "tailscale cert gave no reason",
-    fix: "journalctl -u tailscaled; then tailmox up again, or without it: tailmox up --web none",
+    fix: "check journalctl -u tailscaled, then run tailmox up again; to skip this step: tailmox up --web none",
   });
 }
 
@@ -178,7 +181,7 @@ interface SetCertificateSpec {
 export function setCertificate({ node, dnsName, address }: SetCertificateSpec): Step {
   return {
     name: "pveproxy",
-    title: `let the web page show that certificate at https://${dnsName}:8006 (pvenode cert set)`,
+    title: `use that certificate for the web interface at https://${dnsName}:8006 (pvenode cert set)`,
     usually: "usually 3 s",
     check: async (host) => (await readProxyCertificate(host, node)) === "tailmox",
     do: async (host, doing) => {
@@ -204,12 +207,12 @@ export function setCertificate({ node, dnsName, address }: SetCertificateSpec): 
           await writer.write(CERTIFICATE.set, (await writer.text(CERTIFICATE.cert)) ?? "", 0o600);
         },
       );
-      doing("trying it");
+      doing("testing the connection");
       const validTo = await poll(30_000, 1_000, async () => {
         const answer = await tryTls({ address, port: 8006, name: dnsName });
         return answer.kind === "verified" ? answer.validTo : undefined;
       });
-      if (!validTo) throw notSet("pveproxy shows another one after 30 s");
+      if (!validTo) throw notSet("pveproxy still presents a different certificate after 30 s");
       return `https://${dnsName}:8006, valid for ${daysUntil(validTo)} days`;
     },
   };
@@ -224,10 +227,14 @@ export async function unsetCertificate(host: Host, node: string): Promise<void> 
 }
 
 function notSet(likely: string): UserError {
-  return new UserError("E_WEB_FAILED", "Tailscale's certificate could not be set for the web page", {
-    likely: likely || "pvenode gave no reason",
-    fix: "pvenode cert info; journalctl -u pveproxy. Then tailmox up again, or --web none",
-  });
+  return new UserError(
+    "E_WEB_FAILED",
+    "the Tailscale certificate could not be installed for the web interface",
+    {
+      likely: likely || "pvenode gave no reason",
+      fix: "check pvenode cert info and journalctl -u pveproxy, then run tailmox up again; to skip this step: tailmox up --web none",
+    },
+  );
 }
 
 /**
@@ -238,7 +245,7 @@ export function renewCertificate(spec: { node: string; dnsName: string }): Step 
   const files = renewalUnits(spec);
   return {
     name: "renewal",
-    title: `renew it by a timer (${TIMER})`,
+    title: `renew the certificate automatically (${TIMER})`,
     why: "it is valid for 90 days",
     usually: "usually 1 s",
     check: (host) => renews(host, spec),
@@ -252,7 +259,7 @@ export function renewCertificate(spec: { node: string; dnsName: string }): Step 
           if (exitCode !== 0) throw notRenewed(stderr.trim());
         },
       );
-      return "once a day, new when 30 days are left";
+      return "checks daily, renews 30 days before expiry";
     },
   };
 }
@@ -335,8 +342,8 @@ TimeoutStartSec=120
 }
 
 function notRenewed(likely: string): UserError {
-  return new UserError("E_WEB_FAILED", "the timer that renews the certificate does not run", {
+  return new UserError("E_WEB_FAILED", "the timer that renews the certificate is not running", {
     likely: likely || "systemctl gave no reason",
-    fix: `systemctl status ${TIMER}; then tailmox up again`,
+    fix: `check systemctl status ${TIMER}, then run tailmox up again`,
   });
 }

@@ -33,16 +33,16 @@ export function readLoginAnswer(exitCode: number | null, stderr: string): LoginA
  */
 export function keyObjection(key: string, loginServer: string | undefined): string | undefined {
   if (key === "") return "the key is empty";
-  if (/\s/.test(key)) return "the key contains white space";
-  if (key.startsWith("tskey-api-")) return "this is an API token, not a key for a host";
+  if (/\s/.test(key)) return "the key contains whitespace";
+  if (key.startsWith("tskey-api-")) return "it is an API access token, not an auth key";
   if (key.startsWith("hskey-") && loginServer === undefined) {
-    return "it is a key of a headscale server, and --login-server URL is missing";
+    return "it is a Headscale key, but --login-server URL is missing";
   }
   if (!key.startsWith("tskey-client-")) return undefined;
   const options = new URLSearchParams(key.split("?")[1] ?? "");
   return options.get("ephemeral") === "false"
     ? undefined
-    : "this OAuth secret would make an ephemeral host, which is deleted from the tailnet when it is off";
+    : "this OAuth secret would create an ephemeral device, which is deleted from the tailnet when it goes offline";
 }
 
 /**
@@ -103,7 +103,8 @@ export async function fetchKeyring(codename: Codename): Promise<Uint8Array> {
   if (!answer.ok) throw failed(url, `the server answered ${answer.status} ${answer.statusText}`);
   const key = new Uint8Array(await answer.arrayBuffer());
   // An OpenPGP packet has its highest bit set: a captive portal's page has not.
-  if (key.length < 100 || ((key[0] ?? 0) & 0x80) === 0) throw failed(url, "what came back is not a key");
+  if (key.length < 100 || ((key[0] ?? 0) & 0x80) === 0)
+    throw failed(url, "the response is not a signing key");
   return key;
 }
 
@@ -112,7 +113,7 @@ const REPOSITORY = "https://pkgs.tailscale.com/stable/debian";
 function failed(url: string, likely: string, cause?: unknown): UserError {
   return new UserError("E_TAILSCALE_INSTALL", `${url} could not be fetched`, {
     likely,
-    fix: "check that this host reaches the internet (name server, clock, proxy), then run tailmox up again",
+    fix: "check that this host can reach the internet (DNS, clock, proxy), then run tailmox up again",
     cause,
   });
 }

@@ -20,11 +20,11 @@ export function readPort443(text: string, dnsName: string): Port443 | undefined 
   const { TCP, Web, AllowFunnel, Foreground } = parsed.data;
   const name = `${dnsName}:443`;
   if (AllowFunnel?.[name]) {
-    return { kind: "foreign", words: "Funnel makes port 443 of this host public" };
+    return { kind: "foreign", words: "Tailscale Funnel exposes port 443 of this host to the internet" };
   }
   const sessions = Object.values(Foreground ?? {});
   if (sessions.some((session) => session.TCP?.["443"])) {
-    return { kind: "foreign", words: "tailscale serve runs on port 443 in a terminal" };
+    return { kind: "foreign", words: "a foreground tailscale serve session uses port 443" };
   }
   const handler = TCP?.["443"];
   if (!handler) return { kind: "free" };
@@ -33,8 +33,8 @@ export function readPort443(text: string, dnsName: string): Port443 | undefined 
   const foreign = Object.entries(handlers).find(([path, to]) => path !== "/" || !isWebPage(to.Proxy));
   if (foreign) {
     const [path, to] = foreign;
-    const what = to.Proxy || to.Path || "a text";
-    return { kind: "foreign", words: `tailscale serve already shows ${what} at ${path}` };
+    const what = to.Proxy || to.Path || "static text";
+    return { kind: "foreign", words: `tailscale serve already serves ${what} at ${path}` };
   }
   // Handlers are kept by name and port: after a rename those of the old name are left (docs/facts/tailscale.md#serve).
   return handlers["/"] ? { kind: "web page" } : { kind: "free" };

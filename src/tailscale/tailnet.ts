@@ -205,9 +205,9 @@ export async function readTailnet(reader: Reader): Promise<TailnetFacts> {
   const parsed = parseStatus(status.stdout);
   const parsedPrefs = parsePrefs(prefs.stdout);
   if (parsed && parsedPrefs) return { kind: "answers", status: parsed, prefs: parsedPrefs };
-  throw new UserError("E_TAILSCALE_DOWN", "tailmox does not understand the answer of tailscale", {
+  throw new UserError("E_TAILSCALE_DOWN", "tailmox cannot parse the output of tailscale", {
     likely: "this version of Tailscale is much newer or older than tailmox expects",
-    fix: "tailscale version; tailscale status --json",
+    fix: "check tailscale version and tailscale status --json",
   });
 }
 
@@ -269,9 +269,9 @@ function isOn(prefs: Prefs, name: HurtfulSetting["name"]): boolean {
 }
 
 const ALL: readonly HurtfulSetting[] = [
-  { name: "accept-routes", why: "a subnet route of another host can take over this host's LAN" },
-  { name: "accept-dns", why: "this host could resolve no names while tailscaled is down" },
+  { name: "accept-routes", why: "another device's subnet route can override this host's LAN route" },
+  { name: "accept-dns", why: "this host cannot resolve names while tailscaled is down" },
   { name: "shields-up", why: "no peer can reach this host" },
-  { name: "auto-update", why: "all hosts may restart tailscaled in the same minute" },
-  { name: "ssh", why: "Tailscale SSH takes port 22, where Proxmox needs this host's own sshd" },
+  { name: "auto-update", why: "all nodes may restart tailscaled at the same time" },
+  { name: "ssh", why: "Tailscale SSH takes over port 22, where Proxmox needs this host's own sshd" },
 ];

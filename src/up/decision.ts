@@ -92,7 +92,7 @@ export async function clearOwnEntry(
     },
     forgetKey: () => limitRootKey(host, shell, { node, address }),
   });
-  const plan = { title: `Plan for ${node}: what an earlier join left`, steps: [step], losses: [] };
+  const plan = { title: `Plan for ${node}: clean up after an earlier join`, steps: [step], losses: [] };
   if (!(await agreed(plan, options, ui))) return false;
   await applySteps(host, plan.steps, ui.progress);
   return true;
@@ -104,7 +104,7 @@ export async function assertNobodyElse(context: UpContext, known: readonly Known
   const [other] = clustersOf(now.map(({ peer }) => peer));
   if (!other) return;
   throw new UserError("E_CLUSTER_CHANGED", `another host has created ${describe(other)}`, {
-    likely: "tailmox up runs there at the same time",
+    likely: "tailmox up is running on that host at the same time",
     fix: "run tailmox up again",
   });
 }
@@ -120,7 +120,7 @@ export async function lookForOtherCluster(
   const place = await readPlace(before.host);
   const context = { ...before, own: { ...before.own, place } };
   const rule = await decider(context);
-  const phase = before.ui.progress.phase("Others", "checking that no other host has created a cluster");
+  const phase = before.ui.progress.phase("Duplicates", "checking that no other host has created a cluster");
   let known = met;
   const decision = await poll(FOUNDING_MS, 3_000, async () => {
     known = await lookAgain(context, known);
@@ -130,11 +130,13 @@ export async function lookForOtherCluster(
   });
   if (decision?.kind === "refused") {
     // This host keeps its own cluster; the next run decides again.
-    phase.warn(`there is another cluster: ${refusalError(decision, before.options).message}`);
+    phase.warn(`another cluster exists: ${refusalError(decision, before.options).message}`);
     return undefined;
   }
   if (decision?.kind === "join" || decision?.kind === "own entry") {
-    phase.warn(`another host created ${describe(decision.cluster)} at the same time; this host joins it`);
+    phase.warn(
+      `another host created ${describe(decision.cluster)} at the same time; this host will join it instead`,
+    );
     return known;
   }
   const isOwn = (one: Cluster) => place.kind === "member" && isSameCluster(one, place.cluster);
@@ -142,9 +144,9 @@ export async function lookForOtherCluster(
   // Only its one member says so: not enough to give up this host's own cluster.
   if (other)
     phase.warn(
-      `there is another cluster, ${describe(other)}; to join it: tailmox up --join ${other.members[0]?.name}`,
+      `another cluster exists, ${describe(other)}; to join it, run: tailmox up --join ${other.members[0]?.name}`,
     );
-  else phase.ok("no other cluster");
+  else phase.ok("no other host has created a cluster");
   return undefined;
 }
 

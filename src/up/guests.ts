@@ -53,8 +53,10 @@ async function freeNumbers(
     renumberings.push({ kind, from: Number(id), to });
   }
   if (reasons.length === 0) return renumberings;
-  throw new UserError("E_GUESTS", "not every guest with a number of the cluster can get another one", {
+  throw new UserError("E_GUESTS", "not every guest with a conflicting VMID can be renumbered", {
     likely: reasons.join("\n"),
-    fix: "change that (qm shutdown ID), then the same command again; or back it up, verify the backup, remove the guest (which deletes its disks), and restore it after the join",
+    fix:
+      "resolve this on this host (to stop a VM: qm shutdown VMID), then run the same command again; or back up the " +
+      "guest, verify the backup, remove the guest (which deletes its disks), and restore it after the join",
   });
 }

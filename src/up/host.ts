@@ -32,7 +32,7 @@ export async function checkHost(
 
 /** What this host is, and whether it can be clustered at all. Changes nothing. */
 export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
-  const phase = progress.phase("Host", "looking at this host");
+  const phase = progress.phase("Host", "checking this host");
   const node = await readLocalNode(host);
   const place = await readPlace(host);
   const members = place.kind === "member" ? place.cluster.members : [];
@@ -64,7 +64,7 @@ const LEAST_FREE_BYTES = 300e6;
 function assertRoom(freeBytes: number | undefined): void {
   if (freeBytes === undefined || freeBytes >= LEAST_FREE_BYTES) return;
   throw new UserError("E_DISK_FULL", `only ${Math.floor(freeBytes / 1e6)} MB are free in /var/lib`, {
-    likely: "packages, logs or backups have filled the disk; tailmox needs up to 300 MB to save /etc/pve",
+    likely: "packages, logs or backups have filled the disk; tailmox needs up to 300 MB to back up /etc/pve",
     fix: "free some space (du -xh --max-depth=2 /var | sort -h | tail), then run tailmox up again",
   });
 }
@@ -72,10 +72,10 @@ function assertRoom(freeBytes: number | undefined): void {
 function onceClustered(leftovers: readonly string[]): UserError {
   return new UserError(
     "E_ONCE_CLUSTERED",
-    `this host still has files of an earlier cluster: ${leftovers.join(", ")}`,
+    `this host still has files from an earlier cluster: ${leftovers.join(", ")}`,
     {
-      likely: "a join failed, or the host was taken out of its cluster and not cleaned up",
-      fix: "if this host will never return to that cluster, delete them: tailmox help trouble (Files of an earlier cluster)",
+      likely: "a join failed, or the host was removed from its cluster without being cleaned up",
+      fix: "if this host will never return to that cluster, delete the files as described in tailmox help recovery",
     },
   );
 }
@@ -128,20 +128,20 @@ function ownRisks({ providersNat, routerGuests }: HostFacts): OwnRisk[] {
 /** Source: docs/facts/tailscale.md#packet-filter. */
 const CGNAT = {
   name: "cgnat",
-  means: "tailscaled's firewall drops packets from 100.64.0.0/10 that do not come through the tunnel",
+  means: "tailscaled's firewall drops packets from 100.64.0.0/10 that do not arrive through the tunnel",
   fix:
     'give tag:tailmox the node attribute "disable-linux-cgnat-drop-rule" in the tailnet policy (Tailscale 1.98 or ' +
-    "later), or use other addresses",
+    "later), or move this network to another address range",
 } as const;
 
 /** Guests start at boot only when the cluster is quorate, and the cluster is reached through this guest. */
 const ROUTER_GUEST = {
   name: "router-guest",
   means:
-    "after a reboot guests do not start until the cluster is quorate, and without this guest the host may not " +
-    "reach the cluster. Only members on one LAN that have the majority get their quorum without it, a minute or " +
-    "two later",
-  fix: "use a router and a name server that are not guests of this host",
+    "after a reboot, guests do not start until the node has quorum, but without this guest the node may be " +
+    "unable to reach the cluster. Only nodes that share a LAN and hold a majority of the votes regain quorum " +
+    "without it, after a minute or two",
+  fix: "use a router and a DNS server that are not guests of this host",
 } as const;
 
 /** Looks at all of it at once; changes nothing. */

@@ -68,16 +68,16 @@ async function completeCluster(cluster: Cluster, keeper: KnownMember, settleMs: 
     return now && isWhole(now) ? true : undefined;
   });
   if (!now || !isSameCluster(now, cluster)) {
-    const words = now ? `is in "${now.name}" now` : "does not answer, or is in no cluster any more";
+    const words = now ? `is now in "${now.name}"` : "does not respond, or is no longer in a cluster";
     throw new UserError("E_CLUSTER_CHANGED", `${keeper.name} ${words}`, {
-      likely: `"${cluster.name}" was dissolved to join another cluster`,
+      likely: `"${cluster.name}" was dissolved so that its node could join another cluster`,
       fix: "run tailmox up again",
     });
   }
   if (isComplete) return now;
-  throw new UserError("E_CLUSTER_NOT_WHOLE", `members of "${now.name}" are missing: ${votesOf(now)}`, {
-    likely: "a member went offline, or another host is joining right now",
-    fix: "wait until pvecm status on a member shows all votes, then run tailmox up again",
+  throw new UserError("E_CLUSTER_NOT_WHOLE", `nodes of "${now.name}" are offline: ${votesOf(now)}`, {
+    likely: "a node went offline, or another host is joining right now",
+    fix: "wait until pvecm status on a cluster node shows all votes, then run tailmox up again",
   });
 }
 
@@ -86,7 +86,7 @@ function assertNameFree(cluster: Cluster, self: Self): void {
   if (!listed) return;
   if (listed.link0 !== self.address) throw joinRefusal({ why: "name taken", cluster, listed }, "");
   throw new UserError("E_CLUSTER_CHANGED", `"${cluster.name}" already lists this host`, {
-    likely: "somebody started another join of it at the same time",
+    likely: "another join of this host was started at the same time",
     fix: "run tailmox up again",
   });
 }

@@ -35,10 +35,10 @@ interface MoveSpec {
 export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move> {
   const { cluster: own, listed, now } = refusal;
   const isOther = ({ name }: Member) => !sameName(name, node);
-  if ((own.links ?? 1) > 1) throw notNow(refusal, "it has more than one link");
+  if ((own.links ?? 1) > 1) throw notNow(refusal, "the cluster has more than one corosync link");
   const first = (await Promise.all(own.members.filter(isOther).map(reach))).find(isHost);
   const place = first && (await readPlace(first));
-  if (place?.kind !== "member") throw notNow(refusal, "no other member can be reached by ssh");
+  if (place?.kind !== "member") throw notNow(refusal, "no other node is reachable over SSH");
   // Since this host was cut off, members may have come and gone.
   const seen = place.cluster;
   const staying = seen.members.filter(isOther);
@@ -49,11 +49,13 @@ export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move
   if (!keeper || away.length > 0 || (!seen.quorate && staying.length > 1)) {
     throw notNow(
       refusal,
-      away.length > 0 ? `away: ${away.map(({ name }) => name).join(", ")}` : "the others have no quorum",
+      away.length > 0
+        ? `offline or unreachable: ${away.map(({ name }) => name).join(", ")}`
+        : "the other nodes have no quorum",
     );
   }
   const before = own.members.find(({ name }) => sameName(name, node));
-  if (!before) throw notNow(refusal, `${node} is not in its own list`);
+  if (!before) throw notNow(refusal, `${node} is missing from its own corosync.conf`);
   const moved: Member = { ...before, link0: now, published: listed };
   const members = [...staying, moved];
   return {
@@ -79,8 +81,8 @@ function moveStep(parts: MoveParts): Step {
   const { node, old, now, hosts, keeper } = parts;
   return {
     name: "new address",
-    title: `tell the cluster that ${node} is at ${now} now, no longer at ${old}`,
-    why: "out of the node list and in again; the others are not restarted",
+    title: `change the cluster address of ${node} from ${old} to ${now}`,
+    why: "the node is removed from corosync.conf and added again; the other nodes are not restarted",
     usually: "usually 15 s, with HA 45 s",
     check: async () => false,
     do: async (here, doing) => {
@@ -92,11 +94,11 @@ function moveStep(parts: MoveParts): Step {
             must(writer, ["systemctl", "stop", "corosync"]),
           );
           await relist(here, parts, doing);
-          doing("starting corosync here with the new list");
+          doing("starting corosync with the new node list");
           await takeList(here, keeper);
         }),
       );
-      return `${hosts.length + 1} members have it`;
+      return `active on ${hosts.length + 1} nodes`;
     },
   };
 }
@@ -111,19 +113,20 @@ async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing
   let text = await read();
   if (addressIn(text) === now) return;
   const section = nodeSection(text, node) ?? nodeSection((await here.text(LOCAL_CONF)) ?? "", node);
-  if (section === undefined) throw failed(`${node} is in no node list`, "corosync.conf was edited since");
+  if (section === undefined)
+    throw failed(`${node} is missing from every node list`, "corosync.conf was edited in the meantime");
   const publish = async (from: string, to: string, what: string) => {
     await expectOwnVote(keeper);
     await untilConfUnlocked(keeper, doing);
     await publishConf(keeper, from, to, { what, undo: `tailmox up on ${node}` });
   };
   if (addressIn(text) !== undefined) {
-    doing("taking the old address out of the node list");
+    doing("removing the old address from the node list");
     await publish(text, withoutNode(text, node), `without ${node}`);
     text = await read();
     await untilInForce(hosts, text);
   }
-  doing("putting the new address into the node list");
+  doing("adding the new address to the node list");
   const added = withNode(text, section, now);
   await publish(text, added, `${node} at ${now}`);
   await untilInForce(hosts, added);
@@ -161,16 +164,19 @@ async function untilInForce(hosts: readonly Host[], text: string): Promise<void>
   );
   const names = late.flat();
   if (names.length > 0)
-    throw failed(`${names.join(", ")} did not take version ${version}`, "corosync is busy there");
+    throw failed(
+      `${names.join(", ")} did not load version ${version} of corosync.conf`,
+      "corosync is busy there",
+    );
 }
 
 /** Its own /etc/pve follows by itself, once it is a member again. */
 async function takeList(here: Host, keeper: Host): Promise<void> {
   const text = await keeper.text(LOCAL_CONF);
   if (text === undefined)
-    throw failed(`${keeper.name} has no ${LOCAL_CONF}`, "it has left the cluster meanwhile");
+    throw failed(`${keeper.name} has no ${LOCAL_CONF}`, "it has left the cluster in the meantime");
   await here.change(
-    { what: `replace ${LOCAL_CONF} by the cluster's`, undo: "tailmox up" },
+    { what: `replace ${LOCAL_CONF} with the cluster's version`, undo: "tailmox up" },
     async (writer) => {
       await writer.write(LOCAL_CONF, text, 0o644);
       await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
@@ -181,22 +187,25 @@ async function takeList(here: Host, keeper: Host): Promise<void> {
     (await here.text(MASTER_CONF).catch(() => undefined)) === text ? true : undefined,
   );
   if (!synced)
-    throw failed("this host does not meet the others after 60 s", "UDP 5405 is dropped between them");
+    throw failed("it has not rejoined the other nodes after 60 s", "UDP 5405 is blocked between them");
 }
 
 const must = orFail((command, likely) => failed(`${command} failed`, likely));
 
 function failed(what: string, likely: string): UserError {
-  return new UserError("E_ADDRESS_CHANGED", `this host's new address is not in force yet: ${what}`, {
+  return new UserError("E_ADDRESS_CHANGED", `this node's new address is not active yet: ${what}`, {
     likely,
-    fix: "run tailmox up again, which goes on from there; by hand: tailmox help trouble (A new address)",
+    fix: "run tailmox up again to resume; for the manual procedure, see tailmox help recovery",
   });
 }
 
 function notNow({ cluster, listed, now }: MoveSpec["refusal"], likely: string): UserError {
   return new UserError(
     "E_CLUSTER_NOT_WHOLE",
-    `this host's tailnet address is ${now} now, but "${cluster.name}" expects it at ${listed}; that can be changed only while all other members are there`,
-    { likely, fix: "start them, then tailmox up here again; or give this host its old address again" },
+    `this node's tailnet address is now ${now}, but "${cluster.name}" expects ${listed}; the address can be changed only while all other nodes are online`,
+    {
+      likely,
+      fix: "bring them online, then run tailmox up here again; or give this node its old address back",
+    },
   );
 }

@@ -9,6 +9,7 @@ import type { Host } from "../host/host.ts";
 import { readLans } from "../host/network.ts";
 import { rttFigures } from "../host/ping.ts";
 import { fingerprint } from "../host/ssh.ts";
+import { counted } from "../merge/words.ts";
 import { type AskedPeer, askingFrom, askPeers, claimOf } from "../peers/ask.ts";
 import { type Beacon, startBeacon } from "../peers/beacon.ts";
 import { type Asking, contactPeer, openFellowMembers, openShell } from "../peers/contact.ts";
@@ -61,7 +62,10 @@ async function lookAround(
   const asked = all.filter((one) => !isOffOnPurpose(one, all));
   const there = seen.filter((peer) => asked.some((one) => one.address === peer.address));
   const own = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
-  const phase = progress.phase("Network", `trying ports and packets to ${there.length} (usually 2-4 s)`);
+  const phase = progress.phase(
+    "Network",
+    `testing ports and MTU to ${counted(there.length, "peer")} (usually 2-4 s)`,
+  );
   const reached = await preflight(host, own, there, beacon, async (peer) => {
     const contact = asked.find((one) => one.address === peer)?.contact;
     return contact && lookByShell(contact, { own: address, peer }, beacon?.answering);
@@ -99,7 +103,7 @@ async function findPeers(
   const phase = progress.phase("Peers", `looking for hosts with ${tag}`);
   const first = visiblePeers(tailnet.status, tag);
   const isThere = (peers: readonly VisiblePeer[]) => peers.length > 0;
-  if (!isThere(first)) phase.doing(`none yet; looking for ${peerWaitMs / 1000} s`);
+  if (!isThere(first)) phase.doing(`none found yet; waiting up to ${peerWaitMs / 1000} s`);
   const peers = await awaitPeers(host, { tag, first, waitMs: peerWaitMs }, isThere);
   if (peers.length === 0) phase.warn(`no other host with ${tag} is visible`);
   else phase.ok(`${peers.map(({ name }) => name).join(", ")} (${tag})`);
@@ -196,8 +200,8 @@ function quiet(progress: Progress): Progress {
 export function contactOf(peer: Peer, known: readonly KnownPeer[]): KnownPeer {
   const found = known.find((one) => one.peer.address === peer.address);
   if (found) return found;
-  throw new UserError("E_INTERNAL", `the decision names ${peer.name}, which nobody has met`, {
-    likely: "a fault in tailmox",
+  throw new UserError("E_INTERNAL", `the decision names ${peer.name}, which is not a known peer`, {
+    likely: "a bug in tailmox",
     fix: "please report this with the log",
   });
 }

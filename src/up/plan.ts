@@ -96,7 +96,7 @@ async function planMembership(
   const need = { host, self, known, options, ringPlace: join?.ringPlace, ...brings, move };
   const assertStillFirst = () => assertNobodyElse(context, known);
   const steps = await planSteps(decision, { ...need, assertStillFirst });
-  const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (create: ${decision.why})` : ""}`;
+  const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (creates the cluster: ${decision.why})` : ""}`;
   if (steps.length === 0) return { title, steps, losses: [] };
   // On a member the storages are the cluster's: they were asked about when it was formed.
   const isRenamed = decision.kind !== "already member" && steps.some(({ name }) => name === "hosts file");
@@ -160,15 +160,15 @@ function oldDevice({ name, dnsName }: { readonly name: string; readonly dnsName:
   const [label = name] = dnsName.split(".");
   if (sameName(label, name)) return [];
   return [
-    `!! This host is called ${label} in the tailnet, since its old device ${name} is still there. Fix: ` +
+    `!! This node is named ${label} in the tailnet, because its old device ${name} still exists. Fix: ` +
       `tailmox tailnet devices prune ${name}`,
   ];
 }
 
 function claimWords({ name, address, hostKey = "" }: Peer): string {
   return (
-    `Only ${name} (${address}) itself says that it is a member. Is this its ssh key? ${hostKey} ` +
-    "(to compare, type there: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub)"
+    `No other node confirms that ${name} (${address}) is in this cluster. Check its SSH host key: ${hostKey} ` +
+    `(to compare, run on ${name}: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub)`
   );
 }
 

@@ -35,7 +35,7 @@ export async function tellGuardNews(host: Host, { dryRun }: Options, progress: P
     progress.note(...newsOf(report));
     // A failure is shown until it is fixed.
     if (!dryRun && report.outcome !== "failed") {
-      const change = { what: "forget what the guard reported", undo: "nothing" };
+      const change = { what: "delete the report of the automatic rollback", undo: "nothing" };
       await host.change(change, (writer) => writer.remove(REPORT_FILE));
     }
   }
@@ -48,9 +48,9 @@ export async function tellGuardNews(host: Host, { dryRun }: Options, progress: P
     `an earlier join of this host to "${armed.cluster}" has not finished`,
     {
       likely:
-        `tailmox was stopped in the middle of it; the guard restores this host ${whenItFires(armed)}, unless the join ` +
-        "succeeds before that",
-      fix: "wait; or restore it now: systemctl start tailmox-guard. Then run tailmox up again",
+        `tailmox was interrupted during the join; the automatic rollback restores this host ${whenItFires(armed)}, ` +
+        "unless the join succeeds first",
+      fix: "wait, or roll back now: systemctl start tailmox-guard. Then run tailmox up again",
     },
   );
 }
@@ -65,7 +65,7 @@ export async function releaseGuard(host: Host, { dryRun }: Options, progress: Pr
     if (armed) await finishJoin(writer, armed);
     await disarmGuard(writer);
   });
-  if (armed) progress.note(`The configuration from before the join is saved in ${armed.copies}`);
+  if (armed) progress.note(`The configuration from before the join is backed up in ${armed.copies}`);
 }
 
 /** A quorate member stays one. Its pvecm, which goes on without tailmox, writes keys and certificates last. */
@@ -77,7 +77,7 @@ async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Pr
     : progress.phase("Join", "an earlier join is still running (usually 5 s more)");
   const change = { what: `finish the join to "${armed.cluster}"`, undo: "nothing" };
   await host.change(change, (writer) => finishJoin(writer, armed));
-  phase?.ok(`an earlier run has joined this host to "${armed.cluster}"`);
+  phase?.ok(`an earlier run joined this host to "${armed.cluster}"`);
   return true;
 }
 
@@ -95,7 +95,7 @@ function newsOf(report: GuardReport): string[] {
   const { outcome, node, cluster, at, copies, trouble } = report;
   const when = `${at.slice(0, 19).replace("T", " ")} UTC`;
   const wrong = notAsBefore(report);
-  const rest = wrong === undefined ? "" : `; ${wrong} (copies: ${copies})`;
+  const rest = wrong === undefined ? "" : `; ${wrong} (backup: ${copies})`;
   switch (outcome) {
     case "kept":
       return [];
@@ -103,11 +103,11 @@ function newsOf(report: GuardReport): string[] {
       return [`The last join to "${cluster}" stopped before it changed /etc/pve (${when})${rest}.`];
     case "failed":
       return [
-        `!! The last join to "${cluster}" failed, and ${node} is not restored yet (${when}): ${trouble ?? "unknown"}. ` +
-          `Copies: ${copies}`,
+        `!! The last join to "${cluster}" failed, and ${node} has not been rolled back yet (${when}): ${trouble ?? "unknown"}. ` +
+          `Backup: ${copies}`,
       ];
     case "restored":
-      return [`!! The last join to "${cluster}" failed, and ${node} was restored (${when})${rest}.`];
+      return [`!! The last join to "${cluster}" failed, and ${node} was rolled back (${when})${rest}.`];
   }
 }
 
@@ -132,7 +132,7 @@ export async function finishEarlier(
   return isDone;
 }
 
-const BEGUN = "Plan: finish what an earlier run began";
+const BEGUN = "Plan: finish an interrupted run";
 
 async function leftDissolving(host: Host): Promise<Plan | undefined> {
   const copies = await unfinishedDissolving(host);
@@ -142,7 +142,7 @@ async function leftDissolving(host: Host): Promise<Plan | undefined> {
 async function withoutName(host: Host): Promise<Plan | undefined> {
   const lost = await readLostName(host);
   if (!lost) return undefined;
-  const title = `Plan: /etc/hosts has no address for ${lost.self.name}, so pve-cluster does not start`;
+  const title = `Plan: /etc/hosts has no address for ${lost.self.name}, so pve-cluster cannot start`;
   return { title, steps: [ownNameBack(lost)], losses: [] };
 }
 

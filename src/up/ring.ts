@@ -63,7 +63,7 @@ export async function previewJoin(
   if (away) {
     const forecast = forecastOf(measured, timers);
     const isRed = typeof forecast !== "string" && forecast.verdict.colour === "red";
-    const unknown = `The lines of ${away.name} cannot be measured while it is off.`;
+    const unknown = `The links to ${away.name} cannot be measured while it is offline.`;
     return { ringPlace: place, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
   }
   const hosts = measured.hosts.map((host) =>
@@ -88,8 +88,8 @@ function meshOrWhy(matrix: LatencyMatrix): Mesh | string {
     if (!(error instanceof UserError)) throw error;
     if (error.code !== "E_DEAD_PAIR") return `Not every link was measured. ${error.message}`;
     throw new UserError("E_DEAD_PAIR", error.message, {
-      likely: "a firewall, a tailnet policy or a router between them",
-      fix: "fix that path (on one of the two: tailmox check OTHER-HOST), then run tailmox up again",
+      likely: "a firewall, the tailnet policy or a router blocks traffic between them",
+      fix: "run tailmox check OTHER-HOST on one of the two, fix what it reports, then run tailmox up here again",
     });
   }
 }
@@ -122,7 +122,7 @@ async function readTimers(member: Reader | undefined): Promise<Timers | undefine
 }
 
 function forecastOf(mesh: Mesh, timers: Timers | undefined): JoinForecast | string {
-  const unread = "No member lets this host read its corosync.conf.";
+  const unread = "corosync.conf could not be read from any node.";
   if (!timers) return unread;
   try {
     return joinForecast(mesh, parseSettingsFile(timers.text, MASTER_CONF), { ha: timers.ha });
@@ -152,9 +152,9 @@ async function measureJoinLinks(
   const { members } = cluster;
   let links = ownLinks(cluster, self, known);
   if (members.length > 1) {
-    const phase = progress.phase("Ring", "measuring the links between the members (usually 3 s)");
+    const phase = progress.phase("Latency", "measuring the links between the existing nodes (usually 3 s)");
     const theirs = await membersLinks(cluster, known);
-    phase.ok(`measured between ${members.length} members`);
+    phase.ok(`measured between the ${members.length} existing nodes`);
     links = [...links, ...theirs];
   }
   const hosts = [
@@ -254,16 +254,18 @@ export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" 
     ...(reasons === "" ? [] : [`Forecast: ${verdict.colour}: ${reasons}.`]),
     // Without it no ring can form at all.
     ...(changes ? [lossWords(hosts, spare)] : []),
-    ...(changes && changeS !== "0.0" ? [`A change in the web page takes about ${changeS} s.`] : []),
-    ...(reasons !== "" && wanted ? [`To measure it better: tailmox latency --for ${wanted.minutes}m`] : []),
+    ...(changes && changeS !== "0.0" ? [`A configuration change takes about ${changeS} s.`] : []),
+    ...(reasons !== "" && wanted
+      ? [`For a more precise measurement: tailmox latency --duration ${wanted.minutes}m`]
+      : []),
   ].join(" ");
 }
 
 function lossWords(hosts: number, spare: Spare): string {
   if (hosts === 2 && spare.needed.length === 0) {
-    return "With 2 hosts, nothing can be changed while one of them is away.";
+    return "With 2 nodes, the cluster loses quorum while either is offline (see tailmox help qdevice).";
   }
-  return `With ${hosts} hosts, ${mayFailWords(spare).replace(/^1 /, "one ")}.`;
+  return `With ${hosts} nodes, ${mayFailWords(spare).replace(/^1 /, "one ")}.`;
 }
 
 /** Throws E_RISK where the forecast is red and that risk is not accepted. A dry run only shows it. */
@@ -273,7 +275,7 @@ export function assertNotRed(
 ): void {
   if (typeof forecast === "string" || forecast.verdict.colour !== "red" || dryRun) return;
   if (acceptRisks.includes("forecast-red")) return;
-  throw new UserError("E_RISK", "the forecast for the cluster with this host is red", {
+  throw new UserError("E_RISK", "the forecast is red: the cluster would be unreliable with this host in it", {
     likely: forecast.verdict.reasons.map(({ text }) => text).join("; "),
     fix: redFix(forecast),
   });
@@ -300,9 +302,9 @@ export function forecastResult({ forecast }: Pick<JoinPreview, "forecast">) {
 function redFix({ tuned, hosts }: JoinForecast): string {
   const accept = "--accept-risk forecast-red";
   if (tuned === "red") {
-    return `use two clusters with Proxmox Datacenter Manager instead; or join anyway: ${accept}`;
+    return `use two separate clusters with Proxmox Datacenter Manager instead; or join anyway: ${accept}`;
   }
   return hosts > 2
-    ? `run tailmox tune on a member first, which makes it ${tuned}; or join anyway: ${accept}`
-    : `join with ${accept}, then run tailmox tune, which makes it ${tuned}`;
+    ? `run tailmox tune on a cluster node first, which makes the forecast ${tuned}; or join anyway: ${accept}`
+    : `join with ${accept}, then run tailmox tune, which makes the forecast ${tuned}`;
 }

@@ -26,23 +26,23 @@ export async function assertServiceCan(
   service: string,
 ): Promise<ServiceName> {
   if (status.certifiable.length === 0) {
-    throw lacks("Services need HTTPS certificates, and this tailnet has none", {
-      likely: "they are switched off in the admin console (DNS page); headscale has neither",
-      fix: "leave out --service",
+    throw lacks("Tailscale Services need HTTPS certificates, which are not enabled in this tailnet", {
+      likely: "HTTPS is disabled on the DNS page of the admin console; Headscale supports neither feature",
+      fix: "enable HTTPS certificates, or omit --service",
     });
   }
   if (isOlder(status.version)) {
     throw lacks(`Tailscale ${status.version} on this host is too old for Services`, {
-      likely: "they need 1.86 or later",
-      fix: "apt-get install tailscale; or leave out --service",
+      likely: "Services require Tailscale 1.86 or later",
+      fix: "update Tailscale on this host (apt-get install tailscale), or omit --service",
     });
   }
   const name = serviceNameBeside(service, status.self.dnsName);
   const port = await askServicePort(reader, name);
   if (port?.kind === "free" || port?.kind === "web page") return name;
-  throw new UserError("E_WEB_REFUSED", `${service} cannot be offered: its port 443 is in use`, {
-    likely: port?.words ?? "tailmox does not understand the answer of tailscale serve",
-    fix: `tailscale serve status --json; choose another name with --service, or: tailscale serve clear ${service}`,
+  throw new UserError("E_WEB_REFUSED", `${service} cannot be advertised: its port 443 is in use`, {
+    likely: port?.words ?? "tailmox cannot parse the output of tailscale serve",
+    fix: `check tailscale serve status --json; then choose another name with --service, or free the port: tailscale serve clear ${service}`,
   });
 }
 
@@ -62,7 +62,7 @@ export async function showService(
   }
   const address = addresses.find((one) => one.includes("."));
   if (address === undefined) {
-    phase.ok(`${name.service} is approved; it has no IPv4 address to try`);
+    phase.ok(`${name.service} is approved; it has no IPv4 address to test`);
     return { ...name, approved: true };
   }
   // tailscaled fetches the Service's own certificate with the first connection.
@@ -70,19 +70,19 @@ export async function showService(
   if (answer.kind === "verified") {
     phase.ok(`https://${name.dnsName}, certificate valid for ${daysUntil(answer.validTo)} days`);
   } else {
-    phase.warn(`https://${name.dnsName} is approved, but does not answer yet: ${answer.reason}`);
+    phase.warn(`https://${name.dnsName} is approved, but does not respond yet: ${answer.reason}`);
     progress.note(
-      `If it stays like this: tailscale serve drain ${name.service}; tailscale serve advertise ${name.service}`,
+      `If this persists, run: tailscale serve drain ${name.service}; tailscale serve advertise ${name.service}`,
     );
   }
   return { ...name, approved: true, answers: answer.kind === "verified" };
 }
 
 const MISSING = (service: string) => [
-  `Nobody can open it until an administrator of the tailnet defines ${service} and approves this host:`,
-  `  tailmox tailnet service define --name ${service}      once for the tailnet`,
-  "  tailmox tailnet policy apply                        approves all members from then on",
-  `  tailmox tailnet service status --name ${service}      what is still missing, host by host`,
+  `The Service is unreachable until a tailnet administrator defines ${service} and approves this host:`,
+  `  tailmox tailnet service define --name ${service}      once per tailnet`,
+  "  tailmox tailnet policy apply                        auto-approves all nodes",
+  `  tailmox tailnet service status --name ${service}      shows what each node lacks`,
 ];
 
 async function approved(host: Host, service: string): Promise<string[] | undefined> {

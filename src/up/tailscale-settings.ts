@@ -34,12 +34,12 @@ export async function planSettings(
     }
     const fix =
       cutOff.length > 0
-        ? `log in another way (LAN, console), then: ${off}; or: tailmox up --accept-risk lose-ssh`
+        ? `log in over the LAN or at the console, then run: ${off}; or accept this risk: tailmox up --accept-risk lose-ssh`
         : off;
     progress.note(
-      `!! ${setting.name} is on, and stays on: ${setting.why}.`,
-      ...cutOff.map((who) => `   Without it ${who} would be cut off.`),
-      ...needs.map((what) => `   Needed here for ${what}`),
+      `!! ${setting.name} stays enabled in Tailscale. Risk: ${setting.why}.`,
+      ...cutOff.map((who) => `   Disabling it would disconnect ${who}.`),
+      ...needs.map((what) => `   This host needs it for ${what}`),
       `   Fix: ${fix}`,
     );
   }
@@ -50,7 +50,7 @@ export async function planSettings(
 async function whoIsCutOff(host: Host, { name }: HurtfulSetting, address: string): Promise<string[]> {
   if (name === "ssh") return (await isTailnetSession(host, address)) ? ["your own session"] : [];
   if (name !== "accept-routes") return [];
-  return (await sessionsBySubnetRoute(host)).map((from) => `the login from ${from}`);
+  return (await sessionsBySubnetRoute(host)).map((from) => `the session from ${from}`);
 }
 
 /** What on this host stops working when a setting is switched off, in words; none when nothing was found. */
@@ -67,7 +67,7 @@ async function throughSubnetRoute(host: Host): Promise<string[]> {
     servers.map(async (one) => {
       const address = await addressOf(host, one.server);
       if (address === undefined || !(await isBySubnetRoute(host, address))) return [];
-      return [words(one, `${address} is reached by a subnet route`)];
+      return [words(one, `${address} is reached through a subnet route`)];
     }),
   );
   return found.flat();
@@ -81,7 +81,7 @@ async function throughMagicDns(host: Host, { self, peers }: TailnetStatus): Prom
   return (await readRemoteServers(host))
     .filter(({ server }) => !isIPv4(server) && (server.endsWith(domain) || short.has(server)))
     .filter(({ server }) => resolveIn(hosts, server).length === 0)
-    .map((one) => words(one, "MagicDNS resolves that name"));
+    .map((one) => words(one, "only MagicDNS resolves this name"));
 }
 
 async function addressOf(host: Host, server: string): Promise<string | undefined> {

@@ -98,7 +98,7 @@ function usableKey({ authKey: key, loginServer, tag }: UpOptions): string | unde
   const objection = keyObjection(key, loginServer);
   if (objection === undefined) return key;
   throw new UserError("E_AUTH_KEY", `the auth key cannot be used: ${objection}`, {
-    likely: "it is another kind of secret, or a part of it is missing",
+    likely: "it is a different kind of secret, or it is incomplete",
     fix: `use an auth key (reusable, not ephemeral, with ${tag}); an OAuth secret needs ?ephemeral=false`,
   });
 }
@@ -108,7 +108,7 @@ function missingWords(facts: TailnetFacts): string {
     case "not installed":
       return "not installed";
     case "daemon down":
-      return "installed, but tailscaled does not answer";
+      return "installed, but tailscaled does not respond";
     case "answers":
       return STATES[facts.status.state] ?? "not logged in";
   }
@@ -117,5 +117,5 @@ function missingWords(facts: TailnetFacts): string {
 const STATES: Readonly<Record<string, string>> = {
   Stopped: "logged in, but stopped",
   NeedsMachineAuth: "logged in, waiting for approval",
-  Running: "logged in, but no peer can reach this host: shields-up is on",
+  Running: "logged in, but no peer can reach this host: shields-up is enabled",
 };

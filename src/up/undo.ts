@@ -3,6 +3,7 @@ import { SHAPER } from "../bandwidth/shaper.ts";
 import { resolveIn } from "../cluster/hosts-file.ts";
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
+import { counted } from "../merge/words.ts";
 import { isInstalled, switchOff } from "../monitor/install.ts";
 import { readLanRecord, readLanState } from "../proxmox/lan-record.ts";
 import { type LocalNode, readLocalNode } from "../proxmox/node.ts";
@@ -48,15 +49,15 @@ export interface UndoResult {
 /** Undoes what `up` changed on a host that is in no cluster, or in one on a LAN. Throws E_UNDO_MEMBER on other members. */
 export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<UndoResult> {
   const { progress } = ui;
-  const phase = progress.phase("Host", "looking for what tailmox changed");
+  const phase = progress.phase("Host", "looking for changes made by tailmox");
   const node = await readLocalNode(host);
   const place = await readPlace(host);
   if (place.kind === "member" && (await readLanState(host, node.name)) !== "on lan") {
     throw isMember(node.name, place.cluster.name, (await readLanRecord(host)) !== undefined);
   }
-  const where = place.kind === "member" ? "in a cluster on a LAN" : "not in a cluster";
+  const where = place.kind === "member" ? "in a LAN cluster" : "not in a cluster";
   const steps = await planUndo(host, node, await readTailnet(host), options);
-  phase.ok(`${node.name}, ${where}; ${steps.length === 1 ? "1 thing" : `${steps.length} things`} to undo`);
+  phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
   const titles = steps.map(({ title }) => title);
   if (steps.length === 0) return { node: node.name, outcome: "nothing to do", steps: [] };
   const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: [] };
@@ -145,49 +146,54 @@ const PROTECTION = {
   usually: "usually 2 s",
 };
 const DROP_IN = {
-  name: "corosync's order",
+  name: "corosync drop-in",
   title: "remove the systemd drop-in that starts corosync after tailscaled",
   usually: "usually 1 s",
 };
 const HOUSE = {
-  name: "LAN without internet",
-  title: "remove the service that uses the LAN while the tailnet is gone",
+  name: "LAN fallback",
+  title: "remove the service that lets corosync use the LAN while the tailnet is down",
   usually: "usually 1 s",
 };
 const BANDWIDTH = {
   name: "bandwidth",
-  title: "remove what shared this host's line between the members",
+  title: "remove the traffic shaping that tailmox bandwidth set up",
   usually: "usually 1 s",
 };
 const TEMPLATE = {
   name: "cloud-init",
-  title: "remove tailmox's lines from cloud-init's template of /etc/hosts",
-  usually: "at once",
+  title: "remove tailmox's entries from the cloud-init template for /etc/hosts",
+  usually: "usually under 1 s",
 };
 const REPOSITORY = {
   name: "repository",
   title: `remove Tailscale's apt repository (${LIST_PATH})`,
-  usually: "at once",
+  usually: "usually under 1 s",
 };
 const TAILSCALE = {
   name: "Tailscale",
-  title: "log out of the tailnet, remove Tailscale and its apt repository",
-  why: "this host loses its tailnet address for good; the admin console lists it until it is deleted there",
+  title: "log out of the tailnet, and remove Tailscale and its apt repository",
+  why: "this host permanently loses its tailnet address; the device stays in the admin console until you delete it",
   usually: "usually 5-10 s",
 };
 
 function isMember(node: string, cluster: string, wasMoved: boolean): UserError {
-  return new UserError("E_UNDO_MEMBER", `${node} is a member of "${cluster}"`, {
-    likely: "undo works only on a host that is in no cluster over the tailnet",
-    fix: `tailmox leave${wasMoved ? ", or for all members tailmox up --to-lan" : ""}; then tailmox undo`,
+  return new UserError("E_UNDO_MEMBER", `${node} is still in the cluster "${cluster}"`, {
+    likely: "tailmox undo cannot run on a node whose cluster uses the tailnet",
+    fix: `on this node, run tailmox leave${wasMoved ? " (or tailmox up --to-lan, to move the whole cluster back to its LAN)" : ""}, then tailmox undo`,
   });
 }
 
 function losesSsh(): UserError {
-  return new UserError("E_NOT_AGREED", "somebody is logged in through the tailnet and would be cut off", {
-    likely: "over ssh or the web page, from another host of the tailnet or a network behind it",
-    fix: "log in by the LAN address or at the console; or: tailmox undo --tailscale --accept-risk lose-ssh",
-  });
+  return new UserError(
+    "E_NOT_AGREED",
+    "removing Tailscale would disconnect a session that uses the tailnet",
+    {
+      likely:
+        "someone is connected to SSH or the web interface from a tailnet device, or from a network behind one",
+      fix: "log in over the LAN or at the console; or accept this risk: tailmox undo --tailscale --accept-risk lose-ssh",
+    },
+  );
 }
 
 /** The steps that undo how the web page is shown in the tailnet, as far as tailmox did it. */
@@ -208,8 +214,8 @@ async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise
 }
 
 const SERVE = {
-  name: "web page",
-  title: "stop serving the web page on port 443 of the tailnet (tailscale serve --https=443 off)",
+  name: "web interface",
+  title: "stop serving the web interface on port 443 of the tailnet (tailscale serve --https=443 off)",
   usually: "usually 1 s",
 };
 const offeredWords = (service: string) => ({
@@ -224,11 +230,12 @@ const RENEWAL = {
 };
 const SET = {
   name: "certificate",
-  title: "go back to Proxmox's own certificate, and delete Tailscale's (pvenode cert delete)",
+  title:
+    "switch back to the default Proxmox certificate, and delete the Tailscale certificate (pvenode cert delete)",
   usually: "usually 2 s",
 };
 const KEPT = {
-  name: "its files",
-  title: "remove Tailscale's certificate and key from /var/lib/tailmox",
-  usually: "at once",
+  name: "certificate files",
+  title: "remove the Tailscale certificate and key from /var/lib/tailmox",
+  usually: "usually under 1 s",
 };

@@ -65,7 +65,7 @@ export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEn
     } catch (error) {
       const isNews = error instanceof UserError && error.code === "E_CLUSTER_CHANGED";
       if (!isNews || round >= MOST_ROUNDS) throw error;
-      ui.progress.note(`!! ${error.message}: looking anew.`);
+      ui.progress.note(`!! ${error.message}. Checking again.`);
     } finally {
       met.beacon?.close();
       met.beacon = undefined;
@@ -83,9 +83,9 @@ function withChanged(end: UpEnd, hasPlan: boolean): UpEnd & UpResult {
 const MOST_ROUNDS = 5;
 
 function restless(): UserError {
-  return new UserError("E_CLUSTER_CHANGED", "the cluster changed each time that this host was to join it", {
-    likely: "other hosts create or join clusters at the same moment",
-    fix: "wait until they are done, then run tailmox up again",
+  return new UserError("E_CLUSTER_CHANGED", "the cluster changed every time this host was about to join", {
+    likely: "other hosts are creating or joining clusters at the same time",
+    fix: "wait until they have finished, then run tailmox up again",
   });
 }
 
@@ -110,7 +110,7 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
   // 2. Tailscale.
   const joined = await joinTailnet(host, own.node, options, ui);
   if (!joined) {
-    progress.note("The rest can be planned only once that is done.");
+    progress.note("The remaining steps can be planned only after this host has joined the tailnet.");
     return { ...about, outcome: "dry run", peers: [] };
   }
   const { tailnet, settings } = joined;

@@ -34,11 +34,12 @@ export async function verify(
 async function finishGuests(host: Host, before: Place, progress: Progress): Promise<void> {
   const brought = await finishBringing(host);
   if (brought === undefined) return;
-  const phase = progress.phase("Guests", "looking for what came along");
+  const phase = progress.phase("Guests", "checking the import");
   const ran = before.kind === "standalone" ? (before.running ?? 0) : 0;
   const run = await countRunning(host);
-  if (run < ran) phase.warn(`${brought} came along, but ${ran} were running before, and ${run} are now`);
-  else phase.ok(`${brought} came along${ran > 0 ? `; ${run} running, as before` : ""}`);
+  if (run < ran)
+    phase.warn(`imported ${brought}, but fewer guests are running: ${run} now, ${ran} before the join`);
+  else phase.ok(`imported ${brought}${ran > 0 ? `; ${run} running, as before` : ""}`);
 }
 
 /** Reads whether this host is a healthy member. Waits up to 40 s for it; throws E_VERIFY_FAILED. */
@@ -56,8 +57,8 @@ export async function verifyMember(
     return cluster && problemsOf(cluster, node, address).length === 0 ? true : undefined;
   });
   if (!isHealthy || !cluster) {
-    const problems = cluster ? problemsOf(cluster, node, address) : ["this host is in no cluster"];
-    const likely = "a member is offline, or a firewall drops UDP 5405 between two members";
+    const problems = cluster ? problemsOf(cluster, node, address) : ["this host is not in a cluster"];
+    const likely = "a node is offline, or a firewall blocks UDP 5405 between two nodes";
     throw failed(`after ${waitMs / 1000} s: ${problems.join("; ")}`, likely);
   }
   const read = changed ? await readElsewhere(host, cluster, node, known, phase) : [];
@@ -79,25 +80,25 @@ async function readElsewhere(
     contact.shell && isMember(peer.address) ? [contact.shell] : [],
   );
   if (readers.length === 0) return [];
-  phase.doing("writing a file to /etc/pve and reading it on the others");
+  phase.doing("writing a test file to /etc/pve and reading it on the other nodes");
   const { readOn, missingOn, unknown } = await writtenEverywhere(host, node, readers).catch(
     (error: unknown) => {
       const likely = messageOf(error);
-      const fix = "tailmox doctor, in a second login if this command does not end";
-      throw failed("/etc/pve cannot be written on this host", likely, fix);
+      const fix = "run tailmox doctor on this node, in a second session if this command hangs";
+      throw failed("/etc/pve is not writable on this node", likely, fix);
     },
   );
   if (missingOn.length > 0) {
-    const likely = "pve-cluster does not copy changes there; its log on both hosts says why";
-    throw failed(`a file written here did not arrive on ${missingOn.join(", ")} within 20 s`, likely);
+    const likely = "pve-cluster is not synchronising; journalctl -u pve-cluster on both nodes shows why";
+    throw failed(`a test file in /etc/pve did not reach ${missingOn.join(", ")} within 20 s`, likely);
   }
   return [
-    ...(readOn.length > 0 ? [`a file written here was read on ${readOn.join(", ")}`] : []),
-    ...(unknown.length > 0 ? [`could not ask ${unknown.join(", ")}`] : []),
+    ...(readOn.length > 0 ? [`/etc/pve is in sync with ${readOn.join(", ")}`] : []),
+    ...(unknown.length > 0 ? [`could not check ${unknown.join(", ")}`] : []),
   ];
 }
 
-function failed(what: string, likely: string, fix = "tailmox doctor"): UserError {
+function failed(what: string, likely: string, fix = "run tailmox doctor on this node"): UserError {
   return new UserError("E_VERIFY_FAILED", `the cluster is not healthy: ${what}`, { likely, fix });
 }
 
@@ -112,11 +113,11 @@ function problemsOf(cluster: Cluster, node: string, address: string): string[] {
     ...(own ? [] : [`${node} is not in the node list`]),
     ...(own && own.link0 !== address ? [`link 0 of ${node} is ${own.link0}`] : []),
     ...(own && own.published !== address
-      ? [`${node} publishes ${own.published ?? "no address"}, not ${address}`]
+      ? [`${node} advertises ${own.published ?? "no address"}, not ${address}`]
       : []),
     ...withoutAway(cluster)
       .members.filter((member) => member.name !== node && member.published === undefined)
-      .map((member) => `${member.name} publishes no address`),
+      .map((member) => `${member.name} advertises no address`),
   ];
 }
 
@@ -126,8 +127,8 @@ function otherAddresses({ members }: Cluster, node: string): string[] {
     .filter((member) => member.name !== node && member.published !== member.link0)
     .map(
       ({ name, published, link0 }) =>
-        `!! The other hosts reach ${name} at ${published}, not at its tailnet address ${link0}. ` +
-        `Fix: tailmox up on ${name}`,
+        `!! The other nodes reach ${name} at ${published}, not at its tailnet address ${link0}. ` +
+        `Fix: run tailmox up on ${name}`,
     );
 }
 
@@ -151,7 +152,7 @@ export async function writtenEverywhere(
   // (docs/facts/proxmox.md#delays-and-stale-names).
   const text = randomUUID();
   const path = `/etc/pve/tailmox-verify-${node}-${text.slice(0, 8)}`;
-  const change = { what: "a file in /etc/pve, to see who reads it", undo: `rm ${path}` };
+  const change = { what: "write a test file to /etc/pve", undo: `rm ${path}` };
   await host.change(change, (writer) => writer.write(path, `${text}\n`, 0o640));
   const seen = await Promise.all(
     readers.map(async (reader) => [reader.name, await isRead(reader, path, `${text}\n`, waitMs)] as const),

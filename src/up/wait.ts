@@ -107,11 +107,11 @@ function done(awaited: Awaitable, known: readonly KnownPeer[]): string {
     case "founder":
       return keeperOf(awaited, known)?.peer.verdict.kind === "member"
         ? `${awaited.name} has created the cluster`
-        : `${awaited.name} does not have to create it any more`;
+        : `${awaited.name} no longer needs to create the cluster`;
     case "join":
-      return `the other join to "${awaited.cluster}" has ended`;
+      return `the other join to "${awaited.cluster}" has finished`;
     case "unsettled":
-      return `${awaited.names.join(", ")} answered`;
+      return `${awaited.names.join(", ")} responded`;
   }
 }
 
@@ -122,7 +122,7 @@ function stillMissing(awaited: Awaitable): string {
     case "join":
       return `another host is still joining "${awaited.cluster}"`;
     case "unsettled":
-      return `no news from ${awaited.names.join(", ")}`;
+      return `no new information from ${awaited.names.join(", ")}`;
   }
 }
 
@@ -166,31 +166,31 @@ export async function awaitAdmission(
   const rootKey = beacon && (await readRootKey(host));
   if (!beacon || rootKey === undefined || !(ui.ask || known.some(hasAnswered))) return undefined;
   progress.note(
-    `To let this host in, run tailmox admit on ${whereToAdmit(known)}`,
-    `It has to show the same key there: ${fingerprint(rootKey)}`,
+    `To authorize this host, run tailmox admit on ${whereToAdmit(known)}`,
+    `Check that it shows this key fingerprint: ${fingerprint(rootKey)}`,
   );
-  const phase = progress.phase("Admission", `waiting to be let in, for up to ${timeSpan(ms)}`);
+  const phase = progress.phase("Admission", `waiting to be authorized, for up to ${timeSpan(ms)}`);
   beacon.tell({ rootKey });
   try {
     const deadline = performance.now() + ms;
     while (performance.now() < deadline && !stopAsked()) {
       const news = await readNews(beacon, known, tailnet.address);
       if (news === "answered") {
-        phase.ok("other hosts have answered");
+        phase.ok("other hosts have responded");
         return lookAgain(context, known, { retry: true });
       }
       if (news === "admitted") {
-        phase.doing("let in; logging in");
+        phase.doing("authorized; logging in");
         const now = await lookAgain(context, known, { retry: true });
         if (now.some(({ contact }) => contact.shell)) {
-          phase.ok("let in");
+          phase.ok("authorized");
           return now;
         }
         await Bun.sleep(LOG_IN_EVERY_MS);
       }
       await Bun.sleep(LOOK_EVERY_MS);
     }
-    phase.warn("nobody let this host in");
+    phase.warn("this host was not authorized in time");
     return undefined;
   } finally {
     beacon.tell({ rootKey: undefined });
@@ -211,7 +211,7 @@ function whereToAdmit(known: readonly KnownPeer[]): string {
     known.filter(({ peer }) => peer.verdict.kind === kind).map(({ peer }) => peer.name);
   const members = names("member");
   if (members.length > 0) return `${members.join(" or ")}.`;
-  return `a member. If ${names("unknown").join(", ")} is in no cluster yet, run tailmox up there instead.`;
+  return `a cluster node. If ${names("unknown").join(" or ")} is not in a cluster yet, run tailmox up there instead.`;
 }
 
 /**

@@ -28,9 +28,7 @@ export async function lossesOf(
   const keys = missingKeys((await host.text("/root/.ssh/authorized_keys")) ?? "", ownKey).map(keyName);
   return [
     ...(merge ? mergeWords(merge, guests) : []),
-    ...(keys.length > 0
-      ? [`These ssh keys will let people in as root on all members: ${keys.join(", ")}`]
-      : []),
+    ...(keys.length > 0 ? [`These SSH keys will grant root access to every node: ${keys.join(", ")}`] : []),
     ...login,
     MEMBERSHIP,
   ];
@@ -51,10 +49,10 @@ function mergeWords({ comes, renamed, holds, left }: Merge, guests: string | und
   const some = (before: string, words: readonly string[]) =>
     words.length === 0 ? [] : [`${before}: ${words.join("; ")}.`];
   return [
-    ...some("Comes along", [...(guests === undefined ? [] : [guests]), ...comes]),
-    ...some("Gets another name", renamed),
-    ...some("From then on", holds),
-    ...some("Stays behind (saved; tailmox help trouble (Copies))", left),
+    ...some("Imported", [...(guests === undefined ? [] : [guests]), ...comes]),
+    ...some("Renamed", renamed),
+    ...some("After the join", holds),
+    ...some("Not imported (kept in a backup, see tailmox help recovery)", left),
   ];
 }
 
@@ -73,11 +71,11 @@ export function firewallRisk({ firewall }: Merge, cluster: string): NamedRisk[] 
   const { on, guests } = firewall;
   const ids = guests.length === 0 ? "" : ` (guests with rules: ${guests.join(", ")})`;
   const words = on
-    ? `the firewall is off here and on in "${cluster}": its rules hold for this host after the join${ids}`
-    : `the firewall is on here and off in "${cluster}": after the join nothing here is filtered any more${ids}`;
+    ? `the firewall is disabled here but enabled in "${cluster}": the cluster's rules will apply to this host after the join${ids}`
+    : `the firewall is enabled here but disabled in "${cluster}": after the join, this host and its guests will be unfiltered${ids}`;
   return risk("firewall-switch", words, {
-    likely: "one switch holds for a whole cluster (Datacenter, Firewall, Options)",
-    fix: "set it here as it is there, and look whether all still works",
+    likely: "the firewall is enabled or disabled for the whole cluster (Datacenter > Firewall > Options)",
+    fix: "set this option here as it is in the cluster, and check that everything still works",
   });
 }
 
@@ -90,18 +88,20 @@ function risk(name: Risk, words: string, { likely, fix }: { likely: string; fix:
 export function aloneRisk(tag: string): UserError {
   return new UserError("E_CREATE_ALONE", `no other host with ${tag} is visible`, {
     likely: "this is the first host, or the tailnet policy hides the others; nothing was created",
-    fix: "look with: tailscale status. If this is the first host: tailmox up --create",
+    fix: "check tailscale status. If this is the first host, run: tailmox up --create",
   });
 }
 
 /** Proxmox writes it into sshd's configuration, whatever stood there; on stock hosts it does already. */
 async function rootLogin(host: Host): Promise<string[]> {
   const text = (await host.text("/etc/ssh/sshd_config")) ?? "";
-  return /^PermitRootLogin yes$/m.test(text) ? [] : ["Root may log in over ssh with a password from now on."];
+  return /^PermitRootLogin yes$/m.test(text)
+    ? []
+    : ["Proxmox will allow root to log in over SSH with a password (PermitRootLogin yes)."];
 }
 
 const MEMBERSHIP =
-  "A host that is cut off from most of the cluster cannot change /etc/pve, and " +
+  "A node that cannot reach a majority of the cluster has no quorum: it cannot change /etc/pve, and " +
   "does not start its guests after a reboot.";
 
 function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
@@ -110,8 +110,8 @@ function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
     words.replace(/\.$/, ""),
   );
   return (
-    `Without ${name} (${address}), as you asked: ${seen.join("; ")}. If it is in a cluster already, ` +
-    "there will be two."
+    `Without ${name} (${address}), as requested: ${seen.join("; ")}. If that host is already in a cluster, ` +
+    "you will have two separate clusters."
   );
 }
 
@@ -129,8 +129,9 @@ export async function storageRisks(host: Host, entries: readonly HostsEntry[]): 
   const moved = await movedStorages(host, entries);
   if (moved.length === 0) return [];
   return risk("storage-name", moved.join("; "), {
-    likely: "/etc/pve/storage.cfg has the node's name, which will mean its tailnet address",
-    fix: "write an address, or NODE.lan, there",
+    likely:
+      "/etc/pve/storage.cfg refers to the server by its node name, which will resolve to its tailnet address",
+    fix: "replace the name in that file with an IP address or NODE.lan",
   });
 }
 
@@ -144,7 +145,9 @@ async function movedStorages(host: Host, entries: readonly HostsEntry[]): Promis
       const { stdout } = await host.run(["getent", "ahosts", server], { timeoutMs: 10_000 });
       const now = stdout.split(/\s+/).find(isIPv4);
       if (now === undefined || now === entry.address) return [];
-      return [`${what} on ${server} would go through the tailnet: ${entry.address} instead of ${now}`];
+      return [
+        `${what} on ${server} would be reached through the tailnet: ${entry.address} instead of ${now}`,
+      ];
     }),
   );
   return found.flat();
@@ -168,7 +171,7 @@ export async function hasHostsTemplate(reader: Reader): Promise<boolean> {
     `cloud-init writes this host's name into /etc/hosts: ${manager.words}`,
     {
       likely:
-        "the host was made from a cloud image; at the next boot its name would have the old address again",
+        "the host was installed from a cloud image; after the next boot, its name would resolve to the old address again",
       fix: "echo 'manage_etc_hosts: false' > /etc/cloud/cloud.cfg.d/99-hosts.cfg; then run tailmox up again",
     },
   );

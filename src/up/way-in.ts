@@ -74,7 +74,7 @@ async function readSessions(host: Host, about: About, peers: readonly Named[]): 
   const lan = await ownLan(host, lans, about.resolvesTo);
   const sessions = [
     ...(lan ? [{ who: "this host's LAN", from: lan.network }] : []),
-    ...people.map((from) => ({ who: "an administrator who is logged in", from })),
+    ...people.map((from) => ({ who: "a logged-in administrator", from })),
     ...peers.map(({ name, address }) => ({ who: name, from: address })),
   ];
   return sessions.filter(({ from }, index) => sessions.findIndex((other) => other.from === from) === index);
@@ -96,14 +96,14 @@ async function ownLan(
 
 function lockout(out: readonly AdminSession[], member: string | undefined): UserError {
   const names = out.map(({ who, from }) => `${who} (${from})`).join(", ");
-  const where = member === undefined ? "this host's web page" : `the web page of ${member}`;
-  return new UserError("E_FIREWALL_LOCKOUT", `Proxmox's firewall would lock out ${names}`, {
+  const where = member === undefined ? "this host's web interface" : `the web interface of ${member}`;
+  return new UserError("E_FIREWALL_LOCKOUT", `the Proxmox firewall would lock out ${names}`, {
     likely:
-      "it always lets in the network of the node's address. Once that is the tailnet address, it lets in only what " +
-      "the IP set management lists",
+      "the firewall always allows the network of the node's address. Once that is the tailnet address, it allows " +
+      'only the addresses in the IP set "management"',
     fix:
-      `in ${where}, Datacenter > Firewall > IPSet: add ${out.map(({ from }) => from).join(", ")} to the set ` +
-      "management (create it if there is none): tailmox help lines (Firewall)",
+      `in ${where}, open Datacenter > Firewall > IPSet and add ${out.map(({ from }) => from).join(", ")} to the set ` +
+      '"management" (create it if necessary); see tailmox help ports',
   });
 }
 

@@ -78,12 +78,12 @@ async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage
   const choice = chooseWeb(await readWeb(host, page.name, tailnet), options.web);
   if (choice.kind === "none") {
     if (options.web !== undefined && options.web !== "none") throw refused(options.web, choice);
-    phase.absent(`none: ${choice.why}`);
+    phase.absent(`not set up: ${choice.why}`);
     return { web: { kind: "none", reason: choice.why }, steps: [] };
   }
   const { kind } = choice;
   if (choice.holds) return { web: await verified(phase, kind, page), steps: [] };
-  phase.absent("not yet");
+  phase.absent("not set up yet");
   // Asked for by --web a failure is an error; as a default it must not keep this host out of the cluster.
   const optional = options.web === undefined ? WEB_PAGE : undefined;
   return { web: { kind }, steps: stepsFor(kind, page, options).map((step) => ({ ...step, optional })) };
@@ -115,7 +115,7 @@ async function showPage(
   // Old workers of pveproxy present the old certificate for some 5 s (docs/facts/proxmox.md#certificates).
   const patience = web.kind === "cert" ? { steadyMs: 15_000 } : {};
   return verified(
-    context.ui.progress.phase("Web", "trying the web page"),
+    context.ui.progress.phase("Web", "testing the web interface"),
     web.kind,
     selfIn(context),
     patience,
@@ -144,7 +144,7 @@ async function verified(
 
 function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): UserError {
   return new UserError("E_WEB_REFUSED", `--web ${wanted} is not possible: ${why}`, {
-    likely: "a setting of this host or its tailnet is in the way; the web page was not changed",
+    likely: "a setting of this host or its tailnet prevents it; the web interface was not changed",
     fix: fix ?? "tailmox up --web none",
   });
 }
@@ -167,12 +167,12 @@ type WebChoice =
 
 /** What to do about the web page; without --web what is there already, else serve where that is possible. */
 export function chooseWeb(facts: WebFacts, wanted: WebKind | undefined): WebChoice {
-  if (wanted === "none") return { kind: "none", why: "as you asked" };
+  if (wanted === "none") return { kind: "none", why: "you chose --web none" };
   if (!facts.certifiable) {
     return {
       kind: "none",
       why: "this tailnet has no HTTPS certificates",
-      fix: "switch them on in the admin console (DNS page); headscale has none",
+      fix: "enable HTTPS on the DNS page of the admin console; Headscale does not support certificates",
     };
   }
   const kind = wanted ?? (facts.proxyCertificate === "tailmox" ? "cert" : "serve");
@@ -190,15 +190,15 @@ function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
   if (proxyCertificate === "foreign") {
     return {
       kind: "none",
-      why: "pveproxy has another certificate already, which tailmox does not replace",
+      why: "pveproxy already has a custom certificate, which tailmox does not replace",
       fix: "use --web serve; or permanently delete that certificate and its private key: pvenode cert delete",
     };
   }
   if (acme) {
     return {
       kind: "none",
-      why: "Proxmox is configured to get this node's certificate by ACME",
-      fix: "use --web serve, or remove ACME from the node's configuration: pvenode config get",
+      why: "Proxmox is configured to get this node's certificate through ACME",
+      fix: "use --web serve, or remove ACME from the node's configuration (see pvenode config get)",
     };
   }
   return { kind: "cert", holds: proxyCertificate === "tailmox" && renews };
@@ -219,7 +219,7 @@ async function readWeb(host: Host, node: string, { status, address }: LocalTailn
 
 async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {
   const port = await askPort443(host, dnsName);
-  if (!port) return { kind: "foreign", words: "tailmox does not understand the answer of tailscale serve" };
+  if (!port) return { kind: "foreign", words: "tailmox cannot parse the output of tailscale serve" };
   if (port.kind !== "free" || (await tryTcp(address, 443, 2_000)).kind !== "open") return port;
   return { kind: "foreign", words: "another program on this host uses port 443" };
 }

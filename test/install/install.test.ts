@@ -67,7 +67,7 @@ async function dryRun(tailmox: string, ...hosts: string[]) {
 async function expectMainJob(tailmox: string): Promise<void> {
   expect(await runOk([tailmox, "--version"])).toBe(`${VERSION}\n`);
   const said = await dryRun(tailmox, "root@x64", "root@arm64");
-  expect(said.text).toContain(`Plan for x64, arm64 1. copy ${VERSION} there, to /usr/bin/tailmox`);
+  expect(said.text).toContain(`Plan for x64, arm64 1. install ${VERSION} as /usr/bin/tailmox`);
   expect(said.text).toContain("Dry run: nothing was changed.");
   expect(said.exitCode).toBe(0);
 }
@@ -97,6 +97,6 @@ test.concurrent("the Debian package gives it to a host", async () => {
   const root = join(folder, "root");
   await runOk(["dpkg-deb", "--extract", await makePackage(spec), root], { timeoutMs: 300_000 });
   const said = await dryRun(join(root, "usr/bin/tailmox"), `root@${process.arch}`);
-  expect(said.text).toContain("there, to /usr/bin/tailmox");
+  expect(said.text).toContain(" as /usr/bin/tailmox");
   expect(said.exitCode).toBe(0);
 }, 600_000);

@@ -94,9 +94,7 @@ describeLab("what changes a host", () => {
     terminal.type("\x03");
     await terminal.until("Stopping after this step");
     expect(await terminal.exited).toBe(3);
-    expect(terminal.text).toMatch(
-      /Done: log in, corosync after tailscaled, hosts\s+file, restart pve-cluster\./,
-    );
+    expect(terminal.text).toMatch(/Done: log in, corosync drop-in, hosts\s+file, restart pve-cluster\./);
     expect(terminal.text).toContain("run the same command again");
     expect((await attach(pve2)).exit).toBe(3);
   });

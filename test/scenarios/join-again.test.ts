@@ -60,7 +60,7 @@ describeLab("who may do what, through a join, a leave, and a join again", () => 
       await fixture.sh("pve1", "qm destroy 200");
       const again = await fixture.up("pve2");
       expect(again.exitCode).toBe(0);
-      expect(again.text).not.toMatch(/Gets another name|Stays behind/);
+      expect(again.text).not.toMatch(/Renamed:|Not imported/);
       await votes(2);
       expect(await settings()).toEqual(joined);
     },

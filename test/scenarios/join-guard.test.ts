@@ -86,7 +86,7 @@ describeLab("a join that fails", () => {
     expect(text).toContain('storage "nas"');
     expect(text).toContain("admin@laptop");
     expect(text).toContain("pve3 removed from the cluster (quorate, 2 of 2 votes)");
-    expect(text).toMatch(/own \/etc\/pve as it was\s+\(checked, \d+ files\)/);
+    expect(text).toMatch(/its original \/etc\/pve\s+\(\d+ files verified\)/);
     await expectAsBefore(pve3);
     expect((await status(pve1)).members).not.toContain("pve3");
     await waitForVotes(plan, [pve1], { quorate: true, votes: 2 });
@@ -143,8 +143,8 @@ describeLab("a join that fails", () => {
     await must(plan, pve1, ["systemd-run", ...unit, "sleep", "60"]);
     const { exitCode, text } = await tailmox(pve3, ["--wait", "10s"]);
     await must(plan, pve1, ["systemctl", "stop", "tailmox-join-lock.service"]);
-    expect(text).toContain("pve3 was restored");
-    expect(text).toContain("take pve3 out of the node list");
+    expect(text).toContain("pve3 was rolled back");
+    expect(text).toContain("remove pve3 from the node list");
     expect(text).toMatch(/pve9 \(100.64.0.9\) is joining; gave up after 10 s.*E_JOIN_LOCKED/);
     expect(exitCode).toBe(4);
     await expectNoGuard(pve3);

@@ -28,8 +28,8 @@ describeLab("hosts with guests become one cluster", () => {
     expect((await fixture.up("pve1", "--create")).exitCode).toBe(0);
     const joined = await fixture.up("pve3", ...SWITCH);
     expect(joined).toMatchObject({ exitCode: 0 });
-    expect(joined.text).toContain("Comes along: guests 100, 101, 102;");
-    expect(joined.text).toContain("guests 100, 101, 102 came along; 1 running, as before");
+    expect(joined.text).toContain("Imported: guests 100, 101, 102;");
+    expect(joined.text).toContain("imported guests 100, 101, 102; 1 running, as before");
     expect(await guests("pve3")).toBe(before.pve3);
     const second = await fixture.up("pve2", ...SWITCH);
     expect(second).toMatchObject({ exitCode: 0 });
@@ -57,12 +57,12 @@ describeLab("hosts with guests become one cluster", () => {
     expect((await fixture.up("pve3")).text).toContain("pve3 is the first member");
     const refused = await fixture.up("pve2");
     expect(refused.exitCode).toBe(4);
-    expect(refused.text).toContain("101 (other): pve3 has a guest 101, too");
+    expect(refused.text).toContain("101 (other): pve3 also has a guest 101");
     expect(await fixture.files("pve2")).toBe(files);
     const renumbered = await fixture.up("pve2", "--renumber", ...SWITCH);
     expect(renumbered).toMatchObject({ exitCode: 0 });
     expect(renumbered.text).toContain("VM 101 -> 103");
-    expect(renumbered.text).toMatch(/Comes along: guests? [\d, ]*\b103\b/);
+    expect(renumbered.text).toMatch(/Imported: guests? [\d, ]*\b103\b/);
     expect(await sh("pve2", "cat /etc/pve/local/qemu-server/103.conf")).toContain(
       "disks:103/vm-103-disk-0.qcow2",
     );

@@ -40,7 +40,7 @@ describeLab("tailmox leave", () => {
     const said = await fixture.tailmox("pve3", "leave", "--yes");
     expect(said.exitCode).toBe(0);
     await expectLeft();
-    expect((await fixture.up("pve3")).text).toContain("guest 300 came along");
+    expect((await fixture.up("pve3")).text).toContain("imported guest 300");
     await waitForVotes(fixture.plan, fixture.plan.hosts, { quorate: true, votes: 3 });
   });
 

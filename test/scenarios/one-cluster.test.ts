@@ -49,7 +49,7 @@ describeLab("two clusters that were founded at once", () => {
 
   test("the other one is dissolved, with its /etc/pve as it was, and joins", async () => {
     const { exitCode, text } = await fixture.up("pve2");
-    expect(text).toMatch(/dissolve: standalone, \d+ files of \/etc\/pve as before\s+([\d.]+ s\s+)?ok/);
+    expect(text).toMatch(/dissolve: standalone, \d+ files in \/etc\/pve unchanged\s+([\d.]+ s\s+)?ok/);
     expect(exitCode).toBe(0);
     await waitForVotes(fixture.plan, fixture.plan.hosts, { quorate: true, votes: 2 });
     const members = await fixture.sh("PVE1", "cat /etc/pve/.members");

@@ -36,9 +36,9 @@ describeLab("tailmox up, where the forecast of the join is red,", () => {
       );
     const before = await both();
     const said = await fixture.up("pve2");
-    expect(said.text).toContain("the forecast for the cluster with this host is red");
+    expect(said.text).toContain("the forecast is red");
     expect(said.text).toMatch(/[\d.]+ membership changes an hour/);
-    expect(said.text).toMatch(/then run tailmox tune, which makes it (green|amber)/);
+    expect(said.text).toMatch(/then run tailmox tune, which makes the forecast (green|amber)/);
     expect(said.text).toContain("E_RISK, exit 3");
     expect(said.exitCode).toBe(3);
     expect(await both()).toEqual(before);

@@ -60,7 +60,7 @@ describeLab("tailmox up refuses, and changes nothing", () => {
     expect(locked.text).toContain("E_GUESTS, exit 4");
     const managed = "sed -i '/^lock/d' /etc/pve/qemu-server/201.conf; mkdir -p /etc/pve/ha";
     await fixture.sh("pve2", `${managed}; echo 'vm: 201' >/etc/pve/ha/resources.cfg`);
-    expect((await fixture.up("pve2")).text).toContain('HA resource "201" cannot come along');
+    expect((await fixture.up("pve2")).text).toContain('HA resource "201" cannot be imported');
     await expectStandalone("pve2");
   });
 

@@ -137,7 +137,7 @@ describeLab("a stopped VM of a standalone host gets another number", () => {
     // A file that nobody knows of, where the second disk has to go.
     await sh("mkdir -p /var/lib/vz/images/110/vm-110-disk-1.qcow2");
     const said = await sh(`${program("105", "110")} 2>&1 || true`);
-    expect(said).toContain("VM 105 did not get the number 110");
+    expect(said).toContain("VM 105 could not be renumbered to 110");
     expect(await fixture.files("pve1")).toBe(before);
     expect(await digests()).toBe(disks);
     await sh("qm start 105 && qm stop 105");
@@ -162,11 +162,11 @@ printf 'scsi0: thin:vm-143-disk-0,size=1G\\n\\n[one]\\nscsi0: thin:vm-143-disk-0
       "qemu 999": "does not exist",
       "qemu 106": "not stopped",
       "qemu 120": "template",
-      "qemu 105": "VM 130 uses its disk",
-      "qemu 130": "number of another guest",
-      "qemu 140": "high availability",
+      "qemu 105": "VM 130 also uses its disk",
+      "qemu 130": "another guest's VMID",
+      "qemu 140": "managed by HA",
       "qemu 141": "replication",
-      "qemu 142": "locked it (backup)",
+      "qemu 142": "locked (backup)",
       "qemu 143": 'snapshots on the storage "thin"',
       "qemu 121": "it can",
     };

@@ -45,8 +45,8 @@ describeLab("tailmox up for several hosts", () => {
     await joining("pve2");
     await fixture.sh("pve1", "kill -9 $(pidof ssh)");
     const said = await forming;
-    expect(said.text).toMatch(/!! gone: ssh does not get in to gone Likely: .*(timed out|unreachable)/);
-    expect(said.text).toMatch(/!! stranger: ssh does not get in to stranger Likely: .*Permission denied/);
+    expect(said.text).toMatch(/!! gone: cannot log in to gone over SSH Likely: .*(timed out|unreachable)/);
+    expect(said.text).toMatch(/!! stranger: cannot log in to stranger over SSH Likely: .*Permission denied/);
     expect(said.text).toContain("2 of 4 hosts did not make it: gone, stranger");
     expect(said.exitCode).toBe(5);
     await whole("pve1", "pve2");

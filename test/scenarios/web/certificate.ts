@@ -42,7 +42,7 @@ export function certificate({ plan, pve1, pve2, up, shell, fetchFrom }: WebFixtu
     await shell(pve2, "tailscale serve reset");
     const none = await poll(20_000, 1_000, async () => {
       const { exit, text } = await up(pve2, []);
-      return text.includes("none: this tailnet has no HTTPS certificates") ? exit : undefined;
+      return text.includes("not set up: this tailnet has no HTTPS certificates") ? exit : undefined;
     });
     expect(none).toBe(0);
   });

@@ -65,10 +65,10 @@ export function logins({ plan, pve1, pve2, up, shell }: WebFixture): void {
   test("a host that needs approval is waited for, and goes on when it is there", async () => {
     await setHostedSettings(plan, { devicesApprovalOn: true });
     const { exit, text } = await upWithLink(pve2, ["--staging"], async (line) => {
-      if (line.includes("has to approve this host")) await changeHostedNode(plan, "pve2", "approve");
+      if (line.includes("must approve this host")) await changeHostedNode(plan, "pve2", "approve");
     });
     await setHostedSettings(plan, { devicesApprovalOn: false });
-    expect(text).toContain("has to approve this host");
+    expect(text).toContain("must approve this host");
     expect(text).toContain(`${loginServer(plan)}/admin`);
     expect({ exit, text }).toMatchObject({ exit: 0 });
   });

@@ -12,7 +12,7 @@ export function servedPage({ plan, pve1, pve2, up, shell, fetchFrom }: WebFixtur
     await shell(pve1, "rm /usr/local/bin/tailscale; pkill -x sleep");
     expect({ exit, text }).toMatchObject({ exit: 0 });
     const words = text.replace(/\n *pve1 \|/g, "").replace(/\s+/g, " ");
-    expect(words).toContain("web page: Tailscale does not serve the web page");
+    expect(words).toContain("web interface: Tailscale is not serving the web interface");
     expect(words).toContain("https://login.tailscale.com/f/serve?node=n1");
     expect(performance.now() - started).toBeLessThan(90_000);
   });

@@ -221,7 +221,11 @@ test("an /etc/hosts that was written anew is named before pve-cluster fails by i
   expect(ids({ pve2: { ...lost, units: proxy } })).toEqual(["service-down", "own-name"]);
   const units = new Map(proxy).set("pve-cluster", "failed");
   expect(diagnose(clusterOf({ pve2: { ...lost, units } }))).toMatchObject([
-    { id: "own-name", level: "broken", repair: { title: expect.stringContaining("pve2 -> 100.64.0.2") } },
+    {
+      id: "own-name",
+      level: "broken",
+      repair: { title: expect.stringContaining("point pve2 to 100.64.0.2") },
+    },
   ]);
   // Made by hand, in a LAN: corosync may have had a network of its own.
   const [byHand] = diagnose(clusterOf({ pve2: { ...lost, address: "10.0.0.2" } }));

@@ -29,9 +29,9 @@ test("after a power cut in the middle of a join the guard is named, with its tim
   for (const pve of [{ "/etc/pve/.members": '{"nodename": "pve3", "version": 1}' }, {}]) {
     const text = await status({ ...pve, [JOINING_FILE]: "" });
     expect(text).toContain(
-      'The join to "tailmox" has not finished. The guard restores this host 120 s after the boot',
+      'The join to "tailmox" has not finished. The automatic rollback restores this host 120 s after boot',
     );
-    expect(text).toContain("Fix: wait; or restore it now: systemctl start tailmox-guard");
+    expect(text).toContain("Fix: wait, or roll back now: systemctl start tailmox-guard");
     expect(text).not.toContain("Next: tailmox up");
   }
 });
@@ -40,7 +40,7 @@ test("a guard that failed says why", async () => {
   const report = { outcome: "failed", node: "pve3", cluster: "tailmox", at: "2026-11-23T07:03:02Z" };
   const more = { files: 0, differing: [], copies: "/c", trouble: "corosync does not end" };
   const text = await status({ [JOINING_FILE]: "", [REPORT_FILE]: JSON.stringify({ ...report, ...more }) });
-  expect(text).toContain("is tried again every 20 s: corosync does not end.");
+  expect(text).toContain("is retried every 20 s: corosync does not end.");
 });
 
 test("versions that did not come in time are those that the monitor has read", () => {

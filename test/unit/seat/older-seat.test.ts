@@ -16,7 +16,7 @@ test("the plan says where a newer tailmox would be replaced by this one, and not
       const argv = [await ensureExecutable(), "up", "--dry-run", `root@${process.arch}`] as const;
       return (await run(argv, { env: { PATH: `${folder}:${process.env.PATH}` } })).stdout;
     };
-    const newer = `${process.arch} has a newer tailmox, 99.0.0; this one would take its place.`;
+    const newer = `${process.arch} has a newer version of tailmox (99.0.0), which would be replaced.`;
     expect(await plan("99.0.0")).toContain(newer);
     expect(await plan("0.1.0")).not.toContain("newer");
   } finally {

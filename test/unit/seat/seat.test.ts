@@ -152,7 +152,7 @@ test("what several hosts would do stands in one plan, with names where it is not
     title: "Plan for home, parents",
     steps: [{ title: "parents: install Tailscale", why: "it is missing" }, { title: "log in" }],
     losses: ["parents: all"],
-    question: "Go on with home, parents?",
+    question: "Continue with home, parents?",
   });
 });
 

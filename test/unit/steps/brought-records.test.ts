@@ -100,8 +100,8 @@ test("a host that made a cluster of its own since then keeps the record", async 
 test("where that cluster cannot be reached the plan names each secret that it has", async () => {
   const [record] = await readRecords(await joinerWithRecord());
   expect(record && owedWords(record)).toBe(
-    '"home" has settings of this host from a join that broke off, and cannot be reached from here. Change what is ' +
-      'secret in them: API token anna@pve!ci, password or key of the storage "nas". Then, on a member there: tailmox ' +
-      "remove pve3; and here, delete the record of it: rm /var/lib/tailmox/brought-along-17.json",
+    '"home" still has settings from an interrupted join of this host, and is unreachable from here. Change the ' +
+      'secrets that they contain: API token anna@pve!ci, password or key of the storage "nas". To clean up, run tailmox ' +
+      "remove pve3 on one of its nodes, then delete the record on this host: rm /var/lib/tailmox/brought-along-17.json",
   );
 });

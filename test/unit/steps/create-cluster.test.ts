@@ -29,7 +29,7 @@ function create(works: boolean, answers: Answers = {}) {
 
 test("a create keeps corosync's key, and one that failed takes it away", async () => {
   const [good, bad] = [create(true), create(false)];
-  await expect(bad.done).rejects.toThrow('no quorate cluster "tailmox" came into being');
+  await expect(bad.done).rejects.toThrow('the cluster "tailmox" was not created, or has no quorum');
   expect(await good.done).toBe('"tailmox" is quorate, 1 of 1 votes');
   expect([good, bad].map(({ fake }) => fake.changes.includes("remove /etc/corosync/authkey"))).toEqual([
     false,

@@ -111,7 +111,7 @@ describe("dissolving a cluster of one", () => {
     const fake = lone({}, true);
     const error: unknown = await step.do(open(fake), still).catch((thrown: unknown) => thrown);
     expect(error).toMatchObject({ code: "E_DISSOLVE", likely: expect.stringContaining("it does not start") });
-    expect(String(error)).toContain("put back");
+    expect(String(error)).toContain("it was rolled back");
     expect(fake.changes).toContain(
       "run mv -f -T -- /var/lib/pve-cluster/config.db.tailmox /var/lib/pve-cluster/config.db",
     );

@@ -64,7 +64,7 @@ describe("a VM keeps its number", () => {
     ],
     ["with a disk on a storage that is gone", "scsi0: old:vm-105-disk-0\n", "type unknown"],
     ["with a disk that clones stand on", "unused0: local-zfs:base-105-disk-0\n", "linked clones"],
-    ["with another VM's disk", "scsi0: local-zfs:vm-106-disk-0\n", "number of another guest"],
+    ["with another VM's disk", "scsi0: local-zfs:vm-106-disk-0\n", "another guest's VMID"],
   ])("%s", async (_, config, why) => {
     expect(await whyNotRenumbered(hostWith(config), "pve1", { kind: "qemu", id: 105 })).toContain(why);
   });

@@ -200,7 +200,7 @@ describe("a join", () => {
       openGate(noJournal),
       noJournal,
     );
-    expect(await joinCluster(spec).do(host, still)).toBe("taken in");
+    expect(await joinCluster(spec).do(host, still)).toBe("joined");
     expect(during).toMatch(/^from="100\.64\.0\.3",expiry-time="\d+Z" ssh-rsa AAAAmine tailmox admit-/m);
     // A member's own line stays.
     expect(await there.keys()).toBe(`${OTHER}ssh-rsa AAAAmine root@pve3\n`);
@@ -245,7 +245,7 @@ describe("a join", () => {
       0o400,
     );
     expect(await joinCluster(spec).do(open({ ...fake, transport: { ...fake.transport, run } }), still)).toBe(
-      "taken in",
+      "joined",
     );
     expect(performance.now() - started).toBeGreaterThan(2_500);
     expect(fake.changes.join("\n")).not.toMatch(/systemctl stop|delnode/);
@@ -270,8 +270,8 @@ describe("a join", () => {
       .catch((thrown: unknown) => thrown);
     expect(error).toMatchObject({ code: "E_JOIN_FAILED" });
     expect(error instanceof UserError && error.likely).toContain("cluster not ready - no quorum?");
-    expect(String(error)).toContain("Nothing of the join is left");
-    expect(String(error)).toContain("pve3: standalone and as it was");
+    expect(String(error)).toContain("The join left nothing behind");
+    expect(String(error)).toContain("pve3 is standalone and unchanged");
     expect(fake.changes.join("\n")).not.toContain("stop pve-cluster");
   });
 
@@ -325,7 +325,7 @@ describe("a join", () => {
     expect(error).toMatchObject({ code: "E_JOIN_TIMEOUT" });
     expect(String(error)).toContain('did not get past "waiting for quorum"');
     expect(String(error)).toContain("pve3 removed from the cluster (quorate, 1 of 1 votes)");
-    expect(String(error)).toContain("own /etc/pve as it was (checked, 25 files)");
+    expect(String(error)).toContain("its original /etc/pve (25 files verified)");
     const wanted = [
       /stop tailmox-join-/,
       /stop pve-cluster corosync/,
@@ -346,9 +346,9 @@ describe("a join", () => {
     const error: unknown = await joinCluster(gone)
       .do(open(fake), still)
       .catch((thrown: unknown) => thrown);
-    expect(String(error)).toContain("pve1: unknown, it did not answer; it may list pve3");
-    expect(String(error)).toContain("as it was (checked, 25 files)");
-    expect(error instanceof UserError && error.fix).toContain("removes the entry first");
+    expect(String(error)).toContain("pve1 did not respond, so it is unknown whether it still lists pve3");
+    expect(String(error)).toContain("its original /etc/pve (25 files verified)");
+    expect(error instanceof UserError && error.fix).toContain("removes the stale entry first");
     expect(order).not.toContain("delnode");
   });
 
@@ -360,8 +360,8 @@ describe("a join", () => {
     );
     const doing = joinCluster({ ...spec, ...member(order) }).do(open(fake), still);
     const error: unknown = await doing.catch((thrown: unknown) => thrown);
-    expect(String(error)).toContain("corosync does not stop, even after a kill");
-    expect(error instanceof UserError && error.fix).toContain("tailmox help trouble (A join that hung)");
+    expect(String(error)).toContain("corosync does not stop, even after SIGKILL");
+    expect(error instanceof UserError && error.fix).toContain("tailmox help recovery");
     expect(order).toEqual([]);
   }, 20_000);
 });

@@ -21,6 +21,6 @@ test("keys of both control servers are accepted, an API token and a broken key a
   expect(keyObjection("tskey-auth-kX-Y", undefined)).toBeUndefined();
   expect(keyObjection("hskey-auth-abc-def", "https://hs.example")).toBeUndefined();
   expect(keyObjection("hskey-auth-abc-def", undefined)).toContain("--login-server");
-  expect(keyObjection("tskey-api-kX-Y", undefined)).toContain("API token");
-  expect(keyObjection("tskey-auth-kX\nY", undefined)).toContain("white space");
+  expect(keyObjection("tskey-api-kX-Y", undefined)).toContain("API access token");
+  expect(keyObjection("tskey-auth-kX\nY", undefined)).toContain("whitespace");
 });

@@ -158,7 +158,7 @@ test("an /etc/hosts without this host's name, by which pve-cluster does not star
   await expect(run(host, OPTIONS)).rejects.toMatchObject({ code: "E_PVE_DOWN" });
   expect(host.changes).toEqual([]);
   const [first, ...more] = await run(host, { ...OPTIONS, dryRun: false, staging: true });
-  expect(first).toContain("/etc/hosts: pve1 -> 100.64.0.1");
+  expect(first).toContain("point pve1 to 100.64.0.1 in /etc/hosts");
   expect(more).toEqual([]);
   // Which takes no start by hand.
   expect(host.changes.join("\n")).toMatch(/run systemd-run .*Wants=pve-guests.service pvestatd.service/);

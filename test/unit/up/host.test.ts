@@ -158,7 +158,7 @@ describe("the risk router-guest", () => {
     expect(said.join("\n")).not.toContain("opnsense");
     expect(judge(["router-guest"])).toBeUndefined();
     expect(said.join("\n")).toContain(
-      "is guest 100 (opnsense) of this host: after a reboot guests do not start",
+      "is guest 100 (opnsense) of this host: after a reboot, guests do not start",
     );
     expect(judge([], { staging: true })).toBeUndefined();
   });

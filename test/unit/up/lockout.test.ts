@@ -52,9 +52,7 @@ describe("before the node's name becomes its tailnet address", () => {
 
   test("one that would lock out the LAN or an administrator stops a create, and the error names them", async () => {
     const error = await stopped({ [CLUSTER_FW]: ON });
-    expect(error).toContain(
-      "this host's LAN (192.168.1.0/24), an administrator who is logged in (203.0.113.7)",
-    );
+    expect(error).toContain("this host's LAN (192.168.1.0/24), a logged-in administrator (203.0.113.7)");
     expect(await stopped({ [CLUSTER_FW]: MANAGED })).toBeUndefined();
     const off = { [CLUSTER_FW]: ON, "/etc/pve/nodes/pve1/host.fw": "[OPTIONS]\nenable: 0\n" };
     expect(await stopped(off)).toBeUndefined();

@@ -23,13 +23,13 @@ describe("the plan", () => {
   test("of a stock host that founds: order, names, address with a new certificate, create", async () => {
     const steps = await plan(world({ decision: create }));
     expect(steps.map(({ name }) => name)).toEqual([ORDER, HOSTS, PUBLISH, "create"]);
-    expect(steps[2]?.title).toContain("renew its certificate");
+    expect(steps[2]?.title).toContain("renew the node's certificate");
   });
 
   test("of a joiner: no certificate of its own, the guard before the join", async () => {
     const steps = await plan(world({ decision: join }));
     expect(steps.map(({ name }) => name)).toEqual([
-      ...[ORDER, HOSTS, PUBLISH, "arm the guard", "join through pve1", NAMES],
+      ...[ORDER, HOSTS, PUBLISH, "automatic rollback", "join through pve1", NAMES],
     ]);
     expect(steps[2]?.title).not.toContain("certificate");
   });
@@ -37,7 +37,7 @@ describe("the plan", () => {
   test("of a host that has a cluster of one with the same name: dissolved first, and joined all the same", async () => {
     const steps = await plan(world({ decision: { ...join, leaves: own } }));
     expect(steps.map(({ name }) => name)).toEqual([
-      ...[ORDER, "dissolve", HOSTS, PUBLISH, "arm the guard", "join through pve1", NAMES],
+      ...[ORDER, "dissolve", HOSTS, PUBLISH, "automatic rollback", "join through pve1", NAMES],
     ]);
   });
 
@@ -85,10 +85,10 @@ describe("the plan", () => {
   });
 });
 
-const ORDER = "corosync after tailscaled";
+const ORDER = "corosync drop-in";
 const HOSTS = "hosts file";
 const PUBLISH = "restart pve-cluster";
-const NAMES = "names on all members";
+const NAMES = "node names";
 
 interface Start {
   readonly decision: PlannedDecision;
@@ -170,9 +170,9 @@ async function apply(world: World, step: Step): Promise<void> {
   } else if (step.name.startsWith("join ")) {
     world.decision = settled;
     await world.become(both);
-  } else if (step.name === "timers for long distances") {
+  } else if (step.name === "corosync timeouts") {
     await world.become({ ...own });
-  } else if (step.name !== "arm the guard") {
+  } else if (step.name !== "automatic rollback") {
     await step.do(world.host, () => undefined);
   }
 }

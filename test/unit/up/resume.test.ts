@@ -41,16 +41,16 @@ async function notesOf(fake: FakeHost, dryRun = false): Promise<string> {
 describe("what the guard did", () => {
   test("is said once", async () => {
     const fake = fakeHost({ ...HALF, [REPORT_FILE]: report("restored") }, {});
-    expect(await notesOf(fake)).toContain("pve3 was restored (2026-11-23 07:03:02 UTC)");
+    expect(await notesOf(fake)).toContain("pve3 was rolled back (2026-11-23 07:03:02 UTC)");
     expect(await notesOf(fake)).toBe("");
   });
 
   test("is said each time while it has failed, and a dry run keeps the report", async () => {
     const failed = fakeHost({ ...HALF, [REPORT_FILE]: report("failed") }, {});
-    expect(await notesOf(failed)).toContain("is not restored yet");
-    expect(await notesOf(failed)).toContain("is not restored yet");
+    expect(await notesOf(failed)).toContain("has not been rolled back yet");
+    expect(await notesOf(failed)).toContain("has not been rolled back yet");
     const fake = fakeHost({ ...HALF, [REPORT_FILE]: report("restored") }, {});
-    expect(await notesOf(fake, true)).toContain("was restored");
+    expect(await notesOf(fake, true)).toContain("was rolled back");
     expect(fake.changes).toEqual([]);
   });
 });
@@ -64,7 +64,7 @@ describe("while a guard is armed", () => {
     });
     const booted = fakeHost({ ...HALF, ...JOINING, [ARMED_FILE]: armedUntil("2020-01-01T00:00:00Z") }, BUSY);
     expect(notesOf(booted)).rejects.toMatchObject({
-      likely: expect.stringContaining("120 s after the boot"),
+      likely: expect.stringContaining("120 s after boot"),
     });
     await Bun.sleep(1);
     expect([...soon.changes, ...booted.changes]).toEqual([]);
@@ -92,7 +92,7 @@ describe("while a guard is armed", () => {
 
   test("a quorate member goes on, and removes it", async () => {
     const fake = fakeHost(JOINED, ENDED);
-    expect(await notesOf(fake)).toContain("saved in /c");
+    expect(await notesOf(fake)).toContain("backed up in /c");
     expect(await fake.transport.text(ARMED_FILE)).toBeUndefined();
     expect(fake.changes).toContain("run systemctl disable --now tailmox-guard-boot.timer");
   });
@@ -101,7 +101,7 @@ describe("while a guard is armed", () => {
     const files = { ...JOINED, "/etc/pve/.members": MEMBER.replace('"quorate": 1', '"quorate": 0') };
     const fake = fakeHost(files, { ...ENDED, "corosync-quorumtool": QUORATE.replace("Yes", "No") });
     await fake.transport.remove(JOINING_FILE);
-    expect(await notesOf(fake)).toContain("saved in /c");
+    expect(await notesOf(fake)).toContain("backed up in /c");
   });
 
   test("what is left of a guard whose removal was interrupted is removed, too", async () => {
@@ -123,7 +123,7 @@ describe("while a guard is armed", () => {
       seen.push(`${state} ${changes.length}`);
       return { ...base, stdout: `ActiveState=${state}\n` };
     };
-    expect(await notesOf({ transport: { ...transport, run }, changes })).toContain("saved in /c");
+    expect(await notesOf({ transport: { ...transport, run }, changes })).toContain("backed up in /c");
     expect(seen.slice(0, 3)).toEqual(["active 0", "active 0", "inactive 0"]);
   });
 });

@@ -118,7 +118,7 @@ describe("a join", () => {
   test("is forecast with the timers in force, in two short sentences while all is well", async () => {
     const context = await preview();
     expect(forecastWords(context)).toBe(
-      "With 3 hosts, one may fail. A change in the web page takes about 0.3 s.",
+      "With 3 nodes, one may fail. A configuration change takes about 0.3 s.",
     );
     expect(forecastResult(context)).toMatchObject({ verdict: "green", rotationMs: 135, fewestProbes: 20 });
     expect(() => assertNotRed(context, { ...OPTIONS, dryRun: false })).not.toThrow();
@@ -126,13 +126,13 @@ describe("a join", () => {
 
   test("of a second host says that both are needed", async () => {
     const words = forecastWords(await preview({ members: 1 }));
-    expect(words).toStartWith("With 2 hosts, nothing can be changed while one of them is away.");
+    expect(words).toStartWith("With 2 nodes, the cluster loses quorum while either is offline");
   });
 
   test("says how long to measure where few probes leave much open", async () => {
     const words = forecastWords(await preview({ timers: PROXMOX_DEFAULTS["pve-9"] }));
     expect(words).toStartWith("Forecast: amber: ");
-    expect(words).toMatch(/To measure it better: tailmox latency --for \d+m$/);
+    expect(words).toMatch(/For a more precise measurement: tailmox latency --duration \d+m$/);
   });
 
   test("is placed in the ring by the same round trips, and packets count for both ways", async () => {
@@ -177,7 +177,7 @@ describe("a join that is forecast red", () => {
       message: expect.stringContaining("red"),
       likely: expect.stringContaining("membership changes"),
       fix: expect.stringMatching(
-        /^run tailmox tune on a member first, .* (green|amber); .*--accept-risk forecast-red$/,
+        /^run tailmox tune on a cluster node first, .* (green|amber); .*--accept-risk forecast-red$/,
       ),
     });
   });
@@ -209,7 +209,7 @@ describe("what is not known of a join", () => {
 
   test("is said where no member shows its corosync.conf", async () => {
     const words = forecastWords(await preview({ members: 1, shells: [] }));
-    expect(words).toBe("Forecast: unknown. No member lets this host read its corosync.conf.");
+    expect(words).toBe("Forecast: unknown. corosync.conf could not be read from any node.");
   });
 });
 

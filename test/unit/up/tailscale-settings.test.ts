@@ -64,14 +64,14 @@ describe("the settings of an existing login", () => {
     const files = { "/etc/pve/storage.cfg": ROUTED };
     const { said, sets } = await plan({ prefs: { RouteAll: true }, files });
     expect(sets).toEqual([]);
-    expect(said).toContain('storage "far" (192.168.5.2: 192.168.5.2 is reached by a subnet route)');
+    expect(said).toContain('storage "far" (192.168.5.2: 192.168.5.2 is reached through a subnet route)');
     expect(said).not.toContain('"tail"');
     expect(said).not.toContain('"lan"');
     const dns = await plan({
       prefs: { CorpDNS: true },
       files: { "/etc/fstab": "nas:/x /mnt nfs\n", "/etc/hosts": "" },
     });
-    expect(dns).toMatchObject({ sets: [], said: expect.stringContaining("mount /mnt (nas: MagicDNS") });
+    expect(dns).toMatchObject({ sets: [], said: expect.stringContaining("mount /mnt (nas: only MagicDNS") });
   });
 
   test("accept-routes stays on while somebody is logged in by a subnet route, unless that risk is accepted", async () => {
@@ -79,7 +79,7 @@ describe("the settings of an existing login", () => {
     const connected = "0 0 [::ffff:100.64.0.1]:8006 [::ffff:192.168.5.2]:50000\n";
     const kept = await plan({ prefs, connected });
     expect(kept.sets).toEqual([]);
-    expect(kept.said).toContain("Without it the login from 192.168.5.2 would be cut off");
+    expect(kept.said).toContain("Disabling it would disconnect the session from 192.168.5.2");
     expect(kept.said).toContain("--accept-risk lose-ssh");
     const taken = await plan({ prefs, connected, acceptRisks: ["lose-ssh"] });
     expect(taken.sets).toEqual(["tailscale set --accept-routes=false"]);

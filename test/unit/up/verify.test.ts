@@ -59,7 +59,7 @@ describe("verify", () => {
     const { lines, progress } = recorded();
     const spec = { self: { name: "pve3", address: "100.64.0.3" }, known: met, changed: true };
     expect(await verifyMember(open(here), spec, progress)).toMatchObject({ quorate: true });
-    expect(lines).toEqual(["3 of 3 votes; a file written here was read on pve2"]);
+    expect(lines).toEqual(["3 of 3 votes; /etc/pve is in sync with pve2"]);
     expect(here.changes.map((change) => change.split("-verify-")[0])).toEqual([
       "write /etc/pve/tailmox",
       "remove /etc/pve/tailmox",
@@ -77,7 +77,7 @@ describe("verify", () => {
     await expect(verifyMember(stuck, spec, silentProgress)).rejects.toMatchObject({
       code: "E_VERIFY_FAILED",
       likely: expect.stringContaining("no answer after 30 s"),
-      fix: "tailmox doctor, in a second login if this command does not end",
+      fix: "run tailmox doctor on this node, in a second session if this command hangs",
     });
   });
 
