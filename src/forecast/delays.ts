@@ -85,13 +85,13 @@ function whyImpossible(mesh: Mesh, timers: TotemTimers, turn: number): string[] 
   const reasons: string[] = [];
   if (turn >= timers.tokenMs) {
     reasons.push(
-      `one token rotation takes ${Math.round(turn)} ms, but the token timeout is ${timers.tokenMs} ms`,
+      `one token rotation takes ${Math.round(turn)} ms, which exceeds the token timeout of ${timers.tokenMs} ms`,
     );
   }
   for (const { from, to, link } of linksOf(mesh)) {
     if (from > to || link.rttMs < timers.pingTimeoutMs) continue;
     reasons.push(
-      `the RTT between ${nameOf(mesh, from)} and ${nameOf(mesh, to)} is ${Math.round(link.rttMs)} ms, but knet_ping_timeout is ${timers.pingTimeoutMs} ms, so that link never comes up`,
+      `the RTT between ${nameOf(mesh, from)} and ${nameOf(mesh, to)} is ${Math.round(link.rttMs)} ms, which exceeds the knet_ping_timeout of ${timers.pingTimeoutMs} ms and keeps that link down`,
     );
   }
   return reasons;

@@ -28,7 +28,7 @@ export function ratingOf(
 ): Rating {
   const reasons: Rating["reasons"] = figures.impossible.map((text) => ({
     colour: "red",
-    text: `the cluster cannot form: ${text}`,
+    text: `the cluster cannot form because ${text}`,
   }));
   const add = (colour: Colour, text: string) => reasons.push({ colour, text });
   if (figures.impossible.length === 0) {

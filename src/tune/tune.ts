@@ -66,7 +66,7 @@ export async function tuneMembers(
       fix: "please report this with the log",
     });
   }
-  const holder = { name: here.name, address, work: "is changing corosync's timers" };
+  const holder = { name: here.name, address, work: "is changing corosync's timeouts" };
   return underJoinLock(keeper, holder, { waitMs: JOINS_MS, doing: arming.doing }, async () => {
     await untilConfUnlocked(here, arming.doing);
     await assertConf(here, tuning.texts.old);

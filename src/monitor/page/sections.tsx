@@ -34,7 +34,7 @@ export function Ring({ view: { ring, members } }: { view: ClusterView }) {
                 <th scope="row">
                   <Sign level={levelOf(member)} /> {member.name}
                   {member.online === false && (
-                    <small> {member.offOnPurpose ? "offline (planned)" : "offline"}</small>
+                    <small> {member.offOnPurpose ? "offline on purpose" : "offline"}</small>
                   )}
                   {member.online !== false && !member.monitor && <small> monitor not responding</small>}
                 </th>

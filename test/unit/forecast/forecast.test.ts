@@ -52,7 +52,7 @@ describe("the verdict", () => {
     const short = totemSettings.parse({ knet_ping_interval: 100, knet_ping_timeout: 200 });
     const { verdict, changes } = judge(evenMesh(3, 250, 0), () => short);
     expect(verdict.colour).toBe("red");
-    expect(verdict.reasons[0]?.text).toContain("never comes up");
+    expect(verdict.reasons[0]?.text).toContain("keeps that link down");
     expect(changes).toBeUndefined();
   });
 

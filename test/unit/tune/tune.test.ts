@@ -72,6 +72,6 @@ test("no host joins while a tuning runs, and the lock is free when it has failed
   });
   // Its unit does not run here.
   expect(await tune([])).toMatchObject({ code: "E_TUNE_GUARD" });
-  expect(holders).toEqual(["pve2 (100.64.0.2) is changing corosync's timers"]);
+  expect(holders).toEqual(["pve2 (100.64.0.2) is changing corosync's timeouts"]);
   expect(await lockHolder(keeper)).toBeUndefined();
 });
