@@ -30,25 +30,26 @@ export async function applyLines(
     isShared(member.host.name, member, lines) && kept.includes(member.host.name);
   const todo = known.filter(({ member }) => !isDone(member));
   const migration = await planMigration(here, members);
-  const notes = migration.kind === "left" ? [`Proxmox's migration setting stays: ${migration.why}.`] : [];
+  const notes =
+    migration.kind === "left" ? [`Proxmox's migration setting is left unchanged: ${migration.why}.`] : [];
   if (todo.length === 0 && migration.kind !== "set") {
     const result = { outcome: "nothing to do", notes };
     return {
       outcome: "nothing to do",
       result,
-      lines: ["", "Nothing to do: every line is shared.", ...notes],
+      lines: ["", "Nothing to do: traffic shaping is active on every node.", ...notes],
     };
   }
   const plan = {
     command: "bandwidth apply",
-    title: `Plan for ${members.length} members`,
+    title: `Plan for ${members.length} nodes`,
     steps: planSteps(
       todo.map(({ member }) => member.host.name),
       lines,
       migration,
     ),
     losses: foreign.map(
-      ({ host, qdisc }) => `${host.name} loses the qdisc ${qdisc} that somebody has set there.`,
+      ({ host, qdisc }) => `The existing qdisc ${qdisc} on tailscale0 of ${host.name} will be removed.`,
     ),
   };
   if (!(await agreed(plan, flags, ui(place)))) return dryRun(notes);
@@ -63,7 +64,7 @@ export async function applyLines(
     return words;
   });
   const all = [...said, ...notes];
-  const closing = `Every line is shared, corosync first.  Back: tailmox bandwidth undo`;
+  const closing = "Traffic shaping is active on every node. To undo: tailmox bandwidth undo";
   const shown = all.flatMap((line) => wrap(`!! ${line}`, "", "   "));
   return { outcome: "applied", result: { outcome: "applied", notes: all }, lines: ["", ...shown, closing] };
 }
@@ -76,26 +77,26 @@ function planSteps(
   const rates = hosts.map((name) => `${name} ${rateWords(lines[name]?.up ?? 0)}`);
   const shaping = [
     {
-      title: `corosync first on the line, the rest shared a little below its width: ${rates.join(", ")}`,
-      why: "behind one backup every change in /etc/pve waits for seconds",
+      title: `give corosync priority, and limit tailnet traffic to slightly below the upload rate: ${rates.join(", ")}`,
+      why: "otherwise a single backup delays every change in /etc/pve by seconds",
     },
     {
-      title: "BBR for TCP between the members, with buffers for their distance",
-      why: "the usual CUBIC leaves most of a long line unused when it loses a packet now and then",
+      title: "use BBR for TCP between the nodes, with buffers sized for high latency",
+      why: "with occasional packet loss, the default CUBIC leaves most of a high-latency link unused",
     },
   ];
   const through = {
-    title: "migrations and replicas through the tunnel, without a second encryption",
-    why: "the tunnel encrypts already",
+    title: "send migrations and replication over the tailnet without SSH (migration: type=insecure)",
+    why: "Tailscale already encrypts this traffic",
   };
   return [...(hosts.length === 0 ? [] : shaping), ...(migration.kind === "set" ? [through] : [])];
 }
 
 function assertKnown(unknown: readonly string[]): void {
   if (unknown.length === 0) return;
-  throw new UserError("E_BANDWIDTH_UNKNOWN", `nobody knows what the line of ${unknown.join(", ")} carries`, {
-    likely: "it was never measured, or the host joined later",
-    fix: "tailmox bandwidth measure",
+  throw new UserError("E_BANDWIDTH_UNKNOWN", `the bandwidth of ${unknown.join(", ")} is unknown`, {
+    likely: "it was never measured, or the node joined after the last measurement",
+    fix: "run tailmox bandwidth measure on any node",
   });
 }
 
@@ -103,9 +104,9 @@ function assertKnown(unknown: readonly string[]): void {
 function foreignQdiscs(members: readonly MemberLine[], accepted: "qdisc" | undefined) {
   const bare = members.filter(({ shaping }) => shaping === "no tc").map(({ host }) => host.name);
   if (bare.length > 0) {
-    throw new UserError("E_TOOL_MISSING", `the program tc is missing on ${bare.join(", ")}`, {
-      likely: "the Debian package iproute2 is damaged there",
-      fix: "apt-get install --reinstall iproute2",
+    throw new UserError("E_TOOL_MISSING", `the tc command is missing on ${bare.join(", ")}`, {
+      likely: "the Debian package iproute2 is missing or damaged",
+      fix: `on ${bare.join(", ")}: apt-get install --reinstall iproute2`,
     });
   }
   const foreign = members.flatMap(({ host, shaping }) =>
@@ -115,10 +116,10 @@ function foreignQdiscs(members: readonly MemberLine[], accepted: "qdisc" | undef
   if (!first || accepted === "qdisc") return foreign;
   throw new UserError(
     "E_BANDWIDTH_QDISC",
-    `somebody else shapes tailscale0 on ${first.host.name}: ${first.qdisc}`,
+    `tailscale0 on ${first.host.name} already has a qdisc that tailmox did not set: ${first.qdisc}`,
     {
-      likely: "a script or another program of this host",
-      fix: "take it away there (tc qdisc del dev tailscale0 root), or replace it: --accept-risk qdisc",
+      likely: "a script or another program on that node shapes its traffic",
+      fix: "remove it on that node with tc qdisc del dev tailscale0 root; or, to replace it, add --accept-risk qdisc",
     },
   );
 }
@@ -132,15 +133,19 @@ export async function undoLines(
   const { migration, ...kept } = lines;
   if (shaped.length === 0 && migration === undefined) {
     const outcome = "nothing to do";
-    return { outcome, result: { outcome }, lines: ["", "Nothing to do: no line is shared by tailmox."] };
+    return {
+      outcome,
+      result: { outcome },
+      lines: ["", "Nothing to do: tailmox is not shaping traffic on any node."],
+    };
   }
   const hosts = shaped.map(({ host }) => host);
   const names = hosts.map(({ name }) => name).join(", ");
   const steps = [
-    ...(hosts.length === 0 ? [] : [{ title: `no longer share the line of ${names}` }]),
+    ...(hosts.length === 0 ? [] : [{ title: `remove traffic shaping from ${names}` }]),
     ...(migration === undefined
       ? []
-      : [{ title: `Proxmox's migration setting: ${migration || "its default"}` }]),
+      : [{ title: `restore Proxmox's migration setting to ${migration || "its default"}` }]),
   ];
   const plan = { command: "bandwidth undo", title: "Plan", steps, losses: [] };
   if (!(await agreed(plan, flags, ui(place)))) return dryRun();
@@ -155,17 +160,17 @@ export async function undoLines(
     return unshapeMembers(hosts);
   });
   if (left.length > 0) {
-    throw new UserError("E_BANDWIDTH_LEFT", `the line of ${left.join(", ")} is still shared`, {
-      likely: "root's ssh to it broke off",
-      fix: "tailmox bandwidth undo, again; by hand: tailmox bandwidth undo --help",
+    throw new UserError("E_BANDWIDTH_LEFT", `traffic shaping is still active on ${left.join(", ")}`, {
+      likely: "the SSH connection was interrupted",
+      fix: "run tailmox bandwidth undo again; tailmox bandwidth undo --help lists the manual steps",
     });
   }
-  const closing = "All members send as before.  Figures stay: tailmox bandwidth";
+  const closing = "Traffic shaping has been removed from all nodes. The recorded rates are kept.";
   return { outcome: "undone", result: { outcome: "undone" }, lines: ["", closing] };
 }
 
 function removeQdisc(host: Host, qdisc: string): Promise<unknown> {
-  const change = { what: `remove the qdisc ${qdisc}`, undo: "whatever had set it" };
+  const change = { what: `remove the qdisc ${qdisc}`, undo: "rerun the program that set it" };
   const argv = ["tc", "qdisc", "del", "dev", "tailscale0", "root"] as const;
   return host.change(change, (writer) => writer.run(argv, { timeoutMs: 20_000 }));
 }
@@ -179,7 +184,7 @@ function underLock<T>(
   const [first] = [...roster.hosts].sort((a, b) => (a.nodeid ?? 0) - (b.nodeid ?? 0));
   const keeper = members.find(({ host }) => host.name === first?.name)?.host ?? here;
   const address = roster.hosts.find((host) => host.here)?.address ?? "";
-  const holder = { name: here.name, address, work: "is sharing out the lines" };
+  const holder = { name: here.name, address, work: "is changing the traffic shaping" };
   const doing = (words: string) => screen.note(words);
   return underJoinLock(keeper, holder, { waitMs: JOINS_MS, doing }, work);
 }

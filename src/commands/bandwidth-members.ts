@@ -15,9 +15,9 @@ export async function reachMembers({ gate, journal }: { gate: Gate; journal: Jou
   const here = await ownHost(gate, journal);
   const roster = await readRoster(here, "tag:tailmox");
   if (roster.scope.kind !== "members") {
-    throw new UserError("E_NOTHING_TO_MEASURE", "this host is in no cluster", {
-      likely: "tailmox up was not run here yet",
-      fix: "tailmox up",
+    throw new UserError("E_NOTHING_TO_MEASURE", "this host is not in a cluster", {
+      likely: "tailmox up has not been run on this host yet",
+      fix: "run tailmox up on this host",
     });
   }
   const reached = await Promise.all(
@@ -50,9 +50,9 @@ export async function lookAtMembers(place: CommandContext, wanted?: string): Pro
   const { here, roster, reached } = await reachMembers(place);
   const names = roster.hosts.map(({ name }) => name);
   if (wanted !== undefined && !names.includes(wanted)) {
-    throw new UserError("E_USAGE", `"${wanted}" is no member of this cluster`, {
-      likely: "a typo, or its name in the tailnet instead of its node name",
-      fix: `one of: ${names.join(", ")}`,
+    throw new UserError("E_USAGE", `"${wanted}" is not a node of this cluster`, {
+      likely: "a typo, or you gave the tailnet name instead of the node name",
+      fix: `use one of: ${names.join(", ")}`,
     });
   }
   allReached(reached);
@@ -104,15 +104,18 @@ function setWord(member: MemberLine | undefined, lines: Lines): MemberRow["set"]
 export function tableOf(rows: readonly MemberRow[]): string[] {
   const rate = (mbit: number | null) => (mbit === null ? "?" : rateWords(mbit));
   return alignColumns([
-    ["host", "sends", "receives", "known", "set"],
+    ["node", "upload", "download", "source", "traffic shaping"],
     ...rows.map(({ name, up, down, how, time, set }) => {
-      const known = how === null ? "-" : `${how} ${time?.slice(0, 10)}`;
+      const known = how === null ? "-" : `${how === "given" ? "entered" : how} ${time?.slice(0, 10)}`;
       return [name, rate(up), rate(down), known, SET_WORDS.get(set) ?? set];
     }),
   ]);
 }
 
 const SET_WORDS: ReadonlyMap<string, string> = new Map([
-  ["shared", "corosync first"],
-  ["outdated", "by older figures"],
+  ["shared", "on"],
+  ["nothing", "off"],
+  ["not reached", "unknown (unreachable)"],
+  ["no tc", "off (tc is missing)"],
+  ["outdated", "on, with outdated rates"],
 ]);

@@ -29,7 +29,7 @@ import {
 
 const showCommand = defineCommand({
   name: "show",
-  summary: "Show how fast each member's line is, what is set, and how long a change in /etc/pve takes.",
+  summary: "Show each node's bandwidth and traffic shaping, and time a write to /etc/pve.",
   flags: lookFlags,
   help: `Examples:
   tailmox bandwidth
@@ -50,17 +50,19 @@ const showCommand = defineCommand({
 
 const measureCommand = defineCommand({
   name: "measure",
-  summary: "Measure how fast the members send and receive, or enter it yourself.",
-  args: "[HOST]",
+  summary: "Measure each node's upload and download rate, or enter the rates yourself.",
+  args: "[NODE]",
   flags: {
-    up: ["--up <RATE>", "how fast HOST can send, such as 40mbit", rateFlag.optional()],
-    down: ["--down <RATE>", "how fast it can receive, such as 200mbit", rateFlag.optional()],
+    up: ["--up <RATE>", "the node's upload rate, such as 40mbit", rateFlag.optional()],
+    down: ["--down <RATE>", "the node's download rate, such as 200mbit", rateFlag.optional()],
     ...changeFlags,
   },
-  help: `Sends from each member to each other one, one pair at a time, for at most ${LIMITS.seconds} s
-and ${LIMITS.megabytes} MB; with HOST only from and to that member. It stops before corosync
-suffers. With --up and --down nothing is sent; without HOST they are for this
-host.
+  help: `Sends test data from every node to every other node, one direction at a time,
+for at most ${LIMITS.seconds} s and ${LIMITS.megabytes} MB each. With NODE, only that node's links are measured.
+A transfer stops early if it starts to delay corosync.
+
+With --up and --down, nothing is sent. The rates are recorded for NODE, or for
+this node if you name none.
 
 Examples:
   tailmox bandwidth measure
@@ -71,7 +73,7 @@ Examples:
     const { up, down } = flags;
     if ((up === undefined) !== (down === undefined)) {
       throw new UserError("E_USAGE", `${up === undefined ? "--up" : "--down"} is missing`, {
-        likely: "a line has two directions",
+        likely: "--up and --down must be given together",
         fix: "tailmox bandwidth measure --up 40mbit --down 200mbit",
       });
     }
@@ -86,14 +88,19 @@ Examples:
 
 const applyCommand = defineCommand({
   name: "apply",
-  summary: "Let corosync go first on every member's line, and share the rest.",
+  summary: "Shape traffic on every node, so that corosync has priority.",
   flags: {
     acceptRisk: riskFlag({
       qdisc: "replace traffic shaping that another program has set on tailscale0",
     }),
     ...changeFlags,
   },
-  help: `First: tailmox bandwidth measure
+  help: `Run tailmox bandwidth measure first.
+
+This limits tailnet traffic to slightly less than each node's bandwidth, gives
+corosync priority, and uses BBR for TCP between the nodes. Where possible, it
+also sets Proxmox's migration type to "insecure" on the tailnet, because
+Tailscale already encrypts that traffic.
 
 Examples:
   tailmox bandwidth apply --dry-run
@@ -109,9 +116,10 @@ Examples:
 
 const undoCommand = defineCommand({
   name: "undo",
-  summary: "Undo what apply has set, on every member.",
+  summary: "Revert the changes of tailmox bandwidth apply on every node.",
   flags: changeFlags,
-  help: `The speeds are kept. On a host that cannot be reached any more:
+  help: `The recorded rates are kept. If tailmox cannot reach a node, run these commands
+on that node:
   /var/lib/tailmox/bandwidth.sh stop
   systemctl disable --now tailmox-bandwidth.path tailmox-bandwidth.service
 
@@ -128,10 +136,10 @@ Examples:
 
 export const bandwidthCommands: CommandGroup = {
   name: "bandwidth",
-  summary: "Let backups and replicas fill the lines without slowing down the cluster.",
+  summary: "Keep backups and replication from slowing down the cluster.",
   commands: [showCommand, measureCommand, applyCommand, undoCommand],
   usual: "show",
-  help: `On a member, as root. What it does and why: tailmox help lines (Full lines)
+  help: `Run this as root on any node. For details, see tailmox help latency.
 
 Examples:
   tailmox bandwidth
@@ -150,7 +158,10 @@ export async function thinLine(
   const own = cluster.members.find(({ name }) => name === node);
   const other = cluster.members.find(({ name, online }) => name !== node && online);
   if (!own || !other || !(await getsThrough(other.link0))) return [];
-  const phase = screen.phase("Line", `sending to and from ${other.name}, ${SHORT.megabytes} MB at most`);
+  const phase = screen.phase(
+    "Bandwidth",
+    `measuring to and from ${other.name}, at most ${SHORT.megabytes} MB each way`,
+  );
   try {
     const there = { name: other.name, address: other.link0, here: false };
     const reached = await reachHost(host, there, { gate, journal });
@@ -166,10 +177,11 @@ export async function thinLine(
       () => SHORT,
     );
     const [up = 0, down = 0] = ways.map(({ mbit }) => mbit);
-    phase.ok(`${rateWords(up)} to ${other.name}, ${rateWords(down)} back`);
+    phase.ok(`${rateWords(up)} to ${other.name}, ${rateWords(down)} from it`);
     if (Math.min(up, down) >= THIN_MBIT) return [];
     return [
-      "One backup on this line would slow down the whole cluster. Against it: tailmox bandwidth measure",
+      "One backup over this link could slow down the whole cluster.",
+      "To prevent that, run tailmox bandwidth measure, then tailmox bandwidth apply.",
     ];
   } catch (error) {
     journal.write({ event: "line", error: String(error) });
@@ -194,7 +206,7 @@ async function noteLine(
   const noted = withGiven(lines, host, { ...given, time: new Date().toISOString(), router });
   const words = `${rateWords(given.up)} up and ${rateWords(given.down)} down`;
   const plan = { command: "bandwidth measure", title: "Plan", losses: [] };
-  const steps = [{ title: `note that the line of ${host} carries ${words}` }];
+  const steps = [{ title: `record the bandwidth of ${host} as ${words}` }];
   if (!(await agreed({ ...plan, steps }, flags, ui(place)))) return dryRun();
   await writeLines(here, noted);
   return { outcome: "noted", result: { outcome: "noted", lines: noted.lines }, lines: [NEXT_APPLY] };
@@ -212,13 +224,14 @@ async function measureLines(
   const ways = waysAmong(members, host === undefined ? names : [host]);
   const limitsOf = (from: string, to: string) => limitsFor(from, to, lines);
   const total = ways.reduce((sum, [from, to]) => sum + limitsOf(from.host.name, to.host.name).megabytes, 0);
-  const title = `send as fast as it goes, ${ways.length} times for at most ${LIMITS.seconds} s: ${total} MB at most`;
-  const why = "one way at a time; a line of 10 Mbit/s sends 4 MB; it stops where corosync would suffer";
+  const title = `run ${ways.length} test transfers at full speed, for up to ${LIMITS.seconds} s each and at most ${total} MB in total`;
+  const why =
+    "they run one at a time, use 4 MB each on a 10 Mbit/s link, and stop early if they delay corosync";
   const plan = { command: "bandwidth measure", title: "Plan", steps: [{ title, why }], losses: [] };
   if (!(await agreed(plan, flags, ui(place)))) return dryRun();
-  const phase = place.screen.phase("Lines", "measuring");
+  const phase = place.screen.phase("Bandwidth", "measuring");
   const measured = await measureWays(here, ways, phase.doing, limitsOf);
-  phase.ok(`${ways.length} ways measured, ${Math.ceil(measured.sentMegabytes)} MB sent`);
+  phase.ok(`${ways.length} directions measured, ${Math.ceil(measured.sentMegabytes)} MB sent`);
   const routers = await Promise.all(
     members.map(async (member) => [member.host.name, await routerOf(member.host)] as const),
   );
@@ -249,7 +262,7 @@ function showLines({
   const next = isKnown ? "tailmox bandwidth apply" : "tailmox bandwidth measure";
   const write =
     writeMs === null
-      ? "/etc/pve cannot be written now."
-      : `A change in /etc/pve takes ${seconds(writeMs)} now.`;
+      ? "/etc/pve is not writable at the moment."
+      : `A change in /etc/pve takes ${seconds(writeMs)}.`;
   return [...tableOf(members), "", `${write}${isSet ? "" : `  Next: ${next}`}`];
 }

@@ -14,28 +14,30 @@ import { tagFlag } from "./control-server.ts";
 /** `tailmox check`: exit status 0 only when all was seen to work, else that of the code that it names. */
 export const checkCommand = defineCommand({
   name: "check",
-  summary: "Test everything that a cluster needs between this host and its peers.",
+  summary: "Test whether the network between this host and its peers can carry a cluster.",
   args: "[PEER...]",
   flags: {
     ...tagFlag,
     passwordFile: [
       "--password-file <FILE>",
-      "root's passwords, in lines HOST=PASSWORD, to test UDP there by ssh",
+      "file with the peers' root passwords as HOST=PASSWORD lines, used to test UDP over SSH",
       z.string().optional(),
     ],
     ...lookFlags,
   },
-  help: `PEER is a name or an address; without one all hosts with the tag are tried.
+  help: `PEER is a hostname or an address. Without PEER, all tagged hosts are tested.
 
-The same tests that up makes before it changes anything: pings, TCP 22 and 8006,
-UDP 5405-5412 both ways, packet sizes, clocks, versions, names. They take under
-10 s, however many hosts there are, and change nothing.
+These are the checks that tailmox up runs before it changes anything: ping,
+TCP 22 and 8006, UDP 5405-5412 in both directions, MTU, clocks, versions and
+node names. They usually take less than 10 s for any number of hosts, and they
+change nothing.
 
-UDP can only be proven when something answers there: tailmox up, check or admit
-at the same time, corosync between members, or a test over root's ssh.
+UDP can be tested only if something on the peer replies. That is the case if
+tailmox up, check or admit is running there at the same time, if both hosts are
+nodes of the same cluster, or if root can log in to the peer over SSH.
 
-Exit status: 0 when everything works, 4 when something failed or could not
-be proven.
+The exit code is 0 if all checks passed, and 4 if a check failed or could not
+be completed.
 
 Examples:
   tailmox check
@@ -56,10 +58,7 @@ Examples:
 });
 
 function closing({ verdict, code }: CheckReport): string[] {
-  if (code === null) return ["Everything that a cluster needs works."];
-  const words =
-    verdict === "failed"
-      ? "Something that a cluster needs does not work."
-      : "Not everything could be proven.";
+  if (code === null) return ["The network meets the requirements for a cluster."];
+  const words = verdict === "failed" ? "At least one check failed." : "Some checks could not be completed.";
   return [`${words}  (error ${code}, exit ${ERROR_CODES[code]})`];
 }

@@ -14,22 +14,20 @@ export function forecastLines(
   const colour = verdict.colour.toUpperCase();
   const others = verdict.reasons.slice(1).map(({ text }) => `Also: ${text}.`);
   const rows: [string, string | undefined][] = [
-    ["ring", `${ring.order.join(" -> ")}  round ${ms(ring.rotationMs)}${betterRing(judged)}`],
-    ["/etc/pve", fileChange(judged)],
-    ["crash", outages(judged)],
-    ["join", joining(judged)],
-    ["stability", stability(judged, compared)],
-    ["cut off", cutOff(judged)],
-    ["measured", measurement(judged)],
     [
-      "watchdog",
-      ha
-        ? `${ms(judged.watchdog.marginMs)} left of the ${ms(judged.watchdog.limitMs)} after which HA resets hosts`
-        : undefined,
+      "ring order",
+      `${ring.order.join(" -> ")}; one token rotation takes ${ms(ring.rotationMs)}${betterRing(judged)}`,
     ],
-    ["weakest", weakest(judged)],
-    ["room", room(judged)],
-    ["unproved", beyond(judged)],
+    ["/etc/pve", fileChange(judged)],
+    ["node failure", outages(judged)],
+    ["node join", joining(judged)],
+    ["stability", stability(judged, compared)],
+    ["short outage", cutOff(judged)],
+    ["packet loss", measurement(judged)],
+    ["HA fencing", ha ? fencing(judged) : undefined],
+    ["weakest link", weakest(judged)],
+    ["headroom", room(judged)],
+    ["untested", beyond(judged)],
     ...idRows(judged, ids),
   ];
   return withoutNoBreak([
@@ -41,10 +39,11 @@ export function forecastLines(
     ),
     "",
     ...wrap(
-      `Settings: ${settings}. How sure: the model meets runs of real corosync within a factor of 3; restarts of Tailscale are not in it, bursts of loss only where the matrix tells them (tailmox help lines). Next: ${nextCommand(judged, settings, isLiving)}`,
+      `Settings: ${settings}. The model matches tests with real corosync within a factor of 3. It ignores Tailscale restarts, and includes bursts of packet loss only if the matrix lists them (see tailmox help latency).`,
       "",
       "",
     ),
+    ...wrap(nextCommand(judged, settings, isLiving), "Next: ", "      "),
   ]);
 }
 
@@ -57,29 +56,34 @@ export function withoutNoBreak(lines: readonly string[]): string[] {
 const NO_BREAK = "\u00a0";
 
 function betterRing({ ring }: Forecast): string {
-  return isShorter(ring) ? ` (best ${ms(ring.best.rotationMs)})` : "";
+  return isShorter(ring) ? ` (${ms(ring.best.rotationMs)} in the best order)` : "";
 }
 
 function fileChange({ figures }: Forecast): string {
   const { mean, p99 } = figures.writeLatencyMs;
-  return `a small change takes about ${ms(figures.fileChangeMs)}; a message waits ${ms(mean)}, one in a hundred more than ${ms(p99)}`;
+  return `a small change takes about ${ms(figures.fileChangeMs)}; a corosync message waits ${ms(mean)} on average (99th percentile: ${ms(p99)})`;
 }
 
 function outages({ figures, ring }: Forecast): string {
   const { crash, leave } = figures.outageMs;
-  const stalled = `${ms(crash)} without writes after a power cut; ${ms(leave)} after a clean leave`;
+  const stalled = `configuration changes are blocked for ${ms(crash)} after a power failure, or for ${ms(leave)} after a clean shutdown`;
   return ring.order.length > 2
     ? stalled
-    : `${stalled}; with two hosts the other has no quorum, so none until it is back`;
+    : `${stalled}; with two nodes and no QDevice, they stay blocked until the node returns`;
 }
 
 function joining({ figures }: Forecast): string {
-  return `writes stall for ${ms(figures.joinMs.stall)}; the joiner serves after ${ms(figures.joinMs.usable)}`;
+  return `configuration changes pause for ${ms(figures.joinMs.stall)}; the new node is ready after ${ms(figures.joinMs.usable)}`;
+}
+
+function fencing({ watchdog: { limitMs, marginMs } }: Forecast): string {
+  const margin = marginMs < 0 ? `exceeds that by ${ms(-marginMs)}` : `leaves a margin of ${ms(marginMs)}`;
+  return `HA fences a node that cannot write for ${ms(limitMs)}; a node failure ${margin}`;
 }
 
 function stability({ changes }: Forecast, { name, context }: Compared): string {
-  const other = context.changes ? `${rate(context.changes.mean)} with ${name}` : `no ring with ${name}`;
-  if (changes === undefined) return `no ring can form; ${other}`;
+  const other = `with ${name} settings, ${context.changes ? rate(context.changes.mean) : "the cluster cannot form"}`;
+  if (changes === undefined) return `the cluster cannot form; ${other}`;
   const [low, high] = [changes.low, changes.high].map((end) => rate(end));
   const interval = low === high ? "" : ` (between ${low} and ${high})`;
   return `${perTime(changes.mean)}${interval}; ${other}`;
@@ -89,28 +93,30 @@ function stability({ changes }: Forecast, { name, context }: Compared): string {
 function cutOff({ silences }: Forecast): string | undefined {
   const free = silences.findLast(({ changes }) => changes === 0);
   const costly = silences.filter(({ changes }) => changes > 0);
+  const count = (changes: number) => (changes < 0.05 ? "less than 0.1" : changes.toFixed(1));
   const parts = [
-    ...(free ? [`up to ${ms(free.ms)} costs nothing`] : []),
+    ...(free ? [`up to ${ms(free.ms)} has no effect`] : []),
     ...costly.map(({ ms: length, changes }, index) =>
       index === 0
-        ? `${ms(length)} costs ${changes.toFixed(1)} membership changes`
-        : `${ms(length)} ${changes.toFixed(1)}`,
+        ? `${ms(length)} causes ${count(changes)} membership changes`
+        : `${ms(length)} causes ${count(changes)}`,
     ),
   ];
-  return parts.length === 0 ? undefined : `one host for ${parts.join(", ")}`;
+  return parts.length === 0 ? undefined : `one node unreachable for ${parts.join(", ")}`;
 }
 
 function measurement({ measured }: Forecast): string {
   const { fewestProbes, linksWithoutLoss, lossBound, wanted } = measured;
   const bound = `${(lossBound * 100).toFixed(lossBound < 0.01 ? 2 : 1)} %`;
   if (linksWithoutLoss > 0) {
-    return `loss was not measured on ${linksWithoutLoss} directed links: 0.05 % is assumed, ${bound} held possible`;
+    return `not measured in ${linksWithoutLoss} link ${linksWithoutLoss === 1 ? "direction" : "directions"}; 0.05 % is assumed, and up to ${bound} is considered possible`;
   }
-  if (fewestProbes === undefined) return `loss without its number of probes: taken as told, up to ${bound}`;
-  const seen = `${fewestProbes} probes per link at least: they leave up to ${bound} of loss open`;
+  if (fewestProbes === undefined)
+    return `up to ${bound}, taken as given because the matrix has no ping counts`;
+  const seen = `may be as high as ${bound}, based on at least ${fewestProbes} pings per link`;
   return wanted === undefined
     ? seen
-    : `${seen}; ${wanted.probes} probes (tailmox latency --for ${wanted.minutes}m --save FILE) would bound it to ${rate(wanted.wouldBound)}`;
+    : `${seen}; ${wanted.probes} pings (tailmox latency --duration ${wanted.minutes}m --save FILE) could lower the worst-case rate of membership changes to ${rate(wanted.wouldBound)}`;
 }
 
 function weakest({ weakest: { pair, host }, ring }: Forecast): string {
@@ -119,15 +125,15 @@ function weakest({ weakest: { pair, host }, ring }: Forecast): string {
   if (host === undefined) return where;
   const { rotationMs, verdict } = host.without;
   const share = ring.rotationMs === 0 ? 0 : Math.round((1 - rotationMs / ring.rotationMs) * 100);
-  const part = share > 0 ? `, ${share} % of the round trip` : "";
-  return `${where}; ${host.name}${part}. Without ${host.name}: round ${ms(rotationMs)}, ${verdict.toUpperCase()}`;
+  const part = share > 0 ? ` (${share} % less)` : "";
+  return `${where}. The weakest node is ${host.name}: without it, a rotation would take ${ms(rotationMs)}${part} and the verdict would be ${verdict.toUpperCase()}`;
 }
 
 function room({ moreHosts, verdict }: Forecast): string | undefined {
   if (verdict.colour === "red") return undefined;
   return moreHosts === 0
-    ? "one more host at the usual distance would make the verdict worse"
-    : `${moreHosts} more at the usual distance until the verdict gets worse`;
+    ? "one more node with similar latency would make the verdict worse"
+    : `${moreHosts} more ${moreHosts === 1 ? "node" : "nodes"} with similar latency can join without making the verdict worse`;
 }
 
 /** What is beyond all measurements, but for the loss, which is among the reasons. */
@@ -147,21 +153,25 @@ export interface NodeIds {
 }
 
 function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [string, string][] {
-  const gain = isShorter(ring) ? `: round ${ms(ring.best.rotationMs)} instead of ${ms(ring.rotationMs)}` : "";
+  const gain = isShorter(ring)
+    ? `: a rotation would take ${ms(ring.best.rotationMs)} instead of ${ms(ring.rotationMs)}`
+    : "";
   const best = ring.best.order.map((name, place) => `${name} ${ring.best.nodeids[place]}`).join(", ");
-  const other = changes.map(({ name, nodeid }) => `${name} as ${nodeid}`).join(", ");
+  const other = changes.map(({ name, nodeid }) => `${name} as ID ${nodeid}`).join(", ");
   return [
-    ...(planned ? [["node ids", `${best}${gain} (the gaps are for later hosts)`] as [string, string]] : []),
+    ...(planned
+      ? [["node IDs", `${best}${gain} (the gaps leave room for more nodes)`] as [string, string]]
+      : []),
     ...joiners.map(({ name, nodeid, after, before, addsMs }): [string, string] => [
-      "joiner",
-      `${name} as ${nodeid}: between ${after} and ${before} it adds ${ms(addsMs)}`,
+      "joining host",
+      `${name} as ID ${nodeid}, between ${after} and ${before}, adds ${ms(addsMs)} to a rotation`,
     ]),
     ...(gain === "" || changes.length === 0
       ? []
       : [
           [
-            "better ids",
-            `${other}${gain}. A member cannot change its id: remove it from the cluster and join it again, one after the other, without guests`,
+            "better IDs",
+            `${other}${gain}. A node cannot change its ID: migrate its guests away, remove it from the cluster and join it again, one node at a time`,
           ] as [string, string],
         ]),
   ];
@@ -172,7 +182,7 @@ function nextCommand({ verdict, weakest: { host } }: Forecast, settings: string,
   if (settings !== "tuned") return `tailmox tune${matrix} --dry-run`;
   if (verdict.colour !== "red") return "tailmox up";
   const rest = host && host.without.verdict !== "red" ? ` --without ${host.name}` : "";
-  return `tailmox forecast${matrix}${rest || " for fewer hosts"}`;
+  return `tailmox forecast${matrix}${rest || " --without HOST..."}`;
 }
 
 /** A gain of less than a per cent is none. */
@@ -195,10 +205,10 @@ export function ms(value: number): string {
 
 /** What the model leaves out, so that nobody takes silence for safety (docs/facts/corosync.md#not-measured). */
 const NOT_MODELLED = [
-  "loss in bursts, where the matrix tells none, and outages of several hosts at once",
-  "restarts of tailscaled, of its relays, and hosts too busy to answer",
-  "Proxmox's own exchange of state after a change of members",
-  "more than one link between two hosts",
+  "bursts of packet loss that the matrix does not list, and simultaneous outages of several nodes",
+  "restarts of tailscaled or of DERP relays, and nodes that are too busy to respond",
+  "Proxmox's own state synchronization after a membership change",
+  "more than one corosync link between two nodes",
 ] as const;
 
 /** The forecast as `--json` prints it. */
@@ -264,14 +274,14 @@ interface Compared {
 
 /** The verdict in one sentence; it says so where the honest answer is not to cluster at all. */
 function sentence(verdict: Rating, hosts: number, compared: Compared, settings: string): string {
-  const many = `${NUMBERS[hosts] ?? hosts} hosts`;
+  const many = `${NUMBERS[hosts] ?? hosts} nodes`;
   const [first] = verdict.reasons;
-  if (verdict.colour === "green" || first === undefined) return `${many} will hold together.`;
-  if (verdict.colour === "amber") return `${many} will hold together, but ${first.text}.`;
+  if (verdict.colour === "green" || first === undefined) return `${many} will form a stable cluster.`;
+  if (verdict.colour === "amber") return `${many} will work as a cluster, but ${first.text}.`;
   if (settings !== "tuned" && compared.context.verdict.colour !== "red") {
-    return `Not with these settings: ${first.text}. Tuned they would be ${compared.context.verdict.colour.toUpperCase()}.`;
+    return `These settings will not work: ${first.text}. With tuned settings, the verdict would be ${compared.context.verdict.colour.toUpperCase()}.`;
   }
-  return `Do not cluster these: ${first.text}. Use two clusters and Proxmox Datacenter Manager.`;
+  return `Do not cluster these hosts: ${first.text}. Use separate clusters and Proxmox Datacenter Manager.`;
 }
 
 const NUMBERS: Readonly<Record<number, string>> = {

@@ -11,31 +11,34 @@ import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-i
 /** `tailmox forecast`: exit status 0, whatever the verdict. */
 export const forecastCommand = defineCommand({
   name: "forecast",
-  summary: "Say how well a cluster of these hosts would work, before any of them is touched.",
+  summary: "Predict how stable and how responsive a cluster of these hosts would be.",
   flags: {
     ...matrixFlags,
     settings: [
       "--settings <WHICH>",
-      "current, pve-8, pve-9, tuned, or a FILE: corosync.conf, or JSON with its keys (default: current on a member that measures, else tuned)",
+      "corosync settings to assume: current, pve-8, pve-9, tuned, or the path of a corosync.conf or of a JSON file with its totem keys (default: current on a node without --matrix, otherwise tuned)",
       z.string().optional(),
     ],
     // What `tailmox ring` was: the same, and its own fields in --json.
     ring: ["--ring", ""],
     ...lookFlags,
   },
-  help: `With a matrix it needs no root and no cluster: JSON, or CSV with the columns
-from,to,rtt_ms,jitter_ms,loss (loss as a fraction). Without one it measures the
-links for 5 s, as root on a member or on a host with tagged peers.
+  help: `Without --matrix, this measures the links for 5 s. Run it as root, on a node or
+on a host that has tagged peers. It changes nothing.
 
-Corosync's token goes round in the order of the node ids, which decides how long
-a change in /etc/pve takes. The forecast also says which order is the shortest.
+With --matrix, it needs neither root nor a cluster. The file is JSON, or CSV
+with the columns from,to,rtt_ms,jitter_ms,loss, where loss is a fraction.
+
+Corosync passes its token around a ring in the order of the node IDs, so that
+order determines how long a change in /etc/pve takes. The forecast also shows
+the order that gives the shortest ring.
 
 Examples:
   tailmox forecast
-      of the cluster that this host is in, as it is
+      forecast this node's cluster with its current settings
   tailmox forecast --matrix hosts.csv
   tailmox forecast --matrix hosts.json --settings pve-9
-      with the defaults of Proxmox VE 9
+      assume the default timeouts of Proxmox VE 9
   tailmox forecast --matrix hosts.json --settings corosync.conf --ha
   tailmox forecast --matrix hosts.json --without oslo`,
   async run({ settings: asked, ha: saidHa, seed, ring: isRing, ...input }) {

@@ -16,31 +16,32 @@ import { tagFlag } from "./control-server.ts";
 
 export const latencyCommand = defineCommand({
   name: "latency",
-  summary: "Measure the links between all members, or between this host and the tagged peers.",
+  summary: "Measure latency, packet loss and MTU between all nodes or tagged hosts.",
   flags: {
     for: [
       "--duration <TIME>",
-      "how long echoes are sent, such as 60s or 10m",
+      "how long to send pings, such as 60s or 10m",
       duration("1s", "1h").prefault("5s"),
     ],
     ...tagFlag,
-    watch: ["--watch", "measure again and again, until Ctrl-C"],
+    watch: ["--watch", "repeat the measurement until you press Ctrl-C"],
     save: [
       "--save <FILE>",
-      "write the matrix for forecast and tune: JSON, or CSV by its name",
+      "save the latency matrix for forecast and tune, as CSV if FILE ends in .csv and otherwise as JSON",
       z.string().optional(),
     ],
-    csv: ["--csv", "print the matrix as CSV, and nothing else, on stdout"],
+    csv: ["--csv", "print only the matrix, as CSV"],
     ...lookFlags,
   },
-  help: `Every host probes every other one. They are asked by root's ssh, as Proxmox uses
-it between members; what lies between two hosts that cannot be asked stays
-unknown. Nothing is changed, and each host sends less than 100 kbit/s.
+  help: `Every node pings every other node. On a host that is not in a cluster, the
+tagged hosts are measured instead. tailmox starts the pings over SSH as root, as
+Proxmox does between nodes; a link stays unknown if it can log in to neither
+end. Nothing is changed, and each host sends less than 100 kbit/s.
 
 Examples:
   tailmox latency
-  tailmox latency --for 10m --save hosts.json
-      only many echoes tell a little loss from none
+  tailmox latency --duration 10m --save hosts.json
+      it takes many pings to detect slight packet loss
   tailmox forecast --matrix hosts.json`,
   async run(flags) {
     const { for: durationMs, watch, json, csv, save } = flags;
@@ -51,7 +52,7 @@ Examples:
     const screen = json || csv ? silentScreen : makeScreen(process.stdout);
     do {
       const { length } = roster.hosts;
-      const words = `asking ${length} hosts at once (usually ${Math.round(durationMs / 1000) + 3} s)`;
+      const words = `measuring from ${length} hosts at once (usually ${Math.round(durationMs / 1000) + 3} s)`;
       const phase = screen.phase("Latency", words);
       let done = 0;
       const measurement = await measure(here, roster, durationMs, (name) => {
@@ -88,44 +89,52 @@ async function saveMatrix(file: string, measurement: Measurement): Promise<void>
   } catch (cause) {
     throw new UserError("E_USAGE", `--save: ${file} could not be written`, {
       likely: cause instanceof Error ? cause.message : String(cause),
-      fix: "choose another file",
+      fix: "choose a different path for --save",
       cause,
     });
   }
 }
 
 function bothForms(): UserError {
-  return new UserError("E_USAGE", "--json and --csv cannot both stand on one stdout", {
-    likely: "both were given",
-    fix: "leave out one; --save FILE.csv writes the other beside it",
+  return new UserError("E_USAGE", "--json and --csv cannot be used together", {
+    likely: "both write to standard output",
+    fix: "use only one of them; to get both formats, use --json with --save FILE.csv",
   });
 }
 
 /** A measurement for people: what was asked, the matrix, then a row for each pair, the worst first. */
 function latencyLines(measurement: Measurement): string[] {
   const { scope, hosts, links, durationMs } = measurement;
-  const whose = scope.kind === "members" ? `members of "${scope.cluster}"` : `hosts with ${scope.tag}`;
+  const whose = scope.kind === "members" ? `nodes of "${scope.cluster}"` : `hosts with ${scope.tag}`;
   const pairs = pairsOf(measurement).sort((a, b) => b.loss - a.loss || b.rttMs - a.rttMs);
   const dead = pairs.filter(({ state }) => state === "dead");
   const unknown = hosts.filter((host) => host.unknown !== undefined);
   return [
-    `${hosts.length} ${whose}, echoes of ${(durationMs / 1000).toFixed(0)} s`,
+    `${hosts.length} ${whose}, pinged for ${(durationMs / 1000).toFixed(0)} s`,
     "",
     ...alignColumns(matrixRows(measurement)),
     "",
     ...alignColumns([
-      ["pair", "RTT", "p95", "max", "jitter", "loss", "MTU", "path", "corosync"],
+      ["link", "RTT", "p95", "max", "jitter", "loss", "MTU", "path", "corosync"],
       ...pairs.map(({ row }) => row),
     ]),
     "",
     ...unknown.flatMap(({ name, unknown: why }) =>
-      wrap(`${name} could not be asked: ${why}. What others saw of it is shown.`, "!! ", "   "),
+      wrap(
+        `Could not measure from ${name}: ${why}. Its links are shown as measured from the other end.`,
+        "!! ",
+        "   ",
+      ),
     ),
     ...dead.flatMap(({ names }) =>
-      wrap(`Nothing passes between ${names.join(" and ")}: a cluster needs every pair.`, "!! ", "   "),
+      wrap(
+        `No packets get through between ${names.join(" and ")}. In a cluster, every node must reach every other node.`,
+        "!! ",
+        "   ",
+      ),
     ),
     ...wrap(
-      "Rows ping columns. Loss is that of one direction, half the blame to each; corosync: its own mean RTT and how often it called the link down.",
+      "In the first table, the host in each row pings the host in each column. Loss is per direction, assuming that both directions lose equally. The corosync column shows corosync's own mean RTT and how often it marked the link down.",
       "",
       "",
     ),

@@ -25,16 +25,21 @@ import { tagFlag } from "./control-server.ts";
 export const matrixFlags = {
   matrix: [
     "--matrix <FILE>",
-    "the measured links, JSON or CSV (tailmox help lines); measured now where left out",
+    "read the link measurements from this JSON or CSV file instead of measuring now (see tailmox help latency)",
     z.string().optional(),
   ],
   ...tagFlag,
-  without: ["--without <HOST...>", "leave these hosts of the matrix out", z.array(z.string()).default([])],
-  ha: ["--ha", "HA resources are used: hosts that cannot write for 60 s are reset"],
+  without: ["--without <HOST...>", "exclude these hosts from the forecast", z.array(z.string()).default([])],
+  ha: ["--ha", "assume that HA is in use, which fences a node that cannot write for 60 s"],
   seed: [
     "--seed <N>",
-    "seed of the simulation: the same seed, the same answer",
-    z.coerce.number("a number").int("a whole number").min(0).max(0xffff_ffff).default(FORECAST_DEFAULTS.seed),
+    "random seed of the simulation; the same seed gives the same result",
+    z.coerce
+      .number("expected a number")
+      .int("expected a whole number")
+      .min(0)
+      .max(0xffff_ffff)
+      .default(FORECAST_DEFAULTS.seed),
   ],
 } as const satisfies Flags;
 
@@ -70,14 +75,10 @@ async function currentSettings(): Promise<TotemSettings> {
     const text = await readFile(file, "utf8").catch(() => undefined);
     if (text !== undefined) return parseSettingsFile(text, file);
   }
-  throw new UserError(
-    "E_NEEDS_MATRIX",
-    "--settings current: this host is in no cluster that could be asked.",
-    {
-      likely: "it was started on another machine, or not as root",
-      fix: "run it as root on a member, or give the file that holds them: --settings FILE",
-    },
-  );
+  throw new UserError("E_NEEDS_MATRIX", "--settings current: no corosync.conf can be read on this host.", {
+    likely: "this host is not in a cluster, or you are not root",
+    fix: "run the command as root on a node, or pass a copy of corosync.conf with --settings FILE",
+  });
 }
 
 /**
@@ -99,7 +100,7 @@ async function readText(file: string, error: (why: string) => Error): Promise<st
 function badSettingsFile(file: string, why: string): UserError {
   return new UserError("E_SETTINGS", `--settings ${file}: ${why}.`, {
     likely: "a typo",
-    fix: "give current, pve-8, pve-9, tuned, or the path of a corosync.conf",
+    fix: "specify current, pve-8, pve-9, tuned, or the path of a corosync.conf",
   });
 }
 
@@ -125,7 +126,7 @@ export async function livingMesh(
   leftOut: readonly string[],
   look: LookFlags & { readonly tag: string },
 ): Promise<MeshInput> {
-  if (process.getuid?.() !== 0) throw needsMatrix(command, "it was not started as root");
+  if (process.getuid?.() !== 0) throw needsMatrix(command, "the command was not run as root");
   const here = lookHere(look);
   const roster = await readRoster(here, look.tag).catch((error: unknown) => {
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
@@ -136,14 +137,19 @@ export async function livingMesh(
   const phase = screen.phase("Latency", `measuring ${hosts.length} hosts (usually 8 s)`);
   const measurement = await measure(here, { ...roster, hosts }, QUICK_MS);
   const unknown = measurement.hosts.filter((host) => host.unknown !== undefined);
-  const words = `${measurement.hosts.length - unknown.length} of ${measurement.hosts.length} hosts asked`;
+  const words = `${measurement.hosts.length - unknown.length} of ${measurement.hosts.length} hosts measured`;
   if (unknown.length === 0) phase.ok(words);
-  else phase.warn(`${words}; not ${unknown.map(({ name, unknown: why }) => `${name} (${why})`).join(", ")}`);
+  else
+    phase.warn(
+      `${words}; could not measure from ${unknown.map(({ name, unknown: why }) => `${name} (${why})`).join(", ")}`,
+    );
   // As a file would be: what a measurement leaves open is judged in one place.
   const matrix = parseLatencyMatrix(JSON.stringify(matrixFile(measurement)), "the measurement");
   const away = roster.hosts.flatMap(({ name, nodeid, isAway }) => (isAway && nodeid ? { name, nodeid } : []));
   for (const { name } of away) {
-    screen.note(`!! ${name} is off on purpose: its lines are taken to be like the slowest of the others.`);
+    screen.note(
+      `!! ${name} is offline on purpose; its links are assumed to match the slowest measured link.`,
+    );
   }
   return {
     mesh: fullMesh(without(withUnmeasured(matrix, away), leftOut)),
@@ -168,10 +174,10 @@ function isFast(version: string): boolean {
 function needsMatrix(command: string, likely: string): UserError {
   return new UserError(
     "E_NEEDS_MATRIX",
-    `tailmox ${command} needs --matrix FILE here: it can measure only as root, on a host that has others to reach.`,
+    `tailmox ${command} needs --matrix FILE here, because it can measure only as root on a host that has peers.`,
     {
       likely,
-      fix: `write the RTTs between your hosts to a file (tailmox help lines), then tailmox ${command} --matrix FILE`,
+      fix: `write the round-trip times between your hosts to a file (see tailmox help latency), then run tailmox ${command} --matrix FILE${command === "tune" ? " --dry-run" : ""}`,
     },
   );
 }

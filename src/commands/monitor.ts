@@ -29,32 +29,33 @@ import { agreed } from "../ui.ts";
 
 const onCommand = defineCommand({
   name: "on",
-  summary: "Start the monitor on this member, or give it other settings.",
+  summary: "Start the monitor on this node, or change its settings.",
   flags: {
     webhookFile: [
       "--webhook-file <FILE>",
-      "addresses that take alerts, one a line; - reads standard input",
+      "file with the webhook URLs that receive alerts, one per line; - reads standard input",
       z.string().optional(),
     ],
     heartbeat: [
       "--heartbeat <URL>",
-      "call this address each minute while the cluster is whole; - reads it from standard input, off ends it",
+      "request this URL every minute while the cluster has quorum and no node is missing; - reads it from standard input, and off disables the heartbeat",
       z.string().optional(),
     ],
     after: [
       "--after <TIME>",
-      "how long something has to last before you are told (default: as before, at first 2m)",
+      "how long a problem must last before an alert is sent (default: the current setting, initially 2m)",
       duration("10s", "1h").optional(),
     ],
     ...changeFlags,
   },
-  help: `Run it on every member: each shows the whole cluster, and one of them speaks for
-all. Alerts go to root by mail, and to webhooks: ntfy, Discord, Slack, or any
-that takes JSON. The address of a webhook is a secret, so it comes from a file.
+  help: `Run this on every node. Each node's dashboard shows the whole cluster, and one
+node sends the alerts. They go to root by mail, and to your webhooks: ntfy,
+Discord, Slack, or any service that accepts JSON. A webhook URL is a secret, so
+it is read from a file.
 
-A house without power can send no alert. For that, give every member the same
---heartbeat address, of a service such as healthchecks.io or Uptime Kuma: it
-raises the alarm when the calls stop.
+A site that has lost power cannot send an alert. To cover that case, give every
+node the same --heartbeat URL, from a service such as healthchecks.io or Uptime
+Kuma. That service alerts you when the requests stop.
 
 Examples:
   tailmox monitor on
@@ -74,7 +75,7 @@ Examples:
         return {
           outcome: "nothing to do",
           result: { page: pageOf(settings) },
-          lines: [`It runs already: ${pageOf(settings)}`],
+          lines: [`The monitor is already running: ${pageOf(settings)}`],
         };
       }
       const plan = { command: "monitor on", title: `Plan for ${settings.node}`, steps: [step], losses: [] };
@@ -85,7 +86,7 @@ Examples:
       return {
         outcome: "on",
         result: { page: pageOf(settings) },
-        lines: ["", `${pageOf(settings)}        Next: the same on every other member`],
+        lines: ["", `Dashboard: ${pageOf(settings)}`, "Next: run the same command on every other node."],
       };
     });
   },
@@ -113,9 +114,9 @@ export function checkedHooks(text: string): string {
   for (const hook of hooks) keepSecret(hook);
   const wrong = hooks.findIndex((hook) => !isAddress(hook.replace(/^ntfy\+/, "")));
   if (wrong === -1) return hooks.map((hook) => `${hook}\n`).join("");
-  throw new UserError("E_SECRET", `address ${wrong + 1} of the webhook file is none`, {
-    likely: "it does not begin with https:// or http://, or something stands behind it",
-    fix: "one address a line; for ntfy under a name of your own: ntfy+https://push.example.com/topic",
+  throw new UserError("E_SECRET", `entry ${wrong + 1} in the webhook file is not a valid URL`, {
+    likely: "it does not start with https:// or http://, or other text follows the URL",
+    fix: "put one URL on each line; for a self-hosted ntfy server, write ntfy+https://push.example.com/topic",
   });
 }
 
@@ -134,26 +135,26 @@ export async function checkedHeartbeat({
   if (heartbeat === "-" && webhookFile === "-") {
     throw new UserError("E_USAGE", "--heartbeat and --webhook-file cannot both read standard input", {
       likely: "both were given as -",
-      fix: "give one of them now and the other in a second run: the monitor keeps its settings",
+      fix: "set one of them now and the other in a second run; the monitor keeps its settings",
     });
   }
   const address = (heartbeat === "-" ? await readSecretFile("-") : heartbeat).trim();
   keepSecret(address);
   if (isAddress(address)) return address;
-  throw new UserError("E_USAGE", "--heartbeat needs an address, or the word off", {
-    likely: "it does not begin with https:// or http://, or something stands behind it",
-    fix: "give it in quotes, as the service shows it: --heartbeat 'https://hc-ping.com/UUID'",
+  throw new UserError("E_USAGE", "--heartbeat needs a URL or the word off", {
+    likely: "it does not start with https:// or http://, or other text follows the URL",
+    fix: "put the URL in quotes, exactly as the service shows it: --heartbeat 'https://hc-ping.com/UUID'",
   });
 }
 
 /** A service that never got a call never misses one, so a wrong address would go unnoticed. Throws E_MONITOR. */
 async function assertHeard(address: string, screen: Screen): Promise<void> {
-  const phase = screen.phase("Heartbeat", "calling it once");
+  const phase = screen.phase("Heartbeat", "sending a test request");
   const trouble = await troubleWith(address);
-  if (trouble === undefined) return phase.ok(`${new URL(address).host} has taken a first call`);
-  throw new UserError("E_MONITOR", `the heartbeat does not get out: ${trouble}`, {
-    likely: "the address is wrong, or this host cannot reach the service",
-    fix: "copy the address from the service again, and try it on this host with curl",
+  if (trouble === undefined) return phase.ok(`${new URL(address).host} accepted a test request`);
+  throw new UserError("E_MONITOR", `the heartbeat cannot be sent: ${trouble}`, {
+    likely: "the URL is wrong, or this node cannot reach the service",
+    fix: "copy the URL from the service again, and test it with curl on this node",
   });
 }
 
@@ -165,19 +166,19 @@ async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" 
     readTailnet(host),
   ]);
   if (place.kind !== "member") {
-    throw new UserError("E_NO_CLUSTER", `${node} is in no cluster`, {
-      likely: "there is nothing to watch before tailmox up",
-      fix: "tailmox up",
+    throw new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
+      likely: "tailmox up has not been run on this host yet",
+      fix: "run tailmox up on this host",
     });
   }
   const address = place.cluster.members.find(({ name }) => name === node)?.link0 ?? "";
   if (!inTailnetRange(address)) {
     throw new UserError(
       "E_LAN_CLUSTER",
-      `the members of "${place.cluster.name}" do not speak through the tailnet`,
+      `the nodes of "${place.cluster.name}" do not communicate over the tailnet`,
       {
-        likely: "the cluster was made by hand, in a LAN",
-        fix: "tailmox status and tailmox doctor work there, too",
+        likely: "the cluster was created on a LAN, without tailmox",
+        fix: "use tailmox status and tailmox doctor, which also work on a LAN cluster",
       },
     );
   }
@@ -188,17 +189,24 @@ async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" 
 
 const offCommand = defineCommand({
   name: "off",
-  summary: "Stop the monitor on this member, and remove it.",
-  flags: { forget: ["--purge", "delete its history, webhooks and heartbeat, too"], ...changeFlags },
+  summary: "Stop and remove the monitor on this node.",
+  flags: {
+    forget: ["--purge", "also delete the history, the webhook URLs and the heartbeat URL"],
+    ...changeFlags,
+  },
   help: `Examples:
   tailmox monitor off
-  tailmox monitor off --forget`,
+  tailmox monitor off --purge`,
   async run(flags) {
     assertRoot();
     return changeHere("tailmox monitor off", flags, async ({ host, screen, journal, ask }) => {
       const steps: Step[] = [switchOff(flags)];
       if (!(await isInstalled(host)))
-        return { outcome: "nothing to do", result: {}, lines: ["The monitor does not run here."] };
+        return {
+          outcome: "nothing to do",
+          result: {},
+          lines: ["The monitor is not installed on this node."],
+        };
       const plan = { command: "monitor off", title: "Plan", steps, losses: [] };
       if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) {
         return { outcome: "dry run", result: {}, lines: ["", "Dry run: nothing was changed."] };
@@ -211,7 +219,7 @@ const offCommand = defineCommand({
 
 const statusCommand = defineCommand({
   name: "status",
-  summary: "Whether the monitor runs on the members, and where its page is.",
+  summary: "Show the dashboard URL, and whether the monitor runs on each node.",
   flags: lookFlags,
   help: `Examples:
   tailmox monitor status
@@ -241,7 +249,7 @@ const statusCommand = defineCommand({
           `${pageOf(settings)}  ${view.verdict.text}`,
           ...members.map(
             ({ name, state }) =>
-              `  ${name}  ${STATE_WORDS[state]}${name === view.heartbeat ? "; calls the heartbeat" : ""}`,
+              `  ${name}  ${STATE_WORDS[state]}${name === view.heartbeat ? "; sends the heartbeat" : ""}`,
           ),
           ...view.events
             .slice(0, 5)
@@ -252,8 +260,8 @@ const statusCommand = defineCommand({
         ]
       : [
           isOn
-            ? "It does not answer: journalctl -u tailmox-monitor -n 30"
-            : "It does not run here. Next: tailmox monitor on",
+            ? "The monitor is not responding. Check: journalctl -u tailmox-monitor -n 30"
+            : "The monitor is not installed on this node. Next: tailmox monitor on",
         ];
     console.log(flags.json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
     return view ? 0 : 1;
@@ -262,9 +270,9 @@ const statusCommand = defineCommand({
 
 const STATE_WORDS: Readonly<Record<MonitorState, string>> = {
   on: "on",
-  starting: "has just started, and reads its first figures",
-  off: "!! does not run, or is just starting; there: tailmox monitor on",
-  silent: "!! does not answer: tailmox status",
+  starting: "starting; collecting its first data",
+  off: "!! off or still starting; on that node, run tailmox monitor on",
+  silent: "!! not responding; check tailmox status",
 };
 
 /** Right after it was switched on, or after a boot, it is waited for: it listens when it has its first figures. */
@@ -277,10 +285,11 @@ const STARTS_MS = 15_000;
 
 export const monitorCommands: CommandGroup = {
   name: "monitor",
-  summary: "A page of the whole cluster in the browser, its history, metrics, and alerts.",
+  summary: "Monitor the cluster: web dashboard, history, Prometheus metrics and alerts.",
   commands: [statusCommand, onCommand, offCommand],
   usual: "status",
-  help: `It reads, and can change nothing: tailmox help monitor
+  help: `The monitor is read-only and cannot change the cluster.
+For details, see tailmox help monitoring.
 
 Examples:
   tailmox monitor on

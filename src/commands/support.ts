@@ -14,14 +14,19 @@ import { doctorLines } from "./doctor.ts";
 
 export const supportCommand = defineCommand({
   name: "support",
-  summary: "Pack findings, versions and logs of all members into one archive, without secrets.",
+  summary: "Collect findings, versions and logs from all nodes into a support archive.",
   flags: {
-    out: ["--out <FILE>", "where to write it (default: tailmox-support-TIME.tar.gz)", z.string().optional()],
+    out: [
+      "--out <FILE>",
+      "where to write the archive (default: tailmox-support-TIME.tar.gz)",
+      z.string().optional(),
+    ],
     ...lookFlags,
   },
-  help: `For whoever helps you. Names, addresses and logs of the last day are in it;
-keys, passwords, users of the tailnet and guests' configurations are not. Look
-through it before you give it away. Changes nothing, and sends nothing anywhere.
+  help: `The archive is meant for a bug report or for someone who is helping you. It
+contains hostnames, addresses and the last day's logs. It leaves out keys,
+passwords, tailnet users and guest configurations. Review it before you share
+it. This command changes nothing and uploads nothing.
 
 Examples:
   tailmox support
@@ -41,8 +46,9 @@ Examples:
       seen?.facts.members.filter(({ name }) => !seen.shells.has(name)).map(({ name }) => name) ?? [];
     const result = { path, members: shells.map(([name]) => name), missing };
     const without =
-      missing.length === 0 ? "" : `\nWithout ${missing.join(", ")}: root's ssh gets no answer there.`;
-    console.log(flags.json ? envelope({ ok: true, result }) : `${path}: ${shells.length} hosts.${without}`);
+      missing.length === 0 ? "" : `\nNot included, because SSH as root failed: ${missing.join(", ")}.`;
+    const written = `Wrote ${path} with data from ${shells.length} ${shells.length === 1 ? "host" : "hosts"}.`;
+    console.log(flags.json ? envelope({ ok: true, result }) : `${written}${without}`);
     return 0;
   },
 });
@@ -52,7 +58,7 @@ async function writeArchive(path: string, files: Record<string, string>): Promis
   const file = await open(path, "wx", 0o600).catch((cause: unknown) => {
     throw new UserError("E_USAGE", `${path} cannot be written`, {
       likely: messageOf(cause),
-      fix: "choose another place with --out FILE",
+      fix: "choose a different path with --out FILE",
       cause,
     });
   });

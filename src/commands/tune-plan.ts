@@ -53,7 +53,7 @@ export async function clusterRoster(): Promise<Roster> {
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
     throw isAlone ? noCluster(error.message) : error;
   });
-  if (roster.scope.kind !== "members") throw noCluster("tailmox up was not run here yet");
+  if (roster.scope.kind !== "members") throw noCluster("tailmox up has not been run on this host yet");
   return roster;
 }
 
@@ -140,9 +140,9 @@ async function undone(here: Host, text: string): Promise<Wanted> {
   const record = await readRecord(here);
   const now = presentValues(text, record.new);
   if (!Bun.deepEquals(now, record.new)) {
-    throw new UserError("E_TUNE_CHANGED", "corosync.conf is no longer as the last tuning left it", {
-      likely: `somebody has changed its settings since ${record.time}`,
-      fix: "tailmox tune --to pve-9, or edit it by hand",
+    throw new UserError("E_TUNE_CHANGED", "corosync.conf has changed since the last tailmox tune", {
+      likely: `someone changed its timeouts after ${record.time}`,
+      fix: "set Proxmox's defaults with tailmox tune --to pve-9, or edit /etc/pve/corosync.conf manually",
     });
   }
   const edit = record.old;
@@ -162,16 +162,16 @@ function withoutReasons(settings: TotemSettings): Wanted {
 }
 
 function noCluster(likely: string): UserError {
-  return new UserError("E_NEEDS_MATRIX", "this host is in no cluster that could be tuned", {
+  return new UserError("E_NEEDS_MATRIX", "this host is not in a cluster that can be tuned", {
     likely,
-    fix: "tailmox tune --matrix FILE --dry-run only computes",
+    fix: "run tailmox tune in a cluster of at least two nodes; or, to only calculate settings, run tailmox tune --matrix FILE --dry-run",
   });
 }
 
 export function contradiction(): UserError {
-  return new UserError("E_USAGE", "HA is used here, so --accept-risk no-ha cannot be meant", {
-    likely: "HA resets hosts after 60 s without writes, so an outage must stay below 40 s with it",
-    fix: "leave --accept-risk no-ha out",
+  return new UserError("E_USAGE", "--accept-risk no-ha is not allowed, because this cluster uses HA", {
+    likely: "HA fences a node that cannot write for 60 s, so an outage must stay below 40 s",
+    fix: "run the command without --accept-risk no-ha",
   });
 }
 
@@ -229,14 +229,15 @@ export function fittingSettings(mesh: Mesh, limitMs: number): TunedSettings {
   const withoutHa = limitMs < limitWithoutHa.limitMs && tunedSettings(mesh, order, limitWithoutHa).fits;
   throw new UserError(
     "E_TUNE_NO_FIT",
-    `With this ring a power cut would stop all writes for longer than ${limitMs / 1000} s, whatever the settings.`,
+    `With any settings, a node failure would block configuration changes for more than ${limitMs / 1000} s.`,
     {
-      likely: "the hosts are too far from each other, or their ids cross the sites back and forth",
+      likely:
+        "the latency between the nodes is too high, or the order of the node IDs sends the token back and forth between sites",
       fix: `${
         fits
-          ? `with ids in the order ${best.order.map((place) => mesh.hosts[place]?.name).join(", ")} it fits (tailmox forecast)`
-          : "do not cluster these: use two clusters and Proxmox Datacenter Manager"
-      }${withoutHa ? "; or, if HA is never used here: --accept-risk no-ha" : ""}`,
+          ? `assign the node IDs in the order ${best.order.map((place) => mesh.hosts[place]?.name).join(", ")} (see tailmox forecast)`
+          : "do not cluster these hosts; use separate clusters and Proxmox Datacenter Manager"
+      }${withoutHa ? "; or, if you will never use HA, add --accept-risk no-ha" : ""}`,
     },
   );
 }
@@ -248,14 +249,12 @@ export function tuneResult({ before, after, ...rest }: TunePreview) {
 
 /** Old and new with a reason for each, then both forecasts side by side. */
 export function tuneLines({ changes, before, after }: TunePreview, settings: string): string[] {
-  const stability = ({ changes: found }: RingForecast) => (found ? rate(found.mean) : "no ring");
+  const stability = ({ changes: found }: RingForecast) => (found ? rate(found.mean) : "cannot form");
   const crash = ({ figures }: RingForecast) => ms(figures.outageMs.crash);
   const silence = ({ figures }: RingForecast) => ms(figures.survivesOutageMs);
   const colour = ({ verdict }: RingForecast) => verdict.colour.toUpperCase();
   return withoutNoBreak([
-    changes.length === 0
-      ? "The settings are right for these distances already."
-      : "Settings for these distances:",
+    changes.length === 0 ? "No settings need to change." : "New corosync settings:",
     "",
     ...changes.flatMap(({ key, old, new: value, why }) => [
       `  ${key}  ${old ?? "default"} -> ${value}`,
@@ -263,11 +262,11 @@ export function tuneLines({ changes, before, after }: TunePreview, settings: str
     ]),
     "",
     ...alignColumns([
-      ["  forecast", settings, "then"],
+      ["  forecast", settings, "new"],
       ["  verdict", colour(before), colour(after)],
       ["  membership changes", stability(before), stability(after)],
-      ["  silence of a pair survived", silence(before), silence(after)],
-      ["  no writes after a power cut", crash(before), crash(after)],
+      ["  link outage tolerated", silence(before), silence(after)],
+      ["  blocked after a node failure", crash(before), crash(after)],
     ]),
     "",
   ]);

@@ -39,14 +39,14 @@ const tuneFlags = {
   ...matrixFlags,
   confirmWithin: [
     "--confirm-within <TIME>",
-    "undo the settings unless confirmed within this time",
+    "roll back the new settings unless they are confirmed within this time",
     duration("60s", "10m").prefault("90s"),
   ],
-  undo: ["--undo", "restore the settings from before the last tuning"],
-  to: ["--to <WHICH>", "other settings: pve-8, pve-9, or a FILE", z.string().default("tuned")],
+  undo: ["--undo", "restore the settings from before the last tailmox tune"],
+  to: ["--to <WHICH>", "the settings to apply: tuned, pve-8, pve-9, or a FILE", z.string().default("tuned")],
   settings: [
     "--settings <WHICH>",
-    "with --matrix: compare with pve-8, pve-9, or a FILE",
+    "with --matrix, the settings to compare against: pve-8, pve-9, or a FILE",
     z.string().default("pve-9"),
   ],
   acceptRisk: riskFlag({
@@ -54,8 +54,8 @@ const tuneFlags = {
     worse: "apply settings that the forecast rates red",
   }),
   ...changeFlags,
-  yes: ["--yes", "agree to the plan, and confirm it when the ring stays quiet for 20 s"],
-  dryRun: ["--dry-run", "show settings and plan, change nothing; what --matrix always needs"],
+  yes: ["--yes", "accept the plan, and confirm the new settings once the cluster has been stable for 20 s"],
+  dryRun: ["--dry-run", "show the settings and the plan without changing anything; required with --matrix"],
 } as const satisfies Flags;
 
 type TuneFlags = Given<typeof tuneFlags>;
@@ -63,11 +63,12 @@ type TuneFlags = Given<typeof tuneFlags>;
 /** `tailmox tune`: with --matrix it only computes; without, it changes the cluster that this host is in. */
 export const tuneCommand = defineCommand({
   name: "tune",
-  summary: "Set corosync's timers for the distances between the members; undone unless confirmed.",
+  summary: "Adjust corosync's timeouts to the latency between the nodes.",
   flags: tuneFlags,
-  help: `On a member, as root: measures the links, shows old and new settings with the
-forecast of both, asks, and changes them on all members at once. Unless they are
-confirmed, a guard on every member restores the old ones.
+  help: `Run this as root on any node. It measures the links, shows the old and the new
+settings with a forecast for each, and asks before it changes all nodes at once.
+Unless you then confirm the new settings, every node rolls back to the old ones
+automatically. For details, see tailmox help latency.
 
 Examples:
   tailmox tune --dry-run
@@ -90,17 +91,21 @@ async function computeOnly(flags: TuneFlags): Promise<number> {
   const context = previewTune(mesh, old, tuned, options, hasFastDataUp(settings, living));
   const lines = [
     ...tuneLines(context, settings),
-    "Nothing was changed: this was computed from the matrix alone.",
+    "Nothing was changed: this was calculated from the matrix only.",
   ];
   console.log(input.json ? envelope({ ok: true, result: tuneResult(context) }) : plain(lines.join("\n")));
   return 0;
 }
 
 function onlyDry(): UserError {
-  return new UserError("E_NEEDS_MATRIX", "tailmox tune --matrix FILE only computes: it needs --dry-run.", {
-    likely: "--dry-run was left out, or the cluster that this host is in was meant",
-    fix: "tailmox tune --matrix FILE --dry-run; or, as root on a member, tailmox tune",
-  });
+  return new UserError(
+    "E_NEEDS_MATRIX",
+    "tailmox tune --matrix FILE only calculates settings, so it requires --dry-run.",
+    {
+      likely: "--dry-run is missing, or you meant to tune this node's cluster",
+      fix: "add --dry-run; or, to change a cluster, run tailmox tune without --matrix as root on one of its nodes",
+    },
+  );
 }
 
 /** On a member: looks, shows, asks, changes, watches, confirms. */
@@ -124,8 +129,8 @@ type Outcome = "nothing to do" | "dry run" | "tuned" | "undone";
 const CLOSING: Record<Outcome, string> = {
   "nothing to do": "Nothing to do.  Next: tailmox forecast",
   "dry run": "Dry run: nothing was changed.",
-  tuned: "All members have the new settings.  Next: tailmox forecast     Back: tailmox tune --undo",
-  undone: "All members have the settings from before the last tuning.  Next: tailmox forecast",
+  tuned: "All nodes have the new settings. To undo: tailmox tune --undo",
+  undone: "All nodes have their previous settings again.  Next: tailmox forecast",
 };
 
 /** Shows the plan, asks, changes and watches. Throws E_NOT_AGREED, E_TUNE_WORSE and what tuneMembers throws. */
@@ -140,14 +145,14 @@ async function applyTune(
   if (isWorse && !flags.dryRun && !flags.acceptRisk.includes("worse")) throw worse();
   const shown = {
     command: "tune",
-    title: `Plan for ${hosts.size} members`,
+    title: `Plan for ${hosts.size} nodes`,
     steps: planSteps(flags),
     losses: awayWords(plan.away),
   };
   if (!(await agreed(shown, flags, { progress: screen, ask, journal }))) return "dry run";
   const keep = async (_: unknown, ms: number) => {
     if (flags.yes || !ask) return true;
-    const question = `Keep these settings? Without an answer they go back in ${Math.round(ms / 1000)} s`;
+    const question = `Keep these settings? Without an answer, they are rolled back in ${Math.round(ms / 1000)} s`;
     return Promise.race([ask.goOn(question), Bun.sleep(ms).then(() => false)]);
   };
   const confirmWithinMs = flags.confirmWithin;
@@ -163,30 +168,27 @@ function isSame({ tuning: { edits } }: TunePlan): boolean {
   return Bun.deepEquals(edits.old, edits.new);
 }
 
-function planSteps({ confirmWithin, undo }: ApplyFlags): { title: string; why?: string }[] {
+function planSteps({ confirmWithin }: ApplyFlags): { title: string; why?: string }[] {
   return [
     {
-      title: `a guard on every member, which takes ${undo ? "the present" : "the old"} settings back after ${confirmWithin / 1000} s, or after 20 s without quorum`,
-      why: "without quorum /etc/pve cannot be written: each member must be able to help itself",
+      title: `arm an automatic rollback on every node, which restores the current settings after ${confirmWithin / 1000} s without confirmation or 20 s without quorum`,
+      why: "/etc/pve is read-only without quorum, so each node must be able to roll back on its own",
     },
     {
-      title: "/etc/pve/corosync.conf with these keys changed and config_version + 1; all members reload it",
-      why: "a reload changes no member: writes stall for about a second",
+      title:
+        "change these keys in /etc/pve/corosync.conf and increment config_version; all nodes reload the file",
+      why: "a reload causes no membership change; configuration changes pause for about a second",
     },
-    { title: "watch members and links for 20 s" },
-    { title: "confirm, upon which the guards leave; or take the settings back on all members" },
+    { title: "check that the membership and the links stay stable for 20 s" },
+    { title: "confirm the settings, which cancels the rollback; otherwise roll back on all nodes" },
   ];
 }
 
 function worse(): UserError {
-  return new UserError(
-    "E_TUNE_WORSE",
-    "the forecast of this cluster is red with these settings, and it is not red now",
-    {
-      likely: "they are meant for other distances",
-      fix: "leave --to out; or, to try it all the same, --accept-risk worse",
-    },
-  );
+  return new UserError("E_TUNE_WORSE", "these settings would turn the forecast for this cluster red", {
+    likely: "they do not suit the latency between these nodes",
+    fix: "run tailmox tune without --to or --undo; or, to apply these settings anyway, add --accept-risk worse",
+  });
 }
 
 /**
@@ -205,23 +207,23 @@ export async function fitTimers(
   if (changes.length === 0) return undefined;
   return {
     name: "timers",
-    title: `corosync's timers on all members: ${keyWords(changes)}`,
-    why: `${changes[0]?.why}; they go back unless the ring stays quiet for 20 s`,
+    title: `adjust corosync's timeouts on all nodes: ${keyWords(changes)}`,
+    why: `${changes[0]?.why}. The change is rolled back unless the cluster stays stable for 20 s`,
     usually: "usually 60 s",
     optional: "timers",
     check: async () => false,
     do: async (_, doing) => {
-      doing("measuring the links between the members");
+      doing("measuring the links between the nodes");
       const flags = { to: "tuned", undo: false, ha: false, acceptRisk: [], seed: FORECAST_DEFAULTS.seed };
       const plan = await planTune(flags, await clusterRoster(), place);
-      if (isSame(plan)) return "they fit";
+      if (isSame(plan)) return "no change needed";
       const step = (_: string, name: string) => {
         doing(name);
         return { doing, ok: () => undefined, warn: () => undefined };
       };
       const ui = { display: { step }, keep: async () => true };
       await tuneMembers(plan.here, plan.hosts, { ...plan.tuning, confirmWithinMs: 90_000 }, ui);
-      return "kept. Back: tailmox tune --undo";
+      return "applied. To undo: tailmox tune --undo";
     },
   };
 }
@@ -248,7 +250,7 @@ export async function lookAtTimers(
     return { outcome: "would change", changes, lines: [would] };
   } catch (error) {
     place.journal.write({ event: "timers", error: String(error) });
-    const lines = [`!! Corosync's timers: ${errorWords(error)}`, "Later: tailmox tune"];
+    const lines = [`!! Could not check corosync's timeouts: ${errorWords(error)}`, "Run tailmox tune later."];
     return { outcome: "unknown", changes: [], lines };
   }
 }
@@ -261,12 +263,12 @@ async function shortLook(
 ): Promise<Mesh> {
   const roster = await memberRoster(host, cluster, node);
   const phase = screen.phase(
-    "Timers",
-    `measuring the links between ${roster.hosts.length} members (usually 3 s)`,
+    "Timeouts",
+    `measuring the links between ${roster.hosts.length} nodes (usually 3 s)`,
   );
   const measurement = await measure(host, roster, SHORT_MS);
   const asked = measurement.hosts.filter(({ unknown }) => unknown === undefined);
-  const words = `${asked.length} of ${roster.hosts.length} members measured their links to the others`;
+  const words = `${asked.length} of ${roster.hosts.length} nodes measured their links`;
   if (asked.length === roster.hosts.length) phase.ok(words);
   else phase.warn(words);
   // As a file would be: what a measurement leaves open is judged in one place.

@@ -140,6 +140,6 @@ describeLab("tailmox latency on a cluster of three hosts at 20, 90 and 110 ms", 
     expect(fullMesh(matrix).links[2]?.[0]?.rttMs).toBeWithin(90, 93 + 2 * lateMs);
     const text = await tailmox("pve2", "latency", "--for", "2s");
     expect(text).toMatch(/^ {2}pve3 +\? +\? +-$/m);
-    expect(text).toContain("!! pve3 could not be asked: ssh as root");
+    expect(text).toContain("!! Could not measure from pve3: ssh as root");
   });
 });

@@ -53,7 +53,7 @@ describeLab("a member that is off on purpose", () => {
     await crashHost(lab.plan, lab.host("pve3"));
     await votes(2);
     const tuned = await succeeds(lab, "pve1", "tune --to pve-9 --accept-risk worse");
-    expect(tuned).toMatch(/pve3 is off on purpose, and catches up.*All members have the new settings/);
+    expect(tuned).toMatch(/pve3 is off on purpose, and catches up.*All nodes have the new settings/);
   });
 
   test("stops a join that would cost the quorum, and comes back with the new timers", async () => {

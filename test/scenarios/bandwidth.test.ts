@@ -31,7 +31,7 @@ describeLab("tailmox bandwidth", () => {
       if (name === "pve3") await thin();
       const said = await fixture.up(name, ...(name === "pve1" ? ["--create"] : []));
       expect(said.exitCode).toBe(0);
-      const isThin = said.text.includes("One backup on this line would slow down the whole cluster.");
+      const isThin = said.text.includes("One backup over this link could slow down the whole cluster.");
       // A machine that is busy makes other lines thin as well.
       if (name === "pve3") expect(isThin).toBe(true);
     }
@@ -64,7 +64,7 @@ describeLab("tailmox bandwidth", () => {
     const files = await fixture.files("pve1");
     const { exitCode, text } = await fixture.tailmox("pve1", "bandwidth", "apply", "--dry-run");
     expect(exitCode).toBe(0);
-    expect(text).toContain("corosync first on the line");
+    expect(text).toContain("give corosync priority");
     expect(await fixture.files("pve1")).toBe(files);
     for (const name of NAMES) expect(await fixture.holds(name, SHAPED)).toBe(false);
   });
@@ -220,12 +220,12 @@ describeLab("tailmox bandwidth", () => {
   test("names a host without tc, and a member that is away", async () => {
     await fixture.sh("pve2", "mv $(command -v tc) /root/tc");
     const bare = await fixture.tailmox("pve1", "bandwidth", "apply", "--yes");
-    expect(bare.text).toContain("the program tc is missing on pve2");
+    expect(bare.text).toContain("the tc command is missing on pve2");
     await fixture.sh("pve2", "mv /root/tc /usr/sbin/tc");
     await crashHost(fixture.plan, fixture.host("pve3"));
     const away = await fixture.tailmox("pve1", "bandwidth", "apply", "--yes");
     expect(away.text).toContain("E_MEMBER_UNREACHED");
-    expect((await fixture.tailmox("pve1", "bandwidth")).text).toMatch(/pve3 .* not reached/);
+    expect((await fixture.tailmox("pve1", "bandwidth")).text).toMatch(/pve3 .* unknown \(unreachable\)/);
     await bootHost(fixture.plan, fixture.host("pve3"));
   });
 

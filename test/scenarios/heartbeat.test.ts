@@ -33,7 +33,7 @@ describeLab("the heartbeat of the monitor", () => {
     await lab.sh("pve1", `echo ${service}/${SECRET} | tailmox monitor on --yes --heartbeat -`);
     for (const host of HOSTS.slice(1)) expect((await on(host, `${service}/${SECRET}`)).exitCode).toBe(0);
     expect(await callersWithin(80_000)).toEqual(["pve1"]);
-    expect((await lab.tailmox("pve3", "monitor")).text).toContain("pve1  on; calls the heartbeat");
+    expect((await lab.tailmox("pve3", "monitor")).text).toContain("pve1  on; sends the heartbeat");
     const kept = "/var/log/tailmox.log /run/tailmox /etc/systemd/system";
     expect(await lab.sh("pve1", `journalctl | grep -rls ${SECRET} - ${kept} || true`)).toBe("");
   });

@@ -55,7 +55,7 @@ describeLab("tailmox monitor", () => {
       expect(said.exitCode).toBe(0);
       expect(said.text).toContain(`http://${addresses.get(host)}:8016`);
     }
-    expect((await fixture.tailmox("pve1", ...ON)).text).toContain("runs already");
+    expect((await fixture.tailmox("pve1", ...ON)).text).toContain("already running");
     for (const host of HOSTS) {
       const view = await until(host, ({ members, links, copies }) =>
         [

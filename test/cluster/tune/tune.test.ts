@@ -85,7 +85,7 @@ describeLab("tailmox tune on a living cluster of three hosts", () => {
     const sh = (script: string) => ring.on("pve1", "sh", "-c", script);
     expect((await sh("mkdir -p /etc/pve/ha && echo 'vm: 100' >/etc/pve/ha/resources.cfg")).exitCode).toBe(0);
     const tune = await ring.on("pve1", "tailmox", "tune", "--accept-risk", "no-ha", "--dry-run");
-    expect(tune).toMatchObject({ exitCode: 2, stderr: expect.stringContaining("HA is used here") });
+    expect(tune).toMatchObject({ exitCode: 2, stderr: expect.stringContaining("this cluster uses HA") });
     // The same config_version: corosync goes on as it is, and only the file that all reload next time says it.
     const conf = "/etc/pve/corosync.conf";
     const longer = `sed 's/token_coefficient: .*/token_coefficient: 18000/' ${conf} >${conf}.new && mv ${conf}.new ${conf}`;

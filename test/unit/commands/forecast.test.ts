@@ -85,9 +85,9 @@ describe("tailmox forecast", () => {
 
   test("puts the verdict first and keeps to 80 columns", async () => {
     const { out } = await tailmox("forecast", "--matrix", file("four.csv"));
-    expect(out).toStartWith("GREEN  Four hosts will hold together.\n");
+    expect(out).toStartWith("GREEN  Four nodes will form a stable cluster.\n");
     expect(Math.max(...out.split("\n").map((line) => line.length))).toBeLessThanOrEqual(80);
-    for (const word of ["ring ", "/etc/pve", "crash", "stability", "weakest", "with pve-9"]) {
+    for (const word of ["ring ", "/etc/pve", "node failure", "stability", "weakest link", "with pve-9"]) {
       expect(out).toContain(word);
     }
   });
@@ -107,8 +107,8 @@ describe("tailmox forecast", () => {
   test("says not to cluster hosts that no settings can hold together", async () => {
     const { status, out } = await tailmox("forecast", "--matrix", file("far.json"), "--ha");
     expect(status).toBe(0);
-    expect(out).toStartWith("RED    Do not cluster these:");
-    expect(out.replace(/\s+/g, " ")).toContain("Use two clusters and Proxmox Datacenter Manager.");
+    expect(out).toStartWith("RED    Do not cluster these hosts:");
+    expect(out.replace(/\s+/g, " ")).toContain("Use separate clusters and Proxmox Datacenter Manager.");
   });
 
   test.each([
@@ -162,7 +162,7 @@ describe("tailmox forecast", () => {
 describe("the node ids of tailmox forecast", () => {
   test("are there for a cluster that is only planned", async () => {
     const { out } = await tailmox("forecast", "--matrix", file("four.csv"));
-    expect(out).toMatch(/node ids .*fra1 10, /);
+    expect(out).toMatch(/node IDs .*fra1 10, /);
   });
 
   test("have a place for a joiner between the members", async () => {
@@ -174,7 +174,9 @@ describe("the node ids of tailmox forecast", () => {
 
   test("that would make the ring shorter are named, and what it takes to get them", async () => {
     const { out } = await tailmox("forecast", "--matrix", file("crossed.json"));
-    expect(out.replace(/\s+/g, " ")).toMatch(/better ids .* as \d+: round .* A member cannot change its id/);
+    expect(out.replace(/\s+/g, " ")).toMatch(
+      /better IDs .* as ID \d+: a rotation would take .* A node cannot change its ID/,
+    );
   });
 });
 
