@@ -16,51 +16,56 @@ import type { Dialect } from "../policy/text.ts";
 export const apiFlags = {
   apiUrl: [
     "--api-url <URL>",
-    "the control server's API (default: TAILMOX_API_URL, else Tailscale's own)",
+    "URL of the control server's API (default: TAILMOX_API_URL, or Tailscale's hosted API)",
     z.url({ protocol: /^https?$/ }).optional(),
   ],
   credentials: [
     "--credentials <FILE>",
-    "API token, or OAuth client secret; - reads it from standard input",
+    "file with an API token or OAuth client secret; - reads standard input",
     z.string().optional(),
   ],
 } as const satisfies Flags;
 
 export const tagName = z
   .string()
-  .regex(/^tag:[A-Za-z][A-Za-z0-9-]*$/, "a tag is tag: and a name of letters, digits and hyphens");
+  .regex(/^tag:[A-Za-z][A-Za-z0-9-]*$/, "a tag is tag: followed by letters, digits and hyphens");
 
 export const tagFlag = {
-  tag: ["--tag <TAG>", "tag of the hosts that belong together", tagName.default("tag:tailmox")],
+  tag: ["--tag <TAG>", "Tailscale tag of the cluster's hosts", tagName.default("tag:tailmox")],
 } as const satisfies Flags;
 
 export const serviceName = z
   .string()
-  .regex(/^svc:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?$/, "a Service is svc: and a DNS label");
+  .regex(/^svc:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?$/, "a Service name is svc: followed by a DNS label");
 
 /** Flags that say what of a cluster is used. */
 export const featureFlags = {
   ...tagFlag,
   admins: [
     "--admins <WHO...>",
-    "who reaches the web page (default: autogroup:admin)",
+    "who may reach the web interface (default: autogroup:admin; on Headscale, autogroup:member)",
     z.array(z.string().refine(isSource, "not a user, group, tag, autogroup or address")).optional(),
   ],
-  web: ["--no-web", "nobody but the hosts reaches the web page"],
-  console: ["--no-console", "without VNC and SPICE consoles across hosts"],
-  migration: ["--no-migration", "without insecure migration (it goes by SSH)"],
+  web: ["--no-web", "let only the nodes themselves reach the web interface"],
+  console: ["--no-console", "omit the ports for VNC and SPICE consoles between nodes"],
+  migration: [
+    "--no-migration",
+    "omit the ports for migration with type=insecure; migration over SSH still works",
+  ],
   qdevice: [
     "--qdevice <HOST>",
-    "an external vote: its tailnet address or tag",
-    z.string().refine(isHost, "an address, or a tag").optional(),
+    "allow access to a QDevice host with this tailnet address or tag",
+    z.string().refine(isHost, "an IP address or a tag").optional(),
   ],
   service: [
     "--service <SERVICE>",
-    "name of the Service, or none (default: svc:tailmox)",
+    "name of the Tailscale Service for the web interface, or none (default: svc:tailmox)",
     z.preprocess(
       // --no-service is an older way to say it.
       (given) => (given === false ? "none" : given),
-      z.union([serviceName, z.literal("none")], "a Service is svc: and a DNS label; or none").optional(),
+      z
+        .union([serviceName, z.literal("none")], "a Service name is svc: followed by a DNS label, or none")
+        .optional(),
     ),
   ],
   noService: ["--no-service", "", z.unknown()],
@@ -71,9 +76,9 @@ export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect):
   const { tag, admins, web, console, migration, qdevice, service } = flags;
   const usual = dialect === "headscale" ? "autogroup:member" : "autogroup:admin";
   if (dialect === "headscale" && service !== undefined && service !== "none") {
-    throw new UserError("E_NO_SUCH_FEATURE", "headscale has no Services", {
-      likely: "a Service is Tailscale's own",
-      fix: "leave out --service",
+    throw new UserError("E_NO_SUCH_FEATURE", "Headscale does not support Tailscale Services", {
+      likely: "Services need Tailscale's hosted control server",
+      fix: "omit --service",
     });
   }
   const name = dialect === "headscale" || service === "none" || !web ? undefined : (service ?? "svc:tailmox");
@@ -124,10 +129,10 @@ async function credentialFor(file: string | undefined, url: string): Promise<Cre
   if (secret) return parseCredential(id ? `${id}\n${secret}` : secret);
   const typed = await askOnTerminal()?.password(`API token or OAuth client secret for ${url}`);
   if (typed) return parseCredential(typed);
-  throw new UserError("E_API_CREDENTIALS", `nothing to log in to ${url} with`, {
+  throw new UserError("E_API_CREDENTIALS", `no API credential was given for ${url}`, {
     likely:
-      "no --credentials FILE, no TAILMOX_API_TOKEN or TAILMOX_OAUTH_CLIENT_SECRET, and no terminal to ask on",
-    fix: "tailmox help policy says how to make one, and with which scopes",
+      "none of --credentials, TAILMOX_API_TOKEN and TAILMOX_OAUTH_CLIENT_SECRET is set, and none was entered at a prompt",
+    fix: "create an API token or OAuth client (see tailmox help tailnet), and pass it with --credentials FILE",
   });
 }
 

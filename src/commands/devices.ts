@@ -12,12 +12,14 @@ import { plain } from "../host/log.ts";
 import { agreed } from "../ui.ts";
 import { apiFlags, changeTailnet, openPlane, tagFlag } from "./control-server.ts";
 
-const HELP = `Stale is a device that is offline and was never seen since another one of its
-host name and tag was made, which is online. Any host may bear any name, so look
-at the plan: with --yes, and where they are not stale, devices go only by name
-or id.
+const HELP = `Reinstalling a host leaves its old device in the tailnet. A device is stale if
+it has been offline for at least an hour, and has not been seen since an online
+device with the same hostname and tag was added.
 
-Scopes: devices:core:read; to delete devices:core.
+Hostnames are not unique, so review the plan before you prune. To delete a
+device that is not stale, or to use --yes, give its name or ID.
+
+OAuth scopes: devices:core:read to list, devices:core to delete.
 
 Examples:
   tailmox tailnet devices --credentials token
@@ -26,7 +28,7 @@ Examples:
 
 const listCommand = defineCommand({
   name: "list",
-  summary: "Show the tagged devices of the tailnet, and what reinstalled hosts left behind.",
+  summary: "List the tailnet's tagged devices, and point out stale ones.",
   flags: { ...tagFlag, ...apiFlags, ...lookFlags },
   help: HELP,
   async run(flags) {
@@ -45,7 +47,7 @@ const listCommand = defineCommand({
 
 const pruneCommand = defineCommand({
   name: "prune",
-  summary: "Delete the named devices, or else those that look stale.",
+  summary: "Delete the named devices. Without names, delete the stale ones.",
   args: "[NAME...]",
   flags: {
     ...tagFlag,
@@ -68,12 +70,12 @@ const pruneCommand = defineCommand({
         const chosen = chooseDevices(tagged, options, Date.now());
         const plan = {
           command: "tailnet devices prune",
-          title: `Delete ${chosen.length} of ${tagged.length} devices with ${flags.tag}`,
+          title: `Delete ${chosen.length} of ${deviceCount(tagged.length)} with ${flags.tag}`,
           steps: chosen.map(({ device, why }) => ({
             title: `${device.name}  ${device.id}  ${device.addresses[0] ?? ""}`,
             why,
           })),
-          losses: ["A deleted device has to log in again, and gets another address."],
+          losses: ["A deleted device has to log in again, and gets a new tailnet address."],
         };
         const isAgreed = chosen.length > 0 && (await agreed(plan, flags, { progress: screen, ask, journal }));
         for (const { device } of isAgreed ? chosen : []) {
@@ -99,15 +101,15 @@ const pruneCommand = defineCommand({
 
 /** Two hosts that kept the installer's name look the same, and so does one that took another's to have it deleted. */
 function unseen(): UserError {
-  return new UserError("E_USAGE", "--yes would delete devices that nobody has looked at", {
-    likely: "they are known by their host names alone, and any host may bear any name",
-    fix: "tailmox tailnet devices prune --dry-run; then name them: tailmox tailnet devices prune ID --yes",
+  return new UserError("E_USAGE", "--yes needs the names or IDs of the devices to delete", {
+    likely: "stale devices are detected by hostname, which is not unique, so the list must be reviewed",
+    fix: "review it with tailmox tailnet devices prune --dry-run, then run tailmox tailnet devices prune ID --yes",
   });
 }
 
 export const deviceCommands: CommandGroup = {
   name: "devices",
-  summary: "The tagged devices of the tailnet.",
+  summary: "List or delete the tailnet's tagged devices.",
   commands: [listCommand, pruneCommand],
   usual: "list",
   help: HELP,
@@ -115,7 +117,11 @@ export const deviceCommands: CommandGroup = {
 
 function closing(count: number, dryRun: boolean): string {
   if (count === 0) return "No device is stale. Nothing was deleted.";
-  return dryRun ? "Dry run: nothing was deleted." : `Deleted: ${count}.`;
+  return dryRun ? "Dry run: nothing was deleted." : `Deleted ${deviceCount(count)}.`;
+}
+
+function deviceCount(count: number): string {
+  return `${count} ${count === 1 ? "device" : "devices"}`;
 }
 
 /** The exact tag, and nothing that is shared in from another tailnet. */
@@ -143,11 +149,11 @@ function deviceLines(tagged: readonly Device[], tag: string, nowMs: number): str
   ]);
   const doubles = [...duplicates(tagged)].map(
     ([hostname, same]) =>
-      `!! ${same.length} devices call themselves "${hostname}": ${same.map(({ name }) => name).join(", ")}`,
+      `!! ${same.length} devices have the hostname "${hostname}": ${same.map(({ name }) => name).join(", ")}`,
   );
   const expiring = tagged.filter(({ keyExpires }) => keyExpires !== undefined);
   return [
-    `${tagged.length} devices with ${tag}, ${online} online`,
+    `${deviceCount(tagged.length)} with ${tag}, ${online} online`,
     ...(tagged.length > 0
       ? alignColumns([["  name", "address", "seen", "version", "key expires", "id"], ...rows])
       : []),
@@ -155,8 +161,8 @@ function deviceLines(tagged: readonly Device[], tag: string, nowMs: number): str
     ...stale.flatMap(({ device, why }) => hanging(`!! ${device.name} is stale: ${why}`)),
     ...expiring.map(({ name, keyExpires }) =>
       Date.parse(keyExpires ?? "") < nowMs
-        ? `!! ${name} is logged out: run tailmox up there`
-        : `!! the key of ${name} expires: log it in again with an auth key that has the tag`,
+        ? `!! ${name} is logged out: run tailmox up on that host`
+        : `!! the node key of ${name} will expire: log it in again with a tagged auth key`,
     ),
     stale.length > 0 ? "Next: tailmox tailnet devices prune" : "Next: tailmox status",
   ];

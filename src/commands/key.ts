@@ -9,21 +9,25 @@ import { wrap } from "../format.ts";
 import { keepSecret } from "../host/log.ts";
 import { apiFlags, changeTailnet, tagFlag } from "./control-server.ts";
 
-const HELP = `Scopes: auth_keys.
+const HELP = `OAuth scope: auth_keys.
 
 Examples:
   tailmox tailnet key create --credentials token --out key
-      then on the other host: tailmox up --auth-key-file key
+      then, on the new host: tailmox up --auth-key-file key
   tailmox tailnet key create --expiry 12h --reusable
   tailmox tailnet key revoke kXXXXXCNTRL`;
 
 const createFlags = {
   ...tagFlag,
-  expiry: ["--expiry <TIME>", "how long it lets hosts in", duration("1m", "90d").prefault("1h")],
-  reusable: ["--reusable", "for more than one host"],
+  expiry: [
+    "--expiry <TIME>",
+    "how long the key can be used to log hosts in",
+    duration("1m", "90d").prefault("1h"),
+  ],
+  reusable: ["--reusable", "allow more than one host to use the key"],
   out: [
     "--out <FILE>",
-    "write it there with mode 0600 instead of printing it",
+    "write the key to FILE with mode 0600 instead of printing it",
     z
       .string()
       .transform((path) => resolve(path))
@@ -36,7 +40,7 @@ const createFlags = {
 /** The key alone stands on stdout, or in a file. */
 const createCommand = defineCommand({
   name: "create",
-  summary: "Create a tagged, pre-approved, short-lived key, printed once or put in a file.",
+  summary: "Create a tagged, pre-approved auth key, and print it or save it to a file.",
   flags: createFlags,
   help: HELP,
   run: (flags) =>
@@ -68,21 +72,21 @@ async function createKey(
   // The one place where a secret is printed: it was asked for.
   else if (!json) process.stdout.write(`${key}\n`);
   const forWhom = reusable ? "any number of hosts" : "one host";
-  const where = out === undefined ? "" : ` It is in ${out}.`;
+  const where = out === undefined ? "" : ` It was saved to ${out}.`;
   return {
     outcome: "created",
     result: { id, expires, tag, reusable, ...(out === undefined ? { key } : { file: out }) },
     lines: [
-      ...wrap(`Key ${id} for ${forWhom} with ${tag}, until ${expires}.${where}`, "", ""),
+      ...wrap(`Created auth key ${id} for ${forWhom} with ${tag}, valid until ${expires}.${where}`, "", ""),
       `Next: tailmox up --auth-key-file ${out ?? "FILE"}`,
-      `To end it: tailmox tailnet key revoke ${id}`,
+      `To revoke it: tailmox tailnet key revoke ${id}`,
     ],
   };
 }
 
 const revokeCommand = defineCommand({
   name: "revoke",
-  summary: "Revoke a key by its id; hosts that have used it stay.",
+  summary: "Revoke an auth key by its ID. Hosts that have used it stay logged in.",
   args: "<ID>",
   flags: { ...apiFlags, ...changeFlags },
   help: HELP,
@@ -91,18 +95,18 @@ const revokeCommand = defineCommand({
     return changeTailnet("tailmox tailnet key revoke", flags, async (plane, { host }) => {
       const change = {
         what: `revoke the auth key ${id} at ${plane.url}`,
-        undo: "a new key: tailmox tailnet key create",
+        undo: "create a new key: tailmox tailnet key create",
       };
       if (flags.dryRun) return dryRunOf(change.what);
       await host.change(change, () => plane.revokeKey(id));
-      return { outcome: "revoked", result: { id }, lines: [`The key ${id} lets no more hosts in.`] };
+      return { outcome: "revoked", result: { id }, lines: [`Revoked auth key ${id}.`] };
     });
   },
 });
 
 export const keyCommands: CommandGroup = {
   name: "key",
-  summary: "Auth keys for hosts that are to join the tailnet.",
+  summary: "Create or revoke the auth keys with which hosts log in to the tailnet.",
   commands: [createCommand, revokeCommand],
   help: HELP,
 };
@@ -115,8 +119,8 @@ function dryRunOf(what: string): Done {
 /** A key in argv is in the process list, and in the shell's history. */
 function keyInsteadOfId(key: string): UserError {
   keepSecret(key);
-  return new UserError("E_USAGE", "a key is revoked by its id, not by itself", {
-    likely: "the key was pasted; it now stands in the shell's history",
-    fix: "tailmox tailnet key create told its id; the admin console (or headscale preauthkeys list) shows it too",
+  return new UserError("E_USAGE", "this command takes the auth key's ID, not the key itself", {
+    likely: "you pasted the key, which is now in your shell history",
+    fix: "use the ID that tailmox tailnet key create printed; the admin console and headscale preauthkeys list also show it",
   });
 }

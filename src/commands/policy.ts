@@ -31,16 +31,24 @@ const STYLES = ["grants", "acls"] as const;
 const SERVERS = ["hosted", "headscale"] as const;
 
 const backupFlag = {
-  backupDir: ["--backup-dir <DIR>", "where the old policy is kept", z.string().default(BACKUPS)],
+  backupDir: ["--backup-dir <DIR>", "directory for backups of the policy", z.string().default(BACKUPS)],
 } as const satisfies Flags;
 
 const printCommand = defineCommand({
   name: "print",
-  summary: "Print the least policy that a cluster needs, as HuJSON with comments.",
+  summary: "Print the minimal policy that a cluster needs, as HuJSON with comments.",
   flags: {
     ...featureFlags,
-    style: ["--style <STYLE>", "grants or acls", z.enum(STYLES, "grants or acls").default("grants")],
-    for: ["--for <SERVER>", "hosted or headscale", z.enum(SERVERS, "hosted or headscale").default("hosted")],
+    style: [
+      "--style <STYLE>",
+      "rule syntax: grants or acls",
+      z.enum(STYLES, "grants or acls").default("grants"),
+    ],
+    for: [
+      "--for <SERVER>",
+      "type of control server: hosted (Tailscale) or headscale",
+      z.enum(SERVERS, "hosted or headscale").default("hosted"),
+    ],
     ...lookFlags,
   },
   help: `Examples:
@@ -57,29 +65,31 @@ const printCommand = defineCommand({
 /** Exit status 4 when something that a cluster needs is missing. */
 const checkCommand = defineCommand({
   name: "check",
-  summary: "Say whether a policy lets a cluster work, by which lines, and who else gets in.",
+  summary: "Check that a policy allows the cluster's traffic, and show who else has access.",
   args: "[FILE]",
   isArg: /\.(?:hujson|json|txt)$|^-$/,
   flags: {
-    remote: ["--remote", "check the policy that is in force, read by API"],
+    remote: ["--remote", "check the tailnet's current policy through the API"],
     for: [
       "--for <SERVER>",
-      "hosted or headscale: whose policy FILE is",
+      "type of control server that FILE is for: hosted or headscale",
       z.enum(SERVERS, "hosted or headscale").default("hosted"),
     ],
     member: [
       "--member <ADDRESS...>",
-      "the hosts' tailnet addresses, if rules name addresses",
+      "the nodes' tailnet addresses, needed if rules use addresses",
       z.array(z.ipv4()).default([]),
     ],
     ...featureFlags,
     ...apiFlags,
     ...lookFlags,
   },
-  help: `Without --remote only the file is read.
-Exit status 4 when something that is needed is missing.
+  help: `Checks FILE offline, or the tailnet's current policy with --remote. For each
+port, it shows the line of the policy that allows it. It exits with 4 if a
+required port is blocked, or if the control server would reject the policy.
 
-Scopes: policy_file:read; with devices:core:read the hosts' addresses are known.
+OAuth scopes: policy_file:read. Add devices:core:read to check rules that use
+addresses.
 
 Examples:
   tailmox tailnet policy check policy.hujson
@@ -109,23 +119,24 @@ Examples:
 
 const applyCommand = defineCommand({
   name: "apply",
-  summary: "Add to the tailnet's policy what a cluster needs; the rest stays as it is.",
+  summary: "Add the rules that a cluster needs to the tailnet policy, keeping the rest.",
   flags: {
     ...featureFlags,
     style: [
       "--style <STYLE>",
-      "grants or acls (default: what the policy uses)",
+      "rule syntax: grants or acls (default: the one that the policy uses)",
       z.enum(STYLES, "grants or acls").optional(),
     ],
-    tests: ["--no-tests", "add no policy tests"],
+    tests: ["--no-tests", "do not add policy tests"],
     ...backupFlag,
     ...apiFlags,
     ...changeFlags,
   },
-  help: `Shows the difference, lets the control server validate it, asks, keeps the old
-policy, and writes only if nobody else changed it meanwhile.
+  help: `Shows a diff, has the control server validate the new policy, and asks for
+confirmation. It backs up the old policy, and writes the new one only if nobody
+else has changed it in the meantime.
 
-Scopes: policy_file, devices:core:read, devices:posture_attributes.
+OAuth scopes: policy_file, devices:core:read, devices:posture_attributes.
 
 Examples:
   tailmox tailnet policy apply --credentials token
@@ -141,39 +152,41 @@ Examples:
 
 function applyLines(result: ApplyOutcome): string[] {
   if (result.kind === "nothing to do") {
-    return ["The policy has all that a cluster needs. Nothing was changed."];
+    return ["The policy already has everything that a cluster needs. Nothing was changed."];
   }
   if (result.kind !== "written") return [TAKEN];
   return [
     "",
-    `The policy is written. The old one is in ${result.backup}.`,
-    "Next: tailmox tailnet policy check --remote     Back: tailmox tailnet policy undo",
+    "The policy has been updated.",
+    `Backup: ${result.backup}`,
+    "Next: tailmox tailnet policy check --remote",
+    "To undo: tailmox tailnet policy undo",
   ];
 }
 
-const TAKEN = "Dry run: the control server would take it. Nothing was changed.";
+const TAKEN = "Dry run: the control server would accept this policy. Nothing was changed.";
 
 const undoCommand = defineCommand({
   name: "undo",
   summary: "Restore the policy that the tailnet had before `policy apply`.",
   flags: { ...backupFlag, ...apiFlags, ...changeFlags },
-  help: `Refuses when somebody edited the policy since.
+  help: `Refuses if the policy has been edited since, because those edits would be lost.
 
-Scopes: policy_file, devices:core:read, devices:posture_attributes.
+OAuth scopes: policy_file, devices:core:read, devices:posture_attributes.
 
 Examples:
   tailmox tailnet policy undo --credentials token`,
   run: (flags) =>
     changeTailnet("tailmox tailnet policy undo", flags, async (plane, place) => {
       const result = await undoPolicy(plane, place.host, flags, policyTalk("undo", flags, place));
-      const done = `The policy is again as it was before, from ${result.backup}.`;
+      const done = `The previous policy has been restored from ${result.backup}.`;
       return { outcome: result.kind, result, lines: [result.kind === "written" ? done : TAKEN] };
     }),
 });
 
 export const policyCommands: CommandGroup = {
   name: "policy",
-  summary: "The tailnet's policy: print what a cluster needs, check, apply, undo.",
+  summary: "Print, check or apply the tailnet policy rules that a cluster needs.",
   commands: [printCommand, checkCommand, applyCommand, undoCommand],
   help: `Examples:
   tailmox tailnet policy print > policy.hujson
@@ -196,11 +209,16 @@ function policyTalk(
     diff(before, after, added) {
       for (const line of diffLines(before, after)) screen.say(line);
       if (added.length > 0) screen.say("\nAdds:");
-      for (const line of added.flatMap((words) => wrap(words, "  ", "    "))) screen.say(line);
+      for (const line of added.flatMap((words) => wrap(additionLabel(words), "  ", "    "))) screen.say(line);
     },
     note: (words) => screen.say(words),
     agree: () => agreed(plan, flags, { progress: screen, ask, journal }),
   };
+}
+
+/** `added` is part of --json, where the nodes are called "members". */
+function additionLabel(added: string): string {
+  return added.replace(/^members(?= -> )|(?<= -> )members(?=:)/g, "nodes");
 }
 
 /** The difference in the form of diff -u, without its two head lines. */
@@ -246,15 +264,15 @@ async function textOf(path: string): Promise<string> {
   } catch (cause) {
     throw new UserError("E_USAGE", `${path} could not be read`, {
       likely: messageOf(cause),
-      fix: "tailmox tailnet policy check FILE, or --remote",
+      fix: "check the path, or use --remote to check the tailnet's current policy",
       cause,
     });
   }
 }
 
 function whichOne(): UserError {
-  return new UserError("E_USAGE", "which policy? Give a FILE, or --remote for the one in force", {
-    likely: "neither was given, or both",
+  return new UserError("E_USAGE", "give either a FILE, or --remote for the tailnet's current policy", {
+    likely: "neither or both were given",
     fix: "tailmox tailnet policy check FILE",
   });
 }
@@ -264,10 +282,10 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
   const { needs, excess, problems } = report;
   const { tag, admins, service, qdevice } = features;
   const sides: readonly (readonly [string, NeedReport["need"]["from"], NeedReport["need"]["to"]])[] = [
-    [`Between hosts (${tag} -> ${tag}, both directions)`, "members", "members"],
+    [`Between nodes (${tag} -> ${tag}, both directions)`, "members", "members"],
     [`From administrators (${admins.join(", ")} -> ${tag})`, "admins", "members"],
     [`To the Service (${admins.join(", ")} -> ${service ?? ""})`, "admins", "service"],
-    [`To the external vote (${tag} -> ${qdevice ?? ""})`, "members", "qdevice"],
+    [`To the QDevice (${tag} -> ${qdevice ?? ""})`, "members", "qdevice"],
   ];
   return [
     ...wrap(`${name}: ${verdictWords(report)}`, "", "  "),
@@ -276,26 +294,26 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
       return of.length === 0 ? [] : ["", `  ${title}`, ...of.flatMap(needLines)];
     }),
     ...section(
-      "Refused by the control server",
+      "The control server would reject",
       problems.filter(({ severity }) => severity === "refused"),
     ),
     ...section(
-      "Not known to tailmox",
+      "Not recognised by tailmox",
       problems.filter(({ severity }) => severity === "note"),
     ),
     ...listed(
-      "Lets in more than a cluster needs",
+      "More access than a cluster needs",
       excess.filter(({ level }) => level !== "spare"),
     ),
     ...listed(
-      "Hosts have more of each other than they need",
+      "More access between nodes than they need",
       excess.filter(({ level }) => level === "spare"),
     ),
     ...(report.serviceApproved === false
       ? [
           "",
           ...wrap(
-            `No line lets hosts offer ${service} by themselves (autoApprovers.services): each waits for an administrator.`,
+            `autoApprovers.services does not cover ${service}, so an administrator must approve each node that advertises it.`,
             "  ",
             "  ",
           ),
@@ -310,28 +328,30 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
 function nextLines({ verdict, needs }: PolicyReport): string[] {
   if (verdict === "works") {
     const lacksMonitor = needs.some(({ need, answer }) => need.optional && answer === "no");
-    return [lacksMonitor ? "For tailmox monitor: tailmox tailnet policy apply" : "Nothing to fix."];
+    return [lacksMonitor ? "To allow the monitor's ports: tailmox tailnet policy apply" : "Nothing to fix."];
   }
-  if (verdict === "too open") return ["Next: narrow these lines by hand, if others should not get in."];
-  return ["Next: tailmox tailnet policy apply     or     tailmox tailnet policy print"];
+  if (verdict === "too open")
+    return ["Next: if others should not have access, restrict these rules manually."];
+  return ["Next: tailmox tailnet policy apply, or tailmox tailnet policy print"];
 }
 
 function verdictWords({ verdict, needs, problems }: PolicyReport): string {
   const missing = needs.filter(({ need, answer }) => !need.optional && answer !== "yes").length;
   const refused = problems.filter(({ severity }) => severity === "refused").length;
+  const unmet = `${missing} of ${needs.length} requirements ${missing === 1 ? "is" : "are"} not met`;
   switch (verdict) {
     case "works":
-      return "a cluster works with this policy, and nobody else gets in.";
+      return "a cluster works with this policy, and nobody else has access.";
     case "too open":
-      return "a cluster works with this policy, and others get in as well.";
+      return "a cluster works with this policy, but others have access as well.";
     case "incomplete":
-      return `a cluster works with this policy, but ${missing} of ${needs.length} needs are missing.`;
+      return `a cluster works with this policy, but ${unmet}.`;
     case "unsure":
-      return `whether a cluster works turns on what the policy does not tell (${missing} of ${needs.length} needs).`;
+      return `the policy alone does not show whether a cluster works (${missing} of ${needs.length} requirements unconfirmed).`;
     case "broken":
       return refused > 0
-        ? `the control server would not take this policy (${refused} ${refused === 1 ? "fault" : "faults"}).`
-        : `a cluster cannot work: ${missing} of ${needs.length} needs are missing.`;
+        ? `the control server would reject this policy (${refused} ${refused === 1 ? "error" : "errors"}).`
+        : `a cluster cannot work: ${unmet}.`;
   }
 }
 
@@ -341,7 +361,11 @@ function needLines(report: NeedReport): string[] {
   const head = `      ${needWords(need).padEnd(16)}${{ yes: "ok", maybe: "??", no }[answer]}  `;
   const indent = " ".repeat(head.length);
   if (answer === "yes")
-    return wrap(lines.length === 0 ? "there are no rules at all" : lineWords(lines), head, indent);
+    return wrap(
+      lines.length === 0 ? "allowed, because the policy has no rules" : lineWords(lines),
+      head,
+      indent,
+    );
   const ports = missingWords(report);
   const whose = need.optional ? "only tailmox monitor needs it; " : "";
   return wrap(`${ports === "" ? "" : `missing ${ports}: `}${whose}${why}`, head, indent);
@@ -366,7 +390,7 @@ function listed(title: string, excess: PolicyReport["excess"]): string[] {
     .slice(0, 20)
     .flatMap(({ line, who, to, what, level }) =>
       wrap(
-        `"${who}" -> "${to}": ${what}${level === "web" ? " (the web page asks for a password)" : ""}`,
+        `"${who}" -> "${to}": ${what}${level === "web" ? " (the web interface requires a login)" : ""}`,
         `      line ${line}  `,
         "        ",
       ),

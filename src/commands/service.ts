@@ -11,7 +11,7 @@ import { poll } from "../host/run.ts";
 import { agreed } from "../ui.ts";
 import { apiFlags, changeTailnet, openPlane, serviceName, tagFlag } from "./control-server.ts";
 
-const HELP = `Scopes: services, devices:core:read.
+const HELP = `OAuth scopes: services, devices:core:read.
 
 Examples:
   tailmox tailnet service define --credentials token
@@ -19,7 +19,7 @@ Examples:
   tailmox tailnet service remove --yes`;
 
 const serviceFlags = {
-  name: ["--name <SERVICE>", "the Service", serviceName.default("svc:tailmox")],
+  name: ["--name <SERVICE>", "name of the Tailscale Service", serviceName.default("svc:tailmox")],
   ...tagFlag,
   ...apiFlags,
 } as const satisfies Flags;
@@ -40,16 +40,16 @@ const defineServiceCommand = defineCommand({
         addresses: old?.addresses ?? [],
         ports: [...new Set([...(old?.ports ?? []), PORT])],
         tags: old?.tags ?? [],
-        comment: old?.comment || "Web page of the Proxmox cluster, by tailmox",
+        comment: old?.comment || "Proxmox VE web interface, defined by tailmox",
       };
-      const next = "Next: tailmox tailnet policy apply (lets hosts offer it), tailmox tailnet service status";
+      const next = "Next: tailmox tailnet policy apply, then tailmox tailnet service status";
       const done = (outcome: string, words: string): Done => ({
         outcome,
         result: { outcome, service: wanted },
         lines: [words, next],
       });
-      if (old?.ports.includes(PORT)) return done("nothing to do", `${name} is defined already.`);
-      const title = `${old ? "change" : "define"} ${name}: port 443, one name for the web pages of all hosts`;
+      if (old?.ports.includes(PORT)) return done("nothing to do", `${name} is already defined.`);
+      const title = `${old ? "change" : "define"} ${name}: port 443, one name for the web interface of all nodes`;
       const plan = { command: "tailnet service define", title: "Plan", steps: [{ title }], losses: [] };
       if (!(await agreed(plan, flags, { progress: screen, ask, journal }))) return done("dry run", DRY_RUN);
       const change = {
@@ -66,14 +66,10 @@ const DRY_RUN = "Dry run: nothing was changed.";
 /** Throws E_SERVICE_WAIT when the time to wait is over. */
 const statusCommand = defineCommand({
   name: "status",
-  summary: "Show each host's approval, and what still blocks the Service.",
+  summary: "Show which nodes serve the Service, and what blocks the others.",
   flags: {
     ...serviceFlags,
-    wait: [
-      "--wait <TIME>",
-      "how long to wait until a host answers for it",
-      duration("0s", "1d").prefault("0s"),
-    ],
+    wait: ["--wait <TIME>", "how long to wait for a node to serve it", duration("0s", "1d").prefault("0s")],
     ...lookFlags,
   },
   help: HELP,
@@ -82,9 +78,7 @@ const statusCommand = defineCommand({
     const plane = await openPlane(flags, (words) => console.error(plain(words)), lookJournal(flags));
     let state = await readState(plane, name, tag);
     if (!state.ready && waitMs > 0) {
-      console.error(
-        `Waiting for a host to answer for ${name}, at most ${waitMs / 1_000} s (usually 5-30 s) ...`,
-      );
+      console.error(`Waiting up to ${waitMs / 1_000} s for a node to serve ${name} (usually 5-30 s) ...`);
       await poll(waitMs, 2_000, async () => {
         state = await readState(plane, name, tag);
         return state.ready || undefined;
@@ -98,7 +92,7 @@ const statusCommand = defineCommand({
 
 const removeCommand = defineCommand({
   name: "remove",
-  summary: "Remove the Service's definition; its name stops answering.",
+  summary: "Delete the Service. Its name and address stop working.",
   flags: { ...serviceFlags, ...changeFlags },
   help: HELP,
   run: (flags) =>
@@ -108,28 +102,28 @@ const removeCommand = defineCommand({
       const done = (outcome: string, words: string): Done => ({
         outcome,
         result: { outcome },
-        lines: [words, `On each host that offered it: tailscale serve clear ${name}`],
+        lines: [words, `On each node that advertised it, run: tailscale serve clear ${name}`],
       });
-      if (!old) return done("nothing to do", `There is no ${name}.`);
+      if (!old) return done("nothing to do", `${name} is not defined.`);
       const plan = {
         command: "tailnet service remove",
         title: "Plan",
         steps: [{ title: `remove ${name}` }],
-        losses: [`Its name and its address ${old.addresses.join(", ")} stop answering for everybody.`],
+        losses: [`Its name and its address ${old.addresses.join(", ")} will stop working for everyone.`],
       };
       if (!(await agreed(plan, flags, { progress: screen, ask, journal }))) return done("dry run", DRY_RUN);
       const change = {
         what: `remove ${name} at ${plane.url}`,
-        undo: "tailmox tailnet service define; its address will be another",
+        undo: "tailmox tailnet service define; it gets a new address",
       };
       await host.change(change, () => plane.deleteService(name));
-      return done("removed", `${name} is removed.`);
+      return done("removed", `${name} has been removed.`);
     }),
 });
 
 export const serviceCommands: CommandGroup = {
   name: "service",
-  summary: "The Tailscale Service: one name for the web pages of all hosts.",
+  summary: "Manage the Tailscale Service: one name for the web interface of all nodes.",
   commands: [defineServiceCommand, statusCommand, removeCommand],
   help: HELP,
 };
@@ -150,15 +144,15 @@ function stateLines(name: string, { service, hosts, ready }: ServiceState): stri
   if (!service) return [`${name} is not defined.`, "Next: tailmox tailnet service define"];
   const rows = hosts.map((host) => [
     `  ${host.name}`,
-    host.approval,
+    host.approval === "not offered" ? "not advertised" : host.approval,
     host.configured,
     host.blocked ? "!!" : "ok",
   ]);
   const answering = hosts.filter(({ blocked }) => blocked === undefined).length;
   return [
-    `${name}  ${ready ? "answers" : "DOES NOT ANSWER"}  ${answering} of ${hosts.length} hosts, ${service.addresses.join(", ")}, ${service.ports.join(", ")}`,
+    `${name}  ${ready ? "available" : "NOT AVAILABLE"}  ${answering} of ${hosts.length} nodes, ${service.addresses.join(", ")}, ${service.ports.join(", ")}`,
     ...(rows.length > 0
-      ? alignColumns([["  host", "approval", "configured", ""], ...rows])
+      ? alignColumns([["  node", "approval", "configured", ""], ...rows])
       : ["  No host has the tag."]),
     ...hosts.flatMap((host) => (host.blocked ? wrap(`${host.name}: ${host.blocked}`, "  ", "    ") : [])),
     ...(ready ? [] : ["Next: tailmox tailnet service status --wait 2m"]),
@@ -167,8 +161,8 @@ function stateLines(name: string, { service, hosts, ready }: ServiceState): stri
 
 function notReady(name: string, { hosts }: ServiceState, waitMs: number): UserError {
   const blocked = hosts.flatMap((host) => (host.blocked ? [`${host.name}: ${host.blocked}`] : []));
-  return new UserError("E_SERVICE_WAIT", `no host answers for ${name} after ${waitMs / 1_000} s`, {
-    likely: blocked.length > 0 ? blocked.join("\n") : "it is not defined, or no host has the tag",
-    fix: "fix what blocks one of the hosts, then tailmox tailnet service status --wait 2m",
+  return new UserError("E_SERVICE_WAIT", `no node serves ${name} after ${waitMs / 1_000} s`, {
+    likely: blocked.length > 0 ? blocked.join("\n") : "the Service is not defined, or no host has the tag",
+    fix: "fix the problem on at least one node, then run tailmox tailnet service status --wait 2m",
   });
 }

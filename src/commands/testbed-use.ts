@@ -20,10 +20,10 @@ import {
   testbedStatus,
   type VmStatus,
 } from "../testbed/vm-status.ts";
-import { chooseVms, noTestbed, openTestbedHost, readTestbed } from "../testbed/vms.ts";
+import { chooseVms, noTestbed, openTestbedHost, readTestbed, vmCount } from "../testbed/vms.ts";
 
-export const TESTBED_HELP = `Run on a Proxmox host as root. Only VMs with the testbed's mark in their
-description are ever touched. More: tailmox help testbed
+export const TESTBED_HELP = `Run these commands as root on a Proxmox VE host. They change only VMs that have
+the testbed marker in their description. See tailmox help testbed.
 
 Examples:
   tailmox testbed create --template 9000 --nodes 3
@@ -34,7 +34,7 @@ Examples:
 
 const statusCommand = defineCommand({
   name: "status",
-  summary: "Show the testbed's VMs: power, address, tailnet, snapshots. Changes nothing.",
+  summary: "Show each test VM's state, address, tailnet device and snapshots.",
   flags: lookFlags,
   help: TESTBED_HELP,
   async run({ json }) {
@@ -56,28 +56,30 @@ export function statusLines({ node, vms, copies }: TestbedStatus): string[] {
     `  ${vm.vmid}`,
     vm.name,
     vm.power,
-    vm.answersBy ?? (vm.power === "running" ? "silent" : "-"),
+    vm.answersBy ?? (vm.power === "running" ? "none" : "-"),
     vm.address ?? "-",
     tailnetWords(vm.tailnet),
-    vm.snapshots.map(({ name, own }) => (own ? name : `${name} (not ours)`)).join(", ") || "none",
+    vm.snapshots.map(({ name, own }) => (own ? name : `${name} (manual)`)).join(", ") || "none",
   ]);
   return [
-    `testbed on ${node}: ${vms.length} VMs, ${running.length} running, ${running.length - silent} answer`,
-    ...alignColumns([["  vm", "name", "power", "by", "address", "tailnet", "snapshots"], ...rows]),
+    `testbed on ${node}: ${vmCount(vms.length)}, ${running.length} running, ${running.length - silent} responding`,
+    ...alignColumns([["  vm", "name", "power", "access", "address", "tailnet", "snapshots"], ...rows]),
     ...vms.flatMap(oddities),
-    ...copies.map(({ vmid, name }) => `VM ${vmid} "${name}" bears a copy of a mark: never touched`),
+    ...copies.map(({ vmid, name }) => `VM ${vmid} "${name}" is a clone of a test VM, and is left alone`),
     vms.every(({ stage }) => stage === "ready")
       ? "Next: tailmox testbed try. To discard all changes: tailmox testbed revert"
-      : "Next: tailmox testbed create, with the same flags",
+      : "Next: run tailmox testbed create again with the same options",
   ];
 }
 
 function oddities({ vmid, name, stage, lock, snapshot, snapshots }: VmStatus): string[] {
   const missing = stage === "ready" && !snapshots.some((one) => one.name === snapshot);
   return [
-    ...(stage === "ready" ? [] : [`!! ${name} is not finished ("${stage}"): tailmox testbed create goes on`]),
+    ...(stage === "ready"
+      ? []
+      : [`!! ${name} is not fully set up: tailmox testbed create resumes the setup`]),
     ...(lock === undefined ? [] : [`!! VM ${vmid} is locked (${lock})`]),
-    ...(missing ? [`!! ${name} has lost its snapshot "${snapshot}"`] : []),
+    ...(missing ? [`!! ${name} no longer has its snapshot "${snapshot}"`] : []),
   ];
 }
 
@@ -89,14 +91,14 @@ function tailnetWords(tailnet: VmStatus["tailnet"]): string {
 /** Exit status 0 only when the command ended with it in each VM. */
 const runCommand = defineCommand({
   name: "run",
-  summary: "Run a command as root in all VMs at once, and show the output of each.",
+  summary: "Run a command as root in all test VMs at once, and show each one's output.",
   args: "<COMMAND...>",
   flags: {
-    on: ["--on <NODE...>", "only on these", z.array(z.string()).default([])],
-    timeout: ["--timeout <TIME>", "how long it may take", duration("1s", "1d").prefault("10m")],
+    on: ["--on <NODE...>", "run it only in these VMs", z.array(z.string()).default([])],
+    timeout: ["--timeout <TIME>", "how long the command may run", duration("1s", "1d").prefault("10m")],
     ...lookFlags,
   },
-  help: `Exit status 0 only when the command ended with 0 in every VM, else 1.
+  help: `Exits with 0 if the command succeeded in every VM, and with 1 otherwise.
 
 Examples:
   tailmox testbed run -- pveversion
@@ -114,7 +116,7 @@ Examples:
     const failed = results.filter(({ exitCode }) => exitCode !== 0);
     if (flags.json) console.log(envelope({ ok: true, result: { failed: failed.length, nodes: results } }));
     else if (failed.length > 0) {
-      const names = failed.map(({ name, exitCode }) => `${name} (${exitCode ?? "not ended"})`);
+      const names = failed.map(({ name, exitCode }) => `${name} (${exitCode ?? "did not finish"})`);
       console.error(`failed on ${failed.length} of ${results.length}: ${names.join(", ")}`);
     }
     return failed.length === 0 ? 0 : 1;
@@ -123,7 +125,7 @@ Examples:
 
 const sshCommand = defineCommand({
   name: "ssh",
-  summary: "Open a root shell in one VM, or run one command there on this terminal.",
+  summary: "Open a root shell in a test VM, or run one command there interactively.",
   args: "<NODE> [COMMAND...]",
   flags: lookFlags,
   help: `Examples:
@@ -137,9 +139,9 @@ const sshCommand = defineCommand({
     const [vm] = chooseVms(vms, [name]);
     const guest = vm && (await tryGuest(ground, vm));
     if (!guest) {
-      throw new UserError("E_TESTBED_SILENT", `${name} does not answer, by guest agent or ssh`, {
-        likely: "it is off, or still boots",
-        fix: "tailmox testbed status; tailmox testbed start",
+      throw new UserError("E_TESTBED_SILENT", `${name} responds to neither the guest agent nor SSH`, {
+        likely: "it is powered off, or still booting",
+        fix: "check tailmox testbed status, and start the VM with tailmox testbed start",
       });
     }
     const { address, key } = await findSshEndpoint(ground, guest);
@@ -154,7 +156,7 @@ export const testbedUseCommands = [statusCommand, runCommand, sshCommand];
 
 /** What one VM printed, under its name; what it complained is marked. */
 function insideText({ name, exitCode, stdout, stderr }: InsideResult): string {
-  const status = exitCode === 0 ? "ok" : exitCode === null ? "!! did not end" : `!! exit ${exitCode}`;
+  const status = exitCode === 0 ? "ok" : exitCode === null ? "!! did not finish" : `!! exit ${exitCode}`;
   const lines = [...linesOf(stdout), ...linesOf(stderr).map((line) => `! ${line}`)];
   return `${[`${name}  ${status}`, ...lines.map((line) => `  ${line}`)].join("\n")}\n`;
 }

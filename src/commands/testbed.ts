@@ -19,7 +19,7 @@ import { type SwitchResult, switchTestbed } from "../testbed/power.ts";
 import { type RevertResult, revertTestbed } from "../testbed/revert.ts";
 import { tryTestbed } from "../testbed/try.ts";
 import { reportMarkdown, type TrialReport } from "../testbed/try-steps.ts";
-import { openTestbedHost, READY_SNAPSHOT, type TestbedHost } from "../testbed/vms.ts";
+import { openTestbedHost, READY_SNAPSHOT, type TestbedHost, vmCount } from "../testbed/vms.ts";
 import type { Ui } from "../ui.ts";
 import { VERSION } from "../version.ts";
 import { apiFlags, openPlane, tagName } from "./control-server.ts";
@@ -39,7 +39,7 @@ const testbedFlags = {
 const tailnetFlags = {
   credentials: [
     "--credentials <FILE>",
-    "API token of the tailnet: stale devices of the VMs are removed by it",
+    "file with an API token, used to delete the VMs' stale tailnet devices",
     z.string().optional(),
   ],
   apiUrl: apiFlags.apiUrl,
@@ -51,46 +51,46 @@ const count = z.coerce.number("a number").int("a whole number").min(1);
 
 const createCommand = defineCommand({
   name: "create",
-  summary: "Make test VMs from a template or a disk image, each a Proxmox host of its own.",
+  summary: "Create nested Proxmox VE hosts as test VMs, from a template or a disk image.",
   flags: {
-    template: ["--template <VMID>", "clone this template, linked where its storage can", vmid.optional()],
-    image: [
-      "--image <FILE>",
-      "or copy this disk image into each, raw or qcow2",
-      z.string().refine(isAbsolute, "give the whole path, from / on").optional(),
-    ],
-    nodes: ["--nodes <COUNT>", "how many", count.max(16).default(3)],
-    prefix: ["--prefix <NAME>", "their names: NAME1, NAME2, ...", z.string().default("tailmox-test")],
-    vmid: [
-      "--vmid <FIRST>",
-      "number of the first, the others follow (default: what is free)",
+    template: [
+      "--template <VMID>",
+      "clone this template, as linked clones if its storage supports them",
       vmid.optional(),
     ],
+    image: [
+      "--image <FILE>",
+      "import this raw or qcow2 disk image instead of cloning a template",
+      z.string().refine(isAbsolute, "the path must be absolute").optional(),
+    ],
+    nodes: ["--nodes <COUNT>", "number of VMs", count.max(16).default(3)],
+    prefix: ["--prefix <NAME>", "name the VMs NAME1, NAME2, ...", z.string().default("tailmox-test")],
+    vmid: ["--vmid <FIRST>", "first of consecutive VMIDs (default: the lowest free VMIDs)", vmid.optional()],
     storage: [
       "--storage <NAME>",
-      "where to put the disks (default: where the template lies)",
+      "storage for the disks (default: the template's storage)",
       z
         .string()
-        .regex(/^[a-z][a-z0-9_.-]*[a-z0-9]$/i, "not the name of a storage")
+        .regex(/^[a-z][a-z0-9_.-]*[a-z0-9]$/i, "not a valid storage name")
         .optional(),
     ],
     bridge: [
       "--bridge <NAME>",
-      "network of VMs made of an image",
+      "network bridge of each VM, with --image",
       z
         .string()
-        .regex(/^[a-z][a-z0-9_.]{0,14}$/i, "not the name of a bridge")
+        .regex(/^[a-z][a-z0-9_.]{0,14}$/i, "not a valid bridge name")
         .default("vmbr0"),
     ],
     memory: [
       "--memory <MIB>",
-      "memory of VMs made of an image",
+      "memory of each VM, with --image",
       z.coerce.number("in MiB").int("in MiB").min(1024).default(4096),
     ],
-    cores: ["--cores <COUNT>", "cores of VMs made of an image", count.max(128).default(2)],
+    cores: ["--cores <COUNT>", "CPU cores of each VM, with --image", count.max(128).default(2)],
     snapshot: [
       "--snapshot <NAME>",
-      "the snapshot that revert goes back to",
+      "name of the snapshot that revert rolls back to",
       z.string().default(READY_SNAPSHOT),
     ],
     acceptRisk: riskFlag({
@@ -98,9 +98,9 @@ const createCommand = defineCommand({
     }),
     ...testbedFlags,
   },
-  help: `Looks first: storage, space, memory, bridge, nested virtualisation. A second run
-finishes what the first began. How to make a template:
-tailmox help testbed-template
+  help: `First checks the storage, free space, memory, bridge and nested virtualisation.
+If the command is interrupted, run it again to resume. To create a template, see
+tailmox help testbed-template.
 
 Examples:
   tailmox testbed create --template 9000 --nodes 3
@@ -147,8 +147,8 @@ function closing({ outcome, nodes, snapshot }: CreateResult): string[] {
   return [
     "",
     outcome === "nothing to do"
-      ? `Nothing to do: all ${nodes.length} VMs are there.`
-      : `${nodes.length} VMs are ready; tailmox testbed revert discards all changes after "${snapshot}".`,
+      ? `Nothing to do: the testbed already has ${vmCount(nodes.length)}.`
+      : `${vmCount(nodes.length)} ${nodes.length === 1 ? "is" : "are"} ready; tailmox testbed revert discards all changes after "${snapshot}".`,
     ...alignColumns(rows),
     "Next: tailmox testbed try --auth-key-file FILE",
   ];
@@ -156,18 +156,23 @@ function closing({ outcome, nodes, snapshot }: CreateResult): string[] {
 
 const revertCommand = defineCommand({
   name: "revert",
-  summary: "Take VMs back to their snapshot, all at once, and start them.",
+  summary: "Roll test VMs back to their snapshot, and start them.",
   args: "[NODE...]",
   flags: {
-    snapshot: ["--snapshot <NAME>", "another snapshot than the one that create made", z.string().optional()],
+    snapshot: [
+      "--snapshot <NAME>",
+      "roll back to this snapshot instead of the initial one",
+      z.string().optional(),
+    ],
     ...tailnetFlags,
   },
-  help: `Says what is thrown away. Newer snapshots of the testbed are deleted first;
-somebody else's newer one stops it before anything is changed. A VM that tailmox
-did not make goes back, too, if you name it and it has a snapshot
+  help: `The plan shows what will be lost. Newer snapshots that the testbed took are
+deleted first. If there is a newer manual snapshot, nothing is changed.
+
+You can also name a VM that tailmox did not create, if it has a snapshot called
 "${READY_SNAPSHOT}".
 
-Scopes of the API token: devices:core.
+OAuth scope for --credentials: devices:core.
 
 Examples:
   tailmox testbed revert
@@ -195,10 +200,10 @@ function revertLines({ outcome, vms, removedDevices }: RevertResult, asked: bool
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   const devices = asked
     ? `Removed from the tailnet: ${removedDevices.join(", ") || "nothing"}.`
-    : "Without --credentials the tailnet may still list what these VMs were.";
+    : "Without --credentials, the VMs' old devices may remain in the tailnet.";
   return [
     "",
-    `${vms.length} VMs are back, and run.`,
+    `Rolled back and started ${vmCount(vms.length)}.`,
     ...alignColumns(vms.map(({ name, vmid, snapshot }) => [`  ${name}`, `VM ${vmid}`, snapshot])),
     devices,
     "Next: tailmox testbed status",
@@ -207,7 +212,7 @@ function revertLines({ outcome, vms, removedDevices }: RevertResult, asked: bool
 
 const destroyCommand = defineCommand({
   name: "destroy",
-  summary: "Destroy the testbed's VMs, and nothing else, after showing them.",
+  summary: "Destroy the test VMs and their disks. Other VMs are not affected.",
   args: "[NODE...]",
   flags: tailnetFlags,
   help: `Examples:
@@ -228,12 +233,12 @@ function destroyLines({ outcome, vms, removedDevices }: DestroyResult): string[]
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   const devices =
     removedDevices.length === 0 ? [] : [`Removed from the tailnet: ${removedDevices.join(", ")}.`];
-  return ["", `${vms.length} VMs are destroyed: ${vms.map(({ name }) => name).join(", ")}.`, ...devices];
+  return ["", `Destroyed ${vmCount(vms.length)}: ${vms.map(({ name }) => name).join(", ")}.`, ...devices];
 }
 
 const startCommand = defineCommand({
   name: "start",
-  summary: "Start VMs of the testbed, and wait until they answer.",
+  summary: "Start test VMs, and wait until they respond.",
   args: "[NODE...]",
   flags: testbedFlags,
   help: `Examples:
@@ -244,7 +249,7 @@ const startCommand = defineCommand({
 
 const stopCommand = defineCommand({
   name: "stop",
-  summary: "Shut down VMs of the testbed; what still runs after 90 s is switched off.",
+  summary: "Shut down test VMs, and power off those that still run after 90 s.",
   args: "[NODE...]",
   flags: testbedFlags,
   help: `Examples:
@@ -268,43 +273,43 @@ async function runSwitch(
 
 function switchLines({ outcome, vms }: SwitchResult, to: "running" | "stopped"): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
-  const state = to === "running" ? "run" : "are off";
-  return ["", outcome === "nothing to do" ? `Nothing to do: they ${state}.` : `${vms.length} VMs ${state}.`];
+  if (outcome === "nothing to do") return ["", `Nothing to do: the VMs are already ${to}.`];
+  return ["", `${to === "running" ? "Started" : "Shut down"} ${vmCount(vms.length)}.`];
 }
 
 /** The acceptance run on real Proxmox, with a report. */
 const tryCommand = defineCommand({
   name: "try",
-  summary: "The whole acceptance run: revert, copy this executable, up on all, verify, report.",
+  summary: "Reset the test VMs, form a cluster of them with this tailmox, and print a report.",
   flags: {
     ...loginFlags,
     tag: [
       "--tag <TAG>",
-      "tag of the test VMs, which no other host may bear",
+      "Tailscale tag of the test VMs, which no other host may have",
       tagName.default("tag:tailmox-test"),
     ],
     clusterName: [
       "--cluster-name <NAME>",
-      "name of their cluster, at most 15 characters",
+      "name of the test cluster, at most 15 characters",
       clusterName.default("tailmox-test"),
     ],
     snapshot: [
       "--snapshot <NAME>",
-      "another snapshot to begin with than the one that create made",
+      "start from this snapshot instead of the initial one",
       z.string().optional(),
     ],
     report: [
       "--report <FILE>",
-      "write the report there, too: Markdown, or JSON by its name",
+      "also write the report to FILE, as JSON if it ends in .json, or else as Markdown",
       z.string().optional(),
     ],
     ...tailnetFlags,
   },
-  help: `The key has to be reusable, and its tag in tagOwners of the policy. Refuses when
-a host outside this testbed has the tag. Ends with a report without
-secrets, to be pasted into a bug report.
+  help: `The auth key must be reusable, and its tag must be listed under tagOwners in the
+tailnet policy. The command refuses to run if a host outside this testbed has
+that tag. The report contains no secrets, so you can paste it into a bug report.
 
-Scopes of the API token: devices:core.
+OAuth scope for --credentials: devices:core.
 
 Examples:
   tailmox testbed try --auth-key-file key --credentials token
@@ -354,10 +359,10 @@ async function ownExecutable(): Promise<{ path: string; sha256: string }> {
   if (script !== undefined) {
     throw new UserError(
       "E_TESTBED_SOURCE",
-      "tailmox runs from its source, which cannot be copied into a VM",
+      "tailmox is running from source, so there is no binary to copy to the VMs",
       {
-        likely: "it was started by bun",
-        fix: "npm run package; then the executable in dist/",
+        likely: "it was started with bun",
+        fix: "build the binary with npm run package, and run the one in dist/",
       },
     );
   }
@@ -367,15 +372,15 @@ async function ownExecutable(): Promise<{ path: string; sha256: string }> {
 }
 
 function missingKey(): never {
-  throw new UserError("E_AUTH_KEY", "a trial needs an auth key, for logins that nobody has to open", {
+  throw new UserError("E_AUTH_KEY", "a test run needs an auth key, so that the VMs can log in unattended", {
     likely: "neither --auth-key-file nor TAILMOX_AUTH_KEY was given",
-    fix: "tailmox tailnet key create --reusable --tag tag:tailmox-test --out FILE; then --auth-key-file FILE",
+    fix: "create one with tailmox tailnet key create --reusable --tag tag:tailmox-test --out FILE, and pass it with --auth-key-file FILE",
   });
 }
 
 export const testbedCommands: CommandGroup = {
   name: "testbed",
-  summary: "Test VMs on a Proxmox host: make them, try tailmox on them, reset them.",
+  summary: "Create and reset test VMs, to try tailmox without risking your hosts.",
   commands: [
     createCommand,
     revertCommand,

@@ -53,13 +53,14 @@ export async function applyPolicy(
     if (await write(plane, host, text, stored, () => forgetPolicy(host, backup))) {
       return { kind: "written", added, backup: backup.path };
     }
-    progress.note("Somebody else has changed the policy meanwhile; starting again.");
+    progress.note("Someone else changed the policy in the meantime. Starting again.");
   }
   throw raced();
 }
 
 function noteWarnings(warnings: readonly string[], { note }: PolicyTalk): void {
-  if (warnings.length > 0) note(`The control server takes it, and warns:\n${warnings.join("\n")}`);
+  if (warnings.length > 0)
+    note(`The control server accepts the policy, with these warnings:\n${warnings.join("\n")}`);
 }
 
 /** Writes a policy if it is still the one that was read. If it was not written, `forget` runs. */
@@ -86,8 +87,8 @@ async function write(
 }
 
 function raced(): UserError {
-  return new UserError("E_POLICY_RACE", "somebody else changed the policy three times in a row", {
-    likely: "another administrator, or a program that writes the policy",
+  return new UserError("E_POLICY_RACE", "someone else changed the policy three times in a row", {
+    likely: "another administrator or an automated job is editing the policy",
     fix: "nothing was written; try again later",
   });
 }
@@ -97,15 +98,15 @@ async function assertOurs(plane: ControlPlane, text: string): Promise<void> {
   if (objection === undefined) return;
   throw new UserError("E_POLICY_EXTERNAL", "the policy of this tailnet is managed somewhere else", {
     likely: objection,
-    fix: "add the lines of `tailmox tailnet policy print` there",
+    fix: "run `tailmox tailnet policy print`, and add its rules where the policy is managed",
   });
 }
 
 /** Bytes that are not UTF-8 could not be written back unchanged. */
 function assertText({ text }: StoredPolicy): void {
   if (!text.includes("\uFFFD")) return;
-  throw new UserError("E_POLICY_SYNTAX", "the policy has characters that are not UTF-8", {
-    likely: "a comment that was pasted from a file in another encoding",
+  throw new UserError("E_POLICY_SYNTAX", "the policy contains characters that are not valid UTF-8", {
+    likely: "a comment was pasted from a file with a different encoding",
     fix: "correct them in the admin console, then try again",
   });
 }
@@ -140,7 +141,7 @@ export async function undoPolicy(
     if (await write(plane, host, old, stored, async () => undefined)) {
       return { kind: "written", backup: backup.path };
     }
-    progress.note("Somebody else has changed the policy meanwhile; starting again.");
+    progress.note("Someone else changed the policy in the meantime. Starting again.");
   }
   throw raced();
 }
@@ -149,13 +150,13 @@ function nothingToUndo(backups: readonly PolicyBackup[], dir: string, url: strin
   const [newest] = backups;
   if (newest) {
     return new UserError("E_POLICY_CHANGED", "the policy was changed after `policy apply`", {
-      likely: "somebody edited it, or it was undone already",
-      fix: `nothing was written; the old text is in ${newest.path}`,
+      likely: "someone edited it, or the change has already been undone",
+      fix: `nothing was written; restore what you need manually from the previous policy in ${newest.path}`,
     });
   }
   return new UserError("E_POLICY_NO_BACKUP", `there is no saved policy of ${url} in ${dir}`, {
     likely: "tailmox tailnet policy apply was run on another machine, or with another --backup-dir",
-    fix: "--backup-dir DIR",
+    fix: "run this command on that machine, or pass the directory with --backup-dir DIR",
   });
 }
 
@@ -195,7 +196,7 @@ async function keepPolicy(
 
 /** Removes a backup that is not needed, since nothing was written. */
 async function forgetPolicy(host: Host, { path, record }: PolicyBackup): Promise<void> {
-  const change = { what: `remove ${path}: the policy was not written after all`, undo: "not needed" };
+  const change = { what: `remove ${path}, because the policy was not written`, undo: "not needed" };
   await host.change(change, async (writer) => {
     await writer.remove(path);
     await writer.remove(record);

@@ -24,8 +24,13 @@ export function chooseDevices(
   return wanted.map((name) => {
     const device = find(tagged, name);
     if (!acceptOnline && isMember(device))
-      throw kept(device, "is a member of this host's cluster", `tailmox remove ${device.hostname}`);
-    if (!acceptOnline && device.online) throw kept(device, "is online", "tailscale logout, on it");
+      throw kept(
+        device,
+        "is a node of this cluster",
+        `if it has failed permanently, run tailmox remove ${device.hostname} here first`,
+      );
+    if (!acceptOnline && device.online)
+      throw kept(device, "is online", `run tailscale logout on ${device.name} first`);
     return { device, why: "named" };
   });
 }
@@ -40,18 +45,18 @@ function find(tagged: readonly Device[], name: string): Device {
   throw only
     ? new UserError("E_DEVICE_NOT_FOUND", `${found.length} devices are called "${name}"`, {
         likely: `a host was reinstalled: ${ids}`,
-        fix: "give the id of the one you mean",
+        fix: "give the device's ID instead of its name",
       })
     : new UserError("E_DEVICE_NOT_FOUND", `no tagged device is called "${name}"`, {
-        likely: "it was deleted, or has another tag",
-        fix: "tailmox tailnet devices",
+        likely: "it was deleted, or has a different tag",
+        fix: "list the devices with tailmox tailnet devices",
       });
 }
 
 function kept({ name, id }: Device, why: string, instead: string): UserError {
   return new UserError("E_DEVICE_KEPT", `${name} (${id}) ${why}`, {
     likely: "it is still in use, or you meant another device",
-    fix: `${instead}; or delete it anyway: --accept-risk online`,
+    fix: `${instead}, or delete it anyway with --accept-risk online`,
   });
 }
 
@@ -82,7 +87,7 @@ export function staleDevices(devices: readonly Device[], nowMs: number): readonl
     return [
       {
         device,
-        why: `not seen since ${successor.name} was added, which has the same host name and is online`,
+        why: `not seen since ${successor.name} was added, which has the same hostname and is online`,
       },
     ];
   });
@@ -137,7 +142,7 @@ export function serviceState(
         name: device,
         approval,
         configured,
-        blocked: "it offers the Service without the cluster's tag",
+        blocked: "it advertises the Service, but does not have the cluster's tag",
       })),
     ],
     ready: service !== undefined && hosts.some(({ blocked }) => blocked === undefined),
@@ -146,16 +151,16 @@ export function serviceState(
 
 function blockage(service: string, device: Device, offer: ServiceHost | undefined): string | undefined {
   if (isOlder(device.version, 1, 86))
-    return `Tailscale ${device.version} is too old for Services: 1.86 or later`;
+    return `Tailscale ${device.version} is too old for Services; update it to 1.86 or later`;
   if (!device.online) return "it is offline";
   const serve = `tailscale serve --service=${service} --https=443 https+insecure://127.0.0.1:8006`;
-  if (!offer) return `it does not offer the Service: ${serve}`;
+  if (!offer) return `it does not advertise the Service. On that node, run: ${serve}`;
   if (offer.approval === "not-approved") {
-    return "it is not approved: tailmox tailnet policy apply (approves all members), or the admin console";
+    return "it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply";
   }
   // Approved later than offered, a daemon sometimes misses it (docs/facts/tailscale.md#services).
   if (offer.configured !== "ready")
-    return `it is not ready (${offer.configured}): tailscale serve clear ${service}; then ${serve}`;
+    return `it is not ready (${offer.configured}). On that node, run: tailscale serve clear ${service}; ${serve}`;
   return undefined;
 }
 

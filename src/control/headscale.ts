@@ -10,7 +10,7 @@ import type { ControlPlane, Device } from "./server.ts";
  * definition.
  */
 export function headscaleControl(api: Api): ControlPlane {
-  const scope = "an API key of headscale (headscale apikeys create)";
+  const scope = "a Headscale API key (headscale apikeys create)";
   const read = async () => {
     const answer = await api.request({
       method: "GET",
@@ -21,9 +21,9 @@ export function headscaleControl(api: Api): ControlPlane {
     const parsed = policyJson.safeParse(parseJson(answer.text));
     if (answer.status === 200 && parsed.success)
       return { text: parsed.data.policy, version: parsed.data.policy };
-    throw new UserError("E_API_NOT_FOUND", "headscale has no policy that can be read by its API", {
-      likely: `${refusalWords(answer.text)}; without a policy headscale allows everything`,
-      fix: "tailmox tailnet policy print --for headscale > FILE; headscale policy set -f FILE",
+    throw new UserError("E_API_NOT_FOUND", "Headscale has no policy that can be read through its API", {
+      likely: `${refusalWords(answer.text)}; without a policy, Headscale allows all traffic`,
+      fix: "run tailmox tailnet policy print --for headscale > FILE; then, on the Headscale server: headscale policy set -f FILE",
     });
   };
   return {
@@ -76,16 +76,16 @@ export function headscaleControl(api: Api): ControlPlane {
 }
 
 function noServices(): never {
-  throw new UserError("E_NO_SUCH_FEATURE", "headscale has no Services", {
-    likely: "Services, one name for the web pages of all hosts, exist only at Tailscale itself",
-    fix: "use the name of each host, and --no-service",
+  throw new UserError("E_NO_SUCH_FEATURE", "Headscale does not support Tailscale Services", {
+    likely: "a Service (one name for the web interface of all nodes) needs Tailscale's hosted control server",
+    fix: "open the web interface by each node's own name",
   });
 }
 
 function policyRefused(text: string): UserError {
-  return new UserError("E_POLICY_REFUSED", "headscale refuses the policy", {
-    likely: refusalWords(text) || "it gives no reason",
-    fix: "nothing was written; tailmox tailnet policy check --for headscale",
+  return new UserError("E_POLICY_REFUSED", "Headscale rejected the policy", {
+    likely: refusalWords(text) || "it gave no reason",
+    fix: "nothing was written; look for the error with tailmox tailnet policy check --remote",
   });
 }
 

@@ -87,7 +87,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
         return answer;
       const waitMs = waitOf(answer, attempt);
       if (answer?.status === 429 && (attempt >= 2 || waitMs > maxWaitMs)) throw busy(base, waitMs, maxWaitMs);
-      tell(`${new URL(base).host} asks to wait ${(waitMs / 1000).toFixed(1)} s`);
+      tell(`Retrying the request to ${new URL(base).host} in ${(waitMs / 1000).toFixed(1)} s`);
       await Bun.sleep(waitMs);
     }
   };
@@ -134,9 +134,9 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
       if (parsed.success) return parsed.data;
       throw new UserError(
         "E_API_ANSWER",
-        `tailmox does not understand the answer to ${asked.method} ${asked.path}`,
+        `tailmox cannot parse the response to ${asked.method} ${asked.path}`,
         {
-          likely: `this is not the API of a control server, or a much newer version: ${answer.text.slice(0, 120)}`,
+          likely: `the URL is not a Tailscale or Headscale API, or the server is much newer than tailmox: ${answer.text.slice(0, 120)}`,
           fix: "check --api-url",
         },
       );
@@ -162,8 +162,8 @@ function assertSafe(url: string): void {
   const isNear = hostname === "localhost" || hostname === "[::1]" || isPrivate(hostname);
   if (protocol === "https:" || (protocol === "http:" && isNear)) return;
   throw new UserError("E_API_PLAIN", `the credential would be sent unencrypted to ${url}`, {
-    likely: "it is plain http, and the address is not private",
-    fix: "use https://, or a private address",
+    likely: "the URL uses plain HTTP with a public address",
+    fix: "use an https:// URL or a private address",
   });
 }
 
@@ -171,9 +171,9 @@ function parseUrl(url: string): URL {
   try {
     return new URL(url);
   } catch (cause) {
-    throw new UserError("E_USAGE", `"${url}" is not the address of an API`, {
+    throw new UserError("E_USAGE", `"${url}" is not a valid API URL`, {
       likely: "http:// or https:// is missing",
-      fix: "--api-url https://api.tailscale.com",
+      fix: "give a full URL, such as --api-url https://api.tailscale.com",
       cause,
     });
   }
@@ -188,9 +188,9 @@ function isTimeout(cause: unknown): boolean {
 }
 
 export function unreachable(base: string, cause: unknown): UserError {
-  return new UserError("E_API_UNREACHABLE", `${base} does not answer`, {
-    likely: isTimeout(cause) ? "no answer in time" : messageOf(cause),
-    fix: "check that this machine reaches it (name server, clock, proxy), and check --api-url",
+  return new UserError("E_API_UNREACHABLE", `cannot reach ${base}`, {
+    likely: isTimeout(cause) ? "the request timed out" : messageOf(cause),
+    fix: "check --api-url, and this machine's DNS, clock and proxy settings",
     cause,
   });
 }
@@ -198,9 +198,9 @@ export function unreachable(base: string, cause: unknown): UserError {
 function busy(base: string, waitMs: number, maxWaitMs: number): UserError {
   return new UserError(
     "E_API_BUSY",
-    `${base} asks to wait ${Math.ceil(waitMs / 1000)} s before the next request`,
+    `${base} is rate limiting requests, and accepts the next one in ${Math.ceil(waitMs / 1000)} s`,
     {
-      likely: `too many requests from this tailnet (429); tailmox waits up to ${maxWaitMs / 1000} s`,
+      likely: `this tailnet has sent too many requests (429), and tailmox waits at most ${maxWaitMs / 1000} s`,
       fix: "nothing was changed; try again later",
     },
   );
@@ -263,7 +263,9 @@ function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
       `${base} refused the request (${answer.status})`,
       {
         likely: words,
-        fix: busy ? "the server has a problem: try again later" : "fix what the server's message above says",
+        fix: busy
+          ? "the server has a problem; try again later"
+          : "correct the problem in the server's message above",
       },
     );
   }
@@ -274,24 +276,24 @@ function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
 type Known = readonly [ErrorCode, (scope: string, base: string) => string, (scope: string) => string];
 
 const NEW_CREDENTIAL = () =>
-  "make a new one in the admin console (or headscale apikeys create), and give it with --credentials FILE";
+  "create a new credential in the admin console (on a Headscale server: headscale apikeys create), and pass it with --credentials FILE";
 
 const KNOWN: Readonly<Record<number, Known>> = {
   401: ["E_API_LOGIN", (_, base) => `${base} does not accept this credential`, NEW_CREDENTIAL],
   403: [
     "E_API_SCOPE",
-    (scope) => `the credential may not do this: it needs ${scope}`,
-    (scope) => `give the OAuth client the scope ${scope}, or use the API token of an administrator`,
+    (scope) => `the credential lacks permission for this request: it needs ${scope}`,
+    (scope) => `give the OAuth client the scope ${scope}, or use an administrator's API token`,
   ],
   404: [
     "E_API_NOT_FOUND",
-    () => "the control server did not find it",
-    (scope) => `check in the admin console; a credential without the scope ${scope} gets the same answer`,
+    () => "the control server did not find the requested item",
+    (scope) => `check in the admin console that it exists, and that the credential has the scope ${scope}`,
   ],
   409: [
     "E_API_CONFLICT",
     () => "the control server reports a conflict",
-    () => "fix what its message above says, then try again",
+    () => "correct the problem in the server's message above, then try again",
   ],
 };
 
@@ -315,9 +317,9 @@ export function parseCredential(text: string): Credential {
     const [clientId, clientSecret] = isSwapped ? [second, first] : [first, second];
     return { kind: "oauth", clientId, clientSecret };
   }
-  if (/\s/.test(first)) throw unknownForm("it contains white space");
+  if (/\s/.test(first)) throw unknownForm("it contains whitespace");
   if (/^(?:tskey|hskey)-auth-/.test(first))
-    throw unknownForm("this is a key for hosts, not for administrators");
+    throw unknownForm("it is an auth key, which logs hosts in but gives no access to the API");
   // The client's id is a part of its secret.
   const [, id] = /^(?:tskey|hskey)-client-([^-]+)-/.exec(first) ?? [];
   if (id !== undefined) return { kind: "oauth", clientId: id, clientSecret: first };
@@ -327,6 +329,6 @@ export function parseCredential(text: string): Credential {
 function unknownForm(likely: string): UserError {
   return new UserError("E_API_CREDENTIALS", "the credential is neither an API token nor an OAuth client", {
     likely,
-    fix: "give a token (tskey-api-... or hskey-api-...), an OAuth client's secret (tskey-client-...), or two lines: id, secret",
+    fix: "use an API token (tskey-api-... or hskey-api-...), an OAuth client secret (tskey-client-...), or a client ID and its secret on two lines",
   });
 }

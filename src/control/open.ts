@@ -20,9 +20,9 @@ export async function openControlPlane(
   const api = openApi(url, credential, options);
   const secret = credential.kind === "token" ? credential.token : credential.clientSecret;
   if (api.url === HOSTED_API && secret.startsWith("hskey-")) {
-    throw new UserError("E_API_CREDENTIALS", `a key of a headscale server would be sent to ${HOSTED_API}`, {
-      likely: "--api-url URL is missing, which says where that server is",
-      fix: "the same command with --api-url, or TAILMOX_API_URL: https://headscale.example.com",
+    throw new UserError("E_API_CREDENTIALS", `a Headscale API key would be sent to ${HOSTED_API}`, {
+      likely: "the URL of your Headscale server was not given",
+      fix: "run the command again with --api-url https://headscale.example.com, or set TAILMOX_API_URL",
     });
   }
   return (await isHeadscale(api.url)) ? headscaleControl(api) : hostedControl(api);

@@ -21,18 +21,19 @@ export function hostedControl(api: Api): ControlPlane {
       const version = answer.headers.get("ETag");
       if (version) return { text: answer.text, version };
       throw new UserError("E_API_ANSWER", `${api.url} sent the policy without an ETag`, {
-        likely: "a proxy on the way removes headers; without it another administrator's change could be lost",
+        likely:
+          "a proxy removes the header, without which tailmox could overwrite another administrator's change",
         fix: "check --api-url",
       });
     },
     async policyObjection(text) {
-      if (saysManagedElsewhere(text)) return "the policy itself says so";
+      if (saysManagedElsewhere(text)) return "a comment in the policy says so";
       const path = `${TAILNET}/settings`;
       const answer = await api
         .request({ method: "GET", path, scope: "feature_settings:read", expect: [403, 404] })
         .then(({ text: body }) => settingsJson.safeParse(parseJson(body)));
       if (!answer.success || !answer.data.aclsExternallyManagedOn) return undefined;
-      return `the settings of the tailnet say so${answer.data.aclsExternalLink ? ` (${answer.data.aclsExternalLink})` : ""}`;
+      return `the tailnet's settings mark it as externally managed${answer.data.aclsExternalLink ? ` (${answer.data.aclsExternalLink})` : ""}`;
     },
     async validatePolicy(text) {
       const path = `${TAILNET}/acl/validate`;
@@ -128,9 +129,9 @@ function hujson(text: string) {
 }
 
 function policyRefused(text: string): UserError {
-  return new UserError("E_POLICY_REFUSED", "the control server refuses the policy", {
-    likely: refusalWords(text) || "it gives no reason",
-    fix: "nothing was written; tailmox tailnet policy check, and check the tests in the policy",
+  return new UserError("E_POLICY_REFUSED", "the control server rejected the policy", {
+    likely: refusalWords(text) || "it gave no reason",
+    fix: "nothing was written; run tailmox tailnet policy check --remote, and review the tests in the policy",
   });
 }
 

@@ -28,7 +28,7 @@ export async function readHostsManager(reader: Pick<Reader, "text" | "list">): P
   if (["true", "yes", "on", "1", "template"].includes(value) && text !== undefined) {
     return { kind: "template", text };
   }
-  const missing = text === undefined ? `, and ${HOSTS_TEMPLATE} is not there` : "";
+  const missing = text === undefined ? `, and ${HOSTS_TEMPLATE} does not exist` : "";
   return { kind: "cloud-init", words: `manage_etc_hosts is ${value}${missing}` };
 }
 

@@ -60,5 +60,5 @@ export function unquoted(text: string): string {
 }
 
 function tooLarge(size: number): Error {
-  return new Error(`it has over ${Math.floor(size / 1e6)} MB: is it the right file?`);
+  return new Error(`it is larger than ${Math.floor(size / 1e6)} MB, so it is probably the wrong file`);
 }

@@ -31,8 +31,8 @@ export async function readBytes(host: Reader, path: string): Promise<Uint8Array>
   const { exitCode, stdout, stderr } = await host.run(["base64", "-w0", path], { timeoutMs: 20_000 });
   if (exitCode === 0) return Uint8Array.from(Buffer.from(stdout, "base64"));
   throw new UserError("E_COMMAND_FAILED", `${path} could not be read on ${host.name}`, {
-    likely: stderr.trim() || `base64 ended with ${exitCode}`,
-    fix: `look there: ls -l ${path}`,
+    likely: stderr.trim() || `base64 exited with ${exitCode}`,
+    fix: `on ${host.name}, run: ls -l ${path}`,
   });
 }
 
@@ -164,8 +164,8 @@ export const closedGate: Gate = {
   passed: 0,
   async pass(host, change) {
     throw new UserError("E_INTERNAL", `a dry run was about to change ${host}: ${change.what}`, {
-      likely: "a fault in tailmox; the change was stopped",
-      fix: "please report this",
+      likely: "this is a bug in tailmox; the change was blocked",
+      fix: "please report this bug",
     });
   },
 };
@@ -269,9 +269,9 @@ function assertReading(argv: readonly string[]): void {
     for (const command of together) assertReading(command);
     return;
   }
-  throw new UserError("E_INTERNAL", `"${argv.slice(0, 2).join(" ")}" was run as if it only looked`, {
-    likely: "a fault in tailmox: it is not in the list of reading commands",
-    fix: "please report this with the log",
+  throw new UserError("E_INTERNAL", `"${argv.slice(0, 2).join(" ")}" was run as a read-only command`, {
+    likely: "this is a bug in tailmox: the command is not on the list of read-only commands",
+    fix: "please report this bug, and include the log",
   });
 }
 

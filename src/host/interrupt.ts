@@ -22,7 +22,7 @@ export function stopBetweenChanges(
       if (changesUnderWay === 0) return leave("between");
       if (asked) return leave("middle");
       asked = true;
-      tell("Stopping after this step. Once more: at once, in the middle of it, whatever that leaves behind.");
+      tell("Stopping after this step. Press Ctrl-C again to stop now and leave the step unfinished.");
     });
   }
 }
@@ -62,16 +62,17 @@ export async function uninterrupted<T>(change: () => Promise<T>): Promise<T> {
 }
 
 export function interrupted(place: StopPlace): UserError {
-  const again = "run the same command again: it looks what stands, and goes on from there";
+  const again = "run the same command again to resume";
   return place === "between"
-    ? new UserError("E_INTERRUPTED", "stopped between two steps, as you asked", {
-        likely: "Ctrl-C, a signal, or a closed terminal; the steps above that say ok are done",
+    ? new UserError("E_INTERRUPTED", "interrupted between two steps", {
+        likely:
+          "Ctrl-C, a signal or a closed terminal stopped the run; the steps marked ok above are complete",
         fix: again,
       })
-    : new UserError("E_INTERRUPTED", "ended in the middle of a step, as you asked twice", {
+    : new UserError("E_INTERRUPTED", "interrupted in the middle of a step", {
         likely:
-          "what the step had begun stays as it is; a join goes on by itself, and its guard puts this host back " +
-          "unless it succeeds",
+          "a second Ctrl-C or signal left the step unfinished; a join continues in the background, and is rolled back " +
+          "automatically if it fails",
         fix: again,
       });
 }

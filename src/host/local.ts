@@ -31,8 +31,8 @@ function bounded<T>(path: string, work: Promise<T>, done = "read", seconds = 10)
     seconds * 1000,
     () =>
       new UserError("E_PVE_DOWN", `${path} could not be ${done} within ${seconds} s`, {
-        likely: "pve-cluster hangs; this command may not end before it is restarted",
-        fix: "in a second login: tailmox doctor",
+        likely: "pve-cluster is hanging, and this command may not exit until that service is restarted",
+        fix: "in a second terminal on this host, run: tailmox doctor",
       }),
   );
 }

@@ -38,7 +38,7 @@ export function openJournal(path: string): Journal {
   } catch (cause) {
     throw new UserError("E_LOG_FILE", `the log ${path} cannot be written`, {
       likely: messageOf(cause),
-      fix: "choose another place with --log-file FILE",
+      fix: "choose a different path with --log-file FILE",
       cause,
     });
   }

@@ -27,7 +27,8 @@ const found = new Map<string, Promise<Program>>();
 export async function programFor(host: Reader): Promise<Program> {
   const machine = (await host.run(["uname", "-m"], { timeoutMs: 20_000 })).stdout.trim();
   const arch = ARCHES[machine];
-  if (arch === undefined) throw noProgram(`${host.name} has a processor of the kind "${machine}"`, "nothing");
+  if (arch === undefined)
+    throw noProgram(`${host.name} has an unsupported CPU architecture, "${machine}"`, "nothing");
   const program = found.get(arch) ?? readProgram(arch, host.name);
   found.set(arch, program);
   return program;
@@ -41,7 +42,7 @@ async function readProgram(arch: string, name: string): Promise<Program> {
   if (!(await file.exists())) {
     throw noProgram(
       `${name} needs tailmox for Linux on ${arch}`,
-      `put tailmox-linux-${arch} of the same version here: ${path}`,
+      `on this machine, save tailmox-linux-${arch} of the same version as ${path}`,
     );
   }
   return {
@@ -54,7 +55,7 @@ async function readProgram(arch: string, name: string): Promise<Program> {
 
 function noProgram(what: string, fix: string): UserError {
   return new UserError("E_SEAT_PROGRAM", what, {
-    likely: "tailmox copies itself to each host, and this file does not run there",
+    likely: "tailmox copies itself to each host, but has no matching binary for this one",
     fix: fix === "nothing" ? "leave this host out: Proxmox VE runs on x86-64 and on arm64" : fix,
   });
 }
@@ -85,9 +86,9 @@ export async function otherCopies(host: Reader): Promise<string[]> {
   return [...lines].flatMap((line) => {
     const [, first, path, is = ""] = /^([01]) (\/\S+) (.*)$/.exec(line) ?? [];
     if (path === undefined) return [];
-    const runs = first === "1" ? `so "tailmox" starts that one there` : `"tailmox" still starts ${PROGRAM}`;
+    const runs = first === "1" ? `and it runs instead of ${PROGRAM}` : `although ${PROGRAM} takes precedence`;
     const what = is.slice(0, 64) || "another program";
-    return [`!! ${host.name}: ${path} is ${what}, ${runs}. Remove it: rm ${quote(path)}`];
+    return [`!! ${host.name}: ${path} is ${what}, ${runs}. Remove it on that host: rm ${quote(path)}`];
   });
 }
 
@@ -96,7 +97,7 @@ export async function otherCopies(host: Reader): Promise<string[]> {
  * E_COMMAND_FAILED, or E_SEAT_PROGRAM where it does not run there, or is another version.
  */
 export async function copyProgram(host: Host, { path }: Program, version: string): Promise<void> {
-  const change = { what: `copy tailmox to ${host.name}:${PROGRAM}`, undo: `rm ${PROGRAM}, there` };
+  const change = { what: `copy tailmox to ${host.name}:${PROGRAM}`, undo: `on ${host.name}: rm ${PROGRAM}` };
   const inputBytes = await packed(path);
   const wanted = `tailmox ${version}`;
   const { exitCode, stdout, stderr } = await host.change(change, (writer) =>
@@ -104,13 +105,15 @@ export async function copyProgram(host: Host, { path }: Program, version: string
   );
   if (exitCode === OTHER_PROGRAM) {
     const says =
-      stdout.trim() === "" ? `does not run on ${host.name}` : `is "${stdout.trim()}", and this is ${wanted}`;
-    throw noProgram(`${path} ${says}`, `put tailmox of this version and for that processor here: ${path}`);
+      stdout.trim() === ""
+        ? `does not run on ${host.name}`
+        : `is "${stdout.trim()}", but ${wanted} is needed`;
+    throw noProgram(`${path} ${says}`, `on this machine, save ${wanted} for that host's CPU as ${path}`);
   }
   if (exitCode !== 0) {
     throw new UserError("E_COMMAND_FAILED", `tailmox could not be copied to ${host.name}`, {
       likely: lastLines(stderr, 2) || "the connection was lost, or is very slow",
-      fix: "look whether its disk is full, then run the same command again",
+      fix: "check whether that host's disk is full, then run the same command again",
     });
   }
 }

@@ -21,7 +21,7 @@ umask 077
 log() { head -c 32 "$database-wal" 2>/dev/null | cksum; }
 take() {
   if [ -n "$(lost)" ]; then
-    echo "pmxcfs writes into a log that was deleted, so a copy would be old" >&2
+    echo "pmxcfs is writing to a deleted write-ahead log, so a backup would be out of date" >&2
     return ${LOST_LOG}
   fi
   for try in 1 2 3 4 5 6 7 8 9 10; do
@@ -32,13 +32,13 @@ take() {
       # This also folds the log into the copy, and removes it; on a full disk it stays, with what is new.
       said=$(sqlite3 "$1" "pragma integrity_check" 2>&1)
       [ "$said" = ok ] && [ ! -e "$1-wal" ] && return
-      [ "$said" = ok ] && said="its log does not fit into it, since the disk is full"
-      echo "the copy of the database is no good: $said" >&2
+      [ "$said" = ok ] && said="its write-ahead log could not be merged, because the disk is full"
+      echo "the backup of the database is unusable: $said" >&2
       return 1
     fi
     sleep 0.2
   done
-  echo "$database could not be copied as a whole" >&2
+  echo "$database could not be copied consistently" >&2
   return 1
 }`;
 

@@ -43,7 +43,7 @@ export function inFstab(text: string): RemoteServer[] {
 function inResolver(text: string): RemoteServer[] {
   return [...text.matchAll(/^nameserver\s+(\S+)/gm)].flatMap(([, server]) =>
     // MagicDNS itself is what accept-dns puts there.
-    server === undefined || server === "100.100.100.100" ? [] : [{ what: "name server", server }],
+    server === undefined || server === "100.100.100.100" ? [] : [{ what: "DNS server", server }],
   );
 }
 

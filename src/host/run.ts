@@ -86,7 +86,7 @@ export async function run(
   const { timedOut, durationMs } = result;
   if (isTooLong) {
     // Half an answer must not be read as a whole one.
-    const words = `${file} printed more than ${MOST_BYTES / 1e6} MB, and was ended`;
+    const words = `${file} printed more than ${MOST_BYTES / 1e6} MB and was terminated`;
     return { argv, exitCode: null, stdout: "", stderr: words, timedOut, durationMs };
   }
   const notStarted = result.exitCode === undefined && !timedOut ? (result.originalMessage ?? "") : "";
@@ -103,7 +103,7 @@ export async function run(
 /** At the end, which is what errors show: whoever quotes a command that gave no reason has one. */
 function lateWords(said: string, timeoutMs: number): string {
   const before = said === "" || said.endsWith("\n") ? said : `${said}\n`;
-  return `${before}it had not ended after ${timeSpan(timeoutMs)}`;
+  return `${before}it timed out after ${timeSpan(timeoutMs)}`;
 }
 
 /** Gives what the stream has brought so far. */
@@ -133,13 +133,13 @@ export async function runOk(argv: readonly [string, ...string[]], options: RunOp
   if (result.exitCode === 0) return result.stdout;
   const words = result.stderr.trim() || result.stdout.trim() || "it printed nothing";
   throw result.timedOut
-    ? new UserError("E_COMMAND_TIMEOUT", `${argv[0]} did not end in ${result.durationMs.toFixed(0)} ms`, {
-        likely: `it hangs, or this machine is very busy: ${argv.join(" ")}`,
-        fix: "run the command by hand and look what it waits for",
+    ? new UserError("E_COMMAND_TIMEOUT", `${argv[0]} timed out after ${result.durationMs.toFixed(0)} ms`, {
+        likely: `the command is hanging, or this machine is overloaded: ${argv.join(" ")}`,
+        fix: "run the command manually to see what it is waiting for",
       })
     : new UserError("E_COMMAND_FAILED", `${argv.join(" ")} failed (exit ${result.exitCode})`, {
         likely: lastLines(words, 4),
-        fix: "run the command by hand; its own words are above",
+        fix: "check the command's output above, or run it manually",
       });
 }
 
@@ -198,7 +198,7 @@ export function assertPresent(result: RunResult, debianPackage: string): RunResu
   if (!isMissing(result)) return result;
   throw new UserError("E_TOOL_MISSING", `the program ${result.argv[0]} is missing on this host`, {
     likely: `the Debian package ${debianPackage} is not installed`,
-    fix: `apt-get install ${debianPackage}`,
+    fix: `on this host, run: apt-get install ${debianPackage}`,
   });
 }
 

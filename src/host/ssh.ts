@@ -170,7 +170,7 @@ export function filesByCommand(
     if (result.exitCode === 0) return result.stdout;
     if (isAbsent(path, result)) return undefined;
     throw new UserError("E_COMMAND_FAILED", `${path} could not be read on ${name}`, {
-      likely: result.stderr.trim() || `it ended with ${result.exitCode}`,
+      likely: result.stderr.trim() || `it exited with ${result.exitCode}`,
       fix: `${fix} ${argv.join(" ")} ${path}`,
     });
   };
@@ -228,7 +228,7 @@ export async function copyFile(
   to: string,
 ): Promise<void> {
   const unfinished = `${to}.tailmox-${process.pid}`;
-  const change = { what: `copy ${from} to ${there.name}:${to}`, undo: `rm ${to}, there` };
+  const change = { what: `copy ${from} to ${there.name}:${to}`, undo: `on ${there.name}: rm ${to}` };
   await here.change(change, async (writer) => {
     const options = ["-o", "BatchMode=yes", ...sshOptions(there.address, there.key)];
     const argv = ["scp", "-q", "-p", ...options, from, `root@${there.address}:${unfinished}`] as const;
@@ -244,7 +244,7 @@ export async function copyFile(
 function failed(name: string, stderr: string): UserError {
   return new UserError("E_COMMAND_FAILED", `a file could not be copied to ${name}`, {
     likely: stderr.trim() || "scp gave no reason",
-    fix: "look whether its disk is full, and whether ssh gets in",
+    fix: "check whether that host's disk is full, and whether you can log in to it over SSH",
   });
 }
 

@@ -35,7 +35,7 @@ export async function tryTls(
       resolve(answer);
     };
     const timer = setTimeout(
-      () => end({ kind: "not verified", reason: `no answer in ${timeoutMs / 1000} s` }),
+      () => end({ kind: "not verified", reason: `no response within ${timeoutMs / 1000} s` }),
       timeoutMs,
     );
     socket.once("error", (error) => end({ kind: "not verified", reason: error.message }));

@@ -83,9 +83,9 @@ export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions
  */
 export function unitWord(word: string): string {
   if (/^[\w./:@+=-]*$/.test(word)) return word;
-  throw new UserError("E_INTERNAL", `${JSON.stringify(word)} cannot stand in a unit of systemd`, {
-    likely: "another host, or the control server, gave it as a name",
-    fix: "please report this with the log",
+  throw new UserError("E_INTERNAL", `${JSON.stringify(word)} cannot be used in a systemd unit`, {
+    likely: "another host or the control server reported a name with unexpected characters",
+    fix: "please report this bug, and include the log",
   });
 }
 
@@ -128,7 +128,7 @@ async function start(
   if (result.exitCode === 0) return;
   throw new UserError("E_COMMAND_FAILED", `${argv[0]} could not be started as unit ${unit}`, {
     likely: result.stderr.trim() || "systemd-run printed nothing",
-    fix: "systemctl status; then try again",
+    fix: "check systemctl status on that host, then try again",
   });
 }
 
@@ -214,10 +214,14 @@ export function lockRun(path = RUN_LOCK): () => void {
   if (!tryLock(file)) {
     const pid = readFileSync(path, "utf8").trim();
     closeSync(file);
-    throw new UserError("E_RUN_LOCKED", `another tailmox (process ${pid || "unknown"}) changes this host`, {
-      likely: "it was started in another terminal, which may be closed by now, and has not ended",
-      fix: `tailmox attach shows what it does; wait for it, or end it after its step: kill ${pid}`,
-    });
+    throw new UserError(
+      "E_RUN_LOCKED",
+      `another tailmox (process ${pid || "unknown"}) is changing this host`,
+      {
+        likely: "it was started in another terminal, and keeps running even if that terminal was closed",
+        fix: `follow its progress with tailmox attach and wait for it, or stop it after its current step with kill ${pid}`,
+      },
+    );
   }
   ftruncateSync(file);
   writeSync(file, `${process.pid}\n`);

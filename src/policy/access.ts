@@ -65,7 +65,7 @@ export function matchesOf(policy: Policy, from: Device, to: Device): readonly Ma
 }
 
 function targetWords({ name, service }: Device, { text }: PolicyTerm): string {
-  return service === undefined ? `whether ${name} is "${text}"` : `whether "${text}" means Services as well`;
+  return service === undefined ? `whether ${name} is "${text}"` : `whether "${text}" includes Services`;
 }
 
 function includes({ protocols, ports }: Grant, { protocol, port }: Traffic): boolean {

@@ -86,7 +86,7 @@ function addTests(text: string, { features, dialect }: EditOptions): PolicyEdit 
   );
   return {
     text: putIn(source, [inSection(source, "tests", "array", tests)]),
-    added: tests.length === 0 ? [] : [`${tests.length} policy tests for it`],
+    added: tests.length === 0 ? [] : [`${tests.length} policy ${tests.length === 1 ? "test" : "tests"}`],
   };
 }
 
@@ -102,7 +102,7 @@ function isDenied(
   { tag }: Features,
   traffic: (typeof OUTSIDE)[number],
 ): boolean {
-  const member = { name: "a member", tags: [tag] };
+  const member = { name: "a node", tags: [tag] };
   // Nothing else is known about them: "maybe" means that some of them get in.
   return accessOf(policy, adminDevice(who), member, traffic).answer === "no";
 }
@@ -153,8 +153,8 @@ function intoSection(
     "E_POLICY_REFUSED",
     `line ${source.lineOf(section.offset)}: "${name}" is not ${kind === "array" ? "a list" : "an object"}`,
     {
-      likely: "it is null, or has an older form",
-      fix: `write ${kind === "array" ? "[]" : "{}"}`,
+      likely: "it is null, or uses an older syntax",
+      fix: `replace its value with ${kind === "array" ? "[]" : "{}"}`,
     },
   );
 }

@@ -38,17 +38,17 @@ export function needsOf({ admins, migration, console, qdevice, service }: Featur
   const members = { from: "members", to: "members", essential: true } as const;
   const extra = { ...members, essential: false } as const;
   return [
-    { ...members, protocol: "tcp", ports: one(22), why: "SSH: pvecm, migration, shell of another node" },
+    { ...members, protocol: "tcp", ports: one(22), why: "SSH: pvecm, migration, remote shells" },
     ...(admins.length > 0
-      ? [{ ...extra, protocol: "tcp" as const, ports: one(443), why: "web page by tailscale serve" }]
+      ? [{ ...extra, protocol: "tcp" as const, ports: one(443), why: "web interface (tailscale serve)" }]
       : []),
-    { ...members, protocol: "tcp", ports: one(8006), why: "API and web page from node to node, join" },
+    { ...members, protocol: "tcp", ports: one(8006), why: "Proxmox VE API between nodes, and joins" },
     ...(console ? CONSOLE.map((each) => ({ ...extra, ...each })) : []),
     ...(migration ? [{ ...extra, ...MIGRATION }] : []),
     {
       ...extra,
       ...{ optional: true, protocol: "tcp", ports: one(8016) },
-      why: "tailmox monitor: members tell each other",
+      why: "tailmox monitor, between nodes",
     },
     { ...members, protocol: "udp", ports: { first: 5405, last: 5412 }, why: "corosync, links 0 to 7" },
     { ...members, protocol: "icmp", ports: { first: 0, last: 65_535 }, why: "ping" },
@@ -71,7 +71,7 @@ export function grantWord({ protocol, ports }: Pick<Need, "protocol" | "ports">)
 const MIGRATION = {
   protocol: "tcp" as const,
   ports: { first: 60_000, last: 60_050 },
-  why: "live migration with type insecure",
+  why: "migration with type=insecure",
 };
 
 const CONSOLE = [
@@ -88,7 +88,7 @@ const QDEVICE: readonly Need[] = [
     to: "qdevice",
     protocol: "tcp",
     ports: one(22),
-    why: "SSH: tailmox vote add, pvecm qdevice setup",
+    why: "SSH: tailmox qdevice add, pvecm qdevice setup",
   },
   {
     ...EXTRA,
@@ -96,7 +96,7 @@ const QDEVICE: readonly Need[] = [
     to: "qdevice",
     protocol: "tcp",
     ports: one(5403),
-    why: "corosync-qnetd, the external vote",
+    why: "QDevice (corosync-qnetd)",
   },
 ];
 
@@ -107,16 +107,16 @@ const WEB: readonly Need[] = [
     to: "members",
     protocol: "tcp",
     ports: one(443),
-    why: "web page by tailscale serve",
+    why: "web interface (tailscale serve)",
   },
-  { ...EXTRA, from: "admins", to: "members", protocol: "tcp", ports: one(8006), why: "web page" },
+  { ...EXTRA, from: "admins", to: "members", protocol: "tcp", ports: one(8006), why: "web interface" },
   {
     ...{ ...EXTRA, optional: true },
     from: "admins",
     to: "members",
     protocol: "tcp",
     ports: { first: 8016, last: 8017 },
-    why: "page and metrics of tailmox monitor",
+    why: "monitoring dashboard and metrics",
   },
 ];
 
@@ -126,7 +126,7 @@ const SERVICE: Need = {
   to: "service",
   protocol: "tcp",
   ports: one(443),
-  why: "the cluster's own name",
+  why: "web interface under one name for all nodes",
 };
 
 function one(port: number): PortRange {

@@ -7,12 +7,12 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
   const { owners, rules, approver, tests } = partsFor(features, style, dialect);
   const { tag, service } = features;
   return [
-    `// What a Proxmox VE cluster of ${tag} needs in its tailnet, and nothing more.`,
-    "// Add these parts to your policy, or let tailmox tailnet policy apply do it.",
+    `// The minimal policy for a Proxmox VE cluster whose nodes have ${tag}.`,
+    "// Merge it into your policy, or run: tailmox tailnet policy apply",
     "{",
     dialect === "headscale"
-      ? "  // Hosts get the tag from their key: headscale preauthkeys create --tags"
-      : "  // Who may give a host the tag.",
+      ? "  // The auth key assigns the tag: headscale preauthkeys create --tags"
+      : "  // Who may assign the tag to a host.",
     '  "tagOwners": {',
     ...entries(Object.values(owners)),
     "  },",
@@ -24,7 +24,7 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
     ...(approver
       ? [
           "",
-          `  // Members may offer ${service ?? ""} without an administrator's approval.`,
+          `  // Nodes may advertise ${service ?? ""} without an administrator's approval.`,
           '  "autoApprovers": {',
           '    "services": {',
           ...entries([approver], "      "),
@@ -35,7 +35,7 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
     ...(tests.length > 0
       ? [
           "",
-          "  // The control server refuses later changes of the policy that break these.",
+          "  // The control server rejects later edits that make these tests fail.",
           '  "tests": [',
           ...entries(tests),
           "  ],",

@@ -37,12 +37,13 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
   for (const { name, key } of propertiesOf(root)) {
     const known = name.toLowerCase();
     if (dialect === "headscale" && !HEADSCALE_SECTIONS.has(known))
-      note(key, `headscale does not know "${name}"`);
-    else if (!SECTIONS.has(known)) note(key, `tailmox does not know the section "${name}"`, "note");
+      note(key, `Headscale does not support "${name}"`);
+    else if (!SECTIONS.has(known)) note(key, `tailmox does not recognise the section "${name}"`, "note");
   }
   const approvers = propertyOf(root, "autoapprovers");
   const services = propertyOf(approvers, "services");
-  if (services && dialect === "headscale") note(services, 'headscale does not know "autoApprovers.services"');
+  if (services && dialect === "headscale")
+    note(services, 'Headscale does not support "autoApprovers.services"');
 
   const groups = namedLists(propertyOf(root, "groups"));
   const hosts = new Map<string, Prefix>();
@@ -147,7 +148,7 @@ const DEFINED: readonly (readonly [string, (policy: Policy) => { has(name: strin
 function checkAutogroup(name: string, node: Node, side: Side, { dialect }: Policy, note: Note): void {
   const known = dialect === "headscale" ? HEADSCALE_AUTOGROUPS : HOSTED_AUTOGROUPS;
   const where = known[name];
-  if (!where) note(node, `${side}: there is no "${name}"${dialect === "headscale" ? " in headscale" : ""}`);
+  if (!where) note(node, `${side}: there is no "${name}"${dialect === "headscale" ? " in Headscale" : ""}`);
   else if (!where.includes(side)) note(node, `${side}: "${name}" is not allowed here`);
 }
 

@@ -73,8 +73,8 @@ function verdictOf(
 function pairsOf({ from, to }: Need, features: Features, members: readonly Device[]): [Device, Device][] {
   const { tag, admins, qdevice = "", service = "" } = features;
   const [one, other] = [
-    { name: "a member", tags: [tag] },
-    { name: "another member", tags: [tag] },
+    { name: "a node", tags: [tag] },
+    { name: "another node", tags: [tag] },
   ];
   const hosts = members.length > 0 ? members : [one];
   const sources = from === "members" ? hosts : admins.map(adminDevice);
@@ -150,12 +150,12 @@ function maybeWords(by: readonly Match[]): string {
 /** With the rules for the same two sides on other ports. */
 function nothingWords(need: Need, from: Device, to: Device, matches: readonly Match[]): string {
   const sides = `${from.name} -> ${to.name}`;
-  if (matches.length === 0) return `no line lets ${from.name} reach ${to.name} at all`;
+  if (matches.length === 0) return `no rule lets ${from.name} reach ${to.name} at all`;
   // One rule may name several hosts.
   const near = new Set(
     matches.slice(0, 20).map(({ grant }) => `line ${grant.line} allows ${grantWords(grant)}`),
   );
-  return `no line allows ${needWords(need)}; for ${sides} ${[...near].slice(0, 3).join(", ")}`;
+  return `no rule allows ${needWords(need)}; for ${sides}, ${[...near].slice(0, 3).join(", ")}`;
 }
 
 function addPort(ranges: PortRange[], port: number): void {
@@ -194,7 +194,7 @@ function excessOf(policy: Policy, features: Features, members: readonly Device[]
     return [{ line: 1, who: "*", to: "*", what: "everything, since there are no rules", level: "danger" }];
   }
   const needs = needsOf(features);
-  const targets = members.length > 0 ? members : [{ name: "a member", tags: [features.tag] }];
+  const targets = members.length > 0 ? members : [{ name: "a node", tags: [features.tag] }];
   return policy.rules.flatMap((rule) => {
     const grants = rule.grants.filter((grant) => targets.some((to) => reaches(policy, grant, to)));
     return rule.sources.flatMap((source) => grants.flatMap((grant) => judge(source, grant, features, needs)));

@@ -65,7 +65,7 @@ function aclRule(node: Node, sections: Sections, posture: boolean): Rule {
   if (action?.value !== "accept") {
     note(
       action ?? node,
-      `action: "${String(action?.value ?? "")}" is not a valid action; there is only "accept"`,
+      `action: "${String(action?.value ?? "")}" is not a valid action; only "accept" is allowed`,
     );
   }
   const proto = propertyOf(node, "proto");
@@ -117,7 +117,7 @@ function assertCapabilities(node: Node, note: Sections["note"]): void {
   const capabilities = propertiesOf(propertyOf(node, "app"));
   for (const { name, key } of capabilities) {
     if (name.includes("://")) note(key, `app: "${name}" does not have the form domain/path`);
-    else if (OWN_CAPABILITIES.test(name)) note(key, `app: "${name}" is not for policies`);
+    else if (OWN_CAPABILITIES.test(name)) note(key, `app: "${name}" cannot be used in a policy`);
   }
   const internet = stringsOf(propertyOf(node, "dst")).find(({ value }) => value === "autogroup:internet");
   if (capabilities.length > 0 && internet) note(internet.node, "app cannot be given to autogroup:internet");
@@ -171,8 +171,8 @@ function destinationNames(dialect: Dialect): readonly string[] {
 function assertFields(node: Node, { note, dialect }: Sections, known: readonly string[]): void {
   for (const { name, key } of propertiesOf(node)) {
     if (known.includes(name.toLowerCase()) || name.startsWith("#")) continue;
-    if (dialect === "headscale") note(key, `headscale does not know "${name}" in a rule`);
-    else note(key, `tailmox does not know "${name}" in a rule`, "note");
+    if (dialect === "headscale") note(key, `Headscale does not support "${name}" in a rule`);
+    else note(key, `tailmox does not recognise "${name}" in a rule`, "note");
   }
 }
 

@@ -19,7 +19,7 @@ export interface PolicyText {
 export function parsePolicyText(text: string): PolicyText {
   const lines = lineStarts(text);
   if (text.trim() === "")
-    throw refused("the policy is empty", "writing an empty text would reset the policy to its default");
+    throw refused("the policy is empty", "saving an empty file would reset the policy to its default");
   const errors: ParseError[] = [];
   const root = treeOf(text, errors);
   const [first] = errors;
@@ -27,11 +27,10 @@ export function parsePolicyText(text: string): PolicyText {
     const at = position(lines, text, first?.offset ?? 0);
     throw refused(
       `the policy is not valid: line ${at.line}, column ${at.column}: ${SYNTAX_WORDS[first?.error ?? 4] ?? "not JSON"}`,
-      "a missing or extra comma, quote or bracket there, or just before",
+      "a comma, quote or bracket is missing or superfluous at or just before that position",
     );
   }
-  if (root.type !== "object")
-    throw refused("the policy is not an object in braces", "this is another kind of file");
+  if (root.type !== "object") throw refused("the policy is not a JSON object", "this is not a policy file");
   assertNoDuplicates(root, (offset) => position(lines, text, offset));
   return { text, root, lineOf: (offset) => position(lines, text, offset).line };
 }
@@ -78,7 +77,7 @@ function assertNoDuplicates(node: Node, at: (offset: number) => { line: number; 
       if (seen.has(name)) {
         const { line, column } = at(key.offset);
         throw refused(
-          `line ${line}, column ${column}: "${name}" is there twice in one object`,
+          `line ${line}, column ${column}: "${name}" appears twice in the same object`,
           "a typo, or a copied line",
         );
       }
@@ -119,11 +118,11 @@ const SYNTAX_WORDS: Readonly<Partial<Record<ParseErrorCode, string>>> = {
   7: "a closing brace is expected",
   8: "a closing bracket is expected",
   9: "the file should end here",
-  11: "this comment has no end",
-  12: "this string has no end",
-  13: "this number has no end",
+  11: "this comment is not closed",
+  12: "this string is not closed",
+  13: "this number is incomplete",
   14: "an escape of four hexadecimal digits is expected",
-  15: "this escape does not exist",
+  15: "this escape sequence is not valid",
   16: "this character is not allowed in a string",
 };
 

@@ -11,7 +11,7 @@ import { findVm, makeVm } from "./make-vm.ts";
 import { type CreateOptions, type CreatePlan, type NodePlan, planCreate, readCreateFacts } from "./plan.ts";
 import { atOnce, startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
-import { type Mark, type TestbedHost, type TestVm, updateMark } from "./vms.ts";
+import { type Mark, type TestbedHost, type TestVm, updateMark, vmCount } from "./vms.ts";
 
 export interface CreateRequest extends CreateOptions {
   readonly yes: boolean;
@@ -41,11 +41,11 @@ export async function createTestbed(
   const { storage, neededGiB, neededMiB } = plan;
   phase.ok(
     `${hypervisor.node}, Proxmox VE ${hypervisor.pve}; ${storage.name} (${storage.type}) has ` +
-      `${storage.freeGiB.toFixed(0)} GiB free, ${(facts.freeMemoryMiB / 1024).toFixed(1)} GiB of memory`,
+      `${storage.freeGiB.toFixed(0)} GiB free; ${(facts.freeMemoryMiB / 1024).toFixed(1)} GiB of memory is free`,
   );
   for (const { vmid, name } of plan.namesakes) {
     progress.note(
-      `!! VM ${vmid} has the same name, ${name}. It is not part of the testbed, and stays as it is.`,
+      `!! VM ${vmid} has the same name, ${name}. It is not part of the testbed, and will not be changed.`,
     );
   }
   const result = {
@@ -56,9 +56,9 @@ export async function createTestbed(
   if (open.length === 0) return { ...result, outcome: "nothing to do" };
   const identities = new Map<string, Identity>();
   const steps = createSteps(hypervisor, plan, options, open, key, identities);
-  const title = `Plan for a testbed of ${plan.nodes.length} on ${hypervisor.node}`;
+  const title = `Plan for a testbed of ${vmCount(plan.nodes.length)} on ${hypervisor.node}`;
   const losses = [
-    `It takes ${neededGiB.toFixed(1)} GiB of ${storage.name} and ${(neededMiB / 1024).toFixed(1)} GiB of memory.`,
+    `The testbed needs ${neededGiB.toFixed(1)} GiB on ${storage.name} and ${(neededMiB / 1024).toFixed(1)} GiB of memory.`,
   ];
   const command = "testbed create";
   if (!(await agreed({ command, title, steps, losses }, options, ui)))
@@ -94,18 +94,19 @@ function createSteps(
       name: "VMs",
       title: `${how}: ${names}`,
       why: "each is marked as part of the testbed, and tailmox changes only marked VMs",
-      usually: plan.source.kind === "linked clone" ? "some seconds each" : "as long as copying takes",
+      usually:
+        plan.source.kind === "linked clone" ? "usually a few seconds each" : "depends on the disk size",
       check: async () => (await unmade(hypervisor, open)).length === 0,
       do: async (_host, doing) => {
         const left = await unmade(hypervisor, open);
         // One after the other: clones of one template wait for each other anyway, and full clones share a disk.
         for (const node of left) await makeVm(hypervisor, plan, options, node, doing);
-        return `${left.length} made`;
+        return `${left.length} created`;
       },
     },
     {
       name: "first boot",
-      title: "start them and wait until their guest agent or ssh answers",
+      title: "start the VMs and wait until their guest agent or SSH responds",
       usually: "usually 30-90 s",
       check: async () => (await at("made")).length === 0,
       do: async () => {
@@ -113,14 +114,14 @@ function createSteps(
           await startVm(hypervisor, vm);
           return awaitGuest(hypervisor, vm, options.bootMs);
         });
-        return `${ways.length} answer (${[...new Set(ways.map(({ by }) => by))].join(", ")})`;
+        return `${ways.length} responding (${[...new Set(ways.map(({ by }) => by))].join(", ")})`;
       },
     },
     {
       name: "identities",
       title:
-        "give each its own host name, machine id, ssh host keys and /etc/pve; remove the template's Tailscale login",
-      why: "clones that share one of these cannot be in one cluster",
+        "give each VM its own hostname, machine ID, SSH host keys and /etc/pve; remove the template's Tailscale login",
+      why: "clones that share any of these cannot form a cluster",
       usually: "usually 20-60 s",
       check: async () => (await at("made")).length === 0,
       do: async () => {
@@ -135,7 +136,7 @@ function createSteps(
     },
     {
       name: "snapshot",
-      title: `shut them down, take the snapshot "${options.snapshot}", start them again, and check them`,
+      title: `shut the VMs down, take the snapshot "${options.snapshot}", then start and verify them`,
       why: "tailmox testbed revert discards all later changes",
       usually: "usually 1-3 min",
       check: async () => (await at("named")).length === 0,
@@ -186,7 +187,8 @@ async function lookInside(
       await readLocalNode(inside);
       return readPlace(inside).catch(() => undefined);
     });
-    if (place?.kind !== "standalone") throw notHosts([`${vm.name} is ${place?.kind ?? "without /etc/pve"}`]);
+    if (place?.kind !== "standalone")
+      throw notHosts([`${vm.name} ${place ? "is not standalone" : "has no /etc/pve"}`]);
     return [vm.name, await readIdentity(inside)] as const;
   });
   const identities = new Map(found);
@@ -197,8 +199,8 @@ async function lookInside(
 
 function notHosts(words: readonly string[]): UserError {
   return new UserError("E_TESTBED_IDENTITY", `the VMs are not separate Proxmox hosts: ${words.join("; ")}`, {
-    likely: "the template has a fixed address, is a member of a cluster, or sets its host name at each boot",
-    fix: "make another template: tailmox help testbed-template; then delete these VMs with tailmox testbed destroy, and create them again",
+    likely: "the template has a static IP address, belongs to a cluster, or resets its hostname at boot",
+    fix: "create a new template (see tailmox help testbed-template); then delete these VMs with tailmox testbed destroy, and create them again",
   });
 }
 
@@ -209,7 +211,7 @@ export async function trustEachOther(hosts: readonly Host[]): Promise<void> {
   await Promise.all(
     hosts.map((host) => {
       const change = {
-        what: `let root of the other test VMs into ${host.name}`,
+        what: `authorize the other test VMs' root keys on ${host.name}`,
         undo: "tailmox testbed revert (discards all changes in the test VMs)",
       };
       return host.change(change, async (writer) => {
@@ -224,7 +226,7 @@ async function ownKey(host: Host): Promise<string | undefined> {
   if (present !== undefined) return present;
   const path = "/root/.ssh/id_ed25519";
   return host.change(
-    { what: `make an ssh key for root of ${host.name}`, undo: `rm ${path}` },
+    { what: `create an SSH key for root on ${host.name}`, undo: `rm ${path}` },
     async (writer) => {
       await writer.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path], { timeoutMs: 20_000 });
       return (await writer.text(`${path}.pub`))?.trim();

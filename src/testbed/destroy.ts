@@ -20,6 +20,7 @@ import {
   type TestVm,
   updateMark,
   type VmState,
+  vmCount,
 } from "./vms.ts";
 
 interface DestroyOptions {
@@ -48,12 +49,12 @@ export async function destroyTestbed(
   phase.ok(vmStates.map(({ vm }) => vm.name).join(", "));
   for (const { vmid, name } of copies) {
     ui.progress.note(
-      `VM ${vmid} "${name}" is a copy of a test VM. It is not part of the testbed, and stays.`,
+      `VM ${vmid} "${name}" is a clone of a test VM. It is not part of the testbed, and will be kept.`,
     );
   }
   const removedDevices: string[] = [];
   const steps = destroySteps(hypervisor, options, vmStates, removedDevices);
-  const losses = ["These VMs are destroyed, with disks and snapshots:", ...vmStates.map(row)];
+  const losses = ["These VMs will be destroyed, including their disks and snapshots:", ...vmStates.map(row)];
   const plan = { command: "testbed destroy", title: `Plan for ${hypervisor.node}`, steps, losses };
   const named = vmStates.map(({ vm }) => ({ name: vm.name, vmid: vm.vmid }));
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", vms: named, removedDevices };
@@ -74,7 +75,7 @@ function destroySteps(
   const devices: Step = {
     ...always,
     name: "devices",
-    title: "delete these VMs from the tailnet",
+    title: "delete these VMs' devices from the tailnet",
     usually: "usually 1-5 s",
     do: async () => {
       if (!plane) return "no credentials";
@@ -92,7 +93,7 @@ function destroySteps(
     ...always,
     name: "destroy",
     title: `stop and destroy ${names}`,
-    why: "with the disks in their configuration, and no others",
+    why: "only the disks in their configuration are deleted",
     usually: "usually 5-60 s",
     do: async () => {
       await atOnce(vms, async (vm) => {
@@ -100,7 +101,7 @@ function destroySteps(
         await stopVm(hypervisor, vm, { hard: true });
         await destroyVm(hypervisor, vm);
       });
-      return `${vms.length} VMs`;
+      return vmCount(vms.length);
     },
   };
   return plane ? [devices, destroy] : [destroy];
@@ -108,7 +109,7 @@ function destroySteps(
 
 function row({ vm, power, snapshots }: VmState): string {
   const disks = vm.config.disks.map(({ storage, gib }) => `${gib.toFixed(0)} GiB on ${storage}`).join(", ");
-  return `  ${vm.vmid}  ${vm.name}  ${power}  ${disks || "no disk"}  ${snapshots.length} snapshots`;
+  return `  ${vm.vmid}  ${vm.name}  ${power}  ${disks || "no disk"}  ${snapshots.length} ${snapshots.length === 1 ? "snapshot" : "snapshots"}`;
 }
 
 /**
@@ -122,7 +123,7 @@ export async function destroyVm({ host, node }: TestbedHost, vm: TestVm): Promis
     vmid: vm.vmid,
     words: ["destroy", String(vm.vmid), "--purge", "1"],
     what: `destroy ${vm.name} (VM ${vm.vmid})`,
-    undo: "none: tailmox testbed create makes another",
+    undo: "none: tailmox testbed create creates a new VM",
     timeoutMs: 300_000,
     task: "qmdestroy",
     isDone: async () => !(await listVms(host, node)).some(({ vmid }) => vmid === vm.vmid),
@@ -141,8 +142,8 @@ export async function forgetDevices(
   const stale = staleTestDevices(histories, await plane.devices(), plane);
   for (const { device, recorded, vm } of stale) {
     const change = {
-      what: `delete the device ${device.name} (${device.id}), which was ${vm.name}`,
-      undo: "none: the VM logs in again as a new one",
+      what: `delete the device ${device.name} (${device.id}), which belonged to ${vm.name}`,
+      undo: "none: the VM logs in again as a new device",
     };
     await hypervisor.host.change(change, () => plane.deleteDevice(device.id));
     await updateMark(hypervisor, vm, (mark) => ({
@@ -219,8 +220,8 @@ export function assertNoForeignDevices(tagged: readonly Tagged[], vms: readonly 
     "E_TESTBED_STRANGER",
     `${others.join(", ")} ${others.length === 1 ? "has" : "have"} ${tag}, but ${others.length === 1 ? "is" : "are"} not part of this testbed`,
     {
-      likely: "another testbed or your own hosts use the same tag; nothing was changed",
-      fix: "use another tag: --tag tag:NAME (it has to be in tagOwners of the policy)",
+      likely: "another testbed or your production hosts use the same tag; nothing was changed",
+      fix: "choose a different tag with --tag tag:NAME; it must be listed under tagOwners in the tailnet policy",
     },
   );
 }

@@ -36,12 +36,16 @@ export async function tryGuest(hypervisor: TestbedHost, vm: TestVm): Promise<Gue
 export async function awaitGuest(hypervisor: TestbedHost, vm: TestVm, ms: number): Promise<Guest> {
   const guest = await poll(ms, 1_000, () => tryGuest(hypervisor, vm));
   if (guest) return guest;
-  throw new UserError("E_TESTBED_SILENT", `${vm.name} (VM ${vm.vmid}) did not answer within ${ms / 1000} s`, {
-    likely: vm.config.agent
-      ? "it is still booting, hangs, or has no qemu-guest-agent"
-      : "it has no guest agent in its configuration, and does not answer over ssh",
-    fix: `check its console (qm terminal ${vm.vmid}, or the web page); tailmox help testbed-template`,
-  });
+  throw new UserError(
+    "E_TESTBED_SILENT",
+    `${vm.name} (VM ${vm.vmid}) did not respond within ${ms / 1000} s`,
+    {
+      likely: vm.config.agent
+        ? "it is still booting, is hanging, or has no qemu-guest-agent"
+        : "it has no guest agent in its configuration, and does not respond over SSH",
+      fix: `check its console (qm terminal ${vm.vmid}, or the web interface), and see tailmox help testbed-template`,
+    },
+  );
 }
 
 /** Where the VM is reached over ssh. Reads address and host key inside the VM, so that it is certainly that one. */
@@ -60,9 +64,9 @@ export async function findSshEndpoint(
     const offered = await presentedHostKey(hypervisor.host, address);
     if (offered?.type === type && offered.key === key) return { address, key: offered };
   }
-  throw new UserError("E_TESTBED_SILENT", `cannot connect to ${vm.name} (VM ${vm.vmid}) over ssh`, {
-    likely: "it has no address that this host can reach, or sshd does not run in it",
-    fix: `qm guest exec ${vm.vmid} -- ip address; tailmox help testbed-template`,
+  throw new UserError("E_TESTBED_SILENT", `cannot connect to ${vm.name} (VM ${vm.vmid}) over SSH`, {
+    likely: "it has no address that this host can reach, or sshd is not running in it",
+    fix: `on this host, check its addresses with qm guest exec ${vm.vmid} -- ip address, and see tailmox help testbed-template`,
   });
 }
 
@@ -144,8 +148,12 @@ export async function publicRootKey(reader: Reader): Promise<string | undefined>
 export async function rootKey(reader: Reader): Promise<string> {
   const key = await publicRootKey(reader);
   if (key !== undefined) return key;
-  throw new UserError("E_TESTBED_KEY", "root on this host has no ssh key for its test VMs", {
-    likely: "Proxmox creates /root/.ssh/id_rsa when it is installed; it was removed",
-    fix: "ssh-keygen -t ed25519 -N '' -f /root/.ssh/id_ed25519",
-  });
+  throw new UserError(
+    "E_TESTBED_KEY",
+    "root on this host has no SSH key with which to log in to the test VMs",
+    {
+      likely: "/root/.ssh/id_rsa, which Proxmox VE creates during installation, was removed",
+      fix: "on this host, run: ssh-keygen -t ed25519 -N '' -f /root/.ssh/id_ed25519",
+    },
+  );
 }

@@ -71,13 +71,13 @@ export function sharedIdentities(hosts: ReadonlyMap<string, Identity>): string[]
     const twin = (what: string, same: (other: Identity) => boolean) =>
       earlier.filter(([, other]) => same(other)).map(([other]) => `${name} and ${other} have ${what}`);
     return [
-      ...(own.hostname.split(".")[0] === name ? [] : [`${name} has the host name "${own.hostname}"`]),
-      ...(own.machineId === "" ? [`${name} has no machine id`] : []),
+      ...(own.hostname.split(".")[0] === name ? [] : [`${name} has the hostname "${own.hostname}"`]),
+      ...(own.machineId === "" ? [`${name} has no machine ID`] : []),
       ...(own.nodes.length === 1 && own.nodes[0] === name
         ? []
-        : [`/etc/pve of ${name} knows the nodes ${own.nodes.join(", ") || "(none)"}`]),
-      ...twin("the same machine id", (other) => other.machineId === own.machineId),
-      ...twin("the same ssh host key", (other) => other.hostKey === own.hostKey),
+        : [`/etc/pve on ${name} lists the nodes ${own.nodes.join(", ") || "(none)"}`]),
+      ...twin("the same machine ID", (other) => other.machineId === own.machineId),
+      ...twin("the same SSH host key", (other) => other.hostKey === own.hostKey),
       ...(own.addresses.length === 0 ? [`${name} has no address`] : []),
       // An internal bridge may have the same address in all of them: each needs one more.
       ...twin("the same address", (other) =>
@@ -145,23 +145,23 @@ async function must(writer: Writer, argv: Argv, timeoutMs = 30_000): Promise<voi
 }
 
 function failed(name: string, argv: readonly string[], stderr: string): UserError {
-  return new UserError("E_TESTBED_IDENTITY", `${name} could not be made a separate host`, {
+  return new UserError("E_TESTBED_IDENTITY", `${name} could not be given its own identity`, {
     likely: `${argv.join(" ")}: ${stderr.trim() || "no reason given"}`,
-    fix: "check the template: tailmox help testbed-template; then run tailmox testbed create again, which goes on from there",
+    fix: "check the template (see tailmox help testbed-template), then run tailmox testbed create again to resume",
   });
 }
 
 function isClustered(name: string): UserError {
-  return new UserError("E_TESTBED_IDENTITY", `the template of ${name} is a member of a cluster`, {
-    likely: "it joined before it became a template; its clones would disturb that cluster",
-    fix: "use a template that was never in a cluster: tailmox help testbed-template",
+  return new UserError("E_TESTBED_IDENTITY", `the template of ${name} belongs to a cluster`, {
+    likely: "it joined a cluster before it became a template, and its clones would disrupt that cluster",
+    fix: "use a template that was never in a cluster; see tailmox help testbed-template",
   });
 }
 
 function hasGuests(node: string): UserError {
-  return new UserError("E_TESTBED_IDENTITY", `the template's node "${node}" has guests of its own inside`, {
-    likely: "somebody created VMs or containers in it before it became a template",
-    fix: "use a template without guests inside: tailmox help testbed-template",
+  return new UserError("E_TESTBED_IDENTITY", `the template (node "${node}") contains guests`, {
+    likely: "VMs or containers were created in it before it became a template",
+    fix: "use a template that contains no guests; see tailmox help testbed-template",
   });
 }
 

@@ -33,7 +33,7 @@ export async function makeVm(
     ...(whole.config.agent ? [] : ["--agent", "1"]),
     ...(whole.config.uuid === undefined ? ["--smbios1", `uuid=${crypto.randomUUID()}`] : []),
   ];
-  if (set.length > 0) await setVm(hypervisor, whole, set, "give it nested virtualisation and a guest agent");
+  if (set.length > 0) await setVm(hypervisor, whole, set, "enable nested virtualisation and the guest agent");
   const { uuid } = await readVm(hypervisor.host, hypervisor.node, node.vmid);
   return updateMark(hypervisor, whole, (mark) => ({ ...mark, uuid: uuid ?? null, stage: "made" }));
 }
@@ -74,7 +74,7 @@ async function begin(
     node,
     vmid,
     words,
-    what: `make VM ${vmid}, "${name}"`,
+    what: `create VM ${vmid}, "${name}"`,
     undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 3_600_000,
     task: source.kind === "image" ? "qmcreate" : "qmclone",
@@ -90,7 +90,7 @@ async function begin(
   });
   const vm = await findVm(hypervisor, { name, vmid });
   if (vm) return vm;
-  throw new Error(`VM ${vmid} disappeared right after it was made`);
+  throw new Error(`VM ${vmid} disappeared right after it was created`);
 }
 
 /** Puts the image into a VM that has no disk yet. */
@@ -128,7 +128,7 @@ async function fill(
     });
   }
   const [volume = ""] = (await read()).unused;
-  await setVm(hypervisor, vm, ["--scsi0", volume, "--boot", "order=scsi0"], "put the disk into its slot");
+  await setVm(hypervisor, vm, ["--scsi0", volume, "--boot", "order=scsi0"], "attach the imported disk");
   return { ...vm, config: await read() };
 }
 

@@ -3,7 +3,7 @@ import { UserError } from "../errors.ts";
 import { pveshGet } from "../proxmox/ask.ts";
 import { listVms, readVm, type VmConfig, type VmRow } from "../proxmox/guests.ts";
 import { isNodeName } from "../proxmox/node.ts";
-import { readTestbed, type Testbed, type TestbedHost, type TestVm } from "./vms.ts";
+import { readTestbed, type Testbed, type TestbedHost, type TestVm, vmCount } from "./vms.ts";
 
 export interface CreateOptions {
   readonly template: number | undefined;
@@ -97,23 +97,23 @@ function chooseStorage(
   const own = facts.template?.disks[0]?.storage;
   const name = source.kind === "linked clone" ? own : (wanted ?? own);
   if (source.kind === "linked clone" && wanted !== undefined && wanted !== own) {
-    throw badStorage(wanted, `a linked clone has to be on its template's storage, ${own}`);
+    throw badStorage(wanted, `a linked clone must be on its template's storage, ${own}`);
   }
   if (name === undefined) {
     const fit = facts.storages.filter(({ images, type }) => images && !NO_SNAPSHOTS.includes(type));
     const [best] = fit.sort((a, b) => b.freeGiB - a.freeGiB);
     if (best) return best;
-    throw badStorage("(any)", "no storage here can hold disks of VMs and make snapshots");
+    throw badStorage("(any)", "no storage on this host supports both VM disks and snapshots");
   }
   const storage = facts.storages.find((one) => one.name === name);
   if (!storage)
     throw badStorage(
       name,
-      `it does not exist; there are ${facts.storages.map((one) => one.name).join(", ")}`,
+      `it does not exist; the storages on this host are ${facts.storages.map((one) => one.name).join(", ")}`,
     );
-  if (!storage.images) throw badStorage(name, "it cannot hold disks of VMs, or is not active");
+  if (!storage.images) throw badStorage(name, "it does not allow VM disks, or is not active");
   if (NO_SNAPSHOTS.includes(storage.type))
-    throw badStorage(name, `a storage of type ${storage.type} cannot make snapshots`);
+    throw badStorage(name, `a storage of type ${storage.type} does not support snapshots`);
   return storage;
 }
 
@@ -123,10 +123,12 @@ function assertBridge({ bridge }: CreateOptions, { template, bridges }: CreateFa
   if (gone === undefined && wanted.length > 0) return;
   throw new UserError(
     "E_TESTBED_BRIDGE",
-    gone === undefined ? "the template has no network card" : `there is no bridge ${gone} on this host`,
+    gone === undefined ? "the template has no network device" : `there is no bridge ${gone} on this host`,
     {
-      likely: "the template was made on another host, or for another network",
-      fix: template ? `qm set ${template.vmid} --net0 virtio,bridge=vmbr0` : "--bridge NAME",
+      likely: "the VMs are configured for a different host or network",
+      fix: template
+        ? `on this host, run: qm set ${template.vmid} --net0 virtio,bridge=vmbr0`
+        : "choose an existing bridge with --bridge NAME",
     },
   );
 }
@@ -142,22 +144,22 @@ function gibPerNode(source: CreatePlan["source"], facts: CreateFacts): number {
 const NO_SNAPSHOTS: readonly string[] = ["lvm", "iscsi", "iscsidirect", "pbs", "esxi"];
 
 function noNested(nested: boolean | undefined): UserError {
-  return new UserError("E_TESTBED_NESTED", "VMs on this host cannot run VMs of their own", {
+  return new UserError("E_TESTBED_NESTED", "nested virtualisation is not available on this host", {
     likely:
       nested === undefined
-        ? "KVM is not loaded: virtualisation is off in the firmware, or this host is a VM itself"
-        : "nested virtualisation is switched off",
+        ? "KVM is not loaded: virtualisation is disabled in the firmware, or this host is itself a VM"
+        : "nested virtualisation is switched off in the KVM module",
     fix:
-      "echo 'options kvm-intel nested=1' > /etc/modprobe.d/kvm.conf (kvm-amd for AMD), then reboot; or, if no guest " +
-      "is to be started in the test VMs: --accept-risk no-nested",
+      "on this host, run echo 'options kvm-intel nested=1' > /etc/modprobe.d/kvm.conf (kvm-amd for AMD) and reboot; " +
+      "or, if you will not start guests inside the test VMs, use --accept-risk no-nested",
   });
 }
 
 function takenId(vmid: number, { vms }: CreateFacts): UserError {
   const name = vms.find((vm) => vm.vmid === vmid)?.name;
-  return new UserError("E_TESTBED_VMID", `the VM number ${vmid} is in use${name ? ` by "${name}"` : ""}`, {
+  return new UserError("E_TESTBED_VMID", `VMID ${vmid} is in use${name ? ` by "${name}"` : ""}`, {
     likely: "a VM or container that is not part of the testbed has it; nothing was changed",
-    fix: "use another --vmid, or leave it out: then tailmox chooses free numbers",
+    fix: "use a different --vmid, or omit it to let tailmox choose free VMIDs",
   });
 }
 
@@ -167,14 +169,14 @@ function noTemplate(vmid: number, isVm: boolean): UserError {
     isVm ? `VM ${vmid} is not a template` : `there is no VM ${vmid} on this node`,
     {
       likely: isVm ? "it is an ordinary VM" : "a typo, or it is on another node",
-      fix: "qm list; how to make a template: tailmox help testbed-template",
+      fix: "check the VMID with qm list; to create a template, see tailmox help testbed-template",
     },
   );
 }
 
 function noImage(file: string): UserError {
   return new UserError("E_TESTBED_TEMPLATE", `${file} is not a disk image`, {
-    likely: "the file does not exist, or it is a folder or a device",
+    likely: "the file does not exist, or it is a directory or a device",
     fix: "give the path of a raw or qcow2 file",
   });
 }
@@ -182,22 +184,30 @@ function noImage(file: string): UserError {
 function badStorage(name: string, likely: string): UserError {
   return new UserError("E_TESTBED_STORAGE", `the storage "${name}" cannot hold a testbed`, {
     likely,
-    fix: "pvesm status; --storage NAME (ZFS, LVM-thin, or files of qcow2)",
+    fix: "list the storages with pvesm status, and choose a ZFS, LVM-thin or qcow2 storage with --storage NAME",
   });
 }
 
 function noSpace({ name, freeGiB }: Storage, neededGiB: number, nodes: number): UserError {
-  return new UserError("E_TESTBED_ROOM", `${nodes} VMs need ${words(neededGiB)} on the storage "${name}"`, {
-    likely: `only ${words(freeGiB)} are free there`,
-    fix: "use fewer --nodes or another --storage, or free some space",
-  });
+  return new UserError(
+    "E_TESTBED_ROOM",
+    `${words(neededGiB)} is needed for ${vmCount(nodes)} on the storage "${name}"`,
+    {
+      likely: `only ${words(freeGiB)} is free there`,
+      fix: "use fewer --nodes or another --storage, or free some space",
+    },
+  );
 }
 
 function noMemory(freeMiB: number, neededMiB: number, nodes: number): UserError {
-  return new UserError("E_TESTBED_ROOM", `${nodes} VMs need ${words(neededMiB / 1024)} of memory`, {
-    likely: `only ${words(freeMiB / 1024)} are free`,
-    fix: "use fewer --nodes, or stop other guests",
-  });
+  return new UserError(
+    "E_TESTBED_ROOM",
+    `${words(neededMiB / 1024)} of memory is needed for ${vmCount(nodes)}`,
+    {
+      likely: `only ${words(freeMiB / 1024)} is free`,
+      fix: "use fewer --nodes, or stop other guests",
+    },
+  );
 }
 
 function words(gib: number): string {
@@ -307,10 +317,14 @@ function nodeNames(prefix: string, count: number): string[] {
   const names = Array.from({ length: count }, (_, index) => `${prefix}${index + 1}`);
   for (const name of names) {
     if (!isNodeName(name) || name.length > 63) {
-      throw badName(name, "a host name", "letters, digits and hyphens, not at an end; at most 63");
+      throw badName(
+        name,
+        "a hostname",
+        "it must have at most 63 letters, digits and hyphens, and not start or end with a hyphen",
+      );
     }
     // /etc/hostname and the tailnet know only small letters: two spellings would be two names.
-    if (name !== name.toLowerCase()) throw badName(name, "a host name here", "small letters only");
+    if (name !== name.toLowerCase()) throw badName(name, "a test VM's hostname", "it must be in lower case");
   }
   return names;
 }
@@ -318,7 +332,11 @@ function nodeNames(prefix: string, count: number): string[] {
 /** Throws E_TESTBED_NAME unless Proxmox takes it as the name of a snapshot (`pve-configid`, at most 40). */
 export function assertSnapshotName(name: string): string {
   if (/^[a-zA-Z][a-zA-Z0-9_-]{1,39}$/.test(name) && name !== "current" && name !== "pending") return name;
-  throw badName(name, "the name of a snapshot", "a letter, then letters, digits, - and _; at most 40");
+  throw badName(
+    name,
+    "a snapshot name",
+    'it must have 2 to 40 letters, digits, - and _, start with a letter, and not be "current" or "pending"',
+  );
 }
 
 function badName(name: string, what: string, rule: string): UserError {

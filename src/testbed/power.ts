@@ -63,7 +63,7 @@ export async function freeVm(hypervisor: TestbedHost, vm: TestVm): Promise<void>
     node,
     vmid: vm.vmid,
     words: ["unlock", String(vm.vmid)],
-    what: `unlock VM ${vm.vmid}: "${lock}" was interrupted, and no task works on it`,
+    what: `unlock VM ${vm.vmid}: "${lock}" was interrupted, and no task is using the VM`,
     undo: "not needed",
     timeoutMs: 60_000,
     isDone: async () => (await readVm(host, node, vm.vmid)).lock === undefined,
@@ -78,7 +78,7 @@ export async function awaitTasks({ host, node }: TestbedHost, vm: TestVm): Promi
     const clone = tasks.find(({ type }) => vm.config.lock === "clone" && type === "qmclone");
     return (own ?? clone) === undefined ? ("free" as const) : undefined;
   });
-  if (task === undefined) throw locked(vm, `a task has been working on it for ${TASK_MS / 60_000} min`);
+  if (task === undefined) throw locked(vm, `a task has been running on it for ${TASK_MS / 60_000} min`);
 }
 
 /** Locks of what the testbed itself does with a VM. "backup", "migrate" and the others are not removed. */
@@ -88,7 +88,7 @@ const TASK_MS = 600_000;
 function locked(vm: TestVm, likely: string): UserError {
   return new UserError("E_TESTBED_LOCKED", `${vm.name} (VM ${vm.vmid}) cannot be changed now`, {
     likely,
-    fix: `pvenode task list --source active; if none works on it: qm unlock ${vm.vmid}`,
+    fix: `on this host, check pvenode task list --source active; if no task is using the VM, run: qm unlock ${vm.vmid}`,
   });
 }
 
@@ -124,7 +124,7 @@ export async function switchTestbed(
   const names = vms.map(({ name }) => name).join(", ");
   const step: Step = {
     name: to === "running" ? "start" : "stop",
-    title: to === "running" ? `start ${names}, and wait until they answer` : `shut down ${names}`,
+    title: to === "running" ? `start ${names} and wait for a response` : `shut down ${names}`,
     usually: to === "running" ? "usually 30-90 s" : "usually 5-30 s",
     check: async () => false,
     do: async () => {

@@ -21,6 +21,7 @@ import {
   type TestVm,
   updateMark,
   type VmState,
+  vmCount,
   withDevice,
 } from "./vms.ts";
 
@@ -73,7 +74,7 @@ export async function revertTestbed(
   const run = planRevert(hypervisor, options, vmStates, ways);
   const plan = {
     command: "testbed revert",
-    title: `Plan for ${vms.length} VMs on ${hypervisor.node}`,
+    title: `Plan for ${vmCount(vms.length)} on ${hypervisor.node}`,
     steps: run.steps,
     losses: run.losses,
   };
@@ -114,7 +115,7 @@ export function planRevert(
     {
       ...always,
       name: "devices",
-      title: "note which tailnet device each VM is now",
+      title: "record each VM's current tailnet device",
       usually: "usually 1-5 s",
       do: async () => {
         await atOnce(vms, async (vm) => {
@@ -123,14 +124,14 @@ export function planRevert(
           const noted = guest ? await noteDevice(hypervisor, guest) : vm;
           recorded.set(vm.vmid, noted.mark.devices);
         });
-        return `${[...recorded.values()].flat().length} known`;
+        return `${[...recorded.values()].flat().length} recorded`;
       },
     },
     {
       ...always,
       name: "roll back",
       title: ways.map(wayWords).join("; "),
-      why: "newer snapshots of the testbed are deleted first, since ZFS cannot go back past them",
+      why: "newer snapshots of the testbed are deleted first, because ZFS cannot roll back past them",
       usually: "usually 5-30 s",
       do: async () => {
         await atOnce(ways, async (way) => {
@@ -143,13 +144,13 @@ export function planRevert(
             [...old, ...devices].reduce(withDevice, { ...before, devices: [] }),
           );
         });
-        return `${ways.length} VMs`;
+        return vmCount(ways.length);
       },
     },
     {
       ...always,
       name: "start",
-      title: "start them and wait until their guest agent or ssh answers",
+      title: "start the VMs and wait until their guest agent or SSH responds",
       usually: "usually 30-90 s",
       do: async () => {
         const guests = await atOnce(vms, async (vm) => {
@@ -157,7 +158,7 @@ export function planRevert(
           return awaitGuest(hypervisor, vm, options.bootMs);
         });
         for (const { vm, by } of guests) answers.set(vm.vmid, by);
-        return `${guests.length} answer (${[...new Set(guests.map(({ by }) => by))].join(", ")})`;
+        return `${guests.length} responding (${[...new Set(guests.map(({ by }) => by))].join(", ")})`;
       },
     },
   ];
@@ -167,7 +168,7 @@ export function planRevert(
       ...always,
       name: "stale devices",
       title: "delete the old devices of these VMs from the tailnet",
-      why: "a later trial would wait for hosts that do not exist any more",
+      why: "otherwise a later test run would wait for hosts that no longer exist",
       usually: "usually 1-3 s",
       do: async () => {
         removed.push(
@@ -201,17 +202,17 @@ async function histories(
 
 function wayWords({ vm, to, remove }: WayBack): string {
   const first = remove.length === 0 ? "" : ` (after deleting ${remove.map(({ name }) => name).join(", ")})`;
-  return `${vm.name} back to "${to.name}"${first}`;
+  return `roll ${vm.name} back to "${to.name}"${first}`;
 }
 
 /** What is lost on each VM. */
 function losses(vmStates: readonly VmState[], ways: readonly WayBack[]): string[] {
   return [
-    "This is lost:",
+    "The following will be lost:",
     ...ways.map(({ vm, to, remove }) => {
       const power = vmStates.find((state) => state.vm === vm)?.power ?? "unknown";
       const since = new Date(to.time * 1000).toISOString().slice(0, 16).replace("T", " ");
-      const whose = vm.unmarked ? ", which tailmox did not make" : "";
+      const whose = vm.unmarked ? ", not created by tailmox" : "";
       const lost = remove.length === 0 ? "" : `; snapshots: ${remove.map(({ name }) => name).join(", ")}`;
       return `  ${vm.name} (VM ${vm.vmid}${whose}, ${power}): everything since ${since} UTC${lost}`;
     }),
@@ -262,9 +263,9 @@ export async function readyVms(
   return vms;
 }
 
-function notReady({ name, vmid, mark }: TestVm): UserError {
-  return new UserError("E_TESTBED_SNAPSHOT", `${name} (VM ${vmid}) is not finished (${mark.stage})`, {
+function notReady({ name, vmid }: TestVm): UserError {
+  return new UserError("E_TESTBED_SNAPSHOT", `${name} (VM ${vmid}) has not been fully set up`, {
     likely: "tailmox testbed create was interrupted, or failed",
-    fix: "run it again with the same flags: it goes on from there",
+    fix: "run tailmox testbed create again with the same options to resume",
   });
 }

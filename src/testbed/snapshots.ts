@@ -59,7 +59,7 @@ export async function deleteSnapshot(hypervisor: TestbedHost, vm: TestVm, snapsh
     // Parts of an interrupted one may be missing already.
     words: ["delsnapshot", id, snapshot.name, ...(snapshot.unfinished ? ["--force", "1"] : [])],
     what: `delete the snapshot ${snapshot.name} of VM ${vm.vmid}`,
-    undo: "none: what it held is gone",
+    undo: "none: the snapshot is deleted permanently",
     timeoutMs: 300_000,
     task: "qmdelsnapshot",
     isDone: async () => !(await isThere()),
@@ -104,7 +104,7 @@ export async function rollBack(hypervisor: TestbedHost, { vm, to }: WayBack): Pr
     vmid: vm.vmid,
     words: ["rollback", id, to.name],
     what: `roll VM ${vm.vmid} back to ${to.name}`,
-    undo: "none: what was on it is gone",
+    undo: "none: the changes since the snapshot are lost",
     timeoutMs: 600_000,
     task: "qmrollback",
     // A VM that was off and at that snapshot already looks the same afterwards: its task decides.
@@ -120,15 +120,15 @@ function missing(vm: TestVm, name: string, there: readonly Snapshot[]): UserErro
     likely:
       there.length === 0
         ? "it was deleted, or tailmox testbed create did not finish"
-        : `it has ${there.map((one) => one.name).join(", ")}`,
-    fix: "tailmox testbed create finishes what it began; or use another one: --snapshot NAME",
+        : `its snapshots are ${there.map((one) => one.name).join(", ")}`,
+    fix: "run tailmox testbed create again to finish the setup, or choose a different snapshot with --snapshot NAME",
   });
 }
 
 function unfinished(vm: TestVm, { name }: Snapshot): UserError {
-  return new UserError("E_TESTBED_SNAPSHOT", `the snapshot "${name}" of VM ${vm.vmid} is not finished`, {
+  return new UserError("E_TESTBED_SNAPSHOT", `the snapshot "${name}" of VM ${vm.vmid} is incomplete`, {
     likely: "taking or deleting it was interrupted",
-    fix: `delete the unfinished snapshot: qm delsnapshot ${vm.vmid} ${name} --force; then run tailmox testbed create, which takes it again`,
+    fix: `delete the incomplete snapshot: qm delsnapshot ${vm.vmid} ${name} --force; then run tailmox testbed create, which takes it again`,
   });
 }
 
@@ -137,7 +137,7 @@ function inTheWay(vm: TestVm, to: Snapshot, { name }: Snapshot): UserError {
     "E_TESTBED_SNAPSHOT",
     `VM ${vm.vmid} has a newer snapshot than "${to.name}" that is not part of the testbed: "${name}"`,
     {
-      likely: "somebody took it by hand, and ZFS cannot go back past it; nothing was changed",
+      likely: "it was taken manually, and ZFS cannot roll back past it; nothing was changed",
       fix: `if you do not need that snapshot, delete it permanently: qm delsnapshot ${vm.vmid} ${name}`,
     },
   );
@@ -145,7 +145,7 @@ function inTheWay(vm: TestVm, to: Snapshot, { name }: Snapshot): UserError {
 
 function foreignName(vm: TestVm, name: string): UserError {
   return new UserError("E_TESTBED_SNAPSHOT", `VM ${vm.vmid} already has another snapshot called "${name}"`, {
-    likely: "somebody took it by hand",
-    fix: `use another name: --snapshot NAME; or delete that snapshot permanently: qm delsnapshot ${vm.vmid} ${name}`,
+    likely: "it was taken manually",
+    fix: `choose a different name with --snapshot NAME, or delete that snapshot permanently: qm delsnapshot ${vm.vmid} ${name}`,
   });
 }

@@ -42,7 +42,7 @@ export function trialSteps(
     {
       ...always,
       name: "copy",
-      title: "copy this executable into each; let root of each log in to the others",
+      title: "copy this tailmox binary to each VM, and set up root's SSH access between them",
       usually: "usually 5-20 s",
       do: async () => {
         await enter();
@@ -54,7 +54,7 @@ export function trialSteps(
     {
       ...always,
       name: "staging",
-      title: `tailmox up --staging on each, as ${options.tag}`,
+      title: `run tailmox up --staging on each VM, with ${options.tag}`,
       usually: "usually 20-60 s each",
       do: async () => {
         const words = ["up", "--staging", ...upFlags(options)] as const;
@@ -72,7 +72,7 @@ export function trialSteps(
     {
       ...always,
       name: "staged",
-      title: `shut them down, take the snapshot "${STAGED}", start them again`,
+      title: `shut the VMs down, take the snapshot "${STAGED}", and start them again`,
       why: "tailmox testbed revert --snapshot staged discards the cluster and returns to this point",
       usually: "usually 1-2 min",
       do: async () => {
@@ -90,7 +90,7 @@ export function trialSteps(
     {
       ...always,
       name: "up",
-      title: `tailmox up on each, one after the other: a cluster "${options.clusterName}"`,
+      title: `run tailmox up on each VM in turn to form the cluster "${options.clusterName}"`,
       usually: "usually 20-60 s each",
       do: async (_host, doing) => {
         const [first, ...others] = hosts();
@@ -110,11 +110,11 @@ export function trialSteps(
     {
       ...always,
       name: "verify",
-      title: "check the cluster on each, and that a second up has nothing to do",
+      title: "check the cluster on each VM, and that a second tailmox up has nothing to do",
       usually: "usually 10-30 s",
       do: async () => {
         const votes = await atOnce(hosts(), (host) => verifyHost(host, vms, options));
-        return `${votes[0]} on each; a second up has nothing to do`;
+        return `${votes[0]} on each VM; a second tailmox up has nothing to do`;
       },
     },
   ];
@@ -142,15 +142,15 @@ async function verifyHost(host: TrialHost, vms: readonly TestVm[], options: TryO
       likely: cluster
         ? `it sees "${cluster.name}", ${cluster.quorate ? "quorate" : "not quorate"}, missing: ${missing.join(", ") || "none"}`
         : "it is in no cluster",
-      fix: `tailmox testbed ssh ${name} -- tailmox status`,
+      fix: `on this host, run: tailmox testbed ssh ${name} -- tailmox status`,
     });
   }
   const flags = upFlags({ ...options, authKey: undefined });
   const { outcome } = await tailmoxIn(host, outcomeJson, ["up", ...flags]);
   if (outcome === "nothing to do") return `${cluster.presentVotes} of ${cluster.expectedVotes} votes`;
-  throw new UserError("E_TESTBED_TRY", `a second up on ${name} found something to do: ${outcome}`, {
-    likely: "the first one did not do everything, or something changes it back",
-    fix: `tailmox testbed ssh ${name} -- tailmox up --dry-run`,
+  throw new UserError("E_TESTBED_TRY", `a second tailmox up on ${name} found something to do: ${outcome}`, {
+    likely: "the first run was incomplete, or something reverted its changes",
+    fix: `on this host, run: tailmox testbed ssh ${name} -- tailmox up --dry-run`,
   });
 }
 
@@ -207,7 +207,7 @@ async function copyTailmox(
     `the copy of ${basename(executable.path)} on ${guest.vm.name} is damaged`,
     {
       likely: "its disk is full",
-      fix: `tailmox testbed ssh ${guest.vm.name} -- df -h`,
+      fix: `on this host, run: tailmox testbed ssh ${guest.vm.name} -- df -h`,
     },
   );
 }
@@ -234,9 +234,9 @@ async function tailmoxIn<T extends z.ZodType>(
   if (result?.success) return result.data;
   const error = parsed?.error;
   const said = error ? `${error.what} (${error.code}); ${error.likely}` : answer.stderr.trim().slice(-500);
-  throw new UserError("E_TESTBED_TRY", `tailmox ${words[0]} did not succeed on ${guest.vm.name}`, {
-    likely: redact(said) || `it ended with ${answer.exitCode} and said nothing`,
-    fix: `tailmox testbed ssh ${guest.vm.name} -- tail /var/log/tailmox.log`,
+  throw new UserError("E_TESTBED_TRY", `tailmox ${words[0]} failed on ${guest.vm.name}`, {
+    likely: redact(said) || `it exited with ${answer.exitCode} and printed nothing`,
+    fix: `on this host, run: tailmox testbed ssh ${guest.vm.name} -- tail /var/log/tailmox.log`,
   });
 }
 
@@ -289,7 +289,7 @@ export function reportMarkdown(report: TrialReport): string {
   const { tailmox, host, nodes, phases, seconds, began } = report;
   const failed = phases.find(({ ok }) => !ok);
   const verdict = report.succeeded
-    ? `${nodes.length} hosts became one cluster in ${seconds.toFixed(0)} s`
+    ? `${nodes.length} hosts formed a cluster in ${seconds.toFixed(0)} s`
     : `failed in "${failed?.name ?? "?"}"`;
   return redact(
     [

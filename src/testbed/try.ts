@@ -38,7 +38,7 @@ export async function tryTestbed(hypervisor: TestbedHost, options: TryOptions, u
   const revert = planRevert(hypervisor, options, vmStates, ways);
   const state: TrialState = { hosts: new Map(), outcomes: new Map() };
   const steps = [...revert.steps, ...trialSteps(hypervisor, options, vms, state)];
-  const title = `Plan for a trial of ${vms.length} VMs on ${hypervisor.node}`;
+  const title = `Plan for a test run with ${vms.length} VMs on ${hypervisor.node}`;
   if (!(await agreed({ command: "testbed try", title, steps, losses: revert.losses }, options, ui))) {
     return { report: undefined, failure: undefined };
   }
@@ -124,8 +124,12 @@ async function describe(name: string, { hosts, outcomes }: TrialState): Promise<
 }
 
 function tooFew(vms: readonly TestVm[]): UserError {
-  return new UserError("E_TESTBED_NONE", `a trial needs two VMs, and the testbed has ${vms.length}`, {
-    likely: "it was made with --nodes 1",
-    fix: "tailmox testbed create --template VMID --nodes 3 adds what is missing",
-  });
+  return new UserError(
+    "E_TESTBED_NONE",
+    `a test run needs at least two VMs, but the testbed has ${vms.length}`,
+    {
+      likely: "it was created with --nodes 1",
+      fix: "add more with tailmox testbed create --template VMID --nodes 3",
+    },
+  );
 }

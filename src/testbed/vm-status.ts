@@ -96,7 +96,7 @@ export async function runInside(
 
 async function runIn(hypervisor: TestbedHost, vm: TestVm, argv: Argv, timeoutMs: number) {
   const guest = await tryGuest(hypervisor, vm);
-  if (!guest) throw new Error("neither its guest agent nor its ssh answers");
+  if (!guest) throw new Error("neither its guest agent nor SSH responds");
   const inside = (await bySsh(hypervisor, guest)) ?? guest.inside;
   const change = {
     what: `run ${argv[0]} in ${vm.name}`,

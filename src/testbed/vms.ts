@@ -57,8 +57,8 @@ export function chooseVms(vms: readonly TestVm[], wanted: readonly string[]): re
     const vm = vms.find((one) => isCalled(one, name));
     if (vm) return vm;
     throw new UserError("E_TESTBED_NODE", `the testbed has no VM "${name}"`, {
-      likely: `it has ${vms.map((one) => one.name).join(", ")}`,
-      fix: "tailmox testbed status",
+      likely: `its VMs are ${vms.map((one) => one.name).join(", ")}`,
+      fix: "list them with tailmox testbed status",
     });
   });
 }
@@ -77,9 +77,9 @@ export async function stillOurs(reader: Reader, node: string, vm: TestVm): Promi
   const mark = readMark(config.description);
   if (mark && isOwn(mark, vm.vmid, config.uuid)) return { ...vm, mark, config };
   if (vm.unmarked && !mark && (config.uuid ?? null) === vm.mark.uuid) return { ...vm, config };
-  throw new UserError("E_TESTBED_NODE", `VM ${vm.vmid} is not marked as part of the testbed any more`, {
+  throw new UserError("E_TESTBED_NODE", `VM ${vm.vmid} is no longer marked as part of the testbed`, {
     likely: "its description was edited, or the VM was replaced; nothing was changed",
-    fix: `qm config ${vm.vmid}`,
+    fix: `check the VM on this host with qm config ${vm.vmid}`,
   });
 }
 
@@ -107,9 +107,9 @@ export async function updateMark(
   const config = await readVm(host, node, vm.vmid);
   const mark = readMark(config.description);
   if (mark && sameMark(mark, readMark(text))) return { ...vm, mark, config };
-  throw new UserError("E_QM", `the mark could not be written into the description of VM ${vm.vmid}`, {
-    likely: config.lock === undefined ? "qm set did not do it" : `it is locked (${config.lock})`,
-    fix: `qm config ${vm.vmid}`,
+  throw new UserError("E_QM", `the testbed marker could not be written to the description of VM ${vm.vmid}`, {
+    likely: config.lock === undefined ? "qm set had no effect" : `it is locked (${config.lock})`,
+    fix: `check the VM on this host with qm config ${vm.vmid}`,
   });
 }
 
@@ -137,10 +137,15 @@ export async function lookAtVms({ host, node }: TestbedHost, vms: readonly TestV
   );
 }
 
+/** "1 VM", "3 VMs". */
+export function vmCount(count: number): string {
+  return `${count} ${count === 1 ? "VM" : "VMs"}`;
+}
+
 export function noTestbed(): UserError {
   return new UserError("E_TESTBED_NONE", "there is no testbed on this host", {
     likely: "it was not created yet, or all its VMs were destroyed",
-    fix: "tailmox testbed create --template VMID --nodes 3",
+    fix: "create one with tailmox testbed create --template VMID --nodes 3",
   });
 }
 

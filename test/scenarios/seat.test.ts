@@ -74,7 +74,7 @@ describeLab("tailmox up for several hosts", () => {
     const said = await upOn("home", "parents", "rented");
     expect(said.exitCode).toBe(0);
     expect(said.text).toContain(
-      'rented: /usr/local/bin/tailmox is a script, so "tailmox" starts that one there.',
+      "rented: /usr/local/bin/tailmox is a script, and it runs instead of /usr/bin/tailmox.",
     );
     expect(said.text).toContain('Nothing to do: "tailmox" has 3 members: pve1, pve2, pve3.');
     expect(await fixture.sh("pve1", "pgrep -fa '\\[mux\\]' || ls /tmp")).not.toMatch(/\[mux\]|tailmox-/);

@@ -37,7 +37,7 @@ describe("tailmox", () => {
     [["up", "--wait", "5"], "--wait: a number with its unit"],
     [["tailnet", "key", "create", "--expiry", "91d"], "--expiry: between 1m and 90d"],
     [["help", "cooking"], "there is no page"],
-    [["tailnet", "devices", "prune", "--yes"], "--yes would delete devices that nobody has looked at"],
+    [["tailnet", "devices", "prune", "--yes"], "--yes needs the names or IDs of the devices to delete"],
     [["admit", "--yes"], "--yes would let in whoever asks first"],
     [["admit", "--yes", "--peer", "pve3"], "--yes would let in any host that calls itself pve3"],
   ])("%j is wrong usage: exit 2", async (argv, words) => {

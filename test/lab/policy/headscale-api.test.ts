@@ -69,7 +69,7 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
     expect(JSON.parse(checked.stdout).result).toMatchObject({ verdict: "works", problems: [] });
     expect(
       (await tailmox("tailnet", "policy", "apply", "--yes", ...login(), ...log(), ...backups())).stdout,
-    ).toContain("has all that a cluster needs");
+    ).toContain("already has everything that a cluster needs");
     const undone = await tailmox("tailnet", "policy", "undo", "--yes", ...login(), ...log(), ...backups());
     expect(undone.exitCode).toBe(0);
     expect(await readPolicy(plan)).toBe(before);
@@ -121,7 +121,7 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
     // and takes it for online for a while.
     const risk = ["--accept-risk", "online", "--yes", ...login(), ...log()];
     const pruned = await tailmox("tailnet", "devices", "prune", "fresh", ...risk);
-    expect(pruned).toMatchObject({ exitCode: 0, stdout: expect.stringContaining("Deleted: 1.") });
+    expect(pruned).toMatchObject({ exitCode: 0, stdout: expect.stringContaining("Deleted 1 device.") });
     expect((await logIn(plan, fresh, await readFile(file, "utf8"))).exitCode).toBe(1);
   });
 
@@ -151,7 +151,7 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
       );
       expect(result).toMatchObject({
         exitCode: 4,
-        stderr: expect.stringContaining("headscale has no Services"),
+        stderr: expect.stringContaining("Headscale does not support Tailscale Services"),
       });
     }
   });

@@ -55,8 +55,8 @@ describe("the commands for the tailnet, as they are typed", () => {
     );
     expect(exitCode).toBe(4);
     const words = stdout.replace(/\s+/g, " ");
-    expect(words).toContain("a cluster cannot work: 1 of 5 needs are missing");
-    expect(words).toContain("udp 5405-5412 !! no line allows udp 5405-5412");
+    expect(words).toContain("a cluster cannot work: 1 of 5 requirements is not met");
+    expect(words).toContain("udp 5405-5412 !! no rule allows udp 5405-5412");
     expect(stdout).toContain("line 5");
   });
 
@@ -157,7 +157,7 @@ describe("the commands for the tailnet, as they are typed", () => {
     ];
     const shown = await tailmox("tailnet", "devices", ...login());
     expect(shown.stdout).toContain("4 devices with tag:tailmox, 2 online");
-    expect(shown.stdout).toContain('!! 2 devices call themselves "pve2": pve2, pve2-1');
+    expect(shown.stdout).toContain('!! 2 devices have the hostname "pve2": pve2, pve2-1');
     expect(await tailmox("tailnet", "devices", "prune", ...login(), ...log())).toMatchObject({ exitCode: 3 });
     expect(tailnet.state.devices.length).toBe(5);
     // Any host may bear any name: none goes unless it was named.
@@ -165,7 +165,7 @@ describe("the commands for the tailnet, as they are typed", () => {
       exitCode: 2,
     });
     const pruned = await tailmox("tailnet", "devices", "prune", "nOld", "--yes", ...login(), ...log());
-    expect(pruned).toMatchObject({ exitCode: 0, stdout: expect.stringContaining("Deleted: 1.") });
+    expect(pruned).toMatchObject({ exitCode: 0, stdout: expect.stringContaining("Deleted 1 device.") });
     expect(tailnet.state.devices.map(({ nodeId }) => nodeId)).toEqual([
       "npve1CNTRL",
       "nNew",
@@ -186,7 +186,7 @@ describe("the commands for the tailnet, as they are typed", () => {
       tailmox("tailnet", "devices", "prune", ...names, "--yes", ...login(), ...log());
     expect((await prune("pve1")).stderr).toContain("E_DEVICE_KEPT");
     expect((await prune("web")).stderr).toContain("E_DEVICE_NOT_FOUND");
-    expect((await prune("pve4")).stderr).toContain("give the id");
+    expect((await prune("pve4")).stderr).toContain("give the device's ID");
     expect((await prune("pve3", "pve9")).exitCode).toBe(4);
     expect(tailnet.state.devices.length).toBe(5);
     expect((await prune("pve3")).exitCode).toBe(0);
@@ -206,13 +206,15 @@ describe("the commands for the tailnet, as they are typed", () => {
     const defined = tailnet.state.services.get("svc:tailmox");
     expect(defined).toMatchObject({ ports: ["tcp:443"] });
     expect((await tailmox("tailnet", "service", "define", "--yes", ...login(), ...log())).stdout).toContain(
-      "defined already",
+      "already defined",
     );
     if (defined)
       defined.hosts = [{ stableNodeID: "npve1CNTRL", approvalLevel: "not-approved", configured: "ready" }];
     const waited = await tailmox("tailnet", "service", "status", "--wait", "1s", ...login());
     expect(waited).toMatchObject({ exitCode: 4, stderr: expect.stringContaining("E_SERVICE_WAIT") });
-    expect(waited.stdout).toContain("pve1: it is not approved: tailmox tailnet policy apply");
+    expect(waited.stdout.replace(/\s+/g, " ")).toContain(
+      "pve1: it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply",
+    );
     expect(waited.stdout.replace(/\s+/g, " ")).toContain("pve2: Tailscale 1.84.0 is too old for Services");
     if (defined)
       defined.hosts = [{ stableNodeID: "npve1CNTRL", approvalLevel: "approved:auto", configured: "ready" }];

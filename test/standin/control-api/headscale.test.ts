@@ -72,7 +72,7 @@ describe("headscale's API, which knows no versions", () => {
     policy = "";
     await expect((await open()).policy()).rejects.toMatchObject({
       code: "E_API_NOT_FOUND",
-      likely: expect.stringContaining("headscale allows everything"),
+      likely: expect.stringContaining("Headscale allows all traffic"),
     });
   });
 });

@@ -64,7 +64,7 @@ describe("a control API that refuses, is slow, or is not there", () => {
     const started = performance.now();
     await tailnet.plane(TOKEN, { tell: (words) => void told.push(words) }).policy();
     expect(performance.now() - started).toBeGreaterThan(990);
-    expect(told[0]).toContain("asks to wait 1.0 s");
+    expect(told[0]).toMatch(/^Retrying the request to \S+ in 1\.0 s$/);
   });
 
   test("a 429 that asks for more than the bound is not waited for, nor one that comes for ever", async () => {
@@ -92,7 +92,7 @@ describe("a control API that refuses, is slow, or is not there", () => {
     await tailnet.standIn.stop();
     await expect(tailnet.plane().policy()).rejects.toMatchObject({
       code: "E_API_UNREACHABLE",
-      message: `${tailnet.standIn.url} does not answer`,
+      message: `cannot reach ${tailnet.standIn.url}`,
     });
   });
 
@@ -102,7 +102,7 @@ describe("a control API that refuses, is slow, or is not there", () => {
     const ask = api.request({ method: "POST", path: "/", scope: "none" });
     await expect(ask).rejects.toMatchObject({
       code: "E_API_UNREACHABLE",
-      likely: "no answer in time",
+      likely: "the request timed out",
     });
     silent.stop(true);
   });

@@ -130,5 +130,5 @@ describe("the script that shapes a line", () => {
 
 test("a name that is no name gets into no script", () => {
   const shape = { total: 1_000, members: new Map([["x'; reboot; '", 1_000]]), received: 0 };
-  expect(() => shaperScript(shape, 0)).toThrow("cannot stand in a unit");
+  expect(() => shaperScript(shape, 0)).toThrow("cannot be used in a systemd unit");
 });

@@ -56,7 +56,11 @@ const FOREIGN = Uint8Array.from([
 
 test.each([
   ["is for another processor", FOREIGN, "does not run on pve2"],
-  ["is another version", "#!/bin/sh\necho tailmox 0.1.0\n", 'is "tailmox 0.1.0", and this is tailmox 0.2.0'],
+  [
+    "is another version",
+    "#!/bin/sh\necho tailmox 0.1.0\n",
+    'is "tailmox 0.1.0", but tailmox 0.2.0 is needed',
+  ],
   ["ends at once", "#!/bin/sh\nexit 1\n", "does not run on pve2"],
 ])("one that %s leaves the one of before as it is", async (_, program, words) => {
   await expect(copied(program)).rejects.toMatchObject({

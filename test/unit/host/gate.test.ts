@@ -69,7 +69,7 @@ describe("the gate", () => {
         ["pvecm", "add", "100.64.0.1"],
         ["tailscale", "debug", "restun"],
       ] as const) {
-        expect(host.run(argv)).rejects.toThrow("was run as if it only looked");
+        expect(host.run(argv)).rejects.toThrow("was run as a read-only command");
       }
       expect((await host.run(["uname", "-n"])).exitCode).toBe(0);
       expect(await host.list("/")).toEqual([]);

@@ -60,9 +60,9 @@ test("a command that changes something is refused among others, too", async () =
   } as const;
   expect(gatheredCommands(gatherArgv(probes, MARK))).toEqual([["true"], ["systemctl", "stop", "x"]]);
   await expect(host.run(gatherArgv(probes, MARK))).rejects.toThrow(
-    '"systemctl stop" was run as if it only looked',
+    '"systemctl stop" was run as a read-only command',
   );
   await expect(host.run([...gatherArgv({}, MARK), "a", "1", "x", "reboot"])).rejects.toThrow(
-    "as if it only looked",
+    "as a read-only command",
   );
 });

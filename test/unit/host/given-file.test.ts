@@ -30,7 +30,7 @@ test("what is no such file is refused at once, also where nobody knows its size"
   const since = performance.now();
   await expect(readGiven(file)).rejects.toThrow("213 MB");
   expect(performance.now() - since).toBeLessThan(1_000);
-  await expect(readGiven("/dev/zero")).rejects.toThrow("over 16 MB");
+  await expect(readGiven("/dev/zero")).rejects.toThrow("larger than 16 MB");
   await expect(readGiven(join(dir, "none"))).rejects.toThrow("ENOENT");
 });
 

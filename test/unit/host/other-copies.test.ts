@@ -33,7 +33,7 @@ function copiesIn(...folders: string[]): Promise<string[]> {
 test("a script that comes first in PATH is named, with the command that removes it, and not started", async () => {
   const path = join(folder, "local/tailmox");
   expect(await copiesIn("local", "own")).toEqual([
-    `!! home: ${path} is a script, so "tailmox" starts that one there. Remove it: rm ${path}`,
+    `!! home: ${path} is a script, and it runs instead of /usr/bin/tailmox. Remove it on that host: rm ${path}`,
   ]);
   expect(await access(join(folder, "started")).catch(() => "never started")).toBe("never started");
 });
@@ -42,9 +42,9 @@ test("a program that comes later says what it is, once", async () => {
   const path = join(folder, "late/tailmox");
   const [said, ...more] = await copiesIn("own", "late", "late-again");
   expect(said).toMatch(
-    /^!! home: \S+ is true \(GNU coreutils\) .*, "tailmox" still starts \/usr\/bin\/tailmox/,
+    /^!! home: \S+ is true \(GNU coreutils\) .*, although \/usr\/bin\/tailmox takes precedence/,
   );
-  expect(said).toEndWith(`Remove it: rm ${path}`);
+  expect(said).toEndWith(`Remove it on that host: rm ${path}`);
   expect(more).toEqual([]);
 });
 

@@ -86,7 +86,10 @@ test("a damaged database gives no copy, and SQLite's words", async () => {
   await end();
   await Bun.write(join(root, DATABASE), "SQLite format 3\0 and nothing else");
   const { exitCode, stderr } = await inRoot([...COPY_DATABASE, copy()]);
-  expect([exitCode, stderr]).toEqual([1, expect.stringContaining("the copy of the database is no good: ")]);
+  expect([exitCode, stderr]).toEqual([
+    1,
+    expect.stringContaining("the backup of the database is unusable: "),
+  ]);
 });
 
 const copy = () => join(root, "copies/copy.db");

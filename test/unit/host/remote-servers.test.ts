@@ -44,7 +44,7 @@ files.example:/export /mnt/files nfs defaults 0 0
     { what: 'storage "big"', server: "10.0.1.4" },
     { what: "mount /mnt/files", server: "files.example" },
     { what: "mount /mnt/win", server: "win" },
-    { what: "name server", server: "192.168.1.1" },
+    { what: "DNS server", server: "192.168.1.1" },
   ]);
 });
 

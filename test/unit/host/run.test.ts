@@ -6,7 +6,7 @@ test("a program that leaves a child with its pipes behind is waited for no longe
   const result = await run(["sh", "-c", "echo first; sleep 8; echo second"], { timeoutMs: 300 });
   expect(performance.now() - started).toBeLessThan(5_000);
   expect(result).toMatchObject({ timedOut: true, exitCode: null, stdout: "first\n" });
-  expect(result.stderr).toBe("it had not ended after 1 s");
+  expect(result.stderr).toBe("it timed out after 1 s");
 });
 
 test("a program that is called off ends at once", async () => {
@@ -20,7 +20,7 @@ test("a program that is called off ends at once", async () => {
 test("a program that never stops to speak is ended, and nothing that it said passes for an answer", async () => {
   const result = await run(["yes"]);
   expect(result).toMatchObject({ exitCode: null, stdout: "", timedOut: false });
-  expect(result.stderr).toBe("yes printed more than 16 MB, and was ended");
+  expect(result.stderr).toBe("yes printed more than 16 MB and was terminated");
 }, 30_000);
 
 test("complaints come as plain text, answers as they are", async () => {

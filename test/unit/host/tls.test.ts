@@ -48,7 +48,7 @@ test("all that speaks TLS to a server of somebody's own believes the authorities
   const open = () => openControlPlane(url, parseCredential("hskey-api-x"));
   const tls = () => tryTls({ address: "127.0.0.1", port: server.port ?? 0, name: "own" });
   try {
-    await expect(tell()).rejects.toThrow("no connection");
+    await expect(tell()).rejects.toThrow("the connection failed");
     await expect(open()).rejects.toMatchObject({ code: "E_API_UNREACHABLE" });
     expect((await tls()).kind).toBe("not verified");
     process.env.SSL_CERT_FILE = join(folder, "cert");

@@ -97,7 +97,7 @@ describe("the report on a policy", () => {
     expect(reportOn(read, features, [at(1), at(2)]).needs.every(({ answer }) => answer === "yes")).toBe(true);
     const third = reportOn(read, features, [at(1), at(2), at(3)]);
     expect(third.verdict).toBe("broken");
-    expect(third.needs[0]?.why).toBe("no line lets pve1 reach pve3 at all");
+    expect(third.needs[0]?.why).toBe("no rule lets pve1 reach pve3 at all");
   });
 
   test("everybody with more access than needed is named, with the line", () => {
@@ -166,7 +166,7 @@ describe("the report on a policy", () => {
     );
     expect(needs[0]).toMatchObject({
       answer: "maybe",
-      why: "line 1 allows it, depending on the posture of a member",
+      why: "line 1 allows it, depending on the posture of a node",
     });
   });
 

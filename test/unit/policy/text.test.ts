@@ -8,13 +8,13 @@ describe("text that is not a policy", () => {
     ["a missing comma", '{\n  "a": 1\n  "b": 2\n}', "line 3, column 3: a comma is expected"],
     ["a missing value", '{\n  "a": }', "line 2, column 8: a value is expected"],
     ["a brace that is left open", '{\n  "a": [1]\n', "a closing brace is expected"],
-    ["a comment without end", '{ "a": 1 /* b', "this comment has no end"],
-    ["a string without end", '{ "a": "b\n}', "line 1, column 8: this string has no end"],
+    ["a comment without end", '{ "a": 1 /* b', "this comment is not closed"],
+    ["a string without end", '{ "a": "b\n}', "line 1, column 8: this string is not closed"],
     ["two values", "{} {}", "line 1, column 4: the file should end here"],
     ["a byte order mark", "\uFEFF{}", "line 1, column 1"],
-    ["no object", "[]", "not an object"],
+    ["no object", "[]", "not a JSON object"],
     ["nothing", " \n", "the policy is empty"],
-    ["a name twice", '{ "a": 1,\n "a": 2 }', 'line 2, column 2: "a" is there twice'],
+    ["a name twice", '{ "a": 1,\n "a": 2 }', 'line 2, column 2: "a" appears twice'],
     ["single quotes", "{ 'a': 1 }", "line 1, column 3"],
   ] as const) {
     test(`${what} is named with its place`, () => {

@@ -50,7 +50,7 @@ describe.each([
 
 test("there is no renewal for a name that would be a setting of its own in the unit", () => {
   for (const dnsName of ["pve1.ts.net\nExecStart=reboot", "pve1.ts.net --x", "%i", "$HOME"])
-    expect(() => renewCertificate({ node: "pve1", dnsName })).toThrow("cannot stand in a unit of systemd");
+    expect(() => renewCertificate({ node: "pve1", dnsName })).toThrow("cannot be used in a systemd unit");
 });
 
 describe("a login", () => {

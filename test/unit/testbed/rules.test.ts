@@ -79,8 +79,8 @@ test("hosts that share an address, a key or an id are named", () => {
   ).toEqual([]);
   const twins = { ...b, hostKey: "key1", addresses: ["192.168.1.1"], nodes: ["template", "b"] };
   expect(sharedIdentities(new Map([own("a", 1), ["b", twins]]))).toEqual([
-    "/etc/pve of b knows the nodes template, b",
-    "b and a have the same ssh host key",
+    "/etc/pve on b lists the nodes template, b",
+    "b and a have the same SSH host key",
     "b and a have the same address",
   ]);
 });
