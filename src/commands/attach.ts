@@ -10,11 +10,12 @@ import { redact } from "../host/log.ts";
 /** `tailmox attach`: ends with the exit status of the run that it shows; 0 when there was none. */
 export const attachCommand = defineCommand({
   name: "attach",
-  summary: "Show what tailmox changes on this host right now, or how its last run ended.",
+  summary: "Follow the running tailmox command, or show the output of the last one.",
   flags: lookFlags,
-  help: `A run that has begun to change this host goes on when its terminal is closed.
-This shows what it has said, follows it, and ends with its exit status. Ctrl-C
-does not stop the run. After a reboot only the log is left.
+  help: `Once a command has started to change this host, it keeps running even if its
+terminal is closed. attach shows that command's output, follows it, and exits
+with its exit status. Ctrl-C stops only attach. After a reboot, only
+/var/log/tailmox.log remains.
 
 Examples:
   tailmox attach
@@ -24,20 +25,21 @@ Examples:
     const record = readApply();
     const say = (words: string) => json || process.stdout.write(`${words}\n`);
     if (!record) {
-      say("tailmox has changed nothing since this host booted.  Next: tailmox status");
+      say("No tailmox command has changed this host since it booted.\nNext: tailmox status");
       if (json) process.stdout.write(`${envelope({ ok: true, result: null })}\n`);
       return 0;
     }
     const command = displayedCommand(record.command);
     const wasRunning = isRunning(record);
-    if (wasRunning) say(`${command} runs since ${time(record.startedAt)}. Ctrl-C here does not stop it.\n`);
-    else say(`${command} began at ${time(record.startedAt)}, and said:\n`);
+    if (wasRunning)
+      say(`${command} has been running since ${time(record.startedAt)}. Ctrl-C here does not stop it.\n`);
+    else say(`${command} started at ${time(record.startedAt)}. Its output:\n`);
     await follow(record, wasRunning, json);
     const { end } = readApply() ?? record;
     if (!end) throw killed(record);
     if (json)
       process.stdout.write(`${envelope({ ok: true, result: { ...record, end, said: await said() } })}\n`);
-    say(`\n${command} ended at ${time(end.at)} with exit ${end.status}.`);
+    say(`\n${command} ended at ${time(end.at)} with exit status ${end.status}.`);
     return end.status;
   },
 });
@@ -66,8 +68,8 @@ function killed({ command, pid }: ApplyRecord): UserError {
     "E_APPLY_KILLED",
     `${displayedCommand(command)} (process ${pid}) was killed before it finished`,
     {
-      likely: "somebody killed it, the host was out of memory, or the guard of a join ended it",
-      fix: "tailmox up says what the guard did, and goes on from there",
+      likely: "someone killed it, the host ran out of memory, or the automatic rollback of a join stopped it",
+      fix: "run that command again to resume; tailmox up also reports whether a join was rolled back",
     },
   );
 }

@@ -15,7 +15,7 @@ export async function runGuardCommand(argv: readonly string[]): Promise<number> 
     assertRoot();
     const journal = openLog();
     const report = await runGuard(openHost(localTransport(hostname()), openGate(journal), journal));
-    if (!report) console.log("no guard is armed");
+    if (!report) console.log("no automatic rollback is armed");
     else console.log([`${report.node} ${report.outcome}`, notAsBefore(report) ?? []].flat().join(": "));
     return 0;
   } catch (error) {
@@ -34,7 +34,7 @@ function openLog() {
 
 function unknown(argv: readonly string[]): UserError {
   return new UserError("E_USAGE", `"guard ${argv.join(" ")}" is not a command`, {
-    likely: "systemd starts this one by itself; it is not meant to be typed",
-    fix: "to put a host back that hangs in a join: systemctl start tailmox-guard",
+    likely: "tailmox guard is an internal command that only systemd runs",
+    fix: "to roll back a join that hangs, run on that host: systemctl start tailmox-guard",
   });
 }

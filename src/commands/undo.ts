@@ -6,15 +6,21 @@ import { type UndoResult, undo } from "../up/undo.ts";
 
 export const undoCommand = defineCommand({
   name: "undo",
-  summary: "Take back what up changed on this host, after it has left its cluster.",
+  summary: "Revert tailmox's changes to this host after it has left its cluster.",
   flags: {
-    tailscale: ["--tailscale", "Tailscale, too: log out, remove it and its apt repository"],
-    acceptRisk: riskFlag({ "lose-ssh": "remove Tailscale although an SSH session runs over it" }, RISKS),
+    tailscale: ["--tailscale", "also log out of the tailnet, and remove Tailscale and its apt repository"],
+    acceptRisk: riskFlag(
+      { "lose-ssh": "remove Tailscale although an SSH or web session depends on it" },
+      RISKS,
+    ),
     ...changeFlags,
   },
-  help: `Takes back the names in /etc/hosts, the web page on the tailnet and its
-certificate, corosync's place in the start order, the monitor and the bandwidth
-settings. On a member run tailmox leave first, or tailmox up --to-lan.
+  help: `Removes the entries in /etc/hosts, the tailnet access to the web interface and
+its certificate, the corosync drop-in, the LAN fallback, the protection of
+unreplicated data, traffic shaping, and the monitor with its history. On a
+cluster node, first run tailmox leave or tailmox up --to-lan.
+
+See also: tailmox help remove, tailmox help host-changes
 
 Examples:
   tailmox undo --dry-run
@@ -33,7 +39,9 @@ Examples:
 function closing({ node, outcome }: UndoResult, tailscale: boolean): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   const words =
-    outcome === "undone" ? `${node} is as before tailmox` : `Nothing to do: ${node} is as before tailmox`;
-  const kept = tailscale ? "" : ", but for Tailscale if it came by it: tailmox undo --tailscale";
-  return ["", `${words}${kept}.`, "What was saved stays: /var/lib/tailmox/backups"];
+    outcome === "undone"
+      ? `tailmox's changes to ${node} have been reverted.`
+      : `Nothing to do: ${node} has no changes to revert.`;
+  const kept = tailscale ? [] : ["To remove Tailscale as well, run: tailmox undo --tailscale"];
+  return ["", words, "Configuration backups are kept in /var/lib/tailmox/backups.", ...kept];
 }

@@ -11,6 +11,7 @@ import type { Reader } from "../host/host.ts";
 import type { Journal } from "../host/log.ts";
 import { moveBackToLan, type ToLanResult } from "../lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../lan/onto-tailnet.ts";
+import { counted } from "../merge/words.ts";
 import { PEER_WAIT_MS } from "../peers/find.ts";
 import { parsePasswords } from "../peers/passwords.ts";
 import { readLanState } from "../proxmox/lan-record.ts";
@@ -38,49 +39,55 @@ const upFlags = {
   ...loginFlags,
   loginTimeout: [
     "--login-timeout <TIME>",
-    "how long to wait for a login by link, or for approval",
+    "how long to wait for a browser login or for device approval",
     duration("5s", "1d").prefault("10m"),
   ],
   web: [
-    "--web <WAY>",
-    "web page on the tailnet: serve (443), cert (8006) or none (default: serve, if it can)",
+    "--web <MODE>",
+    "HTTPS for the web interface: serve (port 443), cert (port 8006) or none; serve and cert publish the hostname permanently (default: serve, if possible)",
     z.enum(["serve", "cert", "none"], "serve, cert or none").optional(),
   ],
   service: [
     "--service <SERVICE>",
-    "offer this Service, such as svc:tailmox: one name for the web pages of all members",
+    "advertise this Tailscale Service, such as svc:tailmox, as one name for the web interface of all nodes",
     serviceName.optional(),
   ],
-  staging: ["--staging", "only log in to Tailscale and fetch the certificate; join later"],
-  toLan: ["--to-lan", "take a cluster that was moved onto the tailnet back to its LAN"],
+  staging: [
+    "--staging",
+    "only set up Tailscale and fetch a certificate, and join later; the certificate publishes the hostname permanently (--web none skips it)",
+  ],
+  toLan: ["--to-lan", "move a cluster from the tailnet back to its original LAN"],
   clusterName: [
     "--cluster-name <NAME>",
     "name of a new cluster, at most 15 characters",
     clusterName.default("tailmox"),
   ],
-  create: ["--create", "create the cluster here, even when no peer is visible or another host is elected"],
+  create: [
+    "--create",
+    "create the cluster on this host, even if no peer is visible or another host would be chosen",
+  ],
   without: [
     "--without <NAME...>",
-    "create although nothing is known of this peer, or it cannot be reached",
+    "create the cluster even though this peer is unreachable or its state is unknown",
     z.array(z.string()).default([]),
   ],
   wait: [
     "--wait <TIME>",
-    "how long to wait for the host that creates, or for joins before this one",
+    "how long to wait for another host to create the cluster, finish its join, or authorize this host",
     duration("0s", "1d").prefault("5m"),
   ],
   joinTimeout: [
     "--join-timeout <TIME>",
-    "how long a join may take before it is ended and undone",
+    "how long a join may take before it is aborted and rolled back",
     duration("10s", "30m").prefault("120s"),
   ],
   renumber: [
     "--renumber",
-    "give guests of this host free numbers where the cluster uses theirs, disks included (they have to be off)",
+    "give stopped VMs a free VMID if the cluster already uses theirs, and rename their disks",
   ],
   join: [
     "--join <PEER>",
-    "join the cluster of this peer: its tailnet name or address",
+    "join the cluster of this peer, given by its tailnet name or address",
     z.string().optional(),
   ],
   ...tagFlag,
@@ -96,7 +103,7 @@ const upFlags = {
   }),
   passwordFile: [
     "--password-file <FILE>",
-    "root's password of a member: a line HOST=PASSWORD, or with --join only PASSWORD",
+    "file with the root password of a cluster node, as a line HOST=PASSWORD (with --join, just PASSWORD)",
     z.string().optional(),
   ],
   ...changeFlags,
@@ -105,38 +112,42 @@ const upFlags = {
 /** `tailmox up`, which is also what `tailmox` alone does. */
 export const upCommand = defineCommand({
   name: "up",
-  summary: "Make this host, or several hosts by ssh, members of one cluster.",
+  summary: "Create or join a cluster, on this host or on several over SSH.",
   args: "[HOST...]",
   isArg: /@|^ssh:/,
   flags: upFlags,
-  help: `Shows what it found, then a plan, then asks. Run again, it goes on where it
-stopped; a host that is a member already is left as it is.
+  help: `Checks this host, shows a plan, and asks before it changes anything. If a run
+is interrupted, run the command again to resume. On a node that is already in
+the cluster, it only completes what is missing.
 
-Without an auth key it shows a login link, and waits until somebody opens it.
-The key is also read from the environment variable TAILMOX_AUTH_KEY.
+Without an auth key, tailmox shows a login link and waits for you to open it.
+You can also pass the key in the environment variable TAILMOX_AUTH_KEY.
 
-With HOSTs it makes one cluster of them, from your laptop or one of them: it
-copies itself to each and runs there. It uses your own ssh with its
-configuration, as root or with a sudo that asks for no password. Name a member,
-and the others join it. If a host fails, the others stand, and the same command
-again goes on from there.
+With HOST arguments, tailmox sets up those hosts from your workstation or from
+one of them: it copies itself to each host and runs there. It uses your SSH
+configuration, and needs root or passwordless sudo. If you list an existing
+node, the other hosts join its cluster. If setup fails on one host, the others
+are unaffected. Run the command again to resume.
 
-On a member of a cluster that was made on a LAN it offers to move all members
-onto the tailnet, while they run. That takes a reusable key, or a link for each.
+On a node of a LAN cluster, tailmox offers to move the whole cluster to the
+tailnet while it keeps running. This needs a reusable auth key, or one browser
+login for each node.
+
+See also: tailmox help cluster, tailmox help existing-guests
 
 Examples:
   tailmox up --auth-key-file key root@home.lan root@parents.example.org
-      one cluster of two hosts, from here
+      create a cluster of two hosts from this machine
   tailmox up --auth-key-file key --create
-      the first host: creates the cluster "tailmox"
+      on the first host: create the cluster "tailmox"
   tailmox up --auth-key-file key --password-file peers
-      a further host: joins; peers has the line pve1=PASSWORD, for a member
+      on another host: join; the file peers has a line pve1=PASSWORD
   tailmox up --yes --auth-key-file key --password-file peers
-      on all hosts at once: one creates, the others wait and join one by one
+      on all hosts at once: one creates the cluster, the others join in turn
   tailmox up --login-server https://headscale.example.com --auth-key-file key
-      with headscale
+      use a Headscale server
   tailmox up --dry-run
-      only look and show the plan`,
+      show the plan without changing anything`,
   async run(flags, hosts) {
     const authKey = await readAuthKey(flags);
     if (hosts.length > 0) return upOnAll(parseTargets(hosts), flags, authKey);
@@ -190,8 +201,9 @@ function plannedMove({ node, facts }: LocalFacts): Done {
 
 function toLanEnd(result: ToLanResult): Done {
   const words = {
-    changed: "The cluster runs on its LAN again.  To take off the rest, on each member: tailmox undo",
-    "nothing to do": "Nothing to do: the cluster runs on its LAN.",
+    changed:
+      "The cluster runs on its LAN again. To revert the remaining changes, run on each node: tailmox undo",
+    "nothing to do": "Nothing to do: the cluster already runs on its LAN.",
     "dry run": "Dry run: nothing was changed.",
   };
   return { outcome: result.outcome, result, lines: ["", ...wrap(words[result.outcome], "", "")] };
@@ -205,15 +217,15 @@ async function upOnAll(
 ): Promise<number> {
   const wrong = (["join", "create", "passwordFile"] as const).find((name) => flags[name]);
   if (wrong !== undefined) {
-    throw new UserError("E_USAGE", `${upFlags[wrong][0].split(" ")[0]} is for tailmox up on one host`, {
-      likely: "with several hosts it is known who creates, and nobody needs a password",
-      fix: "leave it out; to add hosts to a cluster name one of its members, too",
+    throw new UserError("E_USAGE", `${upFlags[wrong][0].split(" ")[0]} cannot be used with HOST arguments`, {
+      likely: "when hosts are listed, tailmox chooses which one creates the cluster, and needs no passwords",
+      fix: "omit the option; to add hosts to an existing cluster, also list one of its nodes",
     });
   }
   if (flags.toLan) {
-    throw new UserError("E_USAGE", "--to-lan takes no hosts", {
-      likely: "it moves all members of the cluster that this host is in",
-      fix: "on a member: tailmox up --to-lan",
+    throw new UserError("E_USAGE", "--to-lan cannot be used with HOST arguments", {
+      likely: "it moves the whole cluster of the node on which it runs",
+      fix: "on a cluster node, run: tailmox up --to-lan",
     });
   }
   const connections = makeConnections();
@@ -281,10 +293,14 @@ function seatEnd({ hosts, cluster }: SeatResult, dryRun: boolean): Done {
     failure:
       failed.length === 0
         ? undefined
-        : new UserError("E_SEAT_HOSTS", `${failed.length} of ${hosts.length} hosts did not make it: ${all}`, {
-            likely: "the reason of each is above; what the others did stands",
-            fix: "then run the same command again: it goes on from there",
-          }),
+        : new UserError(
+            "E_SEAT_HOSTS",
+            `setup failed on ${failed.length} of ${counted(hosts.length, "host")}: ${all}`,
+            {
+              likely: "see the reason for each host above; the other hosts are unaffected",
+              fix: "fix those errors, then run the same command again to resume",
+            },
+          ),
   };
 }
 
@@ -294,15 +310,16 @@ function reached(
   isOld: boolean,
 ): readonly string[] {
   const staged = hosts.filter(({ outcome }) => outcome === "staged").map(({ host }) => host);
-  if (staged.length > 0) return [`In the tailnet: ${staged.join(", ")}.`, "Next: the same without --staging"];
+  if (staged.length > 0)
+    return [`In the tailnet: ${staged.join(", ")}.`, "Next: run the same command without --staging"];
   if (!cluster) return [];
   const { name, members } = cluster;
-  const size = members.length === 1 ? "1 member" : `${members.length} members`;
+  const size = counted(members.length, "node");
   const all = members.map((member) => member.name).join(", ");
   return [
     ...wrap(`${isOld ? "Nothing to do: " : ""}"${name}" has ${size}: ${all}.`, "", ""),
-    `Web page: https://${members[0]?.link0}:8006`,
-    "Next, on one of them: tailmox status",
+    `Web interface: https://${members[0]?.link0}:8006`,
+    "Next, on any node: tailmox status",
   ];
 }
 
@@ -316,21 +333,21 @@ function closing(result: UpResult, timers: readonly string[], { path }: Journal,
   const log = path === undefined ? "" : `     Log: ${path}`;
   const { node, cluster, outcome, tailnet, web } = result;
   if (outcome === "staged") {
-    const where = cluster ? `a member of "${cluster.name}"` : "in no cluster yet";
-    return ["", `${node} is in the tailnet, and ${where}.`, `Next: tailmox up${log}`];
+    const where = cluster ? `and in the cluster "${cluster.name}"` : "but not in a cluster yet";
+    return ["", `${node} is in the tailnet, ${where}.`, `Next: tailmox up${log}`];
   }
   if (outcome === "dry run" || !cluster) return ["", "Dry run: nothing was changed."];
   const words: Record<Exclude<UpResult["outcome"], "dry run" | "staged">, string> = {
-    "nothing to do": `Nothing to do: ${node} is a member of "${cluster.name}".`,
+    "nothing to do": `Nothing to do: ${node} is already in the cluster "${cluster.name}".`,
     changed: isMoved
       ? `"${cluster.name}" runs over the tailnet.`
-      : `${node} is a member of "${cluster.name}".`,
-    created: `${node} is the first member of "${cluster.name}".`,
-    joined: `${node} is a member of "${cluster.name}".`,
+      : `${node} is a node of the cluster "${cluster.name}".`,
+    created: `${node} is the first node of the new cluster "${cluster.name}".`,
+    joined: `${node} has joined the cluster "${cluster.name}".`,
   };
   const next = outcome === "created" || isMoved ? "tailmox up on the next host" : "tailmox status";
   const url = web?.url ?? (tailnet && `https://${tailnet.address}:8006`) ?? "";
   const about = timers.flatMap((line) => wrap(line, "", ""));
-  if (outcome === "joined") about.push("Alerts, and all members on one page: tailmox monitor on");
-  return ["", words[outcome], `Web page: ${url}`, ...about, `Next: ${next}${log}`];
+  if (outcome === "joined") about.push("For alerts and a dashboard: tailmox monitor on");
+  return ["", words[outcome], `Web interface: ${url}`, ...about, `Next: ${next}${log}`];
 }

@@ -50,7 +50,7 @@ describeLab("what changes a host", () => {
     }
     expect(await attach(pve1)).toMatchObject({
       exit: 0,
-      text: expect.stringContaining("tailmox has changed nothing"),
+      text: expect.stringContaining("No tailmox command has changed this host"),
     });
     expect((await hostExec(plan, pve1, [...up, "--yes", "--create"])).exitCode).toBe(0);
   });
@@ -59,10 +59,10 @@ describeLab("what changes a host", () => {
 
   test("is shown to whoever attaches, from its first line, when it has ended long ago", async () => {
     const { exit, text } = await attach(pve1);
-    expect({ exit, text }).toMatchObject({ exit: 0, text: expect.stringMatching(/^tailmox up began at/) });
+    expect({ exit, text }).toMatchObject({ exit: 0, text: expect.stringMatching(/^tailmox up started at/) });
     expect(text).toContain("Host        ok");
-    expect(text).toContain('pve1 is the first member of "tailmox"');
-    expect(text).toContain("with exit 0");
+    expect(text).toContain('pve1 is the first node of the new cluster "tailmox"');
+    expect(text).toContain("with exit status 0");
     expect(await must(plan, pve1, ["stat", "-c", "%a", "/run/tailmox/apply.log"])).toBe("600\n");
     const parsed: unknown = JSON.parse(await must(plan, pve1, ["tailmox", "attach", "--json"]));
     expect(parsed).toMatchObject({ ok: true, result: { command: "tailmox up", end: { status: 0 } } });
@@ -109,10 +109,13 @@ describeLab("what changes a host", () => {
     await terminal.drop();
     await must(plan, pve2, ["nft", "delete", "table", "inet", "nocorosync"]);
     const { exit, text } = await attached;
-    expect({ exit, text }).toMatchObject({ exit: 0, text: expect.stringMatching(/^tailmox up runs since/) });
+    expect({ exit, text }).toMatchObject({
+      exit: 0,
+      text: expect.stringMatching(/^tailmox up has been running since/),
+    });
     expect(text).toContain("?   Go on?");
     expect(text).toContain("waiting for quorum");
-    expect(text).toContain('pve2 is a member of "tailmox"');
+    expect(text).toContain('pve2 has joined the cluster "tailmox"');
     await waitForVotes(plan, [pve1, pve2], { quorate: true, votes: 2 });
   });
 

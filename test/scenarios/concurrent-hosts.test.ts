@@ -29,7 +29,7 @@ describeLab("five fresh hosts that run tailmox up at the same moment", () => {
   test("without passwords one creates the cluster, and the others join only when --join names it", async () => {
     await fixture.back();
     const all = await allUp(names(), "1m");
-    const founders = all.filter(({ text }) => text.includes("is the first member"));
+    const founders = all.filter(({ text }) => text.includes("is the first node of the new cluster"));
     expect(founders.map(({ name, exitCode }) => [name, exitCode])).toEqual([["pve1", 0]]);
     for (const { exitCode, text } of all.slice(1)) {
       // A host that asks after the founder's run has ended learns nothing about its cluster.

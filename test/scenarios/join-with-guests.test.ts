@@ -54,7 +54,7 @@ describeLab("hosts with guests become one cluster", () => {
     const [files] = await Promise.all([fixture.files("pve2"), sh("pve3", "qm start 100")]);
     const others = fixture.up("pve1", "--wait", "0s");
     expect((await others).text).toContain("pve3 (100.64.0.");
-    expect((await fixture.up("pve3")).text).toContain("pve3 is the first member");
+    expect((await fixture.up("pve3")).text).toContain("pve3 is the first node of the new cluster");
     const refused = await fixture.up("pve2");
     expect(refused.exitCode).toBe(4);
     expect(refused.text).toContain("101 (other): pve3 also has a guest 101");

@@ -48,7 +48,7 @@ describeLab("a cluster that was made on a LAN", () => {
     expect(text).toMatch(/adding link 0 did not work: .*UDP 5405\) is down.*corosync runs as before/);
     expect(exitCode).toBe(5);
     expect(await linksAndNames()).toEqual(before);
-    expect((await up("pve2", "--yes", "--staging")).text).toContain('and a member of "office"');
+    expect((await up("pve2", "--yes", "--staging")).text).toContain('and in the cluster "office"');
   });
 
   test("comes through a power cut of the whole house at each edit, and among the names", async () => {
@@ -102,7 +102,7 @@ describeLab("a cluster that was made on a LAN", () => {
       "100.64.",
     );
     expect(await succeeds(lab, "pve3", "up --to-lan")).toContain("Nothing to do");
-    expect(await succeeds(lab, "pve3", "undo")).toContain("pve3 is as before tailmox");
+    expect(await succeeds(lab, "pve3", "undo")).toContain("tailmox's changes to pve3 have been reverted");
     const running = up("pve1", "--yes");
     await lab.sh(
       "pve1",

@@ -96,7 +96,7 @@ describeLab("tailmox up refuses, and changes nothing", () => {
     await expectStandalone("pve3");
     const joined = await fixture.up("pve3", "--join", "pve1");
     expect(joined.exitCode).toBe(0);
-    expect(joined.text).toContain('a member of "one"');
+    expect(joined.text).toContain('has joined the cluster "one"');
   });
 
   test("a host that still has files of an earlier cluster is refused", async () => {

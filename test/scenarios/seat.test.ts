@@ -47,7 +47,7 @@ describeLab("tailmox up for several hosts", () => {
     const said = await forming;
     expect(said.text).toMatch(/!! gone: cannot log in to gone over SSH Likely: .*(timed out|unreachable)/);
     expect(said.text).toMatch(/!! stranger: cannot log in to stranger over SSH Likely: .*Permission denied/);
-    expect(said.text).toContain("2 of 4 hosts did not make it: gone, stranger");
+    expect(said.text).toContain("setup failed on 2 of 4 hosts: gone, stranger");
     expect(said.exitCode).toBe(5);
     await whole("pve1", "pve2");
     // Neither a password nor a key that was accepted for the join is left anywhere.
@@ -76,7 +76,7 @@ describeLab("tailmox up for several hosts", () => {
     expect(said.text).toContain(
       "rented: /usr/local/bin/tailmox is a script, and it runs instead of /usr/bin/tailmox.",
     );
-    expect(said.text).toContain('Nothing to do: "tailmox" has 3 members: pve1, pve2, pve3.');
+    expect(said.text).toContain('Nothing to do: "tailmox" has 3 nodes: pve1, pve2, pve3.');
     expect(await fixture.sh("pve1", "pgrep -fa '\\[mux\\]' || ls /tmp")).not.toMatch(/\[mux\]|tailmox-/);
   });
 
