@@ -120,7 +120,7 @@ function bigPackets(facts: ClusterFacts): Finding[] {
   ];
 }
 
-/** Lines that lose packets: what it does to the cluster by the forecast (docs/lines.md), and what helps. */
+/** Lines that lose packets: what it does to the cluster by the forecast (docs/latency.md), and what helps. */
 function lossy(facts: ClusterFacts): Finding[] {
   const there = facts.members.filter(isThere);
   // Both ends see the same line: the worse counts, as on the monitor's page.
