@@ -31,8 +31,8 @@ export async function planByDisk(
   if (!own?.isDirectory() || own.dev === root.dev) {
     throw refusal(
       `no disk is mounted at ${disk}`,
-      "it is no folder, or one of the system's own disk",
-      `mount DEVICE ${disk}`,
+      "that path is not a directory, or it is on the system disk",
+      `on ${here.name}: mount DEVICE ${disk}`,
     );
   }
   const { bavail, bsize } = await statfs(disk);
@@ -41,9 +41,9 @@ export async function planByDisk(
     needed += Math.max(0, copy.totalBytes - (await bytesIn(folderOf(disk, copy))));
   if (needed > bavail * bsize) {
     throw refusal(
-      `${disk} has ${size(bavail * bsize)} free, and needs ${size(needed)}`,
-      "it is too small",
-      "take another disk, or fewer guests",
+      `${disk} has ${size(bavail * bsize)} free, but ${size(needed)} is needed`,
+      "the disk is too small for these guests",
+      "use a larger disk, or seed fewer guests at a time",
     );
   }
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
@@ -51,7 +51,8 @@ export async function planByDisk(
     ...(await protectionSteps([here], [here])),
     ...planned.map((one) => writeStep(cluster, one, disk)),
   ];
-  const readable = "!! Whoever has the disk can read the guests' data, unless you have encrypted it.";
+  const readable =
+    "!! Anyone who has the disk can read the guests' data, unless you have encrypted the disk.";
   return { title: "Plan", steps, losses: [readable, ...remarks(planned, request)] };
 }
 
@@ -59,12 +60,16 @@ function assertCanBeCarried(here: Host, { guest, source, disks }: CopyFacts): vo
   if (source.name !== here.name) {
     throw refusal(
       `${guest.title} is on ${source.name}`,
-      "the disk is written where the guest is",
-      `run this on ${source.name}`,
+      "the seed disk must be written on the node that has the guest",
+      `attach the disk to ${source.name}, and run this command there`,
     );
   }
   if (disks.some((one) => one.here.key !== undefined)) {
-    throw refusal(`${guest.title} is encrypted`, "on the disk it would not be", "send it over the line");
+    throw refusal(
+      `${guest.title} is encrypted`,
+      "its data would be written to the seed disk unencrypted",
+      "replicate it over the network, without --seed-to",
+    );
   }
 }
 
@@ -72,8 +77,8 @@ function writeStep(cluster: ClusterFiles, { facts: before, copy }: Planned, disk
   const { here } = cluster;
   return {
     name: `guest ${copy.guest}`,
-    title: `write ${size(copy.totalBytes)} of ${before.guest.title} to ${folderOf(disk, copy)}, and read it back`,
-    usually: "as fast as the disk",
+    title: `write ${before.guest.title} (${size(copy.totalBytes)}) to ${folderOf(disk, copy)}, and verify it`,
+    usually: "depends on the disk",
     check: async () => false,
     do: async (_, doing) => {
       await enqueue(here, [{ ...copy, stage: "by disk" }]);
@@ -83,7 +88,7 @@ function writeStep(cluster: ClusterFiles, { facts: before, copy }: Planned, disk
       const facts = await readCopyFacts(cluster, copy);
       const streams = facts.disks.flatMap((one) => streamsOf(facts, one));
       await enqueue(here, [{ ...copy, stage: "by disk", sent: streams.map(({ guid }) => guid) }]);
-      const [written, checked] = [counter("written", streams, doing), counter("read back", streams, doing)];
+      const [written, checked] = [counter("written", streams, doing), counter("verified", streams, doing)];
       for (const stream of streams) {
         const folder = folderOf(disk, copy, stream);
         await here.change({ what: `write ${folder}`, undo: `rm -r ${folder}` }, async (writer) => {
@@ -91,12 +96,12 @@ function writeStep(cluster: ClusterFiles, { facts: before, copy }: Planned, disk
           await writeParts(writer, folder, paced(output, undefined, written));
           const damaged = async (path: string) => {
             await writer.remove(path);
-            return damage(path, "run the same command again, or take another disk");
+            return damage(path, "run the same command again, or use another disk");
           };
           for await (const part of readParts(folder, damaged)) checked(part.length);
         });
       }
-      return "written and checked";
+      return "written and verified";
     },
   };
 }
@@ -124,11 +129,12 @@ export async function planFromDisk(cluster: ClusterFiles, disk: string): Promise
     }
   }
   if (planned.length === 0) {
-    const likely = "the disk is not mounted there, is meant for another member, or was read in already";
+    const likely =
+      "the disk is not mounted there, was written for another node, or has already been imported";
     throw refusal(
-      `${disk} has no copy that ${here.name} waits for`,
+      `${disk} has no seed data that ${here.name} is waiting for`,
       likely,
-      "tailmox copy shows which wait for a disk",
+      "tailmox replicate shows which guests are waiting for a seed disk",
     );
   }
   const onTarget = new Map(planned.flatMap(({ facts }) => [...facts.onTarget]));
@@ -144,7 +150,9 @@ export async function planFromDisk(cluster: ClusterFiles, disk: string): Promise
   return {
     title: "Plan",
     steps: [...(await protectionSteps([here])), ...steps],
-    losses: [`Then ${sources} sends what has changed since. The disk stays as it is.`],
+    losses: [
+      `Afterwards, the changes since the disk was written are sent from ${sources}. The disk is not modified.`,
+    ],
   };
 }
 
@@ -159,11 +167,11 @@ async function readStep(here: Host, { facts, copy }: Planned, disk: string): Pro
   const bytes = bytesOf(streams);
   const rest = Math.max(0, facts.disks.reduce((sum, one) => sum + missingBytes(one), 0) - bytes);
   const damaged = async (path: string) =>
-    damage(path, `what came before it is kept; send the rest over the line: ${commandOf(copy)}`);
+    damage(path, `the data imported so far is kept. To send the rest over the network: ${commandOf(copy)}`);
   return {
     name: `guest ${copy.guest}`,
-    title: `read in ${size(bytes)} of ${facts.guest.title}; ${size(rest)} are left for the line`,
-    usually: "as fast as the disk",
+    title: `import ${size(bytes)} of ${facts.guest.title}, which leaves ${size(rest)} to send over the network`,
+    usually: "depends on the disk",
     check: async () => false,
     do: async (_, doing) => {
       // Only `zfs send` can start in the middle of a stream.
@@ -171,16 +179,19 @@ async function readStep(here: Host, { facts, copy }: Planned, disk: string): Pro
         await endReceiver(here, dataset);
         await dropPart(here, facts.onTarget.get(dataset));
       }
-      const read = counter("read in", streams, doing);
+      const read = counter("imported", streams, doing);
       for (const stream of streams) {
         const parts = paced(readParts(folderOf(disk, copy, stream), damaged), undefined, read);
         await here.change(
-          { what: `receive ${stream.words.at(-1)}`, undo: "tailmox copy --stop (deletes the replica)" },
+          {
+            what: `receive ${stream.words.at(-1)}`,
+            undo: "tailmox replicate --remove (deletes the replica)",
+          },
           () => feed({ host: here.name, argv: receiver(stream.dataset) }, parts),
         );
       }
       await enqueue(facts.source, [{ ...copy, stage: "queued", leftBytes: Math.min(rest, copy.totalBytes) }]);
-      return "read in";
+      return "imported";
     },
   };
 }

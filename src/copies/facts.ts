@@ -46,14 +46,14 @@ export function addressOf({ members }: ClusterFiles, name: string): string {
   const address = members.get(name);
   if (address !== undefined) return address;
   if (members.size === 0) {
-    throw new UserError("E_NO_CLUSTER", "this host is in no cluster", {
-      likely: "copies go from one member to another",
+    throw new UserError("E_NO_CLUSTER", "this host is not in a cluster", {
+      likely: "guests can be replicated or migrated only between the nodes of a cluster",
       fix: "tailmox up",
     });
   }
-  throw new UserError("E_NO_SUCH_NODE", `"${name}" is no member of this cluster`, {
-    likely: "a typo, or the host is missing after the guests",
-    fix: `one of: ${[...members.keys()].join(", ")}`,
+  throw new UserError("E_NO_SUCH_NODE", `"${name}" is not a node of this cluster`, {
+    likely: "a typo, or the node name is missing from the command",
+    fix: `use one of these nodes: ${[...members.keys()].join(", ")}`,
   });
 }
 
@@ -63,10 +63,11 @@ export async function reach(cluster: ClusterFiles, name: string): Promise<Member
   if (name === here.name) return { ...here, piped: (argv) => argv };
   const address = addressOf(cluster, name);
   const key = await memberKey(here, name, address);
-  if (!key) throw unreached(name, "it is off, or its line is down");
+  if (!key) throw unreached(name, "it is powered off, or its internet connection is down");
   const host = here.other(sshTransport(name, address, key));
   const { exitCode, stderr } = await host.run(["true"], { timeoutMs: 20_000 });
-  if (exitCode !== 0) throw unreached(name, lastLines(stderr) || "it is off, or its line is down");
+  if (exitCode !== 0)
+    throw unreached(name, lastLines(stderr) || "it is powered off, or its internet connection is down");
   return { ...host, piped: (argv) => streamingSsh(address, key, argv) };
 }
 
@@ -85,8 +86,8 @@ export function homeOf({ homes }: ClusterFiles, guest: string): string {
   const home = homes.get(guest);
   if (home !== undefined) return home;
   throw new UserError("E_COPY_GUEST", `there is no guest "${guest}" in this cluster`, {
-    likely: "a typo, or its name instead of its number",
-    fix: "tailmox copy lists all guests",
+    likely: "a typo, or the guest's name was given instead of its VMID",
+    fix: "tailmox replicate lists all guests",
   });
 }
 
@@ -94,9 +95,9 @@ export function homeOf({ homes }: ClusterFiles, guest: string): string {
 export async function readGuest(cluster: ClusterFiles, { guest, target }: Pair): Promise<Guest> {
   const home = homeOf(cluster, guest);
   if (home === target) {
-    throw new UserError("E_COPY_GUEST", `guest ${guest} is on ${target} itself`, {
-      likely: "the host to name is the one with the copy",
-      fix: "name another member",
+    throw new UserError("E_COPY_GUEST", `guest ${guest} is already on ${target}`, {
+      likely: "NODE must be the node for the replica, not the node that has the guest",
+      fix: "name another node",
     });
   }
   const read = (kind: string) => cluster.here.text(`/etc/pve/nodes/${home}/${kind}/${guest}.conf`);
@@ -159,8 +160,8 @@ export function isOnBoth(
 }
 
 function noVolume({ title }: Guest, host: string, dataset: string): UserError {
-  return new UserError("E_COPY_STORAGE", `${dataset} of ${title} is not on ${host}`, {
-    likely: "its pool is not imported, or the guest names a disk that was deleted",
-    fix: `look on ${host}: zfs list ${dataset}`,
+  return new UserError("E_COPY_STORAGE", `${dataset}, a disk of ${title}, does not exist on ${host}`, {
+    likely: "its pool is not imported, or the guest's configuration refers to a deleted disk",
+    fix: `on ${host}: zfs list ${dataset}`,
   });
 }

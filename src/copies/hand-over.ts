@@ -80,9 +80,9 @@ export async function handOver(
   if (wrong) {
     throw new UserError(
       "E_COPY_FAILED",
-      `job ${job} has run, but ${target.name} lacks its snapshot of ${wrong.dataset}`,
+      `replication job ${job} ran, but its snapshot of ${wrong.dataset} is missing on ${target.name}`,
       {
-        likely: "another run came in between, or Proxmox leaves this disk out",
+        likely: "another replication run interfered, or Proxmox skips this disk",
         fix: `on ${source.name}: pvesr run --id ${job} --verbose`,
       },
     );

@@ -107,7 +107,7 @@ export function rowsOf(
 export function listLines(rows: readonly GuestRow[], nowMs: number): string[] {
   if (rows.length === 0) return ["There are no guests."];
   const table = [
-    { guest: "guest", node: "on", words: ["copies"] },
+    { guest: "guest", node: "node", words: ["replicas and backups"] },
     ...rows.map((row) => ({
       guest: `${row.guest} ${row.name ?? ""}`.slice(0, 24),
       node: row.node,
@@ -124,10 +124,10 @@ export function listLines(rows: readonly GuestRow[], nowMs: number): string[] {
   const unknown = rows.filter(({ answered }) => !answered).length;
   const hasNone = rows.some((row) => row.answered && row.replicas.length + row.firstCopies.length === 0);
   return [
-    `Guests with a copy on another member: ${copied} of ${rows.length}${unknown > 0 ? `; not known: ${unknown}` : ""}`,
+    `Guests with a replica on another node: ${copied} of ${rows.length}${unknown > 0 ? ` (${unknown} unknown)` : ""}`,
     "",
     ...lines,
-    ...(hasNone ? ["", "Next: tailmox copy GUEST HOST"] : []),
+    ...(hasNone ? ["", "To replicate a guest: tailmox replicate VMID NODE"] : []),
   ];
 }
 
@@ -136,24 +136,21 @@ function copyWords(
   nowMs: number,
 ): string[] {
   if (!answered)
-    return [
-      `not known: ${node} does not answer`,
-      ...replicas.map(({ place, job }) => `${place}: job ${job}`),
-    ];
+    return [`unknown: ${node} is unreachable`, ...replicas.map(({ place, job }) => `${place}: job ${job}`)];
   const age = ({ time, failed }: Kept, none: string) =>
-    `${time === null ? none : `${longTime(nowMs - time * 1000)} old`}${failed ? "; the last try failed" : ""}`;
+    `${time === null ? none : `${longTime(nowMs - time * 1000)} old`}${failed ? "; the last attempt failed" : ""}`;
   const words = [
     ...first.flatMap(({ target, words, fix }) => [
-      `${target}: first copy, ${words}`,
+      `${target}: initial sync, ${words}`,
       ...(fix ? [`Fix: ${fix}`] : []),
     ]),
     ...replicas
       .filter(({ place, time }) => time !== null || !first.some(({ target }) => target === place))
       .map(
         (one) =>
-          `${one.place}: ${age(one, one.answered === false ? "age not known, it does not answer" : "none yet")}${one.enabled ? "" : `; job ${one.job} is disabled`}`,
+          `${one.place}: ${age(one, one.answered === false ? "age unknown, the node is unreachable" : "not synced yet")}${one.enabled ? "" : `; job ${one.job} is disabled`}`,
       ),
-    ...(backup ? [`backup${backup.place && ` on ${backup.place}`}: ${age(backup, "age not known")}`] : []),
+    ...(backup ? [`backup${backup.place && ` on ${backup.place}`}: ${age(backup, "age unknown")}`] : []),
   ];
   return words.length > 0 ? words : ["none"];
 }

@@ -36,7 +36,7 @@ async function put(writer: Writer, path: string, inputBytes: Uint8Array): Promis
   if (exitCode === 0) return;
   throw new UserError("E_COPY_FAILED", `${path} could not be written`, {
     likely: stderr.trim() || "the disk is full, or was unplugged",
-    fix: "mend that, and run the same command again: it goes on from there",
+    fix: "correct the cause, then run the same command again to resume",
   });
 }
 

@@ -117,10 +117,10 @@ async function expectedMbit(source: Host, { target, limitMbit }: Request): Promi
   if (line !== undefined && shaping === "ours") return SHARE * line;
   throw new UserError(
     "E_BANDWIDTH_UNKNOWN",
-    `a copy would fill the line of ${source.name}, and slow the cluster down`,
+    `the initial sync could saturate the uplink of ${source.name} and slow down the cluster`,
     {
-      likely: `corosync does not go first between ${source.name} and ${target} yet`,
-      fix: "tailmox bandwidth measure, then tailmox bandwidth apply; or stay well below the line's rate: --rate 5mbit",
+      likely: `corosync traffic is not yet prioritized between ${source.name} and ${target}`,
+      fix: "run tailmox bandwidth measure, then tailmox bandwidth apply. Or set a limit well below the link's speed, such as --rate 5mbit",
     },
   );
 }
@@ -153,12 +153,12 @@ export async function programSteps(source: Host): Promise<Step[]> {
   const program = await programFor(source);
   const step: Step = {
     name: "tailmox",
-    title: `put this tailmox on ${source.name}, as ${PROGRAM}`,
+    title: `install this version of tailmox on ${source.name} as ${PROGRAM}`,
     usually: "usually under 1 min",
     check: async () => false,
     do: async () => {
       await copyProgram(source, program, VERSION);
-      return `${source.name} has ${VERSION}`;
+      return `installed ${VERSION} on ${source.name}`;
     },
   };
   return [step];
@@ -170,7 +170,7 @@ function queueStep(source: Host, own: readonly Planned[], { target, only }: Requ
   const mbit = Math.min(...copies.map((copy) => copy.mbit));
   const time = durationWords(sendingMs(bytes, mbit), only);
   return {
-    name: "first copy",
+    name: "initial sync",
     title: `send ${size(bytes)} from ${source.name} to ${target} at ${rateWords(mbit)}: ${time}`,
     usually: "usually 2 s",
     check: async () => false,
@@ -189,7 +189,7 @@ function settingsStep(source: Host, job: string, settings: readonly string[]): S
     check: async () => false,
     do: async () => {
       await change(source, ["pvesr", "update", job, ...settings]);
-      return "changed";
+      return "updated";
     },
   };
 }
@@ -201,17 +201,17 @@ export function foundLines({ planned, whole, skipped }: Found): string[] {
   const room = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
     disks.map(({ storage, dataset }) => {
       const free = size(onTarget.get(dirname(dataset))?.available ?? 0);
-      return [storage, `${storage} on ${target.name} has ${free} free`] as const;
+      return [storage, `storage ${storage} on ${target.name} has ${free} free`] as const;
     }),
   );
   return [
-    ...planned.map(({ facts }) => `${facts.guest.title}: ${diskWords(facts) || "all is sent"}`),
+    ...planned.map(({ facts }) => `${facts.guest.title}: ${diskWords(facts) || "all data has been sent"}`),
     ...whole.map(
       ({ guest, job, lastSync }) =>
-        `${guest.title}: job ${job?.id} copied it ${longTime(Date.now() - lastSync * 1000)} ago`,
+        `${guest.title}: already replicated by job ${job?.id}, last sync ${longTime(Date.now() - lastSync * 1000)} ago`,
     ),
     ...new Map(room).values(),
-    ...skipped.map(({ guest, why }) => `!! ${guest} is skipped: ${why}`),
+    ...skipped.map(({ guest, why }) => `!! guest ${guest} is skipped: ${why}`),
   ];
 }
 
@@ -223,21 +223,26 @@ export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Re
   );
   const ages = [...schedules].map((one) => {
     const ms = longestPauseMs(one);
-    return ms === undefined ? `as old as "${one}" allows` : `up to ${longTime(ms)} old ("${one}")`;
+    return ms === undefined
+      ? `on the schedule "${one}"`
+      : `at least every ${longTime(ms)} (schedule "${one}")`;
   });
   const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ copy }) => copy.mbit))));
   return [
-    `Then Proxmox's replication takes over. A copy is ${ages.join(" or ")}, plus ${perGb} for each GB that has changed.` +
-      (schedule === undefined ? ' With --schedule "*/5" it is 5 min, with "2:30" a day.' : ""),
+    `After the initial sync, Proxmox updates the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
+      (schedule === undefined
+        ? ' To change the schedule, add --schedule, such as "*/5" (every 5 min) or "2:30" (daily).'
+        : ""),
     ...(limitMbit !== undefined && limitMbit < 8
-      ? ["Its runs take up to 8 Mbit/s: Proxmox has no lower limit."]
+      ? ["These later runs use up to 8 Mbit/s, which is the lowest limit that Proxmox supports."]
       : []),
-    "Guests keep running. Until the first copy is whole, do not move, restore or delete them, or delete their snapshots.",
+    "The guests keep running. Until the initial sync is complete, do not migrate, restore or delete them, " +
+      "and do not delete their snapshots.",
     ...planned.flatMap(({ facts: { job } }) =>
-      job ? [`Job ${job.id} is disabled meanwhile, and enabled at the end.`] : [],
+      job ? [`Replication job ${job.id} is disabled until the initial sync is complete.`] : [],
     ),
     ...planned.flatMap(({ facts: { guest } }) =>
-      guest.leftOut.map((disk) => `!! Not copied of ${guest.title}: ${disk}.`),
+      guest.leftOut.map((disk) => `!! A disk of ${guest.title} is not replicated: ${disk}.`),
     ),
   ];
 }

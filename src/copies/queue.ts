@@ -20,7 +20,7 @@ export async function readQueue(host: Reader): Promise<FirstCopy[]> {
 export async function writeQueue(host: Host, copies: FirstCopy[]): Promise<void> {
   const queue: Queue = { schemaVersion: 1, writtenMs: Date.now(), copies };
   await host.change(
-    { what: `write ${QUEUE_FILE}`, undo: "tailmox copy --stop (deletes the replica)" },
+    { what: `write ${QUEUE_FILE}`, undo: "tailmox replicate --remove (deletes the replica)" },
     (writer) => writer.write(QUEUE_FILE, `${JSON.stringify(queue)}\n`, 0o600),
   );
 }
@@ -57,7 +57,7 @@ export function union(some: readonly string[], more: readonly string[]): string[
 }
 
 export async function removeQueue(host: Host): Promise<void> {
-  await host.change({ what: `remove ${QUEUE_FILE}`, undo: "tailmox copy GUEST HOST" }, (writer) =>
+  await host.change({ what: `remove ${QUEUE_FILE}`, undo: "tailmox replicate VMID NODE" }, (writer) =>
     writer.remove(QUEUE_FILE),
   );
   await removeService(host, SERVICE);

@@ -13,8 +13,8 @@ export function assertOnlyCopies(facts: CopyFacts, copy: FirstCopy): void {
   const { guest, target, job, disks } = facts;
   if (job && setting(job, "remove_job") !== undefined) {
     throw new UserError("E_COPY_IN_THE_WAY", `Proxmox is removing replication job ${job.id}`, {
-      likely: "somebody has deleted it, and its copy goes with it",
-      fix: "wait until pvesr list no longer shows it",
+      likely: "the job was deleted, and Proxmox deletes its replica too",
+      fix: "wait until pvesr list no longer shows the job, then run the same command again",
     });
   }
   for (const { dataset, here, there } of disks) {
@@ -23,15 +23,19 @@ export function assertOnlyCopies(facts: CopyFacts, copy: FirstCopy): void {
     const common = commonSnapshot(there, here);
     const orRollBack =
       common && there.written > 0 && basename(dataset).startsWith("subvol-")
-        ? `; if it was only mounted or read there, permanently discard the ${size(there.written)} that changed on ${target.name}, by running there: zfs rollback ${dataset}@${common.name}`
+        ? `. If it was only mounted or read on ${target.name}, ` +
+          `you can instead permanently discard the ${size(there.written)} of changes there: zfs rollback ${dataset}@${common.name}`
         : "";
     throw new UserError(
       "E_COPY_IN_THE_WAY",
-      `${dataset} on ${target.name} is not just a copy of ${guest.title}`,
+      `${dataset} on ${target.name} may contain data that ${guest.title} does not have`,
       {
         likely:
-          "a guest has written to it there, it is left from another guest, or Proxmox is copying to it now",
-        fix: `if ${target.name} was lost: tailmox takeover ${target.name}; else, unless pvesr status shows a run, put it aside on ${target.name}: zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
+          "a guest has written to it there, it is left over from another guest, or Proxmox is replicating to it right now",
+        fix:
+          `if the guest left ${target.name} because that node failed, save the changes: tailmox failover ${target.name}. ` +
+          `Otherwise, unless pvesr status shows a running job, set the volume aside on ${target.name}: ` +
+          `zfs rename ${dataset} ${dirname(dataset)}/kept-${basename(dataset)}${orRollBack}`,
       },
     );
   }
@@ -43,9 +47,9 @@ export function missingTemplates(facts: CopyFacts): string[] {
     if (origin === undefined || isOnBoth(facts, origin)) return [];
     const template = /\/base(?:vol)?-(\d+)-[^/]+@__base__$/.exec(origin)?.[1];
     if (template !== undefined && template !== facts.guest.id) return [template];
-    throw new UserError("E_COPY_STORAGE", `${dataset} is a clone of ${origin}, which is no template`, {
-      likely: "it was made by hand, with zfs clone",
-      fix: "make a full clone of the guest, and copy that",
+    throw new UserError("E_COPY_STORAGE", `${dataset} is a clone of ${origin}, which is not a template`, {
+      likely: "it was created manually with zfs clone",
+      fix: "make a full clone of the guest, and replicate that clone",
     });
   });
 }
@@ -56,16 +60,16 @@ export async function assertStaysEncrypted({ source, target, disks, onTarget }: 
   for (const { dataset } of encrypted) {
     const pool = dirname(dataset);
     if (onTarget.get(pool)?.key === "available") continue;
-    throw new UserError("E_COPY_STORAGE", `${dataset} is encrypted, and its copy could not be`, {
+    throw new UserError("E_COPY_STORAGE", `${dataset} is encrypted, but its replica would not be`, {
       likely: `${pool} on ${target.name} is not encrypted, or its key is not loaded`,
-      fix: `on ${target.name}: zfs load-key ${pool}; or make that dataset anew, with encryption`,
+      fix: `on ${target.name}: zfs load-key ${pool}; or create that dataset again with encryption`,
     });
   }
   for (const host of encrypted.length > 0 ? [source, target] : []) {
     const { stdout } = await host.run(["dpkg-query", "-W", "libpve-storage-perl"]);
     if (Bun.semver.satisfies(/\d+\.\d+\.\d+/.exec(stdout)?.[0] ?? "0.0.0", ">=9.1.3")) continue;
     throw new UserError("E_COPY_STORAGE", `Proxmox on ${host.name} cannot replicate encrypted disks`, {
-      likely: "that takes libpve-storage-perl 9.1.3 or newer",
+      likely: "that requires libpve-storage-perl 9.1.3 or newer",
       fix: `upgrade ${host.name} to Proxmox VE 9.2`,
     });
   }
@@ -103,10 +107,11 @@ export function assertRoom(host: string, datasets: Datasets, needs: readonly Nee
     if (needed <= available) continue;
     throw new UserError(
       "E_COPY_ROOM",
-      `${parent} on ${host} has ${size(available)} free, and needs ${size(needed)}`,
+      `${parent} on ${host} has ${size(available)} free, but ${size(needed)} is needed`,
       {
-        likely: "that includes some room to spare, and what disks without thin provisioning reserve",
-        fix: `make room on ${host}; what takes it: zfs list -o space`,
+        likely:
+          "that figure includes a safety margin, and the space reserved by disks without thin provisioning",
+        fix: `free up space on ${host}; zfs list -o space shows what uses it`,
       },
     );
   }

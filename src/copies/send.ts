@@ -65,7 +65,7 @@ export async function send(
     const options = isChangedByMount(onSource.get(dataset)) ? ["-o", "canmount=noauto"] : [];
     const receiving = { host: target.name, argv: receiver(dataset, options), piped: target.piped, signal };
     const what = `${there?.token === undefined ? "receive" : "resume"} ${stream.words.at(-1)}`;
-    await target.change({ what, undo: "tailmox copy --stop (deletes the replica)" }, () =>
+    await target.change({ what, undo: "tailmox replicate --remove (deletes the replica)" }, () =>
       feed(receiving, paced(output, copy.limitMbit, count)),
     );
   } catch (error) {
@@ -77,8 +77,8 @@ export async function send(
 }
 
 function stalled(dataset: string): UserError {
-  return new UserError("E_COPY_FAILED", `nothing of ${dataset} was sent for ${longTime(STALL_MS)}`, {
-    likely: "a pool hangs",
-    fix: "on both hosts: zpool status",
+  return new UserError("E_COPY_FAILED", `no data of ${dataset} has been sent for ${longTime(STALL_MS)}`, {
+    likely: "a ZFS pool is not responding",
+    fix: "on both nodes: zpool status",
   });
 }

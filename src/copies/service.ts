@@ -89,7 +89,9 @@ async function advance(here: Host, copy: FirstCopy, save: Save): Promise<"ended"
   const cluster = await readClusterFiles(here);
   if (!cluster.members.has(copy.target)) {
     await dropSnapshots(here, copy.datasets, [ownPrefix(copy.target)]);
-    console.log(`guest ${copy.guest}: given up, since ${copy.target} is no longer in this host's cluster`);
+    console.log(
+      `guest ${copy.guest}: initial sync cancelled, because ${copy.target} is no longer in the cluster`,
+    );
     return "ended";
   }
   if (cluster.homes.get(copy.guest) !== here.name) throw guestIsGone(here, copy);
@@ -101,7 +103,9 @@ async function advance(here: Host, copy: FirstCopy, save: Save): Promise<"ended"
   assertOnlyCopies(facts, copy);
   if (job && copy.stage === "handing over" && hasBases(facts)) {
     await handOver(cluster, facts, job.id, copy);
-    console.log(`guest ${copy.guest}: ${copy.target} has its copy, and job ${job.id} keeps it up to date`);
+    console.log(
+      `guest ${copy.guest}: initial sync to ${copy.target} complete; job ${job.id} keeps the replica up to date`,
+    );
     return "ended";
   }
   copy.stage = "sending";
@@ -163,14 +167,14 @@ const SMALL_BYTES = 20e6;
 
 function guestIsGone(here: Host, { guest, target }: FirstCopy): UserError {
   return new UserError("E_COPY_GUEST", `guest ${guest} is no longer on ${here.name}`, {
-    likely: "it was moved or deleted",
-    fix: `tailmox copy --stop ${guest} ${target}, which deletes the replica on ${target} unless you add --keep`,
+    likely: "it was migrated or deleted",
+    fix: `tailmox replicate --remove ${guest} ${target}, which deletes the replica on ${target} unless you add --keep`,
   });
 }
 
 function noTemplate(template: string, { target }: FirstCopy): UserError {
-  return new UserError("E_COPY_GUEST", `its template ${template} has no copy on ${target} yet`, {
-    likely: "that copy was stopped, or cannot go on",
-    fix: `tailmox copy ${template} ${target}`,
+  return new UserError("E_COPY_GUEST", `its template ${template} has no replica on ${target} yet`, {
+    likely: "the template's initial sync was cancelled or has stalled",
+    fix: `tailmox replicate ${template} ${target}`,
   });
 }

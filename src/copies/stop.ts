@@ -39,8 +39,9 @@ export async function planStop(
   const running = endings.filter(({ queued, job }) => queued || job);
   if (keep) {
     const kept =
-      `What ${target} has stays there, and grows old. The guest keeps the snapshot that a later copy goes on from: ` +
-      "it takes more and more room, and blocks a rollback. --stop without --keep deletes both.";
+      `The replica stays on ${target}, but is no longer updated. ` +
+      "The guest keeps the snapshot from which replication could resume; " +
+      "that snapshot grows over time and blocks a rollback. --remove without --keep deletes both.";
     return {
       title: "Plan",
       steps: running.map((one) => stopStep(one, "", () => releaseAll(one))),
@@ -54,19 +55,24 @@ export async function planStop(
   for (const ending of endings) {
     const { copies, others, onSource, onTarget } = await sortOut(cluster, ending, host);
     assertNoClones(ending, copies, onTarget, all);
-    losses.push(...others.map(({ name }) => `!! ${name} stays on ${target}: it is not just a copy.`));
+    losses.push(
+      ...others.map(
+        ({ name }) => `!! ${name} stays on ${target}: it may contain data that exists only there.`,
+      ),
+    );
     const isOurs = ({ name }: Snapshot) => name.startsWith(ownPrefix(target));
     const hasSnapshots = ending.datasets.some((name) => onSource.get(name)?.snapshots.some(isOurs));
     if (copies.length === 0 && !hasSnapshots && !running.includes(ending)) continue;
     const names = copies.map(({ name, used }) => `${name} (${size(used)})`).join(", ");
-    const step = stopStep(ending, `, and delete its copy there${names && `: ${names}`}`, () =>
+    const step = stopStep(ending, `, and delete its replica there${names && `: ${names}`}`, () =>
       deleteCopy(cluster.here, ending, host),
     );
     // Clones before their templates.
     if (copies.some(({ origin }) => origin !== undefined)) steps.unshift(step);
     else steps.push(step);
   }
-  if (steps.length > 0) losses.push("A new copy would start from nothing. With --keep the data stays.");
+  if (steps.length > 0)
+    losses.push("Replicating again would need a new initial sync. Add --keep to keep the replica.");
   return { title: "Plan", steps, losses };
 }
 
@@ -129,10 +135,16 @@ function assertNoClones(
   for (const { name, origin } of onTarget.values()) {
     if (going.includes(name) || !copies.some((copy) => origin?.startsWith(`${copy.name}@`))) continue;
     const isKept = name.includes("/kept-");
-    throw new UserError("E_COPY_IN_THE_WAY", `${name} on ${target} needs the copy of guest ${guest}`, {
-      likely: isKept ? "it is kept of a takeover" : "it is a linked clone of it",
-      fix: `add --keep; or ${isKept ? `permanently delete those unreplicated changes, which exist nowhere else: tailmox takeover --kept ${guest} --delete` : "stop that copy too, which deletes it"}`,
-    });
+    throw new UserError(
+      "E_COPY_IN_THE_WAY",
+      `${name} on ${target} depends on the replica of guest ${guest}`,
+      {
+        likely: isKept
+          ? "it contains unreplicated changes that were saved after a failover"
+          : "it is a linked clone of that guest",
+        fix: `add --keep; or ${isKept ? `permanently delete those unreplicated changes, which exist nowhere else: tailmox failover --unreplicated ${guest} --delete` : "remove the clone's replication too, which deletes its replica"}`,
+      },
+    );
   }
 }
 
@@ -152,7 +164,7 @@ function stopStep(ending: Ending, words: string, cleanUp: () => Promise<string>)
   };
   return {
     name: `guest ${guest}`,
-    title: `stop copying guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${words}`,
+    title: `stop replicating guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${words}`,
     usually: "usually 10 s",
     check: async () => false,
     do: async () => {
@@ -175,7 +187,7 @@ async function releaseAll({ source, target, datasets }: Ending): Promise<string>
     const own = found.get(dataset)?.snapshots.filter(({ name }) => name.startsWith(ownPrefix(target))) ?? [];
     for (const snapshot of own) await release(source, dataset, snapshot);
   }
-  return `stopped; ${target} keeps what it has`;
+  return `stopped; the replica stays on ${target}`;
 }
 
 async function deleteCopy(here: Host, ending: Ending, target: Host): Promise<string> {
@@ -195,5 +207,5 @@ async function deleteCopy(here: Host, ending: Ending, target: Host): Promise<str
   }
   await dropSnapshots(source, datasets, prefixes);
   const left = others.map(({ name }) => name).join(", ");
-  return left === "" ? `its copy on ${target.name} is deleted` : `stopped; ${left} stays on ${target.name}`;
+  return left === "" ? `deleted the replica on ${target.name}` : `stopped; ${left} stays on ${target.name}`;
 }

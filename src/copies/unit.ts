@@ -71,6 +71,6 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_COPY_FAILED", `${command} failed`, {
       likely,
-      fix: "on that host: systemctl status 'tailmox-*'; then the same command again",
+      fix: "on the affected node: systemctl status 'tailmox-*'; then run the same command again",
     }),
 );

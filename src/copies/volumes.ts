@@ -40,7 +40,7 @@ export function guestOf(id: string, config: string, storages: readonly Section[]
     const volume = volid.split(/[:/]/).at(-1) ?? "";
     const owner = /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volume)?.[1] ?? id;
     if (options.some((one) => /^replicate=(?:0|off|no|false)$/i.test(one))) reasons.set(volid, "replicate=0");
-    else if (storage && isShared(storage)) reasons.set(volid, "on a shared storage");
+    else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
     else if (storage?.type !== "zfspool") throw notOnZfs({ id, title }, slot, volid);
     else if (!isFor(target, storage)) throw noStorage(target, storage.id, setting(storage, "pool") ?? "");
@@ -48,7 +48,7 @@ export function guestOf(id: string, config: string, storages: readonly Section[]
   }
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
   if (volumes.size === 0) {
-    throw new UserError("E_COPY_STORAGE", `${title} has no disk to copy`, {
+    throw new UserError("E_COPY_STORAGE", `${title} has no disk that can be replicated`, {
       likely: leftOut.length > 0 ? `Proxmox does not replicate ${leftOut.join(", ")}` : "it has no disks",
       fix: `give it a disk on ZFS; or ${BACK_UP}`,
     });
@@ -63,23 +63,25 @@ export function guestTitle(id: string, config: string): string {
   return name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
 }
 
-const BACK_UP = "back it up to a Proxmox Backup Server in the other house";
+const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 
 function notOnZfs({ id, title }: Pick<Guest, "id" | "title">, slot: string, volid: string): UserError {
   const move = /^(?:mp|rootfs)/.test(slot) ? "pct move-volume" : "qm disk move";
   return new UserError("E_COPY_STORAGE", `${slot} of ${title} is not on a ZFS storage: ${volid}`, {
-    likely: "Proxmox keeps copies only of disks on ZFS",
+    likely: "Proxmox replicates only disks on ZFS",
     fix: volid.startsWith("/")
-      ? `leave it out: "Skip replication" (replicate=0) in the options of ${slot}`
-      : `make a second disk a ZFS storage, then: ${move} ${id} ${slot} STORAGE --delete 1, which deletes the old volume after copying it; or ${BACK_UP}`,
+      ? `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}`
+      : `create a ZFS storage on a spare disk, then run on the guest's node: ${move} ${id} ${slot} STORAGE --delete 1, ` +
+        `which deletes the old volume after copying it. Or ${BACK_UP}`,
   });
 }
 
 export function noStorage(host: string, storage: string, pool: string): UserError {
   return new UserError("E_COPY_STORAGE", `${host} does not have the ZFS storage "${storage}" (${pool})`, {
-    likely: "it was installed with LVM, its pool is not imported, or the storage is limited to other members",
+    likely:
+      "the node was installed with LVM, the pool is not imported, or the storage is restricted to other nodes",
     fix:
-      `make ${pool} on a second disk of ${host}, and add ${host} to the storage's nodes (Datacenter > Storage); ` +
-      "or use a Proxmox Backup Server there",
+      `create ${pool} on a spare disk of ${host}, and add ${host} to the storage's nodes (Datacenter > Storage). ` +
+      "Or use a Proxmox Backup Server at that site",
   });
 }

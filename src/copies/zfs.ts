@@ -111,7 +111,7 @@ export async function change(
   argv: Argv,
   { timeoutMs = ZFS_MS, by }: { readonly timeoutMs?: number; readonly by?: Argv } = {},
 ): Promise<void> {
-  const result = await host.change({ what: argv.join(" "), undo: "see tailmox help copies" }, (writer) =>
+  const result = await host.change({ what: argv.join(" "), undo: "see tailmox help replication" }, (writer) =>
     writer.run(by ? [...by, ...argv] : argv, { timeoutMs }),
   );
   if (result.exitCode !== 0) throw failure(host.name, argv, result);
@@ -143,10 +143,10 @@ export function failure(host: string, argv: Argv, result: Pick<RunResult, "exitC
   if (result.exitCode === 255 && argv[0] !== "pvesr") return unreached(host, likely);
   return new UserError("E_COPY_FAILED", `${argv.slice(0, 2).join(" ")} failed on ${host}`, {
     likely,
-    fix: `look on ${host}: ${argv[0] === "pvesr" ? "pvesr status" : "zpool status; zfs list -t all"}`,
+    fix: `on ${host}:  ${argv[0] === "pvesr" ? "pvesr status" : "zpool status; zfs list -t all"}`,
   });
 }
 
 export function unreached(host: string, likely: string): UserError {
-  return new UserError("E_MEMBER_UNREACHED", `${host} does not answer`, { likely, fix: "tailmox status" });
+  return new UserError("E_MEMBER_UNREACHED", `${host} is unreachable`, { likely, fix: "tailmox status" });
 }

@@ -22,7 +22,7 @@ describeLab("an encrypted guest", () => {
   afterAll(() => lab.close());
 
   test("is not copied to a storage in the clear", async () => {
-    expect(await start()).toContain("is encrypted, and its copy could not be");
+    expect(await start()).toContain("is encrypted, but its replica would not be");
   });
 
   test("arrives under the key of the other house, where Proxmox can keep it", async () => {

@@ -55,7 +55,7 @@ describeLab("a first copy arrives whole", () => {
     await begin(201);
     await cutRole(lab.plan, "pve2");
     await untilQueue(lab, ([first]) => first?.trouble);
-    expect(await copy(lab, "")).toMatch(/stalled for 1 min: pve2 does not answer/);
+    expect(await copy(lab, "")).toMatch(/stalled for 1 min: pve2 is unreachable/);
     await heal(lab.plan);
     await untilSent(lab, 8e6);
     await lab.sh("pve1", "systemctl restart tailscaled");
@@ -92,9 +92,9 @@ describeLab("a first copy arrives whole", () => {
     await begin(203);
     const free = "$(zfs get -Hpo value available rpool)";
     await lab.sh("pve2", `zpool sync; zfs create -o reservation=$((${free} - 20000000)) rpool/filler`);
-    await untilQueue(lab, ([first]) => first?.trouble?.fix?.includes("make room"));
+    await untilQueue(lab, ([first]) => first?.trouble?.fix?.includes("free up space"));
     expect((await lab.tailmox("pve2", "doctor")).text).toContain(
-      "first copy of guest 203 from pve1 to pve2 does not go on",
+      "initial sync of guest 203 from pve1 to pve2 has stalled",
     );
     await lab.sh("pve2", "zfs destroy rpool/filler");
     await expectCopied(lab, "vm-203-disk-0");
@@ -121,7 +121,7 @@ describeLab("a first copy arrives whole", () => {
     await begin(205);
     await lab.sh("pve1", "rm /etc/pve/qemu-server/205.conf");
     await untilQueue(lab, ([first]) => first?.trouble);
-    expect(await copy(lab, "")).toContain("Fix: tailmox copy --stop 205 pve2");
+    expect(await copy(lab, "")).toContain("Fix: tailmox replicate --remove 205 pve2");
     await copy(lab, "--stop 205 pve2");
     expect(await lab.sh("pve2", "zfs list")).not.toContain("vm-205");
     expect(await lab.sh("pve1", "zfs list -Ho name -t all | grep vm-205")).toBe(`${DATA}/vm-205-disk-0\n`);

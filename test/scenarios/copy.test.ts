@@ -111,14 +111,14 @@ describeLab("tailmox copy", () => {
     await makeVm(lab, 104, 80);
     for (const host of BOTH) await lab.sh(host, "mount -t tmpfs usb /mnt");
     await copy(lab, "103 104 pve2 --rate 80mbit --by-disk /mnt");
-    expect(await copy(lab, "")).toContain("waits for the disk");
+    expect(await copy(lab, "")).toContain("waiting for the seed disk");
     const ssh = "ssh -o UserKnownHostsFile=/etc/pve/nodes/pve2/ssh_known_hosts pve2";
     await lab.sh("pve1", `tar -c -C /mnt . | ${ssh} tar -x -C /mnt`);
     await lab.sh("pve2", "echo scratch | tee -a /mnt/tailmox-copy/104-to-pve2/*/000001-*");
     await fillVolume(lab, "pve1", "vm-103-disk-0", 2);
     const before = await sentBytes(lab);
     const { text } = await lab.tailmox("pve2", "copy", "--from-disk", "/mnt", "--yes");
-    expect(text).toMatch(/guest 103: read in.*is damaged.*tailmox copy 104 pve2/);
+    expect(text).toMatch(/guest 103: imported.*is damaged.*tailmox replicate 104 pve2/);
     await copy(lab, "104 pve2 --rate 80mbit");
     await expectCopied(lab, "vm-103-disk-0", "vm-104-disk-0");
     expect((await sentBytes(lab)) - before).toBeLessThan(30e6);
@@ -159,7 +159,7 @@ describeLab("tailmox copy", () => {
     expect(await datasets("pve2")).not.toContain("vm-105");
     await copy(lab, "105 pve2 --rate 4mbit");
     await untilSent(lab, 4e6);
-    expect(await copy(lab, "")).toMatch(/pve2: first copy, [1-9]\d? % of 34 MB, needs about 1 min/);
+    expect(await copy(lab, "")).toMatch(/pve2: initial sync, [1-9]\d? % of 34 MB, needs about 1 min/);
     await copy(lab, "--stop --all pve2");
     expect(await datasets("pve2")).not.toMatch(/vm-10[045]/);
     expect(await datasets("pve1")).not.toMatch(/vm-10[045]-disk-[01]@__/);

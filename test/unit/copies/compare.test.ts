@@ -60,7 +60,7 @@ test("storages of one pool share its room, and some of it stays free", () => {
         names.map((name) => ({ dataset: name, bytes: 49e9 })),
       );
   expect(need("p/a/v", "q/v")).not.toThrow();
-  expect(need("p/a/v", "p/b/v")).toThrow("p/a on pve2 has 100 GB free, and needs 103 GB");
+  expect(need("p/a/v", "p/b/v")).toThrow("p/a on pve2 has 100 GB free, but 103 GB is needed");
 });
 
 test.each([

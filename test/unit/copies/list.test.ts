@@ -30,24 +30,24 @@ test("the list says what each guest has, and what is not known", () => {
   const homes = new Map(Object.entries({ 100: "pve1", 101: "pve1", 102: "pve1", 200: "pve3" }));
   const jobs = parseSections("local: 100-0\n\ttarget pve2\n\tdisable\n");
   expect(listLines(rowsOf({ homes, jobs }, new Map([["pve1", { answers, clockMs: NOW }]])), NOW)).toEqual([
-    "Guests with a copy on another member: 1 of 4; not known: 1",
+    "Guests with a replica on another node: 1 of 4 (1 unknown)",
     "",
-    "  guest       on    copies",
+    "  guest       node  replicas and backups",
     "  100 photos  pve1  pve2: 12 min old; job 100-0 is disabled",
     "                    backup on Proxmox Backup Server: 2 h old",
-    "  101 mail    pve1  pve2: first copy, 40 % of 200 GB, needs about 1 day 3 h",
+    "  101 mail    pve1  pve2: initial sync, 40 % of 200 GB, needs about 1 day 3 h",
     "  102         pve1  none",
-    "  200         pve3  not known: pve3 does not answer",
+    "  200         pve3  unknown: pve3 is unreachable",
     "",
-    "Next: tailmox copy GUEST HOST",
+    "To replicate a guest: tailmox replicate VMID NODE",
   ]);
 });
 
 test("a copy's time includes those before it, and its hours", () => {
   const only = "23:00-07:00";
   expect(firstCopies(queue({ only }, { only, stage: "queued" }), NOW).map(({ words }) => words)).toEqual([
-    "40 % of 200 GB, needs about 4 days, sending only 23:00-07:00",
-    "40 % of 200 GB, queued, needs about 7 days, sending only 23:00-07:00",
+    "40 % of 200 GB, needs about 4 days, sending only during 23:00-07:00",
+    "40 % of 200 GB, queued, needs about 7 days, sending only during 23:00-07:00",
   ]);
 });
 
@@ -57,7 +57,7 @@ test("a night without the line alarms nobody; a day, a full pool and a dead serv
   expect(fixOf({ trouble: { sinceMs: NOW - 24 * HOUR, what: "off" } })).toBe("tailmox check pve2");
   expect(fixOf({ trouble: { sinceMs: NOW, what: "full", fix: "make room" } })).toBe("make room");
   expect(fixOf({ limitMbit: 5, schedule: "*/5" }, NOW + HOUR)).toBe(
-    "tailmox copy 101 pve2 --rate 5mbit --schedule '*/5'",
+    "tailmox replicate 101 pve2 --rate 5mbit --schedule '*/5'",
   );
 });
 

@@ -41,11 +41,11 @@ const GUESTS = ["100", "101", "102"];
 
 test("all copies to a member are its jobs and its first copies, and none to another member", async () => {
   expect(await stopped("all")).toEqual([
-    "stop copying guest 100 to pve2 (job 100-0)",
-    "stop copying guest 101 to pve2",
+    "stop replicating guest 100 to pve2 (job 100-0)",
+    "stop replicating guest 101 to pve2",
   ]);
 });
 
 test("of guests that are named, only theirs", async () => {
-  expect(await stopped(["101", "102"])).toEqual(["stop copying guest 101 to pve2"]);
+  expect(await stopped(["101", "102"])).toEqual(["stop replicating guest 101 to pve2"]);
 });

@@ -32,7 +32,7 @@ vmstate: tank:vm-100-state-before
   );
   expect(leftOut).toEqual([
     "local-lvm:vm-100-disk-0 (replicate=0)",
-    "nas:100/vm-100-disk-0.raw (on a shared storage)",
+    "nas:100/vm-100-disk-0.raw (on shared storage)",
     "tank:vm-1000-disk-0 (it belongs to guest 1000)",
   ]);
   expect(snapshots).toEqual(["before", "__base__"]);
