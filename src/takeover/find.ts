@@ -61,7 +61,7 @@ export function assertAmong(cluster: ClusterFiles, { node, guests }: Choice, kno
     `guest ${stray} is ${home === node ? "a template" : `on ${home}, not on ${node}`}`,
     {
       likely: "a typo",
-      fix: "tailmox copy lists all guests",
+      fix: "tailmox replicate lists all guests",
     },
   );
 }
@@ -150,25 +150,26 @@ async function takenAlready(cluster: ClusterFiles, host: Host, node: string): Pr
 
 /** A line for each guest. */
 export function foundLines({ placed, left, unchosen, byHa }: Omit<Found, "earlier">, node: string): string[] {
-  const age = (ms: number) => `a copy that is ${longTime(Date.now() - ms)} old`;
+  const age = (ms: number) => `a replica that is ${longTime(Date.now() - ms)} old`;
   return [
     ...placed.flatMap(({ guest, room, copiedMs: ms, remarks }) => [
-      `${guest.title}: on ${room.name}, ${ms === undefined ? "needs no copy" : `from ${age(ms)}`}`,
+      `${guest.title}: starts on ${room.name}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}`,
       ...(guest.ha === undefined
         ? []
-        : [`${guest.title}: HA has frozen it and will not recover it, so tailmox does`]),
+        : [`${guest.title}: HA has frozen this guest and will not recover it, so tailmox starts it`]),
       ...remarks.map((remark) => `!! ${guest.title}: ${remark}`),
     ]),
     ...byHa.map(({ guest: { title, home, ha }, copiedMs: ms }) =>
       home === node
-        ? `${title}: HA takes it over by itself, in up to 4 min${ms === undefined ? "" : `; there is ${age(ms)}`}`
-        : `${title}: ${ha ? "HA" : "somebody"} has moved it to ${home} already`,
+        ? `${title}: HA recovers it automatically within 4 min${ms === undefined ? "" : `; there is ${age(ms)}`}`
+        : `${title}: already moved to ${home}${ha ? " by HA" : ""}`,
     ),
     ...left.map(({ guest, why }) => `!! ${guest.title} cannot start: ${why}`),
     ...(unchosen.length === 0
       ? []
       : [
-          `Not set to start at boot, so left out: ${guestWords(unchosen.map(({ id }) => id))}. Add --all, or name those that you need.`,
+          `Skipped because "Start at boot" is off: ${guestWords(unchosen.map(({ id }) => id))}. ` +
+            "Add --all, or name the guests that you need.",
         ]),
   ];
 }

@@ -22,11 +22,12 @@ export function isFrozen({ id }: HaGuest, memory: HaMemory | undefined): boolean
 export function haObstacle({ id, ha }: HaGuest, memory: HaMemory | undefined): string | undefined {
   const ignore = `ha-manager set ${id} --state ignored`;
   if (ha === undefined) return undefined;
-  if (ha === "disabled") return `it is disabled in HA: ${ignore}`;
+  if (ha === "disabled") return `it is disabled in HA. To let tailmox start it: ${ignore}`;
   if (!memory) return `${HA_MEMORY} cannot be read, so it is unknown whether HA will recover it`;
-  if (memory.isDisarmed) return "HA is disarmed, and recovers nothing: ha-manager crm-command arm-ha";
+  if (memory.isDisarmed)
+    return "HA is disarmed and recovers no guests. To arm it: ha-manager crm-command arm-ha";
   if (memory.states.get(id) !== "error") return undefined;
-  return `it is in HA's error state: ha-manager set ${id} --state disabled; ${ignore}`;
+  return `it is in HA's error state. To let tailmox start it: ha-manager set ${id} --state disabled; ${ignore}`;
 }
 
 /** HA's leader looks at its resources every 10 s, and is replaced within 2 minutes if it has failed. */
@@ -46,8 +47,8 @@ export async function takeFromHa(here: Host, guests: readonly HaGuest[]): Promis
   });
   if (isForgotten) return;
   throw new UserError("E_GUEST_FAILED", `HA keeps ${guestWords(ids)} frozen`, {
-    likely: "no node leads HA, so it has not noticed that it should ignore them",
-    fix: "systemctl restart pve-ha-crm; then run the same command again",
+    likely: "HA has no active master, so the request to ignore these guests was not processed",
+    fix: `on ${here.name}: systemctl restart pve-ha-crm; then run the same command again`,
   });
 }
 

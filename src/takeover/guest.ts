@@ -116,7 +116,7 @@ export async function isRunning(
 /** One of Proxmox's commands about a guest, as one change. Throws E_GUEST_FAILED. */
 export async function order(host: Host, argv: Argv, timeoutMs = 600_000): Promise<void> {
   const { exitCode, stdout, stderr } = await host.change(
-    { what: argv.join(" "), undo: "see tailmox help takeover" },
+    { what: argv.join(" "), undo: "see tailmox help failover" },
     (writer) => writer.run(argv, { timeoutMs }),
   );
   // A migration tells its reason in its log, and ends with "migration aborted".
@@ -126,8 +126,9 @@ export async function order(host: Host, argv: Argv, timeoutMs = 600_000): Promis
 /** From then on the guest is that member's. Throws E_PVE_WRITE. */
 export async function handTo(host: Host, guest: GuestSetup): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, host.name)];
-  await host.change({ what: `mv ${from} ${to}`, undo: `tailmox move ${guest.id} ${guest.home}` }, (writer) =>
-    must(writer, ["mv", "-T", from, to]),
+  await host.change(
+    { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
+    (writer) => must(writer, ["mv", "-T", from, to]),
   );
 }
 
@@ -139,7 +140,7 @@ export async function hasArrived(here: Reader, id: string, name: string): Promis
 
 function failed({ name }: Reader, argv: Argv, said: string): UserError {
   return new UserError("E_GUEST_FAILED", `${argv.slice(0, 3).join(" ")} failed on ${name}`, {
-    likely: lastLines(said, 3) || "it did not end in time",
-    fix: `mend that, and run the same command again; more is in the task history of ${name}`,
+    likely: lastLines(said, 3) || "it timed out",
+    fix: `correct the cause, then run the same command again. The task history of ${name} has the details`,
   });
 }

@@ -71,7 +71,7 @@ export async function comparePass(here: Host): Promise<HeldGuest[] | undefined> 
   if (!members?.cluster?.quorate || !(await hasCurrentFiles(here)))
     return pinned.size === 0 && !(await hasKept(here, pools))
       ? undefined
-      : all("waiting", "it has no quorum");
+      : all("waiting", "the node has no quorum");
   const held: HeldGuest[] = [];
   const queue = [...pinned];
   const work = async () => {

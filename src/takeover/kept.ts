@@ -5,15 +5,7 @@ import { change, failure, readDatasets } from "../copies/zfs.ts";
 import { UserError } from "../errors.ts";
 import { size, wrap } from "../format.ts";
 import type { HeldGuest } from "../health/protection.ts";
-import {
-  isOpen,
-  isWholeDisk,
-  keptSentence,
-  keptWords,
-  nameOf,
-  shortName,
-  type Takeover,
-} from "../health/takeovers.ts";
+import { isOpen, isWholeDisk, keptWords, nameOf, shortName, type Takeover } from "../health/takeovers.ts";
 import type { Plan, Step } from "../steps/step.ts";
 import { setOrigins } from "./pins.ts";
 import { holdersOf, note, readRecords } from "./records.ts";
@@ -29,12 +21,15 @@ export function listLines(
     .flatMap(({ guest, reason }) =>
       wrap(`guest ${guest} has a ZFS hold on this node: ${reason}`, "  ", "    "),
     );
-  if (takeovers.length + holds.length === 0) return ["No takeover is under way, and nothing is kept."];
+  if (takeovers.length + holds.length === 0)
+    return ["No failover is in progress, and no unreplicated changes are saved."];
   const stateOf = (one: Takeover) => {
     if (one.trouble) return `stalled: ${one.trouble}`;
     if (isOpen(one))
-      return one.stage === "away" ? `waits for ${one.lost}` : `is being saved from ${one.lost}`;
-    return `${keptSentence([one])} (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
+      return one.stage === "away"
+        ? `waiting for ${one.lost} to return`
+        : `saving unreplicated changes from ${one.lost}`;
+    return `saved: ${keptWords(one)} (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
   };
   const done = takeovers.filter((one) => !isOpen(one));
   const abroad = Map.groupBy(
@@ -44,9 +39,15 @@ export function listLines(
   return [
     ...takeovers.map((one) => `  ${nameOf(one)}  ${stateOf(one)}`),
     ...holds,
-    ...done.slice(0, 1).flatMap((one) => ["", `Look: tailmox takeover --kept ${shortName(one, done)}`]),
+    ...done
+      .slice(0, 1)
+      .flatMap((one) => [
+        "",
+        `To inspect the changes: tailmox failover --unreplicated ${shortName(one, done)}`,
+      ]),
     ...[...abroad].map(
-      ([lost, own]) => `Home: tailmox move ${[...new Set(own.map(({ guest }) => guest))].join(" ")} ${lost}`,
+      ([lost, own]) =>
+        `To fail back: tailmox migrate ${[...new Set(own.map(({ guest }) => guest))].join(" ")} ${lost}`,
     ),
   ];
 }
@@ -57,17 +58,25 @@ export function findKept(takeovers: readonly Takeover[], word: string): Takeover
   const [first, ...more] = named.filter((one) => !isOpen(one));
   if (first && more.length === 0) return first;
   if (first) {
-    throw new UserError("E_NOT_KEPT", `${more.length + 1} sets of data are kept of guest ${word}`, {
-      likely: "it was failed over more than once, or several nodes had unreplicated data",
-      fix: `give --kept one of: ${[first, ...more].map(nameOf).join(", ")}`,
-    });
+    throw new UserError(
+      "E_NOT_KEPT",
+      `guest ${word} has ${more.length + 1} saved sets of unreplicated changes`,
+      {
+        likely: "it was failed over more than once, or several nodes had unreplicated data",
+        fix: `pass one of these to --unreplicated: ${[first, ...more].map(nameOf).join(", ")}`,
+      },
+    );
   }
-  throw new UserError("E_NOT_KEPT", `nothing is kept of "${word}"${named.length > 0 ? " yet" : ""}`, {
-    likely: named[0]
-      ? `it is still on ${named[0].lost}`
-      : "it wrote nothing after its last copy, or was never taken over",
-    fix: "tailmox takeover lists all",
-  });
+  throw new UserError(
+    "E_NOT_KEPT",
+    `no unreplicated changes have been saved for "${word}"${named.length > 0 ? " yet" : ""}`,
+    {
+      likely: named[0]
+        ? `they are still on ${named[0].lost}`
+        : "the guest wrote nothing after its last sync, or it was never failed over",
+      fix: "tailmox failover lists all saved changes",
+    },
+  );
 }
 
 const MOUNTS = "/mnt/tailmox";
@@ -115,7 +124,7 @@ export interface Shown {
 export function planShow(cluster: ClusterFiles, takeover: Takeover, shown: Shown[]): Plan {
   const step: Step = {
     name: "mount",
-    title: `mount read-only, and look for changed files: ${volumeWords(takeover)}`,
+    title: `mount read-only and list the changed files: ${volumeWords(takeover)}`,
     usually: "usually under 1 min",
     check: async () => false,
     do: async (here) => {
@@ -141,7 +150,7 @@ export function planShow(cluster: ClusterFiles, takeover: Takeover, shown: Shown
     },
   };
   const losses = [
-    "The host's kernel then reads the guest's file systems: do this only with a guest that you trust.",
+    "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.",
   ];
   return { title: `Plan: show ${keptWords(takeover)}`, steps: [step], losses };
 }
@@ -155,8 +164,8 @@ export function shownLines(shown: readonly Shown[]): string[] {
       return [
         `On ${node}: ${folder}`,
         ...own.slice(0, MOST_FILES).map((path) => `  ${path.slice(folder.length + 1)}`),
-        ...(own.length === 0 ? ["  no file is newer than the copy"] : []),
-        ...(own.length > MOST_FILES ? [`  and ${own.length - MOST_FILES} more: --json`] : []),
+        ...(own.length === 0 ? ["  no file has changed since the last sync"] : []),
+        ...(own.length > MOST_FILES ? [`  and ${own.length - MOST_FILES} more (--json lists them)`] : []),
       ];
     }),
   );
@@ -164,7 +173,7 @@ export function shownLines(shown: readonly Shown[]): string[] {
   if (disks.length === 0) return mounted;
   return [
     ...mounted,
-    "To read what is not mounted, such as LVM or LUKS, attach to a VM with ro=1:",
+    "For data that is not mounted, such as LVM or LUKS, attach it to a VM with ro=1:",
     ...disks.map(({ node, dataset }) => `  on ${node}: /dev/zvol/${dataset}`),
   ];
 }
@@ -179,7 +188,7 @@ export function wholeDiskLines({ guest, kept }: Takeover, shown: readonly Shown[
       "",
       `${dataset} is a whole disk.`,
       ...wrap(
-        `To use it again, move guest ${guest} to ${node}, choose a free disk number N, and run there:`,
+        `To use it again, migrate guest ${guest} to ${node}, choose a free disk number N, and run there:`,
         "",
         "",
       ),
@@ -215,11 +224,11 @@ export function planDelete(
   const going = { ...takeover, kept: existing.filter((one) => !staying.includes(one)) };
   const changes = { ...takeover, kept: existing.filter((one) => !isWholeDisk(one)) };
   const diskWords = volumeWords({ ...takeover, kept: disks });
-  const withRisk = `To destroy that disk permanently: tailmox takeover --kept ${nameOf(takeover)} --delete --accept-risk whole-disk`;
+  const withRisk = `To destroy that disk permanently: tailmox failover --unreplicated ${nameOf(takeover)} --delete --accept-risk whole-disk`;
   if (staying.length > 0 && going.kept.length === 0) {
     throw new UserError("E_RISK", `this would destroy a whole disk, not only recent changes: ${diskWords}`, {
       likely: `the running guest ${takeover.guest} does not have that disk, so this may be its only copy`,
-      fix: `tailmox takeover --kept ${nameOf(takeover)} shows how to get it back. ${withRisk}`,
+      fix: `tailmox failover --unreplicated ${nameOf(takeover)} shows how to reattach it. ${withRisk}`,
     });
   }
   const step: Step = {
@@ -253,7 +262,7 @@ export function planDelete(
   const losses = [
     ...(changes.kept.length > 0
       ? [
-          `!! This permanently destroys recent changes: ${keptWords(changes)}. The guest itself stays as it is.`,
+          `!! This permanently destroys unreplicated data: ${keptWords(changes)}. The guest itself is not affected.`,
         ]
       : []),
     ...(disks.length === 0

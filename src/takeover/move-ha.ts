@@ -28,7 +28,7 @@ export async function moveByHa(here: Host, move: Move, doing: (words: string) =>
     return settle(here, move, ({ runs, state }) => runs || state === "error");
   };
 
-  doing(`waiting for HA to bring it to ${target.name}`);
+  doing(`waiting for HA to migrate it to ${target.name}`);
   if (guest.home !== target.name) await tell(way === "live" ? "migrate" : "relocate", sid, target.name);
   const isRefused = failures.length > 0;
   let seen = await settle(

@@ -96,7 +96,7 @@ async function untilUnlocked(
   await poll(600_000, 3_000, async () => {
     const configs = await Promise.all([source, target].map(({ name }) => here.text(configPath(guest, name))));
     if (!configs.some((config = "") => /^lock: *migrate/m.test(config))) return true;
-    doing("waiting for Proxmox to end the migration");
+    doing("waiting for Proxmox to finish the migration");
     return undefined;
   });
 }
@@ -130,10 +130,14 @@ async function moveLinkedClone(here: Host, move: Move): Promise<void> {
   });
   const hasMore = guest.disks.some(({ dataset = "" }) => (onSource.get(dataset)?.written ?? 0) > 0);
   if (disks.length > 0 || hasMore || (await isRunning(source, guest))) {
-    throw new UserError("E_GUEST_FAILED", `${guest.title} has changed since its last copy, and stays`, {
-      likely: "it was started, or its disk was written to, during the move",
-      fix: "run the same command again",
-    });
+    throw new UserError(
+      "E_GUEST_FAILED",
+      `${guest.title} has changed since its last sync, and was not migrated`,
+      {
+        likely: "it was started, or its disk was written to, during the migration",
+        fix: "run the same command again",
+      },
+    );
   }
   await handTo(target, guest);
   await turnJobs(cluster, guest.id, target, source.name, lastSync);

@@ -87,7 +87,7 @@ export async function findMoves(
 }
 
 function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix }: UserError): UserError {
-  const off = `An unfinished move may have left it off. To start it where it is: tailmox move ${id} ${home}`;
+  const off = `An unfinished migration may have left the guest stopped. To start it where it is: tailmox migrate ${id} ${home}`;
   return new UserError(code, message, { likely: `${likely}. ${off}`, fix });
 }
 
@@ -105,8 +105,8 @@ async function findRestart(
     return back.firstCopies?.length ? target : old;
   };
   const source = unfinished.from === target.name ? target : await findWayBack().catch(() => target);
-  const back = source === target ? "" : `; if it does not start, move it back to ${source.name}`;
-  const words = `start it if it is off, since it ran before an unfinished move${back}`;
+  const back = source === target ? "" : `; if it does not start, migrate it back to ${source.name}`;
+  const words = `start it if it is stopped, because it was running before an unfinished migration${back}`;
   return { guest, source, target, way: "restart", words, firstCopies: undefined, unfinished };
 }
 
@@ -128,7 +128,8 @@ async function findMove(
   ]);
   const staysOff = !runs && !unfinished;
   const why = obstacle(guest, overcommit || staysOff ? { ...room, freeBytes: guest.memoryBytes } : room);
-  if (why !== undefined) throw refusal(guest, why, `mend that on ${target.name}, or change the guest`);
+  if (why !== undefined)
+    throw refusal(guest, why, `correct that on ${target.name}, or change the guest's configuration`);
   const needsCopy = guest.disks.some(({ isShared }) => !isShared);
   const found = needsCopy
     ? await findCopies(cluster, { guests: [guest.id], target: target.name, limitMbit })
@@ -143,13 +144,13 @@ async function findMove(
     throw refusal(
       guest,
       `${unsent.volid} is not replicated`,
-      `have it replicated; or send it whole: ${guest.tool} migrate`,
+      `enable replication for that disk; or transfer it in full, on ${guest.home}: ${guest.tool} migrate`,
     );
   if (found?.planned.length === 0 && facts?.job && isOn(facts.job, "disable"))
     throw refusal(
       guest,
-      `job ${facts.job.id} is disabled`,
-      `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, with any changes that they have`,
+      `replication job ${facts.job.id} is disabled`,
+      `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, including any unreplicated changes`,
     );
 
   await assertHasOrigins(cluster, guest, room);
@@ -163,21 +164,21 @@ async function findMove(
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
   const move = { guest, source, target, firstCopies: found?.planned, unfinished };
-  if (staysOff) return { ...move, way: "off", words: `${first}move it; it stays off` };
+  if (staysOff) return { ...move, way: "off", words: `${first}migrate it; it stays stopped` };
   if (!runs)
     return {
       ...move,
       way: "restart",
-      words: `${first}move and start it, since it ran before an unfinished move`,
+      words: `${first}migrate and start it, because it was running before an unfinished migration`,
     };
   const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
-  const notLive = restart ? "you asked for that" : (pending ?? whyNotLive(guest, mbit, from, to));
+  const notLive = restart ? "you gave --restart" : (pending ?? whyNotLive(guest, mbit, from, to));
   if (notLive === undefined)
-    return { ...move, way: "live", words: `${first}migrate it live: away for a few seconds` };
+    return { ...move, way: "live", words: `${first}migrate it live, with a few seconds of downtime` };
   return {
     ...move,
     way: "restart",
-    words: `${first}restart it there, since ${notLive}: away for about 1 min, plus its shutdown and boot`,
+    words: `${first}migrate it with a restart, because ${notLive}. Downtime: about 1 min, plus its shutdown and boot`,
   };
 }
 
@@ -188,34 +189,34 @@ async function assertMayMove(cluster: ClusterFiles, guest: GuestSetup, target: s
   if (open && (open.lost === target || open.stage !== "away"))
     throw refusal(
       guest,
-      `what it last wrote on ${open.lost} is not saved yet`,
-      "wait until tailmox takeover says so",
+      `its unreplicated changes on ${open.lost} have not been saved yet`,
+      "wait until tailmox failover no longer lists them as waiting or saving",
     );
   if (jobsOf(cluster, id).some((job) => targetOf(job, home) !== targetOf(job, undefined)))
     throw refusal(
       guest,
-      `it has only just come to ${home}`,
-      `if ${target} was lost: tailmox takeover ${target}; else wait a minute`,
+      `it has only just arrived on ${home}, and its replication job has not been reversed yet`,
+      `if the guest left ${target} because that node failed: tailmox failover ${target}. Otherwise wait a minute and try again`,
     );
   if (settings.has("lock"))
     throw refusal(
       guest,
       `it is locked (${settings.get("lock")})`,
-      `wait for that task; if there is none: ${tool} unlock ${id}`,
+      `wait for the task that holds the lock. If there is none, on ${home}: ${tool} unlock ${id}`,
     );
   if (ha !== undefined && isLinkedClone(guest))
     throw refusal(
       guest,
-      "HA cannot move a linked clone",
-      `for the move: ha-manager set ${id} --state ignored`,
+      "HA cannot migrate a linked clone",
+      `take it out of HA during the migration: ha-manager set ${id} --state ignored`,
     );
   for (const [slot, value] of settings) {
     const storage = /^(?:file=)?([\w.-]+):iso\//.exec(value)?.[1];
     if (cluster.storages.some((one) => one.id === storage && !isShared(one)))
       throw refusal(
         guest,
-        `the CD in ${slot} is a file of ${home}`,
-        `on ${home}: qm set ${id} --${slot} none,media=cdrom`,
+        `the ISO image in ${slot} is on local storage of ${home}`,
+        `eject it on ${home}: qm set ${id} --${slot} none,media=cdrom`,
       );
   }
 }
@@ -229,8 +230,8 @@ async function assertHasOrigins({ here }: ClusterFiles, guest: GuestSetup, room:
   if (!needy) return;
   throw refusal(
     guest,
-    `what is kept of its takeover needs a snapshot that ${room.name} lacks`,
-    `copy what you need from the unreplicated changes, then delete them permanently: tailmox takeover --kept ${nameOf(needy)} --delete`,
+    `its saved unreplicated changes depend on a snapshot that ${room.name} does not have`,
+    `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(needy)} --delete`,
   );
 }
 
@@ -262,20 +263,23 @@ export function whyNotLive(
   to: Machine,
 ): string | undefined {
   const { tool, settings, memoryBytes } = guest;
-  if (tool === "pct") return "containers cannot move while they run";
-  if (isLinkedClone(guest)) return "Proxmox does not migrate linked clones";
+  if (tool === "pct") return "containers cannot migrate live";
+  if (isLinkedClone(guest)) return "Proxmox cannot migrate a linked clone live";
   if (
     [...settings].some(([key, value]) => /^(?:hostpci|usb|virtiofs)\d/.test(key) && !value.includes("spice"))
   )
-    return "it uses a device of its host";
+    return "it uses a local device of its node";
   if (/\b(?:host|max)\b/.test(settings.get("cpu") ?? "") && from.processor !== to.processor)
-    return "the processors differ";
-  if (to.release.localeCompare(from.release, "en", { numeric: true }) < 0) return "Proxmox VE is older there";
-  if (mbit === undefined) return "the line's rate is not known (--rate)";
+    return "the nodes have different CPUs";
+  if (to.release.localeCompare(from.release, "en", { numeric: true }) < 0)
+    return "the target runs an older Proxmox VE";
+  if (mbit === undefined) return "the link speed is unknown (set it with --rate)";
   const ms = sendingMs(memoryBytes, mbit);
-  return ms > LONGEST_LIVE_MS ? `its memory would take ${longTime(ms)} at ${rateWords(mbit)}` : undefined;
+  return ms > LONGEST_LIVE_MS
+    ? `sending its memory would take ${longTime(ms)} at ${rateWords(mbit)}`
+    : undefined;
 }
 
 function refusal({ title }: GuestSetup, likely: string, fix: string): UserError {
-  return new UserError("E_MOVE", `${title} cannot move`, { likely, fix });
+  return new UserError("E_MOVE", `${title} cannot be migrated`, { likely, fix });
 }

@@ -43,12 +43,12 @@ export async function shutDown(here: Host, move: Move, doing: (words: string) =>
   );
   const later = isWatched
     ? `If it powers off within ${longTime(WATCH_MS)}, ${source.name} starts it again`
-    : `If it powers off later, it stays OFF until you run: tailmox move ${id} ${source.name}`;
-  throw new UserError("E_GUEST_FAILED", `${title} has not shut down, and was not moved. ${later}`, {
+    : `If it powers off later, it stays OFF until you run: tailmox migrate ${id} ${source.name}`;
+  throw new UserError("E_GUEST_FAILED", `${title} has not shut down, and was not migrated. ${later}`, {
     likely: failure === undefined ? "it was started again" : reasonOf(failure),
     fix:
-      `run tailmox move ${id} ${target.name} again. If the guest ignores the request, shut it down from its ` +
-      `console while tailmox waits. To leave it on ${source.name}: tailmox move ${id} ${source.name}`,
+      `run tailmox migrate ${id} ${target.name} again. If the guest ignores the request, shut it down from its ` +
+      `console while tailmox waits. To leave it on ${source.name}: tailmox migrate ${id} ${source.name}`,
   });
 }
 

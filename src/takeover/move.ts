@@ -35,19 +35,20 @@ export async function planMoves(
   const later = moves.filter(({ firstCopies }) => isLong && firstCopies?.length);
   const now = moves.filter((move) => !later.includes(move));
   return {
-    title: `Plan: move to ${request.target}`,
+    title: `Plan: migrate to ${request.target}`,
     steps: [...copies.steps, ...now.map((move) => moveStep(move, request))],
     losses: [
       ...later.map(
-        ({ guest }) => `${guest.title} only gets its copy now. When that is whole, run this again.`,
+        ({ guest }) =>
+          `${guest.title} is not migrated yet: this run only starts its initial sync. When that is complete, run this command again.`,
       ),
       ...now
         .filter(mayBeForcedOff)
         .map(({ guest }) => `HA powers ${guest.title} off if its shutdown takes longer than 60 s.`),
       ...(now.some(({ firstCopies }) => firstCopies)
-        ? ["The old disks stay as copies, which replication keeps up to date."]
+        ? ["The old disks become replicas, which replication keeps up to date."]
         : []),
-      "A guest keeps its network settings, which may not fit another house.",
+      "Guests keep their network settings, which may not work at another site.",
     ],
     later,
   };
@@ -62,7 +63,7 @@ function moveStep(move: Move, { limitMbit }: MoveRequest): Step {
   const { guest, source, target, way, firstCopies, unfinished } = move;
   return {
     name: `guest ${guest.id}`,
-    title: `${guest.title} of ${guest.home}: ${move.words}`,
+    title: `${guest.title} on ${guest.home}: ${move.words}`,
     usually: "usually 1 min",
     check: async () => false,
     do: async (here, doing) => {
@@ -71,7 +72,7 @@ function moveStep(move: Move, { limitMbit }: MoveRequest): Step {
       const isOnTarget = guest.home === target.name;
       // For a guest that is off already, a separate sync would only prolong the downtime.
       if (!isOnTarget && (!unfinished || (await isRunning(source, guest)))) {
-        doing("sending what has changed");
+        doing("sending the latest changes");
         await catchUp(here, move);
       }
       assertNotStopped();
@@ -87,7 +88,7 @@ function moveStep(move: Move, { limitMbit }: MoveRequest): Step {
       if (outcome.state === "running") await removeMoveRecord(here, guest.id);
       if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
         throw notMoved(move, outcome);
-      return `runs on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} away` : ""}`;
+      return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
     },
   };
 }
@@ -100,13 +101,13 @@ async function untilCopied(
     assertNotStopped();
     const queued = (await readQueue(source)).find((one) => isSame(one, copy));
     if (!queued) return "";
-    doing(`first copy: ${size(queued.leftBytes)} to go`);
+    doing(`initial sync: ${size(queued.leftBytes)} left`);
     return queued.trouble?.fix && queued.trouble.what;
   });
   if (end === "") return;
-  throw new UserError("E_COPY_FAILED", `the first copy of guest ${copy.guest} is not whole yet`, {
-    likely: end ?? "the line is slower than expected, or other copies come first",
-    fix: "it goes on by itself; when tailmox copy shows it as done, run the same command again",
+  throw new UserError("E_COPY_FAILED", `the initial sync of guest ${copy.guest} is not complete yet`, {
+    likely: end ?? "the link is slower than expected, or other initial syncs are ahead in the queue",
+    fix: "the sync continues in the background. When tailmox replicate shows that it is complete, run the same command again",
   });
 }
 
@@ -120,7 +121,7 @@ async function moveStopped(here: Host, move: Move, doing: (words: string) => voi
     const outcome = await moveByHa(here, move, doing);
     if (outcome.node !== target.name) throw notMoved(move, outcome);
   }
-  return `on ${target.name}`;
+  return `migrated to ${target.name}`;
 }
 
 /** Says first where the guest is and whether it runs, because that is what the reader needs to know. */
@@ -128,20 +129,20 @@ function notMoved({ guest, target, way }: Move, { node, state, failures }: Outco
   const { id, title } = guest;
   const likely = failures.map(reasonOf).join("\n") || "the guest's task history says why";
   const error = (what: string, fix: string) => new UserError("E_GUEST_FAILED", what, { likely, fix });
-  const retry = `correct the cause, then run: tailmox move ${id} ${target.name}`;
-  if (way === "off") return error(`${title} did not move to ${target.name}`, retry);
+  const retry = `correct the cause, then run: tailmox migrate ${id} ${target.name}`;
+  if (way === "off") return error(`${title} was not migrated to ${target.name}`, retry);
   if (state === "running") {
     return node === target.name
       ? error(
-          `${title} runs on ${node}, but its migration reported an error`,
+          `${title} is running on ${node}, but its migration reported an error`,
           "check its task history, and run: tailmox doctor",
         )
-      : error(`${title} did not move to ${target.name}, and runs on ${node}`, retry);
+      : error(`${title} was not migrated to ${target.name}, and is running on ${node}`, retry);
   }
   if (state === "unknown") {
     return error(
       `${title} is on ${node} and may be off`,
-      `when ${node} answers again, run: tailmox move ${id} ${node}. If ${node} has failed: tailmox takeover ${node}`,
+      `when ${node} is reachable again, run: tailmox migrate ${id} ${node}. If ${node} has failed: tailmox failover ${node}`,
     );
   }
   return error(

@@ -57,7 +57,7 @@ async function readNamed(
   );
   const absent = pools.find((pool) => !all.has(pool));
   if (absent !== undefined) {
-    throw new UserError("E_TAKEOVER", `${host.name} does not have ${absent}`, {
+    throw new UserError("E_TAKEOVER", `${host.name} does not have the ZFS dataset ${absent}`, {
       likely: "its pool is not imported",
       fix: `on ${host.name}: zpool import`,
     });

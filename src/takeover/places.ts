@@ -69,10 +69,13 @@ export function obstacle(guest: GuestSetup, room: Room): string | undefined {
       return `${room.name} has no bridge ${bridge}`;
     // At the same address another host may have its network card, or its disks.
     if (/^(?:hostpci|usb|dev)\d+$/.test(key) && !/mapping=|spice/.test(value))
-      return `${key} is a device of ${guest.home}`;
+      return `${key} is a local device of ${guest.home}`;
   }
   if (guest.memoryBytes <= room.freeBytes) return undefined;
-  return `it needs ${size(guest.memoryBytes)} of memory, and ${room.name} has ${size(Math.max(0, room.freeBytes))} left (--accept-risk memory)`;
+  return (
+    `it needs ${size(guest.memoryBytes)} of memory, ` +
+    `but ${room.name} has only ${size(Math.max(0, room.freeBytes))} free (override with --accept-risk memory)`
+  );
 }
 
 export interface Placed {
@@ -114,21 +117,25 @@ export function placeGuests(
       );
     const whyNot = ({ room, missing }: (typeof offers)[number]) =>
       missing.length > 0
-        ? `no member that answers has a copy of ${missing.join(", ")}`
+        ? `no reachable node has a replica of ${missing.join(", ")}`
         : obstacle(guest, overcommit ? { ...room, freeBytes: guest.memoryBytes } : room);
     const [best] = offers;
     const chosen = offers.find((offer) => whyNot(offer) === undefined);
     if (!best || !chosen) {
-      left.push({ guest, why: (best && whyNot(best)) ?? "no other member answers" });
+      left.push({ guest, why: (best && whyNot(best)) ?? "no other node is reachable" });
       continue;
     }
     const { room, oldestMs, isMixed } = chosen;
     const silent = targets.filter((target) => !rooms.some(({ name }) => name === target));
     const remarks = [
-      ...(best.oldestMs === oldestMs ? [] : [`${best.room.name} has a newer copy, but ${whyNot(best)}`]),
-      ...silent.map((name) => `${name} may have a newer copy, but does not answer`),
-      ...(isMixed ? ["its last run broke off between two disks, so one is newer than the other"] : []),
-      ...missingCds(guest, room).map((slot) => `the CD in ${slot} is ejected: ${room.name} lacks its image`),
+      ...(best.oldestMs === oldestMs ? [] : [`${best.room.name} has a newer replica, but ${whyNot(best)}`]),
+      ...silent.map((name) => `${name} may have a newer replica, but is unreachable`),
+      ...(isMixed
+        ? ["its last replication run was interrupted, so its disks are from different points in time"]
+        : []),
+      ...missingCds(guest, room).map(
+        (slot) => `the CD in ${slot} will be ejected, because ${room.name} does not have the ISO image`,
+      ),
     ];
     room.freeBytes -= guest.memoryBytes;
     placed.push({ guest, room, copiedMs: oldestMs, remarks });

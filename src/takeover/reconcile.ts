@@ -95,7 +95,8 @@ async function compare(
   if (setup && !(await isOnline(cluster.here, setup.home)))
     return waiting(`its node ${setup.home} is offline`);
   const home = setup && (await reach(cluster, setup.home));
-  if (home && (await readGuestNumbers(home)).get(guest) !== home.name) return waiting("the guest is moving");
+  if (home && (await readGuestNumbers(home)).get(guest) !== home.name)
+    return waiting("the guest is changing nodes");
   const isMigrating = setup?.settings.get("lock") === "migrate";
   // During a migration the process on this node is its other end. A lock that a crash left behind is no reason to wait.
   if (home && isMigrating && !((await isIdle(home, guest, 0)) && (await isIdle(node, guest, 0))))

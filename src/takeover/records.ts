@@ -154,7 +154,7 @@ export async function editFile(
     const was = await readFile(host, path);
     const is = edit(was);
     if (is === was) return "";
-    const [said = ""] = await host.change({ what, undo: "see tailmox help takeover" }, (writer) =>
+    const [said = ""] = await host.change({ what, undo: "see tailmox help failover" }, (writer) =>
       changePve(writer, [[{ path: path.replace("/etc/pve/", ""), was: bytes(was), is: bytes(is) }]]),
     );
     return /changed meanwhile|is changing it/.test(said) ? undefined : said;
@@ -162,7 +162,7 @@ export async function editFile(
   if (failed === "") return;
   throw new UserError("E_PVE_WRITE", `${path} could not be changed`, {
     likely: failed ?? "another program holds its lock",
-    fix: "tailmox doctor; then run the same command again, which goes on from there",
+    fix: "run tailmox doctor, then run the same command again to resume",
   });
 }
 

@@ -34,7 +34,7 @@ export async function rehearse(
     options,
     own.map(({ id }) => id),
   );
-  const phase = ui.progress.phase("Guests", "looking for their copies");
+  const phase = ui.progress.phase("Guests", "checking their replicas");
   const chosen = own.filter((guest) => isChosen(options, guest) && !isClone(guest));
   const others = [...cluster.members.keys()].filter((name) => name !== node);
   const living = (await Promise.all(others.map((name) => reach(cluster, name).catch(() => [])))).flat();
@@ -43,12 +43,12 @@ export async function rehearse(
   const fit = placed.filter(
     ({ guest: { disks } }) => disks.length > 0 && disks.every(({ dataset }) => dataset),
   );
-  phase[left.length > 0 ? "warn" : "ok"](`${fit.length} to try`);
+  phase[left.length > 0 ? "warn" : "ok"](`${fit.length} to test`);
   ui.progress.note(
     ...foundLines({ placed: fit, left, byHa: [], unchosen: leftOut(options, own) }, node),
     ...placed
       .filter((one) => !fit.includes(one))
-      .map(({ guest }) => `${guest.title} is not tried: only disks on ZFS can be cloned`),
+      .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS can be cloned`),
   );
   const guests = left.map(
     ({ guest, why }): Tried => ({ guest: guest.id, on: null, ok: false, words: why, startMs: 0, ageMs: 0 }),
@@ -63,11 +63,11 @@ export async function rehearse(
   ];
   if (steps.length + guests.length === 0) return rehearsal;
   const losses = [
-    "The clones have no network and no devices of the host. The guests and their copies stay as they are.",
+    "The clones have no network and no passed-through devices. The guests and their replicas are not affected.",
   ];
   if (
     !(await agreed(
-      { command: options.command, title: `Plan: rehearse the loss of ${node}`, steps, losses },
+      { command: options.command, title: `Plan: test a failover of ${node}`, steps, losses },
       options,
       ui,
     ))
@@ -119,7 +119,7 @@ function cloneName({ tool }: GuestSetup, id: string, place: number): string {
 function tryGuest({ guest, room }: Placed, waitMs: number, results: Tried[]): Step {
   return {
     name: `guest ${guest.id}`,
-    title: `start a clone of ${guest.title} on ${room.name}, wait for a sign of life, delete it`,
+    title: `start a clone of ${guest.title} on ${room.name}, check that it boots, and delete it`,
     usually: "usually under 1 min",
     optional: guest.id,
     check: async () => false,
@@ -143,7 +143,7 @@ function tryGuest({ guest, room }: Placed, waitMs: number, results: Tried[]): St
           const beganMs = Date.now();
           result.ageMs = beganMs - (await cloneDisks(host, guest, clone.id));
           await order(host, [guest.tool, "start", clone.id]);
-          doing("waiting for a sign of life");
+          doing("waiting for it to boot");
           result.words = await untilAlive(host, clone, waitMs);
           Object.assign(result, { ok: true, startMs: Date.now() - beganMs });
         } finally {
@@ -184,9 +184,9 @@ async function untilAlive(host: Host, clone: GuestSetup, waitMs: number): Promis
   const [sign, isSeen] = signOf(host, clone);
   if (await poll(waitMs, 2_000, async () => (stopAsked() ? false : (await isSeen()) || undefined)))
     return sign;
-  throw new UserError("E_GUEST_FAILED", `no sign of life in ${timeSpan(waitMs)}`, {
-    likely: `it does not boot, or ${isSet(clone, "agent") ? "its guest agent does not run" : "it waits for its network"}`,
-    fix: "rehearse with --wait 600, and open the clone's console meanwhile",
+  throw new UserError("E_GUEST_FAILED", `the clone showed no sign of booting within ${timeSpan(waitMs)}`, {
+    likely: `it does not boot, or ${isSet(clone, "agent") ? "its guest agent is not running" : "it is waiting for a network"}`,
+    fix: "repeat the test with --boot-timeout 10m, and watch the clone's console",
   });
 }
 
@@ -198,7 +198,7 @@ function signOf(host: Host, clone: GuestSetup): readonly [string, () => Promise<
       () => true,
       () => false,
     );
-  if (tool === "pct") return ["it ran a program", works(["pct", "exec", id, "--", "true"])];
+  if (tool === "pct") return ["it ran a command", works(["pct", "exec", id, "--", "true"])];
   if (isSet(clone, "agent")) return ["its guest agent answered", works(["qm", "guest", "cmd", id, "ping"])];
   const writes = async () => {
     const { blockstat } = await pveshGet(host, statusJson, `/nodes/${host.name}/qemu/${id}/status/current`);
@@ -216,7 +216,7 @@ const statusJson = z.object({
 function cleanUp(cluster: ClusterFiles, clone: GuestSetup): Step {
   return {
     name: "old clone",
-    title: `delete ${clone.title} on ${clone.home}, which an earlier rehearsal left`,
+    title: `delete ${clone.title} on ${clone.home}, left over from an earlier test`,
     usually: "usually 10 s",
     check: async () => false,
     do: async () => {

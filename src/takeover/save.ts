@@ -139,7 +139,7 @@ async function send({ lost, home, name, origin, words: whole, jobs }: Transfer):
   const input = paced(output, rates.length > 0 ? Math.min(...rates) : undefined, () => undefined);
   const argv = receiver(name, [...(token === undefined ? origin : []), "-o", "readonly=on"]);
   await home
-    .change({ what: `receive ${name}`, undo: "tailmox takeover --kept" }, () =>
+    .change({ what: `receive ${name}`, undo: "tailmox failover --unreplicated" }, () =>
       feed({ host: home.name, piped: home.piped, signal, argv }, input),
     )
     .catch((error: unknown) => {

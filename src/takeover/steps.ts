@@ -56,8 +56,8 @@ const always = async () => false;
 function holdJobs(living: readonly Host[], node: string, found: Found): Step {
   return {
     name: "replication",
-    title: `disable the guests' replication, until what they last wrote on ${node} is saved`,
-    why: `else Proxmox rolls the disks of ${node} back when it returns`,
+    title: `pause the guests' replication until their unreplicated changes on ${node} are saved`,
+    why: `otherwise Proxmox would overwrite those changes when ${node} returns`,
     usually: "usually 5 s",
     check: always,
     do: async (here) => {
@@ -71,7 +71,9 @@ function holdJobs(living: readonly Host[], node: string, found: Found): Step {
         const ids = open.flatMap(({ jobs }) => jobs);
         await switchJobs(here, ids, "disable");
         await syncAll(living);
-        return ids.length === 0 ? "no job to hold" : `disabled ${ids.join(", ")}`;
+        return ids.length === 0
+          ? "no jobs to pause"
+          : `disabled ${ids.length === 1 ? "job" : "jobs"} ${ids.join(", ")}`;
       } finally {
         await startService(here, SERVICE);
       }
@@ -117,8 +119,8 @@ export function withTakeovers(
 function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed[]): Step {
   const byHost = [...Map.groupBy(placed, ({ room }) => room.name)];
   return {
-    name: "move",
-    title: `give ${byHost.map(([name, own]) => `${guestWords(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
+    name: "reassign",
+    title: `reassign ${byHost.map(([name, own]) => `${guestWords(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
     usually: "usually 2 s",
     check: always,
     do: async (here) => {
@@ -129,15 +131,19 @@ function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed
       for (const { guest, room } of placed) {
         const host = await reach(cluster, room.name);
         if (await isOnline(here, node)) {
-          throw new UserError("E_NODE_ALIVE", `${node} is back, and keeps the guests that it still has`, {
-            likely: "its power or its line has returned just now",
-            fix: `tailmox takeover ${node} starts those that have moved; the others' replication resumes by itself`,
-          });
+          throw new UserError(
+            "E_NODE_ALIVE",
+            `${node} is back online, and keeps the guests that have not been reassigned yet`,
+            {
+              likely: "its power or its internet connection has just returned",
+              fix: `run tailmox failover ${node} again to start the guests that were reassigned. Replication of the others resumes automatically`,
+            },
+          );
         }
         await handTo(host, guest);
       }
       await Promise.all(placed.map(({ guest, room }) => hasArrived(here, guest.id, room.name)));
-      return `${placed.length} moved`;
+      return `${placed.length} reassigned`;
     },
   };
 }
@@ -145,14 +151,14 @@ function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed
 /** A node that has the guest, or did not get its replica from the lost one, has no import: the jobs are disabled. */
 function secureCopies(living: readonly Host[], node: string, guests: readonly string[]): Step {
   return {
-    name: "copies",
-    title: `end what is left of replication runs from ${node}`,
+    name: "replicas",
+    title: `stop any unfinished replication runs from ${node}`,
     usually: "usually 2 s",
     check: always,
     do: async () => {
       await Promise.all(living.map((host) => endImports(host, guests)));
       await syncAll(living);
-      return "none is left";
+      return "no unfinished runs remain";
     },
   };
 }
@@ -201,10 +207,10 @@ function startGuests(ids: readonly string[]): Step {
       if (failed.size === 0) return `${ids.length} running`;
       throw new UserError(
         "E_GUEST_FAILED",
-        `${guestWords([...failed.keys()])} did not start${failed.size < ids.length ? "; the others run" : ""}`,
+        `${guestWords([...failed.keys()])} did not start${failed.size < ids.length ? "; the others are running" : ""}`,
         {
           likely: [...new Set(failed.values())].join("\n"),
-          fix: "mend that, and run the same command again",
+          fix: "correct the cause, then run the same command again",
         },
       );
     },

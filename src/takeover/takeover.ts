@@ -48,12 +48,12 @@ export async function takeOver(
   const living = side.members.map(({ shell }) => shell).filter(({ name }) => name !== node);
   const isBack = side.names.includes(node);
 
-  const phase = ui.progress.phase("Guests", "looking for their copies");
+  const phase = ui.progress.phase("Guests", "checking their replicas");
   const found = await findGuests(cluster, living, options, isBack);
   const { placed, left, byHa, earlier } = found;
   const hasWork = placed.length + byHa.length + earlier.length > 0;
   if (isBack && !hasWork) throw isThere(node, here.name);
-  phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to take over`);
+  phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
   ui.progress.note(...foundLines(found, node));
   const result = {
     node,
@@ -77,13 +77,15 @@ export async function takeOver(
     placed.length === 0
       ? []
       : [
-          `The guests lack what they wrote after their copies were made. That stays on ${node}, and is saved for you when it is back.`,
-          `!! If ${node} is only cut off, they run twice until it is seen again; then they are stopped there.`,
+          "The guests start without the changes made since their last sync. " +
+            `Those changes stay on ${node}, and tailmox saves them when it returns.`,
+          `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
+            `tailmox then stops them on ${node}.`,
           ...houseWords(
             side.quorate ? [] : seen.facts.members.filter(({ name }) => !side.names.includes(name)),
           ),
         ];
-  const plan = { command: options.command, title: `Plan: take over from ${node}`, steps, losses };
+  const plan = { command: options.command, title: `Plan: fail over the guests of ${node}`, steps, losses };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   await applyFailover(here, steps, ui.progress);
   return { outcome: "taken over", ...result };
@@ -108,26 +110,30 @@ async function lookAtSides(
   node: string,
   { progress, gate, journal }: Ui & { readonly gate: Gate },
 ) {
-  const phase = progress.phase("Cluster", "looking at all members");
+  const phase = progress.phase("Cluster", "checking all nodes");
   // A member that is only slow must not be taken for one that is off.
   const seen = await lookAtCluster(here, { gate, journal, withinMs: 45_000 });
   const [side, ...others] = seen ? await readSides(seen) : [];
   if (!seen || !side || side.votes === 0) {
-    throw new UserError("E_TAKEOVER", `corosync does not run on ${here.name}`, {
-      likely: "it ended, or the host is still starting",
-      fix: "tailmox doctor --fix",
+    throw new UserError("E_TAKEOVER", `corosync is not running on ${here.name}`, {
+      likely: "it has stopped, or the node is still booting",
+      fix: `on ${here.name}: tailmox doctor --fix`,
     });
   }
   const deciding = others.find(({ quorate }) => quorate);
   if (deciding) {
-    throw new UserError("E_NODE_ALIVE", `there is a quorum on ${sideName(deciding)}, without ${here.name}`, {
-      likely: "this host is the one that is cut off, or the cluster is split",
-      fix: "tailmox doctor",
-    });
+    throw new UserError(
+      "E_NODE_ALIVE",
+      `the cluster has quorum on ${sideName(deciding)}, without ${here.name}`,
+      {
+        likely: "this node is the one that is cut off, or the network is partitioned",
+        fix: "run the failover on a node that has quorum; tailmox doctor shows the state of each node",
+      },
+    );
   }
-  const where = side.names.includes(node) ? "with" : "without";
+  const state = side.names.includes(node) ? "online" : "offline";
   phase[side.quorate ? "ok" : "warn"](
-    `"${seen.facts.name}" has ${side.quorate ? "a" : "no"} quorum, ${where} ${node}`,
+    `"${seen.facts.name}" has ${side.quorate ? "quorum" : "no quorum"}; ${node} is ${state}`,
   );
   return { seen, side };
 }
@@ -141,14 +147,17 @@ async function makeSureItIsOff(
   options: TakeoverOptions,
   ui: Ui,
 ): Promise<void> {
-  const phase = ui.progress.phase("Missing", `looking for ${options.node} in every way`);
+  const phase = ui.progress.phase("Failed node", `checking whether ${options.node} is still running`);
   const missing = (await lookForMissing(here, facts, side)).filter(
     ({ name }) => name === options.node || !side.quorate,
   );
   phase.warn(missing.map(absenceWords).join("; "));
   const shared = placed.filter(({ guest }) => guest.disks.some(({ isShared }) => isShared));
   ui.progress.note(
-    ...shared.map(({ guest }) => `!! ${guest.title} destroys its shared disk if it runs twice`),
+    ...shared.map(
+      ({ guest }) =>
+        `!! ${guest.title} uses shared storage: running it on two nodes at once would destroy its disk`,
+    ),
   );
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (options.dryRun) return;
@@ -159,15 +168,15 @@ async function makeSureItIsOff(
 function assertOther(cluster: ClusterFiles, node: string): void {
   addressOf(cluster, node);
   if (node !== cluster.here.name) return;
-  throw new UserError("E_OWN_NODE", `${node} is this host`, {
-    likely: "the host to name is the one that is lost",
-    fix: `run it on another member; or send the guests away: tailmox move --all --from ${node} HOST`,
+  throw new UserError("E_OWN_NODE", `${node} is the node that you are logged in to`, {
+    likely: "NODE must be the failed node, and the command must run on one of the remaining nodes",
+    fix: `run it on another node. To move the guests off a working node: tailmox migrate --all --from ${node} NODE`,
   });
 }
 
 function isThere(node: string, here: string): UserError {
-  return new UserError("E_NODE_ALIVE", `${node} is not lost: corosync hears it`, {
-    likely: "it is back, or it went off less than a minute ago",
-    fix: `try again in a minute; while it runs: tailmox move --all --from ${node} ${here}`,
+  return new UserError("E_NODE_ALIVE", `${node} has not failed: corosync still sees it`, {
+    likely: "it is back online, or it failed less than a minute ago",
+    fix: `try again in a minute. To move the guests off a working node: tailmox migrate --all --from ${node} ${here}`,
   });
 }

@@ -57,7 +57,7 @@ describeLab("a house with HA is lost", () => {
   test("a rehearsal sees the clones boot, and leaves guests and copies alone", async () => {
     await hostOf(100, ["pve1"]);
     const text = await succeeds(lab, "pve2", "takeover pve1 --rehearse");
-    expect(text).toContain("2 of 2 guests came up");
+    expect(text).toContain("2 of 2 guests started");
     expect(await runningOn(lab, "pve1")).toEqual([100, 101]);
     for (const name of ["pve2", "pve3"]) {
       expect(await runningOn(lab, name)).toEqual([]);
@@ -75,8 +75,8 @@ describeLab("a house with HA is lost", () => {
       expect(await lab.sh("pve1", "stat -c %Y /proc/1")).not.toBe(boot);
     expect(await findingsOn(lab, "pve2")).toContain("rollback-ahead");
     const text = await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive");
-    expect(text).toContain(`guest 100: HA has moved it to ${home} already`);
-    expect(text).toContain("guest 101: on pve3");
+    expect(text).toContain(`guest 100: already moved to ${home} by HA`);
+    expect(text).toContain("guest 101: starts on pve3");
     await writers.start(home, "vm-100-disk-0");
     await writers.start("pve3", "vm-101-disk-0");
     // The copy on the third member is kept up to date meanwhile.
@@ -111,7 +111,7 @@ describeLab("a house with HA is lost", () => {
     expect(await runningOn(lab, "pve1")).toEqual([100, 101]);
     await lab.sh("pve1", "ha-manager rules remove home || ha-manager set vm:100 --delete group");
     const text = await succeeds(lab, "pve2", "move --all --from pve1 pve2 --restart");
-    expect(text).toMatch(/guest 100: runs on pve2, after .*guest 101: runs on pve2, after/);
+    expect(text).toMatch(/guest 100: running on pve2, after .*guest 101: running on pve2, after/);
     expect(await runningOn(lab, "pve1")).toEqual([]);
     expect(await runningOn(lab, "pve2")).toEqual([100, 101]);
   });

@@ -99,7 +99,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
   test("both go home with what they wrote meanwhile, and their copies go on", async () => {
     await obeyShutdown(lab, "pve2", 101);
     const text = await succeeds(lab, "pve1", "move 101 120 pve1 --rate 80mbit");
-    expect(text).toMatch(/guest 101: runs on pve1, after .*guest 120: runs on pve1, after/);
+    expect(text).toMatch(/guest 101: running on pve1, after .*guest 120: running on pve1, after/);
     expect([await runningOn(lab, "pve2"), await hasContainer("pve2")]).toEqual([[], false]);
     await writers.expectAll("pve2", "pve1");
     await writers.forgetKept("pve2");

@@ -98,7 +98,9 @@ describeLab("unreplicated data survives HA", () => {
     await crashHost(lab.plan, lab.host("pve1"));
     await untilWritable(lab, ["pve2", "pve3"]);
 
-    expect(await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive")).toContain("HA has frozen it");
+    expect(await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive")).toContain(
+      "HA has frozen this guest",
+    );
 
     expect(await runningOn(lab, "pve2")).toEqual([100]);
     await until(lab, "pve3", "ha-manager status | grep 'vm:100 (pve2, started)'");

@@ -41,7 +41,7 @@ describeLab("a move that goes wrong ends with the guest running", () => {
     await obeyShutdown(lab, "pve1", 100);
     const { exitCode, text } = await lab.tailmox("pve1", "move", "100", "pve2", "--yes");
     await unwrapQm("pve2");
-    expect(text).toContain("guest 100 did not move to pve2, and runs on pve1");
+    expect(text).toContain("guest 100 was not migrated to pve2, and is running on pve1");
     expect(exitCode).toBe(5);
     expect(await running()).toEqual([[100], []]);
     await lab.sh("pve1", "sleep 1; pvesr run --id 100-0");
@@ -66,9 +66,9 @@ describeLab("a move that goes wrong ends with the guest running", () => {
     await unwrapQm("pve1");
     await lab.sh("pve1", "qm stop 100");
     expect((await lab.tailmox("pve2", "doctor")).text).toContain(
-      "the move of guest 100 to pve2 has not finished",
+      "the migration of guest 100 to pve2 has not finished",
     );
-    expect(await succeeds(lab, "pve2", "move 100 pve2")).toContain("runs on pve2");
+    expect(await succeeds(lab, "pve2", "move 100 pve2")).toContain("running on pve2");
     expect(await running()).toEqual([[], [100]]);
     expect((await lab.tailmox("pve2", "doctor")).exitCode).toBe(0);
   });

@@ -85,7 +85,7 @@ describeLab("a takeover loses no write", () => {
     );
     await cutRole(lab.plan, "pve1");
     await untilAlone();
-    expect(await succeeds(lab, "pve2", TAKE_OVER)).toContain("they run twice until it is seen again");
+    expect(await succeeds(lab, "pve2", TAKE_OVER)).toContain("run on two nodes at once until it reconnects");
     await writers.start("pve2", ...VOLUMES);
     const arrives = `base64 -d <<< '${stream}' | gunzip | zfs recv -F ${DATA}/vm-100-disk-0`;
     expect(await lab.holds("pve2", arrives)).toBe(false);
@@ -144,7 +144,7 @@ describeLab("a takeover loses no write", () => {
     await untilVotes(BOTH, 3);
     await untilBooted("pve1");
     await lab.sh("pve2", signal("CONT"));
-    expect((await running).text).toContain("pve1 is back, and keeps the guests that it still has");
+    expect((await running).text).toContain("pve1 is back online, and keeps the guests");
     await succeeds(lab, "pve2", "takeover pve1");
     expect((await untilSaved(lab)).map(({ guest }) => guest)).toEqual(["100"]);
     expect(await runningOn(lab, "pve1")).toEqual([101]);

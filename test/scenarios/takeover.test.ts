@@ -95,11 +95,11 @@ describeLab("a house is lost, and comes back", () => {
       "3",
       "--yes",
     );
-    expect(text).toContain("106: no sign of life in 3");
+    expect(text).toContain("106: the clone showed no sign of booting within 3");
     expect(await datasets("pve2")).toBe(before);
     expect(await lab.sh("pve2", "ls /etc/pve/qemu-server/")).toBe("");
     expect(await runningOn(lab, "pve2")).toEqual([]);
-    expect(await succeeds(lab, "pve2", "takeover")).toContain("0 of 1 guests came up");
+    expect(await succeeds(lab, "pve2", "takeover")).toContain("0 of 1 guest started");
   });
 
   test("the power fails at each moment of a run; nobody takes over without having seen that", async () => {
@@ -124,9 +124,9 @@ describeLab("a house is lost, and comes back", () => {
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
     const plan = await succeeds(lab, "pve2", "takeover pve1 --all --dry-run");
-    expect(plan).toMatch(/guest 100: on pve2, from a copy that is \d+ min old/);
-    expect(plan).toContain("guest 102: its last run broke off between two disks");
-    expect(plan).toContain("guest 110 cannot start: no member that answers has a copy");
+    expect(plan).toMatch(/guest 100: starts on pve2 from a replica that is \d+ min old/);
+    expect(plan).toContain("guest 102: its last replication run was interrupted");
+    expect(plan).toContain("guest 110 cannot start: no reachable node has a replica");
     await expectRefused("pve2", "takeover pve1 --accept-risk alive", "E_RISK");
   });
 
@@ -148,7 +148,7 @@ describeLab("a house is lost, and comes back", () => {
   test("a guest that was moved by hand is reported, and its data saved, too", async () => {
     await lab.sh("pve2", "mv /etc/pve/nodes/pve1/lxc/120.conf /etc/pve/lxc/");
     expect(await findingsOn(lab, "pve2")).toContain("rollback-ahead");
-    expect(await succeeds(lab, "pve2", "takeover pve1")).toContain("somebody has moved it to pve2 already");
+    expect(await succeeds(lab, "pve2", "takeover pve1")).toMatch(/already moved to pve2(?! by HA)/);
     expect(await findingsOn(lab, "pve2")).not.toContain("rollback-ahead");
   });
 
@@ -164,7 +164,9 @@ describeLab("a house is lost, and comes back", () => {
     expect(await runningOn(lab, "pve1")).toEqual([]);
     await writers.expectAll("pve2", "pve1");
     expect(await lab.sh("pve2", `zfs mount -a; zfs-exec sh -c 'cat /${DATA}/kept-120-*/new'`)).toBe("new\n");
-    expect((await lab.tailmox("pve1", "status")).text).toMatch(/\d+ min of guest 100, .* are kept/);
+    expect((await lab.tailmox("pve1", "status")).text).toMatch(
+      /has been saved: .*\d+ min of changes from guest 100, /,
+    );
     await expectRefused("pve1", "leave", "E_COPY_IN_THE_WAY");
   });
 
@@ -199,7 +201,7 @@ describeLab("a house is lost, and comes back", () => {
     await writers.start("pve2", "vm-101-disk-0");
     await obeyShutdown(lab, "pve2", 101);
     const text = await succeeds(lab, "pve1", "move 100 101 102 103 104 105 pve1");
-    expect(text).toMatch(/guest 101: runs on pve1, after \d+ s away/);
+    expect(text).toMatch(/guest 101: running on pve1, after \d+ s of downtime/);
     expect(await runningOn(lab, "pve1")).toEqual([101]);
     expect(await runningOn(lab, "pve2")).toEqual([106, 107, 108, 109]);
     await lab.sh("pve1", "pvesr run --id 101-0 && sleep 1 && pvesr run --id 101-0");

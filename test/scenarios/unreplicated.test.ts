@@ -104,7 +104,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
       "mv /root/tailmox-compare.service /etc/systemd/system/; systemctl daemon-reload; systemctl restart tailmox-protect",
     );
     expect(await untilKept(lab, "pve1", 100)).toEqual([lastWrites]);
-    await until(lab, "pve1", "tailmox takeover | grep 'guest 120 are kept'");
+    await until(lab, "pve1", "tailmox takeover | grep 'saved: .* from guest 120'");
     expect(await lab.sh("pve2", `zfs mount -a; zfs-exec sh -c 'cat /${DATA}/kept-120-*/new'`)).toBe("new\n");
     await untilReleased(lab, ...BOTH);
     expect(await findingsOn(lab, "pve2")).toContain("kept");
@@ -114,7 +114,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
 
   test("a whole disk is called one, and --delete alone does not destroy it", async () => {
     expect(await untilKept(lab, "pve1", 101)).toEqual([wholeDisk]);
-    expect(await succeeds(lab, "pve2", "takeover")).toContain("1 whole disk of guest 101 is kept");
+    expect(await succeeds(lab, "pve2", "takeover")).toContain("saved: 1 whole disk from guest 101");
 
     const refused = await lab.tailmox("pve2", "takeover", "--kept", "101", "--delete", "--yes");
 
@@ -134,7 +134,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     await lab.sh("pve2", `mv ${TAKEOVERS_FILE} /root/`);
     for (const node of BOTH) await lab.sh(node, "systemctl restart tailmox-protect");
 
-    await until(lab, "pve2", "[ $(tailmox takeover | grep -c ' kept (') = 3 ]");
+    await until(lab, "pve2", "[ $(tailmox takeover | grep -c ' saved: ') = 3 ]");
     for (const guest of [100, 120]) await succeeds(lab, "pve2", `takeover --kept ${guest} --delete`);
     expect(await succeeds(lab, "pve2", "takeover --kept 101 --delete --accept-risk whole-disk")).toContain(
       "WHOLE DISK",

@@ -24,14 +24,16 @@ function said(more: Partial<Takeover> | undefined, keeper: Partial<MemberFacts> 
 
 test("a guest that HA has taken is a danger until somebody looks after its last writes", () => {
   expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve3" }] })).toEqual([
-    "danger: pve3 may have changes of guest 104 that were never replicated. before you switch it on: tailmox takeover pve3",
+    "danger: pve3 may have changes to guest 104 that were never replicated. before you power on pve3, run on another node: tailmox failover pve3",
   ]);
   expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve1" }] })).toEqual([]);
 });
 
 test("waiting is no alarm, unless the service is gone or fails", () => {
-  expect(said({}, { awaitsLostHosts: true }).join()).toStartWith("advice: what guest 104 last wrote on pve3");
-  expect(said({}, { awaitsLostHosts: false }).join()).toStartWith("danger: no member is going to save");
+  expect(said({}, { awaitsLostHosts: true }).join()).toStartWith(
+    "advice: the unreplicated changes of guest 104 on pve3",
+  );
+  expect(said({}, { awaitsLostHosts: false }).join()).toStartWith("danger: no node is set up to save");
   expect(said({ trouble: "the pool is full" }).join()).toMatch(
     /^danger: .* cannot be saved: the pool is full/,
   );
@@ -39,7 +41,7 @@ test("waiting is no alarm, unless the service is gone or fails", () => {
 
 test("what is kept alarms until somebody has looked at it", () => {
   expect(said({ stage: "kept" })).toEqual([
-    "danger: 12 min of guest 104 are kept. tailmox takeover --kept 104",
+    "danger: unreplicated data has been saved: 12 min of changes from guest 104. inspect it: tailmox failover --unreplicated 104",
   ]);
   expect(said({ stage: "shown" }).join()).toStartWith("advice: ");
 });
@@ -63,7 +65,7 @@ test("a node without the protection is a danger also when it is back, and the ad
       }),
     );
   expect(findings(false).map(({ id }) => id)).toEqual(["rollback-ahead", "unprotected", "replication"]);
-  expect(findings(false).at(-1)?.fix).toContain("erases any changes that only pve3 has");
+  expect(findings(false).at(-1)?.fix).toContain("erases any changes that exist only on pve3");
   expect(findings(true).map(({ id }) => id)).toEqual(["replication"]);
 });
 

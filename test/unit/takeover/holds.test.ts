@@ -90,7 +90,7 @@ describe("a node that does not have the guest", () => {
     [
       "without quorum",
       (one: ZfsCluster) => Object.assign(one, { isQuorate: false }),
-      "waiting: it has no quorum",
+      "waiting: the node has no quorum",
     ],
     ["with an outdated /etc/pve", (one: ZfsCluster) => one.answers.set(/touch/, { exitCode: 1 }), "waiting"],
     [
@@ -138,7 +138,7 @@ describe("a node that does not have the guest", () => {
   test("neither stops nor releases anything while the other node does not agree that it has the guest", async () => {
     const cluster = booted({ [synced(1000)]: 9, [PIN]: 0 });
     cluster.files.set("pve2:/etc/pve/.vmlist", '{"version":1,"ids":{"100":{"node":"pve1"}}}');
-    expect(await outcome(cluster)).toBe("waiting: the guest is moving");
+    expect(await outcome(cluster)).toBe("waiting: the guest is changing nodes");
     expect(cluster.commands.join()).not.toContain("pkill");
   });
 
@@ -298,7 +298,7 @@ describe("the service that saves", () => {
 
     await serve(cluster.host("pve2"));
 
-    expect(cluster.records.map(keptWords)).toEqual(Array(wholeDisks).fill("1 whole disk of guest 100"));
+    expect(cluster.records.map(keptWords)).toEqual(Array(wholeDisks).fill("1 whole disk from guest 100"));
     expect(cluster.volumes.has("pve1:vm-100-disk-1")).toBe(wholeDisks === 0);
     expect(cluster.hasHold("pve1")).toBe(false);
   });
@@ -368,14 +368,16 @@ describe("what is kept", () => {
   }
 
   test("is listed again when its record has been lost", async () => {
-    expect((await adopted()).records.map(keptWords)).toEqual(["10 min and 1 whole disk of guest 100"]);
+    expect((await adopted()).records.map(keptWords)).toEqual([
+      "10 min of changes and 1 whole disk from guest 100",
+    ]);
   });
 
   test("--delete destroys recent changes, and a whole disk only when that risk is named", async () => {
     const cluster = await adopted();
 
     expect(await deletion(cluster, false)).toMatch(
-      /destroys recent changes: 10 min of guest 100.*\nA whole disk is not deleted/,
+      /destroys unreplicated data: 10 min of changes from guest 100.*\nA whole disk is not deleted/,
     );
     expect([CHANGES, DISK].map((name) => cluster.volumes.has(`pve1:${name}`))).toEqual([false, true]);
     await expect(deletion(cluster, false)).rejects.toMatchObject({ code: "E_RISK" });

@@ -25,7 +25,7 @@ async function whyNot(config: string, more: Readonly<Record<string, string>> = {
 test("what would fail only once the guest is off is found before", async () => {
   expect(await whyNot("lock: backup\n")).toEqual(["it is locked (backup)"]);
   expect(await whyNot("ide2: local:iso/debian.iso,media=cdrom\n")).toEqual([
-    "the CD in ide2 is a file of pve2",
+    "the ISO image in ide2 is on local storage of pve2",
   ]);
 });
 
@@ -36,6 +36,6 @@ test("a guest does not go home over what it last wrote there", async () => {
   };
   const records = JSON.stringify({ schemaVersion: 1, takeovers: [takeover], rehearsals: [] });
   expect(await whyNot("", { [TAKEOVERS_FILE]: records })).toEqual([
-    "what it last wrote on pve1 is not saved yet",
+    "its unreplicated changes on pve1 have not been saved yet",
   ]);
 });

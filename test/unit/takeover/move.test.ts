@@ -26,14 +26,14 @@ const RECORD = `${MOVES_DIR}/100.json`;
 describe.each(["qm", "pct"] as const)("a guest of %s", (tool) => {
   test("is restarted on the target, and no record is left", async () => {
     const cluster = clusterWith(tool);
-    expect(await cluster.move()).toEqual(["runs on pve2, after 5 s away"]);
+    expect(await cluster.move()).toEqual(["running on pve2, after 5 s of downtime"]);
     expect([cluster.state, cluster.records]).toEqual(["running on pve2", []]);
     expect(await cluster.move()).toEqual([]);
   });
 
   test("stays off if it was off before", async () => {
     const cluster = clusterWith(tool, { isOn: false });
-    expect(await cluster.move()).toEqual(["on pve2"]);
+    expect(await cluster.move()).toEqual(["migrated to pve2"]);
     expect([cluster.state, cluster.records]).toEqual(["off on pve2", []]);
   });
 
@@ -57,7 +57,7 @@ describe.each(["qm", "pct"] as const)("a guest of %s", (tool) => {
   test("runs on its old node again if it does not start on the target", async () => {
     const cluster = clusterWith(tool, { cannotStartOn: ["pve2"] });
     await expect(cluster.move()).rejects.toMatchObject({
-      ...saying("did not move to pve2, and runs on pve1"),
+      ...saying("was not migrated to pve2, and is running on pve1"),
       likely: expect.stringContaining("start failed on pve2"),
     });
     expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
@@ -68,7 +68,7 @@ describe.each(["qm", "pct"] as const)("a guest of %s", (tool) => {
       intercept: (_, line) =>
         line.includes(" migrate ") ? { exitCode: 255, stderr: "out of space" } : undefined,
     });
-    await expect(cluster.move()).rejects.toMatchObject(saying("runs on pve1"));
+    await expect(cluster.move()).rejects.toMatchObject(saying("is running on pve1"));
     expect(cluster.state).toBe("running on pve1");
   });
 
@@ -117,7 +117,7 @@ describe.each([
   test("a second run fails and leaves it running on its old node if the target cannot start it", async () => {
     for await (const cluster of killed(["pve2"])) {
       if (cluster.ha) cluster.pass(20_000);
-      await expect(cluster.move()).rejects.toMatchObject(saying("runs on pve1"));
+      await expect(cluster.move()).rejects.toMatchObject(saying("is running on pve1"));
       expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
     }
   });
@@ -138,7 +138,7 @@ async function killedAfter(
 describe("a second run", () => {
   test("to the guest's own node waits for a shutdown that is under way, and starts it", async () => {
     const cluster = await killedAfter("qm shutdown", { shutdownMs: 300_000 });
-    expect(await cluster.move({ target: "pve1" })).toEqual(["runs on pve1"]);
+    expect(await cluster.move({ target: "pve1" })).toEqual(["running on pve1"]);
     cluster.pass(600_000);
     expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
   });
@@ -148,7 +148,9 @@ describe("a second run", () => {
     cluster.lock = "backup";
     await expect(cluster.move()).rejects.toMatchObject({
       code: "E_MOVE",
-      likely: expect.stringContaining("left it off. To start it where it is: tailmox move 100 pve1"),
+      likely: expect.stringContaining(
+        "left the guest stopped. To start it where it is: tailmox migrate 100 pve1",
+      ),
     });
   });
 
@@ -199,7 +201,7 @@ test("a migration that outlives its ssh connection is waited for", async () => {
     return { exitCode: 255, stderr: "Connection closed" };
   };
   await expect(cluster.move()).rejects.toMatchObject(
-    saying("runs on pve2, but its migration reported an error"),
+    saying("is running on pve2, but its migration reported an error"),
   );
   expect(cluster.state).toBe("running on pve2");
 });
@@ -222,7 +224,7 @@ test("a VM that a failed live migration left off is started again", async () => 
     cluster.isOn = false;
     return { exitCode: 255, stderr: "migration aborted" };
   };
-  await expect(cluster.move({ limitMbit: 1_000 })).rejects.toMatchObject(saying("runs on pve1"));
+  await expect(cluster.move({ limitMbit: 1_000 })).rejects.toMatchObject(saying("is running on pve1"));
   expect(cluster.state).toBe("running on pve1");
 });
 
@@ -240,7 +242,9 @@ describe("a guest that HA manages", () => {
     "ends up running if it does not start on the target, with max_relocate %d",
     async (relocations) => {
       const cluster = clusterWith("pct", { ...haWith(relocations), cannotStartOn: ["pve2"] });
-      await expect(cluster.move()).rejects.toMatchObject(saying("did not move to pve2, and runs on pve1"));
+      await expect(cluster.move()).rejects.toMatchObject(
+        saying("was not migrated to pve2, and is running on pve1"),
+      );
       expect([cluster.state, cluster.ha?.state]).toEqual(["running on pve1", "started"]);
     },
   );
@@ -281,6 +285,6 @@ test.each([
   await rm(folder, { recursive: true });
   const { unfinished } = movesIn(stdout, new Map([["100", "pve2"]]), cluster.nowMs + ageMs);
   expect(diagnose(clusterOf({ pve1: { unfinishedMoves: unfinished } }))).toMatchObject([
-    { id: "move-unfinished", level, fix: expect.stringContaining("tailmox move 100 pve2") },
+    { id: "move-unfinished", level, fix: expect.stringContaining("tailmox migrate 100 pve2") },
   ]);
 });

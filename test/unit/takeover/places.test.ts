@@ -52,27 +52,32 @@ test("a guest goes to its newest copy that can run it, and what it misses is sai
       [vm("1", "net0: virtio,bridge=vmbr0")],
       [room("b", { 1: 10 }), room("c", { 1: 20 }, { interfaces: [] })],
     ),
-  ).toEqual(["1 on b; c has a newer copy, but c has no bridge vmbr0"]);
+  ).toEqual(["1 on b; c has a newer replica, but c has no bridge vmbr0"]);
   expect(place([vm("1", "ide2: local:iso/x.iso,media=cdrom")], [room("b", { 1: 10 })])).toEqual([
-    "1 on b; c may have a newer copy, but does not answer; the CD in ide2 is ejected: b lacks its image",
+    "1 on b; c may have a newer replica, but is unreachable; the CD in ide2 will be ejected, because b does not have the ISO image",
   ]);
 });
 
 test.each([
-  ["half a first copy", vm("1"), room("b", { 1: 0 }), "a copy of zfs:vm-1-disk-0"],
-  ["a leftover without a job", vm("1"), room("d", { 1: 10 }), "a copy of zfs:vm-1-disk-0"],
+  ["half a first copy", vm("1"), room("b", { 1: 0 }), "a replica of zfs:vm-1-disk-0"],
+  ["a leftover without a job", vm("1"), room("d", { 1: 10 }), "a replica of zfs:vm-1-disk-0"],
   [
     "a second disk on LVM",
     vm("1", "scsi1: lvm:vm-1-disk-0"),
     room("b", { 1: 10 }),
-    "a copy of lvm:vm-1-disk-0",
+    "a replica of lvm:vm-1-disk-0",
   ],
-  ["a NAS in the lost house", vm("1", "scsi1: nas:1/d.raw"), room("b", { 1: 10 }), "a copy of nas:1/d.raw"],
+  [
+    "a NAS in the lost house",
+    vm("1", "scsi1: nas:1/d.raw"),
+    room("b", { 1: 10 }),
+    "a replica of nas:1/d.raw",
+  ],
   [
     "a device of the lost host",
     vm("1", "hostpci0: 01:00"),
     room("b", { 1: 10 }),
-    "hostpci0 is a device of a",
+    "hostpci0 is a local device of a",
   ],
 ])("it does not start with %s", (_, guest, only, why) => {
   expect(place([guest], [only]).join()).toMatch(new RegExp(`^1: .*${why}$`));
@@ -107,12 +112,12 @@ const HOST = { processor: "Xeon", release: "9.2" };
 
 test.each([
   [vm("1"), 50, HOST, undefined],
-  [vm("1"), 10, HOST, "its memory would take 14 min at 10 Mbit/s"],
-  [vm("1"), undefined, HOST, "the line's rate is not known (--rate)"],
-  [vm("1", "", "pct"), 50, HOST, "containers cannot move while they run"],
-  [vm("1", "scsi1: zfs:base-9-disk-0/vm-1-disk-1"), 50, HOST, "Proxmox does not migrate linked clones"],
-  [vm("1", "cpu: host"), 50, { ...HOST, processor: "Ryzen" }, "the processors differ"],
-  [vm("1"), 50, { ...HOST, release: "8.4" }, "Proxmox VE is older there"],
+  [vm("1"), 10, HOST, "sending its memory would take 14 min at 10 Mbit/s"],
+  [vm("1"), undefined, HOST, "the link speed is unknown (set it with --rate)"],
+  [vm("1", "", "pct"), 50, HOST, "containers cannot migrate live"],
+  [vm("1", "scsi1: zfs:base-9-disk-0/vm-1-disk-1"), 50, HOST, "Proxmox cannot migrate a linked clone live"],
+  [vm("1", "cpu: host"), 50, { ...HOST, processor: "Ryzen" }, "the nodes have different CPUs"],
+  [vm("1"), 50, { ...HOST, release: "8.4" }, "the target runs an older Proxmox VE"],
   [vm("1"), 50, { ...HOST, release: "9.10" }, undefined],
 ])("why a guest does not move live: %#", (guest, mbit, to, why) => {
   expect(whyNotLive(guest, mbit, HOST, to)).toBe(why);

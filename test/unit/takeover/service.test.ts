@@ -84,9 +84,9 @@ test("what is kept of a guest that was taken over twice goes only by its whole n
   const first: Takeover = { ...TAKEOVER, stage: "kept" };
   const second = { ...first, takenMs: first.takenMs + 1_000 };
   expect(findKept([first], "100")).toBe(first);
-  expect(() => findKept([first, second], "100")).toThrow("2 sets of data are kept");
+  expect(() => findKept([first, second], "100")).toThrow("has 2 saved sets of unreplicated changes");
   expect(findKept([first, second], nameOf(second))).toBe(second);
-  expect(() => findKept([TAKEOVER], "100")).toThrow('nothing is kept of "100" yet');
+  expect(() => findKept([TAKEOVER], "100")).toThrow('no unreplicated changes have been saved for "100" yet');
 });
 
 test("a record cannot have --delete destroy a guest's disk", () => {
