@@ -37,7 +37,7 @@ export async function cephObjection(host: Reader): Promise<string | undefined> {
   // The folders of destroyed OSDs stay behind, so Ceph is asked which daemons are here.
   const listed = await host.run(["ceph", "node", "ls", "--format", "json", ...FLAGS], { timeoutMs: CEPH_MS });
   const daemons = daemonsJson.safeParse(parseJson(listed.stdout)).data;
-  if (!daemons) return `Ceph does not answer: ${lastLines(listed.stderr, 1) || "it gave no reason"}`;
+  if (!daemons) return `Ceph does not respond: ${lastLines(listed.stderr, 1) || "it gave no reason"}`;
   const objections = await Promise.all(
     KINDS.map(async (kind) => {
       const here = Object.entries(daemons[kind]).filter(([name]) => name.split(".")[0] === host.name);

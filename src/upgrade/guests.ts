@@ -56,7 +56,7 @@ async function shutDownOne(host: Host, guest: GuestSetup): Promise<void> {
   if (await poll(waitMs, 2_000, async () => !(await isRunning(host, guest)) || undefined)) return;
   throw new UserError("E_GUEST_FAILED", `${title} did not shut down`, {
     likely: `the task history of ${host.name} says why`,
-    fix: "shut it down yourself; then run tailmox upgrade again",
+    fix: "shut it down manually, then run tailmox upgrade again",
   });
 }
 

@@ -23,7 +23,7 @@ export async function assertHaResponds(host: Reader): Promise<void> {
     `HA is disarmed, so its guests on ${host.name} cannot be shut down`,
     {
       likely: "somebody has disarmed HA for maintenance",
-      fix: "when that is over: ha-manager crm-command arm-ha; then tailmox upgrade",
+      fix: "when the maintenance is over, run ha-manager crm-command arm-ha, then tailmox upgrade",
     },
   );
 }
@@ -46,7 +46,7 @@ export async function freezeHa(host: Host, stopped: readonly GuestSetup[]): Prom
   if (!isFrozen) {
     throw new UserError("E_UPGRADE", `HA has not frozen its services on ${host.name}`, {
       likely: `it is still busy with ${active.join(", ") || "regaining quorum"}`,
-      fix: "ha-manager status; when it has settled: tailmox upgrade",
+      fix: "check ha-manager status. When HA has settled, run tailmox upgrade again",
     });
   }
   for (const guest of stopped) if (guest.ha === "stopped") await requestStart(host, guest);
@@ -80,7 +80,7 @@ const must = orFail(
   (command, likely) =>
     new UserError("E_UPGRADE", `${command} failed`, {
       likely,
-      fix: "ha-manager status; then tailmox upgrade again",
+      fix: "check ha-manager status, then run tailmox upgrade again",
     }),
   FREEZE_MS,
 );

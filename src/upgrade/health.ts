@@ -52,9 +52,9 @@ export async function untilWell(
     return worst ? undefined : facts;
   });
   if (well) return well;
-  throw new UserError("E_UPGRADE_REFUSED", `no host is updated while ${worst?.what}`, {
+  throw new UserError("E_UPGRADE_REFUSED", `the cluster is not healthy enough to upgrade: ${worst?.what}`, {
     likely: worst?.why ?? "",
-    fix: `${worst?.fix}; then tailmox upgrade again`,
+    fix: `${worst?.fix}. Then run tailmox upgrade again`,
   });
 }
 
@@ -62,9 +62,9 @@ export async function untilWell(
 export async function readClusterFacts(here: Host, ui: UpgradeUi): Promise<ClusterFacts> {
   const seen = await lookAtCluster(here, { ...ui, withinMs: 45_000 });
   if (seen) return seen.facts;
-  throw new UserError("E_NO_CLUSTER", `${here.name} is in no cluster`, {
-    likely: "tailmox upgrade is for hosts that depend on each other",
-    fix: "apt-get update; apt-get dist-upgrade",
+  throw new UserError("E_NO_CLUSTER", `${here.name} is not in a cluster`, {
+    likely: "tailmox upgrade is only for the nodes of a cluster",
+    fix: `on ${here.name}: apt-get update; apt-get dist-upgrade`,
   });
 }
 
@@ -77,13 +77,16 @@ export function quorumRisk(facts: ClusterFacts, name: string): UserError | undef
   const own = votes?.votes.get(facts.members.find((member) => member.name === name)?.id ?? -1) ?? 1;
   if (!votes || votes.presentIds.length === 1 || votes.totalVotes - own >= votes.neededVotes)
     return undefined;
-  const what = `while ${name} restarts, the others have no quorum`;
-  const fix = "switch on a member that is off, or give two hosts a third vote (tailmox vote add HOST)";
+  const what = `the other nodes lose quorum while ${name} restarts`;
+  const fix = "bring an offline node back, or add a QDevice to a two-node cluster (tailmox qdevice add HOST)";
   if (facts.members.some(({ usesHa }) => usesHa)) {
-    throw new UserError("E_UPGRADE_REFUSED", what, { likely: "HA would reset them, with their guests", fix });
+    throw new UserError("E_UPGRADE_REFUSED", what, {
+      likely: "HA would fence them, which also stops their guests",
+      fix,
+    });
   }
   return new UserError("E_RISK", what, {
-    likely: "their guests keep running, but none starts, and nothing can be changed until it is back",
+    likely: `their guests keep running, but no guest can start and no configuration can change until ${name} is back`,
     fix: `${fix}; or accept this risk: --accept-risk no-quorum`,
   });
 }

@@ -31,7 +31,7 @@ export async function installUpdates(
   const state = await poll(INSTALL_MS, 3_000, async () => {
     const now = await unitState(host);
     if (now === undefined) {
-      doing("it does not answer; Tailscale may be restarting");
+      doing("the node is unreachable; Tailscale may be restarting");
       return performance.now() - heardMs > SILENT_MS ? "silent" : undefined;
     }
     heardMs = performance.now();
@@ -42,8 +42,10 @@ export async function installUpdates(
   if (state === "active") return;
   if (state === "failed") throw failed(`apt failed on ${host.name}`, await journal(host, 6), host);
   const why =
-    state === "inactive" ? "it was rebooted meanwhile" : "it may still be at work, and was not ended";
-  throw failed(`nobody knows how apt ended on ${host.name}`, why, host);
+    state === "inactive"
+      ? "the node was rebooted during the installation"
+      : "apt may still be running; tailmox did not stop it";
+  throw failed(`the result of apt on ${host.name} is unknown`, why, host);
 }
 
 const INSTALL_MS = 3 * 3_600_000;
@@ -92,6 +94,6 @@ async function journal(host: Reader, lines: number): Promise<string> {
 function failed(what: string, likely: string, { name }: Reader): UserError {
   return new UserError("E_UPGRADE", what, {
     likely: likely.trim() || "it gave no reason",
-    fix: `on ${name}: journalctl -u tailmox-upgrade; fix that, then tailmox upgrade goes on with ${name}`,
+    fix: `on ${name}: journalctl -u tailmox-upgrade. Correct the cause, then run tailmox upgrade to resume with ${name}`,
   });
 }

@@ -24,7 +24,7 @@ const TRIAL_STATE: StateFile<Trial> = {
   path: TRIAL_FILE,
   schema: trialJson,
   records: "which kernels tailmox has pinned",
-  fix: `on that node: rm ${TRIAL_FILE}. The pins that proxmox-boot-tool kernel list shows then count as yours, and stay`,
+  fix: `on that node: rm ${TRIAL_FILE}. The pins that proxmox-boot-tool kernel list shows are then treated as your own and left in place`,
 };
 
 export interface Kernels {
@@ -126,7 +126,7 @@ async function refresh(writer: Writer): Promise<void> {
 const failure = (command: string, likely: string) =>
   new UserError("E_UPGRADE", `${command} failed`, {
     likely,
-    fix: "on the node that is being upgraded: proxmox-boot-tool status; then tailmox upgrade again",
+    fix: "on the node that is being upgraded: proxmox-boot-tool status; then run tailmox upgrade again",
   });
 const mustRead = orFail(failure, 20_000);
 const mustChange = orFail(failure, 600_000);

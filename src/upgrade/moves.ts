@@ -33,7 +33,7 @@ export async function planShelters(
         if (nearby.length > 0) return findShelter(here, id, nearby, need.isRouter);
         throw new UserError("E_UPGRADE_REFUSED", `guest ${id} cannot leave the site of ${host.name}`, {
           likely: `${need.reason}, and no other node is on that LAN`,
-          fix: "do without --move for it; see tailmox help upgrade (A guest that the node needs)",
+          fix: "leave this guest out of --move; see tailmox help upgrade",
         });
       }),
   );
@@ -54,7 +54,7 @@ async function findShelter(
   for (const target of targets) {
     try {
       const [move] = (await findMoves(cluster, requestFor(id, target))).moves;
-      if (!move || move.firstCopies?.length) reasons.push(`${target} has no copy of it`);
+      if (!move || move.firstCopies?.length) reasons.push(`${target} has no replica of it`);
       else if (isRouter && move.way !== "live")
         reasons.push(`it is a router, and cannot migrate live to ${target}`);
       else return move;
@@ -63,11 +63,11 @@ async function findShelter(
       reasons.push(`${target}: ${reasonOf(error)}`);
     }
   }
-  throw new UserError("E_UPGRADE_REFUSED", `no other member can take guest ${id} at once`, {
-    likely: reasons.join("\n") || "there is none",
+  throw new UserError("E_UPGRADE_REFUSED", `no other node is ready to run guest ${id}`, {
+    likely: reasons.join("\n") || "no other node is online",
     fix: isRouter
-      ? "do not shut it down; see tailmox help upgrade (A guest that the node needs)"
-      : `tailmox copy ${id} HOST; or do without --move for it; or shut it down yourself`,
+      ? "do not shut it down; see tailmox help upgrade"
+      : `replicate it first (tailmox replicate ${id} NODE), leave it out of --move, or shut it down manually`,
   });
 }
 

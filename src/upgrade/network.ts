@@ -84,7 +84,7 @@ export function routerRisk(
   if (unfit) {
     throw new UserError("E_UPGRADE_REFUSED", what, {
       likely: `${unfit.title} ${unfit.ha === undefined ? "does not start at boot" : "is managed by HA"}, and tailmox cannot stop or start it without losing its connection`,
-      fix: `${move}. Otherwise see tailmox help upgrade (A guest that the node needs)`,
+      fix: `${move}. Otherwise see tailmox help upgrade`,
     });
   }
   return new UserError("E_RISK", what, {
@@ -106,7 +106,7 @@ export async function controlServerRisk(host: Reader, facts: ClusterFacts): Prom
 
 async function whyNoControlServer(host: Reader): Promise<string | undefined> {
   const tailnet = await readTailnet(host);
-  if (tailnet.kind !== "answers") return "tailscaled does not answer";
+  if (tailnet.kind !== "answers") return "tailscaled does not respond";
   if (!tailnet.status.self.online) return "tailscaled is not connected to it";
   // tailscaled keeps an old connection for minutes after the server or DNS has gone, but a boot needs a new one.
   const url = URL.parse(tailnet.prefs.loginServer) ?? new URL("https://controlplane.tailscale.com");

@@ -57,7 +57,7 @@ async function install(work: Work, host: Host, { node, moving }: Turn): Promise<
   const { onProgress } = work;
   if (await isInstalling(host)) await installUpdates(host, false, onProgress);
   // Hours may have passed since the plan, and a repository may lead elsewhere now.
-  onProgress("looking for updates");
+  onProgress("checking for updates");
   const updates = await readUpdates(host);
   // Findings about this node alone are ignored: a failed package may have caused them, and going on fixes them.
   const facts = await untilSafe(work, node, SETTLE_MS, node);
@@ -115,23 +115,24 @@ async function finish(work: Work, { host, bootId }: Booted, turn: Turn): Promise
   // A job that failed while the node was down would otherwise pause for up to 30 min.
   for (const job of jobsOfNode(await readClusterFiles(here), node, offline))
     await attempt(() => replicate(work, job));
-  for (const id of turn.moving) await attempt(() => moveBack(work, node, id), `tailmox move ${id} ${node}`);
+  for (const id of turn.moving)
+    await attempt(() => moveBack(work, node, id), `tailmox migrate ${id} ${node}`);
 
   // If the failures came from losing the node again, the record is still needed.
   if (failures.length > 0 && (await untilBack(work, node, undefined)).bootId !== bootId) {
     throw new UserError("E_UPGRADE", `${node} has rebooted a second time`, {
       likely: "it crashed, lost power, or was fenced",
-      fix: `on ${node}: journalctl -b -1; then tailmox upgrade starts its guests`,
+      fix: `on ${node}: journalctl -b -1; then run tailmox upgrade to start its guests`,
     });
   }
   await replaceTurn(here, turn, undefined);
   if (failures.length === 0) return;
   throw new UserError(
     "E_UPGRADE",
-    `${node} is upgraded, but not everything is back; no other node was begun`,
+    `${node} is upgraded, but not everything was restored, so the upgrade stopped there`,
     {
       likely: failures.map(reasonOf).join("\n"),
-      fix: `${failures.map(({ fix }) => fix).join("; ")}. Then tailmox upgrade continues with the other nodes`,
+      fix: `${failures.map(({ fix }) => fix).join("; ")}. Then run tailmox upgrade to continue with the other nodes`,
     },
   );
 }
@@ -144,7 +145,7 @@ async function untilBack(
 ): Promise<Booted> {
   let missing = "";
   const back = await poll(waitMs, 3_000, async () => {
-    const found = await lookAt(here, node, ended).catch(() => "it does not answer");
+    const found = await lookAt(here, node, ended).catch(() => "it is unreachable");
     if (typeof found !== "string") return found;
     missing = found;
     onProgress(`waiting for ${node}: ${found}`);
@@ -152,10 +153,10 @@ async function untilBack(
   });
   if (back) return back;
   throw new UserError("E_UPGRADE", `${node} is not back after ${timeSpan(waitMs)}: ${missing}`, {
-    likely: "it is slow, or does not work with its new kernel; no other host was touched since",
+    likely: "it boots slowly, or its new kernel does not work. No other node has been changed since",
     fix:
-      "have it power-cycled, or choose the previous kernel at its console: tailmox help upgrade (A node does not come " +
-      `back). When it is back, tailmox upgrade goes on. To start its guests elsewhere: tailmox takeover ${node}`,
+      "have it power-cycled, or choose the previous kernel at its console (see tailmox help upgrade). " +
+      `When it is back, run tailmox upgrade to resume. To start its guests on another node: tailmox failover ${node}`,
   });
 }
 
@@ -173,7 +174,7 @@ async function lookAt(here: Host, node: string, ended: string | undefined): Prom
     host.run(["corosync-quorumtool", "-s"], { timeoutMs: 20_000 }),
   ]);
   const isUp = /=(?:starting|running|degraded)$/m.test(system.stdout) && ordered.exitCode !== 0;
-  if (bootId === ended || !isUp) return "it shuts down";
+  if (bootId === ended || !isUp) return "it is shutting down";
   if (quorum.exitCode !== 0) return "it has no quorum";
-  return /^(?:Job=\s*)+$/.test(jobs.stdout) ? { host, bootId } : "it starts its guests";
+  return /^(?:Job=\s*)+$/.test(jobs.stdout) ? { host, bootId } : "it is starting its guests";
 }

@@ -59,10 +59,10 @@ export async function planNode(
   const guests = [
     ...moves.map(
       ({ guest, target, way }) =>
-        `; guest ${guest.id} moves to ${target.name} and back, ${way === "live" ? "live" : "by a restart"}`,
+        `; guest ${guest.id} migrates to ${target.name} and back, ${way === "live" ? "live" : "with a restart"}`,
     ),
     ...(staying.length > 0
-      ? [`; shut down for it, and started again: ${guestWords(staying.map(({ id }) => id))}`]
+      ? [`; ${guestWords(staying.map(({ id }) => id))} will be shut down and started again`]
       : []),
   ];
   return {
@@ -110,8 +110,8 @@ export function dueWords({ packages, unfinished, oldTailmox, reboots }: Updates)
     ...(oldTailmox === undefined ? [] : [`tailmox ${oldTailmox} to ${VERSION}`]),
   ];
   const otherwise = reboots
-    ? "it still runs without what was installed earlier"
-    : "end the trial of its kernel";
+    ? "activate updates that were installed earlier"
+    : "finish the trial of its new kernel";
   return parts.join("; ") || otherwise;
 }
 
@@ -120,9 +120,9 @@ const NAMED = ["pve-manager", "corosync", "tailscale", "tailmox"];
 export function resumeWords({ reboot, moving }: Turn): string {
   if (reboot) {
     const guests = [...reboot.running, ...moving];
-    const back = `, and bring back ${guestWords(guests)}, unless stopped since`;
-    return `see it through its reboot${guests.length === 0 ? "" : back}`;
+    const back = `, and bring back ${guestWords(guests)}, unless you have stopped ${guests.length === 1 ? "it" : "them"} since`;
+    return `complete its reboot${guests.length === 0 ? "" : back}`;
   }
-  const moved = moving.length === 0 ? "" : `, with ${guestWords(moving)} moved away`;
-  return `finish its updates, and reboot it if need be${moved}`;
+  const moved = moving.length === 0 ? "" : `, after migrating ${guestWords(moving)} to another node`;
+  return `finish its updates, and reboot it if necessary${moved}`;
 }

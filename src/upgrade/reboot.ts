@@ -110,19 +110,23 @@ function without(guests: readonly GuestSetup[], needed: readonly NeededGuest[]):
 function assertUnlocked({ name }: Host, running: readonly GuestSetup[]): void {
   const busy = running.find(({ settings }) => settings.has("lock"));
   if (!busy) return;
-  throw new UserError("E_UPGRADE", `${name} has its updates, but is not rebooted: ${busy.title} is locked`, {
-    likely: `a task is at work on it (${busy.settings.get("lock")})`,
-    fix: "when that has ended: tailmox upgrade",
+  throw new UserError("E_UPGRADE", `${name} was updated but not rebooted, because ${busy.title} is locked`, {
+    likely: `a task is running on that guest (${busy.settings.get("lock")})`,
+    fix: "when the task has finished, run tailmox upgrade again",
   });
 }
 
 function assertAllStopped({ name }: Host, running: readonly GuestSetup[]): void {
   if (running.length === 0) return;
   const guests = guestWords(running.map(({ id }) => id));
-  throw new UserError("E_UPGRADE", `${name} is not rebooted, because ${guests} started there meanwhile`, {
-    likely: "somebody, or HA, has started or migrated a guest, and its latest changes are not replicated",
-    fix: "tailmox upgrade",
-  });
+  throw new UserError(
+    "E_UPGRADE",
+    `${name} was not rebooted, because ${guests} started there in the meantime`,
+    {
+      likely: "HA or an administrator started or migrated a guest, and its latest changes are not replicated",
+      fix: "run tailmox upgrade again",
+    },
+  );
 }
 
 /** The reboot is delayed so that the command returns; on this node also so that the run can print its result. */
@@ -136,9 +140,9 @@ async function orderReboot(host: Host, isHere: boolean): Promise<void> {
   );
   // If the connection broke, the order may have arrived, and guests must not be started into a shutdown.
   if (exitCode === 0 || (!isHere && (exitCode === 255 || exitCode === null))) return;
-  throw new UserError("E_UPGRADE", `${host.name} did not take the order to reboot`, {
+  throw new UserError("E_UPGRADE", `the reboot command failed on ${host.name}`, {
     likely: lastLines(stderr, 3) || "it gave no reason",
-    fix: `on ${host.name}: systemctl status; then tailmox upgrade again`,
+    fix: `on ${host.name}: systemctl status; then run tailmox upgrade again`,
   });
 }
 
@@ -161,7 +165,7 @@ async function rollBack(work: Work, host: Host, turn: Turn, cause: unknown): Pro
   if (failures.length === 0) return cause;
   return new UserError("E_UPGRADE", `${host.name} was not rebooted, and some of its guests may be stopped`, {
     likely: [reasonOf(cause), ...failures].join("\n"),
-    fix: "tailmox status lists the guests; tailmox upgrade resumes, and starts them",
+    fix: "tailmox status lists these guests. Run tailmox upgrade to resume and start them",
     cause,
   });
 }

@@ -46,7 +46,7 @@ export async function assertTurn(reader: Pick<Reader, "text">, expected: Turn | 
 }
 
 export function anotherRun(turn: Turn | undefined): UserError {
-  return new UserError("E_UPGRADE", `another run ${turn ? `is updating ${turn.node}` : "has taken over"}`, {
+  return new UserError("E_UPGRADE", `another run ${turn ? `is upgrading ${turn.node}` : "has taken over"}`, {
     likely: "tailmox upgrade was started twice",
     fix: "let the other run finish; tailmox status shows whether the upgrade is complete",
   });

@@ -58,7 +58,7 @@ export async function replicate({ here, waitMs, onProgress }: Work, { id }: Job)
         });
       }
       assertNotStopped();
-      onProgress(`replication job ${id}: ${isLocked ? "waiting for another job" : "failed, trying again"}`);
+      onProgress(`replication job ${id}: ${isLocked ? "waiting for another job" : "failed, retrying"}`);
       await Bun.sleep(10_000);
     }
   }

@@ -42,7 +42,7 @@ export async function readUpdates(host: Reader): Promise<Updates> {
     // On a full disk apt's own errors speak of bad signatures.
     await assertSpace(host, "/var", RESERVE_BYTES);
     const isEnterprise = /\b401\b|enterprise/.test(listed.stderr);
-    throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} cannot say what is new`, {
+    throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} cannot list the available updates`, {
       likely: lastLines(listed.stderr, 3) || "it gave no reason",
       fix: isEnterprise
         ? `without a subscription, disable the enterprise repositories and enable pve-no-subscription, ${whereRepositories(host)}`
@@ -90,17 +90,17 @@ async function assertOnlyUpdates(host: Reader, packages: readonly Update[]): Pro
     const what = `${leap.name} ${leap.from} to ${leap.to}`;
     throw new UserError(
       "E_UPGRADE_REFUSED",
-      `the repositories of ${host.name} lead to another major version`,
+      `the repositories of ${host.name} point to a new major version`,
       {
-        likely: `apt would bring ${what}, which takes a person at each step${await checklistWords(host)}`,
-        fix: "follow Proxmox's manual, one host at a time: https://pve.proxmox.com/wiki/Category:Upgrade",
+        likely: `apt would upgrade ${what}, and a major upgrade must be done manually${await checklistWords(host)}`,
+        fix: "follow Proxmox's manual, one node at a time: https://pve.proxmox.com/wiki/Category:Upgrade",
       },
     );
   }
   const lost = packages.find(({ name, to }) => to === null && NEEDED.includes(name));
   if (!lost) return;
   throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} would remove ${lost.name}`, {
-    likely: "its repositories do not fit each other, or one of them is missing",
+    likely: "its repositories do not match each other, or one of them is missing",
     fix: `on ${host.name}: apt-get update; apt-get --simulate dist-upgrade`,
   });
 }
@@ -112,7 +112,7 @@ async function checklistWords(host: Reader): Promise<string> {
   const { stdout } = await host.run(["pve8to9"], { timeoutMs: 300_000 });
   // It has colours in a pipe, too.
   const counts = /WARNINGS: *(\d+)\n.*FAILURES: *(\d+)/.exec(stdout);
-  return counts ? `; pve8to9 there counts failures: ${counts[2]}, warnings: ${counts[1]}` : "";
+  return counts ? `; pve8to9 on that node reports failures: ${counts[2]}, warnings: ${counts[1]}` : "";
 }
 
 /** Without a repository for this release apt finds no Proxmox updates, which looks the same as being up to date. */
@@ -164,7 +164,7 @@ async function assertSpace(host: Reader, path: string, neededBytes: number): Pro
     likely:
       free === undefined
         ? lastLines(stderr, 1) || "df gave no answer"
-        : `${size(free)} are free, and the upgrade needs ${size(neededBytes)}`,
+        : `${size(free)} is free, and the upgrade needs ${size(neededBytes)}`,
     fix: `on ${host.name}, apt-get clean deletes downloaded packages, and apt-get autoremove offers to remove old kernels`,
   });
 }
@@ -173,9 +173,9 @@ async function assertSpace(host: Reader, path: string, neededBytes: number): Pro
 export async function needsReboot(host: Reader, kernels: Kernels): Promise<boolean> {
   const { exitCode, stdout, stderr } = await host.run(LIST_REBOOT_REASONS, { timeoutMs: 30_000 });
   if (exitCode !== 0) {
-    throw new UserError("E_UPGRADE", `${host.name} does not say whether it needs a reboot`, {
+    throw new UserError("E_UPGRADE", `could not determine whether ${host.name} needs a reboot`, {
       likely: lastLines(stderr, 3) || "it gave no reason",
-      fix: "tailmox doctor; then tailmox upgrade again",
+      fix: "run tailmox doctor, then run tailmox upgrade again",
     });
   }
   const reasons = plain(stdout).split("\n").filter(Boolean);

@@ -68,9 +68,11 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
   const take = async (work: Work, turn: Turn, packages: readonly Update[]) => {
     const outcome = await updateHost(work, turn);
     hosts.push({ name: turn.node, outcome, packages });
-    if (outcome === "rebooting") return "reboots in 10 s";
+    if (outcome === "rebooting") return "rebooting in 10 s";
     await untilWell(work, SETTLE_MS);
-    return outcome === "rebooted" ? "updated, rebooted, and back with its guests" : "updated; no reboot";
+    return outcome === "rebooted"
+      ? "updated, rebooted, and back online with its guests"
+      : "updated; no reboot needed";
   };
 
   const files = await readClusterFiles(here);
@@ -88,7 +90,7 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
     });
     const plan = {
       command: options.command,
-      title: "Plan: go on with the last upgrade",
+      title: "Plan: resume the unfinished upgrade",
       steps: [step],
       losses: [],
     };
@@ -112,20 +114,19 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
       const work = { ...run, accepted, onProgress };
       return take(work, await beginTurn(work, node), node.packages);
     }),
-    why: node.reboots
-      ? `then a reboot${node.guests}`
-      : `a reboot only if a package asks for it${node.guests}`,
+    why: node.reboots ? `then reboot${node.guests}` : `reboot only if a package requires it${node.guests}`,
   }));
   const risks = due.flatMap((node) => node.risks);
   const isAccepted = ({ name }: (typeof risks)[number]) => options.acceptRisks.includes(name);
   const plan = {
     command: options.command,
-    title: `Plan: update "${cluster}", one host after the other`,
+    title: `Plan: upgrade "${cluster}", one node at a time`,
     steps,
     losses: [
-      "Each host is back with its guests and their copies before the next one begins. Updates cannot be taken back.",
+      "The next node is upgraded only when the previous one is back, with its guests running and replicated. " +
+        "Updates cannot be rolled back.",
       ...(due.some(({ name }) => name === here.name)
-        ? [`If ${here.name} reboots, that ends this run: run it again afterwards, and it starts the guests.`]
+        ? [`If ${here.name} reboots, this run ends. Run the command again afterwards to start its guests.`]
         : []),
       ...due.flatMap(({ notes }) => notes),
       ...risks.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
@@ -156,13 +157,13 @@ function hostStep(
 
 /** The nodes are in the order of their turns. */
 async function planCluster(run: Run, { move }: UpgradeOptions, { progress }: UpgradeUi) {
-  const looking = progress.phase("Cluster", "looking at all members");
+  const looking = progress.phase("Cluster", "checking all nodes");
   const facts = await untilWell({ ...run, onProgress: () => undefined }, 0);
   const away = offOnPurpose(facts).map(({ name }) => name);
   looking.ok(
-    `"${facts.name}" is well${away.map((name) => `; ${name} is off on purpose, and is left out`).join("")}`,
+    `"${facts.name}" is healthy${away.map((name) => `; ${name} is offline on purpose and is skipped`).join("")}`,
   );
-  const asking = progress.phase("Updates", "asking apt on all members");
+  const asking = progress.phase("Updates", "checking for updates on all nodes");
   const nodes = await Promise.all(
     facts.members
       .filter(({ name }) => !away.includes(name))
@@ -170,7 +171,7 @@ async function planCluster(run: Run, { move }: UpgradeOptions, { progress }: Upg
       .map(({ name }) => planNode(run.here, facts, name, move)),
   );
   const due = nodes.filter(({ isDue }) => isDue).map(({ name }) => name);
-  asking.ok(due.length === 0 ? "none" : `for ${due.join(", ")}`);
+  asking.ok(due.length === 0 ? "none" : `available for ${due.join(", ")}`);
   return { cluster: facts.name, away, nodes };
 }
 
@@ -186,7 +187,7 @@ async function beginTurn(work: Work, { name, moving }: NodePlan): Promise<Turn> 
   const holder = {
     name: here.name,
     address: files.members.get(here.name) ?? "",
-    work: "is updating the members",
+    work: "is upgrading the nodes",
   };
   return underJoinLock(
     await reach(files, first),

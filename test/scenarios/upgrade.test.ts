@@ -65,13 +65,13 @@ describeLab("tailmox upgrade", () => {
   test("has nothing to do without updates, and refuses another major version", async () => {
     expect(await upgrade("pve1")).toMatch(/Nothing to do.* exit 0/);
     await offerPackage(lab, "pve3", "base-files", "13.8");
-    expect(await upgrade("pve1")).toMatch(/pve3 lead to another major version.*Nothing was changed.* exit 4/);
+    expect(await upgrade("pve1")).toMatch(/pve3 point to a new major version.*Nothing was changed.* exit 4/);
     await lab.sh("pve3", `rm /srv/apt/base-files_*; ${INDEX}`);
   });
 
   test("refuses while a member is missing", async () => {
     await lab.sh("pve3", "systemctl stop corosync");
-    expect(await upgrade("pve1")).toMatch(/no host is updated while .*pve3.* exit 4/);
+    expect(await upgrade("pve1")).toMatch(/not healthy enough to upgrade: .*pve3.* exit 4/);
     await lab.sh("pve3", "systemctl start corosync");
     await untilWritable(lab, ALL);
   });
@@ -91,7 +91,9 @@ describeLab("tailmox upgrade", () => {
     expect(await upgrade("pve1")).toMatch(/apt failed on pve2.*daemons.* exit 5/);
     expect(await lab.sh("pve3", "dpkg-query -W daemons")).toBe("daemons\t1\n");
     await lab.sh("pve2", "rm /root/broken");
-    expect(await upgrade("pve1")).toMatch(/go on with the last upgrade.*All members are up to date.* exit 0/);
+    expect(await upgrade("pve1")).toMatch(
+      /resume the unfinished upgrade.*All members are up to date.* exit 0/,
+    );
     for (const name of ALL) expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t2\n");
     expect(await lab.sh("pve3", "tailmox --version")).toBe(await lab.sh("pve1", "tailmox --version"));
     expect(await boots()).toEqual(was);
@@ -107,9 +109,7 @@ describeLab("tailmox upgrade", () => {
     await obeyShutdown(lab, "pve2", 203);
     await lab.sh("pve2", "qm set 201 --lock backup");
     const was = await boots();
-    expect(await upgrade("pve1", "--move 203")).toMatch(
-      /pve2 has its updates, but is not rebooted.*201.* exit 5/,
-    );
+    expect(await upgrade("pve1", "--move 203")).toMatch(/pve2 was updated but not rebooted.*201.* exit 5/);
     expect(await boots()).toEqual(was);
     await lab.sh("pve2", "qm unlock 201");
   });
@@ -119,7 +119,7 @@ describeLab("tailmox upgrade", () => {
     await lab.sh("pve1", "until grep -qs bootId /etc/pve/tailmox-upgrade.json; do sleep 0.2; done", 240_000);
     await lab.sh("pve2", "until systemctl is-system-running | grep -q stopping; do sleep 0.1; done");
     await cutPower(lab, ["pve2"]);
-    expect(await running).toMatch(/pve2 is not back after 60 s.*tailmox takeover pve2.* exit 5/);
+    expect(await running).toMatch(/pve2 is not back after 60 s.*tailmox failover pve2.* exit 5/);
     expect(await runningOn(lab, "pve1")).toEqual([101, 203]);
     expect(await lab.sh("pve3", "dpkg-query -W daemons")).toBe("daemons\t2\n");
     expect((await lab.tailmox("pve3", "status")).text).toContain("the upgrade of pve2 is not finished");
@@ -151,7 +151,7 @@ describeLab("tailmox upgrade", () => {
     await cutPower(lab, ["pve3"]);
     await untilWritable(lab, ["pve1", "pve2"]);
     await succeeds(lab, "pve1", "away pve3");
-    expect(await upgrade("pve1")).toMatch(/while pve2 restarts, the others have no quorum.* exit 3/);
+    expect(await upgrade("pve1")).toMatch(/the other nodes lose quorum while pve2 restarts.* exit 3/);
     expect(await upgrade("pve1", "--accept-risk no-quorum")).toMatch(/up to date, but for pve3.* exit 0/);
     for (const name of ["pve1", "pve2"])
       expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t4\n");

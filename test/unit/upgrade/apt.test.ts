@@ -100,7 +100,7 @@ test("the size that apt reports is compared with the free space", async () => {
   givePackages(installed("big", "1"), PVE + offered("big", "2", "Installed-Size: 60000000\n"));
   expect(await cluster.failure()).toMatchObject({
     exitCode: 4,
-    likely: "50 GB are free, and the upgrade needs 62 GB",
+    likely: "50 GB is free, and the upgrade needs 62 GB",
   });
 });
 

@@ -88,7 +88,7 @@ describe("guests", () => {
 
   test("one that somebody starts after the last replication cancels the reboot", async () => {
     cluster.on(/qm shutdown 200/, () => void cluster.addGuest("202", "pve2"));
-    expect((await cluster.failure()).message).toContain("guest 202 started there meanwhile");
+    expect((await cluster.failure()).message).toContain("guest 202 started there in the meantime");
     expectUntouched();
   });
 
@@ -323,7 +323,7 @@ describe("the record", () => {
     ["while the guests shut down", /qm shutdown 200/],
   ])("of a run that takes over %s is left alone, and so is the node", async (_, moment) => {
     cluster.on(moment, () => void cluster.shared.set(UPGRADE_RECORD, OTHER));
-    expect((await cluster.failure()).message).toContain("another run is updating pve2");
+    expect((await cluster.failure()).message).toContain("another run is upgrading pve2");
     expect([cluster.shared.get(UPGRADE_RECORD), cluster.commands(/qm start|reboot$/)]).toEqual([OTHER, []]);
   });
 

@@ -68,7 +68,7 @@ test("free space must hold the download, the unpacked packages and a kernel", as
     "Need to get 1,200 MB of archives.\nAfter this operation, 900 MB of additional disk space will be used.\n";
   const updates = `${sizes}${inst("proxmox-kernel-6.17", "", "6.17.2-1")}`;
   await expect(updatesOf(updates, { "df --output=avail": "2500000000\n" })).rejects.toMatchObject({
-    likely: "2.5 GB are free, and the upgrade needs 2.6 GB",
+    likely: "2.5 GB is free, and the upgrade needs 2.6 GB",
   });
   await expect(updatesOf(updates, { "df --output=avail": "" })).rejects.toThrow("an unknown amount");
   await expect(
@@ -93,5 +93,5 @@ test("a restart that costs the quorum is a risk, and with HA it is refused", () 
     clusterOf({ pve1: { quorum: votes([1, 2]), usesHa }, pve2: { quorum: votes([1, 2]) }, pve3: OFF });
   expect(quorumRisk(clusterOf(), "pve2")).toBeUndefined();
   expect(quorumRisk(two(false), "pve2")?.fix).toContain("--accept-risk no-quorum");
-  expect(() => quorumRisk(two(true), "pve2")).toThrow("the others have no quorum");
+  expect(() => quorumRisk(two(true), "pve2")).toThrow("the other nodes lose quorum");
 });
