@@ -48,17 +48,18 @@ function frozen(facts: ClusterFacts): Finding[] {
       id: "frozen",
       level: "broken",
       members: names,
-      what: `/etc/pve is frozen on all members: they wait for ${names.join(", ") || "a member that is gone"}`,
+      what: `/etc/pve is frozen on all nodes: they are waiting for ${names.join(", ") || "a node that is offline"}`,
       why:
-        "Nothing can be changed, started or migrated, and it does not end by itself, although every member says that " +
-        `it is quorate. ${isHanging ? "Its pmxcfs does not answer." : "Most likely that host booted with an old corosync.conf."}`,
+        "Nothing can be changed, started or migrated, even though every node reports quorum, " +
+        "and this does not resolve itself. " +
+        `${isHanging ? "pmxcfs on that node is not responding." : "Most likely that node booted with an outdated corosync.conf."}`,
       fix:
         repair || (sleeper?.silent === "late" && !isHanging)
           ? "tailmox doctor --fix"
           : isHanging
-            ? `on ${sleeper.name}, on its console if ssh hangs, too: systemctl restart pve-cluster`
-            : `switch ${names[0] ?? "that host"} on, or restart corosync on one member (no quorum for some 5 s): ` +
-              "systemctl restart corosync",
+            ? `on ${sleeper.name} (use its console if SSH hangs too): systemctl restart pve-cluster`
+            : `power on ${names[0] ?? "that node"}, or run this on one of the other nodes, ` +
+              "which interrupts quorum for about 5 s: systemctl restart corosync",
       ...(repair && { repair }),
     },
   ];
@@ -73,7 +74,7 @@ function hangs({ members }: ClusterFacts): Finding[] {
       level: "broken",
       members: [member.name],
       what: `/etc/pve hangs on ${member.name}`,
-      why: "All of Proxmox's tools wait for it there, and with the next change of membership all other members do.",
+      why: "All Proxmox tools hang on that node. After the next membership change, they will hang on the other nodes too.",
       fix: "tailmox doctor --fix",
       repair: restartPmxcfs(member),
     }));
@@ -112,9 +113,9 @@ function oldConf(facts: ClusterFacts): Finding[] {
         level: isInRing(member, facts) ? "danger" : "broken",
         members: [member.name],
         what:
-          `${member.name} has an older corosync.conf: version ${versionOf(member.conf)}, the others have ` +
-          `${versionOf(newest)}`,
-        why: "Its corosync ends as soon as it meets the others. In bad moments that freezes /etc/pve on all members.",
+          `${member.name} has an outdated corosync.conf: version ${versionOf(member.conf)}, ` +
+          `while the other nodes have ${versionOf(newest)}`,
+        why: "Its corosync exits as soon as it contacts the other nodes. With unlucky timing, that freezes /etc/pve on all nodes.",
         fix: "tailmox doctor --fix",
         ...(repair && { repair }),
       };
@@ -131,9 +132,9 @@ function otherConf(facts: ClusterFacts): Finding[] {
         id: "other-conf",
         level: "danger",
         members: facts.members.map(({ name }) => name),
-        what: `all members have version ${versionOf(running)} of corosync.conf, but /etc/pve has ${versionOf(newest)}`,
-        why: "A power cut right after a change can do that. The next join or removal would start from the old file.",
-        fix: `on one member: cp ${CONF} /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`,
+        what: `all nodes have version ${versionOf(running)} of corosync.conf, but /etc/pve has ${versionOf(newest)}`,
+        why: "A power failure right after a change can cause this. The next join or removal would start from the old file.",
+        fix: `on one node: cp ${CONF} /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`,
       },
     ];
   }
@@ -149,10 +150,12 @@ function otherConf(facts: ClusterFacts): Finding[] {
         members: [member.name],
         what:
           own === others
-            ? `${member.name} has another corosync.conf than the others`
-            : `the corosync.conf of ${member.name} is that of a cluster "${own}", not of "${others}"`,
-        why: "After its next start it may have other timers or members than the others, or not find them.",
-        fix: `compare /etc/corosync/corosync.conf with /etc/pve/corosync.conf there; to take the cluster's: tailmox doctor --fix`,
+            ? `the corosync.conf of ${member.name} differs from that of the other nodes`
+            : `the corosync.conf of ${member.name} belongs to cluster "${own}", not to "${others}"`,
+        why: "After its next corosync restart, it may use different timeouts or a different node list, or fail to find the other nodes.",
+        fix:
+          `on ${member.name}, compare /etc/corosync/corosync.conf with /etc/pve/corosync.conf. ` +
+          "To install the cluster's version: tailmox doctor --fix",
         ...(repair && { repair }),
       };
     });
@@ -173,15 +176,15 @@ function otherKey(facts: ClusterFacts): Finding[] {
         id: "other-key",
         level: isThere ? "danger" : "broken",
         members: [member.name],
-        what: `${member.name} has another key for corosync than ${common.name}`,
+        what: `${member.name} has a different corosync key than ${common.name}`,
         why: isThere
-          ? "Its next start, or the next change of corosync.conf, cuts it off from the others."
-          : "It cannot talk to the others.",
+          ? "Its next corosync restart, or the next change to corosync.conf, will cut it off from the other nodes."
+          : "It cannot communicate with the other nodes.",
         fix: "tailmox doctor --fix",
         // Of two keys on two members nobody knows which one is right.
         ...(most > 1 && {
           repair: {
-            title: `${member.name}: take the cluster's key${isThere ? "" : ", and start corosync"}`,
+            title: `${member.name}: install the cluster's corosync key${isThere ? "" : ", and start corosync"}`,
             usually: "usually 10 s",
             do: (shellOf) => takeKey(shellOf(member.name), shellOf(common.name), isThere),
           },
@@ -238,7 +241,7 @@ function giveConf(member: MemberFacts, facts: ClusterFacts): Repair | undefined 
   if (sharedIds(parseCorosyncConf(newest)?.nodes ?? []) !== undefined) return undefined;
   if (!isListed(member, facts) || (member.quorum?.quorate && !isThere)) return undefined;
   return {
-    title: `${member.name}: take the cluster's corosync.conf, and ${isThere ? "reload" : "start"} corosync`,
+    title: `${member.name}: install the cluster's corosync.conf, and ${isThere ? "reload" : "start"} corosync`,
     usually: "usually 10 s",
     // Read anew: a host may have joined since.
     do: async (shellOf) =>
@@ -289,7 +292,7 @@ async function untilQuorate(host: Host): Promise<string> {
   const quorate = await poll(60_000, 500, async () =>
     (await host.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 })).exitCode === 0 ? true : undefined,
   );
-  return quorate ? `${host.name} is back, and quorate` : `${host.name} has no quorum yet`;
+  return quorate ? `${host.name} is online and has quorum` : `${host.name} has no quorum yet`;
 }
 
 /** Nothing is lost by it: its database is on the disk, and what it missed comes from the others. */
@@ -309,7 +312,7 @@ export function restartPmxcfs({ name }: Pick<MemberFacts, "name">): Repair {
           (await host.run(["cat", "--", "/etc/pve/.members"], { timeoutMs: 5_000 })).exitCode === 0 ||
           undefined,
       );
-      return answers ? `/etc/pve answers on ${name}` : `/etc/pve on ${name} does not answer yet`;
+      return answers ? `/etc/pve responds on ${name}` : `/etc/pve on ${name} is not responding yet`;
     },
   };
 }

@@ -31,13 +31,14 @@ function lostLog(name: string): Finding {
     id: "lost-log",
     level: "danger",
     members: [name],
-    what: `a power cut of ${name} would lose the latest changes of /etc/pve there, new guests included`,
+    what: `a power failure on ${name} would lose its latest changes to /etc/pve, including new guests`,
     why:
-      "A program has opened Proxmox's database beside pmxcfs, which since then writes into a deleted file; earlier " +
-      "versions of tailmox did that, too. A restart of pve-cluster brings all of it to the disk; guests run on.",
+      "Another program opened the pmxcfs database (earlier versions of tailmox did), " +
+      "and pmxcfs has been writing to a deleted file since. " +
+      "Restarting pve-cluster writes everything to disk, and guests keep running.",
     fix: "tailmox doctor --fix",
     repair: {
-      title: `${name}: copy /etc/pve, then restart pve-cluster`,
+      title: `${name}: back up /etc/pve, then restart pve-cluster`,
       usually: restart.usually,
       // A pmxcfs that takes too long to stop is killed, and what it had not written is nowhere else.
       do: async (shellOf) => {
@@ -55,8 +56,8 @@ function lostLog(name: string): Finding {
 function runAdvice(members: ClusterFacts["members"], target: string, advice: string): string {
   if (members.find(({ name }) => name === target)?.protection?.isRunning) return advice;
   return (
-    `${advice}. That run erases any changes that only ${target} has: if the guest was moved away from there by HA or ` +
-    `by hand, first run: tailmox takeover ${target}`
+    `${advice}. That run erases any changes that exist only on ${target}. ` +
+    `If HA or an administrator moved the guest away from there, first run: tailmox failover ${target}`
   );
 }
 
@@ -66,14 +67,14 @@ function failedCopies({ members }: ClusterFacts): Finding[] {
       id: "replication",
       level: "danger",
       members: [name],
-      what: `guest ${guest} of ${name} was not copied to ${target}, ${times} times in a row`,
+      what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
       why:
-        (lastMs === 0 ? "There is no copy yet" : `The last copy is from ${timeWords(lastMs)}`) +
-        (error === "" ? "." : `. Its error: ${error}`),
+        (lastMs === 0 ? "There is no replica yet" : `The last successful sync was on ${timeWords(lastMs)}`) +
+        (error === "" ? "." : `. Error: ${error}`),
       fix: runAdvice(
         members,
         target,
-        `on ${name}: pvesr status names the job; then: pvesr run --id JOB --verbose`,
+        `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
       ),
     })),
   );
@@ -86,8 +87,10 @@ function lateCopies({ members }: ClusterFacts): Finding[] {
       id: "replication-late",
       level: "danger",
       members: [name],
-      what: `guest ${guest} of ${name} was last copied to ${target} on ${timeWords(lastMs)}, though its schedule is ${schedule}`,
-      why: "If the host dies, everything since then is lost. A copy hangs, or nobody starts them.",
+      what:
+        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${timeWords(lastMs)}, ` +
+        `and the schedule is ${schedule}`,
+      why: `If ${name} fails, all changes since then are lost. Either a replication run hangs, or the scheduler is not starting the jobs.`,
       fix: runAdvice(
         members,
         target,
@@ -101,8 +104,8 @@ function stalledCopies({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, firstCopies = [] }) =>
     firstCopies.flatMap(({ guest, target, words, fix }): Finding[] => {
       if (fix === null) return [];
-      const what = `the first copy of guest ${guest} from ${name} to ${target} does not go on`;
-      return [{ id: "first-copy", level: "danger", members: [name], what, why: `It is at ${words}.`, fix }];
+      const what = `the initial sync of guest ${guest} from ${name} to ${target} has stalled`;
+      return [{ id: "first-copy", level: "danger", members: [name], what, why: `Progress: ${words}.`, fix }];
     }),
   );
 }
@@ -134,9 +137,11 @@ function haRisk({ members }: ClusterFacts): Finding[] {
       id: "ha-timers",
       level: "danger",
       members: [],
-      what: `HA is not safe: after a power cut of one host /etc/pve is read-only for ${span}`,
-      why: `HA needs less than ${seconds(OUTAGE_LIMIT_MS)}, and resets hosts at ${seconds(WATCHDOG_MS)}.`,
-      fix: isSure ? "tailmox tune" : "tailmox forecast shows it exactly; tailmox tune",
+      what: `HA is not safe: when a node fails, /etc/pve is read-only for ${span}`,
+      why: `HA needs this to be less than ${seconds(OUTAGE_LIMIT_MS)}, and fences nodes after ${seconds(WATCHDOG_MS)}.`,
+      fix: isSure
+        ? "tailmox tune"
+        : "tailmox forecast shows the exact time, and tailmox tune adjusts the corosync timeouts",
     },
   ];
 }
@@ -150,8 +155,8 @@ function haDisarmed({ members }: ClusterFacts): Finding[] {
       id: "ha-disarmed",
       level: "danger",
       members: [],
-      what: "HA is disarmed: a run of tailmox was ended while it changed corosync, or does so now",
-      why: "Guests of a host that dies are not started elsewhere. It is armed again 10 min after that run began.",
+      what: "HA is disarmed: tailmox is changing corosync, or was interrupted while doing so",
+      why: "If a node fails, HA does not recover its guests. HA is armed again automatically 10 min after that tailmox run began.",
       fix: "tailmox doctor --fix",
       repair: {
         title: "arm HA again",
@@ -175,11 +180,11 @@ function haStuck({ members }: ClusterFacts): Finding[] {
       id: "ha-stuck",
       level: "broken",
       members: [],
-      what: `HA does nothing for any guest: it looks for ${stuck} on a host that was removed`,
-      why: "Guests of HA are not started, moved or taken over. They run on where they run now.",
+      what: `HA is stuck for all guests: it expects ${stuck} on a node that was removed`,
+      why: "HA does not start, migrate or recover any guest. Guests that are running keep running.",
       fix: "tailmox doctor --fix",
       repair: {
-        title: `have HA look where ${stuck} is`,
+        title: `make HA find the current node of ${stuck}`,
         usually: "usually 30 s",
         do: async (shellOf) => {
           const change = { what: `free HA of ${stuck}`, undo: "nothing" };

@@ -13,9 +13,9 @@ export const timeWindow = z
   .string()
   .regex(
     /^(?:[01]?\d|2[0-3]):[0-5]\d-(?:[01]?\d|2[0-3]):[0-5]\d$/,
-    "two times are wanted, such as 23:00-07:00",
+    "expected a start and an end time, such as 23:00-07:00",
   )
-  .refine((text) => lengthOf(text) > 0, "it begins and ends at the same time");
+  .refine((text) => lengthOf(text) > 0, "the start and end times are the same");
 
 const firstCopy = z.object({
   guest: z.string().regex(/^\d{1,9}$/),
@@ -51,7 +51,7 @@ export const QUEUE_STATE: StateFile<Queue> = {
   path: QUEUE_FILE,
   schema: queueJson,
   records: "the initial syncs that this node still has to send",
-  fix: `on that node, delete the queue: rm ${QUEUE_FILE}. No disk or replica is deleted, but each unfinished sync must be requested again: tailmox copy GUEST HOST`,
+  fix: `on that node, delete the queue: rm ${QUEUE_FILE}. No disk or replica is deleted, but each unfinished sync must be requested again: tailmox replicate VMID NODE`,
   code: "E_COPY_FAILED",
 };
 
@@ -77,14 +77,14 @@ export function firstCopies(text: string, nowMs: number, upMs = nowMs): CopyProg
   let aheadMs = 0;
   const stateOf = (copy: FirstCopy): readonly [words: string, fix?: string | undefined] => {
     const { target, stage, trouble, only } = copy;
-    if (stage === "by disk" && !trouble) return ["waits for the disk"];
-    if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service does not run", commandOf(copy)];
+    if (stage === "by disk" && !trouble) return ["waiting for the seed disk"];
+    if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service is not running", commandOf(copy)];
     if (trouble) {
       const ms = nowMs - trouble.sinceMs;
       const fix = trouble.fix ?? (ms > NIGHT_MS ? `tailmox check ${target}` : undefined);
       return [`stalled for ${longTime(ms)}: ${trouble.what}`, fix];
     }
-    if (stage === "handing over") return ["Proxmox takes over"];
+    if (stage === "handing over") return ["handing over to Proxmox"];
     aheadMs += sendingMs(copy.leftBytes, copy.mbit);
     return [`${stage === "queued" ? "queued, " : ""}needs ${durationWords(aheadMs, only)}`];
   };
@@ -99,20 +99,20 @@ export function firstCopies(text: string, nowMs: number, upMs = nowMs): CopyProg
 
 /** What asks for it again, with the same settings. */
 export function commandOf({ guest, target, only, limitMbit, schedule }: FirstCopy): string {
-  const given = Object.entries({ only, rate: limitMbit && `${limitMbit}mbit`, schedule });
+  const given = Object.entries({ window: only, rate: limitMbit && `${limitMbit}mbit`, schedule });
   const flags = given.flatMap(([flag, value]) => (value ? [`--${flag}`, quote(value)] : []));
-  return ["tailmox copy", guest, target, ...flags].join(" ");
+  return ["tailmox replicate", guest, target, ...flags].join(" ");
 }
 
 export function sendingMs(bytes: number, mbit: number): number {
   return (bytes * 8) / (mbit * 1000);
 }
 
-/** "about 1 day 3 h", or "about 4 days, sending only 23:00-07:00". */
+/** "about 1 day 3 h", or "about 4 days, sending only during 23:00-07:00". */
 export function durationWords(ms: number, only: string | undefined): string {
   if (only === undefined) return `about ${longTime(ms)}`;
   const days = Math.ceil(ms / 60_000 / lengthOf(only));
-  return `about ${days > 1 ? `${days} days` : longTime(ms)}, sending only ${only}`;
+  return `about ${days > 1 ? `${days} days` : longTime(ms)}, sending only during ${only}`;
 }
 
 /** By this host's time zone. */

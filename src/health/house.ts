@@ -15,8 +15,8 @@ function halfMoved({ members }: ClusterFacts): Finding[] {
       level: "danger",
       members: [],
       what: `the cluster's move to the ${to === "lan" ? "LAN" : "tailnet"} is not finished`,
-      why: "Until it is, no host can join, and members may not find each other by their names.",
-      fix: `unless it is under way: tailmox up${to === "lan" ? " --to-lan" : ""}`,
+      why: "Until it is finished, no host can join, and nodes may not reach each other by name.",
+      fix: `unless it is still in progress, run on any node: tailmox up${to === "lan" ? " --to-lan" : ""}`,
     },
   ];
 }
@@ -29,9 +29,13 @@ function onLan({ members }: ClusterFacts): Finding[] {
       id: "on-lan",
       level: "broken",
       members: [],
-      what: `the tailnet is gone in the house of ${names.join(" and ")}, so corosync uses the LAN there`,
-      why: "With a quorum guests start as usual. Members elsewhere are cut off, though they may run. Migration and replication wait.",
-      fix: "bring the internet back, and this ends by itself; if it is there, on each member of the house: tailscale status",
+      what: `the tailnet is unavailable at the site of ${names.join(" and ")}, so corosync uses the LAN there`,
+      why:
+        "Guests start as usual if these nodes have quorum. " +
+        "Nodes at other sites are unreachable, but may still be running. Migration and replication are paused.",
+      fix:
+        "restore the site's internet connection, and corosync switches back automatically. " +
+        "If the connection works, run on each node at that site: tailscale status",
     },
   ];
 }
@@ -53,8 +57,8 @@ function unknownHouse({ members }: ClusterFacts): Finding[] {
       id: "unknown-house",
       level: "advice",
       members: names,
-      what: `the members in the house of ${names.join(" and ")} do not know each other's addresses on their LAN`,
-      why: "If they boot without internet, they have no quorum and start no guest until it is back.",
+      what: `the nodes at the site of ${names.join(" and ")} do not know each other's LAN addresses`,
+      why: "If they boot without an internet connection, they have no quorum and start no guests until it returns.",
       fix: `on ${names[0]}: tailmox up`,
     },
   ];

@@ -22,11 +22,11 @@ function fullLines(facts: ClusterFacts): Finding[] {
     const best = own?.links?.get(id)?.bestRttMs;
     if (path?.kind !== "direct" || rttMs === undefined || best === undefined || rttMs < best + QUEUE_MS)
       return [];
-    const fix = isUsed ? "tailmox bandwidth measure, when it is quiet" : "tailmox bandwidth";
+    const fix = isUsed ? "run tailmox bandwidth measure when the link is idle" : "tailmox bandwidth";
     const what = isUsed
-      ? "a line carries less than was measured, or others fill it"
-      : "something fills a line";
-    const slow = `An answer from ${name} takes ${milliseconds(rttMs)}, ${milliseconds(best)} at best: ${what}`;
+      ? "a link is slower than measured, or other traffic saturates it"
+      : "a link is saturated";
+    const slow = `the round-trip time to ${name} is ${milliseconds(rttMs)}, up from ${milliseconds(best)} at best: ${what}`;
     return [about([name], slow, fix)];
   });
 }
@@ -38,8 +38,8 @@ function movedHosts(facts: ClusterFacts): Finding[] {
   return facts.members.flatMap(({ name, line: { router } }) => {
     const known = lines.lines[name];
     if (!known?.router || !router || known.router === router) return [];
-    const since = `since its line was ${known.how === "given" ? "noted" : "measured"} on ${known.time.slice(0, 10)}`;
-    const what = `${name} has got another router ${since}: the figures may not fit any more`;
+    const since = `since its uplink speed was ${known.how === "given" ? "entered" : "measured"} on ${known.time.slice(0, 10)}`;
+    const what = `the router of ${name} has changed ${since}, so the figures may be out of date`;
     return [about([name], what, `tailmox bandwidth measure ${name}`)];
   });
 }
@@ -60,7 +60,7 @@ function unshared(facts: ClusterFacts): Finding[] {
     unknown.length > 0
       ? "tailmox bandwidth measure, then tailmox bandwidth apply"
       : "tailmox bandwidth apply";
-  const what = `A backup on ${others.join(", ")} can slow down the whole cluster: its line is not shared`;
+  const what = `a backup on ${others.join(", ")} can slow down the whole cluster: traffic shaping is missing or out of date there`;
   return [about(others, what, fix)];
 }
 
@@ -74,6 +74,6 @@ function knownLines({ members }: ClusterFacts): Lines | string {
 }
 
 function about(members: readonly string[], what: string, fix: string): Finding {
-  const why = "a full line makes each change in /etc/pve slow, and brings corosync to its limits";
+  const why = "A saturated link slows down every change to /etc/pve, and can make corosync time out.";
   return { id: "line", level: "advice", members, what, why, fix };
 }

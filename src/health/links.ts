@@ -30,7 +30,7 @@ function blockedUdp(facts: ClusterFacts): Finding[] {
       from.links?.get(to.id)?.connected === false &&
       arePingsFine(from, to),
   );
-  return blocked(bad, "UDP 5405", "Without it they are no cluster: corosync talks there.");
+  return blocked(bad, "UDP 5405", "corosync needs this port to form a cluster.");
 }
 
 function runsCorosync({ units }: MemberFacts): boolean {
@@ -44,8 +44,8 @@ function blockedTcp(facts: ClusterFacts): Finding[] {
       ([from, to]) => from.ports.get(to.id)?.get(port) === "silent" && arePingsFine(from, to),
     );
   return [
-    ...blocked(isSilent(22), "TCP 22", "Migration, replication and consoles between them go there."),
-    ...blocked(isSilent(8006), "TCP 8006", "The web page of one shows the other by it."),
+    ...blocked(isSilent(22), "TCP 22", "Migration, replication and consoles need this port."),
+    ...blocked(isSilent(8006), "TCP 8006", "The web interface needs this port to show the other node."),
   ];
 }
 
@@ -67,9 +67,9 @@ function blocked(pairs: readonly Pair[], port: string, why: string): Finding[] {
       id: "blocked-port",
       level: "broken",
       members: isOne ? [one.name] : namesIn(pairs),
-      what: `${port} is blocked between ${isOne ? `${one.name} and ${others.join(", ")}` : pairWords(pairs)}; pings pass`,
-      why: `${why} A firewall on one of them drops it, or the tailnet's policy does not allow it.`,
-      fix: "tailmox tailnet policy check; nft list ruleset, on both",
+      what: `${port} is blocked between ${isOne ? `${one.name} and ${others.join(", ")}` : pairWords(pairs)}, although pings get through`,
+      why: `${why} Either a firewall on one of the nodes drops it, or the tailnet policy does not allow it.`,
+      fix: "run tailmox tailnet policy check, and on both nodes: nft list ruleset",
     },
   ];
 }
@@ -88,8 +88,8 @@ function linkDown(facts: ClusterFacts): Finding[] {
       id: "link-down",
       level: "broken",
       members: [from.name, to.name],
-      what: `${from.name} does not hear ${to.name}`,
-      why: "One broken pair is enough for the cluster to fall apart again and again.",
+      what: `the corosync link from ${from.name} to ${to.name} is down`,
+      why: "A single broken link is enough to cause repeated membership changes in the whole cluster.",
       fix: `on ${from.name}: tailmox check ${to.name}`,
     }));
 }
@@ -113,9 +113,9 @@ function bigPackets(facts: ClusterFacts): Finding[] {
       id: "big-packets",
       level: "broken",
       members: namesIn(bad),
-      what: `packets of 1280 bytes are lost between ${pairWords(bad)}; small ones arrive`,
-      why: "Votes and links look well, but changes in /etc/pve hang.",
-      fix: "set an MTU of at least 1360 on the way between them: tailmox help lines (Packet size)",
+      what: `packets of 1280 bytes are lost between ${pairWords(bad)}, although small ones arrive`,
+      why: "Quorum and links look healthy, but changes to /etc/pve hang.",
+      fix: "set an MTU of at least 1360 along the path between these nodes; see tailmox help ports",
     },
   ];
 }
@@ -138,19 +138,20 @@ function lossy(facts: ClusterFacts): Finding[] {
     timers && mesh ? roughChanges(mesh, ringOrder(mesh), timers, FORECAST) : 0;
   const perDay = changes(settings);
   const isBorne = perDay < 10 * GREEN_BELOW;
-  const lines = bad.map((pair) => `${pairWords([pair])} loses ${Math.round(100 * share(pair))} %`);
+  const lines = bad.map((pair) => `${Math.round(100 * share(pair))} % between ${pairWords([pair])}`);
   return [
     {
       id: "lossy",
       level: isBorne ? "advice" : "danger",
       members: namesIn(bad),
-      what: `the line between ${lines.join(", the one between ")} of its pings${isBorne ? "" : ", more than corosync's timers bear"}`,
+      what: `packet loss is ${lines.join(", and ")}${isBorne ? "" : ", which is more than the corosync timeouts tolerate"}`,
       why: isBorne
-        ? "The cluster holds together: its timers bear that. But what is lost is sent again, so changes in /etc/pve, migration and copies of guests take longer."
-        : `With this loss at least ${perTime(perDay)} are expected, and each stops all changes for some seconds.`,
+        ? "The corosync timeouts tolerate this, so the cluster is stable. " +
+          "Lost packets are sent again, which slows down changes to /etc/pve, migration and replication."
+        : `With this loss, expect at least ${perTime(perDay)}. Each one blocks configuration changes for several seconds.`,
       fix: [
         ...(!isBorne && changes(FOUNDERS_SETTINGS) < perDay / 2
-          ? ["tailmox tune sets timers that bear it. For the line itself"]
+          ? ["tailmox tune sets timeouts that tolerate this loss. To improve the link itself"]
           : []),
         lineWords(worst),
       ].join(": "),
@@ -166,11 +167,11 @@ const FEWEST_LOST = 5;
 /** What most likely helps a line that loses packets. */
 function lineWords([a, b]: Pair): string {
   if (isByRelay(a, b) || isByRelay(b, a)) {
-    return "it goes through a relay, so let UDP 41641 in at the router of one of them: tailmox help lines (Relays)";
+    return "the link uses a DERP relay, so allow incoming UDP 41641 on the router at one of the sites; see tailmox help ports";
   }
   return (
-    "where a backup or an upload fills it, tailmox bandwidth keeps room for the cluster; else look for Wi-Fi or a " +
-    "mobile network on the way"
+    "if backups or uploads saturate the link, tailmox bandwidth reserves capacity for the cluster. " +
+    "Otherwise check for Wi-Fi or a mobile network on the path"
   );
 }
 
@@ -225,18 +226,18 @@ function restless({ members }: ClusterFacts): Finding[] {
   if (bad.length === 0) return [];
   const words = bad.map(
     ({ name, linksDown, ringsBroken }) =>
-      `${name} lost a link ${linksDown} and the ring ${ringsBroken} times`,
+      `${name} logged ${linksDown} link ${linksDown === 1 ? "failure" : "failures"} and ${ringsBroken} token ${ringsBroken === 1 ? "timeout" : "timeouts"}`,
   );
   return [
     {
       id: "restless",
       level: "danger",
       members: bad.map(({ name }) => name),
-      what: `the cluster is restless: within an hour ${words.join(", ")}`,
+      what: `the cluster is unstable: in the last hour, ${words.join(", ")}`,
       why:
-        "Each time nothing can be changed for some seconds. A line fails now and then, or the timers are too short for " +
-        "its loss.",
-      fix: "tailmox tune measures the links, and sets timers that fit",
+        "Each membership change blocks configuration changes for several seconds. " +
+        "Either a link fails intermittently, or the corosync timeouts are too short for its packet loss.",
+      fix: "tailmox tune measures the links and sets suitable timeouts",
     },
   ];
 }
@@ -256,9 +257,9 @@ function repeated({ members }: ClusterFacts): Finding[] {
       id: "repeated",
       level: "danger",
       members: bad.map(({ name }) => name),
-      what: `corosync had to repeat many messages: ${bad.map(({ name, share }) => `${name} ${share} %`).join(", ")}`,
-      why: "Packets are lost on the way, or large ones do not fit. Each change in /etc/pve takes longer.",
-      fix: "tailmox latency shows between whom",
+      what: `corosync had to retransmit many messages: ${bad.map(({ name, share }) => `${name} ${share} %`).join(", ")}`,
+      why: "Packets are being lost, or the MTU is too small for large ones. Every change to /etc/pve takes longer.",
+      fix: "tailmox latency shows which links are affected",
     },
   ];
 }
@@ -274,9 +275,9 @@ function relayed(facts: ClusterFacts): Finding[] {
       id: "relayed",
       level: "advice",
       members: namesIn(bad),
-      what: `${pairWords(bad)} reach each other only by a relay`,
-      why: "It is slower, and limits how much goes through: migration and replication will take long.",
-      fix: "let UDP 41641 in at the router of one of them: tailmox help lines (Relays)",
+      what: `${pairWords(bad)} reach each other only through a DERP relay`,
+      why: "A relay adds latency and limits throughput, so migration and replication are slow.",
+      fix: "allow incoming UDP 41641 on the router at one of the sites; see tailmox help ports",
     },
   ];
 }

@@ -71,9 +71,9 @@ export async function lookAtCluster(here: Host, options: LookOptions): Promise<S
   );
   const own = seen.find(({ facts }) => facts.here);
   if (own && !own.shell) {
-    throw new UserError("E_COMMAND_FAILED", `${node} did not answer its own questions`, {
-      likely: "it is very busy, or perl does not run here",
-      fix: "tailmox doctor --verbose shows what was asked",
+    throw new UserError("E_COMMAND_FAILED", `the health checks on ${node} itself returned no result`, {
+      likely: "the node is overloaded, or perl does not work on it",
+      fix: "tailmox doctor --verbose shows the commands that were run",
     });
   }
   const others = await around;

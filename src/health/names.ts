@@ -22,13 +22,13 @@ export function ownName({ members }: ClusterFacts): Finding[] {
         id: "own-name",
         level: runs ? "danger" : "broken",
         members: [name],
-        what: `/etc/hosts on ${name} has no address for ${name}${runs ? "" : ", and pve-cluster does not run there"}`,
+        what: `/etc/hosts on ${name} has no address for ${name}${runs ? "" : ", and pve-cluster is not running there"}`,
         why: runs
-          ? "pve-cluster needs it when it starts: after the next reboot /etc/pve may be empty, and guests do not start."
-          : "pve-cluster does not start without it, and without /etc/pve none of Proxmox's tools works there.",
+          ? "pve-cluster needs that entry to start. After the next reboot, /etc/pve may be empty and no guest will start."
+          : "pve-cluster cannot start without that entry, and no Proxmox tool works without /etc/pve.",
         fix: step
           ? "tailmox doctor --fix"
-          : `on ${name}: put a line "ADDRESS ${name}" into /etc/hosts, then: systemctl restart pve-cluster`,
+          : `on ${name}, add the line "ADDRESS ${name}" to /etc/hosts, then run: systemctl restart pve-cluster`,
         ...(step && {
           repair: {
             title: `${name}: ${step.title}`,
@@ -52,10 +52,10 @@ function lanName({ members }: ClusterFacts): Finding[] {
         id: "lan-name",
         level: "broken",
         members: [name],
-        what: `Proxmox looks for ${name} at ${published}, not at ${address}`,
+        what: `Proxmox uses the LAN address ${published} for ${name}, instead of its tailnet address ${address}`,
         why:
-          "From other places its part of the web page, its consoles, migration and replication end in time-outs, " +
-          "although the cluster is quorate.",
+          "From other sites, its pages in the web interface, its consoles, migration and replication time out, " +
+          "although the cluster has quorum.",
         fix: `on ${name}: tailmox up`,
       },
     ];
@@ -76,7 +76,7 @@ function otherClusters({ name, members, others = [] }: ClusterFacts): Finding[] 
         members: [],
         what: `there are two clusters called "${name}": ${other.name} (${other.address}) is in the other one`,
         why: "Proxmox cannot merge clusters, and the next host may join the wrong one.",
-        fix: `to bring ${other.name} here with its guests, there: tailmox leave, then tailmox up`,
+        fix: `to bring ${other.name} and its guests into this cluster, run on ${other.name}: tailmox leave, then tailmox up`,
       },
     ];
   });
@@ -88,9 +88,9 @@ export function removed(name: string): Finding {
     id: "removed",
     level: "broken",
     members: [name],
-    what: `${name} was removed from the cluster, and does not know it`,
-    why: "It still lists its old guests. If it is made writable, they can run twice.",
-    fix: `on ${name}: tailmox leave --accept-risk alone`,
+    what: `${name} was removed from the cluster, but still has its old cluster configuration`,
+    why: "It still lists its old guests. If it is given quorum, they can run on two nodes at once.",
+    fix: `on ${name}: tailmox leave --accept-risk no-contact`,
   };
 }
 
@@ -102,8 +102,8 @@ function keyNotLetIn({ members }: ClusterFacts): Finding[] {
       id: "no-key",
       level: "broken",
       members: [name],
-      what: `root on ${name} cannot log in to the other members: its key is not in /etc/pve/priv/authorized_keys`,
-      why: "Migration and replication from there fail.",
+      what: `root on ${name} cannot log in to the other nodes: its key is not in /etc/pve/priv/authorized_keys`,
+      why: "Migration and replication from that node fail.",
       fix: `on ${name}: pvecm updatecerts`,
     }));
 }

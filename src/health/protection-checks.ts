@@ -14,8 +14,10 @@ function unprotected({ members }: ClusterFacts): Finding[] {
       id: "unprotected",
       level: "danger",
       members: [name],
-      what: `${name} takes part in replication, but ${PROTECT_UNIT} does not run there`,
-      why: `If a guest is moved by HA or by hand, the next replication run erases the changes that only ${name} has.`,
+      what: `${name} takes part in replication, but ${PROTECT_UNIT} is not running there`,
+      why:
+        "If HA or an administrator moves a guest to another node, " +
+        `the next replication run erases the changes that exist only on ${name}.`,
       fix: "tailmox doctor --fix",
       repair: {
         title: protectionTitle(name),
@@ -34,8 +36,8 @@ function failedHolds({ members }: ClusterFacts): Finding[] {
         level: "danger",
         members: [name],
         what: `${name} could not protect its replicated volumes with a snapshot: ${protection.holdErrors}`,
-        why: "If a guest has moved to another node, replication can erase the changes that only this node has.",
-        fix: `free some space on ${name} (zfs list -o space); the snapshot is tried again every 10 s`,
+        why: "If a guest has moved to another node, replication can erase the changes that exist only on this node.",
+        fix: `free up space on ${name} (zfs list -o space); the snapshot is retried every 10 s`,
       },
     ];
   });
@@ -49,8 +51,8 @@ function remainingHolds({ members }: ClusterFacts): Finding[] {
       id: "hold-stalled",
       level: "danger",
       members: [name],
-      why: `Replication to ${name} fails until then, so that it cannot overwrite data that exists only there.`,
-      fix: `correct that; the comparison is retried every minute (on ${name}: journalctl -u ${COMPARE_UNIT})`,
+      why: `Replication to ${name} fails while the hold remains, so that it cannot overwrite data that exists only there.`,
+      fix: `correct the cause; tailmox retries every minute. For details, on ${name}: journalctl -u ${COMPARE_UNIT}`,
     } as const;
     if (protection.isComparisonBroken)
       return [{ ...stalled, what: `${COMPARE_UNIT} fails on ${name}, so its ZFS holds are not released` }];
@@ -65,7 +67,7 @@ function remainingHolds({ members }: ClusterFacts): Finding[] {
         members: [name],
         what,
         why: "The hold protects changes that may exist only there. It also blocks a rollback and the deletion of these volumes.",
-        fix: "wait; it is released automatically (tailmox help takeover)",
+        fix: "wait until the hold is released automatically; see tailmox help failback",
       };
     });
   });

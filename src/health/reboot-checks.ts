@@ -26,9 +26,9 @@ function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
       members: [turn.node],
       what: [`the upgrade of ${turn.node} is not finished`, ...left].join("; "),
       why: turn.reboot
-        ? "Until it is, guests without onboot stay off, and a new kernel is not yet the default."
+        ? 'Until it is finished, guests without "Start at boot" stay off, and a new kernel is not yet the default.'
         : "Its packages may be only partly installed.",
-      fix: "unless it is still running: tailmox upgrade",
+      fix: "unless it is still running, resume it on any node: tailmox upgrade",
     },
   ];
 }
@@ -45,11 +45,11 @@ function routerGuests(facts: ClusterFacts): Finding[] {
         id: "router-guest",
         level: hasLanQuorum ? "advice" : "danger",
         members: [name],
-        what: `${name} needs its own guest to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
+        what: `${name} depends on one of its own guests to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
         why: hasLanQuorum
           ? "After a reboot that guest starts only when the nodes at this site have formed a quorum over their LAN."
-          : "After a reboot guests start only with quorum, so the node stays cut off until somebody goes there.",
-        fix: `run that service outside ${name}; see tailmox help upgrade (A guest that the node needs)`,
+          : "After a reboot guests start only with quorum, so the node stays cut off until somebody fixes it on site.",
+        fix: `run that service outside ${name}; see tailmox help upgrade`,
       },
     ];
   });

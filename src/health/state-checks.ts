@@ -39,8 +39,8 @@ export function unfinishedMoves({ members }: ClusterFacts): Finding[] {
     id: "move-unfinished",
     level: ageMs < 3_600_000 ? "advice" : "danger",
     members: [node],
-    what: `the move of guest ${guest} to ${target} has not finished, and the guest may be off`,
-    why: "It was running before the move, and tailmox has not seen it running since.",
-    fix: `unless the move is still in progress: tailmox move ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: rm ${moveState(guest).path}`,
+    what: `the migration of guest ${guest} to ${target} has not finished, and the guest may be off`,
+    why: "It was running before the migration, and tailmox has not seen it running since.",
+    fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: rm ${moveState(guest).path}`,
   }));
 }

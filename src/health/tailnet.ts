@@ -34,7 +34,7 @@ function stopped(facts: ClusterFacts): Finding[] {
             level: "broken",
             members: [name],
             what: `Tailscale on ${name} is ${tailnet.state}`,
-            why: "The cluster runs over it, so this member is cut off.",
+            why: "Cluster traffic uses Tailscale, so this node is cut off.",
             fix: `on ${name}: tailscale up`,
           },
         ],
@@ -58,9 +58,9 @@ function unseen(facts: ClusterFacts): Finding[] {
       id: "not-in-tailnet",
       level: "broken",
       members: [name],
-      what: `the tailnet does not show ${name} (${address}) any more`,
-      why: "It was deleted there, or has lost its tag, so that the policy hides it. The cluster cannot reach it.",
-      fix: "look for it in the admin console (Machines), or with headscale: headscale nodes list; then tag it again",
+      what: `${name} (${address}) is no longer visible in the tailnet`,
+      why: "The device was deleted from the tailnet, or it lost its tag and the policy now hides it. The other nodes cannot reach it.",
+      fix: "find it in the Tailscale admin console (Machines) or with headscale nodes list, and tag it again",
     }));
 }
 
@@ -74,8 +74,8 @@ function movedAddress(facts: ClusterFacts): Finding[] {
         id: "moved-address",
         level: "broken",
         members: [name],
-        what: `the tailnet address of ${name} is ${now} now, but the others look for it at ${address}`,
-        why: "It was deleted from the tailnet and logged in again. Corosync does not know it.",
+        what: `the tailnet address of ${name} has changed to ${now}, but the other nodes still use ${address}`,
+        why: "The device was deleted from the tailnet and logged in again. corosync does not know the new address.",
         fix: `on ${name}: tailmox up`,
       },
     ];
@@ -91,9 +91,9 @@ function expiringKey(facts: ClusterFacts): Finding[] {
         id: "key-expires",
         level: "danger",
         members: [name],
-        what: `the Tailscale login of ${name} expires on ${expiry.slice(0, 10)}`,
-        why: "From that moment on it is cut off from the cluster.",
-        fix: "disable key expiry for it in the admin console (Machines), or give it a tag: tagged hosts have none",
+        what: `the Tailscale node key of ${name} expires on ${expiry.slice(0, 10)}`,
+        why: "When the key expires, the node is cut off from the cluster.",
+        fix: "disable key expiry for it in the Tailscale admin console (Machines), or tag it: the keys of tagged devices do not expire",
       },
     ];
   });
@@ -116,9 +116,9 @@ function lostTag(facts: ClusterFacts): Finding[] {
         id: "lost-tag",
         level: "danger",
         members: [name],
-        what: `${name} does not have ${lost.join(", ")}, which the other members have`,
-        why: "The tailnet's policy lets the members reach each other by their tag.",
-        fix: "tag it again in the admin console (Machines, Edit ACL tags); with headscale: headscale nodes tag",
+        what: `${name} does not have ${lost.join(", ")}, which the other nodes have`,
+        why: "The tailnet policy uses this tag to let the nodes reach each other.",
+        fix: "tag it again in the Tailscale admin console (Machines, Edit ACL tags), or with headscale nodes tag",
       },
     ];
   });
@@ -135,8 +135,10 @@ function unfitForGuests({ members }: ClusterFacts): Finding[] {
             level: "broken",
             members: [name],
             what: `no guest can migrate to ${name}: ${reason}`,
-            why: "Proxmox's setting for migrations names that network, and each member needs one address there.",
-            fix: "take the other address away there; or the setting: pvesh set /cluster/options --delete migration",
+            why: "That network is Proxmox's migration network, and each node needs exactly one address in it.",
+            fix:
+              `give ${name} exactly one address in that network, or remove the setting on any node: ` +
+              "pvesh set /cluster/options --delete migration",
           },
         ],
   );
@@ -158,8 +160,8 @@ function coveredLan({ members }: ClusterFacts): Finding[] {
         id: "covered-lan",
         level: "broken",
         members: [name],
-        what: `${name} looks for its own network ${first.lan} behind ${first.peer.name}, which offers ${first.route}`,
-        why: "It accepts routes of the tailnet, and those come before its own.",
+        what: `${name} routes its own LAN ${first.lan} through ${first.peer.name}, which advertises ${first.route}`,
+        why: "The node accepts subnet routes from the tailnet, and they take precedence over its local routes.",
         fix: `on ${name}: tailscale set --accept-routes=false`,
       },
     ];
@@ -182,9 +184,9 @@ function lockout(facts: ClusterFacts): Finding[] {
       id: "lan-locked-out",
       level: "advice",
       members: names,
-      what: `Proxmox's firewall lets nobody of their own LAN log in to ${names.join(", ")}`,
-      why: "When Tailscale fails there, only the console is left.",
-      fix: `Datacenter > Firewall > IPSet: add ${lans.join(", ")} to the set management: tailmox help lines (Firewall)`,
+      what: `the Proxmox firewall blocks logins to ${names.join(", ")} from the local LAN`,
+      why: "If Tailscale fails there, you can log in only at the console.",
+      fix: `under Datacenter > Firewall > IPSet, add ${lans.join(", ")} to the IP set "management"; see tailmox help ports`,
     },
   ];
 }
@@ -205,7 +207,7 @@ function hurtful(facts: ClusterFacts): Finding[] {
         id: `tailscale-${setting.name}`,
         level: setting.name === "auto-update" ? "danger" : "broken",
         members: [name],
-        what: `Tailscale on ${name} has ${setting.name} on`,
+        what: `Tailscale on ${name} has ${setting.name} enabled`,
         why: `${setting.why[0]?.toUpperCase()}${setting.why.slice(1)}.`,
         fix: `on ${name}: tailscale set --${setting.name}=false`,
       })),
@@ -228,8 +230,8 @@ function outdated({ members }: ClusterFacts): Finding[] {
       what:
         `Tailscale is out of date: ${old.map(({ name, version }) => `${name} ${version}`).join(", ")}; ` +
         `${first.newer.version} is available${isUrgent ? " and fixes a security problem" : ""}`,
-      why: "Each upgrade interrupts the tunnel for a moment, so do it on one host at a time.",
-      fix: "apt-get install --only-upgrade tailscale, on one host at a time",
+      why: "Upgrading Tailscale briefly interrupts the tunnel, so upgrade one node at a time.",
+      fix: "on one node at a time: apt-get install --only-upgrade tailscale",
     },
   ];
 }

@@ -20,11 +20,12 @@ function rollbackAhead({ members }: ClusterFacts): Finding[] {
         id: "rollback-ahead",
         level: "danger",
         members: [],
-        what: `${name} may have changes of ${numbers(guests)} that were never replicated`,
+        what: `${name} may have changes to ${numbers(guests)} that were never replicated`,
         why:
-          `If a guest was moved away from ${name} by HA or by hand, the next replication run erases them, unless ` +
-          `tailmox-protect.service runs there. ${isOffline ? "That cannot be checked while the node is offline." : "It does not."}`,
-        fix: `${isOffline ? "before you switch it on" : "now"}: tailmox takeover ${name}`,
+          `If HA or an administrator moved a guest away from ${name}, the next replication run erases those changes, ` +
+          "unless tailmox-protect.service is running there. " +
+          `${isOffline ? "That cannot be checked while the node is offline." : "It is not running."}`,
+        fix: `${isOffline ? `before you power on ${name}` : "now"}, run on another node: tailmox failover ${name}`,
       },
     ];
   });
@@ -37,33 +38,48 @@ function ranTwice({ members }: ClusterFacts): Finding[] {
     level: "danger",
     members: [lost],
     what: `${numbers(own)} ran on two nodes at once, and tailmox stopped the instance on ${lost}`,
-    why: `The two sides could not reach each other. Both histories survive, but the running guest lacks what was written on ${lost}.`,
-    fix: `once tailmox takeover lists that as kept: tailmox takeover --kept ${firstName(own, members)}`,
+    why:
+      "The nodes could not reach each other. The data of both instances is preserved, " +
+      `but the running guest does not have what was written on ${lost}.`,
+    fix: `when tailmox failover lists the changes as saved, inspect them: tailmox failover --unreplicated ${firstName(own, members)}`,
   }));
 }
 
 function openTakeovers({ members }: ClusterFacts): Finding[] {
   const byHost = Map.groupBy(takeoversOf(members).filter(isOpen), ({ lost }) => lost);
   return [...byHost].map(([lost, open]) => {
-    const about = { members: [], why: `Replication to ${lost} is disabled until then, and must stay so.` };
-    const writes = `what ${numbers(open)} last wrote on ${lost}`;
+    const about = {
+      members: [],
+      why: `Replication to ${lost} is disabled until the changes are saved. Do not enable it yourself: it would overwrite them.`,
+    };
+    const writes = `the unreplicated changes of ${numbers(open)} on ${lost}`;
     const keeper = members.find(({ name }) => name === open[0]?.keeper);
     const stalled = { ...about, id: "takeover-stalled", level: "danger" } as const;
     if (!keeper || isAway(members, keeper.name) || (keeper.awaitsLostHosts === false && !isStarting(keeper)))
-      return { ...stalled, what: `no member is going to save ${writes}`, fix: `tailmox takeover ${lost}` };
+      return {
+        ...stalled,
+        what: `no node is set up to save ${writes}`,
+        fix: `on a node other than ${lost}: tailmox failover ${lost}`,
+      };
     const failed = open.find(({ trouble }) => trouble !== undefined);
     if (failed) {
-      const what = `what guest ${failed.guest} last wrote on ${lost} cannot be saved: ${failed.trouble}`;
-      return { ...stalled, what, fix: `mend that; it is tried again each minute` };
+      const what = `the unreplicated changes of guest ${failed.guest} on ${lost} cannot be saved: ${failed.trouble}`;
+      return { ...stalled, what, fix: "correct the cause; tailmox retries every minute" };
     }
     const waits = { ...about, id: "takeover", level: "advice" } as const;
     return isAway(members, lost)
       ? {
           ...waits,
-          what: `${writes} is saved when it is back`,
-          fix: `if it never returns: tailmox remove ${lost}`,
+          what: `${writes} will be saved when that node returns`,
+          fix:
+            `bring ${lost} back online when you can; see tailmox help failback. ` +
+            `Only if it will never return, remove it permanently, which gives up these changes: tailmox remove ${lost}`,
         }
-      : { ...waits, what: `${writes} is being saved`, fix: "wait, and do not migrate these guests" };
+      : {
+          ...waits,
+          what: `${writes} are being saved`,
+          fix: "wait, and do not migrate these guests until the changes are saved",
+        };
   });
 }
 
@@ -79,7 +95,9 @@ function keptWrites({ members }: ClusterFacts): Finding[] {
     members: [],
     what: keptSentence(kept),
     why: "This data was never replicated to the guest's current node, so the running guest does not have it.",
-    fix: `tailmox takeover --kept ${firstName(kept, members)}${stage === "kept" ? "" : " --delete destroys it; run that once you have what you need"}`,
+    fix:
+      `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
+      `tailmox failover --unreplicated ${firstName(kept, members)}${stage === "kept" ? "" : " --delete"}`,
   }));
 }
 

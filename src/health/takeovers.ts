@@ -85,8 +85,8 @@ export const TAKEOVERS_STATE: StateFile<TakeoverRecords> = {
   schema: records,
   records: "unfinished failovers, and the unreplicated data that was saved",
   fix:
-    `mv ${TAKEOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, which finds unreplicated ` +
-    "data again in ZFS. Enable disabled replication jobs only after that has run on their targets",
+    `run mv ${TAKEOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, ` +
+    "which finds the unreplicated data again in ZFS. Enable disabled replication jobs only after that has run on their targets",
   code: "E_TAKEOVER",
 };
 
@@ -125,28 +125,28 @@ export function isWholeDisk({ origin }: Takeover["kept"][number]): boolean {
   return origin === undefined;
 }
 
-/** For example "12 min of guest 104", or "12 min and 1 whole disk of guest 104". */
+/** For example "12 min of changes from guest 104", or "1 whole disk from guest 104". */
 export function keptWords({ guest, copiedMs, takenMs, endedMs = takenMs, kept }: Takeover): string {
   const disks = kept.filter(isWholeDisk).length;
   const parts = [
-    ...(disks === 0 || disks < kept.length ? [longTime(endedMs - copiedMs)] : []),
+    ...(disks === 0 || disks < kept.length ? [`${longTime(endedMs - copiedMs)} of changes`] : []),
     ...(disks > 0 ? [`${disks} whole disk${disks > 1 ? "s" : ""}`] : []),
   ];
-  return `${parts.join(" and ")} of guest ${guest}`;
+  return `${parts.join(" and ")} from guest ${guest}`;
 }
 
-/** For example "12 min of guest 104 are kept". */
+/** For example "unreplicated data has been saved: 12 min of changes from guest 104". */
 export function keptSentence(takeovers: readonly Takeover[]): string {
   const list = takeovers.map(keptWords).join(", ");
-  return `${list} ${takeovers.length === 1 && list.startsWith("1 whole disk of") ? "is" : "are"} kept`;
+  return `unreplicated data has been saved: ${list}`;
 }
 
 export function rehearsalWords({ guests }: Rehearsal): string {
   const good = guests.filter(({ ok }) => ok);
-  const count = `${good.length} of ${guests.length} guests came up`;
+  const count = `${good.length} of ${guests.length} ${guests.length === 1 ? "guest" : "guests"} started`;
   if (good.length === 0) return count;
   const slowest = Math.ceil(Math.max(...good.map(({ startMs }) => startMs)) / 1000);
-  return `${count}, each within ${slowest} s, with data up to ${longTime(Math.max(...good.map(({ ageMs }) => ageMs)))} old`;
+  return `${count}${good.length === 1 ? "" : ", each"} within ${slowest} s, with data up to ${longTime(Math.max(...good.map(({ ageMs }) => ageMs)))} old`;
 }
 
 /** Where a job copies to: one whose guest has come to its target turns round (docs/facts/zfs.md#a-lost-host). */

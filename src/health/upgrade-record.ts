@@ -29,7 +29,7 @@ export const UPGRADE_STATE: StateFile<Turn> = {
   records: "an unfinished upgrade, which may have stopped or migrated guests",
   fix:
     `set it aside (mv ${UPGRADE_RECORD} /root/). tailmox then no longer knows which guests to bring back, so do ` +
-    "that by hand: tailmox help upgrade (A damaged record)",
+    "that yourself; see tailmox help upgrade",
 };
 
 /** For the health checks, which report a record that cannot be read separately (state-files.ts). */

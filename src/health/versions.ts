@@ -21,8 +21,8 @@ function clocks({ members }: ClusterFacts): Finding[] {
       level: "danger",
       members: [name],
       what: `the clock of ${name} is ${Math.round(Math.abs(aheadMs - middle) / 1000)} s ${aheadMs > middle ? "ahead" : "behind"}`,
-      why: "From five minutes on the others refuse its logins; HA and certificates depend on it, too.",
-      fix: `on ${name}: timedatectl; if it is not synchronised: apt-get install chrony`,
+      why: "At a difference of five minutes, the other nodes reject its logins. HA and certificates also depend on the clock.",
+      fix: `on ${name}, run timedatectl. If the clock is not synchronized: apt-get install chrony`,
     }));
 }
 
@@ -34,8 +34,8 @@ function certificates({ members }: ClusterFacts): Finding[] {
       id: "certificate",
       level: certificateDays < 0 ? "broken" : "danger",
       members: [name],
-      what: `the certificate of ${name}'s web page ${certificateDays < 0 ? "has expired" : `expires in ${certificateDays} days`}`,
-      why: "Browsers warn of it, and programs that use the API stop working.",
+      what: `the web interface certificate of ${name} ${certificateDays < 0 ? "has expired" : `expires in ${certificateDays} ${certificateDays === 1 ? "day" : "days"}`}`,
+      why: "With an expired certificate, browsers show a warning and API clients stop working.",
       fix: `on ${name}: pvecm updatecerts --force; systemctl restart pveproxy`,
     }));
 }
@@ -45,12 +45,12 @@ const COROSYNC = [
   {
     release: "9",
     newest: "3.1.10-pve3",
-    why: "A member that boots with an old configuration can freeze /etc/pve on all members.",
+    why: "With this version, a node that boots with an outdated configuration can freeze /etc/pve on all nodes.",
   },
   {
     release: "8",
     newest: "3.1.10-pve2",
-    why: "It has two known security holes, CVE-2026-35091 and CVE-2026-35092.",
+    why: "It has two known vulnerabilities, CVE-2026-35091 and CVE-2026-35092.",
   },
 ] as const;
 
@@ -96,9 +96,9 @@ function apart({ members }: ClusterFacts): Finding[] {
       id: "versions-apart",
       level: "advice",
       members: known.map(({ name }) => name),
-      what: `the members have different versions of Proxmox VE: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
-      why: "Proxmox supports that only for the time of an upgrade: a guest cannot go back to the older one.",
-      fix: "upgrade the older ones, one at a time: https://pve.proxmox.com/wiki/Upgrade_from_8_to_9",
+      what: `the nodes run different versions of Proxmox VE: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
+      why: "Proxmox supports this only during an upgrade, and guests cannot migrate back to the older version.",
+      fix: "upgrade the older nodes, one at a time: https://pve.proxmox.com/wiki/Upgrade_from_8_to_9",
     },
   ];
 }
@@ -115,8 +115,8 @@ function tailscaleApart({ members }: ClusterFacts): Finding[] {
       id: "tailscale-apart",
       level: "advice",
       members: known.map(({ name }) => name),
-      what: `the members have different versions of Tailscale: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
-      why: "It works, but a fault of an old version then shows between some members only, and is hard to find.",
+      what: `the nodes run different versions of Tailscale: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
+      why: "This works, but a bug in an old version would affect only some links and be hard to find.",
       fix: "tailmox upgrade",
     },
   ];

@@ -34,17 +34,17 @@ function split({ members }: ClusterFacts): Finding[] {
   const words = pair
     .map(({ sees }) => members.filter(({ id }) => sees.includes(id)).map(({ name }) => name))
     .map((names) => names.join(" and "))
-    .join(", and ");
+    .join(" versus ");
   return [
     {
       id: "split",
       level: "broken",
       members: [],
-      what: `the cluster is split, and both sides can write: ${words}`,
+      what: `split brain: both sides of the cluster have quorum and accept changes (${words})`,
       why:
-        "When they meet again, the side that wrote more replaces the other's /etc/pve, guests included. The same " +
-        "guest may run twice.",
-      fix: "tailmox recover, before they meet: you choose the side that lives, and the other's changes are kept",
+        "When the sides reconnect, the one with more changes overwrites the other's /etc/pve, " +
+        "including its guest configurations. The same guest may be running on both sides.",
+      fix: "run tailmox recover before the sides reconnect. You choose which side to keep, and the other side's changes are backed up",
     },
   ];
 }
@@ -59,7 +59,9 @@ function noQuorum(facts: ClusterFacts): Finding[] {
       members: [],
       what: `no quorum: ${votes.totalVotes} of ${votes.expectedVotes} votes`,
       why: "/etc/pve is read-only, and guests do not start after a reboot.",
-      fix: "bring back the members that are missing, named below; if one is dead: tailmox recover",
+      fix:
+        "bring the missing nodes back online. If a node has failed, run on a remaining node: " +
+        "tailmox failover NODE to start its guests, or tailmox recover to restore quorum only",
     },
   ];
 }
@@ -71,16 +73,16 @@ function corosyncDown({ members }: ClusterFacts): Finding[] {
       id: "corosync-down",
       level: "broken" as const,
       members: [member.name],
-      what: `corosync does not run on ${member.name} (${member.units.get("corosync")})`,
-      why: `${member.name} is no part of the cluster: its /etc/pve is read-only, and its vote is missing.`,
+      what: `corosync is not running on ${member.name} (${member.units.get("corosync")})`,
+      why: `${member.name} is not taking part in the cluster: its /etc/pve is read-only, and its vote is missing.`,
     };
     // So it is kept from the others while it gives way in a split: started now, it could win.
     if (member.units.get("corosync") === "masked") {
-      return { ...finding, fix: "tailmox recover, which goes on from where it was cut off" };
+      return { ...finding, fix: "run tailmox recover to resume the interrupted recovery" };
     }
     return {
       ...finding,
-      fix: `tailmox doctor --fix; if it ends again, on ${member.name}: journalctl -u corosync -n 30`,
+      fix: `tailmox doctor --fix; if it stops again, on ${member.name}: journalctl -u corosync -n 30`,
       repair: corosyncRepair(member),
     };
   });
@@ -110,17 +112,17 @@ export function serviceDown({ members }: ClusterFacts): Finding[] {
         id: "service-down",
         level: "broken",
         members: [name],
-        what: `${unit} does not run on ${name}`,
+        what: `${unit} is not running on ${name}`,
         why,
-        fix: `on ${name}: systemctl restart ${unit}; if it ends again: journalctl -u ${unit} -n 30`,
+        fix: `on ${name}: systemctl restart ${unit}; if it stops again: journalctl -u ${unit} -n 30`,
       })),
   );
 }
 
 const SERVICES = {
-  "pve-cluster": "Without /etc/pve none of Proxmox's tools works there, and the web page is down.",
-  pveproxy: "The web page and the API are down there.",
-  pvescheduler: "No backups and no replication start there.",
+  "pve-cluster": "Without /etc/pve, no Proxmox tool works on that node, and its web interface is down.",
+  pveproxy: "The web interface and the API are down on that node.",
+  pvescheduler: "No scheduled backups or replication runs start on that node.",
 };
 
 /**
@@ -139,9 +141,13 @@ function shutOut({ members }: ClusterFacts): Finding[] {
       id: "shut-out",
       level: "broken",
       members: [own.name],
-      what: `${own.name} hears no other member, and ${closed.join(" and ")} ${closed.length === 1 ? "does" : "do"} not let its root in: it was probably removed`,
-      why: "Its guests may run on a member now. If /etc/pve is made writable here, they can run twice.",
-      fix: `on ${first}: tailmox doctor; if it says that ${own.name} was removed, here: tailmox leave --accept-risk alone`,
+      what:
+        `${own.name} was probably removed from the cluster: it sees no other node, ` +
+        `and ${closed.join(" and ")} ${closed.length === 1 ? "rejects" : "reject"} its root SSH key`,
+      why: `Its guests may now be running on another node. If ${own.name} is given quorum, they can run on two nodes at once.`,
+      fix:
+        `on ${first}: tailmox doctor. If it confirms that ${own.name} was removed, run on ${own.name}: ` +
+        "tailmox leave --accept-risk no-contact",
     },
   ];
 }
@@ -150,7 +156,7 @@ function shutOut({ members }: ClusterFacts): Finding[] {
 export function assertNotShutOut(facts: ClusterFacts): void {
   const [finding] = shutOut(facts);
   if (!finding) return;
-  const likely = "it was off when a member removed it, and its guests may run there now";
+  const likely = "it was removed while it was offline, and its guests may now be running on other nodes";
   throw new UserError("E_NODE_ALIVE", finding.what, { likely, fix: finding.fix });
 }
 
@@ -166,7 +172,7 @@ function away(facts: ClusterFacts): Finding[] {
       // What follows from it is no fault either, and it is left out itself in the end (diagnose.ts).
       level: spare.includes(member) ? "advice" : "broken",
       members: [member.name],
-      why: votes.quorate ? `The others go on. ${others}` : "Its vote is missing.",
+      why: votes.quorate ? `The remaining nodes have quorum. ${others}` : "Its vote is missing.",
       ...awayWords(member, votes.quorate),
     }));
 }
@@ -187,34 +193,37 @@ export function purposeWords(facts: ClusterFacts): string {
   const names = offOnPurpose(facts).map(({ name }) => name);
   return names.length === 0
     ? ""
-    : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} off on purpose`;
+    : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} offline on purpose`;
 }
 
 function awayWords(member: MemberFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
   const { name, silent } = member;
   if (silent !== undefined) {
     return {
-      what: `${name} is off, or cannot be reached: corosync does not hear it, and ${SILENT[silent]}`,
-      fix: `switch it on; if it runs: tailmox check ${name}; to start its guests elsewhere: tailmox takeover ${name}${isQuorate ? `; if it may be off: tailmox away ${name}` : ""}`,
+      what: `${name} is offline or unreachable: corosync does not see it, and ${SILENT[silent]}`,
+      fix:
+        `power it on. If it is running: tailmox check ${name}. ` +
+        "If it has failed, run this on a remaining node to start its guests: " +
+        `tailmox failover ${name}${isQuorate ? `. If it is offline on purpose: tailmox away ${name}` : ""}`,
     };
   }
   if (isStarting(member)) {
     return {
-      what: `${name} was just booted, and corosync does not hear it yet`,
-      fix: `wait for some minutes; if it stays so: tailmox check ${name}`,
+      what: `${name} has just booted, and corosync does not see it yet`,
+      fix: `wait a few minutes. If it is still missing: tailmox check ${name}`,
     };
   }
   return {
-    what: `${name} runs, but corosync does not hear it`,
-    fix: `UDP 5405 has to get through: tailmox check ${name}`,
+    what: `${name} is running, but corosync does not see it`,
+    fix: `check that UDP 5405 is open between the nodes: tailmox check ${name}`,
   };
 }
 
 const SILENT = {
-  "shut out": "ssh does not let root in",
-  refused: "ssh does not get in",
-  late: "ssh got no answer in time",
-  "no monitor": "its monitor does not answer",
+  "shut out": "it rejects root's SSH login",
+  refused: "SSH cannot connect",
+  late: "SSH timed out",
+  "no monitor": "its monitor does not respond",
 };
 
 /** It is there, and still nothing else is known of it. */
@@ -225,10 +234,12 @@ function noShell({ members }: ClusterFacts): Finding[] {
       id: "no-shell",
       level: "broken",
       members: [name],
-      what: `root cannot log in to ${name} by ssh`,
-      why: "Proxmox needs that for migration, replication and consoles. Nothing else could be looked at there.",
+      what: `root cannot log in to ${name} over SSH`,
+      why: "Proxmox needs SSH for migration, replication and consoles. No other check could be run on that node.",
       // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
-      fix: `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts; then look what this says: ssh -o HostKeyAlias=${name} root@${address} true`,
+      fix:
+        `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
+        `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
     }));
 }
 
@@ -252,9 +263,9 @@ function thirdVote(facts: ClusterFacts): Finding[] {
         id: "vote-odd",
         level: "advice",
         members: [],
-        what: `${facts.members.length} members and the vote of ${host}: an even number of votes`,
-        why: "No more hosts may fail than without it, and the vote host is one more that can.",
-        fix: "tailmox vote remove",
+        what: `${facts.members.length} nodes and the QDevice on ${host} make an even number of votes`,
+        why: "The cluster tolerates no more node failures than without the QDevice, and the QDevice host is one more machine that can fail.",
+        fix: "tailmox qdevice remove",
       },
     ];
   }
@@ -264,13 +275,14 @@ function thirdVote(facts: ClusterFacts): Finding[] {
       id: "vote-silent",
       level: "danger",
       members: isGone ? [] : names,
-      what: `the third vote, of ${host}, does not arrive${isGone ? "" : ` on ${names.join(", ")}`}`,
+      what: `the QDevice on ${host} is not voting${isGone ? "" : ` for ${names.join(", ")}`}`,
       why: isGone
-        ? "The cluster goes on as long as all members are there; the next failure may stop it."
-        : `All is well while every member is there. With another one off, even for a reboot, ${names.join(" and ")} may be read-only.`,
+        ? "The cluster has quorum while all nodes are online, but may lose it at the next failure."
+        : "This does no harm while all nodes are online. " +
+          `If another node goes down, even for a reboot, ${names.join(" and ")} may lose quorum.`,
       fix: isGone
-        ? `look there: systemctl status corosync-qnetd; TCP 5403 has to get through from each member`
-        : `on ${names[0]}: journalctl -u corosync-qdevice; or set it up anew: tailmox vote add root@${host}`,
+        ? `on ${host}: systemctl status corosync-qnetd. Every node must be able to reach TCP 5403 there`
+        : `on ${names[0]}: journalctl -u corosync-qdevice. To set up the QDevice again: tailmox qdevice add root@${host}`,
     },
   ];
 }
@@ -335,7 +347,7 @@ export function spareVotes({ quorate, totalVotes, neededVotes }: PvecmStatus): n
 /** Which hosts can. */
 export function whoMayFail(facts: ClusterFacts, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
   const names = new Map(facts.members.map(({ id, name }) => [id, name]));
-  const third = thirdVoteHost(facts) ?? "the third vote";
+  const third = thirdVoteHost(facts) ?? "the QDevice";
   const present = [...presentIds, ...(votes.get(0) ? [0] : [])];
   return spareOf(
     present.map((id) => ({ name: names.get(id) ?? third, votes: votes.get(id) ?? 1 })),

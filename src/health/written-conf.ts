@@ -18,11 +18,14 @@ function sameIds(facts: ClusterFacts): Finding[] {
       id: "same-nodeid",
       level: runs ? "danger" : "broken",
       members: [],
-      what: `in corosync.conf ${shared}`,
-      why: `corosync does not start with that${runs ? ": each member that is restarted stays away" : ""}. tailmox does not edit such a file.`,
+      what: `in corosync.conf, ${shared}`,
+      why:
+        `corosync cannot start with this file${runs ? ", so any node that restarts will stay offline" : ""}. ` +
+        "tailmox does not edit such a file.",
       fix:
-        "give each node a nodeid of its own, and config_version 1 more, in /etc/pve/corosync.conf; where that is " +
-        "read-only: the same text into /etc/corosync/corosync.conf of every member, then there: systemctl restart corosync",
+        "in /etc/pve/corosync.conf, give each node a unique nodeid and increase config_version by 1. " +
+        "If that file is read-only, write the same text to /etc/corosync/corosync.conf on every node, and run there: " +
+        "systemctl restart corosync",
     },
   ];
 }
@@ -47,17 +50,20 @@ function tieKeys(facts: ClusterFacts): Finding[] {
       members: [],
       what:
         found === "two_node"
-          ? "both sides go on writing when the line between them is cut (two_node in corosync.conf)"
-          : `a member that boots while the line is cut writes without the others (expected_votes: ${expected} in corosync.conf)`,
+          ? "two_node in corosync.conf allows a split brain: both nodes keep quorum when the link between them fails"
+          : `expected_votes: ${expected} in corosync.conf allows a split brain: ` +
+            "a node that boots while the link is down has quorum on its own",
       why:
-        "Each side then changes /etc/pve by itself, and may start the other's guests. When they meet again, the changes " +
-        "of one side are lost.",
-      fix: `take ${found === "two_node" ? "two_node and wait_for_all" : found} out of /etc/pve/corosync.conf, with a config_version that is 1 higher; ${INSTEAD}`,
+        "Each side then changes /etc/pve independently, and may start the other side's guests. " +
+        "When they reconnect, one side's changes are lost.",
+      fix:
+        `remove ${found === "two_node" ? "two_node and wait_for_all" : found} from /etc/pve/corosync.conf, ` +
+        `and increase config_version by 1. ${INSTEAD}`,
     },
   ];
 }
 
-const INSTEAD = "for one host that may fail: tailmox vote add HOST";
+const INSTEAD = "To survive the failure of one node, add a QDevice: tailmox qdevice add HOST";
 
 /** corosync reads a key in its own section alone, and says nothing of the others. */
 function strayKeys(facts: ClusterFacts): Finding[] {
@@ -73,13 +79,13 @@ function strayKeys(facts: ClusterFacts): Finding[] {
         id: "stray-key",
         level: "advice",
         members: [],
-        what: `corosync does not read ${names.join(" and ")} in the section ${section.name} of corosync.conf`,
+        what: `corosync ignores ${names.join(" and ")} in the ${section.name} section of corosync.conf`,
         why: isTie
-          ? "The pair still needs both votes: while one member is off, the other is read-only."
-          : "It goes on as if that were not written.",
+          ? "The cluster still needs both votes: while one node is offline, the other is read-only."
+          : "The setting has no effect in that section.",
         fix: isTie
-          ? `take that out; ${INSTEAD}`
-          : `if it is wanted: into the section ${home}, with a config_version that is 1 higher`,
+          ? `remove the setting. ${INSTEAD}`
+          : `if you need the setting, move it to the ${home} section and increase config_version by 1`,
       };
     });
   });

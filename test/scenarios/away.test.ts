@@ -36,7 +36,7 @@ describeLab("a member that is off on purpose", () => {
     );
     for (const command of ["status", "doctor"]) {
       const { exitCode, text } = await lab.tailmox("pve1", command);
-      expect(text).toContain("pve3 is off on purpose");
+      expect(text).toContain("pve3 is offline on purpose");
       expect(text).toMatch(/(none|no further host) may fail/);
       expect(exitCode).toBe(0);
     }

@@ -168,11 +168,11 @@ describeLab("tailmox bandwidth", () => {
     );
     // status has the same, from the members that answer it within 2 s.
     const { text } = await fixture.tailmox("pve3", "doctor", "--wait", "30s");
-    expect(text).toContain("A backup on pve2 can slow down the whole cluster");
-    expect(text).toContain("pve1 has got another router since its line was measured");
+    expect(text).toContain("a backup on pve2 can slow down the whole cluster");
+    expect(text).toContain("the router of pve1 has changed since its uplink speed was measured");
     // Of itself a host always knows it in time.
     const own = await fixture.tailmox("pve1", "status");
-    expect(own.text).toContain("pve1 has got another router since its line was measured");
+    expect(own.text).toContain("the router of pve1 has changed since its uplink speed was measured");
     await fixture.sh("pve2", "systemctl start tailmox-bandwidth");
   });
 

@@ -98,7 +98,7 @@ describeLab("tailmox doctor names first, and ends", () => {
     expect((await fixture.tailmox("pve2", "away", "pve3", "--yes")).exitCode).toBe(0);
     const spared = await fixture.tailmox("pve1", "doctor");
     expect(spared.exitCode).toBe(0);
-    expect(spared.text.replace(/\s+/g, " ")).toContain("pve3 is off on purpose");
+    expect(spared.text.replace(/\s+/g, " ")).toContain("pve3 is offline on purpose");
     expect((await fixture.tailmox("pve1", "back", "pve3", "--yes")).exitCode).toBe(0);
     expect(await findings("pve1")).toEqual(["member-away pve3"]);
     await bootHost(fixture.plan, fixture.host("pve3"));

@@ -39,7 +39,7 @@ describeLab("a house that boots without internet", () => {
     for (const command of ["status", "doctor"]) {
       const { text } = await lab.tailmox("pve1", command);
       expect(text).toContain("so corosync uses the LAN there");
-      expect(text).not.toMatch(/another corosync.conf|no quorum|takeover/);
+      expect(text).not.toMatch(/differs from that of the other nodes|no quorum|failover/);
       expect(text).toContain("2 of 3 votes");
     }
     await until(lab, "pve1", "grep -rq 'corosync uses the LAN' /var/lib/tailmox-monitor/");
@@ -93,7 +93,7 @@ describeLab("a house that boots without internet", () => {
     await until(
       lab,
       "pve1",
-      "tailmox doctor | tr -s ' \\n' ' ' | grep -q 'do not know each other.s addresses'",
+      "tailmox doctor | tr -s ' \\n' ' ' | grep -q 'do not know each other.s LAN addresses'",
     );
     await succeeds(lab, "pve1", "up");
     for (const name of HOME)

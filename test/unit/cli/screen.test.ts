@@ -158,7 +158,7 @@ describe("the status", () => {
       "  is of 100.64.0.9",
     ]);
     expect(lines[4]).toContain("  away ");
-    expect(lines[5]).toBe("pve2 is off on purpose.");
+    expect(lines[5]).toBe("pve2 is offline on purpose.");
   });
 
   test("does not claim that there is no quorum where no corosync answered in time", () => {

@@ -62,7 +62,7 @@ describe("a host that has just booted", () => {
 
   test("is not told that its services are broken", () => {
     const [found, ...more] = find(booting(60_000));
-    expect(found?.what).toBe("pve3 was just booted, and corosync does not hear it yet");
+    expect(found?.what).toBe("pve3 has just booted, and corosync does not see it yet");
     expect(more).toEqual([]);
   });
 

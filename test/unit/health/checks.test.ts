@@ -93,12 +93,12 @@ test("a link that is down between two members that are there, and one by a relay
     pve1: { tailnet: tailnet(1, {}, peer(3)) },
     pve3: { tailnet: tailnet(3, {}, peer(1)) },
   });
-  expect(found?.what).toBe("pve1 and pve3 reach each other only by a relay");
+  expect(found?.what).toBe("pve1 and pve3 reach each other only through a DERP relay");
 });
 
 test("what Tailscale will do to a member is said before", () => {
   expect(find({ pve2: { tailnet: tailnet(2, { KeyExpiry: "2027-05-01T10:00:00Z" }) } })).toMatchObject([
-    { id: "key-expires", what: "the Tailscale login of pve2 expires on 2027-05-01" },
+    { id: "key-expires", what: "the Tailscale node key of pve2 expires on 2027-05-01" },
   ]);
   const tagged = { pve1: { tailnet: tailnet(1) }, pve3: { tailnet: tailnet(3) } };
   expect(find({ ...tagged, pve2: { tailnet: tailnet(2, { Tags: [] }) } })).toMatchObject([
@@ -204,8 +204,8 @@ test("replication that fails says since when there is no new copy", () => {
     },
   });
   const [found] = find({ pve1: { failedCopies: failedCopies(text) } });
-  expect(found?.what).toBe("guest 100 of pve1 was not copied to pve2, 3 times in a row");
-  expect(found?.why).toBe("The last copy is from 2023-11-14 22:13 UTC. Its error: no route to host");
+  expect(found?.what).toBe("replication of guest 100 from pve1 to pve2 has failed 3 times in a row");
+  expect(found?.why).toBe("The last successful sync was on 2023-11-14 22:13 UTC. Error: no route to host");
   expect(failedCopies("nonsense")).toEqual([]);
 });
 
@@ -224,7 +224,7 @@ test("a copy is late when its schedule, a long run and an hour have passed, and 
   expect(late(25.1, "")).toEqual([]);
   const [found] = find({ pve1: { lateCopies: late(48) } });
   expect(found?.what).toBe(
-    "guest 100 of pve1 was last copied to pve2 on 2023-11-14 22:13 UTC, though its schedule is 22:30",
+    "replication of guest 100 from pve1 to pve2 is overdue: the last sync was on 2023-11-14 22:13 UTC, and the schedule is 22:30",
   );
 });
 
@@ -252,7 +252,7 @@ test("a port that is silent while pings pass is named with the member that all m
     pve2: { ports: ports(3, 8006), echoes: echoes([3, 10, 10, 3]) },
   });
   expect(one).toMatchObject({ id: "blocked-port", members: ["pve3"] });
-  expect(one?.what).toBe("TCP 8006 is blocked between pve3 and pve1, pve2; pings pass");
+  expect(one?.what).toBe("TCP 8006 is blocked between pve3 and pve1, pve2, although pings get through");
   expect(find({ pve1: { ports: ports(3, 22), echoes: near } })).toMatchObject([
     { id: "blocked-port", members: ["pve1", "pve3"] },
   ]);
@@ -293,7 +293,7 @@ test("a line that loses packets is named with what it does to the cluster, and w
   expect(of(9, confOf(5))).toEqual([]);
   const [borne] = of(7, tuned);
   expect(borne).toMatchObject({ id: "lossy", level: "advice", members: ["pve1", "pve3"] });
-  expect(borne?.what).toBe("the line between pve1 and pve3 loses 30 % of its pings");
+  expect(borne?.what).toBe("packet loss is 30 % between pve1 and pve3");
   expect(borne?.fix).not.toContain("tailmox tune");
 });
 
@@ -304,7 +304,7 @@ test("a monitor's count of corosync's own pings goes before a few echoes; an out
   });
   const seen = (lost: number) => find({ pve1: counted(lost), pve2: { echoes: echoes([3, 30, 10, 3]) } });
   expect(seen(5)).toEqual([]);
-  expect(seen(114)[0]?.what).toContain("between pve1 and pve2 loses 19 % of its pings");
+  expect(seen(114)[0]?.what).toContain("packet loss is 19 % between pve1 and pve2");
   expect(seen(590)).toEqual([]);
 });
 
@@ -344,7 +344,7 @@ test("timers that stop writes for longer than HA waits are reported once HA is u
   const near = echoes([2, 10, 10, 3], [3, 10, 10, 3]);
   const [found] = find(withHa(20_000, near));
   expect(found?.what).toContain("for more than 44 s");
-  expect(found?.why).toContain("HA needs less than 40 s");
+  expect(found?.why).toContain("HA needs this to be less than 40 s");
   const [unused] = find({ ...withHa(20_000, near), pve1: { masterConf: withToken(20_000), echoes: near } });
   expect(unused?.id).not.toBe("ha-timers");
   expect(find(withHa(10_000, near))).toEqual([]);
@@ -388,7 +388,7 @@ Quorum:           3
   const facts = clusterOf({ pve1: { quorum, group: [1, 2] }, pve2: { quorum, group: [1, 2] }, pve3: OFF });
   expect(doctorLines(facts, [])[0]).toBe("tailmox  nothing to fix  3 of 4 votes, none may fail");
   expect(diagnose(facts)).toMatchObject([
-    { id: "member-away", why: "The others go on. No further host may fail." },
+    { id: "member-away", why: "The remaining nodes have quorum. No further host may fail." },
   ]);
 });
 
@@ -418,7 +418,7 @@ Quorum:           2
       id: "vote-silent",
       level: "danger",
       members: ["pve2"],
-      why: expect.stringContaining("pve2 may be read-only"),
+      why: expect.stringContaining("pve2 may lose quorum"),
     },
   ]);
   // Whoever switches pve1 off stops the cluster.
@@ -434,7 +434,7 @@ test("nodes with one id are named, and a file with them is given to nobody", () 
   const own = { conf, masterConf: conf };
   // On pve3 the file is still the one from before.
   const running = find({ pve1: own, pve2: own, pve3: { masterConf: conf } });
-  const what = "in corosync.conf pve1 and pve2 and pve3 have the same nodeid 1";
+  const what = "in corosync.conf, pve1 and pve2 and pve3 have the same nodeid 1";
   expect(running).toMatchObject([{ id: "same-nodeid", level: "danger", what }]);
   const down = { ...own, quorum: undefined, group: undefined, units: new Map([["corosync", "failed"]]) };
   expect(find({ pve1: down, pve2: down, pve3: down })).toMatchObject([
@@ -446,7 +446,7 @@ test("two_node lets both sides write, and is a danger before it happens; in the 
   const having = (text: string) => ({ conf: text, masterConf: text });
   const all = (text: string) => find({ pve1: having(text), pve2: having(text), pve3: having(text) });
   expect(all(`${confOf(5)}quorum {\n  two_node: 1\n  wait_for_all: 0\n}\n`)).toMatchObject([
-    { id: "two-node", level: "danger", fix: expect.stringContaining("tailmox vote add") },
+    { id: "two-node", level: "danger", fix: expect.stringContaining("tailmox qdevice add") },
   ]);
   const expecting = (votes: number) => all(`${confOf(5)}quorum {\n  expected_votes: ${votes}\n}\n`);
   expect(expecting(1)).toMatchObject([
@@ -457,9 +457,9 @@ test("two_node lets both sides write, and is a danger before it happens; in the 
   expect(all(misplaced)).toMatchObject([
     {
       ...{ id: "stray-key", level: "advice", why: expect.stringContaining("needs both votes") },
-      what: "corosync does not read two_node and wait_for_all in the section totem of corosync.conf",
+      what: "corosync ignores two_node and wait_for_all in the totem section of corosync.conf",
     },
   ]);
   const others = confOf(5).concat("quorum {\n  token: 10000\n  provider: corosync_votequorum\n}\n");
-  expect(all(others)).toMatchObject([{ id: "stray-key", fix: expect.stringContaining("the section totem") }]);
+  expect(all(others)).toMatchObject([{ id: "stray-key", fix: expect.stringContaining("the totem section") }]);
 });

@@ -23,7 +23,7 @@ test("a frozen /etc/pve names the sleeper, and hides that it is away and has an 
   expect(found).toMatchObject([
     { id: "frozen", members: ["pve3"], repair: { title: expect.stringContaining("pve3") } },
   ]);
-  expect(found[0]?.what).toContain("they wait for pve3");
+  expect(found[0]?.what).toContain("they are waiting for pve3");
 });
 
 test("a member whose pmxcfs hangs is named by what the others see of it, and restarted", () => {
@@ -38,7 +38,7 @@ test("a member whose pmxcfs hangs is named by what the others see of it, and res
 });
 
 test("a member that writes /etc/pve into a deleted file is named, and its pve-cluster restarted", () => {
-  const title = "pve2: copy /etc/pve, then restart pve-cluster";
+  const title = "pve2: back up /etc/pve, then restart pve-cluster";
   expect(diagnose(clusterOf({ pve2: { hasLostLog: true } }))).toMatchObject([
     { id: "lost-log", level: "danger", members: ["pve2"], repair: { title } },
   ]);
@@ -50,7 +50,7 @@ test("a member that is there and lets nobody in is the one that a frozen /etc/pv
     clusterOf({ pve1: waits, pve2: waits, pve3: { ...OFF, silent: "late" } }),
   );
   expect(found).toMatchObject({ id: "frozen", members: ["pve3"] });
-  expect(found?.fix).toContain("on pve3, on its console if ssh hangs, too: systemctl restart pve-cluster");
+  expect(found?.fix).toContain("on pve3 (use its console if SSH hangs too): systemctl restart pve-cluster");
   expect(more).toEqual([]);
 });
 
@@ -83,7 +83,7 @@ test("a host that hears nobody, and whose root is let in nowhere, was probably r
   const alone = { quorum: votes([1]), group: [1] };
   const closed = { ...OFF, silent: "shut out" } as const;
   expect(diagnose(clusterOf({ pve1: alone, pve2: closed, pve3: OFF }))).toMatchObject([
-    { id: "shut-out", members: ["pve1"], what: expect.stringContaining("pve2 does not let its root in") },
+    { id: "shut-out", members: ["pve1"], what: expect.stringContaining("pve2 rejects its root SSH key") },
   ]);
   expect(() => assertNotShutOut(clusterOf({ pve1: alone, pve2: closed, pve3: OFF }))).toThrow(
     "probably removed",
@@ -103,7 +103,7 @@ test("a member with an older corosync.conf is named before it does harm, and can
   expect(found).toMatchObject([
     { id: "old-conf", members: ["pve3"], repair: { title: expect.stringContaining("pve3") } },
   ]);
-  expect(found[0]?.what).toContain("version 4, the others have 5");
+  expect(found[0]?.what).toContain("version 4, while the other nodes have 5");
 });
 
 test("a host that looks with an old file of its own believes the quorate others", () => {
@@ -124,14 +124,14 @@ test("a host that was removed and booted again is given nothing", () => {
 test("another text with the same version, and another cluster's name, are found", () => {
   expect(ids({ pve2: { conf: `${confOf(5)}# mine\n` } })).toEqual(["other-conf"]);
   const [renamed] = diagnose(clusterOf({ pve2: { conf: confOf(5, "office") } }));
-  expect(renamed?.what).toContain('is that of a cluster "office", not of "tailmox"');
+  expect(renamed?.what).toContain('belongs to cluster "office", not to "tailmox"');
 });
 
 test("an /etc/pve that is behind all members is one finding, with the command that mends it", () => {
   const ahead = { conf: confOf(6) };
   expect(diagnose(clusterOf({ pve1: ahead, pve2: ahead, pve3: ahead }))).toMatchObject([
     {
-      what: "all members have version 6 of corosync.conf, but /etc/pve has 5",
+      what: "all nodes have version 6 of corosync.conf, but /etc/pve has 5",
       fix: expect.stringContaining("cp /etc/corosync/corosync.conf /etc/pve/corosync.conf.new"),
     },
   ]);
@@ -154,7 +154,7 @@ test("the key comes before what reloads corosync, which would cut that member of
 test("a member that is off says how many more may fail", () => {
   const [off] = diagnose(clusterOf({ pve1: without3, pve2: without3, pve3: OFF }));
   expect(off).toMatchObject({ id: "member-away", members: ["pve3"] });
-  expect(off?.why).toBe("The others go on. No further host may fail.");
+  expect(off?.why).toBe("The remaining nodes have quorum. No further host may fail.");
 });
 
 test("a member that is off on purpose is no fault, nor is what follows, while the others have a quorum", () => {
@@ -162,7 +162,7 @@ test("a member that is off on purpose is no fault, nor is what follows, while th
   const facts = clusterOf({ pve1: { ...without3, spareHosts }, pve2: without3, pve3: OFF });
   expect(diagnose(facts)).toEqual([]);
   expect(doctorLines(facts, [])).toEqual([
-    "tailmox  nothing to fix  2 of 3 votes, none may fail; pve3 is off on purpose",
+    "tailmox  nothing to fix  2 of 3 votes, none may fail; pve3 is offline on purpose",
   ]);
   // It runs, and nobody hears it.
   expect(
@@ -183,7 +183,7 @@ test("of the services the first that failed is named; pve-cluster also when it w
   const units = (states: Record<string, string>) => ({ units: new Map(Object.entries(states)) });
   expect(ids({ pve2: units({ pvescheduler: "inactive", pveproxy: "inactive" }) })).toEqual([]);
   const [found] = diagnose(clusterOf({ pve2: units({ pveproxy: "failed", "pve-cluster": "inactive" }) }));
-  expect(found?.what).toBe("pve-cluster does not run on pve2");
+  expect(found?.what).toBe("pve-cluster is not running on pve2");
 });
 
 test("without a quorum that comes first, then who is missing", () => {

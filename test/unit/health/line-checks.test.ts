@@ -37,12 +37,19 @@ describe("a line that no longer fits its figures", () => {
     expect(shared({})).toEqual([]);
     expect(shared({ pve2: moved })).toEqual([]);
     const [finding] = shared({ pve1: moved });
-    expect(finding?.what).toContain("pve1 has got another router since its line was measured on 2026-12-17");
+    expect(finding?.what).toContain(
+      "the router of pve1 has changed since its uplink speed was measured on 2026-12-17",
+    );
     expect(finding?.fix).toBe("tailmox bandwidth measure pve1");
   });
 
   test.each([
-    ["a queue on a direct path", 1069, "1.2.3.4:41641", "An answer from pve2 takes 1069 ms, 21 ms at best"],
+    [
+      "a queue on a direct path",
+      1069,
+      "1.2.3.4:41641",
+      "the round-trip time to pve2 is 1069 ms, up from 21 ms at best",
+    ],
     ["nothing at 60 ms", 60, "1.2.3.4:41641", undefined],
     ["nothing on a relay, which is another way", 1069, "", undefined],
   ])("is noticed by answers that wait: %s", (_, ms, CurAddr, words) => {
@@ -71,7 +78,7 @@ describe("a line that no longer fits its figures", () => {
 describe("a member that does not share its line as the others do", () => {
   test("is named with the command that mends it", () => {
     const [finding] = shared({ pve2: { shaping: "nothing" } });
-    expect(finding?.what).toContain("A backup on pve2 can slow down the whole cluster");
+    expect(finding?.what).toContain("a backup on pve2 can slow down the whole cluster");
     expect(finding?.fix).toBe("tailmox bandwidth apply");
     expect(shared({ pve2: { shaper: "older" } })).toHaveLength(1);
   });
