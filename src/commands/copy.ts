@@ -29,7 +29,7 @@ const schedule = z
   .string()
   .refine(
     (text) => SCHEDULE.test(text) && longestPauseMs(text) !== undefined,
-    'such as "*/15", "2:30" or "mon..fri 8..17:00"',
+    'expected a schedule such as "*/15", "2:30" or "mon..fri 8..17:00"',
   );
 
 const folder = z
@@ -38,18 +38,30 @@ const folder = z
   .transform((path) => resolve(path));
 
 const copyFlags = {
-  all: ["--all", "instead of GUEST: all guests that are not on HOST"],
-  only: ["--window <HOURS>", "send the first copy only then, such as 23:00-07:00", timeWindow.optional()],
-  limitMbit: ["--rate <RATE>", "send no faster, such as 5mbit", rateFlag.optional()],
+  all: ["--all", "instead of VMIDs: all guests that are not on NODE"],
+  only: [
+    "--window <HOURS>",
+    "run the initial sync only during these hours, such as 23:00-07:00",
+    timeWindow.optional(),
+  ],
+  limitMbit: ["--rate <RATE>", "limit the transfer rate, such as 5mbit", rateFlag.optional()],
   schedule: [
     "--schedule <WHEN>",
-    'when Proxmox updates the copy (default: "*/15", every 15 min)',
+    'replication schedule (default: "*/15", every 15 min)',
     schedule.optional(),
   ],
-  byDisk: ["--seed-to <DIR>", "write the first copy to the disk that is mounted there", folder.optional()],
-  fromDisk: ["--seed-from <DIR>", "on HOST: read that disk in", folder.optional()],
-  stop: ["--remove", "stop copying, and delete the copy"],
-  keep: ["--keep", "with --stop: leave the copy on HOST"],
+  byDisk: [
+    "--seed-to <DIR>",
+    "write the initial sync to the removable disk mounted at DIR",
+    folder.optional(),
+  ],
+  fromDisk: [
+    "--seed-from <DIR>",
+    "on the target node: import the seed disk mounted at DIR",
+    folder.optional(),
+  ],
+  stop: ["--remove", "stop replicating, and delete the replica"],
+  keep: ["--keep", "with --remove: keep the replica on NODE"],
   service: ["--service", ""],
   ...changeFlags,
 } as const satisfies Flags;
@@ -57,20 +69,23 @@ type CopyFlags = Given<typeof copyFlags>;
 
 export const copyCommand = defineCommand({
   name: "replicate",
-  summary: "Keep a copy of guests on another member; alone, list all copies.",
+  summary: "Replicate guests to another node. Without arguments, list the replicas.",
   args: "[VMID... NODE]",
   flags: copyFlags,
-  help: `The first copy runs as a service, and resumes after a broken line or a reboot.
-Then Proxmox's own replication keeps it up to date. Both hosts need ZFS.
-More: tailmox help copies
+  help: `The initial sync runs in the background, and resumes after a network outage or
+a reboot. Proxmox's storage replication then keeps the replica up to date. Both
+nodes need ZFS. Replication is not a backup: deletions are replicated as well.
+
+--rate also limits the later runs, but Proxmox raises a limit below 8 Mbit/s to
+that value. More: tailmox help replication
 
 Examples:
-  tailmox copy
-  tailmox copy 100 104 pve2
-  tailmox copy --all pve2 --only 23:00-07:00
-  tailmox copy 104 pve2 --by-disk /mnt/usb
-  tailmox copy --from-disk /mnt/usb
-  tailmox copy --stop 104 pve2
+  tailmox replicate
+  tailmox replicate 100 104 pve2
+  tailmox replicate --all pve2 --window 23:00-07:00
+  tailmox replicate 104 pve2 --seed-to /mnt/usb
+  tailmox replicate --seed-from /mnt/usb
+  tailmox replicate --remove 104 pve2
       deletes the replica on pve2, unless you add --keep`,
   async run(flags, args) {
     const mode = modeOf(flags, args);
@@ -100,19 +115,21 @@ function modeOf(flags: CopyFlags, args: readonly string[]): keyof typeof MODES |
   const word = (name: (typeof given)[number]) => copyFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)
-    throw usage(mode === "start" ? "--keep needs --stop" : `${word(stray)} does not go with ${word(mode)}`);
+    throw usage(
+      mode === "start" ? "--keep needs --remove" : `${word(stray)} cannot be combined with ${word(mode)}`,
+    );
   if (mode === "service" || mode === "fromDisk") {
-    if (args.length > 0) throw usage(`${word(mode)} takes no guest and no host`);
+    if (args.length > 0) throw usage(`${word(mode)} takes no VMID or node`);
   } else if (flags.all ? args.length !== 1 : args.length < 2) {
-    throw usage("name the guests or --all, and then the host for the copies");
+    throw usage("give one or more VMIDs or --all, followed by the node for the replicas");
   }
   return mode;
 }
 
 function usage(what: string): UserError {
   return new UserError("E_USAGE", what, {
-    likely: "the usual form is: tailmox copy 100 104 pve2",
-    fix: "tailmox copy --help",
+    likely: "the usual form is: tailmox replicate 100 104 pve2",
+    fix: "tailmox replicate --help",
   });
 }
 
@@ -165,7 +182,10 @@ async function intend(
   { screen }: CommandContext,
 ): Promise<Intent> {
   const { here, homes } = cluster;
-  const goesOn = ["It goes on by itself; you can log out.", "Progress: tailmox copy"];
+  const goesOn = [
+    "The initial sync continues in the background, so you can log out.",
+    "To see its progress: tailmox replicate",
+  ];
   if (flags.fromDisk)
     return { plan: await planFromDisk(cluster, flags.fromDisk), outcome: "queued", closing: goesOn };
   const target = args.at(-1) ?? "";
@@ -174,16 +194,16 @@ async function intend(
     return {
       plan: await planStop(cluster, guests, target, flags.keep),
       outcome: "stopped",
-      closing: ["Next: tailmox copy"],
+      closing: ["To list the replicas: tailmox replicate"],
     };
   }
   const request = { ...flags, guests, target } as const;
   // A disk takes the guests of the host that it is plugged into.
   const among =
     flags.all && flags.byDisk ? new Map([...homes].filter(([, home]) => home === here.name)) : homes;
-  const phase = screen.phase("Guests", "looking at their disks on both hosts");
+  const phase = screen.phase("Guests", "checking their disks on both nodes");
   const found = await findCopies({ ...cluster, homes: among }, request);
-  phase[found.skipped.length > 0 ? "warn" : "ok"](`${found.planned.length} to copy`);
+  phase[found.skipped.length > 0 ? "warn" : "ok"](`${found.planned.length} to replicate`);
   screen.note(...foundLines(found));
   const result = {
     target,
@@ -194,7 +214,7 @@ async function intend(
   if (flags.byDisk) {
     const closing = [
       `Unmount the disk, and take it to ${target}.`,
-      `Next, there: tailmox copy --from-disk ${quote(flags.byDisk)}`,
+      `Mount it there, and run: tailmox replicate --seed-from ${quote(flags.byDisk)}`,
     ];
     return {
       plan: await planByDisk(cluster, found, request, flags.byDisk),
@@ -205,6 +225,6 @@ async function intend(
   }
   const plan = await planCopies(found, request);
   if (found.planned.length === 0)
-    return { plan, outcome: "changed", closing: ["Next: tailmox copy"], result };
+    return { plan, outcome: "changed", closing: ["To list the replicas: tailmox replicate"], result };
   return { plan, outcome: "queued", closing: goesOn, result };
 }

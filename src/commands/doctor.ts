@@ -20,10 +20,10 @@ import { agreed } from "../ui.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",
-  summary: "Look at all members at once, and say what is wrong, worst first.",
+  summary: "Check all nodes, and list the problems with their fixes, worst first.",
   flags: {
-    fix: ["--fix", "do what is safe to do, after showing it"],
-    wait: ["--wait <TIME>", "how long members may take to answer", duration("1s", "5m").prefault("8s")],
+    fix: ["--fix", "apply the safe fixes, after showing the plan"],
+    wait: ["--wait <TIME>", "how long to wait for the nodes to respond", duration("1s", "5m").prefault("8s")],
     ...changeFlags,
     logFile: [
       "--log-file <FILE>",
@@ -31,15 +31,16 @@ export const doctorCommand = defineCommand({
       z.string().optional(),
     ],
   },
-  help: `Looks only, unless --fix is given. Works on any Proxmox cluster, even one that
-tailmox did not make. Exits with 1 when something is broken or soon will be.
+  help: `Changes nothing unless you add --fix. It works on any Proxmox VE cluster, even
+one that tailmox did not create. The exit code is 1 if something is broken or
+about to break. More: tailmox help troubleshooting
 
 Examples:
   tailmox doctor
   tailmox doctor --fix --dry-run
   tailmox doctor --fix
   tailmox doctor --wait 30s
-      where lines are slow, or hosts are very busy
+      for slow links or very busy nodes
   tailmox doctor --json`,
   async run(flags) {
     assertRoot();
@@ -88,7 +89,7 @@ async function lookAlone(host: Host, withinMs: number, local: readonly Finding[]
   const findings = diagnose(await lookAtHost(host, withinMs), [...ALONE, () => local]);
   return {
     findings,
-    lines: ["This host is in no cluster. Next: tailmox up", ...findings.flatMap(findingLines)],
+    lines: ["This host is not in a cluster. Next: tailmox up", ...findings.flatMap(findingLines)],
     result: { cluster: null, findings: findings.map(reportOf) },
     shellOf: () => host,
     keeper: undefined,
@@ -104,7 +105,7 @@ async function fix(
   for (const line of before.lines) screen.say(line);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
   if (repairs.length === 0) {
-    const lines = before.findings.length === 0 ? [] : ["", "Nothing of this can be done by --fix."];
+    const lines = before.findings.length === 0 ? [] : ["", "--fix cannot correct any of these problems."];
     return { outcome: "nothing to do", result: { ...before.result, fixed: [] }, lines };
   }
   const steps = repairs.map((repair): Step => {
@@ -141,7 +142,7 @@ function shellOf(member: string, { shells }: Seen): Host {
   const shell = shells.get(member);
   if (shell) return shell;
   throw new UserError("E_MEMBER_UNREACHED", `cannot log in to ${member}`, {
-    likely: "it went away a moment ago",
+    likely: "it became unreachable a moment ago",
     fix: "tailmox doctor",
   });
 }
@@ -169,13 +170,18 @@ export function doctorLines(facts: ClusterFacts, findings: readonly Finding[]): 
     .filter(({ silent, isRead }) => silent === "late" || (silent === undefined && !isRead))
     .map(({ name }) => name);
   const isWhole = votes !== undefined && late.length === 0;
-  const nothing = isWhole ? "nothing to fix" : "nothing found, but not all could be looked at";
-  const verdict = findings.length === 0 ? nothing : `${findings.length} to look at`;
+  const nothing = isWhole ? "nothing to fix" : "no problems found, but some checks did not finish";
+  const verdict =
+    findings.length === 0 ? nothing : `${findings.length} ${findings.length === 1 ? "finding" : "findings"}`;
   return [
     ...wrap(`${facts.name}  ${verdict}  ${count}${more}`, "", "  "),
     ...(late.length === 0
       ? []
-      : [`Not all was seen: no answer in time from ${late.join(", ")}. Again: tailmox doctor --wait 30s`]),
+      : wrap(
+          `${late.join(", ")} did not respond in time. To wait longer: tailmox doctor --wait 30s`,
+          "",
+          "  ",
+        )),
     ...findings.flatMap(findingLines),
   ];
 }

@@ -15,15 +15,15 @@ import { ownHost } from "./tune-plan.ts";
 
 export const moveCommand = defineCommand({
   name: "migrate",
-  summary: "Move guests to another member, with the shortest stop.",
+  summary: "Migrate guests to another node with as little downtime as possible.",
   args: "[VMID... NODE]",
   flags: {
-    all: ["--all", "instead of GUEST: all guests that are not on HOST"],
-    from: ["--from <NODE>", "with --all: only the guests of this member", z.string().optional()],
-    restart: ["--restart", "shut down and start again, even where live would work"],
+    all: ["--all", "instead of VMIDs: all guests that are not on NODE"],
+    from: ["--from <NODE>", "with --all: only the guests of this node", z.string().optional()],
+    restart: ["--restart", "shut down and restart the guests, even if they could migrate live"],
     limitMbit: [
       "--rate <RATE>",
-      "send memory and first copies no faster, such as 50mbit",
+      "limit the rate for memory and initial syncs, such as 50mbit",
       rateFlag.optional(),
     ],
     acceptRisk: riskFlag({
@@ -31,22 +31,27 @@ export const moveCommand = defineCommand({
     }),
     ...changeFlags,
   },
-  help: `Sends what has changed while the guest runs. Then a VM migrates live if the line
-carries its memory within 5 min; other guests restart on HOST. A guest without a
-copy there gets one first. A guest that does not start on HOST is moved back.
-After an interruption, run the same command again. More: tailmox help takeover
+  help: `Sends the latest changes while the guest is still running. A VM then migrates
+live if the link speed is known (from tailmox bandwidth or --rate) and its
+memory can be sent within 5 min. Other guests are shut down and restarted on
+NODE. A guest without a replica on NODE gets an initial sync first, and a guest
+that does not start there is migrated back.
+
+After an interruption, run the same command again. More: tailmox help migrate
 
 Examples:
-  tailmox move 104 pve1 --dry-run
-  tailmox move 100 104 pve1
-  tailmox move --all --from pve1 pve2`,
+  tailmox migrate 104 pve1 --dry-run
+  tailmox migrate 100 104 pve1
+  tailmox migrate --all --from pve1 pve2`,
   async run(flags, args) {
     if (flags.all ? args.length !== 1 : args.length < 2 || flags.from !== undefined) {
       const what =
-        flags.from && !flags.all ? "--from needs --all" : "name the guests or --all, and then the host";
+        flags.from && !flags.all
+          ? "--from needs --all"
+          : "give one or more VMIDs or --all, followed by the target node";
       throw new UserError("E_USAGE", what, {
-        likely: "the usual form is: tailmox move 100 104 pve1",
-        fix: "tailmox move --help",
+        likely: "the usual form is: tailmox migrate 100 104 pve1",
+        fix: "tailmox migrate --help",
       });
     }
     assertRoot();
@@ -67,17 +72,20 @@ async function move(
 ): Promise<Done> {
   const { target } = request;
   const cluster = await readClusterFiles(await ownHost(gate, journal));
-  const phase = screen.phase("Guests", "looking at both hosts");
+  const phase = screen.phase("Guests", "checking both nodes");
   const { moves, left } = await findMoves(cluster, request);
-  phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to move`);
-  screen.note(...left.map(({ guest, why }) => `!! ${guest.title} stays: ${why}`));
+  phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to migrate`);
+  screen.note(...left.map(({ guest, why }) => `!! ${guest.title} is not migrated: ${why}`));
   const plan = await planMoves(moves, request);
   const guests = moves
     .filter((one) => !plan.later.includes(one))
     .map(({ guest, way }) => ({ guest: guest.id, from: guest.home, way }));
   const staying = [
     ...left,
-    ...plan.later.map(({ guest }) => ({ guest, why: "its first copy is under way: tailmox copy" })),
+    ...plan.later.map(({ guest }) => ({
+      guest,
+      why: "its initial sync is in progress (see tailmox replicate)",
+    })),
   ].map(({ guest, why }) => ({ guest: guest.id, why }));
   const done = (outcome: string, line: string) => ({
     outcome,
@@ -94,13 +102,17 @@ async function move(
   });
   const ended =
     guests.length > 0
-      ? done("moved", `Moved to ${target}: ${guestWords(guests.map(({ guest }) => guest))}.`)
-      : done("nothing to do", "No guest was moved.");
+      ? done("moved", `Migrated to ${target}: ${guestWords(guests.map(({ guest }) => guest))}.`)
+      : done("nothing to do", "No guest was migrated.");
   if (staying.length === 0) return ended;
   // Whoever switches the host off next must not take this for success.
-  const failure = new UserError("E_MOVE", `${guestWords(staying.map(({ guest }) => guest))} did not move`, {
-    likely: staying.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
-    fix: `tailmox move ${staying[0]?.guest} ${target} --dry-run says more`,
-  });
+  const failure = new UserError(
+    "E_MOVE",
+    `${guestWords(staying.map(({ guest }) => guest))} did not migrate`,
+    {
+      likely: staying.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
+      fix: `for details: tailmox migrate ${staying[0]?.guest} ${target} --dry-run`,
+    },
+  );
   return { ...ended, failure };
 }

@@ -14,8 +14,8 @@ import { pathWords } from "../tailscale/tailnet.ts";
 
 export const statusCommand = defineCommand({
   name: "status",
-  summary: "Show the cluster, its members, the links to them, and what to fix.",
-  flags: { watch: ["--watch", "look again and again, until Ctrl-C"], ...lookFlags },
+  summary: "Show quorum, the nodes, the links to them, and any problems.",
+  flags: { watch: ["--watch", "refresh every few seconds until you press Ctrl-C"], ...lookFlags },
   help: `Examples:
   tailmox status
   tailmox status --watch
@@ -77,7 +77,9 @@ const LOOK_MS = 1_600;
 function show(lines: readonly string[]): void {
   const time = new Date().toTimeString().slice(0, 8);
   const clear = process.stdout.isTTY ? "\x1b[H\x1b[2J" : "";
-  console.log(`${clear}${plain(lines.join("\n"))}\n${time}, again in ${WATCH_MS / 1000} s; Ctrl-C ends it\n`);
+  console.log(
+    `${clear}${plain(lines.join("\n"))}\n${time}, refreshing every ${WATCH_MS / 1000} s; press Ctrl-C to stop\n`,
+  );
 }
 
 /** The report for people: verdict first, then a row for each member. */
@@ -95,20 +97,20 @@ export function statusLines({ node, pve, tailnet, guard, findings = [], cluster 
     ];
   }
   const { name, quorate, presentVotes, expectedVotes, mayFail, mayNotFail, thirdVote } = cluster;
-  const outside = thirdVote === null ? "" : `; one vote is of ${thirdVote}`;
+  const outside = thirdVote === null ? "" : `; QDevice on ${thirdVote}`;
   const votes = `${presentVotes} of ${expectedVotes} votes, ${mayFailWords({ count: mayFail ?? 0, needed: mayNotFail })}${outside}`;
   const verdict =
     quorate === null
-      ? "quorum unknown: no corosync answered in time"
+      ? "quorum unknown: corosync did not respond in time"
       : `${quorate ? "quorate" : "NOT QUORATE"}  ${votes}`;
   const rows = cluster.members.map(memberRow);
   return [
     ...wrap(`${name}  ${verdict}`, "", "  "),
     ...alignColumns([
-      ["id", "host", "address", "path", "RTT", "loss", "link", "Proxmox", "Tailscale"],
+      ["id", "node", "address", "path", "RTT", "loss", "link", "Proxmox", "Tailscale"],
       ...rows,
     ]),
-    ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is off on purpose.`] : [])),
+    ...cluster.members.flatMap((one) => (one.offOnPurpose ? [`${one.name} is offline on purpose.`] : [])),
     ...guarded,
     ...cluster.findings.flatMap(findingLines),
     own,
@@ -131,7 +133,15 @@ function memberRow(member: MemberStatus): string[] {
     pathWords(path),
     milliseconds(rttMs ?? undefined),
     loss === null ? "-" : `${Math.round(loss * 100)} %`,
-    online === null ? "?" : online ? (link === "down" ? "!! down" : "up") : offOnPurpose ? "away" : "!! gone",
+    online === null
+      ? "?"
+      : online
+        ? link === "down"
+          ? "!! down"
+          : "up"
+        : offOnPurpose
+          ? "away"
+          : "!! offline",
     ...versions,
   ];
 }

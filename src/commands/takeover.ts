@@ -33,17 +33,17 @@ import { ownHost } from "./tune-plan.ts";
 const bootTime = duration("1s", "1h");
 
 const takeoverFlags = {
-  all: ["--all", "also the guests that do not start at boot"],
+  all: ["--all", "include guests that do not start at boot"],
   acceptRisks: riskFlag({
     alone: {
       name: "node-is-off",
-      help: "you have confirmed that NODE is powered off. If it is still running, its guests can run twice",
+      help: "you have confirmed that NODE is powered off. If it is still running, its guests can run on two nodes at once",
     },
-    alive: "fail over although NODE shows signs of life",
+    alive: "fail over although NODE still responds or appears online in the tailnet",
     memory: "start guests although the target node has too little free memory",
-    "whole-disk": "let --delete destroy whole disks as well",
+    "whole-disk": "let --delete also destroy whole disks, which may exist nowhere else",
   }),
-  rehearse: ["--test", "start clones without network instead, and delete them"],
+  rehearse: ["--test", "test failover: boot isolated clones of the replicas, then delete them"],
   bootTimeout: [
     "--boot-timeout <TIME>",
     "with --test: how long a guest may take to boot (default: 3m)",
@@ -59,8 +59,12 @@ const takeoverFlags = {
       .pipe(bootTime)
       .optional(),
   ],
-  kept: ["--unreplicated <ID>", "show what a guest wrote after its last copy", z.string().min(1).optional()],
-  delete: ["--delete", "with --kept: destroy it permanently"],
+  kept: [
+    "--unreplicated <ID>",
+    "mount and list the saved unreplicated changes of a guest (ID is its VMID, or a name from the list)",
+    z.string().min(1).optional(),
+  ],
+  delete: ["--delete", "with --unreplicated: delete the changes permanently"],
   service: ["--service", ""],
   compare: ["--compare", ""],
   ...changeFlags,
@@ -69,21 +73,28 @@ type TakeoverFlags = Given<typeof takeoverFlags>;
 
 export const takeoverCommand = defineCommand({
   name: "failover",
-  summary: "Start the guests of a lost member from their copies.",
+  summary: "Start the guests of a failed node from their replicas.",
   args: "[NODE] [VMID...]",
   flags: takeoverFlags,
-  help: `Takes the guests that start at boot, or those that you name. When NODE is back,
-what they wrote there after their last copy is saved; Proxmox would delete it.
-Without arguments, it lists what is kept and what ZFS holds are waiting for.
-More: tailmox help takeover
+  help: `Run this on one of the remaining nodes; NODE is the failed node. It starts the
+guests that have "Start at boot" set, or the guests that you name. If the
+remaining nodes have no quorum, it lowers the expected votes first.
+
+The guests start without the changes made since their last sync. When NODE
+returns, tailmox saves those unreplicated changes before replication can
+overwrite them. To fail back, use tailmox migrate.
+
+Without arguments, it lists failovers in progress, saved changes and ZFS holds.
+More: tailmox help failover, tailmox help failback
 
 Examples:
-  tailmox takeover pve1 --rehearse
-  tailmox takeover pve1
-  tailmox takeover pve1 104 --accept-risk alone
-      of two members without a third vote, one is off
-  tailmox takeover --kept 104
-  tailmox takeover --kept 104 --delete`,
+  tailmox failover pve1 --test
+  tailmox failover pve1
+  tailmox failover pve1 104 --accept-risk node-is-off
+      two nodes without a QDevice, and you know that pve1 is powered off
+  tailmox failover --unreplicated 104
+  tailmox failover --unreplicated 104 --delete
+      permanently deletes the saved changes of guest 104`,
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
@@ -97,22 +108,25 @@ Examples:
 
 function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
   const rules = [
-    [flags.delete && !flags.kept, "--delete needs --kept"],
+    [flags.delete && !flags.kept, "--delete needs --unreplicated"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [(flags.bootTimeout ?? flags.wait) && !flags.rehearse, "--boot-timeout needs --test"],
-    [flags.kept && (args.length > 0 || flags.all || flags.rehearse), "--kept takes one guest, and no host"],
+    [
+      flags.kept && (args.length > 0 || flags.all || flags.rehearse),
+      "--unreplicated takes one ID, and cannot be combined with a node, --all or --test",
+    ],
     [
       args.length === 0 &&
         (flags.all || flags.rehearse || flags.acceptRisks.some((risk) => risk !== "whole-disk")),
-      "name the host that is lost",
+      "name the failed node",
     ],
-    [flags.all && args.length > 1, "name guests or give --all, not both"],
+    [flags.all && args.length > 1, "give VMIDs or --all, not both"],
   ] as const;
   const broken = rules.find(([isSo]) => isSo);
   if (!broken) return;
   throw new UserError("E_USAGE", broken[1], {
-    likely: "the usual form is: tailmox takeover pve1",
-    fix: "tailmox takeover --help",
+    likely: "the usual form is: tailmox failover pve1",
+    fix: "tailmox failover --help",
   });
 }
 
@@ -122,7 +136,7 @@ async function list(flags: TakeoverFlags): Promise<void> {
   const holds = await readHolds(here);
   const tried = rehearsals.flatMap((one) =>
     wrap(
-      `Rehearsal for ${one.node}, ${longTime(Date.now() - one.atMs)} ago: ${rehearsalWords(one)}.`,
+      `Test failover of ${one.node}, ${longTime(Date.now() - one.atMs)} ago: ${rehearsalWords(one)}.`,
       "",
       "  ",
     ),
@@ -154,7 +168,9 @@ async function act(
     return onRehearsal(here, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
   const result = await takeOver(here, options, ui);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
-  const fix = `restore it from a backup; or mend that, in /etc/pve/nodes/${node} if need be, and run this again`;
+  const fix =
+    `correct the cause (the guest configurations are in /etc/pve/nodes/${node}), then run this command again. ` +
+    "Restore a guest that has no replica from a backup";
   return {
     outcome: result.outcome,
     result,
@@ -164,14 +180,15 @@ async function act(
 }
 
 function closing({ outcome, node, alone, guests }: TakeoverResult): string[] {
-  if (outcome === "nothing to do") return ["No guest was taken over."];
+  if (outcome === "nothing to do") return ["No guest was failed over."];
   return [
-    `When ${node} is back, what the guests last wrote there is saved. Until then, do not enable or delete their replication jobs.`,
-    ...(alone ? ["A reboot here ends the quorum: then run this again."] : []),
-    `Progress: tailmox takeover`,
+    `When ${node} returns, tailmox saves the guests' unreplicated changes. ` +
+      "Until then, do not enable or delete their replication jobs.",
+    ...(alone ? ["If this node reboots, it loses quorum. In that case, run this command again."] : []),
+    "To see the state of the failover: tailmox failover",
     ...(guests.length > 0
       ? [
-          `Home again: tailmox move ${guests
+          `To fail back later: tailmox migrate ${guests
             .map(({ guest }) => guest)
             .sort()
             .join(" ")} ${node}`,
@@ -182,7 +199,7 @@ function closing({ outcome, node, alone, guests }: TakeoverResult): string[] {
 
 function notRunning(left: TakeoverResult["left"], fix: string): UserError | undefined {
   if (left.length === 0) return undefined;
-  return new UserError("E_GUEST_FAILED", `${guestWords(left.map(({ guest }) => guest))} did not come up`, {
+  return new UserError("E_GUEST_FAILED", `${guestWords(left.map(({ guest }) => guest))} did not start`, {
     likely: left.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
     fix,
   });
@@ -196,8 +213,11 @@ async function onRehearsal(here: Host, options: TakeoverOptions & { waitMs: numb
   return {
     outcome,
     result: { outcome, ...rehearsal },
-    lines: ["", outcome === "rehearsed" ? `${rehearsalWords(rehearsal)}.` : "No guest was tried."],
-    failure: notRunning(failed, "mend that, and rehearse again; tailmox copy shows which guests have a copy"),
+    lines: ["", outcome === "rehearsed" ? `${rehearsalWords(rehearsal)}.` : "No guest was tested."],
+    failure: notRunning(
+      failed,
+      "correct the cause, then repeat the test. tailmox replicate shows which guests have a replica",
+    ),
   };
 }
 
@@ -217,7 +237,8 @@ async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): P
     ...shownLines(volumes).map(plain),
     ...wholeDiskLines({ ...takeover, kept: existing }, volumes).map(plain),
     "",
-    `Copy what you need. To delete it permanently: tailmox takeover --kept ${word} --delete`,
+    "Copy the files that you need. Then, to delete the changes permanently:",
+    `  tailmox failover --unreplicated ${word} --delete`,
   ];
   return { outcome, result: { outcome, name: nameOf(takeover), volumes }, lines: flags.delete ? [] : lines };
 }

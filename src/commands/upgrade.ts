@@ -9,11 +9,11 @@ import { ownHost } from "./tune-plan.ts";
 
 export const upgradeCommand = defineCommand({
   name: "upgrade",
-  summary: "On a member: install the updates of all members, one host after the other.",
+  summary: "Install updates on all nodes, one node at a time.",
   flags: {
     move: [
-      "--move <GUEST...>",
-      "keep these guests running on another member while their host reboots",
+      "--move <VMID...>",
+      "migrate these guests to another node while their node reboots",
       z.array(z.string()).default([]),
     ],
     wait: [
@@ -22,24 +22,27 @@ export const upgradeCommand = defineCommand({
       duration("10s", "1d").prefault("20m"),
     ],
     acceptRisk: riskFlag({
-      "no-quorum": "the other nodes are read-only while a node restarts",
-      "router-guest": "a node's router, DNS or control server is its own guest",
-      "no-control-server": "a node cannot reach Tailscale's control server right now",
+      "no-quorum": "the other nodes lose quorum while a node restarts",
+      "router-guest":
+        "reboot a node whose router, DNS or control server is one of its own guests; it may not come back",
+      "no-control-server":
+        "upgrade a node that cannot reach Tailscale's control server; it may not rejoin the tailnet",
     }),
     ...changeFlags,
   },
-  help: `Installs what apt-get dist-upgrade would, keeps the files that you have changed,
-and brings this tailmox to members with an older one. It refuses while tailmox
-doctor finds something that a restart would make worse, and never goes from one
-major version to the next.
+  help: `Run this on any node. It installs what apt-get dist-upgrade would, keeps the
+configuration files that you have changed, and copies this tailmox to nodes with
+an older version. It refuses to start while tailmox doctor reports a problem
+that a restart would make worse. It never upgrades to a new major version.
 
-A node is rebooted only for a new kernel, or if a package asks for it. Its
-guests are shut down and replicated first, and all that ran are started again.
-A guest of --move needs a copy on another member, or a shared disk. The next
-host begins when this one is a member again, and its replication jobs have run.
+A node is rebooted only for a new kernel, or if a package requires it. Its
+guests are shut down and replicated first, and started again afterwards. A guest
+named in --move needs a replica on another node, or shared storage. The next
+node is upgraded when this one has rejoined and its replication jobs have run.
 
-This host comes last, and its reboot ends the run. Run it again then, as after
-any interruption, on any member: it goes on where it stopped.
+The local node is upgraded last, and its reboot ends the run. After that, or
+after any interruption, run the command again on any node to resume.
+More: tailmox help upgrade
 
 Examples:
   tailmox upgrade --dry-run
@@ -67,15 +70,18 @@ Examples:
 });
 
 export function closing({ outcome, hosts, away, notUpToDate }: UpgradeResult): string[] {
-  const but = away.length === 0 ? "" : `, but for ${away.join(" and ")}`;
+  const but = away.length === 0 ? "" : `, except for ${away.join(" and ")}`;
   const isComplete = notUpToDate.length === 0;
   const verdicts = {
     "dry run": "Dry run: nothing was changed.",
     "nothing to do": isComplete
-      ? `Nothing to do: all members are up to date${but}.`
-      : `There is nothing that can be installed${but}.`,
-    upgraded: isComplete ? `All members are up to date${but}.` : `All other updates are installed${but}.`,
-    rebooting: `${hosts.at(-1)?.name} reboots now. Not done yet: when it is back, run tailmox upgrade again. That starts the guests which its boot does not, brings home those that were moved, and makes a new kernel the default.`,
+      ? `Nothing to do: all nodes are up to date${but}.`
+      : `No update can be installed${but}.`,
+    upgraded: isComplete ? `All nodes are up to date${but}.` : `All other updates are installed${but}.`,
+    rebooting:
+      `${hosts.at(-1)?.name} is rebooting now. The upgrade is not finished: when the node is back, ` +
+      "run tailmox upgrade again. That starts its remaining guests, migrates back those that were moved, " +
+      "and makes a new kernel the default.",
   };
   return [
     ...notUpToDate.map(({ name, reasons }) => `!! ${name} is not up to date: ${reasons.join("; ")}.`),

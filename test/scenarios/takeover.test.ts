@@ -214,7 +214,9 @@ describeLab("a house is lost, and comes back", () => {
 
   test("a guest without a copy gets one before it moves", async () => {
     const written = await fillVolume(lab, "pve1", "vm-110-disk-0");
-    expect(await succeeds(lab, "pve1", "move 110 pve2 --rate 50mbit")).toContain("Moved to pve2: guest 110");
+    expect(await succeeds(lab, "pve1", "move 110 pve2 --rate 50mbit")).toContain(
+      "Migrated to pve2: guest 110",
+    );
     expect(await checksumOf(lab, "pve2", "vm-110-disk-0")).toBe(written);
   });
 });

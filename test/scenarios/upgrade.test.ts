@@ -91,9 +91,7 @@ describeLab("tailmox upgrade", () => {
     expect(await upgrade("pve1")).toMatch(/apt failed on pve2.*daemons.* exit 5/);
     expect(await lab.sh("pve3", "dpkg-query -W daemons")).toBe("daemons\t1\n");
     await lab.sh("pve2", "rm /root/broken");
-    expect(await upgrade("pve1")).toMatch(
-      /resume the unfinished upgrade.*All members are up to date.* exit 0/,
-    );
+    expect(await upgrade("pve1")).toMatch(/resume the unfinished upgrade.*All nodes are up to date.* exit 0/);
     for (const name of ALL) expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t2\n");
     expect(await lab.sh("pve3", "tailmox --version")).toBe(await lab.sh("pve1", "tailmox --version"));
     expect(await boots()).toEqual(was);
@@ -134,10 +132,10 @@ describeLab("tailmox upgrade", () => {
     const [was, copied] = await Promise.all([boots(), copyOf102()]);
     await obeyShutdown(lab, "pve1", 203);
     expect(await upgrade("pve1")).toMatch(
-      /pve2: updated, rebooted.*pve3: updated, rebooted.*pve1 reboots now.* exit 0/,
+      /pve2: updated, rebooted.*pve3: updated, rebooted.*pve1 is rebooting now.* exit 0/,
     );
     await until(lab, "pve2", "corosync-quorumtool -s | grep -q '^Total votes: *2$'");
-    expect(await upgrade("pve3")).toMatch(/pve1: updated, rebooted.*All members are up to date.* exit 0/);
+    expect(await upgrade("pve3")).toMatch(/pve1: updated, rebooted.*All nodes are up to date.* exit 0/);
     expect((await boots()).map((id, index) => id !== was[index])).toEqual([true, false, true]);
     expect([await runningOn(lab, "pve1"), await runningOn(lab, "pve2")]).toEqual([[101], [200, 201, 203]]);
     const states = await Promise.all(containers.map((id) => lab.sh("pve2", `pct status ${id}`)));
@@ -152,7 +150,7 @@ describeLab("tailmox upgrade", () => {
     await untilWritable(lab, ["pve1", "pve2"]);
     await succeeds(lab, "pve1", "away pve3");
     expect(await upgrade("pve1")).toMatch(/the other nodes lose quorum while pve2 restarts.* exit 3/);
-    expect(await upgrade("pve1", "--accept-risk no-quorum")).toMatch(/up to date, but for pve3.* exit 0/);
+    expect(await upgrade("pve1", "--accept-risk no-quorum")).toMatch(/up to date, except for pve3.* exit 0/);
     for (const name of ["pve1", "pve2"])
       expect(await lab.sh(name, "dpkg-query -W daemons")).toBe("daemons\t4\n");
   });

@@ -40,7 +40,7 @@ describeLab("smoke: upgrade", () => {
 
     const text = await succeeds(lab, "pve1", "upgrade --accept-risk no-quorum");
 
-    expect(text).toMatch(/pve2: updated, rebooted.*pve1: updated; no reboot.*All members are up to date/);
+    expect(text).toMatch(/pve2: updated, rebooted.*pve1: updated; no reboot.*All nodes are up to date/);
     for (const name of HOSTS) expect(await lab.sh(name, "dpkg -l daemons")).toMatch(/^ii +daemons +2 /m);
     expect(await runningOn(lab, "pve2")).toEqual([200]);
     // It runs the new kernel, a power cycle would have brought the old one back, and no pin is left.

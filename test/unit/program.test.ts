@@ -27,7 +27,7 @@ describe("tailmox", () => {
   test.each([
     [["up", "--frob"], "unknown option '--frob'"],
     [["copy", "100"], "and then the host"],
-    [["copy", "100", "pve2", "--keep"], "--keep needs --stop"],
+    [["copy", "100", "pve2", "--keep"], "--keep needs --remove"],
     [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: such as"],
     [["upp"], "Did you mean up?"],
     [["up", "--login-server", "headscale"], "--login-server: Invalid URL"],

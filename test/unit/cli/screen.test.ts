@@ -133,9 +133,9 @@ describe("the status", () => {
   test("fits one screen, with the verdict first", () => {
     expect(statusLines(report)).toEqual([
       "tailmox  NOT QUORATE  1 of 2 votes, none may fail",
-      "id  host  address     path      RTT     loss  link     Proxmox  Tailscale",
+      "id  node  address     path      RTT     loss  link        Proxmox  Tailscale",
       "1   pve1  100.64.0.1  here                             9.1.2    1.102.3",
-      "2   pve2  100.64.0.2  DERP fra  143 ms  0 %   !! gone  ?        ?",
+      "2   pve2  100.64.0.2  DERP fra  143 ms  0 %   !! offline  ?        ?",
       "!! pve2 is off. Fix: switch it on",
       "pve1, Proxmox VE 9.1.2; Tailscale 1.102.3 Running",
     ]);
@@ -166,7 +166,7 @@ describe("the status", () => {
     const members = report.cluster?.members.map((one) => ({ ...one, online: null })) ?? [];
     const cluster = report.cluster && { ...report.cluster, ...unknown, members };
     const text = statusLines({ ...report, cluster }).join("\n");
-    expect(text).toStartWith("tailmox  quorum unknown: no corosync answered in time\n");
+    expect(text).toStartWith("tailmox  quorum unknown: corosync did not respond in time\n");
     expect(text).not.toMatch(/NOT QUORATE|away/);
   });
 });

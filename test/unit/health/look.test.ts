@@ -57,8 +57,8 @@ totem {
   expect(seen?.facts.members[0]?.conf).toBe(conf);
   // Its key, its services and its packages are still unknown: that nothing was found there proves nothing.
   expect(seen && doctorLines(seen.facts, [])).toEqual([
-    "tailmox  nothing found, but not all could be looked at  votes unknown",
-    "Not all was seen: no answer in time from pve1. Again: tailmox doctor --wait 30s",
+    "tailmox  no problems found, but some checks did not finish  votes unknown",
+    "pve1 did not respond in time. To wait longer: tailmox doctor --wait 30s",
   ]);
 });
 

@@ -57,14 +57,14 @@ function givePackages(status: string, repository: string): void {
 
 test("a node with everything installed is up to date", async () => {
   givePackages(installed("gone", "1", "deinstall ok config-files"), PVE);
-  expect(closing(await cluster.upgrade())).toEqual(["Nothing to do: all members are up to date."]);
+  expect(closing(await cluster.upgrade())).toEqual(["Nothing to do: all nodes are up to date."]);
 });
 
 test("a node with a held package is not called up to date", async () => {
   givePackages(installed("corosync", "1", "hold ok installed"), PVE + offered("corosync", "2"));
   expect(closing(await cluster.upgrade())).toEqual([
     "!! pve2 is not up to date: apt keeps back corosync (see apt-mark showhold).",
-    "There is nothing that can be installed.",
+    "No update can be installed.",
   ]);
 });
 
