@@ -69,7 +69,7 @@ type CopyFlags = Given<typeof copyFlags>;
 
 export const copyCommand = defineCommand({
   name: "replicate",
-  summary: "Replicate guests to another node. Without arguments, list the replicas.",
+  summary: "Replicate guests to another node, or list the replicas.",
   args: "[VMID... NODE]",
   flags: copyFlags,
   help: `The initial sync runs in the background, and resumes after a network outage or

@@ -20,7 +20,7 @@ import { agreed } from "../ui.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",
-  summary: "Check all nodes, and list the problems with their fixes, worst first.",
+  summary: "Check all nodes, and list problems and their fixes, worst first.",
   flags: {
     fix: ["--fix", "apply the safe fixes, after showing the plan"],
     wait: ["--wait <TIME>", "how long to wait for the nodes to respond", duration("1s", "5m").prefault("8s")],

@@ -15,7 +15,7 @@ import { ownHost } from "./tune-plan.ts";
 
 export const moveCommand = defineCommand({
   name: "migrate",
-  summary: "Migrate guests to another node with as little downtime as possible.",
+  summary: "Migrate guests to another node with minimal downtime.",
   args: "[VMID... NODE]",
   flags: {
     all: ["--all", "instead of VMIDs: all guests that are not on NODE"],

@@ -237,8 +237,7 @@ async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): P
     ...shownLines(volumes).map(plain),
     ...wholeDiskLines({ ...takeover, kept: existing }, volumes).map(plain),
     "",
-    "Copy the files that you need. Then, to delete the changes permanently:",
-    `  tailmox failover --unreplicated ${word} --delete`,
+    `Copy the files that you need. Then, to delete the changes permanently:\n  tailmox failover --unreplicated ${word} --delete`,
   ];
   return { outcome, result: { outcome, name: nameOf(takeover), volumes }, lines: flags.delete ? [] : lines };
 }

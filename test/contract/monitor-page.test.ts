@@ -81,7 +81,7 @@ describeLab("the page of tailmox monitor", () => {
   test("the last rehearsal stands with the copies", async () => {
     told.view = healthy(3);
     const { page } = await open();
-    await page.getByText(/Failover of home was tested 3 days ago: 2 of 2 guests came up/).waitFor();
+    await page.getByText(/Failover of home was tested 3 days ago: 2 of 2 guests started/).waitFor();
     await page.close();
   });
 

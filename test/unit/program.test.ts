@@ -26,9 +26,9 @@ describe("tailmox", () => {
 
   test.each([
     [["up", "--frob"], "unknown option '--frob'"],
-    [["copy", "100"], "and then the host"],
+    [["copy", "100"], "followed by the node"],
     [["copy", "100", "pve2", "--keep"], "--keep needs --remove"],
-    [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: such as"],
+    [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: expected a schedule such as"],
     [["upp"], "Did you mean up?"],
     [["up", "--login-server", "headscale"], "--login-server: Invalid URL"],
     [["up", "--cluster-name", "much-too-long-a-name"], "--cluster-name: 1 to 15 letters"],

@@ -60,7 +60,7 @@ export function healthy(count: number): ClusterView {
       {
         node: "home",
         time: NOW - 3 * DAY,
-        words: "2 of 2 guests came up, each within 41 s, with data up to 14 min old",
+        words: "2 of 2 guests started, each within 41 s, with data up to 14 min old",
         ok: true,
       },
     ],

@@ -134,7 +134,7 @@ describe("the status", () => {
     expect(statusLines(report)).toEqual([
       "tailmox  NOT QUORATE  1 of 2 votes, none may fail",
       "id  node  address     path      RTT     loss  link        Proxmox  Tailscale",
-      "1   pve1  100.64.0.1  here                             9.1.2    1.102.3",
+      "1   pve1  100.64.0.1  here                                9.1.2    1.102.3",
       "2   pve2  100.64.0.2  DERP fra  143 ms  0 %   !! offline  ?        ?",
       "!! pve2 is off. Fix: switch it on",
       "pve1, Proxmox VE 9.1.2; Tailscale 1.102.3 Running",
@@ -154,8 +154,8 @@ describe("the status", () => {
     };
     const lines = statusLines({ ...report, cluster });
     expect(lines.slice(0, 2)).toEqual([
-      "tailmox  quorate  5 of 6 votes, pve1 may not fail, any other host may; one vote",
-      "  is of 100.64.0.9",
+      "tailmox  quorate  5 of 6 votes, pve1 may not fail, any other host may; QDevice",
+      "  on 100.64.0.9",
     ]);
     expect(lines[4]).toContain("  away ");
     expect(lines[5]).toBe("pve2 is offline on purpose.");

@@ -194,7 +194,7 @@ describe("the monitor", () => {
     await rounds(start(channel));
     await rounds(start(channel));
     expect(told).toHaveLength(1);
-    expect(told[0]).toContain("pve3 is off, or cannot be reached");
+    expect(told[0]).toContain("pve3 is offline or unreachable");
     await writeAll([1, 2, 3]);
     await rounds(start(channel));
     expect(told).toHaveLength(2);
@@ -216,7 +216,7 @@ describe("the monitor", () => {
       await Bun.sleep(60);
     }
     monitor.close();
-    expect(told).toEqual(["danger: tailmox: the third vote, of 100.64.0.9, does not arrive on pve2"]);
+    expect(told).toEqual(["danger: tailmox: the QDevice on 100.64.0.9 is not voting for pve2"]);
   });
 
   test("is silent of a host that is off on purpose, also where it was told of before", async () => {
@@ -238,7 +238,7 @@ describe("the monitor", () => {
     const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
     expect(view.verdict).toMatchObject({
       level: "healthy",
-      text: "2 of 3 votes are present; pve3 is off on purpose.",
+      text: "2 of 3 votes are present; pve3 is offline on purpose.",
     });
     monitor.close();
   });
