@@ -15,9 +15,9 @@ export const PROXMOX_MS = 120_000;
 export async function ask(reader: Reader, argv: Argv): Promise<RunResult> {
   const result = await reader.run(argv, { timeoutMs: PROXMOX_MS });
   if (!result.timedOut) return result;
-  throw new UserError("E_COMMAND_TIMEOUT", `${argv.slice(0, 3).join(" ")} did not answer on ${reader.name}`, {
-    likely: `it was waited for for ${timeSpan(result.durationMs)}: the host is very busy, or /etc/pve hangs there`,
-    fix: `look there: uptime; systemctl status pve-cluster; then try again`,
+  throw new UserError("E_COMMAND_TIMEOUT", `${argv.slice(0, 3).join(" ")} timed out on ${reader.name}`, {
+    likely: `there was no response within ${timeSpan(result.durationMs)}: the host is overloaded, or its /etc/pve is hanging`,
+    fix: `on ${reader.name}, check uptime and systemctl status pve-cluster, then try again`,
   });
 }
 
@@ -37,7 +37,7 @@ export async function pveshGet<T extends z.ZodType>(
   const parsed = schema.safeParse(parseJson(stdout));
   if (exitCode === 0 && parsed.success) return parsed.data;
   throw new UserError("E_COMMAND_FAILED", `pvesh get ${path} failed`, {
-    likely: stderr.trim() || "tailmox does not understand its answer",
-    fix: `pvesh get ${[path, ...params].join(" ")}`,
+    likely: stderr.trim() || "tailmox could not parse its output",
+    fix: `to see the output, run on ${reader.name}: pvesh get ${[path, ...params].join(" ")}`,
   });
 }

@@ -17,7 +17,7 @@ export async function editPveFile(
   };
   if (await isAsWanted()) return false;
   const unlock = await takePveLock(writer, lock, 140_000);
-  if (!unlock) throw failed(`waiting for ${LOCKS}/${lock}`, "another program holds this lock of the cluster");
+  if (!unlock) throw failed(`waiting for ${LOCKS}/${lock}`, "another program holds this cluster lock");
   try {
     const text = await writer.text(path);
     if (text !== undefined) await replacePveFile(writer, path, edit(text));
@@ -66,8 +66,8 @@ export async function takePveLock(
 export const must: (writer: Writer, argv: Argv) => Promise<unknown> = orFail(failed);
 
 function failed(command: string, likely: string): UserError {
-  return new UserError("E_PVE_WRITE", `/etc/pve could not be changed: ${command}`, {
-    likely: likely.trim() || "quorum was lost at this moment",
-    fix: "tailmox doctor; then run the same command again, which goes on from there",
+  return new UserError("E_PVE_WRITE", `could not change /etc/pve: ${command}`, {
+    likely: likely.trim() || "quorum was lost during the change",
+    fix: "on this node, run tailmox doctor, then run the same command again to resume",
   });
 }

@@ -39,9 +39,9 @@ export async function readHaStatus(reader: Reader): Promise<HaStatus> {
     return parseHaStatus(stdout);
   });
   if (status) return status;
-  throw new UserError("E_HA_UNKNOWN", `${reader.name} does not say what HA does`, {
+  throw new UserError("E_HA_UNKNOWN", `could not read the HA status on ${reader.name}`, {
     likely: said || "ha-manager status printed nothing",
-    fix: "systemctl status pve-cluster; ha-manager status; then the same command again",
+    fix: `on ${reader.name}, check systemctl status pve-cluster and ha-manager status, then run the same command again`,
   });
 }
 
@@ -88,10 +88,10 @@ export async function untilHaIsLed(reader: Reader, dead?: string): Promise<HaSta
     return isLed || status.services.length === 0 ? status : undefined;
   });
   if (led) return led;
-  throw new UserError("E_HA_UNKNOWN", "no member leads HA", {
+  throw new UserError("E_HA_UNKNOWN", "HA has no active master", {
     likely:
-      "HA's services do not run, or fail: what is taken out now would stay in HA's memory, and stop it later",
-    fix: "tailmox doctor; on each member: systemctl enable --now pve-ha-crm pve-ha-lrm; then the same command again",
+      "the HA services are stopped or failing; anything removed now would stay in HA's saved state and block HA later",
+    fix: "run tailmox doctor, and on each node systemctl enable --now pve-ha-crm pve-ha-lrm, then run the same command again",
   });
 }
 

@@ -89,7 +89,9 @@ export async function freeHa(writer: Writer, doing: (words: string) => void): Pr
       .filter(([sid, state]) => stuck.includes(sid) && state !== "ignored"),
   );
   if (states.size === 0) return;
-  doing(`freeing HA of ${[...states.keys()].join(", ")}, which it looks for on a host that was removed`);
+  doing(
+    `resetting the HA state of ${[...states.keys()].join(", ")}, which HA still expects on a removed node`,
+  );
   const set = (stateOf: (sid: string) => string | null) =>
     editPveFile(writer, RESOURCES, (text) =>
       editSections(text, ({ type, id }) => {

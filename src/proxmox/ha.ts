@@ -21,7 +21,7 @@ export async function withHaDisarmed<T>(
   work: () => Promise<T>,
 ): Promise<T> {
   const state = await fencingState(host);
-  if (state === "fixed") doing("HA stays armed: a member's release cannot disarm it");
+  if (state === "fixed") doing("HA stays armed: a node's Proxmox VE version cannot disarm it");
   let result: T;
   try {
     if (state === "armed") await disarm(host, doing);
@@ -77,7 +77,7 @@ async function disarm(host: Host, doing: (words: string) => void): Promise<void>
   const versions = await Promise.all(behind.map((node) => readMemberVersion(host, node, PROXMOX_MS)));
   const words = behind.map((node, index) => `${node} (Proxmox VE ${versions[index] ?? "?"})`).join(", ");
   if (!versions.every((version) => version !== undefined && isOlder(version)))
-    throw stillArmed(`${words} does not follow`);
+    throw stillArmed(`${words} did not disarm`);
   await armHaAgain(host, doing);
   doing(`HA stays armed: ${words} cannot disarm it`);
 }
@@ -99,7 +99,7 @@ async function untilDisarmed(reader: Reader, doing: (words: string) => void): Pr
       .map(({ node }) => node);
   });
   if (behind) return behind;
-  throw stillArmed(busy.length > 0 ? `it is busy with ${busy.join(", ")}` : "no member leads it");
+  throw stillArmed(busy.length > 0 ? `HA is busy with ${busy.join(", ")}` : "HA has no active master");
 }
 
 /** The command came with pve-ha-manager 5.1.3 (docs/facts/proxmox.md#versions). */
@@ -168,19 +168,19 @@ WantedBy=multi-user.target
 `;
 
 function stillArmed(words: string): UserError {
-  return new UserError("E_HA_ARMED", "HA could not be disarmed, so corosync was left alone", {
-    likely: words || "ha-manager gave no reason",
-    fix: "ha-manager status; when no service is in fence, recovery or migrate any more, the same command again",
+  return new UserError("E_HA_ARMED", "HA could not be disarmed, so corosync was not changed", {
+    likely: words || "ha-manager printed no error message",
+    fix: "on a cluster node, wait until ha-manager status shows no service in the state fence, recovery or migrate, then run the same command again",
   });
 }
 
 function stillDisarmed(words: string): UserError {
   return new UserError(
     "E_HA_DISARMED",
-    "HA was disarmed for this change, and does not say that it is armed again",
+    "HA was disarmed for this change, and has not confirmed that it is armed again",
     {
-      likely: words.trim() || "it has no master yet: that takes up to 3 min after a host died",
-      fix: `ha-manager status; if it is not armed in 10 min: ${ARM.join(" ")}`,
+      likely: words.trim() || "HA has no master yet; electing one takes up to 3 min after a node fails",
+      fix: `on a cluster node, check ha-manager status. If HA is not armed within 10 min, run ${ARM.join(" ")}`,
     },
   );
 }

@@ -51,7 +51,7 @@ export async function takeJoinLock(
       });
       if (taken) return taken;
     }
-    doing(`${other}, waiting for it`);
+    doing(`${other}; waiting for the lock`);
     return undefined;
   });
   if (!writer) throw locked(other ?? "another host", waitMs);
@@ -106,7 +106,7 @@ export async function lockHolder(member: Pick<Reader, "run">): Promise<string | 
   }
   const guard = units.find((unit) => unit.includes(`Id=${GUARD_UNIT}`));
   const isGuarded = guard !== undefined && /^UnitFileState=enabled$/m.test(guard);
-  return isGuarded ? "new timers of corosync are not confirmed yet" : undefined;
+  return isGuarded ? "new corosync timeouts have not been confirmed yet" : undefined;
 }
 
 const LOCK_UNIT = "tailmox-join-lock.service";
@@ -134,9 +134,9 @@ async function start(writer: Writer, description: string): Promise<string | unde
   if (exitCode === 0) return undefined;
   const faster = await lockHolder(writer);
   if (faster !== undefined) return faster;
-  throw new UserError("E_JOIN_LOCKED", `the join lock could not be taken on ${writer.name}`, {
-    likely: stderr.trim() || "systemd-run gave no reason",
-    fix: `systemctl status on ${writer.name}; then run tailmox up again`,
+  throw new UserError("E_JOIN_LOCKED", `could not acquire the join lock on ${writer.name}`, {
+    likely: stderr.trim() || "systemd-run printed no error message",
+    fix: `on ${writer.name}, check systemctl status, then run the same command again`,
   });
 }
 
@@ -146,7 +146,7 @@ async function stop(writer: Writer): Promise<void> {
 
 function locked(other: string, waitMs: number): UserError {
   return new UserError("E_JOIN_LOCKED", `${other}; gave up after ${waitMs / 1000} s`, {
-    likely: "a cluster takes one new host at a time, and none while its timers change",
-    fix: "wait until that is finished, then run the same command again",
+    likely: "only one change to the nodes or the corosync settings of a cluster can run at a time",
+    fix: "wait until it has finished, then run the same command again",
   });
 }

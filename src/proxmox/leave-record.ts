@@ -33,7 +33,7 @@ export const LEAVE_STATE: StateFile<z.infer<typeof leavingJson>> = {
   records: "the state of this node before an unfinished tailmox leave",
   fix:
     `delete the record, which only costs the ability to resume: rm ${NOTE}. If pvecm status still shows the cluster, ` +
-    "run tailmox leave again. Otherwise finish with: tailmox help trouble (Leaving by hand); the old /etc/pve is in " +
+    "run tailmox leave again. Otherwise finish by hand (see tailmox help recovery); the old /etc/pve is in " +
     "/var/lib/tailmox/backups/leave-TIME",
 };
 

@@ -34,7 +34,7 @@ export async function readLocalNode(reader: Reader): Promise<LocalNode> {
 
 function notProxmox(words: string): UserError {
   return new UserError("E_NOT_PVE", "this is not a Proxmox VE host", {
-    likely: words.trim().split("\n")[0] || "the program pveversion is missing",
+    likely: words.trim().split("\n")[0] || "the pveversion command is missing",
     fix: "run tailmox on a host with Proxmox VE 8 or 9",
   });
 }
@@ -52,7 +52,8 @@ function otherVersion(pve: PveVersion, codename: string | undefined): UserError 
 
 function badName(name: string): UserError {
   return new UserError("E_NODE_NAME", `"${name}" cannot be a node name in a cluster`, {
-    likely: "Proxmox allows only letters, digits and hyphens, and a member of a cluster cannot be renamed",
+    likely:
+      "Proxmox allows only letters, digits and hyphens, and a node cannot be renamed once it is in a cluster",
     fix: "rename this host first: https://pve.proxmox.com/wiki/Renaming_a_PVE_node",
   });
 }

@@ -56,8 +56,8 @@ export async function assertSameMembers(reader: Reader, planned: readonly Member
     members.map(({ name, link0 }) => `${name} (${link0})`).sort();
   const [before, now] = [planned, place.kind === "member" ? place.cluster.members : []].map(listOf);
   if (before?.join() === now?.join()) return;
-  throw new UserError("E_CLUSTER_CHANGED", "the cluster has other members than when the plan was made", {
-    likely: `another host has joined or left meanwhile; now: ${now?.join(", ") || "none"}`,
+  throw new UserError("E_CLUSTER_CHANGED", "the cluster's nodes have changed since the plan was made", {
+    likely: `a node has joined or left in the meantime; the nodes are now: ${now?.join(", ") || "none"}`,
     fix: "nothing was changed; run the same command again",
   });
 }
@@ -69,7 +69,7 @@ function asPlace(host: string, answer: unknown): Place {
   const [issue] = read.error.issues;
   throw new UserError("E_COROSYNC_CONF", `the cluster configuration of ${host} is not valid`, {
     likely: `its ${issue?.path.join(" ") ?? "node list"}: ${issue?.message ?? "unknown"}`,
-    fix: "check /etc/pve/corosync.conf there",
+    fix: `check /etc/pve/corosync.conf on ${host}`,
   });
 }
 
@@ -204,16 +204,16 @@ export async function listRunning(reader: Reader): Promise<string[]> {
 
 /** For a command that only a member can do. */
 export function noCluster(node: string): UserError {
-  return new UserError("E_NO_CLUSTER", `${node} is in no cluster`, {
+  return new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
     likely: "this command was meant for another host",
-    fix: "run it on a member",
+    fix: "run it on a cluster node",
   });
 }
 
 function pveDown(host: string): UserError {
   return new UserError("E_PVE_DOWN", `/etc/pve is not available on ${host}`, {
-    likely: "pve-cluster is restarting, or does not run; or this is no Proxmox VE host",
-    fix: "try again in a few seconds; then look there with: tailmox doctor",
+    likely: "pve-cluster is restarting or stopped, or this is not a Proxmox VE host",
+    fix: `try again in a few seconds; if it still fails, run tailmox doctor on ${host}`,
   });
 }
 
@@ -340,7 +340,7 @@ export const CREATED_STATE: StateFile<Created> = {
   records: "that tailmox created this node's cluster, and whether it has begun to dissolve it",
   fix:
     `if pvecm status shows the cluster as you expect it, the record is no longer needed: rm ${CREATED_FILE}. ` +
-    `Otherwise first restore the newest dissolve-TIME backup: tailmox help trouble (Copies)`,
+    "Otherwise first restore the newest dissolve-TIME backup; see tailmox help recovery",
 };
 
 /** What `tailmox up` noted when it made this host's cluster; undefined when it made none. Throws E_STATE_FILE. */

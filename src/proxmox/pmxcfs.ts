@@ -39,9 +39,9 @@ export function gaveUp(code: ErrorCode, name: string): UserError {
 /** Of a pmxcfs that takes no changes any more. */
 export function gaveUpWords(name: string) {
   return {
-    what: `/etc/pve takes no changes on ${name}`,
-    why: "The disk was full for a moment, or failed. After that pmxcfs writes nothing until it is restarted.",
-    fix: `on ${name}: make room (df -h /var/lib), and run systemctl restart pve-cluster`,
+    what: `/etc/pve no longer accepts changes on ${name}`,
+    why: "The disk was briefly full, or it failed. After that, pmxcfs writes nothing until it is restarted.",
+    fix: `on ${name}, free up disk space (df -h /var/lib) and run systemctl restart pve-cluster`,
   };
 }
 

@@ -34,7 +34,7 @@ export async function readPve(reader: Reader, node: string, root = "/etc/pve"): 
 /** The numbers of all guests that a host or a cluster knows, with the node that has them. */
 export async function readGuestNumbers(reader: Reader): Promise<ReadonlyMap<string, string>> {
   const homes = parseGuestNumbers((await reader.text("/etc/pve/.vmlist")) ?? "");
-  if (!homes) throw unreadable(reader.name, "/etc/pve/.vmlist is not there");
+  if (!homes) throw unreadable(reader.name, "/etc/pve/.vmlist is missing");
   return homes;
 }
 
@@ -64,7 +64,7 @@ use Errno;
 use Fcntl;
 my ($root, $goes_on) = @ARGV;
 my $size = int <STDIN>;
-(read(STDIN, my $lines, $size) // -1) == $size or die "not all of it came\\n";
+(read(STDIN, my $lines, $size) // -1) == $size or die "the input was incomplete\\n";
 my @groups = map { [map { [split / /] } split /\\n/] } split /\\n\\n/, $lines;
 
 sub text {
@@ -132,7 +132,7 @@ for my $group (@groups) {
     $running++;
     next if fork;
     # Without quorum a change hangs: it must not come later, when nobody expects it.
-    $SIG{ALRM} = sub { syswrite STDOUT, "$path: no answer for 60 s\\n"; exit 1 };
+    $SIG{ALRM} = sub { syswrite STDOUT, "$path: no response within 60 s\\n"; exit 1 };
     alarm 60;
     exit 0 if eval { locked($lock, $path, map { $_ eq "-" ? undef : pack "H*", substr $_, 1 } @texts); 1 };
     syswrite STDOUT, "$path: $@";
@@ -166,7 +166,7 @@ export async function changePve(
   });
   if (exitCode === 0) return [];
   const said = stdout.split("\n").filter(Boolean);
-  return said.length > 0 ? said : [stderr.trim() || `${writer.name} did not answer`];
+  return said.length > 0 ? said : [stderr.trim() || `${writer.name} did not respond`];
 }
 
 /** The name under priv/lock/ by which Proxmox's tools keep each other from a file. */
@@ -178,8 +178,8 @@ function lockOf(path: string): string {
 }
 
 function unreadable(name: string, why: string): UserError {
-  return new UserError("E_COMMAND_FAILED", `the configuration of ${name} could not be read`, {
-    likely: why.trim() || "it gave no reason",
-    fix: `look at /etc/pve on ${name}: systemctl status pve-cluster`,
+  return new UserError("E_COMMAND_FAILED", `could not read the configuration of ${name}`, {
+    likely: why.trim() || "no error message was printed",
+    fix: `on ${name}, check /etc/pve and systemctl status pve-cluster`,
   });
 }

@@ -45,13 +45,13 @@ export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
 /** Marks in the output, in their order, and what goes on after each. */
 const STAGES: readonly (readonly [string, string])[] = [
   ["Establishing API connection", "logging in"],
-  ["Login succeeded", "asking for the cluster's version"],
+  ["Login succeeded", "checking the cluster's version"],
   ["Request addition of this node", "asking to be added"],
-  ["Join request OK", "taking over the cluster's configuration"],
-  ["copy corosync auth key", "taking over the cluster's configuration"],
-  ["stopping pve-cluster service", "taking over the cluster's configuration"],
+  ["Join request OK", "fetching the cluster's configuration"],
+  ["copy corosync auth key", "fetching the cluster's configuration"],
+  ["stopping pve-cluster service", "fetching the cluster's configuration"],
   ["waiting for quorum...", "waiting for quorum"],
-  ["waiting for quorum...OK", "making certificates"],
+  ["waiting for quorum...OK", "creating certificates"],
 ];
 
 /** A node by name and address, as the cluster lists it. */
@@ -93,9 +93,9 @@ async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<
   const entry = conf.nodes.find((node) => sameName(node.name, name));
   const link0 = entry?.links.get(0);
   if (!entry || link0 === address) return entry?.name;
-  throw new UserError("E_DELNODE", `${writer.name} lists another host as ${name}; nothing was removed`, {
-    likely: `that member has the address ${link0}, not ${address}: two hosts have the same name`,
-    fix: "rename the host that is not a member: https://pve.proxmox.com/wiki/Renaming_a_PVE_node",
+  throw new UserError("E_DELNODE", `${writer.name} lists a different host as ${name}; nothing was removed`, {
+    likely: `that node has the address ${link0}, not ${address}: two hosts have the same name`,
+    fix: "rename the host that is not in the cluster: https://pve.proxmox.com/wiki/Renaming_a_PVE_node",
   });
 }
 
@@ -118,7 +118,7 @@ async function readStatus(writer: Writer): Promise<PvecmStatus | undefined> {
 function failed(member: string, node: string, words: string): UserError {
   const quorum = /no quorum|Permission denied|not ready/.test(words);
   return new UserError("E_DELNODE", `${member} could not remove ${node} from the cluster: ${words}`, {
-    likely: quorum ? "it is alone and has no quorum" : "its message is above",
-    fix: `on ${member}, only if it is not quorate: pvecm expected 1; then: pvecm delnode ${node}`,
+    likely: quorum ? `${member} has no quorum on its own` : "see the message above",
+    fix: `on ${member}, run pvecm expected 1 (only if it has no quorum), then pvecm delnode ${node}`,
   });
 }

@@ -45,7 +45,7 @@ export async function qm(host: Host, work: QmWork): Promise<void> {
     const said = isBad(task) ? task : ended.stderr.trim() || lastLines(ended.stdout);
     throw new UserError("E_QM", `qm ${words[0]} failed for VM ${vmid}`, {
       likely: ended.timedOut ? `it was stopped after ${timeoutMs / 1000} s` : said || "it reported no error",
-      fix: `pvenode task list --vmid ${vmid}; then run the same command again, which goes on from there`,
+      fix: `on ${work.node}, check pvenode task list --vmid ${vmid}, then run the same command again to resume`,
     });
   });
 }

@@ -16,7 +16,7 @@ test("a program of Proxmox that is late is called late, and not hard to understa
   const { transport } = fakeHost({}, { "pvesh get": LATE });
   const asked = pveshGet(transport, z.array(z.string()), "/nodes");
   expect(asked).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
-  expect(await asked.catch(reasonOf)).toMatch(/^pvesh get \/nodes did not answer on pve1: .* very busy/);
+  expect(await asked.catch(reasonOf)).toMatch(/^pvesh get \/nodes timed out on pve1: .* overloaded/);
 });
 
 test("a status that is late is no lost quorum, and a version that is late no other system", async () => {

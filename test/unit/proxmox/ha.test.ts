@@ -44,7 +44,7 @@ test("a member on Proxmox VE 8 is not waited for: it cannot follow", async () =>
   const said: string[] = [];
   const host = openHost(transport, openGate(noJournal), noJournal);
   await withHaDisarmed(host, said.push.bind(said), async () => undefined);
-  expect([changes, said]).toEqual([[], ["HA stays armed: a member's release cannot disarm it"]]);
+  expect([changes, said]).toEqual([[], ["HA stays armed: a node's Proxmox VE version cannot disarm it"]]);
 });
 
 test("what an earlier run left disarmed is armed by the next one", async () => {

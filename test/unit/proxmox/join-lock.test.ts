@@ -34,7 +34,7 @@ test("one host at a time holds it; the others see which one they wait for", asyn
     code: "E_JOIN_LOCKED",
     message: "pve3 (100.64.0.3) is joining; gave up after 0 s",
   });
-  expect(said).toEqual(["pve3 (100.64.0.3) is joining, waiting for it"]);
+  expect(said).toEqual(["pve3 (100.64.0.3) is joining; waiting for the lock"]);
   await lock.release();
   expect(await lockHolder(member())).toBeUndefined();
   await (await takeJoinLock(member(), first, still)).release();
@@ -69,7 +69,7 @@ test("a host that lost it to another one does not release it", async () => {
 test("no host joins while the guard of a tuning is active, even if that run has died", async () => {
   systemd.enabled.add("tailmox-tune.service");
   await expect(takeJoinLock(member(), pve3, still)).rejects.toThrow(
-    "new timers of corosync are not confirmed yet",
+    "new corosync timeouts have not been confirmed yet",
   );
   systemd.enabled.clear();
   await (await takeJoinLock(member(), pve3, still)).release();

@@ -41,7 +41,7 @@ describe("removing a host from the node list", () => {
     const { fake, host } = member(status("Yes", 3, 3));
     await expect(removeNode(host, { ...pve3, address: "100.64.0.9" })).rejects.toMatchObject({
       code: "E_DELNODE",
-      message: expect.stringContaining("lists another host as pve3; nothing was removed"),
+      message: expect.stringContaining("lists a different host as pve3; nothing was removed"),
     });
     await removeNode(host, { ...pve3, name: "pve9" });
     expect(fake.changes).toEqual([]);

@@ -55,7 +55,7 @@ describe.each(RELEASES)("%s says", (release) => {
       return { stdout, output: readJoinOutput(stdout, stderr) };
     };
     const { stdout, output } = said(2);
-    const done = { added: true, requested: true, quorate: true, stage: "making certificates" };
+    const done = { added: true, requested: true, quorate: true, stage: "creating certificates" };
     expect(output).toEqual({ ...done, complaints: [] });
     const refused = said(3).output;
     expect(refused).toMatchObject({ added: false, requested: false, quorate: false, stage: "starting" });
