@@ -68,7 +68,7 @@ export async function askPeers(
   const isShut = known.some((one) => lacksLogin(one, known));
   progress.note(
     ...(isShut ? strangers : []).map(
-      (host) => `!! No host that is visible here is called ${host}: its password is not used.`,
+      (host) => `!! No visible host is named ${host}, so its password is not used.`,
     ),
   );
   progress.note(...unknown.flatMap(triedLines), ...known.flatMap((one) => versionLines(one, version)));
@@ -122,7 +122,7 @@ async function askForPassword(asking: Asking, { contact, ...peer }: AskedPeer, a
   for (let left = 3; left > 0 && !now.shell; left--) {
     const refused = now.password === "refused" ? "Not accepted. " : "";
     const password = await ask.password(
-      `${refused}Root's password on ${peer.name} (${peer.address}), empty to skip`,
+      `${refused}Root password for ${peer.name} (${peer.address}), empty to skip`,
     );
     if (password === undefined) break;
     asking.passwords.add(peer, password);
@@ -136,21 +136,21 @@ function passwordRefused(refused: readonly AskedPeer[]): UserError {
   const [{ name, address } = { name: "", address: "" }] = refused;
   return new UserError(
     "E_PASSWORD",
-    `${refused.map((one) => one.name).join(", ")} did not accept root's password`,
+    `${refused.map((one) => one.name).join(", ")} did not accept the root password`,
     {
-      likely: "the password is wrong, or sshd there lets root in by key only",
-      fix: `try it by hand: ssh root@${address}; or, if ${name} is in a cluster, run tailmox admit there`,
+      likely: "the password is wrong, or the SSH server only allows root to log in with a key",
+      fix: `test the login from this host with ssh root@${address}. If ${name} is in a cluster, you can run tailmox admit on it instead`,
     },
   );
 }
 
 function triedLines({ name, verdict }: Pick<Peer, "name" | "verdict">): string[] {
   if (verdict.kind !== "unknown") return [];
-  return [`Tried to ask ${name}:`, ...verdict.tried.map((words) => `  ${words}`)];
+  return [`Could not query ${name}:`, ...verdict.tried.map((words) => `  ${words}`)];
 }
 
 function versionLines({ name, contact: { facts, otherVersion } }: AskedPeer, own: string): string[] {
   if (otherVersion === undefined && (facts === undefined || facts.tailmox === own)) return [];
   const theirs = facts ? `tailmox ${facts.tailmox}` : "another version of tailmox";
-  return [`!! ${name} runs ${theirs}, this host ${own}. Use the same version on all hosts.`];
+  return [`!! ${name} runs ${theirs}, but this host runs ${own}. Use the same version on all hosts.`];
 }

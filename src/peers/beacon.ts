@@ -95,10 +95,10 @@ function isFree(address: string, port: number): Promise<boolean> {
 function portTaken(address: string): UserError {
   return new UserError(
     "E_PORT_TAKEN",
-    `another program uses UDP ${COROSYNC_PORT} on ${address}, which corosync needs`,
+    `another program is using UDP ${COROSYNC_PORT} on ${address}, which corosync needs`,
     {
-      likely: "a tailmox check that hangs, or a program of your own",
-      fix: `ss -lunp sport = :${COROSYNC_PORT} shows it; end it, then run tailmox up again`,
+      likely: "a tailmox check is stuck, or one of your own programs uses the port",
+      fix: `on this host, find the program with ss -lunp sport = :${COROSYNC_PORT} and stop it, then run tailmox up again`,
     },
   );
 }

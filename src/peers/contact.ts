@@ -87,10 +87,10 @@ export async function contactPeer(asking: Asking, peer: Called, before?: Contact
   if (place) return { verdict: place, answered: true, ...none, ask };
   const silent =
     otherVersion !== undefined
-      ? "tailmox there has another version"
+      ? "it runs a different version of tailmox"
       : facts
         ? "it is creating or joining a cluster right now"
-        : "tailmox does not run there";
+        : "tailmox is not running on it";
   return { ...unanswered(), verdict: unknown([silent, why], opened.lasting && !facts), ...none };
 }
 
@@ -133,13 +133,13 @@ export async function openShell(
   const hostKey = known ?? (await presentedHostKey(host, address));
   if (!hostKey) {
     const given = password === undefined ? {} : ({ password: "may open" } as const);
-    return { kind: "none", why: "ssh: TCP 22 does not answer", lasting: false, ...given };
+    return { kind: "none", why: "ssh: no response on TCP 22", lasting: false, ...given };
   }
   const askpass = password === undefined ? undefined : await offerPassword(password);
   if (password !== undefined && !askpass) {
     return {
       kind: "none",
-      why: "ssh: tailmox cannot send a password when it runs from its source",
+      why: "ssh: tailmox cannot send a password when it is run from source",
       lasting: true,
       hostKey,
     };
@@ -235,10 +235,10 @@ function isRefusal(stderr: string): boolean {
 }
 
 function lastLine(text: string): string {
-  return lastLines(text).replace(/\.$/, "") || "no answer";
+  return lastLines(text).replace(/\.$/, "") || "no response";
 }
 
 function words(error: unknown): string {
-  if (error instanceof ZodError) return "tailmox does not understand the answer";
+  if (error instanceof ZodError) return "tailmox could not parse the response";
   return messageOf(error);
 }

@@ -48,8 +48,7 @@ function hostAndPassword(line: string, named: string | undefined): [string, stri
   const isNamed = host.toLowerCase() === named?.toLowerCase();
   // A password alone may have a colon in it, or the padding of base64 at its end.
   if (named !== undefined && !isNamed && (sign === ":" || /^=?$/.test(password))) return undefined;
-  if (password === "")
-    throw unclear(`there is no password behind ${host}${sign}`, "the line is not finished");
+  if (password === "") throw unclear(`there is no password after ${host}${sign}`, "the line is incomplete");
   const isSpaced = before !== "" || sign === ":";
   return [host, isSpaced ? password.trimStart() : password];
 }
@@ -60,15 +59,15 @@ function asMeant(password: string, host: string): string {
   const quoted = unquoted(password.trim());
   if (quoted !== password.trim()) return quoted;
   throw unclear(
-    `the password for ${host} has a blank at its beginning or end`,
-    "a slip, which editors do not show",
+    `the password for ${host} begins or ends with a space`,
+    "a stray space, which is easy to miss in an editor",
   );
 }
 
 function unclear(what: string, likely: string): UserError {
   return new UserError("E_PASSWORD_FILE", what, {
     likely,
-    fix: 'write HOST=PASSWORD; where blanks or quotes belong to the password, with quotes around it: pve1="..."',
+    fix: 'write HOST=PASSWORD; if spaces or quotes are part of the password, put quotes around it: pve1="..."',
   });
 }
 
@@ -77,7 +76,7 @@ function withoutHost(lines: number): UserError {
     likely:
       lines > 1
         ? "a line has no HOST= before the password"
-        : "it has one password, and neither the file nor the command names a host",
-    fix: "write HOST=PASSWORD, such as pve1=...; or name the host: tailmox up --join pve1, tailmox check pve1",
+        : "it contains one password, and neither the file nor the command names a host",
+    fix: "write HOST=PASSWORD, such as pve1=..., or name the host in the command: tailmox up --join pve1, tailmox check pve1",
   });
 }

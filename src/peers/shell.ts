@@ -25,12 +25,12 @@ export async function reachHost(
 ): Promise<Reached> {
   if (isHere) return { kind: "host", host: here };
   const key = await memberKey(here, name, address);
-  if (!key) return { kind: "not reached", why: "its sshd does not answer" };
+  if (!key) return { kind: "not reached", why: "its SSH server does not respond" };
   const host = openHost(sshTransport(name, address, key), gate, journal);
   const hello = await host.run(["true"], { timeoutMs: 15_000 });
   if (hello.exitCode === 0) return { kind: "host", host };
   const words = lastLines(hello.stderr);
-  return { kind: "not reached", why: `ssh as root: ${words || "no answer"}` };
+  return { kind: "not reached", why: `ssh as root: ${words || "no response"}` };
 }
 
 /** As `reachHost` finds it. */
@@ -58,7 +58,7 @@ export function allReached(reached: ReadonlyMap<string, Reached>): Map<string, H
   }
   if (missing.length === 0) return hosts;
   throw new UserError("E_MEMBER_UNREACHED", `cannot log in to ${missing.join(", ")}`, {
-    likely: "it is off, or root's ssh between the members does not work",
-    fix: "run pvecm updatecerts here and there, then try again",
+    likely: "the node is offline, or root SSH between the nodes does not work",
+    fix: "run pvecm updatecerts on this node and on each unreachable node, then try again",
   });
 }

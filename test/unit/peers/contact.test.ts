@@ -218,7 +218,7 @@ describe("one login", () => {
     const asked = askPeers(how, twins, [], { version: "0.1.0" }, ui);
     expect(await asked.catch((error: unknown) => error)).toMatchObject({
       code: "E_PEER_NOT_FOUND",
-      message: "two hosts are called pve: 100.64.0.1 and 100.64.0.2",
+      message: "two hosts are named pve: 100.64.0.1 and 100.64.0.2",
     });
     expect(logins).toEqual([]);
   });
@@ -231,8 +231,8 @@ describe("one login", () => {
       await askPeers(how, visible, [], { version: "0.1.0" }, { progress, ask: undefined });
       return notes.join("\n");
     };
-    expect(await notesOf(false)).toContain("called pve9");
+    expect(await notesOf(false)).toContain("named pve9");
     // One file for all hosts names also those that are still to come.
-    expect(await notesOf(true)).not.toContain("called pve9");
+    expect(await notesOf(true)).not.toContain("named pve9");
   });
 });
