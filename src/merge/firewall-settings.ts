@@ -48,7 +48,7 @@ export function mergeFirewall(own: string, cluster: string, node: string): Merge
         const taken = aliases.get(alias);
         if (taken === value) continue;
         if (alias === "local_network") {
-          reserved.push(`firewall alias "${alias}", which says who reaches the hosts`);
+          reserved.push(`firewall alias "${alias}", which controls access to all nodes`);
           continue;
         }
         const written = line.trim().split(/\s+/)[0] ?? "";
@@ -63,7 +63,7 @@ export function mergeFirewall(own: string, cluster: string, node: string): Merge
       if (same && sorted(same.lines) === sorted(part.lines)) continue;
       const isWayIn = part.kind === "IPSET" && part.name.toLowerCase() === "management";
       if (part.kind === "IPSET" && part.name.toLowerCase() === "blacklist")
-        reserved.push(`firewall ipset "${part.name}", which would hold for all hosts`);
+        reserved.push(`firewall ipset "${part.name}", which would apply to all nodes`);
       else if (!same && !isWayIn) newParts.push(part);
       else {
         const isTaken = (id: string) => find(part.kind, id) !== undefined;
@@ -92,7 +92,7 @@ export function mergeFirewall(own: string, cluster: string, node: string): Merge
     names,
     renamed: [...names].map(([old, now]) => {
       const [kind = "", name = ""] = old.split(" ");
-      return `firewall ${KINDS[kind]} "${name}" is "${now}" there`;
+      return `firewall ${KINDS[kind]} "${name}" becomes "${now}"`;
     }),
     on: { here: isFirewallOn(own), there: isFirewallOn(cluster) },
     left: [

@@ -53,9 +53,9 @@ export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJ
     const missing = storagesNamedIn(job).filter((id) => !storages.here.has(id));
     if (missing.length === 0) {
       const excluded = listOf(setting(job, "exclude")).filter((id) => joiner.guests.includes(id));
-      const but = excluded.length > 0 ? `, but not ${excluded.join(", ")}` : "";
+      const but = excluded.length > 0 ? `, except ${excluded.join(", ")}` : "";
       if (joiner.guests.length > 0)
-        holds.push(`the cluster's backup job "${job.id}" includes these guests, too${but} (to ${to})`);
+        holds.push(`the cluster's backup job "${job.id}" also backs up this host's guests to ${to}${but}`);
       continue;
     }
     for (const [index, member] of members.entries())
@@ -67,8 +67,8 @@ export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJ
         ),
       );
     holds.push(
-      `the cluster's backup job "${job.id}" does not include guests of this host, where its storage "${missing[0]}" ` +
-        `is missing; it goes on for ${members.join(", ")}${members.length > 1 ? ", as a job for each" : ""}`,
+      `the cluster's backup job "${job.id}" does not include this host's guests, because its storage "${missing[0]}" ` +
+        `is not available here; it continues for ${members.join(", ")}${members.length > 1 ? ", as one job per node" : ""}`,
     );
   }
   const mine = parseSections(own);

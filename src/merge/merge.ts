@@ -103,7 +103,7 @@ export function mergePve(
 
   const realms = mergeRealms(mine("domains.cfg"), theirs("domains.cfg"), before?.get("domains.cfg"));
   put("domains.cfg", realms.text);
-  comes.push(...named("login realm", realms.added));
+  comes.push(...named("authentication realm", realms.added));
   left.push(...realms.left);
   for (const id of realms.added) put(`priv/realm/${id}.pw`, own.get(`priv/realm/${id}.pw`));
 
@@ -159,7 +159,7 @@ export function mergePve(
       put(path, own.get(path));
       comes.push(account);
     } else if (cluster.get(path) !== own.get(path))
-      left.push(`${account}: the cluster has another one of that name`);
+      left.push(`${account}: the cluster has a different one with the same name`);
   }
 
   const home = `nodes/${node}/`;

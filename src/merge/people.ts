@@ -75,7 +75,7 @@ export function whoIsWho(own: Side, cluster: Side, joiner: Joiner): People {
       if (why !== undefined) left.push(`${KINDS[kind] ?? kind} ${entry.name}: ${why}`);
       if (now === undefined) continue;
       put(entry.name, now);
-      if (now !== entry.name) renamed.push(`${kind} "${entry.name}" is "${now}" there`);
+      if (now !== entry.name) renamed.push(`${kind} "${entry.name}" becomes "${now}"`);
       if (isNew) added.push({ kind, name: now, fields: entry.fields.with(1, now) });
     }
   };
@@ -145,11 +145,15 @@ function judgeUser({ name }: Entry, { joiner, theirs, before, shared }: Sides): 
       before.has(key) ||
       joiner.sameRealms.has(realm) ||
       shared.some((one) => one === name || one.startsWith(`${name}!`));
-    return isSame ? { now: name } : { why: "the cluster's may be somebody else, and gets no rights here" };
+    return isSame
+      ? { now: name }
+      : {
+          why: "the cluster's user of this name may be a different person, and gets no permissions on this host's guests",
+        };
   }
   if (before.has(key)) return { why: "the cluster has deleted this user" };
   if (joiner.otherRealms.has(realm))
-    return { why: `the cluster's login realm "${realm}" may ask another directory` };
+    return { why: `the cluster's authentication realm "${realm}" may use a different directory` };
   return { now: name, isNew: true };
 }
 
@@ -161,10 +165,10 @@ function judgeToken(
   const key = `token:${name}`;
   const [user = ""] = name.split("!");
   if (theirs.has(key) && (before.has(key) || shared.includes(name))) return { now: name };
-  if (user === "root@pam") return { why: "it would rule the whole cluster" };
+  if (user === "root@pam") return { why: "it would have root access to the whole cluster" };
   if (!users.has(user))
     return theirs.has(`user:${user}`) ? { why: `it would act as the cluster's ${user}` } : {};
-  if (theirs.has(key)) return { why: "the cluster has another one of that name" };
+  if (theirs.has(key)) return { why: "the cluster has a different one with the same name" };
   return before.has(key) ? { why: "the cluster has deleted it" } : { now: name, isNew: true };
 }
 
@@ -183,7 +187,8 @@ function judgeList(
   if (was !== undefined)
     return {
       now: name,
-      ...(mine !== was && mine !== there && { why: "changed here since; the cluster's holds" }),
+      ...(mine !== was &&
+        mine !== there && { why: "changed on this host since it left; the cluster's version applies" }),
     };
   if (mine === there && !all.some(isStranger)) return { now: name };
   const mark = `${name}-${joiner.node}`;

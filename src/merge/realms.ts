@@ -49,8 +49,11 @@ export function mergeRealms(own: string, cluster: string, before = ""): MergedRe
     same: new Set(known.flatMap(([id, isSame]) => (isSame ? [id] : []))),
     others: new Set(others),
     left: [
-      ...others.map((id) => `login realm "${id}": the cluster's of that name may ask another directory`),
-      ...proposed.map(({ id }) => `login realm "${id}" as the one that the login page proposes`),
+      ...others.map(
+        (id) =>
+          `authentication realm "${id}": the cluster's realm of this name may use a different directory`,
+      ),
+      ...proposed.map(({ id }) => `authentication realm "${id}" as the default on the login page`),
     ],
   };
 }

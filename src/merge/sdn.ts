@@ -83,13 +83,10 @@ export function mergeNetworks(own: TextOf, cluster: TextOf, { node, withNames }:
   return {
     files,
     comes: all.flatMap(({ comes }) => comes),
-    holds:
-      files.size > 0
-        ? ["virtual networks are pending in the cluster until somebody applies them (Datacenter, SDN)"]
-        : [],
+    holds: files.size > 0 ? ["the virtual networks stay pending until you apply them (Datacenter, SDN)"] : [],
     left: [
       ...all.flatMap(({ left }) => left),
-      ...named("virtual network", idsOf(lost)).map((words) => `${words} in such a zone`),
+      ...named("virtual network", idsOf(lost)).map((words) => `${words}, whose zone is not imported`),
     ],
   };
 }

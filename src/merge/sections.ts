@@ -36,7 +36,9 @@ export function addSections(
     text: added.length > 0 ? putSections(cluster, added.map(change)) : cluster,
     added: idsOf(added),
     others: idsOf(others),
-    left: named(what, idsOf(others)).map((words) => `${words}: the cluster has another one of that name`),
+    left: named(what, idsOf(others)).map(
+      (words) => `${words}: the cluster has a different one with the same name`,
+    ),
   };
 }
 

@@ -83,7 +83,9 @@ export function mergeStorages(
     if (same && isTwin && JSON.stringify(secrets.get(id)) === JSON.stringify(theirSecrets.get(id))) {
       const united = unite(same, storage, node);
       if (setting(united, "content") !== setting(same, "content"))
-        holds.push(`the cluster's storage "${id}" takes all that it took here`);
+        holds.push(
+          `the cluster's storage "${id}" also allows the content types that it allowed on this host`,
+        );
       after.set(id, united);
       ids.set(id, id);
       continue;
@@ -94,7 +96,7 @@ export function mergeStorages(
     after.set(name, added);
     ids.set(id, name);
     moved.push(added);
-    if (same) renamed.push(`storage "${id}" is "${name}" there`);
+    if (same) renamed.push(`storage "${id}" becomes "${name}"`);
   }
   // In storage.cfg itself one storage may name another one.
   for (const storage of moved) after.set(storage.id, withStorageIdsIn(storage, ids));
@@ -106,14 +108,14 @@ export function mergeStorages(
   for (const storage of away) after.set(storage.id, withSetting(storage, "nodes", members.join(",")));
   const unknown = away.filter(({ id }) => !ids.has(id));
   for (const [isRemote, all] of Map.groupBy(unknown, isOnNetwork)) {
-    const [stay, id] = all.length === 1 ? ["stays", all[0]?.id] : ["stay", "NAME"];
+    const [stay, id] = all.length === 1 ? ["is", all[0]?.id] : ["are", "NAME"];
     const why = isRemote
-      ? "nothing shows that this host reaches the same server"
-      : "this host has none of that name";
+      ? "tailmox could not confirm that this host reaches the same server"
+      : "this host has no storage with that name";
     const what = named("storage", idsOf(all)).join();
     const nodes = [...members, node].join(",");
     holds.push(
-      `the cluster's ${what} ${stay} with ${members.join(", ")}: ${why} (to add it: pvesm set ${id} --nodes ${nodes})`,
+      `the cluster's ${what} ${stay} restricted to ${members.join(", ")}: ${why} (to add this host: pvesm set ${id} --nodes ${nodes})`,
     );
   }
   const added = [...ids].flatMap(([id, name]) => (before.some((one) => one.id === name) ? [] : [id]));
@@ -172,7 +174,7 @@ function sshKeys(mine: readonly Section[], own: Files, cluster: Files) {
     const key = own.get(path);
     if (key === undefined || cluster.get(path) === key) continue;
     if (cluster.has(path))
-      left.push(`the ssh key of storage "${storage.id}", which does not work without it (/etc/pve/${path})`);
+      left.push(`the SSH key of storage "${storage.id}", which does not work without it (/etc/pve/${path})`);
     else added.push([path, key]);
   }
   return { added, left };

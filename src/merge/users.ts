@@ -62,7 +62,7 @@ export function mergeUsers(own: UserFiles, cluster: UserFiles, joiner: Joiner): 
       const isStranger = kind === "user" && account !== "root" && !joiner.before?.includes(`user:${name}:`);
       return isStranger && account !== undefined && joiner.accounts.has(account)
         ? [
-            `whoever is "${account}" on this host can log in here as the cluster's ${name}, with that user's rights`,
+            `the local account "${account}" can log in on this host as the cluster's ${name}, with that user's permissions`,
           ]
         : [];
     }),
@@ -140,7 +140,7 @@ function mergeRights({ mine, there, people, pools, joiner }: Both): { lines: str
     if (why === undefined) {
       lines.add(["acl", right.spreads ? "1" : "0", path, who.join(","), roles.join(","), ""].join(":"));
     } else if (!singleRights({ ...right, path, who, roles }).every((one) => known.has(one))) {
-      left.push(`right of ${who.join(", ")} on ${right.path}: ${why}`);
+      left.push(`permission of ${who.join(", ")} on ${right.path}: ${why}`);
     }
   }
   return { lines: [...lines], left };
@@ -157,15 +157,17 @@ function placeIn(
     const pool = names.get(name);
     if (pool === undefined) return { path, why: "there is no such pool" };
     if (!same.has(name)) return { path: `/pool/${pool}` };
-    return { path: `/pool/${pool}`, why: "this pool is the cluster's, and so are the rights on it" };
+    return {
+      path: `/pool/${pool}`,
+      why: "the pool belongs to the cluster, which keeps its own permissions on it",
+    };
   }
   if (kind === "vms" && guests.has(name)) return { path };
   if (kind === "nodes" && name.split("/")[0] === node) return { path };
   const storage = kind === "storage" ? storages.get(name) : undefined;
   if (storage !== undefined) return { path: `/storage/${storage}` };
-  if (kind === "storage" && name !== "")
-    return { path, why: "it would hold for this storage on every member" };
-  return { path, why: "it would hold in the whole cluster" };
+  if (kind === "storage" && name !== "") return { path, why: "it would apply to this storage on every node" };
+  return { path, why: "it would apply to the whole cluster" };
 }
 
 /** The lines "bob:$5$..." of these users. */

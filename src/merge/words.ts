@@ -11,5 +11,5 @@ export function counted(count: number, what: string): string {
 
 /** What has another name in the cluster. */
 export function pairs(what: string, names: ReadonlyMap<string, string>): string[] {
-  return [...names].flatMap(([old, now]) => (old === now ? [] : [`${what} "${old}" is "${now}" there`]));
+  return [...names].flatMap(([old, now]) => (old === now ? [] : [`${what} "${old}" becomes "${now}"`]));
 }

@@ -3,7 +3,7 @@ import { parseSections, putSections, setting } from "../../../src/cluster/sectio
 import { mergeJobs } from "../../../src/merge/jobs.ts";
 import { oldJobs } from "../../../src/merge/old-jobs.ts";
 
-/** pve3 joins; its "nas" is "nas-pve3" there, and the cluster's own "nas" stays with the members. */
+/** pve3 joins; its "nas" becomes "nas-pve3", and the cluster's own "nas" stays with the members. */
 const joiner = {
   ...{ node: "pve3", members: ["pve1", "pve2"], guests: ["300"], pools: new Map([["shop", "shop-pve3"]]) },
   storages: { ids: new Map([["nas", "nas-pve3"]]), here: new Set(["local", "nas-pve3"]) },
@@ -19,8 +19,8 @@ describe("a backup job of the cluster for all guests", () => {
     const job = "vzdump: nightly\n\tall 1\n\tschedule 02:00\n\tstorage local\n";
     const { text, holds } = merge("", job);
     expect(text).toBe(job);
-    expect(holds.join()).toMatch(/"nightly" includes these guests, too \(to "local"\)/);
-    expect(merge("", `${job}\texclude 100,300\n`).holds.join()).toContain("too, but not 300 (");
+    expect(holds.join()).toMatch(/"nightly" also backs up this host's guests to "local"$/);
+    expect(merge("", `${job}\texclude 100,300\n`).holds.join()).toContain('to "local", except 300');
   });
 
   // Without a guest there, too: Proxmox looks for the storage first.
@@ -33,7 +33,7 @@ describe("a backup job of the cluster for all guests", () => {
       const { nodes, holds } = merge("", `vzdump: nightly\n\t${settings}\n`, { guests: [] });
       expect(nodes).toEqual({ nightly: "pve1", "nightly-pve2": "pve2" });
       expect(holds.join()).toMatch(
-        /"nightly" does not include guests of this host, where its storage "nas" is missing/,
+        /"nightly" does not include this host's guests, because its storage "nas" is not available here/,
       );
     });
   }

@@ -31,7 +31,7 @@ describe("a host that joins a cluster that has none of its things", () => {
         ...["priv/shadow.cfg", "priv/acme/default"],
       ]),
     );
-    expect(renamed).toEqual(['firewall ipset "management" is "management-pve3" there']);
+    expect(renamed).toEqual(['firewall ipset "management" becomes "management-pve3"']);
   });
 
   test("has its guests there first, which keeps their numbers free, and its storages before what uses them", () => {
@@ -105,7 +105,7 @@ describe("a host that joins a cluster with things of the same names", () => {
     expect(after["storage.cfg"]).toMatch(/pbs: vault-pve3\n(\t.*\n)*\tnodes pve3\n/);
     expect(after["priv/storage/vault-pve3.pw"]).toBe("the-vaults-password\n");
     expect(after["jobs.cfg"]).toMatch(/-pve3\n(\t.*\n)*\tstorage vault-pve3\n\tnode pve3\n/);
-    expect(renamed).toEqual(['storage "vault" is "vault-pve3" there', 'pool "shop" is "shop-pve3" there']);
+    expect(renamed).toEqual(['storage "vault" becomes "vault-pve3"', 'pool "shop" is "shop-pve3" there']);
   });
 
   test("refers to a renamed storage in snapshots, too, and keeps the mount of running guests", () => {
@@ -131,7 +131,9 @@ describe("a host that joins a cluster with things of the same names", () => {
         "acl:1:/pool/shop-pve3:@developers-pve3:Starter:\n",
     );
     expect(after["priv/shadow.cfg"]).toBe(theirs["priv/shadow.cfg"] ?? "");
-    expect(left).toContain("user anna@pve: the cluster's may be somebody else, and gets no rights here");
+    expect(left).toContain(
+      "user anna@pve: the cluster's user of this name may be a different person, and gets no permissions on this host's guests",
+    );
   });
 
   test("renames groups, ipsets and aliases of the firewall that mean something else, wherever they are used", () => {
@@ -169,7 +171,7 @@ describe("a host that joins a cluster with things of the same names", () => {
     const { after, left } = merge(own, theirs);
     expect(after["domains.cfg"]).toMatch(/ldap: club\n/);
     expect(after["domains.cfg"]).not.toContain("default 1");
-    expect(left).toContain('login realm "club" as the one that the login page proposes');
+    expect(left).toContain('authentication realm "club" as the default on the login page');
   });
 });
 

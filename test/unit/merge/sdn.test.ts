@@ -47,5 +47,5 @@ test("what is in a zone that is another one there stays behind with it, and is n
   const { after, left } = merge(OWN, { "sdn/zones.cfg": "simple: shop\n" });
   expect(after["sdn/vnets.cfg"]).toBeUndefined();
   expect(after["sdn/subnets.cfg"]).toBeUndefined();
-  expect(left.join()).toMatch(/network zone "shop": .*virtual network "shopnet" in such a zone/);
+  expect(left.join()).toMatch(/network zone "shop": .*virtual network "shopnet", whose zone is not imported/);
 });

@@ -149,14 +149,14 @@ test("keys of Ceph, of ZFS over iSCSI and of plugins come along, or the plan nam
     "priv/zfs/10.0.0.2_id_rsa",
   ]);
   const taken = merge(own, "", undefined, [keys, { "priv/zfs/10.0.0.2_id_rsa": "another one" }]);
-  expect(taken.left.join()).toMatch(/ssh key of storage "san"/);
+  expect(taken.left.join()).toMatch(/SSH key of storage "san"/);
 });
 
 describe("a storage of the cluster that the joiner did not know", () => {
   test("stays with the members where the joiner cannot reach it, and is told", () => {
     const { nodes, holds, here } = merge("", nfs("192.168.1.10"));
     expect(nodes).toEqual({ local: undefined, nas: "pve1,pve2" });
-    expect(holds.join()).toMatch(/"nas" stays with pve1, pve2: .*pvesm set nas --nodes pve1,pve2,pve3/);
+    expect(holds.join()).toMatch(/"nas" is restricted to pve1, pve2: .*pvesm set nas --nodes pve1,pve2,pve3/);
     expect(here).toEqual(new Set(["local"]));
   });
 

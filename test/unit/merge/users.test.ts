@@ -39,7 +39,7 @@ describe("nobody gets a right over what was there by his name", () => {
     const { added, tokens, left } = merge(side(mine ?? "", { tokens: secret }), side(there ?? ""));
     expect({ added, tokens }).toEqual({ added: [], tokens: "" });
     expect(left).toEqual([
-      `user terraform@${realm}: the cluster's may be somebody else, and gets no rights here`,
+      `user terraform@${realm}: the cluster's user of this name may be a different person, and gets no permissions on this host's guests`,
       `API token terraform@${realm}!tf: it would act as the cluster's terraform@${realm}`,
     ]);
   });
@@ -71,23 +71,25 @@ describe("nobody gets a right over what was there by his name", () => {
       "group:admins-n3:dora@pve::",
       "acl:1:/vms/300:@admins-n3:PVEVMUser:",
     ]);
-    expect(renamed).toEqual(['group "admins" is "admins-n3" there']);
-    expect(left).toContain('user eva@lab: the cluster\'s login realm "lab" may ask another directory');
+    expect(renamed).toEqual(['group "admins" becomes "admins-n3"']);
+    expect(left).toContain(
+      'user eva@lab: the cluster\'s authentication realm "lab" may use a different directory',
+    );
   });
 });
 
 test.each([
-  ["/storage/local", "it would hold for this storage on every member"],
-  ["/", "it would hold in the whole cluster"],
-  ["/vms", "it would hold in the whole cluster"],
-  ["/vms/200", "it would hold in the whole cluster"],
-  ["/mapping/usb/key", "it would hold in the whole cluster"],
-  ["/nodes/n1", "it would hold in the whole cluster"],
+  ["/storage/local", "it would apply to this storage on every node"],
+  ["/", "it would apply to the whole cluster"],
+  ["/vms", "it would apply to the whole cluster"],
+  ["/vms/200", "it would apply to the whole cluster"],
+  ["/mapping/usb/key", "it would apply to the whole cluster"],
+  ["/nodes/n1", "it would apply to the whole cluster"],
 ])("a right on %s stays behind, and is named", (path, why) => {
   const own = side(`user:dora@pve:1:0::::::\nacl:1:${path}:dora@pve:PVEAdmin:\n`);
   const { added, left } = merge(own, side(""));
   expect(added).toEqual(["user:dora@pve:1:0::::::"]);
-  expect(left).toEqual([`right of dora@pve on ${path}: ${why}`]);
+  expect(left).toEqual([`permission of dora@pve on ${path}: ${why}`]);
 });
 
 test("a line of several people and roles, with blanks and semicolons, is compared one by one", () => {
@@ -109,7 +111,7 @@ acl::/vms/301:dora@pve:Ops:
 test("says which of the cluster's users somebody on this host can log in as", () => {
   const theirs = side("user:admin@pam:1:0::::::\nuser:eva@pam:1:0::::::\nuser:admin@pve:1:0::::::\n");
   expect(mergeUsers(side(""), theirs, JOINER).holds).toEqual([
-    "whoever is \"admin\" on this host can log in here as the cluster's admin@pam, with that user's rights",
+    "the local account \"admin\" can log in on this host as the cluster's admin@pam, with that user's permissions",
   ]);
   expect(mergeUsers(side(""), theirs, { ...JOINER, before: theirs.users }).holds).toEqual([]);
 });
@@ -141,7 +143,7 @@ describe("a pool that the cluster has, too", () => {
       "pool:web-n3:By hand:::",
     ]);
     expect(left).toEqual([
-      "right of dora@pve on /pool/web: this pool is the cluster's, and so are the rights on it",
+      "permission of dora@pve on /pool/web: the pool belongs to the cluster, which keeps its own permissions on it",
     ]);
   });
 });
