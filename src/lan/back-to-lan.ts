@@ -36,10 +36,10 @@ export async function moveBackToLan(
   ui: LanUi,
 ): Promise<ToLanResult> {
   const node = here.name;
-  const phase = ui.progress.phase("Cluster", "looking at all members");
+  const phase = ui.progress.phase("Cluster", "checking all nodes");
   const record = await readLanRecord(here);
   if (!record && (await readLanState(here, node)) === "on lan") {
-    phase.ok("on its LAN");
+    phase.ok("already on its LAN");
     return { node, outcome: "nothing to do", changed: false };
   }
   const cluster = await readMovable(here, Boolean(record?.moving));
@@ -54,7 +54,7 @@ export async function moveBackToLan(
     title: `Plan: move "${cluster.name}" back to its LAN`,
     steps,
     losses: [
-      "Guests keep running. Tailscale and the web page in the tailnet stay, until tailmox undo on each member.",
+      "Guests keep running. Tailscale and the web interface on the tailnet stay until you run tailmox undo on each node.",
     ],
   };
   if (!(await agreed(plan, options, ui))) return { node, outcome: "dry run", changed: true };
@@ -82,8 +82,8 @@ async function withLaterMembers(
     });
     if (link0 !== undefined && published !== undefined) return [name, { link0, published }] as const;
     throw new UserError("E_LAN_CLUSTER", `${name} has no known address on the LAN of "${cluster.name}"`, {
-      likely: "it has joined since the move, from another place",
-      fix: `on ${name}: tailmox leave; then run the same command again, on a member that was moved`,
+      likely: "it joined from another site after the cluster was moved to the tailnet",
+      fix: `run tailmox leave on ${name}, then run the same command again on one of the original nodes`,
     });
   });
   return Object.fromEntries(await Promise.all(all));
@@ -92,8 +92,8 @@ async function withLaterMembers(
 async function assertStillThere({ name, host, lan }: LanMember): Promise<void> {
   if ((await readAddresses(host)).some(({ address }) => address === lan.link0)) return;
   throw new UserError("E_LAN_CLUSTER", `${name} no longer has its address ${lan.link0}`, {
-    likely: "its network was changed since the move",
-    fix: "write its address of today into /etc/pve/tailmox-lan.json, then run the same command again",
+    likely: "its network configuration has changed since the cluster was moved to the tailnet",
+    fix: "enter its current address in /etc/pve/tailmox-lan.json, then run the same command again",
   });
 }
 
@@ -101,7 +101,7 @@ function linksToLan(cluster: Cluster, members: readonly LanMember[], record: Lan
   return {
     name: "links",
     title: "move corosync to the LAN addresses, in four edits of corosync.conf",
-    why: "no restart; an edit that does not work on all members is taken back",
+    why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
     check: async () => false,
     do: async (here, doing) => {
@@ -117,16 +117,16 @@ function linksToLan(cluster: Cluster, members: readonly LanMember[], record: Lan
         { wanted, origin, atOrigin: () => writeLanRecord(here, record) },
         doing,
       );
-      return "link 0 is the LAN";
+      return "link 0 uses the LAN";
     },
   };
 }
 
 function namesToLan(members: readonly LanMember[]): Step {
   return {
-    name: "names",
-    title: "on each member in turn: /etc/hosts as it was, restart pve-cluster, renew the certificate",
-    usually: "usually 15 s each",
+    name: "hosts file",
+    title: "on one node at a time: restore /etc/hosts, restart pve-cluster and renew the certificate",
+    usually: "usually 15 s per node",
     check: async () => false,
     do: async (here, doing) => {
       for (const { name, host, lan } of members) {
@@ -141,14 +141,14 @@ function namesToLan(members: readonly LanMember[]): Step {
         if (await hasDropIn(host)) await removeDropIn(host);
       }
       await writeLanRecord(here, undefined);
-      return "all publish their LAN address";
+      return "all nodes publish their LAN address";
     },
   };
 }
 
 function neverOnLan({ name }: Cluster): UserError {
   return new UserError("E_LAN_CLUSTER", `"${name}" has no LAN to go back to`, {
-    likely: "it was made on the tailnet",
-    fix: "to take a host out of it: tailmox leave",
+    likely: "the cluster was created on the tailnet",
+    fix: "to take a node out of the cluster, run tailmox leave on that node",
   });
 }

@@ -31,7 +31,7 @@ export async function moveLinks(ring: Ring, wanted: Addresses): Promise<void> {
     await reloadAll(here);
     const [fault] = await untilWhole(ring, text, "waiting for all links");
     if (fault !== undefined)
-      throw stopped(`not all links are up: ${fault}`, "no edit is made until they are");
+      throw stopped(`not all links are up: ${fault}`, "corosync.conf is not edited until they are");
   }
   for (let edit = nextLinkEdit(text, wanted); edit; edit = nextLinkEdit(text, wanted)) {
     doing(edit.words);
@@ -42,8 +42,8 @@ export async function moveLinks(ring: Ring, wanted: Addresses): Promise<void> {
     if (fault !== undefined) {
       const [left] = await takeBack(ring, edit.text, text);
       throw stopped(
-        `${edit.words} did not work: ${fault}`,
-        left ? `taken back, but ${left}` : "it was taken back",
+        `${edit.words} failed: ${fault}`,
+        left ? `the edit was rolled back, but ${left}` : "the edit was rolled back",
       );
     }
     text = edit.text;
@@ -59,12 +59,15 @@ async function publish({ here, all }: Ring, from: string, to: string, what: stri
 /** Gives what is still wrong. */
 async function takeBack(ring: Ring, failed: string, before: string): Promise<string[]> {
   const { here, all, doing } = ring;
-  doing("taking it back");
+  doing("rolling back");
   const isQuorate = async () =>
     (await here.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 })).exitCode === 0 || undefined;
   if (!(await isQuorate())) {
     // /etc/pve is closed: each member's own file brings the quorum back.
-    const change = { what: `the links of before in ${LOCAL_CONF}`, undo: `cp ${MASTER_CONF} ${LOCAL_CONF}` };
+    const change = {
+      what: `restore the previous links in ${LOCAL_CONF}`,
+      undo: `cp ${MASTER_CONF} ${LOCAL_CONF}`,
+    };
     await Promise.allSettled(
       all.map((host) => host.change(change, (writer) => writer.write(LOCAL_CONF, before, 0o644))),
     );
@@ -72,11 +75,12 @@ async function takeBack(ring: Ring, failed: string, before: string): Promise<str
     await poll(ring.patienceMs, 1_000, isQuorate);
   }
   try {
-    if ((await here.text(MASTER_CONF)) === failed) await publish(ring, failed, before, "the links of before");
+    if ((await here.text(MASTER_CONF)) === failed)
+      await publish(ring, failed, before, "restore the previous links");
   } catch (error) {
     return [reasonOf(error)];
   }
-  return untilWhole(ring, before, "taking it back");
+  return untilWhole(ring, before, "rolling back");
 }
 
 /** Gives what is still wrong when the time is over. */
@@ -108,7 +112,7 @@ async function readLinks(host: Reader): Promise<{ name: string; cmap: Cmap }> {
 
 /** Why this member does not run exactly the links of that file, each up to all others and with packets of full size. */
 export function linkFaults(name: string, cmap: Cmap, text: string): string[] {
-  if (cmap.size === 0) return [`corosync on ${name} does not answer`];
+  if (cmap.size === 0) return [`corosync on ${name} does not respond`];
   const nodes = parseCorosyncConf(text)?.nodes ?? [];
   const listed = nodes.flatMap(({ links }) => [...links].map(([link, address]) => `${link} ${address}`));
   const running = [...cmap].flatMap(([key, address]) => {
@@ -116,7 +120,7 @@ export function linkFaults(name: string, cmap: Cmap, text: string): string[] {
     return link === undefined ? [] : [`${link} ${address}`];
   });
   if (listed.sort().join() !== running.sort().join())
-    return [`${name} runs other links than corosync.conf has`];
+    return [`corosync on ${name} is not using the links in corosync.conf`];
   return nodes
     .filter((node) => node.name !== name)
     .flatMap((node) =>
@@ -124,7 +128,7 @@ export function linkFaults(name: string, cmap: Cmap, text: string): string[] {
         const figure = (key: string) => Number(cmap.get(`stats.knet.node${node.id}.link${link}.${key}`) ?? 0);
         const way = `link ${link} from ${name} to ${node.name} (${address}, UDP ${5405 + link})`;
         if (figure("connected") !== 1) return [`${way} is down`];
-        return figure("mtu") > FIRST_MTU ? [] : [`${way} carries no large packets yet`];
+        return figure("mtu") > FIRST_MTU ? [] : [`${way} does not carry full-size packets yet`];
       }),
     );
 }
@@ -134,7 +138,7 @@ const FIRST_MTU = 469;
 
 function stopped(what: string, likely: string): UserError {
   return new UserError("E_LAN_MOVE", what, {
-    likely: `a member is off, or the tailnet policy or a firewall drops that port; ${likely}`,
-    fix: "mend that (tailmox tailnet policy check --remote), then the same command again; or: tailmox up --to-lan",
+    likely: `a node is offline, or the tailnet policy or a firewall blocks that port; ${likely}`,
+    fix: "fix the cause (tailmox tailnet policy check --remote tests the policy), then run the same command again. To go back to the LAN, run tailmox up --to-lan",
   });
 }

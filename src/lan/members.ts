@@ -37,10 +37,13 @@ export async function readMovable(here: Host, isMoving: boolean): Promise<Cluste
   const { cluster } = place;
   const missing = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
   if (missing.length > 0 || !cluster.quorate) {
-    const who = missing.length > 0 ? `${missing.join(", ")} is missing` : "it has no quorum";
+    const who =
+      missing.length > 0
+        ? `${missing.join(", ")} ${missing.length === 1 ? "is" : "are"} offline`
+        : "it has no quorum";
     throw new UserError("E_CLUSTER_NOT_WHOLE", `the links of "${cluster.name}" cannot be moved: ${who}`, {
-      likely: "a member that misses the move would not find the others again",
-      fix: "bring it back (tailmox doctor), then run the same command again",
+      likely: "a node that misses the move could not reconnect to the others",
+      fix: "bring all nodes online (tailmox doctor shows what is wrong), then run the same command again",
     });
   }
   const objection = objectionTo((await here.text(MASTER_CONF)) ?? "", isMoving);
@@ -51,11 +54,11 @@ export async function readMovable(here: Host, isMoving: boolean): Promise<Cluste
   if (danger) {
     throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
       likely: `the QDevice must be removed for the move. But HA is in use, and without the QDevice ${danger}. ${FENCING_REASON}`,
-      fix: `first ${WITHOUT_HA}, and wait 15 min for the watchdogs to stop. Then: ${fix}; and add the guests to HA again`,
+      fix: `first ${WITHOUT_HA}, and wait 15 min for the watchdogs to stop. Then ${fix}. Finally, add the guests to HA again`,
     });
   }
   throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
-    likely: "tailmox moves clusters with one link, as Proxmox makes them",
+    likely: "tailmox only moves clusters with Proxmox's default setup: a single knet link and no QDevice",
     fix,
   });
 }
@@ -68,15 +71,24 @@ export function objectionTo(
   const totem = parseSections(text)?.sections.find(({ name }) => name === "totem")?.keys;
   const links = new Set(conf?.nodes.flatMap((node) => [...node.links.keys()]));
   if (conf?.qdevice) {
-    return ["it has a third vote", "pvecm qdevice remove; afterwards, on the tailnet: tailmox vote add HOST"];
+    return [
+      "it has a QDevice",
+      "run pvecm qdevice remove on this node, and after the move, tailmox qdevice add HOST",
+    ];
   }
   if ([...links].some((link) => link > (isMoving ? 1 : 0))) {
-    return ["it has another link than link 0", "take that out: tailmox help trouble (A second link)"];
+    return [
+      "it has a corosync link other than link 0",
+      "remove the extra link first; see tailmox help recovery",
+    ];
   }
   const [transport = "knet", version] = [totem?.get("transport"), totem?.get("ip_version")];
   if (transport === "knet" && version !== "ipv6") return undefined;
   const line = transport === "knet" ? "ip_version: ipv6" : `transport: ${transport}`;
-  return [`corosync.conf says "${line}"`, "take that line out, and restart corosync on all members at once"];
+  return [
+    `corosync.conf contains "${line}"`,
+    "delete that line, and restart corosync on all nodes at the same time",
+  ];
 }
 
 /** Where a member of a cluster on a LAN is now. Throws E_LAN_CLUSTER. */
@@ -84,10 +96,14 @@ export async function lanAddressesOf(here: Host, member: Member): Promise<LanMem
   // A name will mean the tailnet afterwards.
   const link0 = await addressOfLink(here, member.link0);
   if (isIP(link0) !== 0) return { link0, published: member.published ?? link0 };
-  throw new UserError("E_LAN_CLUSTER", `link 0 of ${member.name} is "${member.link0}", which is no address`, {
-    likely: "this host cannot resolve that name",
-    fix: `getent ahosts ${member.link0}`,
-  });
+  throw new UserError(
+    "E_LAN_CLUSTER",
+    `link 0 of ${member.name} is "${member.link0}", which does not resolve to an address`,
+    {
+      likely: "the name is missing from /etc/hosts and DNS",
+      fix: `make the name resolve on this node, and check it with getent ahosts ${member.link0}`,
+    },
+  );
 }
 
 /** Throws E_MEMBER_UNREACHED. */
@@ -153,8 +169,8 @@ export function moveOrReturn(
       await moveLinks(ring, way.origin).catch(() => Promise.reject(error));
       await way.atOrigin();
       throw new UserError(error.code, error.message, {
-        likely: `${error.likely}, and corosync runs as before`,
-        fix: "mend that (tailmox tailnet policy check --remote), then run the same command again",
+        likely: `${error.likely}, and corosync is running as before`,
+        fix: "fix the cause (tailmox tailnet policy check --remote tests the policy), then run the same command again",
       });
     }
   });

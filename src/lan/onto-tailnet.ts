@@ -50,7 +50,7 @@ export async function moveOntoTailnet(
 ): Promise<{ readonly own: LocalFacts; readonly isDone: boolean }> {
   const { progress } = ui;
   const own = await readLocalHost(here, progress);
-  const phase = progress.phase("Cluster", "looking at all members");
+  const phase = progress.phase("Cluster", "checking all nodes");
   const record = await readLanRecord(here);
   const isMoving = Boolean(record?.moving);
   const cluster = await readMovable(here, isMoving);
@@ -68,7 +68,7 @@ export async function moveOntoTailnet(
     }),
   );
   const where = members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", ");
-  phase.absent(isMoving ? `a move was cut off: ${where}` : `on a LAN: ${where}`);
+  phase.absent(isMoving ? `an earlier move was interrupted: ${where}` : `on a LAN: ${where}`);
 
   const inTailnet = await Promise.all(members.map(({ host }) => tailnetAddress(host)));
   const isStaged = isMoving && !inTailnet.includes(undefined);
@@ -97,15 +97,15 @@ export async function moveOntoTailnet(
 async function lossesOf(here: Host, { name }: Cluster): Promise<string[]> {
   const networks = boundNetworks((await here.text("/etc/pve/datacenter.cfg")) ?? "");
   return [
-    `Guests keep running, and "${name}" keeps its quorum. Between these hosts Tailscale still goes over the LAN.`,
-    "From then on the cluster needs Tailscale: after a boot without internet its guests start a minute or two later.",
+    `Guests keep running, and "${name}" keeps its quorum. Tailscale traffic between these nodes still uses the LAN.`,
+    "Afterwards the cluster depends on Tailscale: after a boot without internet access, guests start one or two minutes later.",
     ...networks
       .filter((network) => !inTailnetRange(network.split("/")[0] ?? ""))
       .map(
         (network) =>
-          `!! Migration stays bound to ${network}. Take that out before a guest moves elsewhere (Datacenter, Options).`,
+          `!! The migration network stays set to ${network}. Remove that setting (Datacenter, Options) before you migrate a guest to another site.`,
       ),
-    "The way back: tailmox up --to-lan",
+    "To undo the move: tailmox up --to-lan",
   ];
 }
 
@@ -164,8 +164,8 @@ function logInAll(here: Host, members: readonly Mover[], options: MoveOptions, u
   const { progress } = ui;
   return {
     name: "Tailscale",
-    title: `on each member: install Tailscale if it is missing, log in with ${options.tag}, and show the web page there`,
-    why: "as tailmox up --staging does, which also switches off settings of Tailscale that hurt a cluster",
+    title: `on each node: install Tailscale if it is missing, log in with ${options.tag}, and serve the web interface on the tailnet`,
+    why: "like tailmox up --staging, this also turns off Tailscale settings that would disrupt a cluster",
     usually: "usually 10-60 s",
     check: async () => false,
     do: async (_, doing) => {
@@ -193,8 +193,8 @@ function logInAll(here: Host, members: readonly Mover[], options: MoveOptions, u
 /** corosync's own ports are tried by its new link, while the old one carries on. */
 function tryPaths(members: readonly Mover[]): Step {
   return {
-    name: "paths",
-    title: "check ssh and the web page between all pairs, in the tailnet",
+    name: "connectivity",
+    title: "check that all nodes reach each other's SSH and web interface over the tailnet",
     usually: "usually 5 s",
     check: async () => false,
     do: async () => {
@@ -208,24 +208,22 @@ function tryPaths(members: readonly Mover[]): Step {
             timeoutMs: 20_000,
           });
           const missing = PORTS.filter((port) => !stdout.split("\n").includes(`${port} open`));
-          return missing.map(
-            (port) => `${from.name} does not reach TCP ${port} of ${to.name} (${to.address})`,
-          );
+          return missing.map((port) => `${from.name} cannot reach TCP ${port} on ${to.name} (${to.address})`);
         });
         closed = (await Promise.all(found)).flat();
         return closed.length === 0 || undefined;
       });
       if (closed.length > 0) {
         throw new UserError("E_PEER_UNREACHABLE", closed.slice(0, 3).join("; "), {
-          likely: "the tailnet policy, or a firewall; the cluster runs on its LAN as before",
-          fix: "tailmox tailnet policy check --remote; then run the same command again",
+          likely: "the tailnet policy or a firewall blocks the port; the cluster is still running on its LAN",
+          fix: "on this node, find the cause with tailmox tailnet policy check --remote, then run the same command again",
         });
       }
       await assertWaysIn(
         members,
         all.map(({ address }) => address),
       );
-      return "all open";
+      return "all ports are open";
     },
   };
 }
@@ -236,7 +234,7 @@ const PORTS = ["22", "8006"];
 function prepareBoot(members: readonly Mover[]): Step {
   return {
     name: "boot",
-    title: "on each member: start corosync after Tailscale, and use the LAN while the tailnet is gone",
+    title: "on each node: start corosync after Tailscale, and fall back to the LAN while the tailnet is down",
     usually: "usually 3 s",
     check: async () => false,
     do: async (here, doing) => {
@@ -253,7 +251,7 @@ function linksToTailnet(members: readonly Mover[]): Step {
   return {
     name: "links",
     title: "move corosync to the tailnet addresses, in four edits of corosync.conf",
-    why: "no restart; an edit that does not work on all members is taken back",
+    why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
     check: async () => false,
     do: async (here, doing) => {
@@ -264,18 +262,18 @@ function linksToTailnet(members: readonly Mover[]): Step {
       const origin = before?.moving ? undefined : lanLinks(members);
       const atOrigin = () => writeLanRecord(here, undefined);
       await moveOrReturn(here, members, { wanted, origin, atOrigin }, doing);
-      return "link 0 is the tailnet";
+      return "link 0 uses the tailnet";
     },
   };
 }
 
 function namesToTailnet(members: readonly Mover[]): Step {
   return {
-    name: "names",
+    name: "hosts file",
     title:
-      "on each member in turn: tailnet addresses in /etc/hosts, restart pve-cluster, renew the certificate",
-    why: "so that hosts elsewhere reach it; its LAN address stays as NAME.lan",
-    usually: "usually 15 s each",
+      "on one node at a time: put the tailnet addresses in /etc/hosts, restart pve-cluster and renew the certificate",
+    why: "so that nodes at other sites can reach it; its LAN address stays available as NAME.lan",
+    usually: "usually 15 s per node",
     check: async () => false,
     do: async (here, doing) => {
       const all = await inTheTailnet(members);
@@ -286,7 +284,7 @@ function namesToTailnet(members: readonly Mover[]): Step {
         await doMissing(step, host, (words) => doing(`${name}: ${words}`));
       }
       await writeLanRecord(here, { moving: null, members: recorded(members) });
-      return "all publish their tailnet address";
+      return "all nodes publish their tailnet address";
     },
   };
 }
@@ -310,9 +308,9 @@ function inTheTailnet(members: readonly Mover[]) {
     members.map(async (member) => {
       const { address, dnsName = "" } = (await readSelf(member.host)) ?? {};
       if (address !== undefined) return { ...member, address, dnsName };
-      throw new UserError("E_TAILSCALE_DOWN", `${member.name} has no address in the tailnet`, {
-        likely: "Tailscale was stopped there, or has no internet",
-        fix: "look there: tailscale status; then run the same command again",
+      throw new UserError("E_TAILSCALE_DOWN", `${member.name} has no tailnet address`, {
+        likely: "Tailscale was stopped on that node, or has no internet connection",
+        fix: `on ${member.name}, check tailscale status, then run the same command again`,
       });
     }),
   );

@@ -54,8 +54,8 @@ test("an edit that costs the quorum is taken back by each member's own file", as
   const { here, ring, changes } = member(true);
   await expect(moveLinks(ring, TAILNET)).rejects.toMatchObject({
     code: "E_LAN_MOVE",
-    message: expect.stringContaining("removing link 0 did not work: link 1 from pve1 to pve2"),
-    likely: expect.stringContaining("it was taken back"),
+    message: expect.stringContaining("removing link 0 failed: link 1 from pve1 to pve2"),
+    likely: expect.stringContaining("the edit was rolled back"),
   });
   expect(changes).toContain(`write ${LOCAL_CONF}`);
   expect(await here.text(MASTER_CONF)).toContain("ring0_addr: 10.0.0.2\n    ring1_addr: 100.64.0.2");
@@ -64,9 +64,11 @@ test("an edit that costs the quorum is taken back by each member's own file", as
 test("a member is not ready while it runs other links, or small packets alone get through", () => {
   const faults = (cmap: string) => linkFaults("pve1", parseCmap(cmap), ON_LAN)[0];
   expect(faults(cmapOf(ON_LAN))).toBeUndefined();
-  expect(faults("")).toBe("corosync on pve1 does not answer");
-  expect(faults(cmapOf(confOf(5)))).toBe("pve1 runs other links than corosync.conf has");
-  expect(faults(cmapOf(ON_LAN, { mtu: 469 }))).toEndWith("(10.0.0.2, UDP 5405) carries no large packets yet");
+  expect(faults("")).toBe("corosync on pve1 does not respond");
+  expect(faults(cmapOf(confOf(5)))).toBe("corosync on pve1 is not using the links in corosync.conf");
+  expect(faults(cmapOf(ON_LAN, { mtu: 469 }))).toEndWith(
+    "(10.0.0.2, UDP 5405) does not carry full-size packets yet",
+  );
 });
 
 test("a third vote, a link of the owner's, and IPv6 alone are refused", () => {
@@ -77,9 +79,9 @@ test("a third vote, a link of the owner's, and IPv6 alone are refused", () => {
     ON_LAN.replace("totem {", "totem {\n ip_version: ipv6"),
   ];
   expect(refused.map((text) => objectionTo(text, false)?.[0])).toEqual([
-    "it has a third vote",
-    "it has another link than link 0",
-    'corosync.conf says "ip_version: ipv6"',
+    "it has a QDevice",
+    "it has a corosync link other than link 0",
+    'corosync.conf contains "ip_version: ipv6"',
   ]);
   expect([objectionTo(ON_LAN, false), objectionTo(second, true)]).toEqual([undefined, undefined]);
 });
