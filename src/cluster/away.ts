@@ -29,38 +29,39 @@ export function cannotDoWithout(cluster: Cluster, work: "join" | "tune"): UserEr
   const [first] = away;
   if (!first) return undefined;
   const refusal = ({ name }: Member, likely: string, more = "") =>
-    new UserError("E_CLUSTER_NOT_WHOLE", `${name} is off on purpose, and this cannot be done without it`, {
-      likely,
-      fix: `switch ${name} on, and run the same command again${more}`,
-    });
-  const behind = away.find((member) => !member.away?.catchesUp);
-  if (behind) return refusal(behind, STAYS_BEHIND, `; for next time: ${catchUpFix(behind.name)}`);
-  if (first === cluster.members[0]) {
-    return refusal(
-      first,
-      "the member with the lowest number keeps the lock under which the cluster is changed",
+    new UserError(
+      "E_CLUSTER_NOT_WHOLE",
+      `${name} is marked as away and is offline, but this change needs it`,
+      {
+        likely,
+        fix: `power on ${name} and run the same command again${more}`,
+      },
     );
+  const behind = away.find((member) => !member.away?.catchesUp);
+  if (behind) return refusal(behind, STAYS_BEHIND, `. To avoid this next time: ${catchUpFix(behind.name)}`);
+  if (first === cluster.members[0]) {
+    return refusal(first, "the node with the lowest node ID holds the lock for cluster changes");
   }
   // The joiner's vote is expected before it is there, and for good where its join fails.
   const needed = majorityOf(cluster.expectedVotes + 1);
   if (work !== "join" || cluster.presentVotes >= needed) return undefined;
-  const votes = `${needed} votes are needed as soon as the join begins, and ${cluster.presentVotes} are there`;
-  return refusal(first, `${votes}: a join that fails would leave the cluster read-only`);
+  const votes = `${needed} votes are needed as soon as the join begins, and only ${cluster.presentVotes} ${cluster.presentVotes === 1 ? "is" : "are"} present`;
+  return refusal(first, `${votes}: a failed join would leave the cluster read-only`);
 }
 
 /** Source: docs/facts/proxmox.md#after-a-split. */
 export const STAYS_BEHIND =
-  "it was not seen to fetch the newest corosync.conf when it boots, and an old one can freeze /etc/pve on all members";
+  "tailmox has not confirmed that it fetches the latest corosync.conf at boot, and an outdated one can freeze /etc/pve on all nodes";
 
 export function catchUpFix(name: string): string {
-  return `while ${name} is on, tailmox up there, then tailmox away ${name}`;
+  return `while ${name} is online, run tailmox up on it, then tailmox away ${name}`;
 }
 
 /** Below the plan of whatever changes corosync.conf without them. */
 export function awayWords(away: readonly { readonly name: string }[]): string[] {
   return away.map(
     ({ name }) =>
-      `${name} is off on purpose, and catches up when it boots. If it only sleeps, or boots without internet, ` +
-      "run tailmox doctor when it is on.",
+      `${name} is marked as away, and will fetch this change when it boots. If it is only suspended, or boots without internet access, ` +
+      "run tailmox doctor once it is online.",
   );
 }

@@ -110,9 +110,9 @@ interface ConfSection {
 export function corosyncLines(text: string): ConfLine[] {
   const shared = sharedIds(parseCorosyncConf(text)?.nodes ?? []);
   if (shared !== undefined) {
-    throw new UserError("E_COROSYNC_CONF", `corosync.conf is not edited: ${shared}`, {
-      likely: "a node was added by hand, as a copy of another one",
-      fix: "give each node a nodeid of its own: tailmox doctor says how",
+    throw new UserError("E_COROSYNC_CONF", `cannot edit corosync.conf: ${shared}`, {
+      likely: "a node entry was added by hand, as a copy of another entry",
+      fix: "give each node its own nodeid; tailmox doctor shows how",
     });
   }
   const root: ConfSection = { name: "", parent: undefined };
@@ -135,15 +135,15 @@ export function corosyncLines(text: string): ConfLine[] {
     const span = { start: head.length, end: head.length + value.length, text: value };
     return { text: line, kind: "pair", section: here, key, value: span };
   });
-  if (here !== root) throw notUnderstood(`section ${here.name} has no end`);
+  if (here !== root) throw notUnderstood(`section ${here.name} has no closing brace`);
   return read;
 }
 
 /** The error for a file in which tailmox must not touch anything. */
 function notUnderstood(what: string): UserError {
-  return new UserError("E_COROSYNC_CONF", `corosync.conf is not understood, so it is not edited: ${what}`, {
-    likely: "it was edited by hand, or comes from another program than Proxmox",
-    fix: "put each section, each key and each closing brace on a line of its own, once",
+  return new UserError("E_COROSYNC_CONF", `cannot safely edit corosync.conf: ${what}`, {
+    likely: "it was edited by hand, or written by a program other than Proxmox",
+    fix: "in /etc/pve/corosync.conf, put each section, key and closing brace on its own line, and remove duplicates",
   });
 }
 
@@ -174,7 +174,7 @@ export function withNode(text: string, section: string, address: string): string
   const moved = section.replace(/^(\s*ring0_addr:[ \t]+)\S+/m, (_, head: string) => `${head}${address}`);
   const lines = corosyncLines(text);
   const at = lines.findIndex((line) => line.kind === "opens" && line.section.name === "nodelist");
-  if (at < 0) throw notUnderstood("it has no section nodelist");
+  if (at < 0) throw notUnderstood("it has no nodelist section");
   const raisedLines = raised(lines);
   return textOf(raisedLines.slice(0, at + 1)) + moved + textOf(raisedLines.slice(at + 1));
 }
@@ -241,7 +241,7 @@ export function withVote(text: string, host: string | undefined): string {
   const [totem, quorum] = [onlySection(lines, "totem"), onlySection(lines, "quorum")];
   const other = TIE_KEYS.find((key) => pairOf(lines, quorum, key) !== undefined);
   if (other !== undefined && host !== undefined)
-    throw notUnderstood(`quorum has ${other}, which excludes it`);
+    throw notUnderstood(`the quorum section sets ${other}, which cannot be combined with a QDevice`);
   const version = numberOf(pairOf(lines, totem, "config_version")) ?? 0;
   const [device] = sectionsOf(lines, quorum, "device");
   const edge = (kind: "opens" | "closes", section: ConfSection) =>
@@ -302,7 +302,8 @@ function pairOf(lines: readonly ConfLine[], section: ConfSection, key: string): 
   const pairs = lines.filter(
     (line): line is Pair => line.kind === "pair" && line.section === section && line.key === key,
   );
-  if (pairs.length > 1) throw notUnderstood(`${section.name} has ${key} ${pairs.length} times`);
+  if (pairs.length > 1)
+    throw notUnderstood(`${key} appears ${pairs.length} times in section ${section.name}`);
   return pairs[0];
 }
 
@@ -368,7 +369,7 @@ function onlySection(lines: readonly ConfLine[], name: string): ConfSection {
   );
   const [only] = found;
   if (only !== undefined && found.length === 1) return only;
-  throw notUnderstood(only ? `it has ${found.length} sections ${name}` : `it has no section ${name}`);
+  throw notUnderstood(only ? `it has ${found.length} ${name} sections` : `it has no ${name} section`);
 }
 
 function sectionsOf(lines: readonly ConfLine[], parent: ConfSection, name: string): ConfSection[] {
@@ -395,8 +396,12 @@ function assertOneLink(lines: readonly ConfLine[], totem: ConfSection): void {
 }
 
 function otherLinks(what: string): UserError {
-  return new UserError("E_COROSYNC_LINKS", `corosync.conf has links that tailmox did not make: ${what}`, {
-    likely: "the cluster was given a second link, or another transport, by hand",
-    fix: "nothing was changed; set its timers by hand: man corosync.conf",
-  });
+  return new UserError(
+    "E_COROSYNC_LINKS",
+    `corosync.conf has a link setup that tailmox does not support: ${what}`,
+    {
+      likely: "a second link or a different transport was configured by hand",
+      fix: "nothing was changed; set the corosync timeouts by hand (see man corosync.conf)",
+    },
+  );
 }

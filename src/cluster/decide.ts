@@ -184,7 +184,7 @@ function electFounder(
   if (dissent.length > 0 && !insists) return refuse({ why: "other founder", founder: elected, dissent });
   const create = { kind: "create", alone: peers.length === 0, without } as const;
   if (!isOwn) return { ...create, why: "--create was given" };
-  return { ...create, why: create.alone ? "no peer is visible" : why };
+  return { ...create, why: create.alone ? "no other host is visible" : why };
 }
 
 function isKnown({ verdict }: Peer): boolean {

@@ -45,7 +45,7 @@ export function fencingFix(voters: readonly Voter[]): string {
   const offline = voters.filter(({ online }) => !online).map(({ name }) => name);
   if (offline.length > 0) return `keep ${offline.join(" and ")} online, or ${WITHOUT_HA}`;
   const isEven = voters.length % 2 === 0 && voters.every(({ votes }) => votes === 1);
-  return `${isEven ? "add a QDevice (tailmox vote add HOST) or another node" : "give each node one vote"}, or ${WITHOUT_HA}`;
+  return `${isEven ? "add a QDevice (tailmox qdevice add HOST) or another node" : "give each node one vote"}, or ${WITHOUT_HA}`;
 }
 
 /** The warning for a plan after which these voters are left. */

@@ -45,9 +45,9 @@ function assertWords({ address, name, dnsName }: HostsEntry): void {
   if (bad === undefined) return;
   throw new UserError(
     "E_INTERNAL",
-    `${JSON.stringify(bad)} is no word for /etc/hosts, so that was not changed`,
+    `${JSON.stringify(bad)} is not valid in /etc/hosts, so the file was not changed`,
     {
-      likely: "another host, or the control server, gave it as a name",
+      likely: "another host or the control server reported it as a name",
       fix: "please report this with the log",
     },
   );

@@ -37,8 +37,8 @@ export function mayFailWords({ count, needed }: Spare): string {
 /** By itself: "one more host may fail". */
 export function spareWords({ count, needed }: Spare): string {
   if (needed.length > 0) return neededWords(needed);
-  if (count === 0) return "no further host may fail";
-  return count === 1 ? "one more host may fail" : `${count} more hosts may fail`;
+  if (count === 0) return "no further node may fail";
+  return count === 1 ? "one more node may fail" : `${count} more nodes may fail`;
 }
 
 /** The same as a sentence; a host's name stays as it is written. */
@@ -48,5 +48,5 @@ export function spareSentence(spare: Spare): string {
 }
 
 function neededWords(needed: readonly string[]): string {
-  return `${needed.join(" and ")} may not fail, any other host may`;
+  return `${needed.join(" and ")} must stay online, any other node may fail`;
 }

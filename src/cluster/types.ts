@@ -141,8 +141,11 @@ export function findPeer<One extends Called>(peers: readonly One[], wanted: stri
   if (!found || !other) return found;
   throw new UserError(
     "E_PEER_NOT_FOUND",
-    `two hosts are called ${wanted}: ${found.address} and ${other.address}`,
-    { likely: "two users of the tailnet gave the same name", fix: "name the host by its address instead" },
+    `two hosts are named ${wanted}: ${found.address} and ${other.address}`,
+    {
+      likely: "two users of the tailnet chose the same name",
+      fix: "use the host's address instead of its name",
+    },
   );
 }
 

@@ -24,7 +24,7 @@ export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: U
     // MagicDNS answers on this one by itself.
     ...resolvers
       .filter((address) => inTailnetRange(address) && address !== "100.100.100.100")
-      .map((address) => `the name server is ${address}`),
+      .map((address) => `the DNS server is ${address}`),
   ];
 }
 
@@ -42,9 +42,11 @@ export function guestsOnTheWay(
     const guest = guestMacs.get(neighbours.get(address) ?? "");
     const kinds = [
       ...(gateways.includes(address) ? ["gateway"] : []),
-      ...(resolvers.includes(address) ? ["name server"] : []),
+      ...(resolvers.includes(address) ? ["DNS server"] : []),
       ...(controlAddresses.includes(address) ? ["control server"] : []),
     ];
-    return guest === undefined ? [] : [`the ${kinds.join(" and ")} ${address} is ${guest} of this host`];
+    return guest === undefined
+      ? []
+      : [`the ${kinds.join(" and ")} ${address} is ${guest} on the host itself`];
   });
 }

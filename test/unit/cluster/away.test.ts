@@ -44,9 +44,9 @@ describe("with a member that is off on purpose", () => {
   });
 
   test.each([
-    [farm(4, { 4: { catchesUp: false } }), "not seen to fetch the newest corosync.conf"],
-    [farm(4, { 1: seen }), "keeps the lock"],
-    [farm(3, { 3: seen }), "3 votes are needed as soon as the join begins, and 2 are there"],
+    [farm(4, { 4: { catchesUp: false } }), "not confirmed that it fetches the latest corosync.conf"],
+    [farm(4, { 1: seen }), "holds the lock"],
+    [farm(3, { 3: seen }), "3 votes are needed as soon as the join begins, and only 2 are present"],
   ])("a join that cannot do without it says why: %#", (of, why) => {
     expect(joining(of)).toMatchObject({ refusal: { error: { likely: expect.stringContaining(why) } } });
   });

@@ -58,7 +58,7 @@ describe("hosts file", () => {
   test("a name that would be an alias, a comment or a line more is refused", () => {
     for (const bad of ["pve3 www.bank.example", "pve3\n10.0.0.1 www.bank.example", "pve3#", "pve3\u0000"]) {
       for (const key of ["name", "dnsName", "address"] as const)
-        expect(() => editHosts(installer, [{ ...own, [key]: bad }])).toThrow("is no word for /etc/hosts");
+        expect(() => editHosts(installer, [{ ...own, [key]: bad }])).toThrow("is not valid in /etc/hosts");
     }
   });
 

@@ -80,9 +80,9 @@ describe("joining", () => {
       const decision = decide(own("barn", "100.64.0.44"), peers, {});
       return decision.kind === "refused" ? refusalError(decision, { tag: "tag:tailmox" }) : undefined;
     };
-    expect(refusal(false)?.message).toBe('"yard" still lists the old barn (100.64.0.12), which is off');
+    expect(refusal(false)?.message).toBe('"yard" still lists the old barn (100.64.0.12), which is offline');
     expect(refusal(false)?.fix).toMatch(
-      /^1\. on attic: tailmox remove barn .*; 2\. here again: tailmox up\./,
+      /^1\. On attic, .*: tailmox remove barn .* 2\. On this host, run tailmox up again\./,
     );
     expect(refusal(true)?.fix).toStartWith("rename this host");
   });

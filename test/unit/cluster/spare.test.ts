@@ -16,10 +16,10 @@ test("of hosts with one vote each so many may fail, whichever they are", () => {
 });
 
 test("a host with more votes is named, and not counted as one of many", () => {
-  expect(spareWords(spare(3, 1, 1))).toBe("a may not fail, any other host may");
-  expect(mayFailWords(spare(3, 1, 1))).toBe("a may not fail, any other host may");
-  expect(spareSentence(spare(2, 2, 1, 0))).toBe("One more host may fail.");
-  expect(spareSentence(spare(1, 1, 0))).toBe("a and b may not fail, any other host may.");
+  expect(spareWords(spare(3, 1, 1))).toBe("a must stay online, any other node may fail");
+  expect(mayFailWords(spare(3, 1, 1))).toBe("a must stay online, any other node may fail");
+  expect(spareSentence(spare(2, 2, 1, 0))).toBe("One more node may fail.");
+  expect(spareSentence(spare(1, 1, 0))).toBe("a and b must stay online, any other node may fail.");
   // Three votes more than are needed, and still of two hosts one may be too many.
   expect(spare(3, 2, 1, 1)).toEqual({ count: 1, needed: [] });
 });

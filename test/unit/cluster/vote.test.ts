@@ -33,5 +33,5 @@ test("one of another host is replaced, also where it was written by hand", () =>
 
 test("a cluster that decides ties in another way is left alone", () => {
   const ties = TWO.replace("  provider:", "  two_node: 1\n  provider:");
-  expect(() => withVote(ties, "100.64.0.9")).toThrow("quorum has two_node");
+  expect(() => withVote(ties, "100.64.0.9")).toThrow("the quorum section sets two_node");
 });
