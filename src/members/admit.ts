@@ -42,7 +42,7 @@ export interface AdmitResult {
  * Throws E_ADMIT_NO_MEMBER, E_ADMIT_NOBODY, E_NOT_AGREED or E_ADMIT_FAILED; the key is gone again then.
  */
 export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<AdmitResult> {
-  const phase = ui.progress.phase("Host", "checking this member");
+  const phase = ui.progress.phase("Host", "checking this node");
   const own = await readLocalNode(host);
   const [place, tailnet] = await Promise.all([readPlace(host), readTailnet(host)]);
   const { address } = assertFit(tailnet, { tag: options.tag, loginServer: undefined });
@@ -82,7 +82,7 @@ export async function findApplicant(
   const { progress, ask } = ui;
   const wanted = options.peer ?? "a host";
   const time = timeSpan(options.waitMs);
-  let phase = progress.phase("Peers", `waiting for ${wanted}, for up to ${time}; run tailmox up there`);
+  let phase = progress.phase("Peers", `waiting up to ${time} for ${wanted}; run tailmox up on that host`);
   const deadline = performance.now() + options.waitMs;
   const refused = new Set<string>();
   for (;;) {
@@ -90,7 +90,7 @@ export async function findApplicant(
     const asking = seen.applicants.filter(({ address }) => !refused.has(address));
     const applicant = asking.find((one) => isWanted(options, one));
     if (applicant) {
-      phase.ok(`${applicant.name} asks to join (${describe(applicant)})`);
+      phase.ok(`${applicant.name} is asking to join (${describe(applicant)})`);
       const plan = planFor(applicant, cluster, options);
       // Where one host was named, a no ends it.
       if (!ask || options.yes || options.dryRun || options.peer !== undefined) {
@@ -98,14 +98,14 @@ export async function findApplicant(
         return applicant;
       }
       progress.plan(plan.title, plan.steps, plan.losses);
-      if (await ask.goOn(`Let ${applicant.name} in?`)) return applicant;
+      if (await ask.goOn(`Authorize ${applicant.name} to join?`)) return applicant;
       refused.add(applicant.address);
       phase = progress.phase(
         "Peers",
-        `${applicant.name} was refused; waiting for other hosts, Ctrl-C to stop`,
+        `${applicant.name} was refused; waiting for other hosts (Ctrl-C to stop)`,
       );
     } else if (performance.now() >= deadline) {
-      phase.warn(refused.size === 0 ? "nobody asked" : "nobody else asked");
+      phase.warn(refused.size === 0 ? "no host asked to join" : "no other host asked to join");
       throw nobody(refused.size === 0 ? wanted : "another host", { ...seen, applicants: asking }, options);
     } else {
       await Bun.sleep(1_000);
@@ -124,11 +124,11 @@ function planFor(applicant: Applicant, cluster: Cluster, { waitMs }: AdmitOption
     title: `Plan to let ${name} (${address}) join`,
     steps: [
       {
-        title: `accept its ssh key ${applicant.fingerprint} from ${address} until it has joined`,
+        title: `accept its SSH key ${applicant.fingerprint} from ${address} until it has joined`,
         why: `for up to ${timeSpan(waitMs)}; tailmox up on ${name} shows the same key`,
       },
     ],
-    losses: [`As a member of "${cluster.name}", ${node} can log in to all other members as root.`],
+    losses: [`As a node of "${cluster.name}", ${node} can log in to all other nodes as root.`],
   };
 }
 
@@ -143,7 +143,7 @@ function letIn(
   const { node, name, address, key } = applicant;
   const change = {
     what: `accept the root key of ${name} (${applicant.fingerprint})`,
-    undo: `it goes by itself: systemctl list-timers "tailmox-admit-*"`,
+    undo: 'the key is removed automatically: systemctl list-timers "tailmox-admit-*"',
   };
   return host.change(change, async (writer) => {
     const phase = progress.phase("Join", `accepting the key of ${name}`);
@@ -166,11 +166,11 @@ function letIn(
       await withdrawKey(writer, grant, { joined: end?.kind === "joined" && { node } });
     }
     if (end.kind !== "joined") {
-      phase.warn(`${node} did not become a member; its key was removed`);
+      phase.warn(`${node} did not join; its key was removed`);
       throw end.kind === "stopped" ? interrupted("between") : failed(node, end);
     }
     const { presentVotes, expectedVotes } = end.cluster;
-    phase.ok(`${node} is a member, ${presentVotes} of ${expectedVotes} votes`);
+    phase.ok(`${node} has joined, ${presentVotes} of ${expectedVotes} votes`);
     return end.cluster;
   });
 }
@@ -183,8 +183,8 @@ function isWanted({ peer, fingerprint }: AdmitOptions, applicant: Applicant): bo
 
 function noMember(node: string): UserError {
   return new UserError("E_ADMIT_NO_MEMBER", `${node} is not in a quorate cluster`, {
-    likely: "tailmox up has not run here yet, or too many members are offline",
-    fix: "run tailmox admit on a member; pvecm status shows whether it is quorate",
+    likely: "tailmox up has not run on this host yet, or too many nodes are offline",
+    fix: "run tailmox admit on a cluster node that has quorum; pvecm status shows whether it does",
   });
 }
 
@@ -192,27 +192,28 @@ function nobody(wanted: string, { applicants, silent }: Seen, { tag, waitMs }: A
   const others = [
     // With another key or name than --fingerprint and --peer say.
     ...applicants.map(
-      (one) => `${one.name} (${one.address}, ${one.fingerprint}) asks, but you named another`,
+      (one) =>
+        `${one.name} (${one.address}, ${one.fingerprint}) is asking to join, but does not match --peer or --fingerprint`,
     ),
     ...(silent.length > 0 ? [`visible: ${silent.join(", ")}`] : []),
   ];
   const seen = others.length === 0 ? `no other host with ${tag} is visible` : others.join("; ");
   return new UserError("E_ADMIT_NOBODY", `${wanted} did not ask to join within ${timeSpan(waitMs)}`, {
-    likely: `tailmox up does not run there, or UDP 5405-5412 does not pass; ${seen}`,
-    fix: "run tailmox up there while tailmox admit waits here; tailmox check tests the network between them",
+    likely: `tailmox up is not running on the new host, or UDP 5405-5412 is blocked; ${seen}`,
+    fix: "run tailmox up on the new host while tailmox admit is waiting on this node; tailmox check HOST tests the network between them",
   });
 }
 
 function failed(node: string, end: Exclude<JoinEnd, { kind: "joined" }>): UserError {
   const left = end.listed
-    ? ` The cluster still lists ${node}; the next tailmox up there removes that entry.`
+    ? ` The cluster still lists ${node}; running tailmox up on ${node} again removes that entry.`
     : "";
-  return new UserError("E_ADMIT_FAILED", `${node} did not become a member; its key was removed`, {
+  return new UserError("E_ADMIT_FAILED", `${node} did not join; its key was removed`, {
     likely:
       end.kind === "given up"
-        ? `tailmox up has ended there, and says why.${left}`
+        ? `tailmox up has exited on ${node}, and its output gives the reason.${left}`
         : `the join took too long.${left}`,
-    fix: "fix what tailmox up said there, then run tailmox admit here and tailmox up there again",
+    fix: `fix the problem that tailmox up reported on ${node}, then run tailmox admit on this node and tailmox up on ${node} again`,
   });
 }
 
@@ -320,7 +321,7 @@ function isRefused({ echoes }: BeaconAnswer): boolean {
 }
 
 function words(node: string, cluster: Cluster | undefined, listed: boolean): string {
-  if (!cluster) return "waiting for the cluster to answer";
+  if (!cluster) return "waiting for the cluster to respond";
   if (!listed) return `waiting for ${node} to join`;
   return `${node} was added, ${cluster.presentVotes} of ${cluster.expectedVotes} votes`;
 }

@@ -55,7 +55,7 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   const result = { cluster: cluster.name, spare: after.map(({ name }) => name) };
   for (const { name } of after.filter(({ catchesUp }) => !catchesUp)) {
     ui.progress.note(
-      `!! Joins, tune and remove cannot go on without ${name}: ${STAYS_BEHIND}. Fix: ${catchUpFix(name)}`,
+      `!! Joins, tune and remove will be refused while ${name} is offline: ${STAYS_BEHIND}. Fix: ${catchUpFix(name)}`,
     );
   }
   if (spareHostsText(after) === spareHostsText(before)) return { outcome: "nothing to do", ...result };
@@ -67,16 +67,22 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   const { present, quorum } = votesOfSeats(seats);
   const usesHa = !undo && hasHaResources(await here.text(HA_RESOURCES));
   const title = undo
-    ? `${names} ${named.length === 1 ? "is" : "are"} missed again when off`
-    : `${names} may be off: no alert, and nothing to fix`;
+    ? `expect ${names} to be online again, and raise an alert otherwise`
+    : `mark ${names} as away: being offline raises no alert and is not reported as a problem`;
   const plan = {
     command: `${undo ? "back" : "away"} ${options.nodes.join(" ")}`,
     title: `Plan for "${cluster.name}"`,
     steps: [{ title }],
-    forecast: after.length === 0 ? undefined : `Votes with all of them off: ${seatWords(seats)}.`,
+    forecast:
+      after.length === 0
+        ? undefined
+        : `Votes while all nodes marked as away are offline: ${seatWords(seats)}.`,
     losses:
       present < quorum
-        ? ["The cluster is read-only then, and that is told.", ...(usesHa ? [FENCED] : [])]
+        ? [
+            "The cluster then has no quorum and /etc/pve is read-only, which still raises an alert.",
+            ...(usesHa ? [FENCED] : []),
+          ]
         : fencingWarnings(usesHa, seats),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
@@ -88,7 +94,8 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   return { outcome: "changed", ...result };
 }
 
-const FENCED = "!! HA is in use: about a minute later it reboots the remaining nodes that run HA resources.";
+const FENCED =
+  "!! HA is in use: about a minute after quorum is lost, it fences (reboots) the remaining nodes that run HA resources.";
 
 /** Whether it fetches the newest corosync.conf when it boots; undefined where it cannot be asked. */
 async function lookAtBoot(
@@ -106,8 +113,8 @@ async function lookAtBoot(
 function memberOf({ name, members }: Cluster, wanted: string): Member {
   const found = members.find((member) => sameName(member.name, wanted) || member.link0 === wanted);
   if (found) return found;
-  throw new UserError("E_NO_SUCH_NODE", `"${name}" has no member ${wanted}`, {
-    likely: `its members are ${members.map((member) => member.name).join(", ")}`,
-    fix: "give one of these names",
+  throw new UserError("E_NO_SUCH_NODE", `"${name}" has no node named ${wanted}`, {
+    likely: `its nodes are ${members.map((member) => member.name).join(", ")}`,
+    fix: "use one of these names",
   });
 }

@@ -15,15 +15,15 @@ export function forgetHa(parting: Parting, entries: readonly string[], dead?: st
   const { do: edit, ...step } = forgetEntries("HA", HA_FILES, parting, entries);
   return {
     ...step,
-    usually: "usually 15 s; 3 min where a dead host led HA",
+    usually: "usually 15 s, or 3 min if the failed node was HA master",
     do: async (host, doing) => {
-      doing("waiting until a member leads HA");
+      doing("waiting for an HA master");
       await untilHaIsLed(host, dead);
-      doing("taking it out");
+      doing("removing the entries");
       const said = await edit(host, doing);
-      doing("waiting until HA has taken notice");
+      doing("waiting for HA to apply the change");
       const left = await untilForgotten(host, parting);
-      return left.length === 0 ? said : `${said}; HA still has ${left.join(", ")}: ha-manager status`;
+      return left.length === 0 ? said : `${said}; HA still lists ${left.join(", ")} (see ha-manager status)`;
     },
   };
 }
@@ -48,11 +48,11 @@ export async function letHaFinish(
   doing: (words: string) => void,
 ): Promise<void> {
   if (!(await isInUse(reader))) return;
-  doing(`waiting until another member than ${node} leads HA: up to 2 min`);
+  doing(`waiting up to 2 min for an HA master other than ${node}`);
   await untilHaIsLed(reader, node);
   await poll(DONE_MS, 3_000, async () => {
     const left = leftToHa(await readHaStatus(reader), node).map(({ sid }) => sid);
-    doing(`HA takes over ${left.join(", ")}: up to 4 min`);
+    doing(`waiting up to 4 min for HA to recover ${left.join(", ")}`);
     return left.length === 0 ? true : undefined;
   });
 }
@@ -84,7 +84,9 @@ export async function takenWithoutDisks(
       const text = await here.text(`/etc/pve/nodes/${node}/${folder}/${id}.conf`);
       if (member === undefined || typeof member === "string" || text === undefined) return [];
       const absent = await absentDisks(member, node, text);
-      return absent.length === 0 ? [] : [`${sid} is on ${node}, without its disk ${absent.join(", ")}`];
+      return absent.length === 0
+        ? []
+        : [`${sid} is on ${node}, which does not have its disk ${absent.join(", ")}`];
     });
   return (await Promise.all(found)).flat();
 }

@@ -28,11 +28,14 @@ export function forgetEntries(
 ): Step {
   return {
     name,
-    title: `out of ${entries.join(", ")}`,
+    title: `remove ${parting.node} and its guests from ${entries.join(", ")}`,
     usually: "usually 2 s",
     check: async (host) => (await namedEntries(host, files, parting)).length === 0,
     do: async (host) => {
-      const change = { what: `take ${parting.node} out of ${name}`, undo: "the copy of /etc/pve" };
+      const change = {
+        what: `remove ${parting.node} from ${name}`,
+        undo: "restore the files from the backup of /etc/pve",
+      };
       await host.change(change, (writer) => editEntries(writer, files, parting));
       return `${entries.length} changed`;
     },
@@ -80,17 +83,17 @@ export async function syncMembers(members: readonly Member[], reach: ReachMember
 export function forgetKey(going: GoingRoot): Step {
   const { node } = going;
   return {
-    name: "root's key",
-    title: `${node}'s root key: no member accepts it any more`,
-    usually: "at once",
+    name: "SSH key",
+    title: `remove the root SSH key of ${node}, so that no node accepts it`,
+    usually: "usually under 1 s",
     check: async (host) => keysOfNode(await readClusterKeys(host), going).length === 0,
     do: async (host) => {
       const change = {
-        what: `take the root key of ${node} out of the cluster`,
+        what: `remove the root key of ${node} from the cluster`,
         undo: `tailmox up on ${node}`,
       };
       await host.change(change, (writer) => forgetRootKey(writer, going));
-      return "taken out";
+      return "removed";
     },
   };
 }
@@ -117,11 +120,13 @@ export function keyWarnings(text: string, going: GoingRoot): string[] {
   return [
     ...(unknown.length > 0
       ? [
-          `No line has ${node}'s name, and no member these keys: ${unknown.join(", ")}. If one is ${node}'s, its root still gets in: take that line out of /etc/pve/priv/authorized_keys.`,
+          `No key in /etc/pve/priv/authorized_keys is labelled ${node}, and these keys belong to no known node: ${unknown.join(", ")}. If one of them belongs to ${node}, it can still log in as root: delete that line from the file.`,
         ]
       : []),
     ...(sharesKey(text, going)
-      ? [`${node} has the same root key as a member, and still gets in with it: give that member a new one.`]
+      ? [
+          `${node} has the same root SSH key as a remaining node, so it can still log in. Give the remaining node a new key.`,
+        ]
       : []),
   ];
 }
@@ -130,9 +135,9 @@ export function keyWarnings(text: string, going: GoingRoot): string[] {
 export function forgetFolder(node: string, copies: string): Step {
   const folder = `/etc/pve/nodes/${node}`;
   return {
-    name: "folder",
-    title: `remove ${folder}, after a copy`,
-    usually: "at once",
+    name: "node directory",
+    title: `back up and delete ${folder}`,
+    usually: "usually under 1 s",
     check: async (host) => !(await host.list("/etc/pve/nodes")).includes(node),
     do: async (host) => {
       const change = { what: `remove ${folder}`, undo: `cp -r ${copies}/${node} /etc/pve/nodes/` };
@@ -158,12 +163,15 @@ export function forgetName(
   reach: ReachMember,
 ): Step {
   return {
-    name: "names",
-    title: `/etc/hosts on ${knownBy.join(", ")}: without ${node}`,
+    name: "hosts file",
+    title: `remove ${node} from /etc/hosts on ${knownBy.join(", ")}`,
     usually: "usually 2-5 s",
     check: async () => false,
     do: async (host) => {
-      const change = { what: `the name ${node} out of /etc/hosts`, undo: "the copies in its backups" };
+      const change = {
+        what: `remove ${node} from /etc/hosts`,
+        undo: "restore /etc/hosts from /var/lib/tailmox/backups on each node",
+      };
       return host.change(change, async () => {
         const wanted = members.filter(({ name }) => knownBy.includes(name));
         const missed = wanted.map(async (member) => {
@@ -173,7 +181,9 @@ export function forgetName(
           return trouble === undefined ? [] : [`${member.name} (${trouble})`];
         });
         const left = (await Promise.all(missed)).flat();
-        return left.length === 0 ? "written" : `not on ${left.join(", ")}: tailmox up there writes them`;
+        return left.length === 0
+          ? "updated"
+          : `not updated on ${left.join(", ")}; run tailmox up there to update it`;
       });
     },
   };

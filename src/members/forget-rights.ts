@@ -45,18 +45,21 @@ export async function forgetRights(reader: Reader, { node, gone }: Parting): Pro
   if (words.length === 0) return [];
   return [
     {
-      name: "rights",
-      title: `take away what the next guest of these numbers would have: ${words.join("; ")}`,
+      name: "permissions",
+      title: `remove settings that a new guest or storage with the same ID would inherit: ${words.join("; ")}`,
       usually: "usually 1 s",
       check: async (host) => (await find(host)).words.length === 0,
       do: async (host) => {
-        const change = { what: `take away rights on ${node} and its guests`, undo: "the copy of /etc/pve" };
+        const change = {
+          what: `remove the permissions on ${node} and its guests`,
+          undo: "restore the files from the backup of /etc/pve",
+        };
         await host.change(change, async (writer) => {
           await editPveFile(writer, USERS, without);
           const { files } = await find(writer);
           for (const path of files) await must(writer, ["rm", "-f", "--", `/etc/pve/${path}`]);
         });
-        return "taken away";
+        return "removed";
       },
     },
   ];
@@ -70,5 +73,5 @@ function namedIn(text: string, without: (text: string) => string): string[] {
   const places = changed.flatMap((entry) => (entry.kind === "acl" ? [rightOf(entry).path] : []));
   const some = (what: string, names: readonly string[]) =>
     names.length === 0 ? [] : [`${what} ${[...new Set(names)].join(", ")}`];
-  return [...some("places in pools", pools), ...some("rights on", places)];
+  return [...some("membership in pools", pools), ...some("permissions on", places)];
 }

@@ -23,9 +23,9 @@ export async function readMembership(here: Host, copies: string): Promise<Leavin
   if (place?.kind !== "member" && noted) return noted;
   const { name } = await readLocalNode(here);
   if (place?.kind !== "member") {
-    throw new UserError("E_NO_CLUSTER", `${name} is in no cluster`, {
-      likely: "it has left already, or another host was meant",
-      fix: "tailmox status",
+    throw new UserError("E_NO_CLUSTER", `${name} is not in a cluster`, {
+      likely: "it has already left, or the command was meant for another host",
+      fix: "run tailmox status on this host to check",
     });
   }
   const own = place.cluster.members.find((member) => sameName(member.name, name));
@@ -55,7 +55,7 @@ export function reachNoted(
   { name, link0 }: Pick<Member, "name" | "link0">,
 ): Host | string {
   const key = hostKeys[name];
-  return key ? here.other(sshTransport(name, link0, key)) : "its sshd did not answer";
+  return key ? here.other(sshTransport(name, link0, key)) : "its SSH server did not respond";
 }
 
 async function readHostKeys(here: Host, { members }: Cluster, node: string): Promise<Leaving["hostKeys"]> {
@@ -88,7 +88,7 @@ export async function findKeeper(here: Host, { node, place, hostKeys }: Leaving)
   for (const { name, link0 } of members.filter((member) => !sameName(member.name, node))) {
     const key = hostKeys[name];
     if (!key) {
-      words.push(`${name}: its sshd does not answer`);
+      words.push(`${name}: its SSH server does not respond`);
       continue;
     }
     const host = here.other(sshTransport(name, link0, key));
@@ -97,7 +97,7 @@ export async function findKeeper(here: Host, { node, place, hostKeys }: Leaving)
     const seen = hello.exitCode === 0 ? await readPlace(host).catch(reasonOf) : hello.stderr.trim();
     if (typeof seen === "string") words.push(`${name}: ${seen}`);
     else if (seen.kind === "member" && canGoOn(seen.cluster, node)) return { host, cluster: seen.cluster };
-    else words.push(`${name}: it has no majority without this host`);
+    else words.push(`${name}: it has no quorum without this node`);
   }
   return { refused, words: words.join("; ") };
 }

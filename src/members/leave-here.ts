@@ -17,14 +17,14 @@ import { keysOf } from "./own-part.ts";
  */
 export async function leaveHere(host: Host, leaving: Leaving, doing: (words: string) => void): Promise<void> {
   const { node, copies } = leaving;
-  const change = { what: `make ${node} standalone`, undo: `the copies in ${copies}` };
+  const change = { what: `make ${node} standalone`, undo: `restore the backup in ${copies}` };
   await host.change(change, async (writer) => {
     try {
-      doing("stopping HA's services");
+      doing("stopping the HA services");
       await stopHa(writer);
       doing("stopping corosync and pve-cluster");
       await endUnits(writer, ["pve-cluster", "corosync"]);
-      doing("keeping this host's part of /etc/pve");
+      doing("keeping this node's part of /etc/pve");
       if (await makeOwnDatabase(writer, leaving)) {
         await must(writer, ["rm", "-f", "--", `${DATABASE}-wal`, `${DATABASE}-shm`]);
         await must(writer, ["mv", "-f", "-T", "--", OWN_DATABASE, DATABASE]);
@@ -75,17 +75,20 @@ export async function stopHa(writer: Writer): Promise<void> {
   for (const unit of HA_UNITS) {
     await writer.run(["systemctl", "stop", "--no-block", unit], { timeoutMs: 20_000 });
     const off = await poll(85_000, 500, async () => ((await isOff(writer, unit)) ? true : undefined));
-    if (!off) throw new Error(`${unit} does not stop`);
+    if (!off) throw new Error(`${unit} did not stop`);
   }
 }
 
 /** Gives the error that says what stands now. */
 async function backAgain(writer: Writer, leaving: Leaving, cause: unknown): Promise<UserError> {
   const back = await restore(writer, leaving).catch(reasonOf);
-  const here = back === undefined ? "it was put back, and is a member as before" : `not put back: ${back}`;
+  const here =
+    back === undefined
+      ? "the change was rolled back, and it is still a cluster node"
+      : `the rollback failed: ${back}`;
   return new UserError("E_LEAVE", `${leaving.node} could not leave its cluster; ${here}`, {
     likely: reasonOf(cause),
-    fix: `journalctl -u pve-cluster -u corosync; copies: ${leaving.copies}; then tailmox leave again`,
+    fix: `on this node, check journalctl -u pve-cluster -u corosync, then run tailmox leave again. The configuration backup is in ${leaving.copies}`,
     cause,
   });
 }
@@ -100,13 +103,13 @@ async function restore(writer: Writer, leaving: Leaving): Promise<string | undef
     const place = await readPlace(writer).catch(() => undefined);
     return place?.kind === "member" ? true : undefined;
   });
-  return member ? undefined : "it is no member after 60 s";
+  return member ? undefined : "it had not rejoined the cluster after 60 s";
 }
 
 const must = orFail(
   (command, likely) =>
-    new UserError("E_LEAVE", `${command} failed while this host left its cluster`, {
+    new UserError("E_LEAVE", `${command} failed while this node was leaving its cluster`, {
       likely,
-      fix: "journalctl -u pve-cluster; then tailmox leave again",
+      fix: "on this node, check journalctl -u pve-cluster, then run tailmox leave again",
     }),
 );

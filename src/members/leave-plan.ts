@@ -2,6 +2,7 @@ import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../cluster/fencin
 import { readBlock } from "../cluster/hosts-file.ts";
 import { listOf, parseSections, setting } from "../cluster/section-file.ts";
 import { type Cluster, type Member, sameName } from "../cluster/types.ts";
+import { guestWords } from "../format.ts";
 import { makeCopies } from "../guard/copies.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { poll } from "../host/run.ts";
@@ -64,7 +65,7 @@ export async function planLeaving(
     : { before: [], after: [] };
   const isForgotten = keeper !== undefined || cluster.members.length === 1 || isLeft;
   const usesHa = hasHaResources(await keeper?.host.text(HA_RESOURCES), gone);
-  const owned = guests.length === 0 ? "" : `; its guests ${guests.join(", ")} run on`;
+  const owned = guests.length === 0 ? "" : `; its ${guestWords(guests)} will not be interrupted`;
   return {
     command: "leave",
     title: `Plan for ${node} to leave "${cluster.name}"`,
@@ -79,17 +80,17 @@ export async function planLeaving(
     ],
     losses: [
       cluster.members.length === 1
-        ? `"${cluster.name}" ends with it.`
-        : "The guests of the other members stay with them, and nothing of them stays here.",
+        ? `${node} is the only node, so "${cluster.name}" will no longer exist.`
+        : "The guests of the other nodes stay in the cluster, and their configuration is removed from this host.",
       ...(shared.length === 0
         ? []
         : [
-            `${shared.join(", ")}: both sides go on using this storage. Two guests of one number would share disks there.`,
+            `Both this host and the cluster keep using the shared storage ${shared.join(", ")}. Two guests with the same VMID would use the same disks there.`,
           ]),
       ...(isForgotten
         ? []
         : [
-            `The members still list ${node}: run tailmox remove ${node} on one of them. Its guests must not run there.`,
+            `The other nodes will still list ${node}: run tailmox remove ${node} on one of them. Do not start the guests of ${node} there.`,
           ]),
       ...fencingWarnings(usesHa, staying),
     ],
@@ -155,7 +156,7 @@ async function planForgetting(
 /** Before the key goes: after that nobody could do it from here. */
 const ARM_HA: Step = {
   name: "arm HA",
-  title: "arm HA, which a run that was killed has left disarmed",
+  title: "re-arm HA, which an interrupted run left disarmed",
   usually: "usually 10 s",
   check: async (host) => (await host.text(HA_NOTE)) === undefined,
   do: async (host, doing) => {
@@ -166,18 +167,18 @@ const ARM_HA: Step = {
 
 function copyState(leaving: Leaving): Step {
   return {
-    name: "copy",
-    title: `copy /etc/pve and corosync's files to ${leaving.copies}`,
+    name: "backup",
+    title: `back up /etc/pve and the corosync files to ${leaving.copies}`,
     usually: "usually 2 s",
     // An earlier run has made it, when this host still was a member as before.
     check: async () => leaving.saved.length > 0,
     do: async (host) => {
-      const change = { what: `copy /etc/pve to ${leaving.copies}`, undo: `rm -r ${leaving.copies}` };
+      const change = { what: `back up /etc/pve to ${leaving.copies}`, undo: `rm -r ${leaving.copies}` };
       await host.change(change, async (writer) => {
         await noteCluster(writer, leaving.node);
         await noteLeaving(writer, { ...leaving, ...(await makeCopies(writer, leaving.copies)) });
       });
-      return "copied";
+      return "saved";
     },
   };
 }
@@ -191,7 +192,7 @@ function standalone(
   return {
     name: "leave",
     title: `make ${node} standalone${owned}`,
-    usually: "usually 10-20 s, with HA a minute",
+    usually: "usually 10-20 s, or 1 min with HA",
     check: async (host) => (await isStandalone(host)) && !(keeper && (await isListed(keeper.host, node))),
     do: async (host, doing) => {
       const leave = async () => {
@@ -226,18 +227,21 @@ function endReplication(ids: readonly string[], parting: Parting, waitMs: number
   };
   return {
     name: "replication",
-    title: `end the replication jobs ${ids.join(", ")}, and delete their copies`,
-    usually: "usually a minute",
+    title: `remove the replication jobs ${ids.join(", ")} and delete their replicas`,
+    usually: "usually 1 min",
     check: areGone,
     do: async (host, doing) => {
-      const change = { what: `end the replication jobs ${ids.join(", ")}`, undo: "pvesr create-local-job" };
+      const change = {
+        what: `remove the replication jobs ${ids.join(", ")}`,
+        undo: "pvesr create-local-job",
+      };
       return host.change(change, async (writer) => {
         for (const id of ids) await writer.run(["pvesr", "delete", id], { timeoutMs: PROXMOX_MS });
-        doing("waiting until Proxmox has deleted the copies");
+        doing("waiting for Proxmox to delete the replicas");
         const gone = await poll(waitMs, 2_000, async () => ((await areGone(writer)) ? true : undefined));
-        if (gone) return "ended";
+        if (gone) return "removed";
         await editEntries(writer, REPLICATION, parting);
-        return "ended; copies may be left: pvesm list STORAGE";
+        return "removed, but replicas may remain (check with pvesm list STORAGE)";
       });
     },
   };
@@ -246,12 +250,12 @@ function endReplication(ids: readonly string[], parting: Parting, waitMs: number
 function ownKeys(node: string): Step {
   return {
     name: "keys",
-    title: "new keys and certificates, since the cluster has the old ones",
+    title: "create new keys and certificates, because the cluster still has the old ones",
     usually: "usually 5 s",
     check: async () => false,
     do: async (host) => {
       await makeKeys(host, node);
-      return "made";
+      return "created";
     },
   };
 }
@@ -263,13 +267,13 @@ async function ownName(here: Reader, node: string, address: string): Promise<Ste
   if (block.length < 2) return [];
   return [
     {
-      name: "names",
-      title: "/etc/hosts: without the members",
-      usually: "at once",
+      name: "hosts file",
+      title: "remove the other nodes from /etc/hosts",
+      usually: "usually under 1 s",
       check: async () => false,
       do: async (host) => {
         await writeHosts(host, (await host.text("/etc/hosts")) ?? "", [own]);
-        return "written";
+        return "updated";
       },
     },
   ];

@@ -40,15 +40,15 @@ export interface LeaveResult {
  * stopped. Source: docs/facts/proxmox.md#leaving-a-cluster.
  */
 export async function leaveCluster(here: Host, options: LeaveOptions, ui: Ui): Promise<LeaveResult> {
-  const phase = ui.progress.phase("Cluster", "looking at this host and the members");
+  const phase = ui.progress.phase("Cluster", "checking all nodes");
   const copies = `${BACKUPS}/leave-${new Date().toISOString().replace(/[:.]/g, "-")}`;
   const leaving = await readMembership(here, copies);
   const { node, place, guests } = leaving;
   const cluster = place.kind === "member" ? place.cluster : undefined;
-  if (!cluster) throw new Error("the note of a leaving host is of no member");
+  if (!cluster) throw new Error("the record of an unfinished leave describes no cluster");
   const keeper = await keeperFor(here, leaving, cluster, options);
   phase.ok(
-    `${node} is in "${cluster.name}"; ${keeper ? `${keeper.host.name} takes it out there` : "on its own"}`,
+    `${node} is in "${cluster.name}"; ${keeper ? `${keeper.host.name} will remove it from the cluster` : "no other node is involved"}`,
   );
   const facts = { leaving, cluster, keeper, shared: await sharedStorages(here, node) };
   const plan = await planLeaving(here, facts);
@@ -63,15 +63,15 @@ export async function leaveCluster(here: Host, options: LeaveOptions, ui: Ui): P
   const apply = () => applySteps(here, plan.steps, ui.progress);
   if (keeper) {
     const holder = { name: node, address: leaving.address, work: "is leaving" };
-    const waiting = ui.progress.phase("Lock", "taking the cluster's join lock");
+    const waiting = ui.progress.phase("Lock", "acquiring the cluster's join lock");
     await underJoinLock(keeper.host, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
-      waiting.ok(`no host joins meanwhile (${keeper.host.name})`);
+      waiting.ok(`acquired on ${keeper.host.name}; joins are blocked until this is done`);
       await assertSameMembers(keeper.host, keeper.cluster.members);
       await apply();
     });
   } else await apply();
   await verify(here, node, keeper);
-  await here.change({ what: "forget that this host was leaving", undo: "nothing" }, forgetLeaving);
+  await here.change({ what: "delete the record of the unfinished leave", undo: "nothing" }, forgetLeaving);
   return { outcome: "left", ...result };
 }
 
@@ -90,12 +90,12 @@ async function keeperFor(
     if ((found.refused && (await isStandalone(here))) || acceptRisks.includes("alone")) return undefined;
     throw new UserError(
       "E_RISK",
-      `no member can take ${leaving.node} out of "${cluster.name}": ${found.words}`,
+      `no other node can remove ${leaving.node} from "${cluster.name}": ${found.words}`,
       {
         likely: found.refused
-          ? `${leaving.node} was removed already; its guests may live on a member now, and would be here, too`
-          : "members are off, or cut off from here; they would wait for this host's vote",
-        fix: `start another member first; or, if this host was removed or the others are gone: --accept-risk alone`,
+          ? `${leaving.node} has already been removed; its guests may now be on another node, and would then exist twice`
+          : "the other nodes are powered off or unreachable; they would keep expecting this node's vote",
+        fix: "bring another node online first. If this node has been removed, or the others will never return, run on this node: tailmox leave --accept-risk no-contact",
       },
     );
   }
@@ -109,17 +109,21 @@ async function keeperFor(
       `${leaving.node} may have unreplicated data of guest ${held.guest}`,
       {
         likely: `leaving deletes replicas, and this one has not been compared yet: ${held.reason}`,
-        fix: "wait until tailmox takeover no longer lists its hold",
+        fix: "wait until tailmox failover (without arguments) no longer lists this snapshot hold",
       },
     );
   }
   const away = found.cluster.members.filter(({ name, online }) => !online && !sameName(name, leaving.node));
   if (away.length > 0 && !acceptRisks.includes("away")) {
     const names = away.map(({ name }) => name).join(", ");
-    throw new UserError("E_RISK", `${names} is away, and would not learn that ${leaving.node} has left`, {
-      likely: "a member that starts with an old node list can freeze /etc/pve on all members",
-      fix: `start ${names} first; or, if it never comes back: on a member, tailmox remove ${away[0]?.name} (guests with disks only there are lost)`,
-    });
+    throw new UserError(
+      "E_RISK",
+      `${names} ${away.length === 1 ? "is" : "are"} offline, and would not learn that ${leaving.node} has left`,
+      {
+        likely: "a node that starts with an outdated node list can freeze /etc/pve on all nodes",
+        fix: `bring ${names} online first. Only if ${away[0]?.name} will never return, remove it permanently on another node: tailmox remove ${away[0]?.name} (guests whose disks exist only there are lost)`,
+      },
+    );
   }
   return found;
 }
@@ -130,34 +134,36 @@ async function verify(here: Host, node: string, keeper: Keeper | undefined): Pro
   const isThere = keeper && (await isListed(keeper.host, node).catch(() => false));
   const listed = isThere ? [`${keeper.host.name} still lists it`] : [];
   const folders = (await here.list("/etc/pve/nodes")).filter((name) => name !== node);
-  const foreign = folders.length === 0 ? [] : [`folders of ${folders.join(", ")} are here`];
+  const foreign =
+    folders.length === 0 ? [] : [`the directories of ${folders.join(", ")} are still in /etc/pve/nodes`];
   const wrong = [...left, ...listed, ...foreign];
   if (wrong.length === 0) return;
   throw new UserError("E_VERIFY_FAILED", `${node} has not left yet: ${wrong.join(", ")}`, {
     likely: "another program changed the cluster at the same time",
-    fix: "run tailmox leave again, which goes on from there",
+    fix: "run tailmox leave on this node again to resume",
   });
 }
 
 function hasTakeover(takeover: Takeover): UserError {
-  return new UserError("E_COPY_IN_THE_WAY", `the takeover of guest ${takeover.guest} is not over`, {
-    likely: `leaving deletes copies, and with them what it last wrote on ${takeover.lost}`,
+  return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${takeover.guest} is not finished`, {
+    likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${takeover.lost}`,
     fix: isOpen(takeover)
-      ? "wait until tailmox takeover says that it is kept"
-      : `copy what you need from the unreplicated changes, then delete them permanently: tailmox takeover --kept ${nameOf(takeover)} --delete`,
+      ? "wait until tailmox failover (without arguments) shows that the unreplicated changes are saved"
+      : `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(takeover)} --delete`,
   });
 }
 
 function hasQdevice(cluster: string): UserError {
-  return new UserError("E_CLUSTER_NOT_WHOLE", `"${cluster}" has a third vote (qdevice)`, {
-    likely: "it is set up for the present members, and Proxmox wants it removed before their number changes",
-    fix: "here: tailmox vote remove; then tailmox leave; if an even number stays, on one of them: tailmox vote add HOST",
+  return new UserError("E_CLUSTER_NOT_WHOLE", `"${cluster}" has a QDevice`, {
+    likely:
+      "it is set up for the current nodes, and Proxmox requires removing it before the number of nodes changes",
+    fix: "on this node, run tailmox qdevice remove, then tailmox leave. If an even number of nodes remains, run tailmox qdevice add HOST on one of them",
   });
 }
 
 function hasCeph(node: string): UserError {
-  return new UserError("E_CEPH", `${node} is part of the cluster's Ceph`, {
-    likely: "/etc/pve/ceph.conf is there, and its disks may hold data of the others",
-    fix: "take its monitors and OSDs out first: https://pve.proxmox.com/wiki/Deploy_Hyper-Converged_Ceph_Cluster",
+  return new UserError("E_CEPH", `${node} is in a cluster that uses Ceph`, {
+    likely: "/etc/pve/ceph.conf exists, and this node's disks may hold data of the other nodes",
+    fix: "remove this node's Ceph monitors and OSDs first: https://pve.proxmox.com/wiki/Deploy_Hyper-Converged_Ceph_Cluster",
   });
 }

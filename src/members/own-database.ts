@@ -75,7 +75,7 @@ const row = z.object({
 async function readRows(writer: Writer): Promise<z.infer<typeof row>[]> {
   const { stdout } = await must(writer, ["sqlite3", "-json", OWN_DATABASE, ROWS]);
   const rows = z.array(row).safeParse(parseJson(stdout));
-  if (!rows.success) throw failed("reading the database", "tailmox does not know its format");
+  if (!rows.success) throw failed("reading the database", "tailmox does not recognize its format");
   return rows.data;
 }
 
@@ -99,8 +99,8 @@ async function assertWhole(writer: Writer, wanted: number): Promise<void> {
 const must = orFail(failed, 60_000);
 
 function failed(what: string, likely: string): UserError {
-  return new UserError("E_LEAVE", `this host's own part of /etc/pve could not be made: ${what}`, {
-    likely: likely.trim() || "it gave no reason",
-    fix: "df -h /var/lib; then run tailmox leave again",
+  return new UserError("E_LEAVE", `could not extract this node's part of /etc/pve (${what})`, {
+    likely: likely.trim() || "no error message was printed",
+    fix: "on this node, check the free space with df -h /var/lib, then run tailmox leave again",
   });
 }

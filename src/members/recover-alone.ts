@@ -36,17 +36,18 @@ async function lookFor(here: Reader, { name, address }: MemberFacts, own: Member
   const addresses = [...new Set(known)].filter((one) => one !== "");
   const answers = addresses.map(async (one) => {
     const [echoes, key] = await Promise.all([pingHost(here, one, 3), presentedHostKey(here, one)]);
-    if (key) return [`its sshd answers at ${one}`];
-    return echoes.rttMs.length > 0 ? [`it answers to ping at ${one}`] : [];
+    if (key) return [`its SSH server responds at ${one}`];
+    return echoes.rttMs.length > 0 ? [`it responds to ping at ${one}`] : [];
   });
   const peer = own.tailnet?.peers.find((one) => one.address !== undefined && addresses.includes(one.address));
-  const online = peer?.online ? ["the tailnet still calls it online"] : [];
+  const online = peer?.online ? ["the tailnet still lists it as online"] : [];
   const ago = peer?.lastSeen === undefined ? undefined : Date.now() - Date.parse(peer.lastSeen);
-  const seen = ago === undefined || Number.isNaN(ago) ? "" : `; the tailnet saw it last ${agoWords(ago)} ago`;
+  const seen =
+    ago === undefined || Number.isNaN(ago) ? "" : `; last seen in the tailnet ${agoWords(ago)} ago`;
   return {
     name,
     signs: [...(await Promise.all(answers)).flat(), ...online],
-    silence: `${name} does not answer at ${addresses.join(", ")}${seen}`,
+    silence: `${name} does not respond at ${addresses.join(", ")}${seen}`,
   };
 }
 
@@ -55,7 +56,7 @@ function agoWords(ms: number): string {
 }
 
 export function absenceWords({ name, silence, signs }: Absence): string {
-  return signs.length === 0 ? silence : `${name} seems to run: ${signs.join(", ")}`;
+  return signs.length === 0 ? silence : `${name} appears to be running: ${signs.join(", ")}`;
 }
 
 /** Throws E_NODE_ALIVE. */
@@ -63,8 +64,9 @@ export function assertSilent(missing: readonly Absence[], acceptRisks: readonly 
   const alive = missing.filter(({ signs }) => signs.length > 0);
   if (alive.length > 0 && !acceptRisks.includes("alive")) {
     throw new UserError("E_NODE_ALIVE", alive.map(absenceWords).join("; "), {
-      likely: "it is only cut off, or it went off some minutes ago",
-      fix: `tailmox check ${alive[0]?.name}; or switch it off, wait 5 min, and try again; if it can do no harm: --accept-risk alive`,
+      likely:
+        "the node is running but has lost contact with the cluster, or it went down only a few minutes ago",
+      fix: `test the network from this node with tailmox check ${alive[0]?.name}. Or power ${alive[0]?.name} off, wait 5 min and try again. If you are sure that it can do no harm, add --accept-risk alive`,
     });
   }
 }
@@ -80,13 +82,14 @@ export async function assertOff(
   assertSilent(missing, acceptRisks);
   const names = missing.map(({ name }) => name).join(" and ");
   if (acceptRisks.includes("alone")) return;
-  const question = `Is ${names} switched off, and has somebody seen that? Type yes`;
+  const are = missing.length === 1 ? "is" : "are";
+  const question = `Has someone confirmed that ${names} ${are} powered off? Type yes`;
   if (ask && !yes && (await ask.typedYes(question))) return;
-  throw new UserError("E_RISK", `nothing that ${sideName(side)} can see proves that ${names} is off`, {
+  throw new UserError("E_RISK", `cannot confirm from ${sideName(side)} that ${names} ${are} powered off`, {
     likely:
-      `${missing.map(({ silence }) => silence).join("; ")}. If it runs all the same, guests can run twice, and ` +
-      "later one side's changes are lost",
-    fix: `have somebody look whether ${names} is off; then: tailmox ${command} --accept-risk alone`,
+      `${missing.map(({ silence }) => silence).join("; ")}. An unreachable node may still be running. In that case guests can run twice, and ` +
+      "one side's changes are lost later (split brain)",
+    fix: `have someone check that ${names} ${are} powered off, then run on this node: tailmox ${command} --accept-risk node-is-off`,
   });
 }
 
@@ -97,13 +100,17 @@ export function planAlone(side: Side, missing: readonly Absence[], copies: strin
   const danger = fencingDanger(side.names.map((name) => ({ name, votes: 1, online: true })));
   return {
     command: "recover",
-    title: `Plan: ${sideName(side)} goes on without ${names}`,
+    title: `Plan: restore quorum on ${sideName(side)} without ${names}`,
     steps: [copyState(copies), giveQuorum(side)],
     losses: [
-      `${names} must be off, and not only cut off: guests could run twice.`,
+      `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
+      "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +
+        "Use tailmox remove NODE only if the node will never return, because removal is permanent.",
       ...houseWords(missing),
-      ...(usesHa ? [`HA starts the guests of ${names} that it looks after here, after some 3 min.`] : []),
-      ...(usesHa && danger ? [`!! HA is in use, and until ${names} is back, ${danger}.`] : []),
+      ...(usesHa
+        ? [`After about 3 min, HA restarts the HA-managed guests of ${names} on the remaining nodes.`]
+        : []),
+      ...(usesHa && danger ? [`!! HA is in use, and without ${names}, ${danger}.`] : []),
     ],
   };
 }
@@ -113,7 +120,7 @@ export function houseWords(missing: readonly { readonly name: string }[]): strin
   if (missing.length < 2) return [];
   const names = missing.map(({ name }) => name).join(" and ");
   return [
-    `!! If ${names} share a LAN, keep them off until their internet is back: without it they get a quorum of their own, and start their guests.`,
+    `!! If ${names} share a LAN, keep them powered off until their internet connection is back. Without it, they form their own quorum and start their guests.`,
   ];
 }
 
@@ -122,7 +129,7 @@ export function giveQuorum(side: Side): Step {
   const { shell } = speaker(side);
   return {
     name: "quorum",
-    title: `let ${sideName(side)} decide with ${side.votes} ${side.votes === 1 ? "vote" : "votes"}, until the others are back`,
+    title: `lower the expected votes to ${side.votes} on ${sideName(side)}, until the other nodes return`,
     usually: "usually 5 s",
     check: () => canWrite(shell),
     do: async (_, doing) => {
@@ -131,11 +138,11 @@ export function giveQuorum(side: Side): Step {
       await shell.change(change, async (writer) => {
         const { exitCode, stderr } = await writer.run(argv, { timeoutMs: PROXMOX_MS });
         if (exitCode !== 0) throw noQuorum(shell.name, stderr);
-        doing("waiting for /etc/pve");
+        doing("waiting for /etc/pve to become writable");
         const isWritable = await poll(60_000, 500, async () => ((await canWrite(shell)) ? true : undefined));
         if (!isWritable) throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
       });
-      return "/etc/pve can be written";
+      return "/etc/pve is writable";
     },
   };
 }
@@ -150,8 +157,8 @@ async function canWrite(reader: Reader): Promise<boolean> {
 }
 
 function noQuorum(name: string, likely: string): UserError {
-  return new UserError("E_RECOVER", `${name} did not get its quorum`, {
-    likely: likely.trim() || "pvecm gave no reason",
-    fix: "pvecm status; journalctl -u corosync -u pve-cluster -n 30; then tailmox recover again",
+  return new UserError("E_RECOVER", `could not restore quorum on ${name}`, {
+    likely: likely.trim() || "pvecm printed no error message",
+    fix: `on ${name}, check pvecm status and journalctl -u corosync -u pve-cluster -n 30, then run the same command again`,
   });
 }

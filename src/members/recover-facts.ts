@@ -84,13 +84,13 @@ async function readQuorum(shell: Host): Promise<PvecmStatus | undefined> {
       shell.run(["corosync-quorumtool", "-siH"], { timeoutMs: 15_000 }),
       shell.run(["systemctl", "is-active", "corosync"], { timeoutMs: 15_000 }),
     ]);
-    said = stderr.trim() || `corosync-quorumtool ended with ${exitCode}`;
+    said = stderr.trim() || `corosync-quorumtool exited with status ${exitCode}`;
     const status = parsePvecmStatus(stdout);
     return status || /^(?:inactive|failed)$/.test(unit.stdout.trim()) ? { status } : undefined;
   });
   if (seen) return seen.status;
-  throw new UserError("E_COMMAND_FAILED", `corosync on ${shell.name} did not say whom it hears`, {
-    likely: `${said}: it is starting, or the host is very busy`,
+  throw new UserError("E_COMMAND_FAILED", `corosync on ${shell.name} did not report its membership`, {
+    likely: `${said}: corosync is still starting, or the node is overloaded`,
     fix: "try again in a minute",
   });
 }

@@ -5,6 +5,7 @@ import { endUnits } from "../guard/restore.ts";
 import { BACKUPS, type Host, type Writer } from "../host/host.ts";
 import { COPY_DATABASE, DATABASE } from "../host/pve-database.ts";
 import { orFail, poll } from "../host/run.ts";
+import { counted } from "../merge/words.ts";
 import { must as mustWrite, replacePveFile } from "../proxmox/config-files.ts";
 import { parseMembers, parsePvecmStatus } from "../proxmox/place.ts";
 import type { Plan, Step } from "../steps/step.ts";
@@ -36,7 +37,7 @@ export function planSplit({ living, yielding, saved, copies }: Choice): Plan {
   const back = saved.flatMap((one) => one.back.map(({ path }) => path));
   return {
     command: `recover --keep ${speaker(living).facts.name}`,
-    title: `Plan: the files of ${sideName(living)} stay, those of ${names} give way`,
+    title: `Plan: keep the configuration of ${sideName(living)}, discard that of ${names}`,
     steps: [
       copyOf(living.members.slice(0, 1), copies),
       stopCorosync(members, living, copies),
@@ -47,8 +48,8 @@ export function planSplit({ living, yielding, saved, copies }: Choice): Plan {
       startCorosync(members, living),
     ],
     losses: saved.flatMap(({ aside, undeleted }) => [
-      ...aside.map(({ path, why }) => `Stays in the copy: ${path} (${why}).`),
-      ...undeleted.map(({ path }) => `${path} was deleted there, and is back.`),
+      ...aside.map(({ path, why }) => `Not merged, but kept in the backup: ${path} (${why}).`),
+      ...undeleted.map(({ path }) => `${path} was deleted on the discarded side, and will reappear.`),
     ]),
   };
 }
@@ -57,8 +58,8 @@ function stopCorosync(members: readonly SideMember[], living: Side, copies: stri
   const names = members.map(({ facts }) => facts.name).join(" and ");
   return {
     name: "stop",
-    title: `stop corosync on ${names}; its guests run on`,
-    usually: "usually 3 s, with HA up to 60 s",
+    title: `stop corosync on ${names}; guests keep running`,
+    usually: "usually 3 s, or up to 60 s with HA",
     check: async () => false,
     do: async () => {
       await Promise.all(
@@ -85,29 +86,29 @@ async function assertApart(writer: Writer, living: Side): Promise<void> {
   const { stdout } = await writer.run(["corosync-quorumtool", "-siH"], { timeoutMs: 10_000 });
   const present = parsePvecmStatus(stdout)?.presentIds ?? [];
   if (!living.members.some(({ facts }) => present.includes(facts.id))) return;
-  throw new UserError("E_CLUSTER_CHANGED", "the sides met while you were reading the plan", {
-    likely: "the network between them works again, and the side that wrote more has won",
-    fix: "tailmox help trouble (When they have met already)",
+  throw new UserError("E_CLUSTER_CHANGED", "the two sides reconnected after the plan was made", {
+    likely: "the network between them works again, and the side with more writes has overwritten the other",
+    fix: "if changes are missing, see tailmox help recovery",
   });
 }
 
 /** A second run finds the copy of the first: what gives way has had its corosync off since. */
 function copyOf(members: readonly SideMember[], copies: string): Step {
   return {
-    name: "copy",
-    title: `copy /etc/pve on ${members.map(({ facts }) => facts.name).join(" and ")} to ${copies}`,
+    name: "backup",
+    title: `back up /etc/pve on ${members.map(({ facts }) => facts.name).join(" and ")} to ${copies}`,
     usually: "usually 2 s",
     check: async () => false,
     do: async () => {
       await Promise.all(
         members.map(({ shell }) =>
-          shell.change({ what: `copy /etc/pve to ${copies}`, undo: `rm -r ${copies}` }, async (writer) => {
+          shell.change({ what: `back up /etc/pve to ${copies}`, undo: `rm -r ${copies}` }, async (writer) => {
             // The last file of a copy that is whole.
             if (!(await writer.list(copies)).includes("digests")) await makeCopies(writer, copies);
           }),
         ),
       );
-      return "copied";
+      return "saved";
     },
   };
 }
@@ -115,14 +116,17 @@ function copyOf(members: readonly SideMember[], copies: string): Step {
 function putBack(yielding: readonly Side[], living: Side, copies: string, paths: readonly string[]): Step {
   const few = `${paths.slice(0, 3).join(", ")}${paths.length > 3 ? ` and ${paths.length - 3} more` : ""}`;
   return {
-    name: "put back",
-    title: paths.length === 0 ? "nothing to put back" : `put back what was changed there alone: ${few}`,
+    name: "merge",
+    title:
+      paths.length === 0
+        ? "merge changes from the discarded side (there are none to merge)"
+        : `merge the files that changed only on the discarded side: ${few}`,
     usually: "usually 1 s",
     check: async () => false,
     do: async () => {
       let count = 0;
       for (const side of yielding) count += await putBackOf(side, living, copies);
-      return `${count} put back`;
+      return `${counted(count, "file")} merged`;
     },
   };
 }
@@ -138,7 +142,7 @@ async function putBackOf(side: Side, living: Side, copies: string): Promise<numb
   const { back, aside } = salvage(theirs, ours, side.names);
   if (aside.length > 0) {
     await from.change(
-      { what: `keep ${aside.length} files in ${copies}/aside`, undo: "nothing" },
+      { what: `save ${counted(aside.length, "file")} in ${copies}/aside`, undo: "nothing" },
       async (writer) => {
         await must(writer, ["install", "-d", "-m", "0700", `${copies}/aside`]);
         const paths = aside.map(({ path }) => `./${path}`);
@@ -156,15 +160,18 @@ async function putBackOf(side: Side, living: Side, copies: string): Promise<numb
     );
   }
   if (back.length === 0) return 0;
-  const undo = `the files in ${copies}/etc-pve.tar`;
-  await to.change({ what: `put back ${back.length} files of ${sideName(side)}`, undo }, async (writer) => {
-    for (const { path } of back) {
-      const text = await from.text(`/etc/pve/${path}`);
-      if (text === undefined) continue;
-      await mustWrite(writer, ["mkdir", "-p", `/etc/pve/${path.split("/").slice(0, -1).join("/")}`]);
-      await replacePveFile(writer, `/etc/pve/${path}`, text);
-    }
-  });
+  const undo = `restore the files from ${copies}/etc-pve.tar`;
+  await to.change(
+    { what: `merge ${counted(back.length, "file")} from ${sideName(side)}`, undo },
+    async (writer) => {
+      for (const { path } of back) {
+        const text = await from.text(`/etc/pve/${path}`);
+        if (text === undefined) continue;
+        await mustWrite(writer, ["mkdir", "-p", `/etc/pve/${path.split("/").slice(0, -1).join("/")}`]);
+        await replacePveFile(writer, `/etc/pve/${path}`, text);
+      }
+    },
+  );
   return back.length;
 }
 
@@ -173,8 +180,8 @@ function takeOver(members: readonly SideMember[], living: Side, copies: string):
   const { shell: source, facts } = speaker(living);
   const names = members.map((member) => member.facts.name).join(" and ");
   return {
-    name: "take over",
-    title: `${names} takes over the /etc/pve of ${facts.name}`,
+    name: "replace",
+    title: `replace /etc/pve on ${names} with that of ${facts.name}`,
     usually: "usually 5 s",
     check: async () => false,
     do: async (_, doing) => {
@@ -182,7 +189,7 @@ function takeOver(members: readonly SideMember[], living: Side, copies: string):
       const conf = await source.text(CONF);
       for (const { shell, facts: member } of members) {
         doing(member.name);
-        const undo = `tailmox help trouble (Copies); ${copies}/config.db`;
+        const undo = `restore ${copies}/config.db; see tailmox help recovery`;
         await shell.change({ what: `replace ${DATABASE} on ${member.name}`, undo }, async (writer) => {
           if (conf !== undefined && (await writer.text(CONF)) !== conf) await writer.write(CONF, conf, 0o644);
           await swapDatabase(writer, database, version);
@@ -196,13 +203,16 @@ function takeOver(members: readonly SideMember[], living: Side, copies: string):
 /** As text on its way, since it is none. There are keys in it: it is never an argument, and in no log. */
 async function exportDatabase(source: Host, copies: string): Promise<{ database: string; version: string }> {
   const file = `${copies}/for-the-others.db`;
-  return source.change({ what: "copy the database for the others", undo: `rm ${file}` }, async (writer) => {
-    await must(writer, [...COPY_DATABASE, file]);
-    const { stdout: version } = await must(writer, ["sqlite3", file, CHECK]);
-    const { stdout: database } = await must(writer, ["sh", "-c", PACK, "tailmox", file]);
-    await must(writer, ["rm", "-f", "--", file]);
-    return { database, version: version.trim().replace(/^ok\n/, "") };
-  });
+  return source.change(
+    { what: "export the database for the other nodes", undo: `rm ${file}` },
+    async (writer) => {
+      await must(writer, [...COPY_DATABASE, file]);
+      const { stdout: version } = await must(writer, ["sqlite3", file, CHECK]);
+      const { stdout: database } = await must(writer, ["sh", "-c", PACK, "tailmox", file]);
+      await must(writer, ["rm", "-f", "--", file]);
+      return { database, version: version.trim().replace(/^ok\n/, "") };
+    },
+  );
 }
 
 const CHECK = "pragma integrity_check; select version from tree where inode = 0";
@@ -216,8 +226,7 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
     input: database,
   });
   const { stdout } = await must(writer, ["sqlite3", ready, CHECK]);
-  if (exitCode !== 0 || stdout.trim() !== `ok\n${version}`)
-    throw failed("bringing the database over", stderr);
+  if (exitCode !== 0 || stdout.trim() !== `ok\n${version}`) throw failed("transferring the database", stderr);
   // In a unit of its own: without /etc/pve root's keys are gone, and nobody could log in to go on.
   const unit = ["systemd-run", "--wait", "--quiet", "--collect", "--unit=tailmox-take-over"] as const;
   await must(writer, [...unit, "sh", "-c", SWAP, "tailmox", ready, DATABASE]);
@@ -225,7 +234,7 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
     const text = await writer.text("/etc/pve/.members").catch(() => undefined);
     return parseMembers(text ?? "") ? true : undefined;
   });
-  if (!mounted) throw failed("systemctl start pve-cluster", "/etc/pve did not come back within 30 s");
+  if (!mounted) throw failed("systemctl start pve-cluster", "/etc/pve was not mounted within 30 s");
 }
 
 /** Whatever comes of it, pve-cluster runs afterwards. */
@@ -255,8 +264,8 @@ function startCorosync(members: readonly SideMember[], living: Side): Step {
           }),
         ),
       );
-      doing(`waiting until ${speaker(living).facts.name} hears ${names}`);
-      return (await untilJoined(members, living)) ? "one cluster again" : "not heard yet";
+      doing(`waiting for ${names} to reconnect to ${speaker(living).facts.name}`);
+      return (await untilJoined(members, living)) ? "reconnected" : "not connected yet";
     },
   };
 }
@@ -290,8 +299,8 @@ export function unfinished(members: readonly SideMember[]): { keep: string; copi
 const must = orFail(failed);
 
 function failed(what: string, likely: string): UserError {
-  return new UserError("E_RECOVER", `the cluster is not whole yet: ${what} failed`, {
-    likely: likely.trim() || "it gave no reason",
-    fix: "run tailmox recover again, which goes on from there; nothing is lost: tailmox help trouble (Copies)",
+  return new UserError("E_RECOVER", `the recovery is not finished: ${what} failed`, {
+    likely: likely.trim() || "no error message was printed",
+    fix: "run tailmox recover on this node again to resume. Nothing is lost; tailmox help recovery explains the backups",
   });
 }

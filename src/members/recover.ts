@@ -59,7 +59,7 @@ export async function recoverCluster(
   options: RecoverOptions,
   ui: RecoverUi,
 ): Promise<RecoverResult> {
-  const phase = ui.progress.phase("Cluster", "looking at all members");
+  const phase = ui.progress.phase("Cluster", "checking all nodes");
   // A member that is only slow must not be taken for one that is off; ssh gives those up after 5 s.
   const seen = await lookAtCluster(here, { gate: ui.gate, journal: ui.journal, withinMs: 45_000 });
   if (!seen) throw noCluster(here.name);
@@ -69,15 +69,17 @@ export async function recoverCluster(
   if (!own) throw new Error("this host is on no side");
   const keep = keptMember(options.keep, seen);
   if (sides.length > 1) {
-    phase.warn(`"${facts.name}" is in ${sides.length} parts: ${sides.map(sideName).join(" / ")}`);
+    phase.warn(
+      `"${facts.name}" is split into ${sides.length} partitions: ${sides.map(sideName).join(" / ")}`,
+    );
     return joinSides(here, sides, { ...options, keep }, ui, facts.name);
   }
   const missing = facts.members.filter(({ name }) => !own.names.includes(name)).map(({ name }) => name);
   const begun = unfinished(own.members);
   if (begun) throw notReached(begun.keep);
-  if (own.quorate) phase.ok(`"${facts.name}": ${sideName(own)} can write`);
+  if (own.quorate) phase.ok(`"${facts.name}" has quorum with ${sideName(own)}`);
   if (own.quorate || own.votes === 0) throw nothingToRecover(facts.name, own, missing);
-  phase.warn(`"${facts.name}" has no quorum: ${sideName(own)} is alone`);
+  phase.warn(`"${facts.name}" has no quorum with only ${sideName(own)}`);
   return goOnAlone(here, seen, own, options, ui);
 }
 
@@ -88,7 +90,7 @@ async function goOnAlone(
   options: RecoverOptions,
   ui: RecoverUi,
 ): Promise<RecoverResult> {
-  const phase = ui.progress.phase("Missing", "looking for the others in every way");
+  const phase = ui.progress.phase("Missing", "checking whether the missing nodes are running");
   const missing = await lookForMissing(here, facts, own);
   phase.warn(missing.map(absenceWords).join("; "));
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
@@ -166,7 +168,7 @@ function sideLines(sides: readonly Side[], changes: readonly (readonly SideChang
       `${own.length}${last === 0 ? "" : `, last ${new Date(last * 1000).toISOString().slice(0, 16).replace("T", " ")}`}`,
     ];
   });
-  const head = ["", "votes", "can write", "guests run", "version", "changed alone (UTC)"];
+  const head = ["", "votes", "quorate", "guests running", "version", "own changes (UTC)"];
   const names = sides.flatMap((side, index) => {
     const own = changes[index] ?? [];
     const shown = own.slice(0, MOST_SHOWN).map(({ path, how }) => `    ${how.padEnd(8)} ${path}`);
@@ -187,17 +189,17 @@ async function askWhich(
 ): Promise<string> {
   const lost = losers.map(sideName).join(" and ");
   progress.note(
-    `If they met now, ${sideName(winner)} would win, since it wrote more${lost === "" ? "" : `, and what ${lost} changed would be lost`}.`,
+    `If the sides reconnected now, the configuration of ${sideName(winner)} would win because it has more writes${lost === "" ? "" : `, and the changes made on ${lost} would be lost`}.`,
   );
   const names = sides.map((side) => speaker(side).facts.name);
-  const chosen = dryRun ? undefined : await ask?.choose("Which side is to live?", names);
+  const chosen = dryRun ? undefined : await ask?.choose("Which side do you want to keep?", names);
   if (chosen !== undefined) return chosen;
-  throw new UserError("E_NOT_AGREED", "nobody said which side is to live; nothing was changed", {
+  throw new UserError("E_NOT_AGREED", "no side was chosen to keep; nothing was changed", {
     likely:
       ask && !dryRun
-        ? "no side was chosen"
-        : "a dry run asks nothing, and without a terminal nobody can be asked",
-    fix: `tailmox recover --keep ${names.join(", or --keep ")}`,
+        ? "the question was not answered"
+        : "tailmox cannot ask during a dry run or without a terminal",
+    fix: `name a node of the side to keep: tailmox recover --keep ${names.join(", or --keep ")}`,
   });
 }
 
@@ -207,19 +209,23 @@ async function assertCanYield(living: Side, yielding: readonly Side[]): Promise<
     const [twice] = runningTwice(living, side);
     if (twice) {
       const [, there] = twice.on;
-      throw new UserError("E_RUNS_TWICE", `guest ${twice.id} runs on ${twice.on.join(" and on ")}`, {
+      throw new UserError("E_RUNS_TWICE", `guest ${twice.id} is running on both ${twice.on.join(" and ")}`, {
         likely:
-          "it was started on one side while it ran on the other; each has written to its own disk since",
-        fix: `look which one you need; then, on ${there}: qm shutdown ${twice.id} (a container: pct shutdown ${twice.id}), and again`,
+          "it was started on one side while it was running on the other, and each instance has written to its own disk since",
+        fix: `check which instance you need. If it is the one on ${twice.on[0]}, run on ${there}: qm shutdown ${twice.id} (for a container: pct shutdown ${twice.id}), then run tailmox recover again. Otherwise shut it down on ${twice.on[0]} and keep the other side`,
       });
     }
     const removed = await Promise.all(side.names.map((name) => hasRemoved(living, name)));
     const gone = side.names.find((_, index) => removed[index]);
     if (gone === undefined) continue;
-    throw new UserError("E_RECOVER_REMOVED", `${sideName(living)} has removed ${gone} from the cluster`, {
-      likely: "somebody took it for dead, and ran pvecm delnode or tailmox remove",
-      fix: `on ${gone}: tailmox leave --accept-risk alone; then tailmox up, which brings its guests along`,
-    });
+    throw new UserError(
+      "E_RECOVER_REMOVED",
+      `${gone} has been removed from the cluster on ${sideName(living)}`,
+      {
+        likely: "someone assumed that it had failed permanently, and ran pvecm delnode or tailmox remove",
+        fix: `on ${gone}, run tailmox leave --accept-risk no-contact, then tailmox up, which rejoins and imports its guests`,
+      },
+    );
   }
 }
 
@@ -228,9 +234,9 @@ function keptMember(wanted: string | undefined, { facts, shells }: Seen): string
   if (wanted === undefined) return undefined;
   const member = facts.members.find(({ name, address }) => sameName(name, wanted) || address === wanted);
   if (!member) {
-    throw new UserError("E_NO_SUCH_NODE", `"${facts.name}" has no member ${wanted}`, {
-      likely: `its members are ${facts.members.map(({ name }) => name).join(", ")}`,
-      fix: "give one of these names",
+    throw new UserError("E_NO_SUCH_NODE", `"${facts.name}" has no node named ${wanted}`, {
+      likely: `its nodes are ${facts.members.map(({ name }) => name).join(", ")}`,
+      fix: "use one of these names",
     });
   }
   if (!shells.has(member.name)) throw notReached(member.name);
@@ -242,36 +248,39 @@ function newFolder(): string {
 }
 
 function notReached(name: string): UserError {
-  return new UserError("E_MEMBER_UNREACHED", `cannot log in to ${name}, so its side cannot be looked at`, {
-    likely: "it is off, or the network to it is down; both sides have to be reached before one gives way",
-    fix: `connect them by ssh alone, not by corosync: tailmox help trouble (While they cannot reach each other)`,
+  return new UserError("E_MEMBER_UNREACHED", `cannot log in to ${name} to inspect its side of the cluster`, {
+    likely: "it is powered off or unreachable; tailmox must reach both sides before it discards one",
+    fix: "restore SSH between the sides while corosync stays disconnected, or follow the manual steps in tailmox help recovery",
   });
 }
 
 function nothingToRecover(cluster: string, own: Side, missing: readonly string[]): UserError {
   const away = missing.join(" and ");
   if (own.votes === 0) {
-    return new UserError("E_NOTHING_TO_RECOVER", `corosync does not run on ${sideName(own)}`, {
-      likely: "it ended, or somebody stopped it: that is no split",
-      fix: "tailmox doctor --fix",
+    return new UserError("E_NOTHING_TO_RECOVER", `corosync is not running on ${sideName(own)}`, {
+      likely: "it crashed or was stopped; this is not a split brain",
+      fix: "on this node, run tailmox doctor --fix",
     });
   }
   if (missing.length === 0) {
     return new UserError(
       "E_NOTHING_TO_RECOVER",
-      `"${cluster}" is whole: all members are there, with a quorum`,
+      `there is nothing to recover: "${cluster}" has quorum, and all nodes are online`,
       {
-        likely: "it came back by itself",
-        fix: "if changes are missing after a split: tailmox help trouble (When they have met already)",
+        likely: "the cluster recovered by itself",
+        fix: "if changes are missing after a split brain, see tailmox help recovery",
       },
     );
   }
   return new UserError(
     "E_NOTHING_TO_RECOVER",
-    `${sideName(own)} can write without ${away}: the quorum is there`,
+    `there is nothing to recover: the cluster has quorum without ${away}`,
     {
-      likely: `${away} does not answer; when it returns it takes over what was changed here`,
-      fix: `if ${away} never returns: tailmox remove ${missing[0]} (guests with disks only there are lost); if it runs, and can write, too: tailmox help trouble (A split)`,
+      likely: `no response from ${away}; a node that returns receives the changes made in the meantime`,
+      fix:
+        `to start the guests of ${missing[0]} from their replicas, run on this node: tailmox failover ${missing[0]}. ` +
+        `Only if it will never return, remove it permanently: tailmox remove ${missing[0]} (guests whose disks exist only there are lost). ` +
+        "If it is running with a quorum of its own (split brain), see tailmox help recovery",
     },
   );
 }
@@ -279,8 +288,12 @@ function nothingToRecover(cluster: string, own: Side, missing: readonly string[]
 function nothingToChoose(winner: Side, sides: readonly Side[]): UserError {
   const others = sides.filter((side) => side !== winner);
   const names = others.map(sideName).join(" and ");
-  return new UserError("E_NOTHING_TO_RECOVER", `no side has to give way: ${names} changed nothing alone`, {
-    likely: "corosync does not join them, or does not run; when they meet nothing is lost",
-    fix: `tailmox doctor; for the path between them: tailmox check ${speaker(others[0] ?? winner).facts.name}`,
-  });
+  return new UserError(
+    "E_NOTHING_TO_RECOVER",
+    `no side has to be discarded: nothing was changed separately on ${names}`,
+    {
+      likely: "corosync cannot connect the sides, or is not running; nothing is lost when they reconnect",
+      fix: `on this node, run tailmox doctor, and test the network with tailmox check ${speaker(others[0] ?? winner).facts.name}`,
+    },
+  );
 }

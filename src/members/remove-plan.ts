@@ -4,6 +4,7 @@ import type { Cluster, Member } from "../cluster/types.ts";
 import type { ControlPlane, Device } from "../control/server.ts";
 import { makeCopies } from "../guard/copies.ts";
 import type { Host } from "../host/host.ts";
+import { counted } from "../merge/words.ts";
 import { must } from "../proxmox/config-files.ts";
 import { withHaDisarmed } from "../proxmox/ha.ts";
 import { removeNode } from "../proxmox/pvecm.ts";
@@ -108,24 +109,35 @@ export function planRemoval(facts: RemovalFacts, { copies, votes, plane }: PlanC
       // Last: by it a second run knows that something is left.
       forgetFolder(node, copies),
     ],
-    forecast: `Votes now: ${votesWords(votes.before)}. Then: ${seatWords(seatsWithout(cluster, listed))}.`,
+    forecast: `Votes now: ${votesWords(votes.before)}. Afterwards: ${seatWords(seatsWithout(cluster, listed))}.`,
     losses: [
+      ...(listed
+        ? [
+            `Removing ${node} is permanent. If it may come back, use tailmox failover ${node} to start its guests, or tailmox recover to restore quorum only.`,
+          ]
+        : []),
       ...(takenByHa.length > 0
-        ? [`HA has not finished with ${node}: it takes over ${takenByHa.join(", ")} first, and starts it.`]
+        ? [
+            `HA has not finished recovering the guests of ${node}: it will first move and start ${takenByHa.join(", ")}.`,
+          ]
         : []),
       ...(guests.length > 0
-        ? [`${node} must be off, and not only cut off: its guests would run twice once you start them.`]
+        ? [
+            `${node} must be powered off, not just unreachable. Otherwise its guests would run twice once you start them.`,
+          ]
         : []),
       ...moving.filter(({ copied }) => copied).map(lossOfCopy),
       ...lost.map(
         (guest) =>
-          `${guestName(guest)} goes with ${node}: no member has its disk ${guest.missing.join(", ")}. ` +
-          "Its configuration stays in the copy.",
+          `${guestName(guest)} is lost with ${node}: no remaining node has its disk ${guest.missing.join(", ")}. ` +
+          "Its configuration is kept in the backup.",
       ),
-      ...facts.diskless.map((words) => `${words}: HA moved it, and the disk may be on ${node} alone.`),
+      ...facts.diskless.map(
+        (words) => `${words}: HA moved the guest, and the disk may exist only on ${node}.`,
+      ),
       ...(outOfHa.length > 0
         ? [
-            `HA does not look after ${outOfHa.map((entry) => entry.replace("HA resource ", "")).join(", ")} any more: ha-manager add`,
+            `HA will no longer manage ${outOfHa.map((entry) => entry.replace("HA resource ", "")).join(", ")}. To add a guest to HA again, use ha-manager add.`,
           ]
         : []),
       ...keyWarnings(keys, going),
@@ -136,21 +148,21 @@ export function planRemoval(facts: RemovalFacts, { copies, votes, plane }: PlanC
 function lossOfCopy(guest: StrandedGuest): string {
   const { copiedAt, uncompared } = guest;
   const time = copiedAt && new Date(copiedAt * 1_000).toISOString().slice(0, 16).replace("T", " ");
-  const loss = `${guestName(guest)} loses what it wrote after its last replication${time ? `, ${time} UTC` : ""}.`;
+  const loss = `${guestName(guest)} loses all changes since its last replication${time ? `, ${time} UTC` : ""}.`;
   if (uncompared.length === 0) return loss;
-  return `${loss} The copy on ${uncompared.join(", ")} could not be read: it may be newer, and the next replication overwrites it.`;
+  return `${loss} The replica on ${uncompared.join(", ")} could not be read. It may be newer, and the next replication run overwrites it.`;
 }
 
 export function copyState(copies: string): Step {
   return {
-    name: "copy",
-    title: `copy /etc/pve to ${copies}`,
+    name: "backup",
+    title: `back up /etc/pve to ${copies}`,
     usually: "usually 2 s",
     check: async () => false,
     do: async (host) => {
-      const change = { what: `copy /etc/pve to ${copies}`, undo: `rm -r ${copies}` };
+      const change = { what: `back up /etc/pve to ${copies}`, undo: `rm -r ${copies}` };
       await host.change(change, (writer) => makeCopies(writer, copies));
-      return "copied";
+      return "saved";
     },
   };
 }
@@ -158,8 +170,8 @@ export function copyState(copies: string): Step {
 function leaveNodeList({ name, link0 }: Member, staying: readonly Member[], reach: ReachMember): Step {
   return {
     name: "node list",
-    title: `take ${name} out of the cluster's node list`,
-    usually: "usually 2 s, with HA 30 s",
+    title: `remove ${name} from the cluster's node list`,
+    usually: "usually 2 s, or 30 s with HA",
     check: async (host) => !(await isListed(host, name)),
     do: async (host, doing) => {
       await withHaDisarmed(host, doing, async () => {
@@ -167,7 +179,7 @@ function leaveNodeList({ name, link0 }: Member, staying: readonly Member[], reac
         await removeNode(host, { name, address: link0 });
         await syncMembers(staying, reach);
       });
-      return `${staying.length} ${staying.length === 1 ? "member" : "members"}`;
+      return `the cluster now has ${counted(staying.length, "node")}`;
     },
   };
 }
@@ -177,11 +189,14 @@ function moveGuests(node: string, guests: readonly StrandedGuest[]): Step {
   const folder = `/etc/pve/nodes/${node}`;
   return {
     name: "guests",
-    title: `move ${words}; none is started`,
+    title: `move ${words}; no guest is started`,
     usually: "usually 1 s",
     check: async () => false,
     do: async (host) => {
-      const change = { what: `move the guests of ${node}`, undo: `mv their files back to ${folder}` };
+      const change = {
+        what: `move the guests of ${node}`,
+        undo: `move their configuration files back to ${folder}`,
+      };
       return host.change(change, async (writer) => {
         for (const { id, kind, home } of guests) {
           const from = `${folder}/${kind}/${id}.conf`;
@@ -200,11 +215,11 @@ function forgetDevice(plane: ControlPlane, { id, name, addresses }: Device): Ste
   return {
     name: "tailnet",
     title: `delete its device ${name} (${addresses[0] ?? id}) from the tailnet`,
-    why: "it can never meet the members again with its old configuration",
-    usually: "at once",
+    why: "so that it can never contact the cluster with its old configuration",
+    usually: "usually under 1 s",
     check: async () => !(await plane.devices()).some((device) => device.id === id),
     do: async (host) => {
-      await host.change({ what: `delete the device ${name} (${id})`, undo: "tailmox up, on that host" }, () =>
+      await host.change({ what: `delete the device ${name} (${id})`, undo: "tailmox up on that host" }, () =>
         plane.deleteDevice(id),
       );
       return "deleted";
@@ -235,7 +250,7 @@ export function seatsNow({ members, qdevice, presentVotes }: Cluster): readonly 
   if (!qdevice) return members;
   const present = members.reduce((sum, { online, votes }) => sum + (online ? votes : 0), 0);
   // With an even number of members the third vote is one.
-  return [...members, { name: "the vote host", votes: 1, online: presentVotes > present }];
+  return [...members, { name: "the QDevice", votes: 1, online: presentVotes > present }];
 }
 
 /** A third vote is worth nothing where an odd number stays, and stops a last member once the vote host is off. */

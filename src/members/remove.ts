@@ -66,16 +66,16 @@ export async function removeMember(
   options: RemoveOptions,
   ui: Ui & { readonly gate: Gate },
 ): Promise<RemoveResult> {
-  const phase = ui.progress.phase("Cluster", `looking at ${options.node} and the members`);
+  const phase = ui.progress.phase("Cluster", `checking ${options.node} and the remaining nodes`);
   const facts = await readFacts(here, options, ui, phase.doing);
   const { cluster, node, guests, own, staying } = facts;
   const votes = { before: votesNow(cluster), after: votesOfSeats(seatsWithout(cluster, facts.listed)) };
-  phase.ok(`"${cluster.name}", ${votesWords(votes.before)}; ${node} does not answer`);
+  phase.ok(`"${cluster.name}", ${votesWords(votes.before)}; ${node} is offline`);
   const copies = `${BACKUPS}/remove-${node}-${new Date().toISOString().replace(/[:.]/g, "-")}`;
   const plan = planRemoval(facts, { copies, votes, plane: options.plane });
   const unsaved = (await takeoversWith(here, node))
     .filter((one) => isOpen(one) && one.lost === node)
-    .map(({ guest }) => `What guest ${guest} last wrote on ${node} will not be saved.`);
+    .map(({ guest }) => `The unreplicated changes of guest ${guest} on ${node} will not be saved.`);
   const result = {
     node,
     cluster: cluster.name,
@@ -91,9 +91,9 @@ export async function removeMember(
     return { outcome: "dry run", ...result };
   const keeper = await keeperOf(staying, facts.reach);
   const holder = { name: own.name, address: own.link0, work: `is removing ${node}` };
-  const waiting = ui.progress.phase("Lock", "taking the cluster's join lock");
+  const waiting = ui.progress.phase("Lock", "acquiring the cluster's join lock");
   await underJoinLock(keeper, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
-    waiting.ok(`no host joins meanwhile (${keeper.name})`);
+    waiting.ok(`acquired on ${keeper.name}; joins are blocked until this is done`);
     await assertSameMembers(here, cluster.members);
     await assertStillOff(here, node);
     await applySteps(here, plan.steps, ui.progress);
@@ -185,18 +185,22 @@ async function assertRemovable(
     if (!acceptRisks.includes("alone")) throw alone(own.name, listed.name);
   }
   if (listed) {
-    if (listed.online) throw alive(listed.name, "it is an active member", false);
+    if (listed.online) throw alive(listed.name, "it is online in the cluster", false);
     const sign = await signOfLife(here, listed.link0);
     if (sign !== undefined && !acceptRisks.includes("alive")) throw alive(listed.name, sign, true);
   }
   if (listed && away.length > 0 && !acceptRisks.includes("away")) {
     const names = away.map(({ name }) => name).join(", ");
-    throw new UserError("E_RISK", `${names} is away, too, and would not learn of this change`, {
-      likely: away.every((member) => member.away)
-        ? STAYS_BEHIND
-        : "a member that starts with an old node list can freeze /etc/pve on all members",
-      fix: `start ${names} first; or, if it stays off until it is removed itself: --accept-risk away`,
-    });
+    throw new UserError(
+      "E_RISK",
+      `${names} ${away.length === 1 ? "is" : "are"} also offline, and would not learn of this change`,
+      {
+        likely: away.every((member) => member.away)
+          ? STAYS_BEHIND
+          : "a node that starts with an outdated node list can freeze /etc/pve on all nodes",
+        fix: `bring ${names} online first. If every offline node stays powered off until you have removed it as well, add --accept-risk away`,
+      },
+    );
   }
 }
 
@@ -205,15 +209,15 @@ async function assertStillOff(here: Reader, node: string): Promise<void> {
   const place = await readPlace(here);
   const members = place.kind === "member" ? place.cluster.members : [];
   if (members.some(({ name, online }) => name === node && online)) {
-    throw alive(node, "it has become an active member since the plan was made", false);
+    throw alive(node, "it has come online since the plan was made", false);
   }
 }
 
 /** What shows that a host runs, in words; undefined where nothing does, which is no proof that it is off. */
 async function signOfLife(here: Reader, address: string): Promise<string | undefined> {
   const [echoes, key] = await Promise.all([pingHost(here, address, 3), presentedHostKey(here, address)]);
-  if (key) return "its sshd answers";
-  return echoes.rttMs.length > 0 ? "it answers to ping" : undefined;
+  if (key) return "its SSH server responds";
+  return echoes.rttMs.length > 0 ? "it responds to ping" : undefined;
 }
 
 async function partingOf(here: Reader, node: string, guests: readonly StrandedGuest[]): Promise<Parting> {
@@ -249,8 +253,8 @@ async function keeperOf(staying: readonly Member[], reach: ReachMember): Promise
   const shell = keeper && (await reach(keeper));
   if (typeof shell === "object") return shell;
   throw new UserError("E_MEMBER_UNREACHED", `cannot log in to ${keeper?.name}: ${shell}`, {
-    likely: "the member with the lowest number keeps the lock under which members come and go",
-    fix: "run pvecm updatecerts here and there, then try again",
+    likely: "the node with the lowest node ID holds the lock for adding and removing nodes",
+    fix: `run pvecm updatecerts on this node and on ${keeper?.name}, then try again`,
   });
 }
 
@@ -261,28 +265,28 @@ async function verify(here: Host, node: string): Promise<void> {
   const hasFolder = (await here.list("/etc/pve/nodes")).includes(node);
   if (!isListed && !hasFolder && place.cluster.quorate) return;
   const what = isListed
-    ? "the node list has it"
+    ? "it is still in the node list"
     : hasFolder
-      ? "its folder is there"
+      ? "its directory is still in /etc/pve/nodes"
       : "the cluster has no quorum";
-  throw new UserError("E_VERIFY_FAILED", `${node} is not removed yet: ${what}`, {
+  throw new UserError("E_VERIFY_FAILED", `${node} has not been removed yet: ${what}`, {
     likely: "another program changed the cluster at the same time",
-    fix: `pvecm status; then tailmox remove ${node} again, which goes on from there`,
+    fix: `on this node, check pvecm status, then run tailmox remove ${node} again to resume`,
   });
 }
 
 function ownNode(node: string, { members }: Cluster): UserError {
-  const last = members.length === 1 ? ", and the last member" : "";
-  return new UserError("E_OWN_NODE", `${node} is this host${last}; a member removes others`, {
-    likely: "the wrong name, or the wrong host",
-    fix: "if this host is to leave: tailmox leave",
+  const last = members.length === 1 ? ", and the only one in the cluster" : "";
+  return new UserError("E_OWN_NODE", `${node} is this node${last}; tailmox remove only removes other nodes`, {
+    likely: "you gave the wrong name, or ran the command on the wrong node",
+    fix: "to take this node out of the cluster, run tailmox leave",
   });
 }
 
 function noSuchNode(wanted: string, { name, members }: Cluster): UserError {
-  return new UserError("E_NO_SUCH_NODE", `"${name}" has no member ${wanted}, and nothing is left of one`, {
-    likely: `its members are ${members.map((member) => member.name).join(", ")}`,
-    fix: "give one of these names",
+  return new UserError("E_NO_SUCH_NODE", `"${name}" has no node named ${wanted}, and no leftovers of one`, {
+    likely: `its nodes are ${members.map((member) => member.name).join(", ")}`,
+    fix: "use one of these names",
   });
 }
 
@@ -291,23 +295,27 @@ function noQuorum({ name, presentVotes, expectedVotes }: Cluster, listed: Member
     "E_CLUSTER_NOT_WHOLE",
     `"${name}" has ${presentVotes} of ${expectedVotes} votes, and no quorum`,
     {
-      likely: `more hosts than ${listed?.name ?? "one"} are off, or cut off from here`,
-      fix: "start one of the others first: nothing can be changed without a majority",
+      likely: `other nodes${listed ? ` besides ${listed.name}` : ""} are powered off or unreachable`,
+      fix: "bring another node online first, because nothing can be changed without quorum. If the missing nodes are confirmed to be powered off, tailmox recover on this node restores quorum",
     },
   );
 }
 
 function alone(own: string, node: string): UserError {
-  return new UserError("E_RISK", `${own} has 1 of 2 votes: to remove ${node} it has to decide alone`, {
-    likely: `if ${node} runs and is only cut off, both change on their own, and one side's changes are lost later`,
-    fix: `make sure that ${node} is switched off; then: --accept-risk alone`,
-  });
+  return new UserError(
+    "E_RISK",
+    `${own} has 1 of 2 votes, so it must lower the expected votes to remove ${node}`,
+    {
+      likely: `if ${node} is unreachable but still running, both nodes make their own changes, and one side's are lost later (split brain)`,
+      fix: `confirm that ${node} is powered off, then add --accept-risk node-is-off. Removal is permanent: if ${node} may come back, run tailmox failover ${node} or tailmox recover on this node instead`,
+    },
+  );
 }
 
 function alive(node: string, sign: string, canBeAccepted: boolean): UserError {
-  const anyway = canBeAccepted ? "; or, if it cannot leave any more: --accept-risk alive" : "";
-  return new UserError("E_NODE_ALIVE", `${node} is alive: ${sign}`, {
-    likely: "a host that runs would go on with its guests, and they could run twice",
-    fix: `on ${node}: tailmox leave; or switch it off${anyway}`,
+  const anyway = canBeAccepted ? ". If it can no longer leave by itself, add --accept-risk alive" : "";
+  return new UserError("E_NODE_ALIVE", `${node} is still running: ${sign}`, {
+    likely: "a removed node keeps running its guests, so they could run twice",
+    fix: `run tailmox leave on ${node}, or power it off${anyway}`,
   });
 }

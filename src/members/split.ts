@@ -95,11 +95,12 @@ export function salvage(yielding: SideFiles, living: SideFiles, nodes: readonly 
     if (theirs && (theirs.version > common || theirs.version > own)) return "both sides changed it";
     const guest = guestOf(path);
     const home = guest && homes.get(guest.id);
-    if (guest && home !== undefined && home !== guest.node) return `guest ${guest.id} is on ${home} there`;
+    if (guest && home !== undefined && home !== guest.node)
+      return `the kept side has guest ${guest.id} on ${home}`;
     const node = /^nodes\/([^/]+)\//.exec(path)?.[1];
     if (node !== undefined && !nodes.includes(node)) return `it belongs to ${node}`;
-    if (BONDS.test(path)) return "it binds the members to each other";
-    return PLAIN.test(path) ? undefined : "of its unusual name";
+    if (BONDS.test(path)) return "it holds cluster-wide HA, replication, corosync or SSH settings";
+    return PLAIN.test(path) ? undefined : "its name contains unusual characters";
   };
   const written = changes.filter(({ how }) => how !== "deleted");
   const guests = new Set([...yielding.entries.keys()].flatMap((path) => guestOf(path)?.id ?? []));
@@ -158,12 +159,12 @@ export async function readSideFiles(reader: Reader, ids: readonly number[]): Pro
   const rows = z.array(row).safeParse(parseJson(stdout)).data;
   const root = rows?.find(({ path }) => path === "");
   if (!rows || !root) {
-    throw new UserError("E_COMMAND_FAILED", `the database of /etc/pve on ${reader.name} could not be read`, {
-      likely: lastLines(stderr, 3) || "sqlite3 is missing there, or the file is damaged",
+    throw new UserError("E_COMMAND_FAILED", `could not read the /etc/pve database on ${reader.name}`, {
+      likely: lastLines(stderr, 3) || "sqlite3 is not installed on that node, or the file is damaged",
       fix:
         exitCode === LOST_LOG
-          ? "tailmox doctor --fix (guests run on); then run the same command again"
-          : `on ${reader.name}, save what can be read: cp -r /etc/pve /root/etc-pve; then journalctl -u pve-cluster`,
+          ? "run tailmox doctor --fix (guests keep running), then run the same command again"
+          : `on ${reader.name}, save what is still readable with cp -r /etc/pve /root/etc-pve, then check journalctl -u pve-cluster`,
     });
   }
   const entries = rows.filter((entry) => entry !== root).map((entry) => [entry.path, entry] as const);

@@ -208,7 +208,7 @@ export function lister(members: Members): Known["volumes"] {
   const asked = new Map<string, Promise<Volumes>>();
   return (member, storage) => {
     const key = `${member} ${storage}`;
-    const answer = asked.get(key) ?? listVolumes(members.get(member) ?? "it is off", member, storage);
+    const answer = asked.get(key) ?? listVolumes(members.get(member) ?? "it is offline", member, storage);
     asked.set(key, answer);
     return answer;
   };
@@ -222,8 +222,12 @@ async function listVolumes(reader: Reader | string, member: string, storage: str
 }
 
 function unknownDisks(id: string, silent: readonly string[]): UserError {
-  return new UserError("E_COMMAND_FAILED", `nobody can tell whether a member has the disks of guest ${id}`, {
-    likely: silent.join("\n"),
-    fix: "try again when it answers; if that storage is gone for good: pvesm set STORAGE --disable 1",
-  });
+  return new UserError(
+    "E_COMMAND_FAILED",
+    `cannot determine whether a remaining node has the disks of guest ${id}`,
+    {
+      likely: silent.join("\n"),
+      fix: "try again when the node or storage responds. If the storage is permanently gone, disable it on this node: pvesm set STORAGE --disable 1",
+    },
+  );
 }

@@ -5,6 +5,7 @@ import { makeCopies } from "../guard/copies.ts";
 import { type Argv, type Host, type Reader, readBytes, type Writer } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 import { SEND_STREAM } from "../host/stream-programs.ts";
+import { counted } from "../merge/words.ts";
 import { withHaDisarmed } from "../proxmox/ha.ts";
 import { parsePvecmStatus } from "../proxmox/place.ts";
 import { syncDisk } from "../steps/publish-address.ts";
@@ -23,14 +24,14 @@ export interface Witness {
 
 export function copyState(copies: string): Step {
   return {
-    name: "copy",
-    title: `copy /etc/pve and /etc/corosync to ${copies}`,
+    name: "backup",
+    title: `back up /etc/pve and /etc/corosync to ${copies}`,
     usually: "usually 2 s",
     check: async () => false,
     do: async (host) => {
-      const change = { what: `copy /etc/pve and /etc/corosync to ${copies}`, undo: `rm -r ${copies}` };
+      const change = { what: `back up /etc/pve and /etc/corosync to ${copies}`, undo: `rm -r ${copies}` };
       await host.change(change, (writer) => makeCopies(writer, copies));
-      return "copied";
+      return "saved";
     },
   };
 }
@@ -44,7 +45,7 @@ export function installPackages(
   const words = [...missing].map(([host, name]) => `${name} on ${host.name}`);
   return {
     name: "packages",
-    title: `install ${words.join(", ")}, with apt`,
+    title: `install with apt: ${words.join(", ")}`,
     usually: "usually 10-40 s",
     check: async () => false,
     do: async (_, doing) => {
@@ -76,7 +77,7 @@ async function install(host: Host, name: string): Promise<void> {
     if (exitCode === 0) return;
     const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
     throw failed(`${name} could not be installed on ${host.name}`, reasons.slice(-3).join("\n") || stderr, {
-      fix: `on ${host.name}: apt-get install ${name}; then run the same command again`,
+      fix: `on ${host.name}, run apt-get install ${name}, then run the same command again`,
     });
   });
 }
@@ -93,7 +94,7 @@ export async function assertPortOpen({ host, address }: Witness, members: readon
   const tried = members.map(async (member) => {
     const argv = [...SEND_STREAM, address, String(VOTE_PORT), String(CONNECT_S), "0", "0", "500"] as const;
     const { exitCode, stderr } = await member.run(argv, { timeoutMs: 20_000 });
-    return exitCode === 0 ? [] : [{ name: member.name, why: lastLines(stderr) || "no answer" }];
+    return exitCode === 0 ? [] : [{ name: member.name, why: lastLines(stderr) || "no response" }];
   });
   const closed = (await Promise.all(tried)).flat();
   const [first] = closed;
@@ -103,8 +104,8 @@ export async function assertPortOpen({ host, address }: Witness, members: readon
     "E_VOTE_PORT",
     `TCP ${VOTE_PORT} of ${host.name} (${address}) cannot be reached from ${names}: ${first.why}`,
     {
-      likely: "the tailnet policy does not allow it, or a firewall on that host",
-      fix: `tailmox tailnet policy print --qdevice ${address} shows the rule that is missing; then run the same command again`,
+      likely: `the tailnet policy or a firewall on ${host.name} blocks the port`,
+      fix: `add the rule that tailmox tailnet policy print --qdevice ${address} shows, or open the port in that firewall, then run the same command again`,
     },
   );
 }
@@ -119,7 +120,7 @@ export const CONNECT_S = 6;
 export function makeCertificates(witness: Witness, members: readonly Host[], cluster: string): Step {
   return {
     name: "certificates",
-    title: `certificates by which ${witness.host.name} and the members know each other`,
+    title: `create the certificates with which ${witness.host.name} and the nodes authenticate each other`,
     usually: "usually 5 s",
     check: async () => false,
     do: async (here) => {
@@ -129,7 +130,7 @@ export function makeCertificates(witness: Witness, members: readonly Host[], clu
       const key = await signed(here, witness.host, cluster);
       const others = members.filter(({ name }) => name !== here.name);
       await Promise.all(others.map((member) => importKey(member, key)));
-      return `on ${members.length} members`;
+      return `installed on ${counted(members.length, "node")}`;
     },
   };
 }
@@ -141,16 +142,19 @@ const CERTUTIL = "corosync-qdevice-net-certutil";
 const KEY = `${STORE}/qdevice-net-node.p12`;
 
 async function newStore(member: Host, authority: Uint8Array): Promise<void> {
-  await member.change({ what: "a new certificate store", undo: `rm -r ${QDEVICE}` }, async (writer) => {
-    await must(writer, ["rm", "-r", "-f", "--", QDEVICE]);
-    await writer.write(`${QDEVICE}/net/qnetd-cacert.crt`, authority, 0o600);
-    await must(writer, [CERTUTIL, "-i", "-c", `${QDEVICE}/net/qnetd-cacert.crt`]);
-  });
+  await member.change(
+    { what: "create a new certificate store", undo: `rm -r ${QDEVICE}` },
+    async (writer) => {
+      await must(writer, ["rm", "-r", "-f", "--", QDEVICE]);
+      await writer.write(`${QDEVICE}/net/qnetd-cacert.crt`, authority, 0o600);
+      await must(writer, [CERTUTIL, "-i", "-c", `${QDEVICE}/net/qnetd-cacert.crt`]);
+    },
+  );
 }
 
 /** Gives the cluster's key with its certificate, which this host has in its store then. */
 async function signed(here: Host, witness: Host, cluster: string): Promise<Uint8Array> {
-  const change = { what: "the cluster's certificate", undo: `rm -r ${QDEVICE}` };
+  const change = { what: "create the cluster's certificate", undo: `rm -r ${QDEVICE}` };
   return here.change(change, async (writer) => {
     await must(writer, [CERTUTIL, "-r", "-n", cluster]);
     const request = await readBytes(here, `${STORE}/qdevice-net-node.crq`);
@@ -183,29 +187,29 @@ async function importKey(member: Host, key: Uint8Array): Promise<void> {
 /** The device in corosync.conf, its daemon on all members, and proof that each of them gets the vote. */
 export function giveVote({ host: witness, address }: Witness, members: readonly Host[]): Step {
   return {
-    name: "vote",
-    title: `${witness.name} (${address}) in corosync.conf, and the service corosync-qdevice on all members`,
-    usually: "usually 10 s, with HA 40 s",
+    name: "QDevice",
+    title: `add ${witness.name} (${address}) to corosync.conf and start corosync-qdevice on all nodes`,
+    usually: "usually 10 s, or 40 s with HA",
     check: async () => false,
     do: async (here, doing) => {
       await untilConfUnlocked(here, doing);
       await withHaDisarmed(here, doing, async () => {
-        doing("corosync.conf");
+        doing("updating corosync.conf");
         await setVoteHost(here, members, address);
         doing("starting corosync-qdevice");
         await Promise.all(members.map(startDevice));
         doing(`waiting for the vote of ${witness.name}`);
         const silent = await untilVoting(members, 60_000);
         if (silent.length === 0) return;
-        doing("no vote came: taking it back");
+        doing("no vote received; rolling back");
         await takeVote(here, members);
         throw failed(
-          `the vote of ${witness.name} does not arrive on ${silent.join(", ")}; it was taken back`,
+          `the vote of ${witness.name} did not reach ${silent.join(", ")}; the change was rolled back`,
           await lastWords(members.find(({ name }) => silent.includes(name))),
-          { fix: `on ${witness.name}: journalctl -u corosync-qnetd; then run the same command again` },
+          { fix: `on ${witness.name}, check journalctl -u corosync-qnetd, then run the same command again` },
         );
       });
-      return `arrives on ${members.length} members`;
+      return `its vote reaches ${counted(members.length, "node")}`;
     },
   };
 }
@@ -247,14 +251,14 @@ async function getsVote(member: Reader): Promise<boolean> {
 /** Takes the third vote away from the cluster, and all that belongs to it from the members. */
 export function removeVote(members: readonly Host[]): Step {
   return {
-    name: "vote",
-    title: "take the third vote out of corosync.conf, and its service and certificates off the members",
-    usually: "usually 5 s, with HA 40 s",
+    name: "QDevice",
+    title: "remove the QDevice from corosync.conf, and its service and certificates from the nodes",
+    usually: "usually 5 s, or 40 s with HA",
     check: async () => false,
     do: async (here, doing) => {
       await untilConfUnlocked(here, doing);
       await withHaDisarmed(here, doing, () => takeVote(here, members));
-      return `${members.length} ${members.length === 1 ? "member" : "members"}`;
+      return `removed from ${counted(members.length, "node")}`;
     },
   };
 }
@@ -263,7 +267,7 @@ async function takeVote(here: Host, members: readonly Host[]): Promise<void> {
   await setVoteHost(here, members, undefined);
   await Promise.all(
     members.map((member) =>
-      member.change({ what: `stop ${DEVICE}`, undo: "tailmox vote add" }, async (writer) => {
+      member.change({ what: `stop ${DEVICE}`, undo: "tailmox qdevice add HOST" }, async (writer) => {
         // Where the package is missing there is no such service.
         await writer.run(["systemctl", "disable", "--now", DEVICE], { timeoutMs: 60_000 });
         await writer.run(["systemctl", "reset-failed", DEVICE], { timeoutMs: 20_000 });
@@ -278,7 +282,9 @@ async function takeVote(here: Host, members: readonly Host[]): Promise<void> {
 async function setVoteHost(here: Host, members: readonly Host[], address: string | undefined): Promise<void> {
   const old = (await here.text(MASTER_CONF)) ?? "";
   if (voteHost(old) !== address) {
-    const words = { what: address ? `a third vote, ${address}` : "no third vote", undo: "tailmox vote" };
+    const words = address
+      ? { what: `add the QDevice ${address}`, undo: "tailmox qdevice remove" }
+      : { what: "remove the QDevice", undo: "tailmox qdevice add HOST" };
     await publishConf(here, old, withVote(old, address), words);
   }
   const isTaken = async (member: Reader) => {
@@ -291,8 +297,8 @@ async function setVoteHost(here: Host, members: readonly Host[], address: string
   // One that lost its power now would start with the old file, and end its corosync.
   await Promise.all(members.map((member) => member.change({ what: "sync", undo: "nothing" }, syncDisk)));
   if (taken) return;
-  throw failed("not every member has taken over the new corosync.conf", "a member is away, or very busy", {
-    fix: "tailmox doctor; then run the same command again",
+  throw failed("not all nodes have loaded the new corosync.conf", "a node is offline or overloaded", {
+    fix: "on this node, run tailmox doctor, then run the same command again",
   });
 }
 
@@ -304,7 +310,10 @@ async function must(writer: Writer, argv: Argv): Promise<void> {
 function failed(
   what: string,
   words: string,
-  { fix = "look what it says; then run the same command again, which starts anew" } = {},
+  { fix = "fix the reported problem, then run the same command again; it starts from the beginning" } = {},
 ): UserError {
-  return new UserError("E_VOTE", what, { likely: lastLines(words, 3) || "it gave no reason", fix });
+  return new UserError("E_VOTE", what, {
+    likely: lastLines(words, 3) || "no error message was printed",
+    fix,
+  });
 }

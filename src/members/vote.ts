@@ -7,6 +7,7 @@ import { UserError } from "../errors.ts";
 import { BACKUPS, type Gate, type Host } from "../host/host.ts";
 import { isMissing } from "../host/run.ts";
 import { RECEIVE_STREAM } from "../host/stream-programs.ts";
+import { counted } from "../merge/words.ts";
 import { allReached, reachHost } from "../peers/shell.ts";
 import { armHaAgain } from "../proxmox/ha.ts";
 import { underJoinLock } from "../proxmox/join-lock.ts";
@@ -64,12 +65,12 @@ export interface VoteResult {
  * every member gets the vote already. Source: docs/facts/proxmox.md#third-vote.
  */
 export async function addVote(here: Host, there: Host, options: AddOptions, ui: VoteUi): Promise<VoteResult> {
-  const phase = ui.progress.phase("Cluster", "looking at the members");
+  const phase = ui.progress.phase("Cluster", "checking all nodes");
   const known = await readCluster(here);
   const { cluster, conf } = known;
   if (cluster.members.length % 2 === 1) throw isOdd(cluster);
   phase.ok(`"${cluster.name}", ${votesWords(votesNow(cluster))}`);
-  const looking = ui.progress.phase("Vote host", `looking at ${there.name}`);
+  const looking = ui.progress.phase("QDevice", `checking ${there.name}`);
   const witness = { host: there, address: await assertFit(here, there, cluster, options) };
   const present = voteHost(conf);
   if (present !== undefined && present !== witness.address) throw hasAnother(present);
@@ -85,24 +86,24 @@ export async function addVote(here: Host, there: Host, options: AddOptions, ui: 
     copies: null,
   };
   if (present !== undefined && (await untilVoting(members, 0)).length === 0) {
-    looking.ok(`${there.name} has its vote already, and every member gets it`);
+    looking.ok(`${there.name} is already the QDevice, and its vote reaches every node`);
     return { outcome: "nothing to do", ...result };
   }
-  looking.doing(`does TCP ${VOTE_PORT} get there from each member (usually 8 s)`);
+  looking.doing(`testing TCP ${VOTE_PORT} from each node (usually 8 s)`);
   const missing = await missingPackages(witness, members);
   await assertWayOpen(witness, members);
-  looking.ok(`${there.name}, ${witness.address}; each member reaches TCP ${VOTE_PORT} there`);
+  looking.ok(`${there.name}, ${witness.address}; every node can reach TCP ${VOTE_PORT}`);
   const copies = copiesOf("vote-add");
   const plan = {
-    command: `vote add ${there.name}`,
-    title: `Plan for a third vote in "${cluster.name}"`,
+    command: `qdevice add ${there.name}`,
+    title: `Plan to add a QDevice to "${cluster.name}"`,
     steps: [
       copyState(copies),
       ...(missing.size > 0 ? [installPackages(witness, members, missing)] : []),
       makeCertificates(witness, members, cluster.name),
       giveVote(witness, members),
     ],
-    forecast: `Votes then: ${seatWords(seats)}.`,
+    forecast: `Votes afterwards: ${seatWords(seats)}.`,
     losses: result.sides,
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
@@ -114,7 +115,7 @@ export async function addVote(here: Host, there: Host, options: AddOptions, ui: 
 
 /** Takes the third vote away, whoever gave it. What a broken attempt has left goes, too. */
 export async function removeVoteHere(here: Host, options: VoteOptions, ui: VoteUi): Promise<VoteResult> {
-  const phase = ui.progress.phase("Cluster", "looking at the members");
+  const phase = ui.progress.phase("Cluster", "checking all nodes");
   const known = await readCluster(here);
   const { cluster, conf } = known;
   const address = voteHost(conf);
@@ -125,14 +126,14 @@ export async function removeVoteHere(here: Host, options: VoteOptions, ui: VoteU
   const after = votesOfSeats(seats);
   const result = { cluster: cluster.name, address: address ?? null, votes: { before, after }, copies: null };
   const isClean = address === undefined && (await leftOvers(members)).length === 0;
-  phase.ok(`"${cluster.name}", ${votesWords(before)}; ${address ? `one is of ${address}` : "no third vote"}`);
+  phase.ok(`"${cluster.name}", ${votesWords(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
   if (isClean) return { outcome: "nothing to do", ...result, sides: [] };
   const copies = copiesOf("vote-remove");
   const plan = {
-    command: "vote remove",
-    title: `Plan to remove the third vote from "${cluster.name}"`,
+    command: "qdevice remove",
+    title: `Plan to remove the QDevice from "${cluster.name}"`,
     steps: [copyState(copies), removeVote(members)],
-    forecast: `Votes then: ${seatWords(seats)}.`,
+    forecast: `Votes afterwards: ${seatWords(seats)}.`,
     losses: fencingWarnings(address !== undefined && hasHaResources(await here.text(HA_RESOURCES)), seats),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result, sides: [] };
@@ -190,36 +191,37 @@ async function assertFit(
     new UserError("E_VOTE_HOST", `${there.name} ${what}`, why);
   const member = cluster.members.find(({ link0 }) => links.stdout.includes(`"${link0}"`));
   if (member) {
-    throw unfit(`is a member of "${cluster.name}"`, {
-      likely: "a member has its vote already; the third one has to be of a host outside",
-      fix: "name a host that stands in another place: a rented machine, a Raspberry Pi",
+    throw unfit(`is a node of "${cluster.name}"`, {
+      likely: "a node already has a vote; the QDevice must run on a host outside the cluster",
+      fix: "use a host at another site, such as a VPS or a Raspberry Pi",
     });
   }
   if (isMissing(apt) || apt.exitCode !== 0) {
-    throw unfit("has no apt", {
-      likely: "it is no Debian, Ubuntu or Raspberry Pi OS: corosync-qnetd comes as their package",
-      fix: "take another host; a container with Debian on that one will do as well",
+    throw unfit("does not have apt", {
+      likely:
+        "it does not run Debian, Ubuntu or Raspberry Pi OS, and tailmox installs corosync-qnetd with apt",
+      fix: `use another host, or a Debian container on ${there.name}`,
     });
   }
   const self = tailnet.kind === "answers" ? tailnet.status.self : undefined;
   if (self?.tags.includes("tag:tailmox")) {
     throw unfit("has the tag tag:tailmox", {
-      likely: "with it the members take it for a Proxmox host that cannot be reached, and refuse new ones",
-      fix: `give it another tag, or none: there, tailscale up --reset; or on the control server's page`,
+      likely: "the nodes would treat it as an unreachable Proxmox host, and refuse new nodes",
+      fix: `give it another tag or no tag: run tailscale up --reset on ${there.name}, or use the control server's admin console`,
     });
   }
   const guest = [...nested].find(([mac]) => links.stdout.toLowerCase().includes(`"${mac}"`))?.[1];
   if (guest !== undefined && !acceptRisks.includes("guest")) {
-    throw new UserError("E_RISK", `${there.name} is guest ${guest} of this very cluster`, {
-      likely: "it is off whenever its member is, and then two votes are missing at once",
-      fix: "take a host outside; or, all the same: --accept-risk guest",
+    throw new UserError("E_RISK", `${there.name} is guest ${guest} of this cluster`, {
+      likely: "it goes down together with its node, so two votes are lost at once",
+      fix: "use a host outside the cluster. To use this guest anyway, add --accept-risk guest",
     });
   }
   const found = address ?? self?.address;
   if (found !== undefined && isIPv4(found)) return found;
-  throw unfit("has no address in the tailnet", {
-    likely: "Tailscale does not run there, or is not logged in",
-    fix: "there: tailscale up; or say where the members reach it: --address ADDRESS",
+  throw unfit("has no tailnet address", {
+    likely: "Tailscale is not running on it, or is not logged in",
+    fix: `run tailscale up on ${there.name}, or give the address at which the nodes can reach it with --address ADDRESS`,
   });
 }
 
@@ -275,9 +277,9 @@ async function underLock(
 ): Promise<void> {
   const [keeper = here] = members;
   const holder = { name: own.name, address: own.link0, work: "is changing the third vote" };
-  const waiting = progress.phase("Lock", "taking the cluster's join lock");
+  const waiting = progress.phase("Lock", "acquiring the cluster's join lock");
   await underJoinLock(keeper, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
-    waiting.ok(`no host joins "${cluster.name}" meanwhile (${keeper.name})`);
+    waiting.ok(`acquired on ${keeper.name}; joins to "${cluster.name}" are blocked until this is done`);
     await assertSameMembers(here, cluster.members);
     await applySteps(here, steps, progress);
     // A run that was killed may have left HA disarmed.
@@ -306,18 +308,23 @@ function seatsOf({ members }: Cluster): readonly Seat[] {
 function sidesOf({ members }: Cluster, witness: string): string[] {
   const [first, second] = members;
   const isPair = members.length === 2;
-  const [one, other] = isPair ? [first?.name, second?.name] : [`the half with ${first?.name}`, "the other"];
+  const [one, other] = isPair
+    ? [first?.name, second?.name]
+    : [`the half with ${first?.name}`, "the other half"];
   return [
-    `If they lose each other, and both see ${witness}: ${one} goes on, ${other} is read-only until they meet again.`,
-    `If only one side sees ${witness}, that one goes on. Writes to /etc/pve wait some 20 s then, once.`,
+    `If the ${isPair ? "nodes" : "two halves"} lose contact and both reach ${witness}, ${one} keeps quorum, and ${other} is read-only until they reconnect.`,
+    `If only one side reaches ${witness}, that side keeps quorum. Writes to /etc/pve then pause once, for about 20 s.`,
   ];
 }
 
 function notWhole({ name, presentVotes, expectedVotes }: Cluster, away: readonly string[]): UserError {
-  const who = away.length > 0 ? `${away.join(", ")} is away` : `${presentVotes} of ${expectedVotes} votes`;
-  return new UserError("E_CLUSTER_NOT_WHOLE", `"${name}" is not complete: ${who}`, {
-    likely: "a member that starts later with an old corosync.conf can freeze /etc/pve on all of them",
-    fix: `start it first; or, if it never comes back: tailmox remove ${away[0] ?? "NODE"} (guests with disks only there are lost)`,
+  const who =
+    away.length > 0
+      ? `${away.join(", ")} ${away.length === 1 ? "is" : "are"} offline`
+      : `it has ${presentVotes} of ${expectedVotes} votes`;
+  return new UserError("E_CLUSTER_NOT_WHOLE", `all nodes of "${name}" must be online: ${who}`, {
+    likely: "a node that starts later with an outdated corosync.conf can freeze /etc/pve on all nodes",
+    fix: `bring all nodes online first. Only if ${away[0] ?? "a node"} will never return, remove it permanently: tailmox remove ${away[0] ?? "NODE"} (guests whose disks exist only there are lost)`,
   });
 }
 
@@ -325,39 +332,35 @@ function isOdd({ name, members }: Cluster): UserError {
   const { length } = members;
   const votes = members.reduce((sum, member) => sum + member.votes, 0);
   const why =
-    length === 1 ? "it is alone, and decides alone" : mayFailWords(spareOf(members, majorityOf(votes)));
+    length === 1 ? "a single node always has quorum" : mayFailWords(spareOf(members, majorityOf(votes)));
   return new UserError(
     "E_VOTE_ODD",
-    `"${name}" has ${length} ${length === 1 ? "member" : "members"}: ${why}`,
+    `"${name}" has ${counted(length, "node")} and does not need a QDevice: ${why}`,
     {
       likely:
-        "one more vote pays only where the number of members is even; with an odd one it is one more thing to fail",
-      fix: "nothing is to be done; tailmox help vote says when it pays",
+        "a QDevice only helps an even number of nodes; with an odd number it is just one more thing that can fail",
+      fix: "no action is needed; tailmox help qdevice explains when a QDevice is worthwhile",
     },
   );
 }
 
 function hasAnother(address: string): UserError {
-  return new UserError("E_VOTE_THERE", `the cluster has a third vote already, of ${address}`, {
-    likely: "corosync takes one such vote, not two",
-    fix: "to put another in its place: tailmox vote remove; then run the same command again",
+  return new UserError("E_VOTE_THERE", `the cluster already has a QDevice, at ${address}`, {
+    likely: "corosync supports only one QDevice",
+    fix: "to replace it, run tailmox qdevice remove on this node, then run the same command again",
   });
 }
 
 function notVoting(name: string, silent: readonly string[]): UserError {
-  return new UserError(
-    "E_VERIFY_FAILED",
-    `the vote of ${name} does not arrive on ${silent.join(", ")} any more`,
-    {
-      likely: `${name}, or the line to it, went down a moment ago`,
-      fix: "tailmox doctor; or take it back: tailmox vote remove",
-    },
-  );
+  return new UserError("E_VERIFY_FAILED", `the vote of ${name} no longer reaches ${silent.join(", ")}`, {
+    likely: `${name} or its internet connection has just gone down`,
+    fix: "on this node, run tailmox doctor, or remove the QDevice again with tailmox qdevice remove",
+  });
 }
 
 function stillThere(): UserError {
-  return new UserError("E_VERIFY_FAILED", "corosync.conf still has a third vote", {
+  return new UserError("E_VERIFY_FAILED", "corosync.conf still lists a QDevice", {
     likely: "another program changed it at the same time",
-    fix: "run tailmox vote remove again",
+    fix: "run tailmox qdevice remove on this node again",
   });
 }

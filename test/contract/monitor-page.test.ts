@@ -35,7 +35,7 @@ describeLab("the page of tailmox monitor", () => {
     told.view = healthy(3);
     const { page, complaints } = await open(width);
     expect(await page.locator("h1").innerText()).toContain("Healthy");
-    expect(await page.locator("header").innerText()).toContain("One more host may fail.");
+    expect(await page.locator("header").innerText()).toContain("One more node may fail.");
     await page.locator(".charts canvas").last().waitFor();
     expect(await page.evaluate("document.documentElement.scrollWidth - innerWidth")).toBeLessThanOrEqual(0);
     expect(complaints).toEqual([]);

@@ -39,7 +39,7 @@ describeLab("pmxcfs", () => {
     await fixture.sh("pve2", "rm /full*; journalctl --rotate; sleep 2; journalctl --vacuum-time=1s");
     expect(await fixture.sh("pve2", "journalctl -b -u pve-cluster")).not.toContain("[database] crit");
     const { exitCode, text } = await fixture.up("pve2");
-    expect(text).toContain("/etc/pve takes no changes on pve2");
+    expect(text).toContain("/etc/pve no longer accepts changes on pve2");
     expect(exitCode).toBe(4);
     await expectFirst(fixture, "pve1", "pve-gave-up pve2");
   });

@@ -32,12 +32,12 @@ describeLab("a member that is off on purpose", () => {
 
   test("is one quiet line in status and doctor, and no fault for up", async () => {
     expect(await succeeds(lab, "pve2", "away pve3")).toContain(
-      "Joins, tune and remove cannot go on without pve3",
+      "Joins, tune and remove will be refused while pve3 is offline",
     );
     for (const command of ["status", "doctor"]) {
       const { exitCode, text } = await lab.tailmox("pve1", command);
       expect(text).toContain("pve3 is offline on purpose");
-      expect(text).toMatch(/(none|no further host) may fail/);
+      expect(text).toMatch(/(none|no further node) may fail/);
       expect(exitCode).toBe(0);
     }
     expect(await succeeds(lab, "pve2", "up")).toContain("Nothing to do");
@@ -45,15 +45,17 @@ describeLab("a member that is off on purpose", () => {
 
   test("stops tune until it was seen to catch up at boot", async () => {
     const { exitCode, text } = await lab.tailmox("pve1", "tune", "--yes", "--to", "pve-9");
-    expect(text).toContain("not seen to fetch the newest corosync.conf");
+    expect(text).toContain("not confirmed that it fetches the latest corosync.conf");
     expect(exitCode).toBe(4);
     await bootHost(lab.plan, lab.host("pve3"));
     await votes(3);
-    expect(await succeeds(lab, "pve2", "away pve3")).not.toContain("cannot go on");
+    expect(await succeeds(lab, "pve2", "away pve3")).not.toContain("will be refused");
     await crashHost(lab.plan, lab.host("pve3"));
     await votes(2);
     const tuned = await succeeds(lab, "pve1", "tune --to pve-9 --accept-risk worse");
-    expect(tuned).toMatch(/pve3 is off on purpose, and catches up.*All nodes have the new settings/);
+    expect(tuned).toMatch(
+      /pve3 is marked as away, and will fetch this change.*All nodes have the new settings/,
+    );
   });
 
   test("stops a join that would cost the quorum, and comes back with the new timers", async () => {
@@ -68,7 +70,7 @@ describeLab("a member that is off on purpose", () => {
     await crashHost(lab.plan, lab.host("pve3"));
     await votes(3);
     const { exitCode, text } = await lab.up("pve5");
-    expect(text).toMatch(/pve3 is off on purpose, and catches up.*4 of 5 votes/);
+    expect(text).toMatch(/pve3 is marked as away, and will fetch this change.*4 of 5 votes/);
     expect(text).not.toContain("cannot form a cluster");
     expect(exitCode).toBe(0);
   });
@@ -78,7 +80,9 @@ describeLab("a member that is off on purpose", () => {
     await votes(3);
     // The count of votes can be ahead of the list of members.
     await lab.sh("pve1", "until corosync-quorumtool -s | grep -q '^Nodes: *3$'; do sleep 0.2; done", 60_000);
-    expect(await succeeds(lab, "pve1", "remove pve4")).toContain("pve3 is off on purpose, and catches up");
+    expect(await succeeds(lab, "pve1", "remove pve4")).toContain(
+      "pve3 is marked as away, and will fetch this change",
+    );
     await comesBack(4);
     await lab.sh("pve5", "timeout 20 touch /etc/pve/written");
     await lab.sh("pve3", "timeout 20 rm /etc/pve/written");

@@ -28,7 +28,7 @@ describeLab("hosts that hold no key and no password of each other", () => {
     expect(created.text).toMatch(/pve2 [\d.]+ ms; all network checks passed/);
     expect(created.text).toContain("pve2 standalone");
     expect(looked.text).toMatch(/pve1 [\d.]+ ms; all network checks passed/);
-    expect(looked.text).toMatch(/pve1 \(100\.64\.0\.1\) goes first/);
+    expect(looked.text).toMatch(/pve1 \(100\.64\.0\.1\) must create it first/);
   });
 
   test("find UDP that is dropped in one direction, and after a failed join no key is left", async () => {

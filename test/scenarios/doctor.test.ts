@@ -94,7 +94,7 @@ describeLab("tailmox doctor names first, and ends", () => {
     await crashHost(fixture.plan, fixture.host("pve3"));
     await votes(2);
     expect(await findings("pve1")).toEqual(["member-away pve3"]);
-    expect((await fixture.tailmox("pve1", "doctor")).text).toContain("No further host may fail.");
+    expect((await fixture.tailmox("pve1", "doctor")).text).toContain("No further node may fail.");
     expect((await fixture.tailmox("pve2", "away", "pve3", "--yes")).exitCode).toBe(0);
     const spared = await fixture.tailmox("pve1", "doctor");
     expect(spared.exitCode).toBe(0);

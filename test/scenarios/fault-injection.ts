@@ -180,7 +180,7 @@ async function endFullDisk(fixture: Fixture, host: string, ended: Promise<number
   const isMember = await fixture.holds(host, "corosync-quorumtool -s | grep -q '^Quorate: *Yes'");
   if (exitCode === 0) expect(isMember).toBe(true);
   // As doctor says where pmxcfs has given up, and the run's own message where systemd has given up on it.
-  const isDown = "tailmox doctor | grep -q 'takes no changes' || ! ls /etc/pve >/dev/null 2>&1";
+  const isDown = "tailmox doctor | grep -q 'no longer accepts changes' || ! ls /etc/pve >/dev/null 2>&1";
   await fixture.sh(host, `rm -f /full*; if ${isDown}; then systemctl restart pve-cluster; fi`);
 }
 

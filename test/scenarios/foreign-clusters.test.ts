@@ -30,8 +30,8 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
   }`);
     await until("corosync-quorumtool -s | grep -q '^Expected votes: *3$'");
     const said = await refused();
-    expect(said.text).toContain('"tailmox" has a third vote');
-    expect(said.text).toContain("tailmox vote remove");
+    expect(said.text).toContain('"tailmox" has a QDevice');
+    expect(said.text).toContain("tailmox qdevice remove");
     expect(said.text).toContain("E_CLUSTER_NOT_WHOLE, exit 4");
   });
 
@@ -43,7 +43,7 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
 /^  interface {/i\\  interface {\\n    linknumber: 1\\n  }`);
     await until("corosync-cfgtool -s | grep -q 'LINK ID 1'");
     const said = await refused();
-    expect(said.text).toContain('the members of "tailmox" have 2 links each');
+    expect(said.text).toContain('the nodes of "tailmox" have 2 corosync links each');
     expect(said.text).toContain("E_COROSYNC_LINKS, exit 4");
   });
 
@@ -55,7 +55,7 @@ describeLab("tailmox up does not join, and changes nothing on either side, where
     const said = await refused();
     expect(said.text).toContain(`"office" is a cluster on a LAN: its link 0 is ${address}`);
     expect(said.text).toContain("E_LAN_CLUSTER, exit 4");
-    expect(said.text).toContain("on one of its members: tailmox up");
+    expect(said.text).toContain("run tailmox up on one of its nodes");
     expect((await fixture.up("pve1")).text).toContain('"office" runs over the tailnet');
     expect((await fixture.up("pve3", "--join", "pve1")).exitCode).toBe(0);
   });

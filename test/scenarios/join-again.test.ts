@@ -29,11 +29,11 @@ describeLab("who may do what, through a join, a leave, and a join again", () => 
     expect(exitCode).toBe(0);
     await votes(2);
     for (const words of [
-      "user terraform@pve: the cluster's may be somebody else, and gets no rights here",
+      "user terraform@pve: the cluster's user of this name may be a different person, and gets no permissions on this host's guests",
       "API token terraform@pve!tf: it would act as the cluster's terraform@pve",
-      "right of alice@pve on /storage/local: it would hold for this storage on every member",
-      'pool "prod" is "prod-pve2" there',
-      'role "Starter" is "Starter-pve2" there',
+      "permission of alice@pve on /storage/local: it would apply to this storage on every node",
+      'pool "prod" becomes "prod-pve2"',
+      'role "Starter" becomes "Starter-pve2"',
     ])
       expect(text).toContain(words);
     const users = await fixture.sh("pve1", "cat /etc/pve/user.cfg /etc/pve/priv/token.cfg");

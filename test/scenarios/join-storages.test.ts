@@ -30,8 +30,8 @@ describeLab("hosts whose storages have one name become one cluster", () => {
     expect((await fixture.up("pve1", "--create")).exitCode).toBe(0);
     const joined = await fixture.up("pve2");
     expect(joined).toMatchObject({ exitCode: 0 });
-    expect(joined.text).toContain('storage "nas" is "nas-pve2" there');
-    expect(joined.text).toContain('backup job "nightly" does not include guests of this host');
+    expect(joined.text).toContain('storage "nas" becomes "nas-pve2"');
+    expect(joined.text).toContain(`backup job "nightly" does not include this host's guests`);
 
     expect(await sh("pve2", vm)).toBe(before.replace(/\bnas\b/g, "nas-pve2"));
     expect(await sh("pve2", "qm stop 100; qm start 100; qm status 100")).toContain("running");

@@ -33,7 +33,7 @@ describeLab("hosts with guests become one cluster", () => {
     expect(await guests("pve3")).toBe(before.pve3);
     const second = await fixture.up("pve2", ...SWITCH);
     expect(second).toMatchObject({ exitCode: 0 });
-    expect(second.text).toContain('storage "vault" is "vault-pve2" there');
+    expect(second.text).toContain('storage "vault" becomes "vault-pve2"');
     // Its own "vault" has another name there, and no guest has disks on it.
     expect(await guests("pve2")).toBe(before.pve2);
     expect(await sh("pve1", "pvesh get /cluster/resources --type vm --output-format json")).toMatch(

@@ -45,7 +45,7 @@ describeLab("a cluster that was made on a LAN", () => {
     await lab.sh("pve3", `iptables -I ${rule}; mv /usr/bin/tailmox /root/`);
     const { exitCode, text } = await up("pve1", "--yes");
     await lab.sh("pve3", `iptables -D ${rule}; tailmox --version`);
-    expect(text).toMatch(/adding link 0 did not work: .*UDP 5405\) is down.*corosync runs as before/);
+    expect(text).toMatch(/adding link 0 failed: .*UDP 5405\) is down.*corosync is running as before/);
     expect(exitCode).toBe(5);
     expect(await linksAndNames()).toEqual(before);
     expect((await up("pve2", "--yes", "--staging")).text).toContain('and in the cluster "office"');
@@ -73,9 +73,11 @@ describeLab("a cluster that was made on a LAN", () => {
       // Proxmox would free its lock after two minutes, which the first cut waits for.
       if (index > 0) await lab.sh(seat, "rmdir /etc/pve/priv/lock/file-corosync_conf || true");
     }
-    expect((await up("far", "--yes")).text).toContain('"office" is between its LAN and the tailnet');
+    expect((await up("far", "--yes")).text).toContain(
+      '"office" is only partly moved between its LAN and the tailnet',
+    );
     const { exitCode, text } = await up("pve3", "--yes");
-    expect(text).toMatch(/a move was cut off.*"office" runs over the tailnet/);
+    expect(text).toMatch(/an earlier move was interrupted.*"office" runs over the tailnet/);
     expect(exitCode).toBe(0);
     expect(await lab.sh("pve1", "cat /etc/pve/.members /etc/pve/corosync.conf")).not.toContain("192.168.");
     expect(await succeeds(lab, "pve2", "up")).toContain("Nothing to do");

@@ -32,7 +32,7 @@ describeLab("tailmox leave", () => {
     const before = await fixture.files("pve3");
     const dry = await fixture.tailmox("pve3", "leave", "--dry-run");
     expect(dry.exitCode).toBe(0);
-    expect(dry.text).toContain("make pve3 standalone; its guests 300 run on");
+    expect(dry.text).toContain("make pve3 standalone; its guest 300 will not be interrupted");
     expect(await fixture.files("pve3")).toBe(before);
   });
 
@@ -53,7 +53,7 @@ describeLab("tailmox leave", () => {
     });
     const refused = await fixture.tailmox("pve3", "leave", "--yes");
     expect(refused.text).toContain("E_RISK, exit 3");
-    expect(refused.text).toContain("no majority without this host");
+    expect(refused.text).toContain("no quorum without this node");
     expect((await fixture.tailmox("pve1", "remove", "pve2", "--yes")).exitCode).toBe(0);
     expect((await fixture.tailmox("pve3", "leave", "--yes")).exitCode).toBe(0);
     await waitForVotes(fixture.plan, [fixture.host("pve1")], { quorate: true, votes: 1 });

@@ -37,7 +37,7 @@ describeLab("tailmox recover", () => {
       argv: ["recover", "--yes", "--accept-risk", "alone", "alive"],
       fault: "SIGKILL",
       settle: () => votes(["pve1"], 1),
-      isDone: ({ exitCode, text }) => exitCode === 0 || text.includes("can write without pve2"),
+      isDone: ({ exitCode, text }) => exitCode === 0 || text.includes("has quorum without pve2"),
     });
     await fixture.sh("pve1", "echo alone > /etc/pve/written-alone");
     await bootHost(fixture.plan, fixture.host("pve2"));
@@ -65,7 +65,7 @@ describeLab("tailmox recover", () => {
     );
     expect((await findingsOn(fixture, "pve1"))[0]).toBe("split");
     const shown = await fixture.tailmox("pve1", "recover", "--dry-run");
-    expect(shown.text).toContain("If they met now, pve2 would win");
+    expect(shown.text).toContain("If the sides reconnected now, the configuration of pve2 would win");
     // The network comes back as soon as nothing can be decided by it any more.
     await fixture.sh(
       "pve2",
@@ -76,7 +76,7 @@ describeLab("tailmox recover", () => {
       argv: ["recover", "--keep", "pve1", "--yes"],
       fault: "SIGKILL",
       settle: () => votes(["pve1"], 1),
-      isDone: ({ exitCode, text }) => exitCode === 0 || text.includes("is whole"),
+      isDone: ({ exitCode, text }) => exitCode === 0 || text.includes("all nodes are online"),
     });
     expect(cuts).toBeGreaterThan(5);
     await votes(["pve1", "pve2"], 2);

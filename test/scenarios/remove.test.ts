@@ -31,8 +31,8 @@ describeLab("tailmox remove", () => {
     const dry = await fixture.tailmox("pve1", "remove", "pve3", "--dry-run");
     expect(dry.exitCode).toBe(0);
     expect(dry.text).toContain("move VM 300 (web) to pve1");
-    expect(dry.text).toContain("VM 301 (alone) goes with pve3");
-    expect(dry.text).toContain("no further host may fail");
+    expect(dry.text).toContain("VM 301 (alone) is lost with pve3");
+    expect(dry.text).toContain("no further node may fail");
     expect(await fixture.files("pve1")).toBe(before);
   });
 

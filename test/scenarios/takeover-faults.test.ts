@@ -160,7 +160,7 @@ describeLab("a takeover loses no write", () => {
     await succeeds(lab, "pve2", TAKE_OVER);
     await writers.start("pve2", ...VOLUMES);
     expect(await succeeds(lab, "pve2", "remove pve1")).toContain(
-      "guest 100 last wrote on pve1 will not be saved",
+      "unreplicated changes of guest 100 on pve1 will not be saved",
     );
     expect(await untilSaved(lab)).toEqual([]);
     expect(await runningOn(lab, "pve2")).toEqual(GUESTS);

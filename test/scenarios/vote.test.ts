@@ -26,7 +26,7 @@ describeLab("tailmox vote", () => {
     const before = await fixture.files("pve1");
     expect(await refusal("root@nobody.example")).toContain("E_SEAT_LOGIN, exit 4");
     await fixture.sh("pve1", "ssh -o StrictHostKeyChecking=accept-new root@pve2 true");
-    expect(await refusal("root@pve2")).toContain("pve2 is a member of");
+    expect(await refusal("root@pve2")).toContain("pve2 is a node of");
     const closed = await refusal("root@witness");
     expect(closed).toContain("E_VOTE_PORT, exit 4");
     expect(closed).toContain("tailmox tailnet policy print --qdevice 100.64.");
@@ -48,7 +48,7 @@ describeLab("tailmox vote", () => {
     expect(cuts).toBeGreaterThan(8);
     await expectVotes();
     const again = await fixture.tailmox("pve2", ...argv);
-    expect(again.text).toContain("has its vote already");
+    expect(again.text).toContain("is already the QDevice");
     expect((await fixture.tailmox("pve1", "doctor")).text).toContain("3 of 3 votes, 1 may fail");
     await fixture.sh("witness", "systemctl stop corosync-qnetd");
     await expectFirst(fixture, "pve1", "vote-silent");
@@ -70,7 +70,7 @@ describeLab("tailmox vote", () => {
       "pve2",
       `timeout 30 sh -c 'until grep "pve1.*online.: 0" /etc/pve/.members; do sleep 0.2; done'`,
     );
-    expect((await fixture.tailmox("pve2", "vote", "remove", "--yes")).text).toContain("pve1 is away");
+    expect((await fixture.tailmox("pve2", "vote", "remove", "--yes")).text).toContain("pve1 is offline");
     await bootHost(fixture.plan, fixture.host("pve1"));
     await expectVotes();
   });

@@ -74,12 +74,12 @@ describeLab("tailmox up joins", () => {
       fixture.host("pve3"),
       "tailmox up --web none",
     );
-    await terminal.until("Root's password on pve1");
+    await terminal.until("Root password for pve1");
     terminal.type("not-this-one\r");
     await terminal.until("Not accepted");
     terminal.type(`${fixture.host("pve1").password}\r`);
     // The other peer is in no cluster that anybody knows of; nothing is asked of it twice.
-    await terminal.until(/Root's password on pve2|Go on\?/);
+    await terminal.until(/Root password for pve2|Go on\?/);
     if (!terminal.text.includes("Go on?")) terminal.type("\r");
     await terminal.until("Go on?");
     terminal.type("y");

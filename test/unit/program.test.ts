@@ -38,8 +38,8 @@ describe("tailmox", () => {
     [["tailnet", "key", "create", "--expiry", "91d"], "--expiry: between 1m and 90d"],
     [["help", "cooking"], "there is no page"],
     [["tailnet", "devices", "prune", "--yes"], "--yes needs the names or IDs of the devices to delete"],
-    [["admit", "--yes"], "--yes would let in whoever asks first"],
-    [["admit", "--yes", "--peer", "pve3"], "--yes would let in any host that calls itself pve3"],
+    [["admit", "--yes"], "--yes would authorize the first host that asks"],
+    [["admit", "--yes", "--peer", "pve3"], "--yes would authorize any host that calls itself pve3"],
   ])("%j is wrong usage: exit 2", async (argv, words) => {
     const { exitCode, stderr } = await tailmox(...argv);
     expect(stderr).toContain(words);

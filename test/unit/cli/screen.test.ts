@@ -154,8 +154,8 @@ describe("the status", () => {
     };
     const lines = statusLines({ ...report, cluster });
     expect(lines.slice(0, 2)).toEqual([
-      "tailmox  quorate  5 of 6 votes, pve1 may not fail, any other host may; QDevice",
-      "  on 100.64.0.9",
+      "tailmox  quorate  5 of 6 votes, pve1 must stay online, any other node may fail;",
+      "  QDevice on 100.64.0.9",
     ]);
     expect(lines[4]).toContain("  away ");
     expect(lines[5]).toBe("pve2 is offline on purpose.");

@@ -388,7 +388,7 @@ Quorum:           3
   const facts = clusterOf({ pve1: { quorum, group: [1, 2] }, pve2: { quorum, group: [1, 2] }, pve3: OFF });
   expect(doctorLines(facts, [])[0]).toBe("tailmox  nothing to fix  3 of 4 votes, none may fail");
   expect(diagnose(facts)).toMatchObject([
-    { id: "member-away", why: "The remaining nodes have quorum. No further host may fail." },
+    { id: "member-away", why: "The remaining nodes have quorum. No further node may fail." },
   ]);
 });
 

@@ -154,7 +154,7 @@ test("the key comes before what reloads corosync, which would cut that member of
 test("a member that is off says how many more may fail", () => {
   const [off] = diagnose(clusterOf({ pve1: without3, pve2: without3, pve3: OFF }));
   expect(off).toMatchObject({ id: "member-away", members: ["pve3"] });
-  expect(off?.why).toBe("The remaining nodes have quorum. No further host may fail.");
+  expect(off?.why).toBe("The remaining nodes have quorum. No further node may fail.");
 });
 
 test("a member that is off on purpose is no fault, nor is what follows, while the others have a quorum", () => {

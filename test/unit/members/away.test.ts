@@ -58,9 +58,9 @@ test("the plan says who may fail with all of them off, and that too many stop th
   await set(["pve5"]);
   await set(["pve3", "pve4"]);
   expect(shown).toEqual([
-    "Votes with all of them off: 4 of 5 votes, 3 needed; one more host may fail.",
-    "Votes with all of them off: 2 of 5 votes, 3 needed; no further host may fail.",
-    "The cluster is read-only then, and that is told.",
+    "Votes while all nodes marked as away are offline: 4 of 5 votes, 3 needed; one more node may fail.",
+    "Votes while all nodes marked as away are offline: 2 of 5 votes, 3 needed; no further node may fail.",
+    "The cluster then has no quorum and /etc/pve is read-only, which still raises an alert.",
   ]);
 });
 

@@ -46,7 +46,7 @@ async function found(options: Partial<AdmitOptions>, yesTo: string | undefined) 
 
 describe("who is let in", () => {
   test("is the next one after a no, and the refused address is not shown again, whatever its key", async () => {
-    const questions = ["Let pushy in?", "Let pve3 in?"];
+    const questions = ["Authorize pushy to join?", "Authorize pve3 to join?"];
     expect(await found({}, "pve3")).toEqual({ result: "pve3", asked: questions });
     const nobody = await found({}, "nobody");
     expect(nobody.asked).toEqual(questions);
@@ -63,7 +63,9 @@ describe("who is let in", () => {
     const { result } = await found({ yes: true, peer: "pve3", fingerprint: "SHA256:other" }, undefined);
     expect(result).toMatchObject({
       code: "E_ADMIT_NOBODY",
-      likely: expect.stringContaining("pve3 (100.64.0.3, SHA256:pve3) asks, but you named another"),
+      likely: expect.stringContaining(
+        "pve3 (100.64.0.3, SHA256:pve3) is asking to join, but does not match --peer or --fingerprint",
+      ),
     });
   });
 

@@ -13,7 +13,7 @@ test("a dead leader's guest is taken out of HA only when another leads, who forg
   const doing: string[] = [];
   const step = forgetHa(PARTING, ["HA resource vm:310"], "pve3");
   expect(await step.do(ha.host, (words) => doing.push(words))).toBe("1 changed");
-  expect(doing[0]).toBe("waiting until a member leads HA");
+  expect(doing[0]).toBe("waiting for an HA master");
   expect(await ha.host.text(RESOURCES)).not.toContain("310");
   expect(ha.remembered()).toEqual([]);
 }, 30_000);
@@ -47,8 +47,8 @@ test("a guest that HA took over without its disk is named", async () => {
     },
   );
   expect(await takenWithoutDisks(transport, new Map([["pve1", transport]]))).toEqual([
-    "vm:311 is on pve1, without its disk local:311/a.raw",
-    "vm:312 is on pve1, without its disk tank:vm-312-disk-0",
+    "vm:311 is on pve1, which does not have its disk local:311/a.raw",
+    "vm:312 is on pve1, which does not have its disk tank:vm-312-disk-0",
   ]);
 });
 

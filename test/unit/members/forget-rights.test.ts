@@ -40,7 +40,7 @@ test("nobody inherits what a guest, a host or a storage had by its number or nam
   const [step, ...others] = await forgetRights(host, PARTING);
   expect(others).toEqual([]);
   expect(step?.title).toBe(
-    "take away what the next guest of these numbers would have: places in pools shop; rights on /vms/300, " +
+    "remove settings that a new guest or storage with the same ID would inherit: membership in pools shop; permissions on /vms/300, " +
       "/storage/own3, /nodes/pve3; firewall/300.fw, priv/storage/own3.pw",
   );
   await step?.do(host, () => undefined);

@@ -114,7 +114,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
           ui,
         ),
       );
-    expect(await away(2)).toEqual([expect.stringContaining("it reboots the remaining nodes")]);
+    expect(await away(2)).toEqual([expect.stringContaining("it fences (reboots) the remaining nodes")]);
     expect(await away(3)).toEqual(about("pve1 or pve3"));
     expect(await away(5)).toEqual([]);
   });
@@ -147,12 +147,12 @@ describe("a plan warns before HA is left without a spare vote", () => {
       readMovable(member({ nodes: 2, resources: HA, qdevice: true }), false),
     ).rejects.toMatchObject({
       likely: about("pve1 or pve2")[0],
-      fix: expect.stringMatching(/^first take every guest out of HA.*Then: pvecm qdevice remove/),
+      fix: expect.stringMatching(/^first take every guest out of HA.*Then run pvecm qdevice remove/),
     });
     await expect(
       readMovable(member({ nodes: 2, resources: "", qdevice: true }), false),
     ).rejects.toMatchObject({
-      fix: expect.stringMatching(/^pvecm qdevice remove/),
+      fix: expect.stringMatching(/^run pvecm qdevice remove/),
     });
   });
 });
@@ -173,7 +173,7 @@ describe("doctor and status", () => {
         id: "ha-no-spare-vote",
         level: "danger",
         what: about("pve1 or pve2")[0],
-        fix: expect.stringContaining("tailmox vote add HOST"),
+        fix: expect.stringContaining("tailmox qdevice add HOST"),
       },
     ]);
   });

@@ -17,9 +17,9 @@ test("the votes after a removal say how many more hosts may fail", () => {
     const after = seatsWithout({ members, ...rest }, members.at(-1));
     return [votesNow({ members, ...rest }).quorum, seatWords(after)];
   };
-  expect(words("a", "b", "c", "-d", "-e")).toEqual([3, "3 of 4 votes, 3 needed; no further host may fail"]);
-  expect(words("a", "b", "c", "-d")).toEqual([3, "3 of 3 votes, 2 needed; one more host may fail"]);
-  expect(words("a", "b", "-c")).toEqual([2, "2 of 2 votes, 2 needed; no further host may fail"]);
+  expect(words("a", "b", "c", "-d", "-e")).toEqual([3, "3 of 4 votes, 3 needed; no further node may fail"]);
+  expect(words("a", "b", "c", "-d")).toEqual([3, "3 of 3 votes, 2 needed; one more node may fail"]);
+  expect(words("a", "b", "-c")).toEqual([2, "2 of 2 votes, 2 needed; no further node may fail"]);
 });
 
 /** Members by name; one with a hyphen before it is off. */

@@ -19,7 +19,7 @@ test("a name that no member has, this host's own, and a host that answers are re
   );
   await expect(alive.result).rejects.toMatchObject({
     code: "E_NODE_ALIVE",
-    message: "pve2 is alive: its sshd answers",
+    message: "pve2 is still running: its SSH server responds",
   });
   expect(alive.changes).toEqual([]);
 });
@@ -41,13 +41,19 @@ test("votes are those of the members that stay, whatever corosync was told to ex
   const members = [member(1, true), member(2, true), member(3, false), member(4, false)];
   const told = { name: "tailmox", quorate: true, expectedVotes: 2, presentVotes: 2, members, qdevice: false };
   const after = (cluster: Cluster, listed: Member | undefined) => seatWords(seatsWithout(cluster, listed));
-  expect(after(told, members[3])).toBe("2 of 3 votes, 2 needed; no further host may fail");
+  expect(after(told, members[3])).toBe("2 of 3 votes, 2 needed; no further node may fail");
   const three = { ...told, expectedVotes: 4, presentVotes: 3, members: members.slice(0, 3), qdevice: true };
-  expect(after(three, members[2])).toBe("3 of 3 votes, 2 needed; one more host may fail");
+  expect(after(three, members[2])).toBe("3 of 3 votes, 2 needed; one more node may fail");
   const heavy = [{ ...member(1, true), votes: 3 }, member(2, true), member(3, true), member(4, false)];
   expect(after({ ...told, members: heavy }, heavy[3])).toBe(
-    "5 of 5 votes, 3 needed; pve1 may not fail, any other host may",
+    "5 of 5 votes, 3 needed; pve1 must stay online, any other node may fail",
   );
+});
+
+test("the plan says that removal is permanent, and names the commands for a node that may return", async () => {
+  const plan: string[] = [];
+  await remove({ ...MINE, node: "pve2", acceptRisks: ["alone"] }, {}, plan).result;
+  expect(plan.join("\n")).toMatch(/^Removing pve2 is permanent\..*tailmox failover pve2.*tailmox recover/m);
 });
 
 test("with an API token its device in the tailnet is a part of the plan, by its address", async () => {
@@ -106,8 +112,8 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
   const gate: Gate = options.dryRun ? closedGate : openGate(noJournal);
   const progress = {
     ...silentProgress,
-    plan: (_: string, steps: readonly { title: string }[]) =>
-      void plan.push(...steps.map(({ title }) => title)),
+    plan: (_: string, steps: readonly { title: string }[], losses: readonly string[]) =>
+      void plan.push(...steps.map(({ title }) => title), ...losses),
   };
   const ui = { progress, journal: noJournal, ask: undefined, gate };
   return { result: removeMember(openHost(transport, gate, noJournal), options, ui), changes };

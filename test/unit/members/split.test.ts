@@ -61,7 +61,7 @@ test("what was changed on one side alone goes back, and what both changed stays 
   const { back, aside, undeleted } = salvage(side([2], changed(COMMON, rows)), living, ["pve2"]);
   expect(back.map(({ path }) => path)).toEqual(["nodes/pve2/qemu-server/333.conf", "storage.cfg"]);
   expect(aside.map(({ path, why }) => [path, why])).toEqual([
-    ["ha/resources.cfg", "it binds the members to each other"],
+    ["ha/resources.cfg", "it holds cluster-wide HA, replication, corosync or SSH settings"],
     ["user.cfg", "both sides changed it"],
   ]);
   expect(undeleted).toEqual([]);
@@ -78,8 +78,8 @@ test("no guest comes to be there twice: neither a number that is taken, nor one 
   expect(back).toEqual([]);
   expect(aside.map(({ why }) => why)).toEqual([
     "it belongs to pve1",
-    "guest 101 is on pve1 there",
-    "guest 100 is on pve1 there",
+    "the kept side has guest 101 on pve1",
+    "the kept side has guest 100 on pve1",
   ]);
   expect(undeleted).toEqual([]);
 });

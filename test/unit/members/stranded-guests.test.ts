@@ -52,7 +52,7 @@ test("a member that does not say which volumes it has costs no guest its place",
     { "qemu-server/330.conf": "scsi0: san:vm-330-disk-0\n" },
     { "pvesh get /nodes/pve1/storage/san": "[]", "pvesh get /nodes/pve2/storage/san": late },
   );
-  expect(asked).rejects.toThrow("nobody can tell whether a member has the disks of guest 330");
+  expect(asked).rejects.toThrow("cannot determine whether a remaining node has the disks of guest 330");
   expect(await asked.catch(reasonOf)).toContain("pve2, storage san: pvesh get");
 });
 

@@ -59,26 +59,28 @@ async function add(here: ReturnType<typeof fakeHost>, there = witness()) {
 }
 
 test("a vote is refused to an odd number of members, and to a cluster that is not complete", async () => {
-  expect(await add(cluster(3, [1, 2, 3]))).toBe('E_VOTE_ODD: "tailmox" has 3 members: 1 may fail');
-  expect(await add(cluster(4, [1, 2, 3]))).toBe(
-    'E_CLUSTER_NOT_WHOLE: "tailmox" is not complete: pve4 is away',
+  expect(await add(cluster(3, [1, 2, 3]))).toBe(
+    'E_VOTE_ODD: "tailmox" has 3 nodes and does not need a QDevice: 1 may fail',
   );
-  expect(await add(cluster(2, [1, 2], " two_node: 1\n"))).toContain("quorum has two_node");
+  expect(await add(cluster(4, [1, 2, 3]))).toBe(
+    'E_CLUSTER_NOT_WHOLE: all nodes of "tailmox" must be online: pve4 is offline',
+  );
+  expect(await add(cluster(2, [1, 2], " two_node: 1\n"))).toContain("the quorum section sets two_node");
 });
 
 test("a vote host is refused that is a member, a guest, tagged as a member, no Debian, or out of reach", async () => {
   const refusal = (...answers: Parameters<typeof witness>) => add(cluster(2, [1, 2]), witness(...answers));
-  expect(await refusal({}, "100.64.0.2")).toContain('E_VOTE_HOST: pve1 is a member of "tailmox"');
-  expect(await refusal({}, "bc:24:11:00:00:01")).toBe("E_RISK: pve1 is guest 200 of this very cluster");
+  expect(await refusal({}, "100.64.0.2")).toContain('E_VOTE_HOST: pve1 is a node of "tailmox"');
+  expect(await refusal({}, "bc:24:11:00:00:01")).toBe("E_RISK: pve1 is guest 200 of this cluster");
   expect(await refusal({}, "", ["tag:tailmox"])).toContain("has the tag tag:tailmox");
-  expect(await refusal({ "dpkg-query -W apt": { exitCode: 127, stderr: "" } })).toContain("has no apt");
+  expect(await refusal({ "dpkg-query -W apt": { exitCode: 127, stderr: "" } })).toContain(
+    "does not have apt",
+  );
   const apart = { "tailscale status --json": { exitCode: 127, stderr: "not found" } };
-  expect(await refusal(apart)).toContain("has no address in the tailnet");
+  expect(await refusal(apart)).toContain("has no tailnet address");
 });
 
 test("a second vote host is refused while there is one", async () => {
   const device = " device {\n  model: net\n  net {\n   host: 192.0.2.1\n  }\n }\n";
-  expect(await add(cluster(2, [1, 2], device))).toContain(
-    "E_VOTE_THERE: the cluster has a third vote already",
-  );
+  expect(await add(cluster(2, [1, 2], device))).toContain("E_VOTE_THERE: the cluster already has a QDevice");
 });

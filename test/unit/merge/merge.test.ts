@@ -105,7 +105,7 @@ describe("a host that joins a cluster with things of the same names", () => {
     expect(after["storage.cfg"]).toMatch(/pbs: vault-pve3\n(\t.*\n)*\tnodes pve3\n/);
     expect(after["priv/storage/vault-pve3.pw"]).toBe("the-vaults-password\n");
     expect(after["jobs.cfg"]).toMatch(/-pve3\n(\t.*\n)*\tstorage vault-pve3\n\tnode pve3\n/);
-    expect(renamed).toEqual(['storage "vault" becomes "vault-pve3"', 'pool "shop" is "shop-pve3" there']);
+    expect(renamed).toEqual(['storage "vault" becomes "vault-pve3"', 'pool "shop" becomes "shop-pve3"']);
   });
 
   test("refers to a renamed storage in snapshots, too, and keeps the mount of running guests", () => {

@@ -140,7 +140,10 @@ describe("the monitor", () => {
     const monitor = start();
     await monitor.round();
     const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
-    expect(view.verdict).toMatchObject({ mayFail: 0, spare: "pve1 may not fail, any other host may." });
+    expect(view.verdict).toMatchObject({
+      mayFail: 0,
+      spare: "pve1 must stay online, any other node may fail.",
+    });
     monitor.close();
   });
 

@@ -51,7 +51,7 @@ test("a tuning waits for a host that is joining, and does not use the old node l
   const told: string[] = [];
   const tuned = tune(told);
   await Bun.sleep(100);
-  expect(told).toEqual(["pve3 (100.64.0.3) is joining, waiting for it"]);
+  expect(told).toEqual(["pve3 (100.64.0.3) is joining; waiting for the lock"]);
   await here.change({ what: "pvecm addnode", undo: "" }, (writer) =>
     writer.write(MASTER, `${OLD}# joined\n`, 0o644),
   );

@@ -152,13 +152,13 @@ describe("the risk router-guest", () => {
     expect(judge([])).toMatchObject({
       code: "E_RISK",
       message: expect.stringContaining(
-        "the gateway and name server 192.168.1.1 is guest 100 (opnsense) of this host",
+        "the gateway and DNS server 192.168.1.1 is guest 100 (opnsense) on the host itself",
       ),
     });
     expect(said.join("\n")).not.toContain("opnsense");
     expect(judge(["router-guest"])).toBeUndefined();
     expect(said.join("\n")).toContain(
-      "is guest 100 (opnsense) of this host: after a reboot, guests do not start",
+      "is guest 100 (opnsense) on the host itself: after a reboot, guests do not start",
     );
     expect(judge([], { staging: true })).toBeUndefined();
   });
