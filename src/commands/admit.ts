@@ -10,12 +10,16 @@ import { tagFlag } from "./control-server.ts";
 
 export const admitCommand = defineCommand({
   name: "admit",
-  summary: "On a member: let a new host in without a password.",
+  summary: "Authorize a new host to join the cluster without a password.",
   flags: {
-    peer: ["--peer <NAME>", "only this one: its tailnet name or address", z.string().min(1).optional()],
+    peer: [
+      "--peer <NAME>",
+      "authorize only the host with this tailnet name or address",
+      z.string().min(1).optional(),
+    ],
     fingerprint: [
       "--fingerprint <KEY>",
-      "only the one with this root key: SHA256:..., as up shows it there",
+      "authorize only the host with this root SSH key (SHA256:..., as tailmox up shows it on that host)",
       z
         .string()
         .regex(/^SHA256:[A-Za-z0-9+/]{43}$/, "such as SHA256:..., as tailmox up shows it on the new host")
@@ -24,24 +28,27 @@ export const admitCommand = defineCommand({
     ...tagFlag,
     wait: [
       "--wait <TIME>",
-      "how long to wait for it to ask, and then for its join to end",
+      "how long to wait for a request, and then again for the join to finish",
       duration("10s", "1d").prefault("10m"),
     ],
     ...changeFlags,
   },
-  help: `Waits until tailmox up on another host asks to be let in, shows who that is, and
-asks you. After a no it waits for others. The host's root key is accepted only
-while it joins, and only from its tailnet address. It is removed when the join
-fails, when the time is over, and even if this program is killed.
+  help: `Run this on a cluster node while tailmox up runs on the new host. It waits for a
+host to ask to join, shows who is asking, and asks you to confirm. If you
+refuse, it waits for other hosts.
 
-With --yes nobody sees who asks, and any host may use any name. So give its
-address (there: tailscale ip -4) or its key.
+The host's root SSH key is accepted only while it joins, and only from its
+tailnet address. The key is removed if the join fails or times out, even if this
+command is killed.
+
+With --yes nobody reviews the request, and any host can claim any name. You must
+therefore give the host's address (run tailscale ip -4 on it) or its key.
 
 Examples:
   tailmox admit
-      whoever asks, after a question
+      wait for any host, and ask before authorizing it
   tailmox admit --peer 100.64.0.7 --yes
-      this host and no other, without a question
+      authorize only this host, without asking
   tailmox admit --peer pve3 --wait 1h`,
   async run(flags) {
     const { peer, fingerprint, tag, wait: waitMs, yes, dryRun } = flags;
@@ -58,15 +65,15 @@ Examples:
 
 function closing({ outcome, admitted, cluster }: AdmitResult): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
-  return ["", `${admitted.node} is a member of "${cluster.name}".`, "Next: tailmox status"];
+  return ["", `${admitted.node} has joined "${cluster.name}".`, "Next: tailmox status"];
 }
 
 function unproven(peer: string | undefined): UserError {
-  const what = peer === undefined ? "whoever asks first" : `any host that calls itself ${peer}`;
-  return new UserError("E_USAGE", `--yes would let in ${what}`, {
-    likely: "any host with the tag may ask, under any name",
+  const what = peer === undefined ? "the first host that asks" : `any host that calls itself ${peer}`;
+  return new UserError("E_USAGE", `--yes would authorize ${what}`, {
+    likely: "any host with the tag can ask to join, under any name",
     fix:
-      "tailmox admit --peer ADDRESS --yes (on the new host: tailscale ip -4), or --fingerprint SHA256:... " +
-      "(there: ssh-keygen -lf /root/.ssh/id_rsa.pub)",
+      "identify the host with --peer ADDRESS (on the new host: tailscale ip -4) or --fingerprint SHA256:... " +
+      "(on the new host: ssh-keygen -lf /root/.ssh/id_rsa.pub)",
   });
 }

@@ -4,16 +4,18 @@ import { type SpareResult, setSpareHosts } from "../members/away.ts";
 
 export const awayCommand = defineCommand({
   name: "away",
-  summary: "On a member: say which hosts may be off, without an alert.",
+  summary: "Mark nodes that are offline on purpose, so that they raise no alert.",
   args: "<NODE...>",
   flags: changeFlags,
-  help: `For hosts that run only now and then; it holds until tailmox back. While they
-are off there is no alert, and doctor exits with 0. Their votes count as before:
-status, doctor and the page say how many more may fail, and you are still told
-when too few are left.
+  help: `Use this for nodes that run only occasionally. Run it on any cluster node; the
+mark stays until you run tailmox back. While a marked node is offline, there is
+no alert and doctor exits with 0. Its vote is still expected: status, doctor and
+the dashboard show how many more nodes may fail, and you are still alerted when
+too few are left.
 
-Run it while they are on. Then it sees that they catch up when they boot, and
-joins, tune and remove go on without them.
+Run it while the nodes are online. tailmox then confirms that they fetch the
+latest corosync.conf at boot, so that joins, tune and remove can proceed while
+they are offline.
 
 Examples:
   tailmox away pve5 pve6`,
@@ -22,10 +24,13 @@ Examples:
 
 export const backCommand = defineCommand({
   name: "back",
-  summary: "On a member: hosts that were away should be on again.",
+  summary: "Undo tailmox away: expect these nodes to be online again.",
   args: "<NODE...>",
   flags: changeFlags,
-  help: `Examples:
+  help: `Run this on any cluster node. Afterwards, these nodes raise an alert again when
+they are offline.
+
+Examples:
   tailmox back pve5`,
   run: (flags, nodes) => note("back", flags, nodes),
 });
@@ -45,6 +50,6 @@ function note(
 
 function closing({ outcome, cluster, spare }: SpareResult): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
-  const which = spare.length === 0 ? "no host" : spare.join(" and ");
-  return ["", `In "${cluster}" ${which} may be off.  Next: tailmox status`];
+  const which = spare.length === 0 ? "none" : spare.join(", ");
+  return ["", `Nodes marked as away in "${cluster}": ${which}`, "Next: tailmox status"];
 }

@@ -5,7 +5,7 @@ import { type LeaveResult, leaveCluster } from "../members/leave.ts";
 
 export const leaveCommand = defineCommand({
   name: "leave",
-  summary: "Take this host out of its cluster; it keeps its guests, which keep running.",
+  summary: "Take this node out of its cluster. Its guests stay on it and keep running.",
   flags: {
     acceptRisk: riskFlag({
       alone: {
@@ -16,18 +16,22 @@ export const leaveCommand = defineCommand({
     }),
     ...changeFlags,
   },
-  help: `The host keeps its guests, storages, users and tokens, and nothing of the
-others. HA and replication of its guests end. Guests that should stay in the
-cluster have to be migrated before.
+  help: `Run this on the node that is leaving. It becomes a standalone host that keeps
+its own guests, storages, users and API tokens, and nothing that belongs to the
+other nodes. HA and replication end for its guests, and replicas to and from it
+are deleted. First migrate any guests that should stay in the cluster.
 
-The host stays in the tailnet. tailmox up joins again; tailmox undo takes back
-the rest.
+The host stays in the tailnet. Afterwards, tailmox up joins the cluster again,
+and tailmox undo reverts tailmox's remaining changes. To take out a node that
+has failed permanently, run tailmox remove on another node instead.
+
+For the full procedure, see tailmox help remove.
 
 Examples:
   tailmox leave --dry-run
   tailmox leave
-  tailmox leave --accept-risk alone
-      a host that was removed while it was off, and is switched on again`,
+  tailmox leave --accept-risk no-contact
+      on a node that was removed while it was off, and is now running again`,
   async run(flags) {
     assertRoot();
     return changeHere("tailmox leave", flags, async ({ host, screen, journal, ask }) => {
@@ -42,8 +46,8 @@ function closing({ outcome, node, cluster, copies }: LeaveResult): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   return [
     "",
-    `${node} has left "${cluster}", and is standalone.`,
-    `Before: ${copies}`,
+    `${node} has left "${cluster}" and is now standalone.`,
+    `Configuration backup: ${copies}`,
     "Next: qm list; pct list     To join again: tailmox up",
   ];
 }

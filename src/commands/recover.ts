@@ -3,14 +3,15 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { type RecoverResult, recoverCluster } from "../members/recover.ts";
+import { counted } from "../merge/words.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",
-  summary: "On a member: repair a cluster that has no quorum, or is split in two.",
+  summary: "Restore quorum after nodes have failed, or resolve a split brain.",
   flags: {
     keep: [
       "--keep <NODE>",
-      "after a split: a member of the side to keep (default: asks)",
+      "after a split brain, keep the side that NODE is on (default: ask)",
       z.string().optional(),
     ],
     acceptRisk: riskFlag({
@@ -22,21 +23,32 @@ export const recoverCommand = defineCommand({
     }),
     ...changeFlags,
   },
-  help: `Works on any Proxmox cluster, even one that tailmox did not make.
+  help: `Run this on a remaining node. It works on any Proxmox VE cluster, including one
+that tailmox did not create.
 
-Without a quorum /etc/pve is read-only. This command looks for the missing hosts
-in every way, and lets the others decide without them until they are back.
+Lost quorum: /etc/pve is read-only and no guest can start. This command checks
+whether the missing nodes are still running, then lowers the expected votes
+until they return. First confirm that they are powered off.
 
-In a split both sides have made changes, and when they meet, the side that wrote
-more wins. You see both and choose one. The changes of the other are put back
-where they do not clash, and are always kept in a copy.
+Split brain: both sides have made changes, and when they reconnect, the side
+with more writes overwrites the other. This command shows both sides and lets
+you choose which to keep. The other side's changes are merged where they do not
+conflict, and are always kept in a backup.
+
+It does not start the guests of a failed node, and it removes no node:
+
+  tailmox failover NODE  starts its guests from their replicas, and restores
+                         quorum if necessary; NODE can return
+  tailmox remove NODE    is permanent: only for a node that will never return
+
+To choose the right command in an outage, see tailmox help failures.
 
 Examples:
   tailmox recover --dry-run
-  tailmox recover --accept-risk alone
-      one of two members is dead, and somebody has seen that
+  tailmox recover --accept-risk node-is-off
+      one of two nodes has failed, and you have confirmed that it is powered off
   tailmox recover --keep pve1
-      a split: the side of pve1 lives`,
+      after a split brain, keep the side that pve1 is on`,
   async run(flags) {
     assertRoot();
     return changeHere("tailmox recover", flags, async ({ host, gate, screen, journal, ask }) => {
@@ -54,27 +66,29 @@ function closing(result: RecoverResult): string[] {
   if (yielding.length === 0) {
     return [
       "",
-      `${alive} can write again. This ends by itself when a missing host is back, and`,
-      "with a reboot here: then run it again.",
-      `Before: ${copies}`,
-      "Next: to start its guests from their copies: tailmox takeover NODE",
-      "If the host never comes back: tailmox remove NODE",
+      `Quorum is restored on ${alive}.`,
+      "The expected votes reset automatically when a missing node returns.",
+      "If this node reboots before then, run tailmox recover again.",
+      `Configuration backup: ${copies}`,
+      "Next: start a failed node's guests from their replicas: tailmox failover NODE",
+      "      Only if it will never return, remove it permanently: tailmox remove NODE",
     ];
   }
   const others = yielding.join(" and ");
   return [
     "",
+    `The configuration of ${alive} now also applies on ${others}.`,
     ...(joined
-      ? [`One cluster again: ${others} has what ${alive} had.`]
+      ? ["The cluster is connected again."]
       : [
-          `${others} has what ${alive} had, and nothing can be lost any more. corosync`,
-          `does not join them yet. Fix: tailmox check ${yielding[0]}`,
+          "Nothing more can be lost, but corosync has not reconnected the sides yet.",
+          `Fix: test the network from the kept side with tailmox check ${yielding[0]}`,
         ]),
-    `Put back of what ${others} had changed: ${putBack.length} files`,
+    `Merged from ${others}: ${counted(putBack.length, "file")}`,
     ...(aside.length === 0
       ? []
-      : [`Not put back: ${aside.length}, kept there in the folder aside/ of the copy`]),
-    `Before, on each side: ${copies}`,
-    "Next: tailmox doctor     Back: tailmox help trouble (Copies)",
+      : [`Not merged: ${counted(aside.length, "file")}, saved in aside/ in the discarded side's backup`]),
+    `Backup on each side: ${copies}`,
+    "Next: tailmox doctor     To restore from the backup: tailmox help recovery",
   ];
 }

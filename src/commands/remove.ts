@@ -6,7 +6,7 @@ import { apiFlags, planeIfGiven } from "./control-server.ts";
 
 export const removeCommand = defineCommand({
   name: "remove",
-  summary: "On a member: remove a dead host from the cluster.",
+  summary: "Permanently remove a failed node from the cluster.",
   args: "<NODE>",
   flags: {
     acceptRisk: riskFlag({
@@ -14,26 +14,37 @@ export const removeCommand = defineCommand({
         name: "node-is-off",
         help: "this is the only remaining node of two, and you have confirmed that NODE is powered off",
       },
-      alive: "remove NODE although it still answers",
+      alive: "remove NODE although it still responds to ping or SSH",
       away: "remove NODE although another node is offline as well",
     }),
     ...apiFlags,
     ...changeFlags,
   },
-  help: `Its guests go to a member that has their disks, on a shared storage or as the
-newest replica. HA first takes over and starts its own, some 4 min after the
-host died; no others are started. All of /etc/pve from before is kept in
-/var/lib/tailmox/backups, with the configuration of guests whose disks are lost.
+  help: `Run this on a remaining node. Removal is permanent: use it only if NODE will
+never return. Otherwise, choose one of these:
 
-With an API token it also deletes the host's device in the tailnet (scope:
-devices:core).
+  tailmox failover NODE  starts its guests from their replicas; NODE can return
+  tailmox recover        only restores quorum, or resolves a split brain
+  tailmox leave          takes out a node that still works; run it on that node
+
+Each guest of NODE is moved to a node that has its disks, either on shared
+storage or as the newest replica. Changes since the last replication are lost,
+and so are guests whose disks exist only on NODE. HA recovers and starts the
+guests that it manages first, about 4 min after the failure. No other guest is
+started.
+
+/etc/pve is backed up to /var/lib/tailmox/backups beforehand, including the
+configuration of lost guests. With an API token (scope devices:core), the node's
+device is also deleted from the tailnet.
+
+To choose the right command in an outage, see tailmox help failures.
 
 Examples:
   tailmox remove pve3 --dry-run
   tailmox remove pve3
   tailmox remove pve3 --credentials token
-  tailmox remove pve2 --accept-risk alone
-      of two members, one is dead: the other goes on alone`,
+  tailmox remove pve2 --accept-risk node-is-off
+      in a two-node cluster, after confirming that pve2 is powered off`,
   async run(flags, [node = ""]) {
     assertRoot();
     return changeHere("tailmox remove", flags, async (place) => {
@@ -52,15 +63,15 @@ function closing({ outcome, node, cluster, copies, device }: RemoveResult): stri
     device !== null
       ? []
       : [
-          `No member lists ${node} or accepts its key any more. Delete its device in the`,
-          "tailnet, too, so that it never meets them again: on the control server's page, or",
+          `Also delete its device from the tailnet, so that it can never contact the`,
+          "cluster again. Use the control server's admin console, or run:",
           `tailmox tailnet devices prune ${node}`,
         ];
   return [
     "",
-    `${node} is no member of "${cluster}" any more.`,
+    `${node} has been removed from "${cluster}".`,
     ...tailnet,
-    `Before: ${copies}`,
-    "Next: tailmox status     Back: tailmox help trouble (Copies)",
+    `Configuration backup: ${copies}`,
+    "Next: tailmox status     To restore from the backup: tailmox help recovery",
   ];
 }

@@ -3,18 +3,20 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { wrap } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { addVote, removeVoteHere, type VoteResult } from "../members/vote.ts";
+import { counted } from "../merge/words.ts";
 import { makeConnections, needsPerson, parseTargets } from "../seat/ssh.ts";
 
 const addCommand = defineCommand({
   name: "add",
-  summary: "On a member: give a host outside the cluster one vote in it.",
+  summary: "Set up a host outside the cluster as its QDevice.",
   args: "<HOST>",
   flags: {
     address: [
       "--address <ADDRESS>",
-      "where the members reach HOST (default: its address in the tailnet)",
+      "the address at which the nodes reach HOST (default: its tailnet address)",
       z.string().refine(isIPv4, "an IPv4 address").optional(),
     ],
     acceptRisk: riskFlag({
@@ -22,14 +24,15 @@ const addCommand = defineCommand({
     }),
     ...changeFlags,
   },
-  help: `HOST is what you would give to ssh, as root or with sudo: root@100.64.0.9,
-pi@witness. It runs Debian, Ubuntu or Raspberry Pi OS, and lets the members
-reach TCP 5403. It stores nothing of the cluster, so a Raspberry Pi will do.
+  help: `Run this on a cluster node while all nodes are online. HOST is an SSH
+destination with root or sudo access, such as root@100.64.0.9 or pi@witness. It
+must run Debian, Ubuntu or Raspberry Pi OS, and the nodes must be able to reach
+its TCP port 5403. It stores no cluster data, so a Raspberry Pi is enough.
 
 Examples:
-  tailmox vote add root@witness --dry-run
-  tailmox vote add root@witness
-  tailmox vote add admin@vps.example.com --address 203.0.113.7`,
+  tailmox qdevice add root@witness --dry-run
+  tailmox qdevice add root@witness
+  tailmox qdevice add admin@vps.example.com --address 203.0.113.7`,
   async run(flags, [host = ""]) {
     assertRoot();
     const [target] = parseTargets([host]);
@@ -44,14 +47,15 @@ Examples:
 
 const removeCommand = defineCommand({
   name: "remove",
-  summary: "On a member: remove the third vote, whoever set it up.",
+  summary: "Remove the QDevice, even one that tailmox did not set up.",
   flags: changeFlags,
-  help: `Do this before a host joins or leaves, and when the number of members has become
-odd. The vote host need not be there any more.
+  help: `Run this on a cluster node before a node joins or leaves, and whenever the
+number of nodes has become odd. All nodes must be online, but the QDevice host
+does not have to be.
 
 Examples:
-  tailmox vote remove --dry-run
-  tailmox vote remove`,
+  tailmox qdevice remove --dry-run
+  tailmox qdevice remove`,
   async run(flags) {
     assertRoot();
     return changeHere("tailmox qdevice remove", flags, async (place) =>
@@ -62,16 +66,19 @@ Examples:
 
 export const voteCommands: CommandGroup = {
   name: "qdevice",
-  summary: "A third vote for two members (or one more for any even number): one may fail then.",
+  summary: "Add or remove a QDevice, a tie-breaking vote for an even number of nodes.",
   commands: [addCommand, removeCommand],
-  help: `Two members need both votes: when one is off, the other is read-only. With a
-third vote, of a small host in a third place, the other goes on.
+  help: `A two-node cluster needs both votes for quorum: when one node fails, /etc/pve
+becomes read-only on the other. A QDevice (elsewhere called a witness) is an
+external vote from a small host at a third site. With it, the remaining node
+keeps quorum.
 
-When it pays, and which side goes on after a cut: tailmox help vote
+For where to put it, and which side survives a network partition, see
+tailmox help qdevice.
 
 Examples:
-  tailmox vote add root@witness
-  tailmox vote remove`,
+  tailmox qdevice add root@witness
+  tailmox qdevice remove`,
 };
 
 /** By the user's own ssh, which may have a question: a host key, a password. */
@@ -90,7 +97,7 @@ async function openWitness(
     return await open();
   } catch (error) {
     if (!ask || !needsPerson(error)) throw error;
-    screen.note(`ssh asks about ${target.name}:`);
+    screen.note(`SSH needs your input to log in to ${target.name}:`);
     await connections.ask(target);
     return open();
   }
@@ -99,21 +106,24 @@ async function openWitness(
 function closing(result: VoteResult): Done {
   const { outcome, cluster, address, votes, copies, sides } = result;
   const { quorum, expected } = votes.after;
+  const votesLine = `"${cluster}" now has ${counted(expected, "vote")} and needs ${quorum} for quorum.`;
   const lines = {
     "dry run": ["Dry run: nothing was changed."],
     "nothing to do":
       address === null
-        ? [`"${cluster}" has no third vote.`]
-        : [`${address} has its vote already. ${sides[0]}`],
+        ? [`"${cluster}" has no QDevice.`]
+        : [`${address} is already the QDevice.`, ...wrap(sides[0] ?? "", "", "")],
     added: [
-      `"${cluster}" has ${expected} votes now and needs ${quorum}; every member gets the one of ${address}.`,
-      `Before: ${copies}`,
-      "Next: tailmox status     Back: tailmox vote remove",
+      `Added the QDevice at ${address}.`,
+      votesLine,
+      `Configuration backup: ${copies}`,
+      "Next: tailmox status     To undo: tailmox qdevice remove",
     ],
     removed: [
-      `"${cluster}" has ${expected} votes now, of its members alone, and needs ${quorum}.`,
-      `Before: ${copies}`,
-      `Next: tailmox status     Back: tailmox vote add root@${address ?? "HOST"}`,
+      "Removed the QDevice.",
+      votesLine,
+      `Configuration backup: ${copies}`,
+      `Next: tailmox status     To undo: tailmox qdevice add root@${address ?? "HOST"}`,
     ],
   }[outcome];
   return { outcome, result, lines: ["", ...lines] };

@@ -36,7 +36,7 @@ const ROUTER = { ...GUEST, routes: '[{"gateway": "192.168.7.1"}]' };
 
 test.each([
   ["gateway", ROUTER],
-  ["name server", { ...GUEST, resolver: "nameserver 192.168.7.1\n" }],
+  ["DNS server", { ...GUEST, resolver: "nameserver 192.168.7.1\n" }],
   ["control server", { ...GUEST, controlAddresses: "192.168.7.1     STREAM hs.example.org\n" }],
 ])("a %s that is the node's own guest is a danger", (role, answers) => {
   expect(findingsWith(answers)).toMatchObject([

@@ -405,7 +405,7 @@ describe("a guest that the node needs", () => {
   const asGateway = () => cluster.on(/^pve2 ip -json route/, '[{"gateway": "192.168.7.1"}]');
   const roles = {
     gateway: asGateway,
-    "name server": () => cluster.pve2.files.set("/etc/resolv.conf", "nameserver 192.168.7.1\n"),
+    "DNS server": () => cluster.pve2.files.set("/etc/resolv.conf", "nameserver 192.168.7.1\n"),
     "control server": () => cluster.on(/^pve2 .*getent ahosts/s, "192.168.7.1 STREAM hs.example.org\n"),
   };
 
