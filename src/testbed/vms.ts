@@ -154,7 +154,7 @@ export const READY_SNAPSHOT = "ready-for-testing";
 
 /**
  * Marks a VM as part of the testbed; it is in the VM's description, so that both exist or neither. Clones and rollbacks
- * copy descriptions, so a mark counts only on the VM that it names (docs/testbed.md#the-mark).
+ * copy descriptions, so a mark counts only on the VM that it names (docs/testbed.md#how-test-vms-are-identified).
  */
 export interface Mark {
   readonly vmid: number;

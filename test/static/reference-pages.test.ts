@@ -1,0 +1,100 @@
+import { describe, expect, test } from "bun:test";
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { Glob } from "bun";
+import { projectDir } from "../../lab/paths.ts";
+import { type Features, type Need, needsOf, needWords } from "../../src/policy/needs.ts";
+
+const read = (file: string) => readFile(join(projectDir, file), "utf8");
+
+describe("docs/ports.md", async () => {
+  const page = await read("docs/ports.md");
+  const everything: Features = {
+    tag: "tag:tailmox",
+    admins: ["autogroup:admin"],
+    migration: true,
+    console: true,
+    qdevice: "100.64.0.9",
+    service: "svc:tailmox",
+  };
+  const sides = { members: "nodes", admins: "administrators", qdevice: "QDevice host", service: "Service" };
+  const nameOf = (need: Need) => `${needWords(need).toUpperCase()}, ${sides[need.from]}, ${sides[need.to]}`;
+  const rows = tableRows(page, "Inside the tailnet");
+  const listed = (purpose: string) =>
+    rows.flatMap((row) => (row[3]?.includes(purpose) ? [row.slice(0, 3).join(", ")] : [])).sort();
+
+  test("lists exactly the ports of the printed policy", () => {
+    expect(listed("")).toEqual(needsOf(everything).map(nameOf).sort());
+  });
+
+  test("calls exactly those ports required without which no cluster forms", () => {
+    const essential = needsOf(everything).filter((need) => need.essential);
+    expect(listed("Required")).toEqual(essential.map(nameOf).sort());
+  });
+
+  test.each([
+    ["--no-web", { admins: [] }],
+    ["--no-console", { console: false }],
+    ["--no-migration", { migration: false }],
+  ] as const)("says which ports %s leaves out", (flag, without) => {
+    const remaining = needsOf({ ...everything, ...without }).map(nameOf);
+    const dropped = needsOf(everything).filter((need) => !remaining.includes(nameOf(need)));
+    expect(listed(flag)).toEqual(dropped.map(nameOf).sort());
+  });
+
+  test("lets only Tailscale's own port be forwarded on a router", () => {
+    const all = [...tableRows(page, "On the router"), ...rows];
+    const forwarded = all.filter((row) => !["No", "Never"].includes(row.at(-1) ?? ""));
+    expect(forwarded.map(([port]) => port)).toEqual(["UDP 41641"]);
+  });
+});
+
+describe("docs/host-changes.md", async () => {
+  const page = await read("docs/host-changes.md");
+  const files = [...new Glob("src/**/*.{ts,sh}").scanSync(projectDir)];
+  const sources = (await Promise.all(files.map(read))).join("\n");
+  const code = sources.replace(/^\s*(?:\/?\*|\/\/|#).*$/gm, "");
+
+  /** Names of units, files, snapshots and interfaces, up to a placeholder or the end of the stem. */
+  const NAME = /\btailmox(?:-[a-z]+)+(?:\.(?:service|timer|path|json))?/g;
+  const PATH = /\/(?:etc|var|run|mnt)\/[\w./-]*tailmox(?:[\w./-]*\w)?/g;
+  /** Release files, temporary files of the build and of `support`, and the testbed's default names. */
+  const NOT_ON_HOSTS = ["tailmox-linux", "tailmox-page", "tailmox-support", "tailmox-test"];
+  /** The page describes these directories as a whole, and lists units by their names. */
+  const WHOLE = /^\/run\/tailmox(?:-monitor)?\/|^\/var\/lib\/tailmox\/(?:backups|guard)\/|\.service$/;
+
+  test("names everything that the code calls tailmox-NAME", () => {
+    const names = matches(code, NAME).filter((name) => !NOT_ON_HOSTS.includes(name));
+    expect(names).toContain("tailmox-protect.service");
+    expect(names.filter((name) => !page.includes(name))).toEqual([]);
+  });
+
+  test("names every path of tailmox's own that the code uses", () => {
+    const paths = matches(code, PATH).filter((path) => !WHOLE.test(path));
+    expect(paths).toContain("/etc/pve/tailmox-lan.json");
+    expect(paths.filter((path) => !page.includes(path))).toEqual([]);
+  });
+
+  test("names no unit or file that the code does not have", () => {
+    // The code often adds the directory, a suffix or an ID separately.
+    const stems = [...matches(page, NAME), ...matches(page, PATH)].map((name) =>
+      name
+        .replace(/[/-][A-Z]+\b.*$/, "")
+        .replace(/\.(?:service|timer|tailmox)$/, "")
+        .replace(/^.*\//, ""),
+    );
+    expect(stems).toContain("tailmox-house");
+    expect(stems.filter((stem) => !code.includes(stem))).toEqual([]);
+  });
+});
+
+function matches(text: string, pattern: RegExp): string[] {
+  return [...new Set(text.match(pattern))];
+}
+
+/** The cells of the table under a heading, without its header. */
+function tableRows(page: string, heading: string): string[][] {
+  const section = page.split(/^## /m).find((text) => text.startsWith(`${heading}\n`)) ?? "";
+  const lines = section.split("\n").filter((line) => line.startsWith("|"));
+  return lines.slice(2).map((line) => line.slice(2, -2).split(" | "));
+}
