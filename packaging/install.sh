@@ -11,11 +11,11 @@ for word; do
 done
 
 stop() { echo "$1. Nothing was changed." >&2; exit 1; }
-[ "$from" ] || stop "Say where tailmox is: sh install.sh FOLDER|URL"
-[ "$key" ] || stop "Say whose signature counts: TAILMOX_KEY='ssh-ed25519 AAAA...' sh install.sh $from"
+[ "$from" ] || stop "Name the directory or URL of the release: sh install.sh FOLDER|URL"
+[ "$key" ] || stop "Set the public key that the release is signed with: TAILMOX_KEY='ssh-ed25519 AAAA...' sh install.sh $from"
 [ "$(id -u)" = 0 ] || stop "Only root can install packages"
 command -v ssh-keygen >/dev/null ||
-  stop "ssh-keygen is missing, and without it nobody can check the signature. Install it: apt-get install openssh-client"
+  stop "ssh-keygen is missing, so the signature cannot be checked. Install it: apt-get install openssh-client"
 
 new=$(mktemp -d)
 trap 'rm -rf "$new"' EXIT
@@ -32,16 +32,16 @@ get SHA256SUMS.sig
 echo "tailmox $key" > "$new/signers"
 ssh-keygen -Y verify -f "$new/signers" -I tailmox -n file -s "$new/SHA256SUMS.sig" < "$new/SHA256SUMS" ||
   stop "SHA256SUMS is not signed by $key"
-deb=$(grep -o "tailmox_[^/]*_$(dpkg --print-architecture)\.deb$" "$new/SHA256SUMS") || stop "No package for this processor"
+deb=$(grep -o "tailmox_[^/]*_$(dpkg --print-architecture)\.deb$" "$new/SHA256SUMS") || stop "The release has no package for this CPU architecture"
 get "$deb"
 (cd "$new" && sha256sum --check --ignore-missing SHA256SUMS) || stop "$deb is damaged, or not the one that was signed"
 
 offered=$(dpkg-deb --field "$new/$deb" Version)
 installed=$(dpkg-query -W -f '${db:Status-Status} ${Version}' tailmox 2>/dev/null | sed -n 's/^installed //p')
 if [ "$installed" ] && [ -z "$older" ] && dpkg --compare-versions "$offered" lt "$installed"; then
-  stop "tailmox $installed is installed, and $offered is older. To go back all the same: sh install.sh --allow-downgrades $from"
+  stop "tailmox $installed is installed, and $offered is older. To downgrade, run: sh install.sh --allow-downgrades $from"
 fi
 
 apt-get install --yes $older "$new/$deb"
 echo
-echo "Next: tailmox up --dry-run     looks, shows what it would do, changes nothing"
+echo "Next: tailmox up --dry-run     (shows the plan and changes nothing)"

@@ -19,13 +19,13 @@ if (existsSync(file)) {
   for (const signal of ["SIGINT", "SIGHUP"]) process.on(signal, () => undefined);
   const child = spawn(file, args, { stdio: "inherit" });
   process.on("SIGTERM", () => child.kill("SIGTERM"));
-  child.on("error", (error) => stop(`${file} does not start: ${error.message}`));
+  child.on("error", (error) => stop(`${file} could not be started: ${error.message}`));
   child.on("exit", (code, signal) => {
     process.exitCode = code ?? 128 + constants.signals[signal];
   });
 } else {
-  stop(`This package was not made for ${system}: ${file} is missing.
-Likely: it was packed on a machine of another kind, or installed without its scripts
+  stop(`This package was not built for ${system}: ${file} is missing.
+Likely: it was packed on another platform, or installed with its scripts disabled
 Fix: install tailmox from its repository on this machine: npm install -g git+URL`);
 }
 

@@ -59,7 +59,7 @@ describeLab("the package", () => {
     const isJoining = () => fixture.holds("pve2", "systemctl is-active tailmox-guard.timer");
     expect(await poll(120_000, 200, async () => ((await isJoining()) ? true : undefined))).toBe(true);
     expect(await fixture.sh("pve2", "apt-get remove --yes tailmox 2>&1 || true")).toContain(
-      "tailmox changes this host right now, and is not removed",
+      "Cannot remove tailmox while it is changing this host",
     );
     await fixture.sh("pve2", install("1.0.1"));
     expect((await joining).exitCode).toBe(0);
@@ -79,9 +79,12 @@ describeLab("the package", () => {
 
   test("leaves the cluster alone when it is removed, and says what stays", async () => {
     for (const host of HOSTS) {
+      // The hosts are at two sites, so neither has a LAN fallback of its own.
+      await fixture.sh(host, "mkdir -p /etc/tailmox; touch /etc/tailmox/house");
       const said = await fixture.sh(host, "apt-get purge --yes tailmox 2>&1");
-      expect(said).toContain("The cluster, Tailscale and your guests are as they were.");
+      expect(said).toContain("The cluster, Tailscale and your guests are unchanged.");
       expect(said).toMatch(/^ {2}\/var\/lib\/tailmox\r?$/m);
+      expect(await fixture.holds(host, "test -e /etc/tailmox/house -a -s /var/log/tailmox.log")).toBe(true);
       expect(await fixture.holds(host, "command -v tailmox || systemctl is-active tailmox-monitor")).toBe(
         false,
       );

@@ -158,7 +158,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     // Its own quorum does not prove to pve2 that the guest was not failed over.
     await until(lab, "pve2", "tailmox takeover | grep 'pve1 is offline'");
     expect(await lab.holds("pve2", HAS_PIN)).toBe(true);
-    await expect(removePackage("pve2")).rejects.toThrow("Only tailmox releases those holds");
+    await expect(removePackage("pve2")).rejects.toThrow("nothing else would release those holds");
 
     await boot("pve1");
 

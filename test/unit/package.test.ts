@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
 import { bashCompletion, zshCompletion } from "../../completion.ts";
 import { manPage } from "../../docs.ts";
 import { makePackage } from "../../package.ts";
@@ -42,6 +42,49 @@ describe("the Debian package", () => {
   );
 });
 
+describe("apt purge", () => {
+  const LAN_FALLBACK = [
+    "etc/systemd/system/tailmox-house.service",
+    "etc/tailmox/house",
+    "var/lib/tailmox/house.sh",
+  ];
+  const LOGS = ["var/log/tailmox.log", "var/log/tailmox.log.1"];
+  const MONITOR = [
+    "etc/tailmox/monitor-heartbeat",
+    "etc/tailmox/monitor-webhooks",
+    "var/lib/private/tailmox-monitor/history.sqlite",
+  ];
+
+  /** The files that are left of these. */
+  async function purge(files: readonly string[]): Promise<string[]> {
+    const root = await mkdtemp(join(folder, "root-"));
+    for (const file of files) {
+      await mkdir(dirname(join(root, file)), { recursive: true });
+      await writeFile(join(root, file), "");
+    }
+    const postrm = join(import.meta.dir, "../../packaging/postrm");
+    for (const action of ["remove", "purge"])
+      await runOk(["sh", postrm, action], { env: { DPKG_ROOT: root } });
+    const left = await readdir(root, { recursive: true });
+    return files.filter((file) => left.includes(file));
+  }
+
+  test("keeps the LAN fallback and the log, and deletes the monitor's secrets and history", async () => {
+    expect(await purge([...LAN_FALLBACK, ...LOGS, ...MONITOR])).toEqual([...LAN_FALLBACK, ...LOGS]);
+  });
+
+  test("keeps the files of a monitor that is still installed", async () => {
+    const files = ["etc/systemd/system/tailmox-monitor.service", ...MONITOR];
+    expect(await purge(files)).toEqual(files);
+  });
+});
+
+test("the man page says that background services do not write to tailmox.log", () => {
+  expect(manPage("1.2.3", new Date())).toMatch(
+    /tailmox\.log\\fR\n.*Background services log to the systemd journal/,
+  );
+});
+
 test.skipIf(without("man"))("the man page has no mistake, and fits on 80 columns", async () => {
   const path = join(folder, "tailmox.1");
   await writeFile(path, manPage("1.2.3", new Date()));
@@ -58,7 +101,8 @@ const OFFERED: readonly (readonly [typed: string, completed: string])[] = [
   ["fore", "forecast"],
   ["up --web c", "cert"],
   ["tailnet policy print --for he", "headscale"],
-  ["help tr", "trouble"],
+  ["help tr", "troubleshooting"],
+  ["failover --accept-risk n", "node-is-off"],
   ["doctor --fi", "--fix"],
   ["--dry", "--dry-run"],
 ];

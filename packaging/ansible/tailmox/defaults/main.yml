@@ -1,11 +1,13 @@
-# The executable tailmox-linux-x64 on the machine that runs Ansible. Leave it empty where tailmox is installed.
+# Path of the tailmox-linux-x64 binary on the Ansible control node. Leave it empty if the hosts already have tailmox.
 tailmox_program: ""
 
-# The tailnet's auth key; not needed for hosts that are logged in. Keep it in a vault.
+# The tailnet auth key. Hosts that are already logged in do not need it. Keep it in a vault.
 tailmox_auth_key: ""
 
-# Root's password by host name, such as { pve1: "..." }; not needed where root's ssh key gets in. Keep them in a vault.
+# Root passwords by hostname, such as { pve1: "..." }. They are not needed if the hosts accept each other's root SSH keys.
+# Keep them in a vault.
 tailmox_passwords: {}
 
-# More flags for tailmox up, such as ["--login-server", "https://headscale.example.com"].
+# Extra options for tailmox up, such as ["--login-server", "https://headscale.example.com"]. By default, tailmox fetches
+# a certificate, which publishes each hostname permanently in Certificate Transparency logs. "--web=none" prevents that.
 tailmox_flags: []

@@ -9,7 +9,7 @@
   failed_when: false
 
 # no_log hides the error with the secret. What tailmox prints holds none.
-- name: Stop where that failed
+- name: Report the error if tailmox failed
   ansible.builtin.fail:
     msg: "{{ tailmox_run.stdout | default('', true) or tailmox_run.stderr | default('', true) or tailmox_run.msg }}"
   when: tailmox_run.rc | default(1) != 0
