@@ -42,7 +42,8 @@ export function operandPositions(commands: Commands, argv: readonly string[]): n
   const oldFlags: Readonly<Record<string, string>> = Object.assign({}, ...Object.values(OLD_FLAGS));
   return argv.flatMap((word, position) => {
     const before = argv[position - 1] ?? "";
-    return word.startsWith("-") || takesValue(flags, oldFlags[before] ?? before) ? [] : [position];
+    const isValue = takesValue(flags, before) || takesValue(flags, oldFlags[before] ?? "");
+    return word.startsWith("-") || isValue ? [] : [position];
   });
 }
 

@@ -33,18 +33,18 @@ export type Given<F extends Flags> = {
 
 /** Flags of every command. A command that only looks leaves no trace, unless it is told to. */
 export const lookFlags = {
-  json: ["--json", "print the result as JSON, and nothing else, on stdout"],
-  verbose: ["--verbose", "tell more: every command that is run, every change that is made"],
-  logFile: ["--log-file <FILE>", "where to write a log (default: none)", z.string().optional()],
+  json: ["--json", "print only the result, as JSON, on stdout"],
+  verbose: ["--verbose", "show each command and change as it happens"],
+  logFile: ["--log-file <FILE>", "write a log to FILE (default: none)", z.string().optional()],
 } as const satisfies Flags;
 
 /** Flags of every command that changes something. */
 export const changeFlags = {
-  yes: ["--yes", "agree to the plans shown"],
+  yes: ["--yes", "confirm the plan without asking"],
   dryRun: ["--dry-run", "show the plan and change nothing"],
   json: lookFlags.json,
   verbose: lookFlags.verbose,
-  logFile: ["--log-file <FILE>", "where to write the log", z.string().default("/var/log/tailmox.log")],
+  logFile: ["--log-file <FILE>", "write the log to FILE", z.string().default("/var/log/tailmox.log")],
 } as const satisfies Flags;
 
 interface Described {
@@ -84,7 +84,8 @@ export function defineCommand<const F extends Flags>(
   return { ...command, run: (typed, args) => command.run(readFlags(command.flags, typed), args) };
 }
 
-function readFlags<F extends Flags>(flags: F, typed: Readonly<Record<string, unknown>>): Given<F> {
+/** Checks and converts what was typed. Throws E_USAGE. */
+export function readFlags<F extends Flags>(flags: F, typed: Readonly<Record<string, unknown>>): Given<F> {
   const shape = Object.entries(flags).map(([name, [, , takes]]) => [
     name,
     takes ?? z.boolean().default(false),
@@ -94,9 +95,9 @@ function readFlags<F extends Flags>(flags: F, typed: Readonly<Record<string, unk
   if (parsed.success) return parsed.data as Given<F>;
   const [issue] = parsed.error.issues;
   const [words] = flags[String(issue?.path[0])] ?? ["a flag"];
-  throw new UserError("E_USAGE", `${words.split(" ")[0]}: ${issue?.message ?? "not understood"}`, {
-    likely: "a value that this flag does not take",
-    fix: "run it with --help to see what it takes",
+  throw new UserError("E_USAGE", `${words.split(" ")[0]}: ${issue?.message ?? "invalid value"}`, {
+    likely: "this option does not accept that value",
+    fix: "run the command with --help to see the accepted values",
   });
 }
 

@@ -1,44 +1,147 @@
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { type Command, Option } from "commander";
+import { resolve } from "node:path";
+import { Command as Parser } from "commander";
+import { displayedCommand, recordedCommand } from "../../../src/cli/aliases.ts";
+import { addCommand, type Command, type CommandGroup, readFlags } from "../../../src/cli/command.ts";
 import { hideSecrets } from "../../../src/cli/hide-secrets.ts";
 import { errorEnvelope } from "../../../src/cli/report-error.ts";
+import { pageOf } from "../../../src/commands/help.ts";
 import { ERROR_CODES, UserError } from "../../../src/errors.ts";
 import { run } from "../../../src/host/run.ts";
-import { makeProgram, whatIsMeant } from "../../../src/program.ts";
+import { COMMANDS, whatIsMeant } from "../../../src/program.ts";
 import released from "./released.json" with { type: "json" };
 
-/** Scripts of users call them: what a release offered works in every later one. */
-describe.each(Object.entries(released))("tailmox %s", (name, flags) => {
-  test("takes the flags that were released", () => {
-    const command = find(whatIsMeant(name.split(" ")));
-    const primary = (words: string) =>
-      words.replace(/^\S+/, (flag) => whatIsMeant([...name.split(" "), flag]).at(-1) ?? flag);
-    expect(flags.filter((words) => !takes(command, new Option(primary(words))))).toEqual([]);
+/**
+ * Users' scripts call these, so what a version offered works in every later one. released.json was taken from the
+ * programs of 4ea26a3, c7967ee, 890053c and a409ce23: each command with its required arguments, each flag with a sample
+ * value, each risk, and what that version made of the value. 4ea26a3 had no flag that the later ones lack.
+ */
+const TAILNET = /^(?:policy|key|devices|service)\b/;
+const OLD_LINES = Object.entries<Record<string, unknown>>(released.commands).flatMap(([line, flags]) =>
+  [line, ...(TAILNET.test(line) ? [`tailnet ${line}`] : [])].map((one) => [one, flags] as const),
+);
+
+/** Written out again, so that a wrong entry in the program's own tables fails. */
+const NOW: Readonly<Record<string, string>> = {
+  copy: "replicate",
+  takeover: "failover",
+  move: "migrate",
+  vote: "qdevice",
+  ring: "forecast",
+  spare: "away",
+  "copy --stop": "--remove",
+  "copy --by-disk": "--seed-to",
+  "copy --from-disk": "--seed-from",
+  "copy --only": "--window",
+  "takeover --rehearse": "--test",
+  "takeover --kept": "--unreplicated",
+  "latency --for": "--duration",
+  "monitor off --forget": "--purge",
+};
+
+/** Where the command now receives the same meaning in another form. */
+function expected(line: string, typed: string, old: unknown): unknown {
+  if (line === "takeover" && typed.startsWith("--wait ")) return Number(old) * 1000;
+  // An absolute path, which depends on the working directory.
+  if (line.endsWith("key create") && typed.startsWith("--out ")) return resolve(String(old));
+  const isUnread = line === "undo" && typed.startsWith("--accept-risk ") && !typed.endsWith(" lose-ssh");
+  return isUnread ? [] : old;
+}
+
+describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
+  const words = line.split(" ");
+  const args = words.filter((word) => word === "one");
+  const [first = "", ...rest] = words.filter((word) => word !== "one");
+  const name = [...(TAILNET.test(line) ? ["tailnet"] : []), NOW[first] ?? first, ...rest].join(" ");
+
+  test("runs the same command", async () => {
+    // A group's own name runs its usual command.
+    expect((await parse(words)).name).toMatch(new RegExp(`^${name}(?: status| show| list)?$`));
+  });
+
+  test.each(Object.entries(flags))("%s gives the same value, wherever it stands", async (typed, old) => {
+    const [flag = "", ...values] = typed.split(" ");
+    const lines = [
+      [...words, flag, ...values],
+      ...(values.length > 0 ? [[...words, `${flag}=${values.join(",")}`]] : []),
+      // A list of names would take the argument that follows it.
+      ...(values.length > 1 && args.length > 0 ? [] : [[flag, ...values, ...words]]),
+    ];
+    for (const argv of lines) {
+      const parsed = await parse(argv);
+      const value = parsed.flags[NOW[`${line} ${flag}`] ?? flag];
+      expect({ argv, name: parsed.name, args: parsed.args, value }).toEqual({
+        argv,
+        name,
+        args,
+        value: expected(line, typed, old),
+      });
+    }
   });
 });
 
-function find(words: readonly string[]): Command {
-  return words
-    .filter((word) => !word.startsWith("-"))
-    .reduce<Command>(
-      (parent, word) => {
-        const command = parent.commands.find((one) => one.name() === word);
-        if (!command) throw new Error(`${words.join(" ")} is no command`);
-        return command;
-      },
-      makeProgram(() => undefined),
-    );
+test.each(released.topics)("tailmox help %s still shows a page", (topic) => {
+  expect(whatIsMeant(["help", topic])).toEqual(["help", topic]);
+  expect(pageOf(topic)).toStartWith("# ");
+});
+
+test.each([
+  ["failover pve1 --accept-risk node-is-off", "takeover --accept-risk alone pve1"],
+  ["failover pve1 104 --accept-risk node-is-off memory", "takeover pve1 --accept-risk alone,memory 104"],
+  ["recover --accept-risk node-is-off", "recover --accept-risk alone"],
+  ["remove pve2 --accept-risk node-is-off --accept-risk away", "remove --accept-risk alone away pve2"],
+  ["leave --accept-risk no-contact", "leave --accept-risk=alone"],
+  ["qdevice add root@witness --accept-risk guest", "vote add --accept-risk guest root@witness"],
+  ["migrate 100 pve1 --accept-risk memory --yes", "move --accept-risk memory 100 --yes pve1"],
+  ["failover pve1 --test --wait 300", "takeover pve1 --rehearse --wait 5m"],
+])("tailmox %s is the same as tailmox %s", async (now, old) => {
+  expect(await parse(old.split(" "))).toEqual(await parse(now.split(" ")));
+});
+
+test.each([
+  ["leave --accept-risk node-is-off", "expected one of: no-contact, away"],
+  ["undo --accept-risk alone", "expected one of: lose-ssh"],
+  ["failover pve1 --test --boot-timeout 300", "a number with a unit"],
+])("tailmox %s is refused", async (line, why) => {
+  await expect(parse(line.split(" "))).rejects.toThrow(why);
+});
+
+test("attach --json names a command as it always has, and people see its primary name", () => {
+  expect(recordedCommand("tailmox qdevice add")).toBe("tailmox vote add");
+  expect(displayedCommand("tailmox vote add")).toBe("tailmox qdevice add");
+});
+
+interface Parsed {
+  readonly name: string;
+  /** By the primary name of each flag. */
+  readonly flags: Readonly<Record<string, unknown>>;
+  readonly args: readonly string[];
 }
 
-function takes(command: Command, { long, required, optional, variadic }: Option): boolean {
-  return command.options.some(
-    (own) =>
-      own.long === long &&
-      own.required === required &&
-      own.optional === optional &&
-      (own.variadic || !variadic),
-  );
+/** What a command would be run with. */
+async function parse(argv: readonly string[]): Promise<Parsed> {
+  let parsed: Parsed | undefined;
+  const noting = (command: Command | CommandGroup, parent: string): Command | CommandGroup => {
+    const name = `${parent}${command.name}`;
+    if ("commands" in command)
+      return { ...command, commands: command.commands.map((one) => noting(one, `${name} `)) };
+    const run: Command["run"] = (typed, args) => {
+      const given = readFlags(command.flags, typed);
+      const flags = Object.entries(command.flags).map(([key, [words]]) => [words.split(" ")[0], given[key]]);
+      parsed = { name, flags: Object.fromEntries(flags), args };
+      return 0;
+    };
+    return { ...command, run };
+  };
+  const meant = whatIsMeant(argv);
+  const parser = new Parser().exitOverride();
+  for (const command of Object.values(COMMANDS).flat()) {
+    if (command.name === meant[0]) addCommand(parser, noting(command, ""), () => undefined);
+  }
+  await parser.parseAsync(meant, { from: "user" });
+  if (!parsed) throw new Error(`tailmox ${argv.join(" ")} ran no command`);
+  return parsed;
 }
 
 test("an error for programs has the fields of both releases, and the exit status", () => {
