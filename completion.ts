@@ -43,7 +43,7 @@ function placeOf(path: string, command: Command | CommandGroup): Place {
   const flags = Object.values(command.flags)
     .filter(([, help]) => help !== "")
     .map((flag) => ({ name: flag[0].split(" ")[0] ?? "", help: flag[1], value: valueWords(flag) }));
-  const topics = Object.keys(TOPICS).map((name) => ({ name, help: "a page" }));
+  const topics = Object.keys(TOPICS).map((name) => ({ name, help: "manual page" }));
   return {
     path,
     words: path === "help" ? topics : [],

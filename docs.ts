@@ -5,13 +5,14 @@ import {
   type CommandGroup,
   changeFlags,
   defaultWords,
+  type Flag,
   type Flags,
   helpText,
   lookFlags,
   type Command as OwnCommand,
 } from "./src/cli/command.ts";
-import { TOPICS } from "./src/commands/help.ts";
-import { ERROR_CODES, type ErrorCode } from "./src/errors.ts";
+import { TOPICS, titleOf } from "./src/commands/help.ts";
+import { EXIT_STATUS, EXPLAINED_ERRORS } from "./src/commands/help-errors.ts";
 import { COMMANDS, makeProgram } from "./src/program.ts";
 
 /** The pages that `npm run docs` writes. */
@@ -23,14 +24,44 @@ export const WRITTEN: Readonly<Record<string, () => string>> = {
 /** The reference of all commands, from the words of their own help. */
 function commandReference(): string {
   const program = makeProgram(() => undefined);
-  const sections = allCommands(program).map((command) => `## ${fullName(command)}\n\n${helpOf(command)}\n`);
+  const sections = allCommands(program).map((command) => {
+    const common = hideCommonOptions(command);
+    const also =
+      common.length === 0 ? "" : `\nCommon options: ${common.map((flag) => `\`${flag}\``).join(", ")}.\n`;
+    return `## ${fullName(command)}\n\n${helpOf(command)}\n${also}`;
+  });
   return `${HEAD}\n${sections.join("\n")}`;
 }
 
 const HEAD = `# Commands
 
-Written by \`npm run docs\` from what \`--help\` prints; edit the help, not this file. Errors and exit codes: [errors.md](errors.md).
+This page contains the \`--help\` text of every command. \`npm run docs\` generates it, so edit the help and not this file. See also [Scripting](scripting.md) and [Error codes](errors.md).
+
+## Common options
+
+Every command accepts \`--help\` and \`--version\`. Each section below ends with the other common options that its command accepts.
+
+| Option | Meaning |
+|---|---|
+${[changeFlags.yes, changeFlags.dryRun, changeFlags.json, changeFlags.verbose].map(([words, help]) => `| \`${words}\` | ${help} |`).join("\n")}
+| \`${changeFlags.logFile[0]}\` | ${changeFlags.logFile[1]}. The default is \`${changeFlags.logFile[2].parse(undefined)}\` for commands that make changes, and no log for the others |
+
+\`--accept-risk\` takes one or more names, separated by spaces or commas. Each command explains the names that apply to it.
 `;
+
+/** Takes the common options out of a command's help, unless it describes them in its own way. Returns their names. */
+function hideCommonOptions(command: Command): string[] {
+  const common = [...Object.values<Flag>(lookFlags), ...Object.values<Flag>(changeFlags)].map(
+    ([words, help, takes]) => `${words} ${help}${defaultWords(takes)}`,
+  );
+  const hidden = command.options.filter(({ flags, description }) =>
+    common.includes(`${flags} ${description}`),
+  );
+  for (const option of command.options)
+    if (hidden.includes(option) || option.long === "--version") option.hideHelp();
+  command.helpOption(false);
+  return hidden.flatMap(({ long }) => long ?? []);
+}
 
 /** Each command before those that it holds. */
 function allCommands(command: Command): Command[] {
@@ -49,39 +80,22 @@ function helpOf(command: Command): string {
   return `    ${text.trim().replaceAll("\n", "\n    ").replaceAll(/^ +$/gm, "")}`;
 }
 
-/** What the exit statuses from 0 on mean. */
-const EXIT_STATUS = [
-  "done",
-  "a fault of the environment, or doctor found something broken",
-  "wrong usage",
-  "not agreed to",
-  "refused after looking: nothing was changed",
-  "failed while changing",
-] as const;
-
-/** Only what an error's own words do not say. */
-const MORE: Partial<Record<ErrorCode, string>> = {
-  E_INTERNAL: "`tailmox support` packs what a report needs",
-  E_API_LOGIN: "[how to make a new one](policy.md#credentials)",
-  E_JOIN_TIMEOUT: "[if the host was not put back](trouble.md#a-join-that-hung)",
-  E_STATE_FILE: "[what each file records](trouble.md#a-damaged-state-file)",
-  E_UDP_UNPROVEN: "[how UDP is proven](lines.md#udp)",
-  E_VOTE_HOST: "[which host can vote](vote.md#which-host)",
-};
-
-/** Every code of tailmox by its exit status; those of the lab are seen in the repository alone. */
+/** Every error code, under the page that has its background. */
 function errorReference(): string {
-  const codes = Object.entries(ERROR_CODES).filter(([code]) => !code.startsWith("E_LAB_"));
-  const sections = EXIT_STATUS.flatMap((what, status) => {
-    const here = codes.flatMap(([code, exit]) => (exit === status ? [`\`${code}\``] : []));
-    return here.length === 0 ? [] : [`## Exit status ${status}: ${what}\n\n${here.join(", ")}\n`];
+  const sections = Object.entries(TOPICS).flatMap(([topic, page]) => {
+    const lines = EXPLAINED_ERRORS.filter((error) => error.topic === topic).map(
+      ({ code, exitCode, meaning }) => `- \`${code}\` (exit ${exitCode}): ${meaning}`,
+    );
+    const title = titleOf(page);
+    return lines.length === 0
+      ? []
+      : [`## ${title}\nSee [${title}](${topic}.md).\n\n${lines.toSorted().join("\n")}\n`];
   });
-  const more = Object.entries(MORE).map(([code, words]) => `- \`${code}\`: ${words}`);
-  return `# Errors and exit statuses
+  return `# Error codes
 
-Written by \`npm run docs\`. An error says what happened, its likely cause and the fix, and ends with its code. Of some there is more to say:
+An error message says what happened, the likely cause and the fix, and ends with its code. To look up one code, run \`tailmox help\` with it, for example \`tailmox help E_UDP_FILTERED\`. [Scripting](scripting.md#exit-codes) explains the exit codes.
 
-${more.join("\n")}
+The codes are grouped by the page that has the background. \`npm run docs\` generates this file.
 
 ${sections.join("\n")}`;
 }
@@ -97,32 +111,33 @@ export function manPage(version: string, date: Date): string {
 .nh
 .ad l
 .SH NAME
-tailmox \\- one Proxmox VE cluster of hosts in different places, over Tailscale
+tailmox \\- cluster Proxmox VE hosts at several sites over Tailscale
 .SH SYNOPSIS
-\\fBtailmox up\\fR [\\fIHOST\\fR...] [\\fIFLAGS\\fR]
+\\fBtailmox up\\fR [\\fIHOST\\fR...] [\\fIOPTIONS\\fR]
 .br
-\\fBtailmox\\fR \\fICOMMAND\\fR [\\fIFLAGS\\fR]
+\\fBtailmox\\fR \\fICOMMAND\\fR [\\fIOPTIONS\\fR]
 .br
 \\fBtailmox help\\fR [\\fITOPIC\\fR]
 .SH DESCRIPTION
-${roff(`Runs Proxmox's cluster engine, corosync, between hosts that do not stand in one
-place, through a tailnet. Each command that changes something looks first, shows
-what it will do, and asks; --dry-run ends there.
+${roff(`tailmox joins Proxmox VE hosts at several sites into one cluster by running
+corosync over a tailnet. It also replicates guests between the sites, and fails
+them over on your command. A command that makes changes first shows its plan and
+asks for confirmation. With --dry-run it stops after the plan.
 
-On the first host, on each further one, and afterwards:
+On the first host, on each further host, and then on any node, run:
 
   tailmox up --create
   tailmox up
   tailmox status
 
-The whole manual is in the program, and needs no network: tailmox help`)}
+The manual is built in, and works without a network: tailmox help`)}
 ${groups.join("\n")}
-.SH FLAGS OF MOST COMMANDS
+.SH COMMON OPTIONS
 ${flagParts({ ...lookFlags, ...changeFlags, help: ["--help", "print the help of a command"] })}
 .SH EXIT STATUS
 ${EXIT_STATUS.map((what, status) => `.TP 4\n${status}\n${roff(what)}`).join("\n")}
 .PP
-${roff("Each error ends with its code: tailmox help errors.")}
+${roff("Each error ends with a code. To look one up, run: tailmox help CODE")}
 .SH FILES
 ${FILES.map(([path, what]) => `.TP\n\\fI${roff(path)}\\fR\n${roff(what)}`).join("\n")}
 .SH SEE ALSO
@@ -135,8 +150,11 @@ ${roff(`tailmox help TOPIC shows one of these pages: ${Object.keys(TOPICS).join(
 }
 
 const FILES = [
-  ["/var/log/tailmox.log", "each change that was made, with the command that takes it back"],
-  ["/var/lib/tailmox/backups", "copies of what was changed; never removed by tailmox"],
+  [
+    "/var/log/tailmox.log",
+    "the changes made by commands that were run on this host, each with a way to revert it. Background services log to the systemd journal instead: journalctl -u 'tailmox-*'",
+  ],
+  ["/var/lib/tailmox/backups", "configuration backups, which tailmox never deletes"],
 ] as const;
 
 function commandPart(parent: string, command: OwnCommand | CommandGroup): string[] {

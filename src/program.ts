@@ -35,9 +35,10 @@ import { closeConnections } from "./host/ssh.ts";
 
 const tailnetCommands: CommandGroup = {
   name: "tailnet",
-  summary: "The tailnet itself: its policy, keys, devices, and the Service of the web pages.",
+  summary: "Manage the tailnet's policy, auth keys, devices and Services.",
   commands: [policyCommands, keyCommands, deviceCommands, serviceCommands],
-  help: `They speak to the control server's API, from any machine: tailmox help policy
+  help: `These commands use the control server's API, so they work from any machine.
+More: tailmox help tailnet
 
 Examples:
   tailmox tailnet policy apply --credentials token
@@ -47,34 +48,13 @@ Examples:
 
 /** All commands, as `tailmox --help` groups them. */
 export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)[]>> = {
-  "Set up:": [upCommand, admitCommand, checkCommand],
-  "Look:": [
-    statusCommand,
-    doctorCommand,
-    latencyCommand,
-    forecastCommand,
-    attachCommand,
-    supportCommand,
-    helpCommand,
-  ],
-  "After the join:": [
-    monitorCommands,
-    tuneCommand,
-    bandwidthCommands,
-    copyCommand,
-    moveCommand,
-    takeoverCommand,
-    voteCommands,
-    awayCommand,
-    backCommand,
-    upgradeCommand,
-    recoverCommand,
-    removeCommand,
-    leaveCommand,
-    undoCommand,
-  ],
-  "Tailnet:": [tailnetCommands],
-  "Testing:": [testbedCommands],
+  "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, voteCommands],
+  "Replicate, fail over and migrate:": [copyCommand, takeoverCommand, moveCommand],
+  "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],
+  "Measure and tune the links:": [latencyCommand, forecastCommand, tuneCommand, bandwidthCommands],
+  "Troubleshoot:": [doctorCommand, recoverCommand, attachCommand, supportCommand, helpCommand],
+  "Remove nodes and uninstall:": [leaveCommand, removeCommand, undoCommand],
+  "Try it in test VMs:": [testbedCommands],
 };
 
 /** Reads argv (without program and script), runs the command, and gives the exit status. Never throws. */
@@ -103,14 +83,29 @@ export function whatIsMeant(argv: readonly string[]): string[] {
   if (meant[0] !== "help") return meant;
   const words = meant.filter((_, position) => operandPositions(commands, meant).includes(position)).slice(1);
   if (words.length === 0 || pageOf(words.join(" ")) !== undefined) return meant;
-  const asked = normalize(commands, words);
-  return commands.some(({ name }) => name === asked[0]) ? [...asked, "--help"] : meant;
+  const asked = normalize(
+    commands,
+    words.map((word) => word.toLowerCase()),
+  );
+  const path = asked.filter((word) => !word.startsWith("-"));
+  return isCommand(commands, path) ? [...asked, "--help"] : meant;
+}
+
+function isCommand(
+  commands: readonly (Command | CommandGroup)[],
+  [first, ...rest]: readonly string[],
+): boolean {
+  const command = commands.find(({ name }) => name === first);
+  if (!command || rest.length === 0) return command !== undefined;
+  return "commands" in command && isCommand(command.commands, rest);
 }
 
 /** All commands; `done` is told the exit status of the one that ran. */
 export function makeProgram(done: (status: number) => void): Parser {
   const program = inherit(new Parser("tailmox"))
-    .description("Makes one Proxmox VE cluster of hosts in different places, over Tailscale.")
+    .description(
+      "Cluster Proxmox VE hosts at several sites over Tailscale, replicate guests between them, and fail over when a site goes down.",
+    )
     .showSuggestionAfterError()
     .addHelpText("after", PROGRAM_EXAMPLES);
   for (const [group, commands] of Object.entries(COMMANDS)) {
@@ -123,6 +118,8 @@ const PROGRAM_EXAMPLES = `
 Examples:
   tailmox up --auth-key-file key --create   on the first host
   tailmox up --auth-key-file key            on each further host
+  tailmox replicate 100 pve2                replicate guest 100 to node pve2
   tailmox status
 
-Documents: tailmox help     Errors and exit codes: tailmox help errors`;
+First steps: tailmox help quick-start     In an outage: tailmox help failures
+The manual:  tailmox help                 One command:  tailmox COMMAND --help`;

@@ -73,7 +73,7 @@ export interface ShownPlan {
   readonly losses: readonly string[];
   /** What somebody has to agree to by name: the question wants the word yes, and --yes is not enough. */
   readonly risks?: readonly UserError[];
-  /** Default: "Go on?". */
+  /** Default: "Continue?". */
   readonly question?: string;
 }
 
@@ -92,19 +92,19 @@ export async function agreed(
   progress.plan(plan.title, plan.steps, [...forecast, ...plan.losses, ...dangers]);
   if (options.dryRun) return false;
   if (risk) {
-    if (!options.yes && (await ask?.typedYes("Go on all the same? Type yes"))) return true;
+    if (!options.yes && (await ask?.typedYes("Type yes to continue anyway"))) return true;
     throw risk;
   }
   if (options.yes) return true;
   if (!ask) {
-    throw new UserError("E_NOT_AGREED", "nobody agreed to the plan", {
+    throw new UserError("E_NOT_AGREED", "the plan needs confirmation", {
       likely: "there is no terminal to ask on",
-      fix: `read the plan above; then: tailmox ${plan.command ?? "up"} --yes`,
+      fix: `review the plan above, then run: tailmox ${plan.command ?? "up"} --yes`,
     });
   }
-  if (await ask.goOn(plan.question ?? "Go on?")) return true;
-  throw new UserError("E_NOT_AGREED", "you did not agree to the plan, so nothing of it was done", {
+  if (await ask.goOn(plan.question ?? "Continue?")) return true;
+  throw new UserError("E_NOT_AGREED", "the plan was declined, so none of its steps ran", {
     likely: "the answer was no",
-    fix: `tailmox ${plan.command ?? "up"} --dry-run shows the plan again`,
+    fix: `to see the plan again, run: tailmox ${plan.command ?? "up"} --dry-run`,
   });
 }

@@ -8,9 +8,9 @@ import type { Flag, Flags, Given } from "./command.ts";
 export function duration(least: string, most: string) {
   return z
     .string()
-    .regex(DURATION, "a number with its unit is wanted, such as 90s, 10m, 12h or 7d")
+    .regex(DURATION, "expected a number with a unit, such as 90s, 10m, 12h or 7d")
     .transform(inMs)
-    .refine((ms) => ms >= inMs(least) && ms <= inMs(most), `between ${least} and ${most}`);
+    .refine((ms) => ms >= inMs(least) && ms <= inMs(most), `must be between ${least} and ${most}`);
 }
 
 const DURATION = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/;
@@ -81,14 +81,14 @@ export function givenSecret(name: Name): string | undefined {
 export const loginFlags = {
   authKeyFile: [
     "--auth-key-file <FILE>",
-    "auth key for the tailnet, from a file; - reads it from standard input",
+    "read the tailnet auth key from FILE, or from standard input if FILE is -",
     z.string().optional(),
   ],
   // As Tailscale itself takes it, file:PATH included. In no help: others on this host see it for a moment.
   authKey: ["--auth-key <KEY>", "", z.string().optional()],
   loginServer: [
     "--login-server <URL>",
-    "control server, where it is not Tailscale's own (headscale)",
+    "URL of your own control server, such as Headscale",
     z.url({ protocol: /^https?$/ }).optional(),
   ],
 } as const satisfies Flags;
@@ -102,19 +102,17 @@ export async function readAuthKey(
     file === undefined ? (given.authKey ?? givenSecret("TAILMOX_AUTH_KEY")) : await readSecretFile(file);
   if (text === undefined) return undefined;
   if (file === undefined && given.authKey !== undefined)
-    console.error(
-      "!! Others on this machine can read a key in the command line. Safer: --auth-key-file FILE",
-    );
+    console.error("!! Other users can see a key on the command line. Use --auth-key-file instead.");
   const [key = "", ...more] = keyLines(text);
   keepSecret(key);
   const wrong = whyNoAuthKey(key, more.length);
   if (wrong === undefined) return key;
   throw new UserError(
     "E_SECRET",
-    `${file ?? (given.authKey === undefined ? "TAILMOX_AUTH_KEY" : "--auth-key")} holds no auth key: ${wrong}`,
+    `${file ?? (given.authKey === undefined ? "TAILMOX_AUTH_KEY" : "--auth-key")} does not contain an auth key: ${wrong}`,
     {
-      likely: "another file or another kind of key",
-      fix: "give the key alone, as the control server showed it: tskey-auth-..., or headscale's",
+      likely: "this is the wrong file, or another kind of key",
+      fix: "provide only the key, exactly as the control server showed it (Tailscale's keys begin with tskey-auth-)",
     },
   );
 }
@@ -123,9 +121,11 @@ export async function readAuthKey(
 function whyNoAuthKey(key: string, more: number): string | undefined {
   if (key === "") return "it is empty";
   if (more > 0) return `it has ${more + 1} lines`;
-  if (/^(?:tskey|hskey)-api-/.test(key)) return "it begins as an API token does";
+  if (/^(?:tskey|hskey)-api-/.test(key)) return "it looks like an API token";
   // A client's secret may have settings behind it: "tskey-client-...?ephemeral=false".
-  return /^[\w.-]+(?:\?[\w=&.:,%-]*)?$/.test(key) ? undefined : "there are characters in it that no key has";
+  return /^[\w.-]+(?:\?[\w=&.:,%-]*)?$/.test(key)
+    ? undefined
+    : "it contains characters that are not valid in a key";
 }
 
 /** What a file with a secret holds; "-" is standard input. Throws E_SECRET. */
@@ -135,7 +135,7 @@ export async function readSecretFile(path: string): Promise<string> {
   } catch (cause) {
     throw new UserError("E_SECRET", `${path === "-" ? "standard input" : path} could not be read`, {
       likely: messageOf(cause),
-      fix: "give a file that holds the secret, or - for standard input",
+      fix: "name a file that contains the secret, or use - for standard input",
       cause,
     });
   }

@@ -44,20 +44,32 @@ function asUserError(error: unknown): UserError {
   const code = "code" in cause ? String(cause.code) : "";
   const advice = ADVICE[code];
   return new UserError(advice?.[0] ?? "E_INTERNAL", cause.message, {
-    likely: advice?.[1] ?? "a fault in tailmox, or an answer of another program that it does not know",
-    fix: advice?.[2] ?? "please report this with the log",
+    likely: advice?.[1] ?? "a bug in tailmox, or unexpected output from another program",
+    fix: advice?.[2] ?? "please report this, and attach the file that tailmox support creates",
     cause,
   });
 }
 
 const ADVICE: Readonly<Record<string, readonly [code: ErrorCode, likely: string, fix: string]>> = {
-  EACCES: ["E_INTERNAL", "the file's permissions, or /etc/pve without quorum", "run as root; pvecm status"],
-  EROFS: ["E_INTERNAL", "the file system is mounted read-only", "dmesg; mount -o remount,rw"],
-  ENOSPC: ["E_DISK_FULL", "the disk is full", "df -h; make room, then run it again"],
+  EACCES: [
+    "E_INTERNAL",
+    "the file's permissions deny access, or /etc/pve is read-only because quorum was lost",
+    "run the command as root, and check quorum on this node with: pvecm status",
+  ],
+  EROFS: [
+    "E_INTERNAL",
+    "the file system is mounted read-only",
+    "check dmesg on this host for disk errors, then remount the file system read-write",
+  ],
+  ENOSPC: [
+    "E_DISK_FULL",
+    "the disk is full",
+    "find the full file system with df -h, free some space, and run the command again",
+  ],
   ENOTCONN: [
     "E_PVE_DOWN",
-    "pve-cluster ended, and left /etc/pve without an answer: after a full disk it does not start again by itself",
-    "systemctl restart pve-cluster; if it ends again: journalctl -u pve-cluster",
+    "pve-cluster has stopped, so /etc/pve does not respond. It does not restart by itself after the disk was full",
+    "on this host, run: systemctl restart pve-cluster. If it stops again, see: journalctl -u pve-cluster",
   ],
 };
 

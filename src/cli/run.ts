@@ -72,7 +72,8 @@ export async function changeHere(
   const fail = (error: unknown): number => {
     screen.fail();
     const code = error instanceof UserError ? error.code : "E_INTERNAL";
-    if (code === "E_NOT_AGREED" && terminal.isGone) screen.note("The terminal is gone: that counts as No.");
+    if (code === "E_NOT_AGREED" && terminal.isGone)
+      screen.note("The terminal was closed, which counts as No.");
     if (code === "E_INTERRUPTED" && done.length > 0) screen.note(`Done: ${done.join(", ")}.`);
     journal.write({ event: "end", code, error: String(error) });
     const circumstances = { changes: gate.passed, logPath: journal.path };
@@ -116,13 +117,13 @@ async function waitForKilledRun(screen: Screen): Promise<void> {
   if (!last || last.end || last.pid === process.pid) return;
   let left = await leftoversOf(last.pid);
   if (left.length === 0) return;
-  const phase = screen.phase("Last run", `killed; waiting for what it had started: ${left.join(", ")}`);
+  const phase = screen.phase("Last run", `was killed; waiting for its processes: ${left.join(", ")}`);
   await poll(60_000, 200, async () => {
     left = await leftoversOf(last.pid);
     return left.length === 0 || undefined;
   });
-  if (left.length === 0) phase.ok("killed; what it had started has ended");
-  else phase.warn(`killed; of what it had started ${left.join(", ")} still runs`);
+  if (left.length === 0) phase.ok("was killed; its processes have ended");
+  else phase.warn(`was killed; still running: ${left.join(", ")}`);
 }
 
 /** On stdout, or for --json not at all; and into the record of the run. */
@@ -197,13 +198,13 @@ async function beginApply(kept: KeptApply, screen: Screen, journal: Journal): Pr
   journal.write({ event: "apply", unit: APPLY_UNIT, ...(trouble !== undefined && { trouble }) });
   if (trouble === undefined) return;
   screen.note(
-    `!! tailmox could not leave this session (${trouble}). Keep it open until the end: closing this terminal does no ` +
-      "harm, but a web shell or a session manager may end all that was started in it.",
+    `!! tailmox could not detach from this session (${trouble}). Stay logged in until it finishes. It survives a ` +
+      "closed terminal, but a web shell or session manager may kill every process of the session.",
   );
 }
 
 function stoppedEarly(): UserError {
-  return new UserError("E_INTERRUPTED", "stopped before anything was changed, as you asked", {
+  return new UserError("E_INTERRUPTED", "interrupted before anything was changed", {
     likely: "Ctrl-C, a signal, or a closed terminal",
     fix: "run the same command again when you are ready",
   });
@@ -238,7 +239,7 @@ function telling(journal: Journal, screen: Screen): Journal {
 /** Throws E_NOT_ROOT for anybody else: Proxmox's own tools would, one after the other. */
 export function assertRoot(): void {
   if (process.getuid?.() === 0) return;
-  throw new UserError("E_NOT_ROOT", "tailmox has to run as root", {
+  throw new UserError("E_NOT_ROOT", "this command must run as root", {
     likely: "it was started as an ordinary user",
     fix: "log in as root, or use sudo",
   });

@@ -31,6 +31,9 @@ import { defineCommand, lookFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
+import { plain } from "../host/log.ts";
+import { EXIT_STATUS, EXPLAINED_ERRORS } from "./help-errors.ts";
+import { SYNONYMS } from "./help-synonyms.ts";
 
 type Pages = Readonly<Record<string, string>>;
 
@@ -74,45 +77,111 @@ export const MOVED: Readonly<Record<string, string>> = {
   "undo-by-hand": "recovery",
 };
 
-export function pageOf(topic: string): string | undefined {
-  return TOPICS[MOVED[topic] ?? topic];
+/** "Split-Brain", "split brain" and "splitbrain" are the same word. */
+function squeezed(words: string): string {
+  return words.toLowerCase().replace(/[\s_-]+/g, "");
+}
+
+/** The page that a topic, an old topic or a synonym names. */
+export function pageOf(words: string): string | undefined {
+  const names = [
+    ...Object.keys(TOPICS).map((topic) => [topic, topic] as const),
+    ...Object.entries(MOVED),
+    ...Object.entries(SYNONYMS).flatMap(([topic, all]) =>
+      all.split(", ").map((one) => [one, topic] as const),
+    ),
+  ];
+  const [, topic] = names.find(([name]) => squeezed(name) === squeezed(words)) ?? [];
+  return topic === undefined ? undefined : TOPICS[topic];
 }
 
 export const helpCommand = defineCommand({
   name: "help",
-  summary: "Show a page of the manual; without a TOPIC, the list of pages.",
-  args: "[TOPIC]",
+  summary: "Show or search the manual, or explain an error code.",
+  args: "[WORD...]",
   flags: lookFlags,
   help: `
-All pages are in this file: no network is needed. A command's name that is no
-topic shows the flags of that command.
+The manual is built in, so it works without a network. Without arguments, this
+lists the pages. WORD can be a topic, a common term such as witness or RPO, an
+error code, or a command. For any other word, it lists the pages that mention
+it.
 
 Examples:
   tailmox help
   tailmox help failover
-  tailmox help errors`.trim(),
-  async run({ json }, [topic]) {
-    const page = topic === undefined ? topicList() : pageOf(topic);
-    if (page === undefined) throw noTopic(topic ?? "");
-    const text = topic === undefined ? page : readable(page);
-    if (json) console.log(envelope({ ok: true, result: { topic: topic ?? null, text } }));
+  tailmox help split brain
+  tailmox help E_UDP_FILTERED`.trim(),
+  async run({ json }, words) {
+    const topic = words.length === 0 ? null : words.join(" ");
+    const text = topic === null ? topicList() : lookUp(topic);
+    if (json) console.log(envelope({ ok: true, result: { topic, text } }));
     else await show(text);
     return 0;
   },
 });
 
+/** The text for `tailmox help WORDS`. Throws E_USAGE if the manual does not mention them. */
+export function lookUp(words: string): string {
+  const page = pageOf(words);
+  return page === undefined ? (explainError(words) ?? search(words)) : readable(page);
+}
+
+function explainError(word: string): string | undefined {
+  const error = EXPLAINED_ERRORS.find(({ code }) => code === word.toUpperCase());
+  if (!error) return undefined;
+  const { code, meaning, exitCode, topic } = error;
+  return [
+    ...wrap(`${code}: ${meaning}`, "", ""),
+    `Exit code ${exitCode}: ${EXIT_STATUS[exitCode]}.`,
+    `More: tailmox help ${topic}`,
+  ].join("\n");
+}
+
+/** Lists the pages that contain all of the words, most mentions first, each with its best matching sections. */
+function search(words: string): string {
+  const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
+  const mentions = (text: string) => {
+    const lower = text.toLowerCase();
+    const counts = wanted.map((word) => lower.split(word).length - 1);
+    return counts.length === 0 ? 0 : Math.min(...counts);
+  };
+  const ranked = <T>(items: readonly T[], textOf: (item: T) => string) =>
+    items
+      .map((item) => ({ item, count: mentions(textOf(item)) }))
+      .filter(({ count }) => count > 0)
+      .toSorted((a, b) => b.count - a.count)
+      .map(({ item }) => item);
+  const found = ranked(Object.entries(TOPICS), ([, page]) => page);
+  if (found.length === 0) throw notMentioned(words);
+  const lines = found.flatMap(([topic, page]) => [
+    topicLine(topic, page),
+    ...ranked(page.split(/^#{2,3} /m).slice(1), (section) => section)
+      .slice(0, 3)
+      .flatMap((section) => wrap(titleOf(section), `${SECTION_INDENT}- `, `${SECTION_INDENT}  `)),
+  ]);
+  return [`These pages mention "${plain(words)}":`, "", ...lines, "", "To read one: tailmox help TOPIC"].join(
+    "\n",
+  );
+}
+
+const TOPIC_WIDTH = Math.max(...Object.keys(TOPICS).map((topic) => topic.length));
+const SECTION_INDENT = " ".repeat(TOPIC_WIDTH + 6);
+
+function topicLine(topic: string, page: string): string {
+  return `  ${topic.padEnd(TOPIC_WIDTH)}  ${titleOf(page)}`;
+}
+
 function topicList(): string {
-  const width = Math.max(...Object.keys(TOPICS).map((topic) => topic.length));
   const groups = Object.entries(GROUPS).flatMap(([group, pages]) => [
     "",
     `${group}:`,
-    ...Object.entries(pages).map(([topic, page]) => `  ${topic.padEnd(width)}  ${titleOf(page)}`),
+    ...Object.entries(pages).map(([topic, page]) => topicLine(topic, page)),
   ]);
-  return ["tailmox help TOPIC shows one of these pages.", ...groups].join("\n");
+  return ["To read a page: tailmox help TOPIC     To search: tailmox help WORD", ...groups].join("\n");
 }
 
-function titleOf(page: string): string {
-  return page.slice(0, page.indexOf("\n")).replace(/^# /, "");
+export function titleOf(page: string): string {
+  return page.slice(0, page.indexOf("\n")).replace(/^# |`/g, "");
 }
 
 /** By less(1) where somebody reads it on a terminal. */
@@ -184,14 +253,15 @@ function cellsOf(row: string): string[] {
 /** A link to another page names the command that shows it; one to what is not in here is only its words. */
 function linkWords(link: string, words: string, target: string): string {
   if (/^https?:/.test(target)) return link;
-  const [, topic = ""] = /^([\w-]+)\.md/.exec(target) ?? [];
+  const [, name = ""] = /^(?:docs\/|\.\.\/)?([\w-]+)\.md/.exec(target) ?? [];
+  const topic = name.toLowerCase();
   if (!(topic in TOPICS)) return words;
-  return words === `${topic}.md` ? `\`tailmox help ${topic}\`` : `${words} (\`tailmox help ${topic}\`)`;
+  return words.endsWith(`${name}.md`) ? `\`tailmox help ${topic}\`` : `${words} (\`tailmox help ${topic}\`)`;
 }
 
-function noTopic(topic: string): UserError {
-  return new UserError("E_USAGE", `there is no page "${topic}"`, {
-    likely: "a typo",
-    fix: "for the list: tailmox help; for all commands: tailmox --help",
+function notMentioned(words: string): UserError {
+  return new UserError("E_USAGE", `no page of the manual mentions "${words}"`, {
+    likely: "the manual uses another term for it",
+    fix: "try another word, or list the pages with: tailmox help",
   });
 }

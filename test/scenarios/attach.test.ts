@@ -79,16 +79,16 @@ describeLab("what changes a host", () => {
     await must(plan, pve1, "mv /root/kept /run/tailmox/apply.json");
     expect({ exitCode, stdout }).toMatchObject({
       exitCode: 0,
-      stdout: expect.stringContaining("killed; what it had started has ended"),
+      stdout: expect.stringContaining("was killed; its processes have ended"),
     });
     expect(performance.now() - began).toBeGreaterThan(5_000);
   });
 
   test("stops between two steps at Ctrl-C, and says what is done and how to go on", async () => {
     const terminal = await terminalOn(plan, pve1, pve2, up.join(" "));
-    await terminal.until("Go on?");
+    await terminal.until("Continue?");
     terminal.type("y");
-    await terminal.until(/Plan for pve2\s*\n[\s\S]*◆ {2}Go on\?/);
+    await terminal.until(/Plan for pve2\s*\n[\s\S]*◆ {2}Continue\?/);
     terminal.type("y");
     await terminal.until(/3 of \d {2}\.\. {3}restart pve-cluster/);
     terminal.type("\x03");
@@ -102,7 +102,7 @@ describeLab("what changes a host", () => {
   test("ends well when the terminal is closed in the middle of a join", async () => {
     await must(plan, pve2, ["nft", "-f", "/root/nocorosync"]);
     const terminal = await terminalOn(plan, pve1, pve2, up.join(" "));
-    await terminal.until("Go on?");
+    await terminal.until("Continue?");
     terminal.type("y");
     await untilWaitingForQuorum(pve2);
     const attached = attach(pve2);
@@ -113,7 +113,7 @@ describeLab("what changes a host", () => {
       exit: 0,
       text: expect.stringMatching(/^tailmox up has been running since/),
     });
-    expect(text).toContain("?   Go on?");
+    expect(text).toContain("?   Continue?");
     expect(text).toContain("waiting for quorum");
     expect(text).toContain('pve2 has joined the cluster "tailmox"');
     await waitForVotes(plan, [pve1, pve2], { quorate: true, votes: 2 });
@@ -121,13 +121,13 @@ describeLab("what changes a host", () => {
 
   test("takes a question that nobody is there to answer for a No", async () => {
     const terminal = await terminalOn(plan, pve1, pve3, up.join(" "));
-    await terminal.until("Go on?");
+    await terminal.until("Continue?");
     terminal.type("y");
     await terminal.until(/1 of \d {2}\.\. {3}log in/);
     await terminal.drop();
     const { exit, text } = await attach(pve3);
     expect({ exit, text }).toMatchObject({ exit: 3, text: expect.stringContaining("E_NOT_AGREED") });
-    expect(text).toContain("The terminal is gone: that counts as No.");
+    expect(text).toContain("The terminal was closed, which counts as No.");
     expect((await hostExec(plan, pve3, ["test", "-e", "/etc/pve/corosync.conf"])).exitCode).toBe(1);
   });
 

@@ -33,7 +33,7 @@ describeLab("tailmox up at a terminal, where corosync's timers do not fit the di
 
   test("a join gives all members timers for the new distance, by the same plan", async () => {
     const terminal = await typed();
-    await terminal.until(/corosync's timeouts on all nodes: token[\s\S]*Go on\?/);
+    await terminal.until(/corosync's timeouts on all nodes: token[\s\S]*Continue\?/);
     terminal.type("y");
     expect(await terminal.exited).toBe(0);
     const [here, there] = [await fixture.sh("pve1", CONF), await fixture.sh("pve2", CONF)];

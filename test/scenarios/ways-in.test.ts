@@ -79,9 +79,9 @@ describeLab("tailmox up joins", () => {
     await terminal.until("Not accepted");
     terminal.type(`${fixture.host("pve1").password}\r`);
     // The other peer is in no cluster that anybody knows of; nothing is asked of it twice.
-    await terminal.until(/Root password for pve2|Go on\?/);
-    if (!terminal.text.includes("Go on?")) terminal.type("\r");
-    await terminal.until("Go on?");
+    await terminal.until(/Root password for pve2|Continue\?/);
+    if (!terminal.text.includes("Continue?")) terminal.type("\r");
+    await terminal.until("Continue?");
     terminal.type("y");
     await terminal.until("Next: tailmox status");
     terminal.type("n");

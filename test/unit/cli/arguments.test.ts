@@ -61,6 +61,8 @@ test.each([
   ["move --accept-risk memory 100 --yes pve1", "migrate --accept-risk=memory 100 --yes pve1"],
   ["up --accept-risk cgnat lose-shh", "up --accept-risk cgnat lose-shh"],
   ["help takeover", "help takeover"],
+  ["help remove node", "help remove node"],
+  ["help upgrade ceph", "help upgrade ceph"],
   ["help copy", "replicate --help"],
   ["--json help tailnet policy", "tailnet policy --help"],
 ])("tailmox %s is tailmox %s", (typed, meant) => {

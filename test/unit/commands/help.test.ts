@@ -1,5 +1,8 @@
 import { describe, expect, test } from "bun:test";
-import { MOVED, pageOf, readable, TOPICS } from "../../../src/commands/help.ts";
+import { lookUp, MOVED, pageOf, readable, TOPICS } from "../../../src/commands/help.ts";
+import { EXPLAINED_ERRORS } from "../../../src/commands/help-errors.ts";
+import { SYNONYMS } from "../../../src/commands/help-synonyms.ts";
+import { COMMANDS } from "../../../src/program.ts";
 
 describe("a page in the terminal", () => {
   test("shows a table as a list that names its columns", () => {
@@ -25,6 +28,50 @@ describe("a page in the terminal", () => {
     const page =
       "See [votes](qdevice.md#which-host), [why](decisions.md#leaving), [it](https://example.com).";
     expect(readable(page)).toBe("See votes (tailmox help qdevice), why, it (https://example.com).");
+  });
+});
+
+describe("tailmox help WORD", () => {
+  test.each([
+    ["Failover", "failover"],
+    ["fail back", "failback"],
+    ["RPO", "replication"],
+    ["fencing", "failures"],
+    ["split brain", "recovery"],
+    ["Split-Brain", "recovery"],
+    ["splitbrain", "recovery"],
+    ["witness", "qdevice"],
+    ["uninstall", "remove"],
+    ["firewall", "ports"],
+  ])("%s shows the page %s", (words, topic) => {
+    expect(lookUp(words)).toBe(readable(TOPICS[topic] ?? ""));
+  });
+
+  test("every synonym leads to its own page, and hides no command's options", () => {
+    const commands = Object.values(COMMANDS).flatMap((group) => group.map(({ name }) => name));
+    const wrong = Object.entries(SYNONYMS).flatMap(([topic, all]) =>
+      all
+        .split(", ")
+        .filter((word) => !(topic in TOPICS) || pageOf(word) !== TOPICS[topic] || commands.includes(word)),
+    );
+    expect(wrong).toEqual([]);
+  });
+
+  test("explains an error code, and names a page that exists", () => {
+    expect(lookUp("e_udp_filtered")).toMatch(
+      /^E_UDP_FILTERED: .*UDP.*\nExit code 4: .*\nMore: tailmox help ports$/,
+    );
+    expect(EXPLAINED_ERRORS.filter(({ topic }) => !(topic in TOPICS))).toEqual([]);
+  });
+
+  test("lists the pages and sections that mention any other word", () => {
+    const text = lookUp("ssl_cert_file");
+    expect(text).toMatch(/^ {2}scripting +Scripting\n +- Environment variables$/m);
+    expect(text).not.toContain("testbed-template");
+  });
+
+  test.each(["cooking", "__proto__", " "])("refuses %p, which no page mentions", (word) => {
+    expect(() => lookUp(word)).toThrow("no page of the manual mentions");
   });
 });
 

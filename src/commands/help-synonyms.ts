@@ -1,0 +1,39 @@
+/**
+ * For each topic, other words that an administrator might look it up by. Case, spaces and hyphens do not matter. The name
+ * of a command does not belong here: it shows that command's options.
+ */
+export const SYNONYMS: Readonly<Record<string, string>> = {
+  "how-it-works":
+    "overview, introduction, architecture, concepts, site, sites, multi site, stretch cluster, corosync",
+  requirements:
+    "requirement, prerequisites, limitations, limits, supported, versions, tested, ceph, wan, lvm",
+  install: "installation, download, package, deb, workstation",
+  "quick-start": "quickstart, start, getting started, tutorial",
+  tailnet: "tailscale, headscale, acl, acls, grants, tag, auth key, oauth, credentials, api token",
+  cluster: "setup, create, join, add node, ansible",
+  "existing-guests": "import, renumber, vmid, lan, lan cluster",
+  qdevice: "witness, quorum, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter",
+  web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",
+  replication:
+    "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr, backup, backups",
+  failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal",
+  failback: "unreplicated, unreplicated changes, unreplicated data",
+  failures:
+    "failure, outage, fencing, fence, ha, high availability, watchdog, node down, site down, power failure",
+  monitoring:
+    "alert, alerts, dashboard, mail, email, webhook, heartbeat, prometheus, grafana, metrics, notifications",
+  latency: "rtt, packet loss, timeout, timeouts, timers, token, tuning, shaping, traffic shaping, qos",
+  migrate: "migration, live migration",
+  upgrade: "update, updates, reboot, kernel",
+  remove: "uninstall, purge, replace, replace node, remove node, decommission, delnode",
+  troubleshooting: "troubleshoot, problem, problems, debug, log, logs",
+  recovery: "split brain, no quorum, lost quorum, restore, read only",
+  commands: "options, flags, reference, usage, accept risk, risks",
+  ports: "port, firewall, nat, port forwarding, mtu, derp, relay, udp",
+  "host-changes": "changes, files, units, systemd",
+  scripting:
+    "json, script, scripts, automation, environment, environment variables, exit code, exit codes, exit status",
+  errors: "error, error code, error codes",
+  security: "secrets, vulnerability",
+  glossary: "terms, terminology",
+};
