@@ -124,7 +124,7 @@ function LineTable({ lines }: { lines: readonly Line[] }) {
               <tr>
                 <th scope="col">Link</th>
                 <th scope="col" class="figure">
-                  Latency (RTT)
+                  Latency
                 </th>
                 <th scope="col" class="figure">
                   Loss
