@@ -25,7 +25,7 @@ function rollbackAhead({ members }: ClusterFacts): Finding[] {
           `If HA or an administrator moved a guest away from ${name}, the next replication run erases those changes, ` +
           "unless tailmox-protect.service is running there. " +
           `${isOffline ? "That cannot be checked while the node is offline." : "It is not running."}`,
-        fix: `${isOffline ? `before you power on ${name}` : "now"}, run on another node: tailmox failover ${name}`,
+        fix: `${isOffline ? `before you power on ${name}, run` : "run this now"} on another node: tailmox failover ${name}`,
       },
     ];
   });

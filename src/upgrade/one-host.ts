@@ -77,7 +77,7 @@ async function renewTailmox(host: Host, onProgress: Work["onProgress"]): Promise
   onProgress(`copying tailmox ${VERSION}`);
   await copyProgram(host, await programFor(host), VERSION);
   if (!(await isInstalled(host))) return;
-  await host.change({ what: "start the monitor anew", undo: "nothing" }, (writer) =>
+  await host.change({ what: "restart the monitor", undo: "nothing" }, (writer) =>
     writer.run([PROGRAM, "monitor", "on", "--yes"], { timeoutMs: 180_000 }),
   );
 }
