@@ -5,7 +5,7 @@ import { Glob } from "bun";
 import type { Command } from "commander";
 import { WRITTEN } from "../../docs.ts";
 import { projectDir } from "../../lab/paths.ts";
-import { readable, TOPICS } from "../../src/commands/help.ts";
+import { pageOf, readable, TOPICS } from "../../src/commands/help.ts";
 import { makeProgram } from "../../src/program.ts";
 
 test.each(Object.entries(WRITTEN))(
@@ -24,14 +24,23 @@ test("messages send people to no file of docs/, which they do not have", async (
 
 test("every `tailmox help TOPIC (Heading)` in messages and documents is there", async () => {
   const wrong = (await linesOf("src/**/*.ts", "docs/*.md", "README.md")).filter(({ text }) =>
-    [...text.matchAll(/tailmox help ([a-z][\w-]*)(?: \(([A-Z][^)]+)\))?/g)].some(
+    [...text.matchAll(/tailmox help ([a-z][\w-]*(?: brain)?)(?: \(([A-Z][^)]+)\))?/g)].some(
       ([, topic = "", heading]) => {
-        const page = TOPICS[topic];
+        // Advice uses the primary topics. Files on hosts keep their old ones, and an example shows a synonym.
+        const page = /Written by tailmox|split brain$/.test(text) ? pageOf(topic) : TOPICS[topic];
         return page === undefined || (heading !== undefined && !readable(page).includes(`\n${heading}\n---`));
       },
     ),
   );
   expect(wrong).toEqual([]);
+});
+
+test("the page on scripting names every environment variable that src/ reads", async () => {
+  const names = (await linesOf("src/**/*.{ts,sh}")).flatMap(
+    ({ text }) => text.match(/\bTAILMOX_[A-Z_]+|(?<=\b(?:process\.env|environment)\.)[A-Z_]+/g) ?? [],
+  );
+  expect(names).toContain("SSL_CERT_FILE");
+  expect(names.filter((name) => !TOPICS.scripting?.includes(`\`${name}\``))).toEqual([]);
 });
 
 test("every command that messages and documents name is there", async () => {
