@@ -140,7 +140,9 @@ export async function planCopies({ planned, whole }: Found, request: Request): P
   for (const { source, job } of settings.length > 0 ? whole : []) {
     if (job) steps.push(settingsStep(source, job.id, settings));
   }
-  return { title: "Plan", steps, losses: remarks(planned, request) };
+  const isOnlySettings = planned.length === 0 && whole.length > 0;
+  const losses = isOnlySettings ? rateRemarks(request.limitMbit) : remarks(planned, request);
+  return { title: "Plan", steps, losses };
 }
 
 export function sourcesOf(planned: readonly Planned[]): Host[] {
@@ -215,6 +217,15 @@ export function foundLines({ planned, whole, skipped }: Found): string[] {
   ];
 }
 
+/** Source: docs/facts/proxmox.md#migration-and-replication. */
+function rateRemarks(limitMbit: number | undefined): string[] {
+  if (limitMbit === undefined || limitMbit >= 8) return [];
+  return [
+    `!! Scheduled replication runs will use up to 8 Mbit/s, not ${rateWords(limitMbit)}: Proxmox has no lower limit. ` +
+      "On a slower link, run tailmox bandwidth apply, so that they do not delay corosync.",
+  ];
+}
+
 /** What holds however the first copy travels. */
 export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Request): string[] {
   if (planned.length === 0) return [];
@@ -233,9 +244,7 @@ export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Re
       (schedule === undefined
         ? ' To change the schedule, add --schedule, such as "*/5" (every 5 min) or "2:30" (daily).'
         : ""),
-    ...(limitMbit !== undefined && limitMbit < 8
-      ? ["These later runs use up to 8 Mbit/s, which is the lowest limit that Proxmox supports."]
-      : []),
+    ...rateRemarks(limitMbit),
     "The guests keep running. Until the initial sync is complete, do not migrate, restore or delete them, " +
       "and do not delete their snapshots.",
     ...planned.flatMap(({ facts: { job } }) =>
