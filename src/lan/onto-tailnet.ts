@@ -13,6 +13,7 @@ import { planHouses } from "../steps/house.ts";
 import { bringNames } from "../steps/names-everywhere.ts";
 import { publishAddress } from "../steps/publish-address.ts";
 import type { Step } from "../steps/step.ts";
+import { PUBLISHES_HOSTNAME } from "../steps/web-page.ts";
 import { readTailnet } from "../tailscale/tailnet.ts";
 import { agreed, type Progress } from "../ui.ts";
 import type { LocalFacts, UpOptions } from "../up/context.ts";
@@ -160,12 +161,20 @@ async function copyTailmox(here: Host, members: readonly Mover[], { version }: U
   return [step];
 }
 
-function logInAll(here: Host, members: readonly Mover[], options: MoveOptions, ui: LanUi): Step {
+export function logInAll(here: Host, members: readonly Mover[], options: MoveOptions, ui: LanUi): Step {
   const { progress } = ui;
   return {
     name: "Tailscale",
     title: `on each node: install Tailscale if it is missing, log in with ${options.tag}, and serve the web interface on the tailnet`,
-    why: "like tailmox up --staging, this also turns off Tailscale settings that would disrupt a cluster",
+    // The nodes show no plans of their own, so this is the only warning about the certificate.
+    why: [
+      "like tailmox up --staging, this also turns off Tailscale settings that would disrupt a cluster",
+      ...(options.web === "none"
+        ? []
+        : [
+            `If the tailnet has HTTPS certificates, each node fetches one (--web none prevents that); ${PUBLISHES_HOSTNAME}`,
+          ]),
+    ].join(". "),
     usually: "usually 10-60 s",
     check: async () => false,
     do: async (_, doing) => {

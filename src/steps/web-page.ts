@@ -108,7 +108,7 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
   return {
     name: "certificate",
     title: `fetch a certificate for ${dnsName} through Tailscale`,
-    why: PUBLIC,
+    why: PUBLISHES_HOSTNAME,
     usually: "usually 5-30 s",
     // tailscaled answers from what it has kept, so asking again costs nothing.
     check: async () => false,
@@ -126,7 +126,7 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
 }
 
 /** Said before the question. */
-const PUBLIC =
+export const PUBLISHES_HOSTNAME =
   "this publishes the hostname permanently, because every certificate is listed in Certificate Transparency logs";
 
 /** Certificate and key that `up` keeps for pveproxy. */

@@ -8,6 +8,7 @@ import { redact } from "../host/log.ts";
 import { copyFile } from "../host/ssh.ts";
 import { readPlace } from "../proxmox/place.ts";
 import type { Step } from "../steps/step.ts";
+import { PUBLISHES_HOSTNAME } from "../steps/web-page.ts";
 import { trustEachOther } from "./create.ts";
 import { assertNoForeignDevices, taggedPeers } from "./destroy.ts";
 import { awaitGuest, findSshEndpoint, type Guest, type SshEndpoint } from "./guest.ts";
@@ -55,6 +56,7 @@ export function trialSteps(
       ...always,
       name: "staging",
       title: `run tailmox up --staging on each VM, with ${options.tag}`,
+      why: `if the tailnet has HTTPS certificates, each VM fetches one; ${PUBLISHES_HOSTNAME}`,
       usually: "usually 20-60 s each",
       do: async () => {
         const words = ["up", "--staging", ...upFlags(options)] as const;
