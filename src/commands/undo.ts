@@ -18,7 +18,8 @@ export const undoCommand = defineCommand({
   help: `Removes the entries in /etc/hosts, the tailnet access to the web interface and
 its certificate, the corosync drop-in, the LAN fallback, the protection of
 unreplicated data, traffic shaping, and the monitor with its history. On a
-cluster node, first run tailmox leave or tailmox up --to-lan.
+cluster node, first run tailmox leave or tailmox up --to-lan. At the end, it
+shows the command that removes tailmox itself.
 
 See also: tailmox help remove, tailmox help host-changes
 
@@ -36,12 +37,13 @@ Examples:
   },
 });
 
-function closing({ node, outcome }: UndoResult, tailscale: boolean): string[] {
+function closing({ node, outcome, uninstall }: UndoResult, tailscale: boolean): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   const words =
     outcome === "undone"
       ? `tailmox's changes to ${node} have been reverted.`
       : `Nothing to do: ${node} has no changes to revert.`;
   const kept = tailscale ? [] : ["To remove Tailscale as well, run: tailmox undo --tailscale"];
-  return ["", words, "Configuration backups are kept in /var/lib/tailmox/backups.", ...kept];
+  const last = uninstall === null ? [] : [`To remove tailmox itself, run: ${uninstall}`];
+  return ["", words, "Configuration backups are kept in /var/lib/tailmox/backups.", ...kept, ...last];
 }

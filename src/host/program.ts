@@ -78,6 +78,14 @@ export async function versionThere(host: Reader): Promise<string | undefined> {
   return /^tailmox (\d+\.\d+\.\d+(?:-[\w.]{1,40})?)$/.exec(stdout.trim())?.[1];
 }
 
+/** The command that removes the program from a host; null if it has none. One that was copied there is not a package. */
+export async function uninstallCommand(host: Reader): Promise<string | null> {
+  const query = ["dpkg-query", "-W", "-f", `\${db:Status-Status}`, "tailmox"] as const;
+  if ((await host.run(query, { timeoutMs: 20_000 })).stdout === "installed") return "apt purge tailmox";
+  // Purging deletes only what `undo` has deleted before; for a copied binary, apt would remove nothing.
+  return (await versionThere(host)) === undefined ? null : `rm ${PROGRAM}`;
+}
+
 /** What to say of each program that a shell there could take for this one, such as an old /usr/local/bin/tailmox. */
 export async function otherCopies(host: Reader): Promise<string[]> {
   const { stdout } = await host.run([...FIND_OTHER_COPIES, PROGRAM], { timeoutMs: 60_000 });

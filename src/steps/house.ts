@@ -76,8 +76,10 @@ function install(host: Host, text: string): Promise<void> {
   });
 }
 
+/** The unit counts as well: purging an earlier package deleted the file, and left the unit behind. */
 export async function knowsHouse(host: Pick<Reader, "text">): Promise<boolean> {
-  return (await host.text(HOUSE_FILE)) !== undefined;
+  const texts = await Promise.all([HOUSE_FILE, UNIT_PATH, SCRIPT_PATH].map((path) => host.text(path)));
+  return texts.some((text) => text !== undefined);
 }
 
 export function forgetHouse(host: Host): Promise<void> {

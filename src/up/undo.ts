@@ -3,6 +3,7 @@ import { SHAPER } from "../bandwidth/shaper.ts";
 import { resolveIn } from "../cluster/hosts-file.ts";
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
+import { uninstallCommand } from "../host/program.ts";
 import { counted } from "../merge/words.ts";
 import { isInstalled, switchOff } from "../monitor/install.ts";
 import { readLanRecord, readLanState } from "../proxmox/lan-record.ts";
@@ -44,6 +45,8 @@ export interface UndoResult {
   readonly node: string;
   readonly outcome: "nothing to do" | "undone" | "dry run";
   readonly steps: readonly string[];
+  /** The command that removes tailmox itself afterwards. */
+  readonly uninstall: string | null;
 }
 
 /** Undoes what `up` changed on a host that is in no cluster, or in one on a LAN. Throws E_UNDO_MEMBER on other members. */
@@ -58,12 +61,13 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
   const where = place.kind === "member" ? "in a LAN cluster" : "not in a cluster";
   const steps = await planUndo(host, node, await readTailnet(host), options);
   phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
+  const about = { node: node.name, uninstall: await uninstallCommand(host) };
   const titles = steps.map(({ title }) => title);
-  if (steps.length === 0) return { node: node.name, outcome: "nothing to do", steps: [] };
+  if (steps.length === 0) return { ...about, outcome: "nothing to do", steps: [] };
   const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: [] };
-  if (!(await agreed(plan, options, ui))) return { node: node.name, outcome: "dry run", steps: titles };
+  if (!(await agreed(plan, options, ui))) return { ...about, outcome: "dry run", steps: titles };
   await applySteps(host, steps, progress);
-  return { node: node.name, outcome: "undone", steps: titles };
+  return { ...about, outcome: "undone", steps: titles };
 }
 
 async function planUndo(

@@ -40,6 +40,8 @@ const ANSWERS: Answers = {
   journalctl: "resolved node name 'pve1' to '100.64.0.1' for default node IP address\n",
   "tailscale status": MISSING,
   "tailscale debug": MISSING,
+  "dpkg-query -W": { exitCode: 1, stderr: "dpkg-query: no packages found matching tailmox" },
+  "/usr/bin/tailmox --version": "tailmox 0.2.0\n",
 };
 
 async function runUndo(
@@ -98,6 +100,25 @@ test("a host that tailmox never changed is left alone", async () => {
   const { fake, result } = await runUndo(CLEAN);
   expect(result.outcome).toBe("nothing to do");
   expect(fake.changes).toEqual([]);
+});
+
+test("the LAN fallback is removed although a purge has deleted its configuration", async () => {
+  const left = {
+    "/etc/systemd/system/tailmox-house.service": "[Unit]\n",
+    "/var/lib/tailmox/house.sh": "#\n",
+  };
+  const { fake } = await runUndo({ ...CLEAN, ...left });
+  expect(fake.changes).toContain("run systemctl disable --quiet --now tailmox-house.service");
+  for (const path of Object.keys(left)) expect(await fake.transport.text(path)).toBeUndefined();
+});
+
+test.each<[string, Answers, string | null]>([
+  ["a package", { "dpkg-query -W": "installed" }, "apt purge tailmox"],
+  ["a binary that up HOST... copied", {}, "rm /usr/bin/tailmox"],
+  ["a binary where a package was removed", { "dpkg-query -W": "config-files" }, "rm /usr/bin/tailmox"],
+  ["a host without tailmox", { "/usr/bin/tailmox --version": MISSING }, null],
+])("the command to uninstall fits %s", async (_, more, command) => {
+  expect((await runUndo(CHANGED, { more })).result.uninstall).toBe(command);
 });
 
 test("a saved file that knows no address for the node is refused before anything changes", async () => {
