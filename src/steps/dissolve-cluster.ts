@@ -100,8 +100,8 @@ async function assertAlone(host: Host, { name }: Cluster): Promise<void> {
 type Copies = Pick<Armed, "copies" | "saved" | "absent">;
 
 /**
- * Makes the last member of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster (1 to
- * 5, 7, 10). Where a step fails all is put back from the copies, and E_DISSOLVE thrown. Can be repeated after any
+ * Makes the last member of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster.
+ * If a step fails, everything is restored from the backups and E_DISSOLVE is thrown. Can be repeated after any
  * interruption.
  */
 async function becomeStandalone(
