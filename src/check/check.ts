@@ -100,6 +100,6 @@ function chosen(peers: readonly VisiblePeer[], { peers: wanted, tag }: CheckOpti
 function notFound(what: string): UserError {
   return new UserError("E_PEER_NOT_FOUND", what, {
     likely: "the host is not in the tailnet, has a different tag, or is hidden by the tailnet policy",
-    fix: "on this host, look up the name with tailscale status, then run tailmox tailnet policy check",
+    fix: "on this host, look up the name with tailscale status, then run tailmox tailnet policy check --remote",
   });
 }

@@ -25,7 +25,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
             ...common,
             what: `ping: no reply to any of ${sent} packets`,
             likely: "the tailnet policy or a firewall drops ICMP",
-            fix: "tailmox tailnet policy check",
+            fix: "tailmox tailnet policy check --remote",
           },
         ]
       : [
@@ -96,7 +96,7 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
           likely: pingsRefused ? REJECTS : "the packets are dropped, usually by the tailnet policy",
           fix: pingsRefused
             ? "check the firewall on both hosts: nft list ruleset"
-            : "tailmox tailnet policy check",
+            : "tailmox tailnet policy check --remote",
         };
       default:
         return {

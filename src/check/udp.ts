@@ -60,7 +60,7 @@ export function udpObstacles(
             : pingsRefused
               ? REJECTS
               : "whatever blocks the other ports also blocks UDP",
-          fix: "run tailmox tailnet policy check, and check the firewall on both hosts: nft list ruleset",
+          fix: "run tailmox tailnet policy check --remote, and check the firewall on both hosts: nft list ruleset",
         },
       ];
     case "port 5405":
@@ -79,7 +79,7 @@ export function udpObstacles(
           what: "UDP 5405-5412: packets reach that host, but its replies are lost",
           likely:
             "a firewall on one of the two hosts drops them, or the tailnet policy does not allow this direction",
-          fix: "check the firewall on both hosts with nft list ruleset, and run tailmox tailnet policy check",
+          fix: "check the firewall on both hosts with nft list ruleset, and run tailmox tailnet policy check --remote",
         },
       ];
     case "rejected":

@@ -63,7 +63,7 @@ function wordsFor(refusal: Refusal, tag: string): UserError {
           `this host expects ${refusal.founder.name}`,
           ...refusal.dissent.map(expectation),
         ].join("; "),
-        fix: "compare tailscale status on the hosts, and run tailmox tailnet policy check. To create the cluster on this host anyway, run tailmox up --create",
+        fix: "compare tailscale status on the hosts, and run tailmox tailnet policy check --remote. To create the cluster on this host anyway, run tailmox up --create",
       });
     case "other cluster":
       return new UserError("E_ALREADY_CLUSTERED", `this host is already in "${refusal.own.name}"`, {
@@ -187,7 +187,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
         `"${refusal.cluster.name}" has nodes that this host cannot see`,
         {
           likely: `the nodes at ${refusal.links.join(", ")} are not in this tailnet, are not tagged, or are hidden by the tailnet policy`,
-          fix: `give every node the tag ${tag}, then run tailmox tailnet policy check`,
+          fix: `give every node the tag ${tag}, then run tailmox tailnet policy check --remote`,
         },
       );
     case "half moved":

@@ -25,13 +25,13 @@ const addCommand = defineCommand({
     ...changeFlags,
   },
   help: `Run this on a cluster node while all nodes are online. HOST is an SSH
-destination with root or sudo access, such as root@100.64.0.9 or pi@witness. It
+destination with root or sudo access, such as root@100.64.0.9 or pi@192.0.2.5. It
 must run Debian, Ubuntu or Raspberry Pi OS, and the nodes must be able to reach
 its TCP port 5403. It stores no cluster data, so a Raspberry Pi is enough.
 
 Examples:
-  tailmox qdevice add root@witness --dry-run
-  tailmox qdevice add root@witness
+  tailmox qdevice add root@100.64.0.9 --dry-run
+  tailmox qdevice add root@100.64.0.9
   tailmox qdevice add admin@vps.example.com --address 203.0.113.7`,
   async run(flags, [host = ""]) {
     assertRoot();
@@ -77,7 +77,7 @@ For where to put it, and which side survives a network partition, see
 tailmox help qdevice.
 
 Examples:
-  tailmox qdevice add root@witness
+  tailmox qdevice add root@100.64.0.9
   tailmox qdevice remove`,
 };
 

@@ -69,7 +69,7 @@ function blocked(pairs: readonly Pair[], port: string, why: string): Finding[] {
       members: isOne ? [one.name] : namesIn(pairs),
       what: `${port} is blocked between ${isOne ? `${one.name} and ${others.join(", ")}` : pairWords(pairs)}, although pings get through`,
       why: `${why} Either a firewall on one of the nodes drops it, or the tailnet policy does not allow it.`,
-      fix: "run tailmox tailnet policy check, and on both nodes: nft list ruleset",
+      fix: "run tailmox tailnet policy check --remote, and on both nodes: nft list ruleset",
     },
   ];
 }

@@ -98,7 +98,7 @@ test("UDP that is lost while TCP gets through names the policy, and its error", 
   );
   expect(finding?.code).toBe("E_UDP_FILTERED");
   expect(finding?.what).toContain("TCP 22 and 8006 work");
-  expect(finding?.fix).toContain("tailmox tailnet policy check");
+  expect(finding?.fix).toContain("tailmox tailnet policy check --remote");
   const [blind] = udpObstacles(
     { kind: "lost", how: "silence" },
     { tcpFine: false, pingsRefused: false, tag: "tag:tailmox" },
