@@ -242,7 +242,7 @@ case "$*" in *status*--json*) tailscale.real "$@" | sed 's/"ClientVersion": null
     await fixture.sh("pve3", open);
     await named("lost-log pve3");
     const refused = await fixture.tailmox("pve3", "leave", "--yes");
-    expect(refused.text).toMatch(/Fix: tailmox doctor --fix .*E_GUARD/);
+    expect(refused.text).toMatch(/Fix: run tailmox doctor --fix on this host .*E_GUARD/);
     await votes(3);
     expect((await fixture.tailmox("pve1", "doctor", "--fix", "--yes")).exitCode).toBe(0);
     await mended();

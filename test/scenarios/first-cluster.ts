@@ -35,7 +35,9 @@ export function testFirstCluster(scenarioName: "demo" | "headscale"): void {
     const text = lines.join("\n");
     expect(text).not.toContain("undefined");
     const web =
-      scenarioName === "demo" ? "https://pve1.lab.ts.net, certificate valid" : "none: this tailnet has no";
+      scenarioName === "demo"
+        ? "https://pve1.lab.ts.net, certificate valid"
+        : "not set up: this tailnet has no";
     expect(text).toContain(web);
     for (const host of plan.hosts) {
       const { stdout } = await hostExec(plan, host, ["cat", "/etc/pve/.members"]);
