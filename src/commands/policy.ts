@@ -298,7 +298,7 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
       problems.filter(({ severity }) => severity === "refused"),
     ),
     ...section(
-      "Not recognised by tailmox",
+      "Not recognized by tailmox",
       problems.filter(({ severity }) => severity === "note"),
     ),
     ...listed(

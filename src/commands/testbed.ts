@@ -98,7 +98,7 @@ const createCommand = defineCommand({
     }),
     ...testbedFlags,
   },
-  help: `First checks the storage, free space, memory, bridge and nested virtualisation.
+  help: `First checks the storage, free space, memory, bridge and nested virtualization.
 If the command is interrupted, run it again to resume. To create a template, see
 tailmox help testbed-template.
 

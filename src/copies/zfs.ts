@@ -143,7 +143,7 @@ export function failure(host: string, argv: Argv, result: Pick<RunResult, "exitC
   if (result.exitCode === 255 && argv[0] !== "pvesr") return unreached(host, likely);
   return new UserError("E_COPY_FAILED", `${argv.slice(0, 2).join(" ")} failed on ${host}`, {
     likely,
-    fix: `on ${host}:  ${argv[0] === "pvesr" ? "pvesr status" : "zpool status; zfs list -t all"}`,
+    fix: `on ${host}: ${argv[0] === "pvesr" ? "pvesr status" : "zpool status; zfs list -t all"}`,
   });
 }
 

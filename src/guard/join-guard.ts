@@ -26,7 +26,7 @@ import {
 export async function runGuard(host: Host): Promise<GuardReport | undefined> {
   const armed = await readArmed(host);
   if (!armed) return undefined;
-  const change = { what: `the guard of the join to "${armed.cluster}"`, undo: "tailmox up" };
+  const change = { what: `run the automatic rollback of the join to "${armed.cluster}"`, undo: "tailmox up" };
   return host.change(change, async (writer) => {
     const done = await keepOrRestore(writer, armed).catch(async (error: unknown) => {
       const trouble = reasonOf(error);

@@ -255,7 +255,7 @@ const KEY = "/etc/corosync/authkey";
 async function takeConf(host: Host, text: string, isThere: boolean): Promise<string> {
   const backup = backupOf("corosync.conf");
   const undo = `cp ${backup} ${CONF}; systemctl restart corosync`;
-  await host.change({ what: `replace ${CONF} by the cluster's`, undo }, async (writer) => {
+  await host.change({ what: `replace ${CONF} with the cluster's version`, undo }, async (writer) => {
     const before = await writer.text(CONF);
     if (before !== undefined) await writer.write(backup, before, 0o600);
     await writer.write(CONF, text, 0o644);
@@ -269,7 +269,7 @@ async function takeKey(host: Host, from: Host, isThere: boolean): Promise<string
   const key = await readBytes(from, KEY);
   const backup = backupOf("authkey");
   const undo = `cp ${backup} ${KEY}; systemctl restart corosync`;
-  await host.change({ what: `replace ${KEY} by the cluster's`, undo }, async (writer) => {
+  await host.change({ what: `replace ${KEY} with the cluster's version`, undo }, async (writer) => {
     await writer.run(["install", "-D", "-m", "600", KEY, backup]);
     await writer.write(KEY, key, 0o400);
     if (!isThere) await startCorosync(writer);

@@ -43,8 +43,9 @@ function lostLog(name: string): Finding {
       // A pmxcfs that takes too long to stop is killed, and what it had not written is nowhere else.
       do: async (shellOf) => {
         const archive = `${BACKUPS}/etc-pve-${new Date().toISOString().replace(/[:.]/g, "-")}.tar`;
-        await shellOf(name).change({ what: `copy /etc/pve to ${archive}`, undo: `rm ${archive}` }, (writer) =>
-          archivePve(writer, archive),
+        await shellOf(name).change(
+          { what: `back up /etc/pve to ${archive}`, undo: `rm ${archive}` },
+          (writer) => archivePve(writer, archive),
         );
         return restart.do(shellOf);
       },
@@ -187,7 +188,7 @@ function haStuck({ members }: ClusterFacts): Finding[] {
         title: `make HA find the current node of ${stuck}`,
         usually: "usually 30 s",
         do: async (shellOf) => {
-          const change = { what: `free HA of ${stuck}`, undo: "nothing" };
+          const change = { what: `reset the HA state of ${stuck}`, undo: "nothing" };
           await shellOf(able.name).change(change, (writer) => freeHa(writer, () => undefined));
           return "HA works again";
         },

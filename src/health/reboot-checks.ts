@@ -48,7 +48,7 @@ function routerGuests(facts: ClusterFacts): Finding[] {
         what: `${name} depends on one of its own guests to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
         why: hasLanQuorum
           ? "After a reboot that guest starts only when the nodes at this site have formed a quorum over their LAN."
-          : "After a reboot guests start only with quorum, so the node stays cut off until somebody fixes it on site.",
+          : "After a reboot guests start only with quorum, so the node stays cut off until someone fixes it on site.",
         fix: `run that service outside ${name}; see tailmox help upgrade`,
       },
     ];

@@ -276,7 +276,7 @@ async function underLock(
   { progress }: VoteUi,
 ): Promise<void> {
   const [keeper = here] = members;
-  const holder = { name: own.name, address: own.link0, work: "is changing the third vote" };
+  const holder = { name: own.name, address: own.link0, work: "is changing the QDevice" };
   const waiting = progress.phase("Lock", "acquiring the cluster's join lock");
   await underJoinLock(keeper, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
     waiting.ok(`acquired on ${keeper.name}; joins to "${cluster.name}" are blocked until this is done`);

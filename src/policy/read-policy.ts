@@ -38,7 +38,7 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
     const known = name.toLowerCase();
     if (dialect === "headscale" && !HEADSCALE_SECTIONS.has(known))
       note(key, `Headscale does not support "${name}"`);
-    else if (!SECTIONS.has(known)) note(key, `tailmox does not recognise the section "${name}"`, "note");
+    else if (!SECTIONS.has(known)) note(key, `tailmox does not recognize the section "${name}"`, "note");
   }
   const approvers = propertyOf(root, "autoapprovers");
   const services = propertyOf(approvers, "services");

@@ -172,7 +172,7 @@ function assertFields(node: Node, { note, dialect }: Sections, known: readonly s
   for (const { name, key } of propertiesOf(node)) {
     if (known.includes(name.toLowerCase()) || name.startsWith("#")) continue;
     if (dialect === "headscale") note(key, `Headscale does not support "${name}" in a rule`);
-    else note(key, `tailmox does not recognise "${name}" in a rule`, "note");
+    else note(key, `tailmox does not recognize "${name}" in a rule`, "note");
   }
 }
 

@@ -76,7 +76,7 @@ export function joinCluster(spec: JoinSpec): Step {
 async function join(host: Host, spec: JoinSpec, doing: (words: string) => void): Promise<string> {
   const { through, hostKey, address, node, member, timeoutMs } = spec;
   await untilProxmoxAnswers(host);
-  const key = await host.change({ what: "root's own ssh key", undo: "nothing" }, ownKey);
+  const key = await host.change({ what: "ensure root has an SSH key", undo: "nothing" }, ownKey);
   const forgetKey = await keyForgetter(host, member, node);
   const letIn = { what: `accept the root key of ${node}`, undo: "a timer removes it automatically" };
   const forMs = timeoutMs + 600_000;
@@ -243,7 +243,7 @@ export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
       // Before the guard's clock runs: another host's join may take minutes.
       await turn.take(doing);
       doing("backing up the configuration");
-      const change = { what: "arm the guard", undo: "systemctl start tailmox-guard" };
+      const change = { what: "arm the automatic rollback", undo: "systemctl start tailmox-guard" };
       const armed = await host
         .change(change, (writer) => armGuard(writer, spec))
         .catch(async (error: unknown) => {

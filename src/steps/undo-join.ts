@@ -132,7 +132,7 @@ async function withoutGuard(host: Host, node: string): Promise<Side> {
 async function byGuard(host: Host, node: string): Promise<Side> {
   if (!(await readArmed(host)))
     return { words: `${node} cannot be restored, because no automatic rollback is armed`, left: BY_HAND };
-  const change = { what: "let the guard restore this host", undo: "tailmox up" };
+  const change = { what: "start the automatic rollback of this host", undo: "tailmox up" };
   return host.change(change, async (writer) => {
     // By its own clock the guard ends this run first; now that would end the one that tells what came of it.
     await writer.remove(RUN_FILE);

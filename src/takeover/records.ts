@@ -46,7 +46,7 @@ export async function note(
   changes?: Partial<Takeover>,
 ): Promise<void> {
   const names = some.map(nameOf);
-  const what = `note of takeover ${names.join(", ")}: ${changes ? JSON.stringify(changes) : "ended"}`;
+  const what = `record the state of failover ${names.join(", ")}: ${changes ? JSON.stringify(changes) : "ended"}`;
   await editRecords(here, what, ({ takeovers }) => ({
     takeovers: takeovers.flatMap((one) => {
       if (!names.includes(nameOf(one))) return [one];

@@ -75,7 +75,7 @@ export async function rehearse(
     return undefined;
   await applySteps(cluster.here, steps, ui.progress);
   assertNotStopped();
-  await editRecords(cluster.here, "note the rehearsal", ({ rehearsals }) => ({
+  await editRecords(cluster.here, "record the test failover", ({ rehearsals }) => ({
     rehearsals: [...rehearsals.filter((one) => one.node !== node), rehearsal],
   }));
   return rehearsal;

@@ -64,7 +64,7 @@ function holdJobs(living: readonly Host[], node: string, found: Found): Step {
       const cluster = await readClusterFiles(here);
       await stopService(here, SERVICE);
       try {
-        await editRecords(here, `note the takeover from ${node}`, ({ takeovers }) => ({
+        await editRecords(here, `record the failover from ${node}`, ({ takeovers }) => ({
           takeovers: withTakeovers(takeovers, cluster, node, found),
         }));
         const open = (await readRecords(here)).takeovers.filter((one) => one.lost === node && isOpen(one));

@@ -34,7 +34,7 @@ export async function createTestbed(
   ui: Ui,
 ): Promise<CreateResult> {
   const { progress } = ui;
-  const phase = progress.phase("Host", "checking space, template, bridge and nested virtualisation");
+  const phase = progress.phase("Host", "checking space, template, bridge and nested virtualization");
   const facts = await readCreateFacts(hypervisor, options);
   const plan = planCreate(options, facts);
   const key = await rootKey(hypervisor.host);

@@ -33,7 +33,7 @@ export async function makeVm(
     ...(whole.config.agent ? [] : ["--agent", "1"]),
     ...(whole.config.uuid === undefined ? ["--smbios1", `uuid=${crypto.randomUUID()}`] : []),
   ];
-  if (set.length > 0) await setVm(hypervisor, whole, set, "enable nested virtualisation and the guest agent");
+  if (set.length > 0) await setVm(hypervisor, whole, set, "enable nested virtualization and the guest agent");
   const { uuid } = await readVm(hypervisor.host, hypervisor.node, node.vmid);
   return updateMark(hypervisor, whole, (mark) => ({ ...mark, uuid: uuid ?? null, stage: "made" }));
 }

@@ -144,11 +144,11 @@ function gibPerNode(source: CreatePlan["source"], facts: CreateFacts): number {
 const NO_SNAPSHOTS: readonly string[] = ["lvm", "iscsi", "iscsidirect", "pbs", "esxi"];
 
 function noNested(nested: boolean | undefined): UserError {
-  return new UserError("E_TESTBED_NESTED", "nested virtualisation is not available on this host", {
+  return new UserError("E_TESTBED_NESTED", "nested virtualization is not available on this host", {
     likely:
       nested === undefined
-        ? "KVM is not loaded: virtualisation is disabled in the firmware, or this host is itself a VM"
-        : "nested virtualisation is switched off in the KVM module",
+        ? "KVM is not loaded: virtualization is disabled in the firmware, or this host is itself a VM"
+        : "nested virtualization is switched off in the KVM module",
     fix:
       "on this host, run echo 'options kvm-intel nested=1' > /etc/modprobe.d/kvm.conf (kvm-amd for AMD) and reboot; " +
       "or, if you will not start guests inside the test VMs, use --accept-risk no-nested",

@@ -143,7 +143,7 @@ async function verifyHost(host: TrialHost, vms: readonly TestVm[], options: TryO
     throw new UserError("E_TESTBED_TRY", `${name} does not see the whole cluster`, {
       likely: cluster
         ? `it sees "${cluster.name}", ${cluster.quorate ? "quorate" : "not quorate"}, missing: ${missing.join(", ") || "none"}`
-        : "it is in no cluster",
+        : "it is not in a cluster",
       fix: `on this host, run: tailmox testbed ssh ${name} -- tailmox status`,
     });
   }

@@ -94,7 +94,7 @@ export async function updateMark(
   const text = withMark(now.config.description, update(now.mark));
   if (sameMark(readMark(text), now.mark)) return now;
   const change = {
-    what: `write the testbed's mark into VM ${vm.vmid}`,
+    what: `write the testbed marker to VM ${vm.vmid}`,
     undo: "tailmox testbed destroy (deletes the test VMs)",
   };
   await host.change(change, (writer) =>

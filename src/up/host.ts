@@ -52,7 +52,7 @@ export async function readLocalHost(host: Host, progress: Progress): Promise<Loc
 }
 
 const CLOCK_DRIFTS =
-  "!! This host's clock is not synchronised. If it drifts, logins and certificates fail. " +
+  "!! This host's clock is not synchronized. If it drifts, logins and certificates fail. " +
   "Fix: apt-get install chrony";
 
 /**

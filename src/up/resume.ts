@@ -61,7 +61,7 @@ export async function releaseGuard(host: Host, { dryRun }: Options, progress: Pr
   // Its folder is removed last: if only that is left, an earlier run was stopped while it removed the guard.
   const isLeft = armed !== undefined || (await host.list(GUARD_DIR)).length > 0;
   if (!isLeft || dryRun) return;
-  await host.change({ what: "remove the guard", undo: "nothing" }, async (writer) => {
+  await host.change({ what: "disarm the automatic rollback", undo: "nothing" }, async (writer) => {
     if (armed) await finishJoin(writer, armed);
     await disarmGuard(writer);
   });
@@ -84,11 +84,14 @@ async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Pr
 /** The earlier run ended before pvecm began: nothing has to be restored, and this run starts from the beginning. */
 async function removeIdleGuard(host: Host, armed: Armed, dryRun: boolean): Promise<boolean> {
   if (dryRun || !(await isOff(host, armed.unit))) return false;
-  return host.change({ what: "remove a guard that is not needed", undo: "nothing" }, async (writer) => {
-    if (!(await isUntouched(writer, armed))) return false;
-    await disarmGuard(writer);
-    return true;
-  });
+  return host.change(
+    { what: "disarm an automatic rollback that is not needed", undo: "nothing" },
+    async (writer) => {
+      if (!(await isUntouched(writer, armed))) return false;
+      await disarmGuard(writer);
+      return true;
+    },
+  );
 }
 
 function newsOf(report: GuardReport): string[] {

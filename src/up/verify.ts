@@ -89,7 +89,7 @@ async function readElsewhere(
     },
   );
   if (missingOn.length > 0) {
-    const likely = "pve-cluster is not synchronising; journalctl -u pve-cluster on both nodes shows why";
+    const likely = "pve-cluster is not synchronizing; journalctl -u pve-cluster on both nodes shows why";
     throw failed(`a test file in /etc/pve did not reach ${missingOn.join(", ")} within 20 s`, likely);
   }
   return [

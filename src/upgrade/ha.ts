@@ -22,7 +22,7 @@ export async function assertHaResponds(host: Reader): Promise<void> {
     "E_UPGRADE_REFUSED",
     `HA is disarmed, so its guests on ${host.name} cannot be shut down`,
     {
-      likely: "somebody has disarmed HA for maintenance",
+      likely: "someone has disarmed HA for maintenance",
       fix: "when the maintenance is over, run ha-manager crm-command arm-ha, then tailmox upgrade",
     },
   );

@@ -89,7 +89,7 @@ export function routerRisk(
   }
   return new UserError("E_RISK", what, {
     likely: "guests start only with quorum, and without this guest the node may not reach the cluster",
-    fix: `${move}. If somebody can reach the console of ${node}, accept this risk: --accept-risk router-guest`,
+    fix: `${move}. If someone can reach the console of ${node}, accept this risk: --accept-risk router-guest`,
   });
 }
 

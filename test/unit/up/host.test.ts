@@ -71,7 +71,7 @@ describe("this host", () => {
       "/etc/pve/firewall/cluster.fw": "[OPTIONS]\n\nenable: 1\n",
     };
     const { said } = await look(files, { "timedatectl show": "NTPSynchronized=no\n" });
-    expect(said.slice(1)).toEqual([expect.stringContaining("clock is not synchronised")]);
+    expect(said.slice(1)).toEqual([expect.stringContaining("clock is not synchronized")]);
   });
 
   test("whose tools say nothing is unknown, not wrong", async () => {
