@@ -4,36 +4,39 @@
  */
 export const SYNONYMS: Readonly<Record<string, string>> = {
   "how-it-works":
-    "overview, introduction, architecture, concepts, site, sites, multi site, stretch cluster, corosync",
+    "overview, introduction, architecture, concepts, site, sites, multi site, stretch cluster, corosync, quorum, votes, lan fallback",
   requirements:
-    "requirement, prerequisites, limitations, limits, supported, versions, tested, ceph, wan, lvm",
+    "requirement, prerequisites, limitations, limits, supported, versions, tested, ceph, wan, lvm, lvm thin, storage, lxc, container, containers, cost, price, licence, license, subscription, vlan, nodes, backup, backups, pbs, vzdump",
   install: "installation, download, package, deb, workstation",
   "quick-start": "quickstart, start, getting started, tutorial",
-  tailnet: "tailscale, headscale, acl, acls, grants, tag, auth key, oauth, credentials, api token",
-  cluster: "setup, create, join, add node, ansible",
-  "existing-guests": "import, renumber, vmid, lan, lan cluster",
-  qdevice: "witness, quorum, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter",
+  tailnet:
+    "tailscale, headscale, acl, acls, grants, tag, auth key, oauth, credentials, api token, control server, coordination server, subnet router, exit node",
+  cluster: "setup, create, join, add, add node, ansible",
+  "existing-guests": "existing, import, renumber, vmid, lan, lan cluster",
+  qdevice: "witness, tiebreaker, tie breaker, two nodes, third vote, qnetd, arbiter, raspberry, raspberry pi",
   web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",
   replication:
-    "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr, backup, backups",
-  failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal",
+    "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr",
+  failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal, drill, recovery time",
   failback: "unreplicated, unreplicated changes, unreplicated data",
   failures:
-    "failure, outage, fencing, fence, ha, high availability, watchdog, node down, site down, power failure",
+    "failure, outage, fencing, fence, ha, high availability, watchdog, node down, site down, power, power failure, power cut, power outage, internet outage",
   monitoring:
     "alert, alerts, dashboard, mail, email, webhook, heartbeat, prometheus, grafana, metrics, notifications",
   latency: "rtt, packet loss, timeout, timeouts, timers, token, tuning, shaping, traffic shaping, qos",
   migrate: "migration, live migration",
-  upgrade: "update, updates, reboot, kernel",
-  remove: "uninstall, purge, replace, replace node, remove node, decommission, delnode",
+  upgrade: "update, updates, reboot, shutdown, maintenance, kernel, major upgrade, pve8to9, dist upgrade",
+  remove:
+    "uninstall, purge, replace, replace node, remove node, decommission, delnode, reinstall, rename, rename node",
   troubleshooting: "troubleshoot, problem, problems, debug, log, logs",
   recovery: "split brain, no quorum, lost quorum, restore, read only",
   commands: "options, flags, reference, usage, accept risk, risks",
-  ports: "port, firewall, nat, port forwarding, mtu, derp, relay, udp",
+  ports:
+    "port, firewall, nat, port forwarding, mtu, derp, relay, udp, cgnat, ip, ip address, public ip, dynamic ip, dyndns, relocate, lockout, locked out",
   "host-changes": "changes, files, units, systemd",
   scripting:
     "json, script, scripts, automation, environment, environment variables, exit code, exit codes, exit status",
   errors: "error, error code, error codes",
-  security: "secrets, vulnerability",
+  security: "secrets, vulnerability, encryption, privacy, telemetry, stolen",
   glossary: "terms, terminology",
 };
