@@ -21,6 +21,7 @@ async function timeDemo(checkout: string): Promise<string> {
   const result = await run(["npm", "run", "demo"], { cwd: checkout, timeoutMs: 30 * 60_000 });
   if (result.exitCode !== 0)
     throw new Error(`the demo failed:\n${result.stdout.slice(-2000)}${result.stderr.slice(-2000)}`);
-  const parts = result.stdout.match(/set-up +[\d.]+ s|cluster stands after \d+ s/g) ?? [];
+  const parts =
+    result.stdout.match(/building images and programs +[\d.]+ s|cluster is ready after \d+ s/g) ?? [];
   return `${(result.durationMs / 1000).toFixed(0)} s (${parts.join(", ").replace(/ +/g, " ")})`;
 }

@@ -24,52 +24,54 @@ const progress = progressOn((text) => process.stdout.write(text), process.stdout
 
 try {
   say(`tailmox demo: ${scenario.summary}`);
-  say("Usually under 2 minutes; the first run about 5, most of it building images and programs.");
+  say("This usually takes less than 2 minutes. The first run builds the lab, and takes about 5.");
   if (labExists(name)) {
-    say("A demo was there already (kept, or interrupted): it is taken down first.");
+    say("Removing the lab of an earlier demo first.");
     await takeDown(planLab(name, scenario));
   }
 
-  chapter(
-    "The lab: real systemd, corosync, sshd, tailscaled; an emulated internet; Proxmox's programs stand in",
-  );
+  chapter("Starting the lab (real corosync and tailscaled, mocks of Proxmox's programs)");
   const plan = await labUp(name, scenario, { progress });
 
   await clusterHosts(plan, { chapter, line: console.log });
-  say(`The cluster stands after ${secondsSoFar()} s.`);
+  say(`The cluster is ready after ${secondsSoFar()} s.`);
 
-  chapter("What pve1 says of it now");
+  chapter("Cluster status on pve1");
   await tailmoxOn(plan, plan.hosts[0], ["status"], console.log);
 
-  chapter("Round trips in ms: asked of the emulated internet / measured through the tailnet");
+  chapter("Round-trip times in ms (configured / measured through the tailnet)");
   console.log(await latencyMatrix(plan));
 
-  chapter("A file written to /etc/pve on one host, read on another");
+  chapter("Writing a file to /etc/pve on one node, and reading it on another");
   await writeAndRead(plan, console.log);
 
   if (process.argv.includes("--cut")) {
-    chapter("One host cut off, and back again");
+    chapter("Disconnecting one node, and reconnecting it");
     await cutAndReturn(plan, progress);
   } else {
-    say("To see a host cut off and come back (30 s more): npm run demo -- --cut");
+    say("To see a node lose quorum and rejoin (30 s more): npm run demo -- --cut");
   }
 
   say(`Done after ${secondsSoFar()} s.`);
   if (keep) {
-    say("It keeps running. Look around:");
+    say("The lab is still running. Commands to try:");
     for (const line of ["status", "shell pve2", "cut pve1 pve3", "heal", "crash pve3", "boot pve3", "down"]) {
       console.log(`  npm run lab -- --name demo ${line}`);
     }
-    say(`The web page of pve1: ip netns exec ${plan.hosts[0]?.namespace} curl -k https://127.0.0.1:8006/`);
+    say(
+      `The web interface of pve1: ip netns exec ${plan.hosts[0]?.namespace} curl -k https://127.0.0.1:8006/`,
+    );
   } else {
-    await progress.step("taking the lab away", "usually 3 s", () => takeDown(plan));
-    say("Nothing of it is left. To keep it running: npm run demo -- --keep");
+    await progress.step("removing the lab", "usually 3 s", () => takeDown(plan));
+    say("The lab has been removed. To keep it next time: npm run demo -- --keep");
   }
 } catch (error) {
   if (!(error instanceof UserError)) throw error;
   console.error(`\n${error.message}  (${error.code})\n  Likely: ${error.likely}\n  Fix:   ${error.fix}`);
   if (labExists(name))
-    console.error("  The wreck is there to look at: npm run lab -- --name demo status  (then: down)");
+    console.error(
+      "  The lab was kept. Inspect it with npm run lab -- --name demo status, and remove it with down.",
+    );
   process.exitCode = error.exitCode;
 }
 

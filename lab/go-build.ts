@@ -89,11 +89,11 @@ export function buildError({ stderr, timedOut }: Pick<RunResult, "stderr" | "tim
   if (/dial tcp|connection refused|i\/o timeout|TLS handshake|GOPROXY=off|unexpected status/.test(stderr)) {
     return new UserError("E_LAB_GO_DOWNLOAD", "Go could not download the modules of lab/go.mod", {
       likely: `the module proxy cannot be reached from here:\n${words}`,
-      fix: "try again with a network, or set GOPROXY to a proxy that this machine reaches",
+      fix: "check the network connection, or set GOPROXY to a proxy that this machine can reach",
     });
   }
   return new UserError("E_LAB_GO_BUILD", "the lab's Go programs could not be built", {
     likely: timedOut ? "the build took more than 30 minutes" : words,
-    fix: "read the compiler's words above; `df -h` tells whether the disk is full",
+    fix: "read the compiler's output above, and check the free disk space with df -h",
   });
 }

@@ -43,8 +43,8 @@ export async function labStatus(plan: LabPlan): Promise<LabStatus> {
 export function renderStatus({ name, scenario, hosts, links }: LabStatus): string {
   const running = hosts.filter((host) => host.running).length;
   return [
-    `lab "${name}" (${scenario})  ${running} of ${hosts.length} hosts run`,
-    "  host      site      plays  state  tailnet         cluster",
+    `lab "${name}" (${scenario})  ${running} of ${hosts.length} hosts running`,
+    "  host      site      PVE    state  tailnet         cluster",
     ...hosts.map((host) =>
       [
         `  ${host.name.padEnd(9)}`,
@@ -55,12 +55,12 @@ export function renderStatus({ name, scenario, hosts, links }: LabStatus): strin
         host.cluster,
       ].join(" "),
     ),
-    "  link                 asked      measured",
+    "  link                 configured measured",
     ...links.map(({ a, b, askedMs, cut, measuredMs }) =>
       [
         `  ${`${a} - ${b}`.padEnd(20)}`,
         `${askedMs} ms`.padEnd(10),
-        cut ? "cut" : measuredMs === undefined ? "no answer" : `${measuredMs.toFixed(1)} ms`,
+        cut ? "cut" : measuredMs === undefined ? "no response" : `${measuredMs.toFixed(1)} ms`,
       ].join(" "),
     ),
   ].join("\n");

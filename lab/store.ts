@@ -17,8 +17,8 @@ export async function saveLab(plan: LabPlan): Promise<void> {
 export async function loadLab(name: string): Promise<LabPlan> {
   if (!existsSync(scenarioFile(name))) {
     throw new UserError("E_LAB_ABSENT", `there is no lab called "${name}"`, {
-      likely: "it was never started, or `lab down` took it away",
-      fix: "npm run lab -- list      npm run lab -- up demo",
+      likely: "it was never started, or it was removed with `down`",
+      fix: "list the labs with npm run lab -- list, or start one with npm run lab -- up demo",
     });
   }
   return planLab(name, readScenario(JSON.parse(await readFile(scenarioFile(name), "utf8"))));

@@ -1,6 +1,7 @@
 import { ensureExecutable } from "../build.ts";
 import { UserError } from "../src/errors.ts";
 import { PROGRAM } from "../src/host/host.ts";
+import { counted } from "../src/merge/words.ts";
 import { takeDown } from "./down.ts";
 import { createFabric } from "./fabric/create.ts";
 import { startRelay } from "./fabric/relay-control.ts";
@@ -37,8 +38,8 @@ export async function labUp(name: string, written: Scenario, options: UpOptions 
   const scenario = onRoots(written, givenRoots());
   const progress = options.progress ?? progressOnStderr();
   if (labExists(name)) {
-    throw new UserError("E_LAB_EXISTS", `a lab called "${name}" is there already`, {
-      likely: "it still runs, or its start was interrupted",
+    throw new UserError("E_LAB_EXISTS", `a lab called "${name}" already exists`, {
+      likely: "it is still running, or its start was interrupted",
       fix: `npm run lab -- --name ${name} down`,
     });
   }
@@ -58,14 +59,14 @@ export async function labUp(name: string, written: Scenario, options: UpOptions 
 async function make(plan: LabPlan, { step }: Progress): Promise<void> {
   const hosts = machinesOf(plan);
   const owners = hypervisorHosts(plan);
-  await step("networks, relay, internet", "usually 2 s", async () => {
+  await step("creating the emulated internet", "usually 2 s", async () => {
     await createFabric(plan);
     await startRelay(plan);
     await startInternet(plan);
   });
   await Promise.all([
-    step(`tailnet (${plan.scenario.tailnet})`, "usually 2 s", () => startControl(plan)),
-    step(`disks of ${hosts.length} hosts`, "usually 3 s", async () => {
+    step(`starting the tailnet (${plan.scenario.tailnet})`, "usually 2 s", () => startControl(plan)),
+    step(`preparing the disks of ${counted(hosts.length, "host")}`, "usually 3 s", async () => {
       const files = await filesFor(plan);
       await Promise.all(
         hosts.map((host) => prepareHost(plan, host, { files: host.zfs ? [...files, ...zfsFiles()] : files })),
@@ -73,7 +74,7 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
     }),
     startHypervisor(plan),
   ]);
-  await step(`boot of ${hosts.length} hosts`, "usually 5 s", async (note) => {
+  await step(`booting ${counted(hosts.length, "host")}`, "usually 5 s", async (note) => {
     const booted = await Promise.all(hosts.map((host) => bootHost(plan, host, note)));
     for (const [index, { state, failedUnits }] of booted.entries()) {
       if (state !== "running")
@@ -81,7 +82,7 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
     }
   });
   if (owners.length > 0) {
-    await step("template of their VMs", "usually 15 s", async () => {
+    await step("installing the VM template", "usually 15 s", async () => {
       // Without tailmox: a template is what an administrator has.
       const files = await hostFiles(plan);
       for (const host of owners) {
@@ -92,7 +93,7 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
   }
   const given = hosts.filter((host) => host.tailscale);
   if (given.length > 0) {
-    await step("Tailscale on hosts that have it", "usually 5 s", () =>
+    await step("preinstalling Tailscale", "usually 5 s", () =>
       Promise.all(given.map((host) => installTailscale(plan, host))),
     );
   }

@@ -59,8 +59,10 @@ const inLab = forLab.filter(isNamed);
 
 const missing = inLab.length > 0 ? await missingForLab() : [];
 if (missing.length > 0) {
-  console.error(`\n!!  No lab on this machine: ${missing.join("; ")}.`);
-  console.error("!!  Every test that needs one is SKIPPED. What passes below proves only the rest.\n");
+  console.error(`\n!!  The lab cannot run on this machine: ${missing.join("; ")}.`);
+  console.error(
+    "!!  All tests that need the lab are SKIPPED. The results below cover only the other tests.\n",
+  );
 } else if (inLab.length > 0) {
   // On roots of its own a lab makes what it needs itself.
   const images = roots.length > 0 ? [] : (["pve8", "pve9"] as const);
@@ -83,10 +85,10 @@ const rows: string[] = [];
 if (roots.length > 0) await testInTurn(inLab.map((file) => ({ file })));
 else await testOnImages();
 if (rows.length > 0) {
-  console.log(`\n== on ${roots.join(" and ") || "the stand-in"}`);
+  console.log(`\n== Lab results with ${roots.join(" and ") || "the mocks of Proxmox's programs"}`);
   console.log(`${"".padEnd(34)}  passed  failed skipped seconds\n${rows.sort().join("\n")}`);
 }
-if (failures.length > 0) console.log(`\n== what failed\n${failures.join("\n")}`);
+if (failures.length > 0) console.log(`\n== Failures\n${failures.join("\n")}`);
 console.log(`\n${total.passed} passed, ${total.failed} failed, ${total.skipped} skipped`);
 process.exitCode = total.failed > 0 || (total.skipped > 0 && flags["fail-on-skip"]) ? 1 : 0;
 
@@ -119,10 +121,12 @@ async function chosen(): Promise<readonly Run[]> {
   const seed = await readSeed();
   const runs = sampleOf(inLab, seed, { minutes, ci: flags.ci === true });
   const again = `npm test -- ${flags.ci ? "--ci " : ""}--minutes ${minutes}`;
-  console.log(`\n== in the lab: ${runs.length} of ${inLab.length} files; npm run test:long runs all`);
-  console.log(`   the same again: TAILMOX_SEED=${seed.slice(0, 7)} ${again}`);
+  console.log(
+    `\n== Lab tests: a sample of ${runs.length} of ${inLab.length} files (npm run test:long runs all)`,
+  );
+  console.log(`   To repeat this sample: TAILMOX_SEED=${seed.slice(0, 7)} ${again}`);
   for (const { file, slice } of runs.filter((run) => run.slice))
-    console.log(`   one slice again: ${SLICE_VARIABLE}=${slice} npm test -- ${nameOf(file)}`);
+    console.log(`   To repeat one slice: ${SLICE_VARIABLE}=${slice} npm test -- ${nameOf(file)}`);
   return runs;
 }
 
@@ -167,7 +171,7 @@ async function testAll(
   const counts = { passed: count("pass"), failed: count("fail"), skipped: count("skip") };
   const counted = counts.passed + counts.failed + counts.skipped > 0;
   if (!counted || (result.exitCode !== 0 && counts.failed === 0)) {
-    const what = `${name} ended with ${result.exitCode ?? result.signal} and no failure named`;
+    const what = `${name} exited with ${result.exitCode ?? result.signal} without reporting a failed test`;
     console.error(`!!  ${what}`);
     failures.push(what);
     counts.failed += 1;
@@ -191,7 +195,8 @@ function readArgs() {
       allowPositionals: true,
     });
     const minutes = Number(values.minutes ?? (values.ci ? MINUTES.ci : MINUTES.local));
-    if (!(minutes > 0)) throw new Error(`--minutes takes a number above 0, not "${values.minutes}".`);
+    if (!(minutes > 0))
+      throw new Error(`--minutes must be a number greater than 0, not "${values.minutes}".`);
     return { flags: values, names: positionals, minutes };
   } catch (error) {
     console.error(messageOf(error));

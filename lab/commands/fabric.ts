@@ -19,15 +19,15 @@ interface LinkFlags {
 export function addFabricCommands(program: Command): void {
   program
     .command("link <a> <b>")
-    .description("change what lies between two hosts (or a host and `control`)")
-    .option("--rtt <time>", "round trip, e.g. 120ms", parseMilliseconds)
-    .option("--jitter <time>", "extra delay per packet, 0 to TIME", parseMilliseconds)
-    .option("--loss <share>", "independent loss per direction, e.g. 1%", parseFraction)
-    .option("--burst <share>", "chance per packet that a burst of loss begins", parseFraction)
+    .description("change the link between two hosts, or between a host and `control`")
+    .option("--rtt <time>", "round-trip time, such as 120ms", parseMilliseconds)
+    .option("--jitter <time>", "random extra delay per packet, up to this time", parseMilliseconds)
+    .option("--loss <share>", "random packet loss in each direction, such as 1%", parseFraction)
+    .option("--burst <share>", "probability per packet that a burst of loss begins", parseFraction)
     .option("--burst-length <packets>", "mean length of a burst", Number, 10)
-    .option("--rate <rate>", "e.g. 20Mbit", parseMbit)
-    .option("--queue <bytes>", "what may wait for the rate", Number)
-    .option("--one-way", "only from A to B; --rtt then counts half for this way")
+    .option("--rate <rate>", "bandwidth limit, such as 20Mbit", parseMbit)
+    .option("--queue <bytes>", "queue size of the bandwidth limit", Number)
+    .option("--one-way", "change only the direction from A to B, which gets half of --rtt")
     .action(async (a: string, b: string, flags: LinkFlags, command: Command) => {
       const plan = await labOf(command);
       await setLink(plan, a, b, settingsOf(flags), { oneWay: flags.oneWay ?? false });
@@ -35,8 +35,8 @@ export function addFabricCommands(program: Command): void {
 
   program
     .command("cut <a> [b]")
-    .description("cut one pair, or everything of one host")
-    .option("--one-way", "only from A to B")
+    .description("disconnect two hosts from each other, or one host from everything")
+    .option("--one-way", "block only the direction from A to B")
     .action(async (a: string, b: string | undefined, flags: { oneWay?: boolean }, command: Command) => {
       const plan = await labOf(command);
       if (b) await cutPair(plan, a, b, { oneWay: flags.oneWay ?? false });
@@ -45,7 +45,7 @@ export function addFabricCommands(program: Command): void {
 
   program
     .command("heal")
-    .description("all links back to what the scenario says")
+    .description("reset all links to the scenario's settings")
     .action(async (_flags: unknown, command: Command) => heal(await labOf(command)));
 }
 

@@ -19,7 +19,7 @@ export function hostOf(plan: LabPlan, name: string): HostPlan {
   const found = plan.hosts.find((host) => host.name === name);
   if (found) return found;
   throw new UserError("E_USAGE", `the lab "${plan.name}" has no host "${name}"`, {
-    likely: "a slip of the pen",
-    fix: `one of: ${plan.hosts.map((host) => host.name).join(", ")}`,
+    likely: "the name is misspelled",
+    fix: `use one of: ${plan.hosts.map((host) => host.name).join(", ")}`,
   });
 }

@@ -15,24 +15,24 @@ import { labName, labOf } from "./lab-option.ts";
 export function addLifeCommands(program: Command): void {
   program
     .command("up <scenario>")
-    .description("make and boot a lab: a scenario's name, or a .ts file")
-    .option("--retain", "leave the wreck when it fails")
+    .description("create and boot a lab from a scenario name or a .ts file")
+    .option("--retain", "keep the lab for inspection if it fails to start")
     .option(
       "--rootfs <dir>",
-      "boot the Proxmox hosts from this root file system instead of the lab's image; twice: one for each release",
+      "boot the Proxmox hosts from this root file system instead of the lab's image; repeat it for a second release",
       (dir: string, others: string[]) => [...others, dir],
       [],
     )
     .action(async (scenario: string, flags: { retain?: boolean; rootfs: string[] }, command: Command) => {
       const read = onRoots(await loadScenario(scenario), flags.rootfs);
       const plan = await labUp(labName(command), read, { retain: flags.retain ?? false });
-      console.log(`${plan.hosts.map((host) => host.name).join(", ")} run.  Next: npm run lab -- status`);
+      console.log(`Running: ${plan.hosts.map((host) => host.name).join(", ")}. Next: npm run lab -- status`);
     });
 
   program
     .command("status")
-    .description("hosts, links as asked and as measured, cluster, tailnet")
-    .option("--json", "the same for programs")
+    .description("show each host's state, tailnet address and quorum, and each link's latency")
+    .option("--json", "print the status as JSON")
     .action(async (flags: { json?: boolean }, command: Command) => {
       const status = await labStatus(await labOf(command));
       console.log(flags.json ? JSON.stringify(status, null, 2) : renderStatus(status));
@@ -40,17 +40,17 @@ export function addLifeCommands(program: Command): void {
 
   program
     .command("list")
-    .description("the labs that are there, and the scenarios")
+    .description("list the existing labs and the available scenarios")
     .action(async () => {
       const labs = await labNames();
-      console.log(labs.length > 0 ? `Labs: ${labs.join(", ")}` : "No lab is there.");
+      console.log(labs.length > 0 ? `Labs: ${labs.join(", ")}` : "There are no labs.");
       for (const { name, summary } of await listScenarios()) console.log(`  ${name.padEnd(10)} ${summary}`);
     });
 
   program
     .command("down")
-    .description("take a lab away: nothing of it stays")
-    .option("--all", "every lab of this checkout")
+    .description("stop a lab and delete all its data")
+    .option("--all", "remove every lab of this checkout")
     .action(async (flags: { all?: boolean }, command: Command) => {
       const names = flags.all ? await labNames() : [labName(command)];
       // By name alone: a lab that was killed while it was made has nothing else to go by.
@@ -59,15 +59,15 @@ export function addLifeCommands(program: Command): void {
 
   program
     .command("setup")
-    .description("install and build all that a lab needs, for both Proxmox releases")
+    .description("install and build everything that a lab needs, for both Proxmox releases")
     .action(() => ensureSetup(progressOnStderr(), [{ release: "pve8" }, { release: "pve9" }]));
 
   program
     .command("image")
     .description("prepare a root file system with the real Proxmox packages, for `up --rootfs`")
-    .requiredOption("--proxmox", "from Proxmox's own package repository")
+    .requiredOption("--proxmox", "install from Proxmox's own package repository")
     .option("--release <release>", "pve8 or pve9", "pve9")
-    .argument("<dir>", "where to put it")
+    .argument("<dir>", "the directory to create")
     .action((dir: string, flags: { release: string }) =>
       prepareProxmoxRoot(dir, flags.release === "pve8" ? "pve8" : "pve9", progressOnStderr().note),
     );

@@ -13,23 +13,23 @@ export function addMachineCommands(program: Command): void {
 
   program
     .command("boot <host>")
-    .description("switch a host on")
+    .description("power a host on")
     .action(async (name: string, _flags: unknown, command: Command) => {
       const plan = await labOf(command);
-      await step(`boot of ${name}`, "usually 3 s", () => bootHost(plan, hostOf(plan, name)));
+      await step(`booting ${name}`, "usually 3 s", () => bootHost(plan, hostOf(plan, name)));
     });
 
   program
     .command("shutdown <host>")
-    .description("shut a host down in good order")
+    .description("shut a host down cleanly")
     .action(async (name: string, _flags: unknown, command: Command) => {
       const plan = await labOf(command);
-      await step(`shutdown of ${name}`, "usually 3 s", () => shutdownHost(plan, hostOf(plan, name)));
+      await step(`shutting down ${name}`, "usually 3 s", () => shutdownHost(plan, hostOf(plan, name)));
     });
 
   program
     .command("crash <host>")
-    .description("a power cut: all processes gone at once, and what was not synced")
+    .description("simulate a power failure: kill a host and discard its unsynced writes")
     .action(async (name: string, _flags: unknown, command: Command) => {
       const plan = await labOf(command);
       await crashHost(plan, hostOf(plan, name));
@@ -37,7 +37,7 @@ export function addMachineCommands(program: Command): void {
 
   program
     .command("shell <host>")
-    .description("a root shell on a host")
+    .description("open a root shell on a host")
     .action(async (name: string, _flags: unknown, command: Command) => {
       const plan = await labOf(command);
       process.exitCode = await hostShell(plan, hostOf(plan, name), []);
@@ -53,7 +53,7 @@ export function addMachineCommands(program: Command): void {
 
   program
     .command("tailmox <host> [args...]")
-    .description("run tailmox on a host as the sources are now: tailmox pve1 -- status")
+    .description("build tailmox from the current sources and run it on a host: tailmox pve1 -- status")
     .action(async (name: string, argv: string[], _flags: unknown, command: Command) => {
       const plan = await labOf(command);
       const host = hostOf(plan, name);
@@ -63,17 +63,17 @@ export function addMachineCommands(program: Command): void {
 
   program
     .command("snapshot <snapshot>")
-    .description("keep the state of all disks under a name")
+    .description("save the state of all disks as a named snapshot")
     .action(async (snapshot: string, _flags: unknown, command: Command) => {
       const plan = await labOf(command);
-      await step(`snapshot ${snapshot}`, "usually 2 s", () => snapshotLab(plan, snapshot));
+      await step(`saving snapshot ${snapshot}`, "usually 2 s", () => snapshotLab(plan, snapshot));
     });
 
   program
     .command("restore <snapshot>")
-    .description("all disks back to a snapshot, and boot; what came after it is lost")
+    .description("roll all disks back to a snapshot and boot; later changes are lost")
     .action(async (snapshot: string, _flags: unknown, command: Command) => {
       const plan = await labOf(command);
-      await step(`restore ${snapshot}`, "usually 6 s", () => restoreLab(plan, snapshot));
+      await step(`restoring snapshot ${snapshot}`, "usually 6 s", () => restoreLab(plan, snapshot));
     });
 }

@@ -7,8 +7,8 @@ import { labName } from "./lab-option.ts";
 export function addRecordCommand(program: Command): void {
   program
     .command("record <rootfs>")
-    .description("write down what the real Proxmox VE in a root answers, into test/recordings (about 10 min)")
+    .description("record the output of a real Proxmox VE root file system in test/recordings (about 10 min)")
     .action(async (rootfs: string, _flags: unknown, command: Command) => {
-      console.log(`written: ${await record(labName(command), rootfs, progressOnStderr())}`);
+      console.log(`Wrote ${await record(labName(command), rootfs, progressOnStderr())}`);
     });
 }

@@ -20,9 +20,9 @@ export async function createFabric(plan: LabPlan): Promise<void> {
   if (existing) {
     throw new UserError(
       "E_LAB_EXISTS",
-      `networks of the lab "${plan.name}" are there already (${existing})`,
+      `the networks of the lab "${plan.name}" already exist (${existing})`,
       {
-        likely: "it still runs, or it was killed and not taken down",
+        likely: "it is still running, or it was killed and not removed",
         fix: `npm run lab -- --name ${plan.name} down`,
       },
     );

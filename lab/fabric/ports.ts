@@ -8,8 +8,12 @@ export function portOf(plan: LabPlan, role: string): WanPort {
   const port = plan.ports.find((candidate) => candidate.role === router);
   if (port) return port;
   const names = [...plan.hosts.map(({ name }) => name), ...plan.ports.map((known) => known.role)];
-  throw new UserError("E_USAGE", `the lab "${plan.name}" has nothing called "${role}" on its internet`, {
-    likely: "a slip of the pen",
-    fix: `one of: ${[...new Set(names)].join(", ")}`,
-  });
+  throw new UserError(
+    "E_USAGE",
+    `the lab "${plan.name}" has no host or router called "${role}" on its internet`,
+    {
+      likely: "the name is misspelled",
+      fix: `use one of: ${[...new Set(names)].join(", ")}`,
+    },
+  );
 }

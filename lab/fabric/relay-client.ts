@@ -16,7 +16,7 @@ export async function askRelay(plan: LabPlan, request: Request): Promise<Answer 
   if (reply.ok) return reply;
   throw new UserError("E_LAB_RELAY", `the relay of the lab "${plan.name}" refused: ${reply.error}`, {
     likely: "it was started by another version of the lab",
-    fix: `npm run lab -- down --name ${plan.name}, then up again`,
+    fix: `run npm run lab -- down --name ${plan.name}, and start the lab again`,
   });
 }
 
@@ -45,9 +45,9 @@ function exchange(plan: LabPlan, line: string): Promise<string> {
 const ANSWER_MS = 5_000;
 
 function silent(plan: LabPlan, cause: unknown): UserError {
-  return new UserError("E_LAB_RELAY", `the relay of the lab "${plan.name}" does not answer`, {
-    likely: "the lab is not up, or its relay was killed",
-    fix: `npm run lab -- status --name ${plan.name}; or down and up again`,
+  return new UserError("E_LAB_RELAY", `the relay of the lab "${plan.name}" does not respond`, {
+    likely: "the lab is not running, or its relay was killed",
+    fix: `check npm run lab -- status --name ${plan.name}, or remove the lab and start it again`,
     cause,
   });
 }

@@ -119,8 +119,8 @@ const START_MS = 10_000;
 function waysOf(plan: LabPlan, a: string, b: string, { oneWay = false }: OneWay): Way[] {
   const [from, to] = [portOf(plan, a), portOf(plan, b)];
   if (from.vni === to.vni) {
-    throw new UserError("E_USAGE", `nothing lies between "${a}" and "${b}" on the lab's internet`, {
-      likely: "they are the same, or stand behind one router",
+    throw new UserError("E_USAGE", `there is no link between "${a}" and "${b}" on the lab's internet`, {
+      likely: "they are the same host, or are behind the same router",
       fix: "name two hosts that reach each other over the internet",
     });
   }
@@ -136,9 +136,9 @@ function bothWays(a: number, b: number): Way[] {
 
 async function notStarted(plan: LabPlan, cause: unknown): Promise<UserError> {
   const log = await readFile(daemonLog(plan, DAEMON), "utf8").catch(() => "");
-  return new UserError("E_LAB_RELAY", `the relay of the lab "${plan.name}" does not start`, {
+  return new UserError("E_LAB_RELAY", `the relay of the lab "${plan.name}" did not start`, {
     likely: log.trim().split("\n").slice(-4).join("\n") || "it printed nothing",
-    fix: `its log: ${daemonLog(plan, DAEMON)}`,
+    fix: `read its log: ${daemonLog(plan, DAEMON)}`,
     cause,
   });
 }

@@ -19,9 +19,9 @@ export async function clusterHosts(plan: LabPlan, { chapter, line }: Voice): Pro
     chapter(`${host.name}: tailmox ${argv.join(" ")}`);
     const exitCode = await tailmoxOn(plan, host, argv, line);
     if (exitCode !== 0) {
-      throw new UserError("E_COMMAND_FAILED", `tailmox up on ${host.name} ended with ${exitCode}`, {
-        likely: "its own words are above",
-        fix: `npm run lab -- --name ${plan.name} shell ${host.name}    then: tailmox up`,
+      throw new UserError("E_COMMAND_FAILED", `tailmox up on ${host.name} exited with ${exitCode}`, {
+        likely: "see its error message above",
+        fix: `open a shell with npm run lab -- --name ${plan.name} shell ${host.name}, and run tailmox up there`,
       });
     }
   }

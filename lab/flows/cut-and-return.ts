@@ -9,16 +9,16 @@ export async function cutAndReturn(plan: LabPlan, { step, note }: Progress): Pro
   const cut = plan.hosts.at(-1);
   const others = plan.hosts.slice(0, -1);
   if (!cut) return;
-  await step(`cutting ${cut.name} off: it loses quorum`, "usually 25 s", async () => {
+  await step(`disconnecting ${cut.name} until it loses quorum`, "usually 25 s", async () => {
     await cutRole(plan, cut.wan ? cut.name : `router-${cut.site}`);
     await waitForVotes(plan, [cut], { quorate: false, votes: 1 });
   });
-  await step(`${others.map((host) => host.name).join(" and ")} stay quorate`, "usually 1 s", () =>
+  await step(`checking the quorum of ${others.map((host) => host.name).join(" and ")}`, "usually 1 s", () =>
     waitForVotes(plan, others, { quorate: true, votes: others.length }),
   );
   const { stderr } = await hostExec(plan, cut, ["touch", "/etc/pve/demo-cut"], { timeoutMs: 60_000 });
-  note(`a write to /etc/pve on ${cut.name} now: ${stderr.trim().split(": ").at(-1) ?? "accepted"}`);
-  await step(`${cut.name} healed: all are quorate again`, "usually 15 s", async () => {
+  note(`writing to /etc/pve on ${cut.name}: ${stderr.trim().split(": ").at(-1) ?? "accepted"}`);
+  await step(`reconnecting ${cut.name} until all nodes are quorate`, "usually 15 s", async () => {
     await heal(plan);
     await waitForVotes(plan, plan.hosts, { quorate: true, votes: plan.hosts.length });
   });
@@ -46,8 +46,8 @@ export async function waitForVotes(
 }
 
 function neverCame(plan: LabPlan, host: HostPlan, said: string): UserError {
-  return new UserError("E_COMMAND_FAILED", `${host.name} did not reach the expected votes in 90 s`, {
-    likely: said.trim().split("\n").slice(-12).join("\n") || "corosync does not run",
+  return new UserError("E_COMMAND_FAILED", `${host.name} did not reach the expected votes within 90 s`, {
+    likely: said.trim().split("\n").slice(-12).join("\n") || "corosync is not running",
     fix: `npm run lab -- --name ${plan.name} exec ${host.name} -- journalctl -u corosync -n 50`,
   });
 }

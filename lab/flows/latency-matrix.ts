@@ -14,7 +14,7 @@ export async function latencyMatrix(plan: LabPlan): Promise<string> {
           if (from === to) return "-";
           const address = addresses.get(to.name);
           const measured = address ? await pingFrom(from.namespace, address) : undefined;
-          return `${askedMs(plan, from, to)} / ${measured?.medianMs?.toFixed(1) ?? "no answer"}`;
+          return `${askedMs(plan, from, to)} / ${measured?.medianMs?.toFixed(1) ?? "no reply"}`;
         }),
       );
       return [from.name, ...cells];

@@ -15,13 +15,17 @@ export async function writeAndRead(plan: LabPlan, line: (line: string) => void):
   for (let read = ""; read !== text; ) {
     read = (await hostExec(plan, reader, ["cat", path], { timeoutMs: 10_000 })).stdout;
     if (performance.now() - written > 20_000) {
-      throw new UserError("E_COMMAND_FAILED", `${reader.name} does not read what ${writer.name} wrote`, {
-        likely: `it reads "${read}" after 20 s`,
-        fix: `npm run lab -- --name ${plan.name} exec ${reader.name} -- journalctl -u pve-cluster -n 30`,
-      });
+      throw new UserError(
+        "E_COMMAND_FAILED",
+        `the file that ${writer.name} wrote did not reach ${reader.name}`,
+        {
+          likely: `after 20 s, the file there contains "${read}"`,
+          fix: `npm run lab -- --name ${plan.name} exec ${reader.name} -- journalctl -u pve-cluster -n 30`,
+        },
+      );
     }
   }
   line(`  ${writer.name} wrote ${path} in ${(written - began).toFixed(0)} ms`);
-  line(`  ${reader.name} read the same bytes ${(performance.now() - written).toFixed(0)} ms later`);
+  line(`  ${reader.name} read the same content ${(performance.now() - written).toFixed(0)} ms later`);
   await hostExec(plan, writer, ["rm", path]);
 }

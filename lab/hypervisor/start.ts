@@ -22,8 +22,8 @@ export async function startHypervisor(plan: LabPlan): Promise<void> {
     if ((await daemonPid(plan, DAEMON)) === undefined) break;
   }
   const log = await readFile(daemonLog(plan, DAEMON), "utf8").catch(() => "");
-  throw new UserError("E_LAB_BOOT", `the hypervisor of the lab "${plan.name}" does not start`, {
+  throw new UserError("E_LAB_BOOT", `the hypervisor of the lab "${plan.name}" did not start`, {
     likely: log.trim().split("\n").slice(-4).join("\n") || "it printed nothing",
-    fix: `its log: ${daemonLog(plan, DAEMON)}`,
+    fix: `read its log: ${daemonLog(plan, DAEMON)}`,
   });
 }

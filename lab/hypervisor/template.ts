@@ -49,7 +49,9 @@ export async function offerTemplate(plan: LabPlan, host: HostPlan): Promise<void
   }
   const result = await hostExec(plan, host, ["bash", "-e", "-c", OFFER], { timeoutMs: 120_000 });
   if (result.exitCode !== 0) {
-    throw new Error(`the template was not made on ${host.name}: ${result.stderr.trim() || result.stdout}`);
+    throw new Error(
+      `the template could not be created on ${host.name}: ${result.stderr.trim() || result.stdout}`,
+    );
   }
 }
 

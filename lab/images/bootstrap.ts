@@ -54,9 +54,9 @@ export async function installDebian(
   );
   await rm(`${dir}.lock`, { force: true });
   if (exitCode === 0) return;
-  throw new UserError("E_LAB_IMAGE", `mmdebstrap could not make the ${recipe.suite} root`, {
+  throw new UserError("E_LAB_IMAGE", `mmdebstrap could not build the ${recipe.suite} root file system`, {
     likely: timedOut ? "the Debian mirror is very slow" : stderr.trim().split("\n").slice(-8).join("\n"),
-    fix: "see that this machine reaches its Debian mirror, and that its debian-archive-keyring is up to date",
+    fix: "check that this machine can reach its Debian mirror, and that its debian-archive-keyring is up to date",
   });
 }
 

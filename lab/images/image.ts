@@ -72,16 +72,16 @@ export async function imageForHost(
   const rootfs = resolve(host.rootfs);
   if (existsSync(join(rootfs, "etc/os-release")) && existsSync(join(rootfs, "usr/bin/systemctl")))
     return [rootfs];
-  throw new UserError("E_LAB_IMAGE", `${rootfs} holds no root file system with systemd`, {
-    likely: "the path is wrong, or the root was never finished",
-    fix: "npm run lab -- image --proxmox DIR prepares one with Proxmox's packages",
+  throw new UserError("E_LAB_IMAGE", `${rootfs} does not contain a root file system with systemd`, {
+    likely: "the path is wrong, or its build did not finish",
+    fix: "build one with Proxmox's packages: npm run lab -- image --proxmox DIR",
   });
 }
 
 function whyAbsent(base: string): string {
   return existsSync(`${base}.partial`)
     ? "the last attempt was interrupted"
-    : "not there yet, or its recipe changed";
+    : "not built yet, or its recipe has changed";
 }
 
 async function makeLayer(dir: string, files: readonly ImageFile[], base: string): Promise<void> {

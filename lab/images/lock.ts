@@ -27,8 +27,8 @@ export async function withLock<T>(
     holder.stdin.write("\n");
     await Promise.race([held, gone]).catch((cause: unknown) => {
       throw new UserError("E_LAB_BUSY", `${file} was held by another lab for too long`, {
-        likely: "another lab builds the same thing, or hangs doing so",
-        fix: `look who holds it: fuser -v ${file}`,
+        likely: "another lab is building the same files, or its build hangs",
+        fix: `find the process that holds the lock: fuser -v ${file}`,
         cause,
       });
     });

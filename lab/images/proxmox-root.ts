@@ -30,8 +30,8 @@ export async function prepareProxmoxRoot(
   const target = resolve(dir);
   const partial = `${target}.partial`;
   if (existsSync(target)) {
-    throw new UserError("E_LAB_IMAGE", `${target} is there already`, {
-      likely: "an earlier run made it",
+    throw new UserError("E_LAB_IMAGE", `${target} already exists`, {
+      likely: "an earlier run created it",
       fix: "remove it, or name another directory",
     });
   }
@@ -47,7 +47,7 @@ export async function prepareProxmoxRoot(
   const line = `deb [signed-by=${keyring}] ${REPOSITORY} ${suite} pve-no-subscription\n`;
   await writeFile(join(partial, "etc/apt/sources.list.d/pve-no-subscription.list"), line);
   await writeFile(join(partial, "usr/sbin/policy-rc.d"), "#!/bin/sh\nexit 101\n", { mode: 0o755 });
-  progress(`installing ${PACKAGES.join(", ")} with apt (usually some minutes)`);
+  progress(`installing ${PACKAGES.join(", ")} with apt (usually a few minutes)`);
   for (const argv of [["update"], ["install", "-y", "--no-install-recommends", ...PACKAGES]]) {
     // In a mount and process namespace of its own: what postinst scripts mount or start ends with it.
     await runOk(

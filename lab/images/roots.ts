@@ -33,8 +33,8 @@ export function releaseOf(dir: string): "pve8" | "pve9" {
   } catch {
     // Said below.
   }
-  throw new UserError("E_LAB_IMAGE", `${dir} holds no root file system of Debian 12 or 13`, {
-    likely: "the path is wrong, or the root was never finished",
-    fix: "npm run lab -- image --proxmox DIR prepares one with Proxmox's packages",
+  throw new UserError("E_LAB_IMAGE", `${dir} does not contain a Debian 12 or 13 root file system`, {
+    likely: "the path is wrong, or its build did not finish",
+    fix: "build one with Proxmox's packages: npm run lab -- image --proxmox DIR",
   });
 }

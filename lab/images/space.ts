@@ -7,10 +7,14 @@ export async function requireSpace(path: string, mib: number, what: string): Pro
   await mkdir(dirname(path), { recursive: true });
   const free = await freeMib(dirname(path));
   if (free >= mib) return;
-  throw new UserError("E_LAB_NO_SPACE", `${what} needs ${mib} MiB, ${dirname(path)} has ${free} MiB free`, {
-    likely: "the disk that holds .cache/ is nearly full",
-    fix: "make room, or take labs away: npm run lab -- down --all",
-  });
+  throw new UserError(
+    "E_LAB_NO_SPACE",
+    `${what} needs ${mib} MiB, but ${dirname(path)} has ${free} MiB free`,
+    {
+      likely: "the disk that holds .cache/ is nearly full",
+      fix: "free some space, or remove all labs: npm run lab -- down --all",
+    },
+  );
 }
 
 /** MiB that may still be written below `path`. */

@@ -117,7 +117,11 @@ async function clearAway(host: HostPlan, cgroup: string): Promise<void> {
   await killCgroup(cgroup);
   if ((await cgroupIsEmpty(cgroup, 10_000)) && (await loopsAreFree(diskImage(host), 10_000))) return;
   const devices = (await loopsOf(diskImage(host))).map(({ device }) => device).join(" ") || "none";
-  throw bootError(host, "its last run has not ended", `loop devices in use: ${devices}, cgroup ${cgroup}`);
+  throw bootError(
+    host,
+    "its previous instance is still running",
+    `loop devices in use: ${devices}, cgroup ${cgroup}`,
+  );
 }
 
 const image = z.object({ lowers: z.array(z.string()).min(1) });
@@ -160,8 +164,8 @@ async function failedUnitsOf(plan: LabPlan, host: HostPlan): Promise<string[]> {
 }
 
 function bootError(host: HostPlan, what: string, likely: string): UserError {
-  return new UserError("E_LAB_BOOT", `${host.name} does not boot: ${what}`, {
-    likely: likely || "the console says nothing",
-    fix: `look at its console: log/${consoleName(host)}.log in the lab's directory`,
+  return new UserError("E_LAB_BOOT", `${host.name} did not boot: ${what}`, {
+    likely: likely || "its console log is empty",
+    fix: `read its console log: log/${consoleName(host)}.log in the lab's directory`,
   });
 }

@@ -7,7 +7,7 @@ export async function unifiedCgroup(): Promise<string> {
   const found = (await cgroupMounts()).find(({ type }) => type === "cgroup2");
   if (found) return found.path;
   throw new UserError("E_LAB_NO_CGROUP", "cgroup v2 is not mounted on this machine", {
-    likely: "an old or unusual set-up of cgroups; systemd in the hosts needs v2",
+    likely: "this machine uses only cgroup v1, and systemd in the lab's hosts needs v2",
     fix: "mkdir -p /sys/fs/cgroup/unified && mount -t cgroup2 none /sys/fs/cgroup/unified",
   });
 }

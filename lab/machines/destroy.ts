@@ -21,10 +21,12 @@ export async function destroyMachines(plan: Pick<LabPlan, "id" | "dir">): Promis
   await Promise.all(cgroups.map((cgroup) => powerCut(cgroup, hosts)));
   if (!(await loopsAreFree(hosts, 500))) await detach(hosts);
   for (const cgroup of cgroups) {
-    if (!(await cgroupIsEmpty(cgroup, 15_000))) throw stuck(`processes in ${cgroup} do not end`);
+    if (!(await cgroupIsEmpty(cgroup, 15_000))) throw stuck(`processes in ${cgroup} are still running`);
   }
   if (!(await loopsAreFree(hosts, 15_000))) {
-    throw stuck(`loop devices stay in use: ${(await loopsOf(hosts)).map(({ device }) => device).join(" ")}`);
+    throw stuck(
+      `loop devices are still in use: ${(await loopsOf(hosts)).map(({ device }) => device).join(" ")}`,
+    );
   }
   await removeCgroups(ours);
   for (const name of await readdir(PROPAGATE).catch(() => [])) {
@@ -50,8 +52,8 @@ async function detach(hosts: string): Promise<void> {
 }
 
 function stuck(what: string): UserError {
-  return new UserError("E_LAB_SHUTDOWN", `the lab's machines do not go away: ${what}`, {
-    likely: "a process waits inside the kernel, or somebody else mounted a host's disk",
-    fix: "look what the process waits for (/proc/PID/stack), then run `npm run lab -- down` again",
+  return new UserError("E_LAB_SHUTDOWN", `the lab's hosts could not be removed: ${what}`, {
+    likely: "a process is blocked in the kernel, or something else has mounted a host's disk",
+    fix: "find the cause in /proc/PID/stack, then run `npm run lab -- down` again",
   });
 }

@@ -79,7 +79,7 @@ export async function putFile(
 async function initOf(plan: LabPlan, host: HostPlan): Promise<number> {
   const init = await runningInit(plan, host);
   if (init !== undefined) return init;
-  throw new UserError("E_LAB_HOST_OFF", `${host.name} is switched off`, {
+  throw new UserError("E_LAB_HOST_OFF", `${host.name} is powered off`, {
     likely: "it was shut down or crashed, or has not booted yet",
     fix: `npm run lab -- boot ${host.name} --name ${plan.name}`,
   });

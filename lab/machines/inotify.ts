@@ -18,5 +18,5 @@ export async function requireInotify(plan: LabPlan, progress: (line: string) => 
   const wanted = REST + PER_HOST * (running.length + plan.hosts.length);
   if (now >= wanted) return;
   await writeFile(LIMIT, `${2 * wanted}\n`);
-  progress(`fs.inotify.max_user_instances of this machine raised from ${now} to ${2 * wanted}`);
+  progress(`raised fs.inotify.max_user_instances on this machine from ${now} to ${2 * wanted}`);
 }

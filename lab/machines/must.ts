@@ -11,5 +11,5 @@ export async function must(
   const argv = typeof command === "string" ? (["bash", "-c", command] as const) : command;
   const { exitCode, stdout, stderr } = await hostExec(plan, host, argv, options);
   if (exitCode === 0) return stdout;
-  throw new Error(`${host.name}: ${argv.join(" ")} ended with ${exitCode}:\n${stdout}${stderr}`);
+  throw new Error(`${host.name}: ${argv.join(" ")} exited with ${exitCode}:\n${stdout}${stderr}`);
 }

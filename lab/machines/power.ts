@@ -21,9 +21,9 @@ export async function shutdownHost(plan: LabPlan, host: HostPlan, timeoutMs = 10
   if (!(await pressPowerButton(plan, host))) return crashHost(plan, host);
   for (const deadline = Date.now() + timeoutMs; await isRunning(plan, host); await Bun.sleep(20)) {
     if (Date.now() < deadline) continue;
-    throw new UserError("E_LAB_SHUTDOWN", `${host.name} did not shut down in ${timeoutMs / 1000} s`, {
+    throw new UserError("E_LAB_SHUTDOWN", `${host.name} did not shut down within ${timeoutMs / 1000} s`, {
       likely: "one of its services does not stop",
-      fix: `npm run lab -- exec ${host.name} -- systemctl list-jobs      or: npm run lab -- crash ${host.name}`,
+      fix: `check npm run lab -- exec ${host.name} -- systemctl list-jobs, or force it off: npm run lab -- crash ${host.name}`,
     });
   }
   await confirmOff(host);
@@ -68,9 +68,9 @@ async function confirmOff(host: HostPlan): Promise<void> {
   const cgroup = await cgroupOf(host);
   await killCgroup(cgroup);
   if (!(await cgroupIsEmpty(cgroup, 15_000)) || !(await loopsAreFree(diskImage(host), 15_000))) {
-    throw new UserError("E_LAB_SHUTDOWN", `processes of ${host.name} do not end although they were killed`, {
-      likely: "they wait inside the kernel",
-      fix: `look what for: cat ${cgroup}/cgroup.procs, then /proc/PID/stack`,
+    throw new UserError("E_LAB_SHUTDOWN", `processes of ${host.name} are still running after SIGKILL`, {
+      likely: "they are blocked in the kernel",
+      fix: `list them with cat ${cgroup}/cgroup.procs, and read /proc/PID/stack for each`,
     });
   }
   await removeCgroups((name) => name === host.namespace);

@@ -71,38 +71,42 @@ export function judgeMachine(facts: MachineFacts, plan: Pick<LabPlan, "hosts">):
   const findings: (UserError | false)[] = [
     !facts.root &&
       new UserError("E_LAB_NOT_ROOT", "the lab needs root", {
-        likely: "it makes namespaces, mounts and containers, which only root may",
+        likely: "only root can create its namespaces, mounts and containers",
         fix: "run it as root: sudo npm run demo",
       }),
     facts.root &&
       !facts.namespaces &&
-      new UserError("E_LAB_NO_NAMESPACES", "this machine lets nobody make namespaces, not even root", {
+      new UserError("E_LAB_NO_NAMESPACES", "namespaces cannot be created on this machine, even by root", {
         likely: "this is a container without privileges",
         fix: "use a virtual machine, or a container with --privileged",
       }),
     !facts.fuse && noDevice("E_LAB_NO_FUSE", "/dev/fuse", "/etc/pve is a FUSE file system", "modprobe fuse"),
     !facts.tun && noDevice("E_LAB_NO_TUN", "/dev/net/tun", "tailscaled needs it", "modprobe tun"),
     !facts.loop &&
-      noDevice("E_LAB_NO_LOOP", "/dev/loop-control", "hosts' disks are loop files", "modprobe loop"),
+      noDevice("E_LAB_NO_LOOP", "/dev/loop-control", "the hosts' disks are loop devices", "modprobe loop"),
     !facts.cgroup2 &&
       new UserError("E_LAB_NO_CGROUP", "cgroup v2 is not mounted on this machine", {
-        likely: "an unusual set-up of cgroups; systemd in the hosts needs v2",
+        likely: "this machine uses only cgroup v1, and systemd in the lab's hosts needs v2",
         fix: "mkdir -p /sys/fs/cgroup/unified && mount -t cgroup2 none /sys/fs/cgroup/unified",
       }),
     facts.memoryMib < memory &&
       new UserError(
         "E_LAB_NO_MEMORY",
-        `${count} hosts need ${memory} MiB of memory, ${facts.memoryMib} are free`,
+        `${count} hosts need ${memory} MiB of memory, but only ${facts.memoryMib} MiB are free`,
         {
-          likely: `a host takes about ${HOST_MEMORY_MIB} MiB, the lab's own programs ${LAB_MEMORY_MIB}`,
-          fix: `fewer hosts (${hostsThatFit(facts)} would fit), or end other programs`,
+          likely: `a host takes about ${HOST_MEMORY_MIB} MiB, and the lab's own programs take ${LAB_MEMORY_MIB} MiB`,
+          fix: `use fewer hosts (${hostsThatFit(facts)} would fit), or stop other programs`,
         },
       ),
     facts.diskMib < disk &&
-      new UserError("E_LAB_NO_SPACE", `${count} hosts need ${disk} MiB of disk, ${facts.diskMib} are free`, {
-        likely: "the disk that holds .cache/ is nearly full",
-        fix: "make room, or take labs away: npm run lab -- down --all",
-      }),
+      new UserError(
+        "E_LAB_NO_SPACE",
+        `${count} hosts need ${disk} MiB of disk space, but only ${facts.diskMib} MiB are free`,
+        {
+          likely: "the disk that holds .cache/ is nearly full",
+          fix: "free some space, or remove all labs: npm run lab -- down --all",
+        },
+      ),
   ];
   return findings.filter((finding) => finding !== false);
 }
@@ -119,6 +123,6 @@ function noDevice(
 ) {
   return new UserError(code, `this machine has no ${path}`, {
     likely: `${why}, and the kernel module is not loaded, or a container hides the device`,
-    fix: `${modprobe}; in a container: pass the device through`,
+    fix: `run ${modprobe}, or pass the device through if this is a container`,
   });
 }

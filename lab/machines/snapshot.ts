@@ -20,7 +20,7 @@ import { crashHost } from "./power.ts";
 export async function snapshotLab(plan: LabPlan, name: string): Promise<void> {
   const dir = snapshotDir(plan, name);
   if (existsSync(dir))
-    throw snapshotError(`there is a snapshot "${name}" already`, await snapshotNames(plan));
+    throw snapshotError(`the snapshot "${name}" already exists`, await snapshotNames(plan));
   await rm(`${dir}.partial`, { recursive: true, force: true });
   await mkdir(`${dir}.partial`, { recursive: true });
   const thaw: (() => Promise<void>)[] = [];
@@ -74,13 +74,16 @@ async function copyVms(plan: LabPlan, from: string, to: string): Promise<void> {
 
 function snapshotDir(plan: LabPlan, name: string): string {
   if (!/^[a-zA-Z0-9][a-zA-Z0-9_-]*$/.test(name))
-    throw snapshotError(`"${name}" cannot be a snapshot's name`, []);
+    throw snapshotError(`"${name}" is not a valid snapshot name`, []);
   return join(plan.dir, "snapshots", name);
 }
 
 function snapshotError(what: string, present: readonly string[]): UserError {
   return new UserError("E_LAB_SNAPSHOT", what, {
-    likely: present.length > 0 ? `there are: ${present.join(", ")}` : "names are letters, digits, - and _",
-    fix: "npm run lab -- snapshot NAME      npm run lab -- restore NAME",
+    likely:
+      present.length > 0
+        ? `the existing snapshots are: ${present.join(", ")}`
+        : "a name can contain letters, digits, - and _",
+    fix: "create one with npm run lab -- snapshot NAME, or restore one with npm run lab -- restore NAME",
   });
 }

@@ -55,8 +55,8 @@ export async function recordStates(
 
 function assertHasProxmox(rootfs: string): void {
   if (existsSync(join(rootfs, "usr/share/perl5/PVE"))) return;
-  throw new UserError("E_USAGE", `${rootfs} has no Proxmox VE 8 or 9`, {
-    likely: "it is another folder, or holds Debian alone",
-    fix: "npm run lab -- image --proxmox DIR makes one",
+  throw new UserError("E_USAGE", `${rootfs} does not contain Proxmox VE 8 or 9`, {
+    likely: "the path is wrong, or it contains only Debian",
+    fix: "build a root file system with: npm run lab -- image --proxmox DIR",
   });
 }

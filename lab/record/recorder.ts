@@ -76,7 +76,7 @@ export async function openRecorder(plan: LabPlan, folder: string): Promise<Recor
         const { exitCode } = await hostExec(plan, hostOf(plan, name), argv, { timeoutMs: 60_000 });
         return exitCode === 0 ? true : undefined;
       });
-      if (!come) throw new Error(`not so on ${name} after ${seconds} s: ${script}`);
+      if (!come) throw new Error(`this condition was still false on ${name} after ${seconds} s: ${script}`);
     },
   };
   return recorder;

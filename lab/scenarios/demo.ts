@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "demo",
-  summary: "three hosts at three places, one PVE 8 and two PVE 9, bare of Tailscale",
+  summary: "three sites, one PVE 8 and two PVE 9 hosts, no Tailscale yet",
   tailnet: "hosted",
   sites: [{ name: "home" }, { name: "parents" }, { name: "rented" }],
   hosts: [

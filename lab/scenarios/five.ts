@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "five",
-  summary: "five hosts at five places, 50 ms apart: the file system under fire",
+  summary: "five hosts at five sites, 50 ms apart, for stress tests of /etc/pve",
   tailnet: "none",
   sites: ["a", "b", "c", "d", "e"].map((name) => ({ name })),
   hosts: ["a", "b", "c", "d", "e"].map((site, index) => ({

@@ -4,6 +4,6 @@ import demo from "./demo.ts";
 export default {
   ...demo,
   name: "headscale",
-  summary: "the demo's hosts on headscale, which has no HTTPS certificates",
+  summary: "the demo's hosts with Headscale, which has no HTTPS certificates",
   tailnet: "headscale",
 } satisfies ScenarioInput;

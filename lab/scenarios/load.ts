@@ -12,8 +12,8 @@ export async function loadScenario(nameOrFile: string): Promise<Scenario> {
   if (!existsSync(file)) {
     throw refused(
       nameOrFile,
-      "no such file, and no scenario of that name",
-      `one of: ${(await names()).join(", ")}`,
+      "there is no file or scenario with that name",
+      `use one of: ${(await names()).join(", ")}`,
     );
   }
   const module: unknown = await import(file);
@@ -23,9 +23,10 @@ export async function loadScenario(nameOrFile: string): Promise<Scenario> {
 /** Checks what a scenario's author wrote: shape first, then whether what it names is there. */
 export function parseScenario(input: unknown, from: string): Scenario {
   const parsed = scenario.safeParse(input);
-  if (!parsed.success) throw refused(from, z.prettifyError(parsed.error), "fix the lines named above");
+  if (!parsed.success)
+    throw refused(from, z.prettifyError(parsed.error), "correct these entries in the scenario");
   const problems = contradictions(parsed.data);
-  if (problems.length > 0) throw refused(from, problems.join("\n"), "fix the lines named above");
+  if (problems.length > 0) throw refused(from, problems.join("\n"), "correct these entries in the scenario");
   return parsed.data;
 }
 
@@ -41,15 +42,15 @@ function contradictions({ sites, hosts, links }: Scenario): string[] {
   const places = new Set([...siteNames, ...hosts.map((host) => host.name), "control", "internet"]);
   const problems: string[] = [];
   const repeated = duplicates([...sites.map((site) => site.name), ...hosts.map((host) => host.name)]);
-  if (repeated.length > 0) problems.push(`used twice as a name of hosts or sites: ${repeated.join(", ")}`);
+  if (repeated.length > 0) problems.push(`duplicate host or site names: ${repeated.join(", ")}`);
   for (const host of hosts) {
     if (!siteNames.has(host.site)) problems.push(`host ${host.name}: unknown site "${host.site}"`);
     const owner = hosts.find(({ name }) => name === host.bayOf);
     if (host.bayOf !== undefined && (!owner || owner.bayOf !== undefined))
-      problems.push(`host ${host.name}: "${host.bayOf}" is no host that could have bays`);
+      problems.push(`host ${host.name}: "${host.bayOf}" is not a host that can have bays`);
     if (host.zfs && host.bayOf !== undefined) problems.push(`host ${host.name}: a bay cannot have ZFS`);
     if (host.name === "control" || host.name === "internet")
-      problems.push(`host ${host.name}: the name is taken`);
+      problems.push(`host ${host.name}: the name is reserved`);
   }
   for (const { a, b } of links) {
     for (const end of [a, b]) {

@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "nat",
-  summary: "two hosts behind one home router, one rented host with an address of its own",
+  summary: "two hosts behind one NAT router, and one with a public address",
   tailnet: "headscale",
   sites: [{ name: "home", nat: true }, { name: "rented" }],
   hosts: [

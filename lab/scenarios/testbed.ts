@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "testbed",
-  summary: "one Proxmox host with a template and room for three VMs that are hosts themselves",
+  summary: "one host with a template and capacity for three nested hosts",
   tailnet: "headscale",
   sites: [{ name: "home" }],
   hosts: [

@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "vote",
-  summary: "two hosts at two places, and a small Debian machine at a third, for a third vote",
+  summary: "two hosts at two sites, and a Debian QDevice host at a third",
   tailnet: "headscale",
   sites: [{ name: "home" }, { name: "parents" }, { name: "rented" }],
   hosts: [

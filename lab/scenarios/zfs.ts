@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "zfs",
-  summary: "two hosts at two places, each with a real ZFS pool",
+  summary: "two hosts at two sites, each with a real ZFS pool",
   tailnet: "headscale",
   sites: [{ name: "home" }, { name: "parents" }],
   hosts: [

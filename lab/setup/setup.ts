@@ -25,15 +25,15 @@ export async function ensureSetup(
   }: { readonly tailnets?: readonly Scenario["tailnet"][]; readonly packages?: typeof FOR_LABS } = {},
 ): Promise<void> {
   if ((await missingPackages(packages)).length > 0) {
-    await step("Debian packages of this machine", "usually 30 s", (note) =>
+    await step("installing Debian packages on this machine", "usually 30 s", (note) =>
       ensureDebianPackages(packages, note),
     );
   }
   const releases = [...new Set(hosts.filter((host) => !host.rootfs).map((host) => host.release))];
   const needsZfs = hosts.some(({ zfs }) => zfs);
   await step(
-    "set-up",
-    `first time 3 to 5 min${needsZfs ? " plus the ZFS kernel" : ""}, later 1 s`,
+    "building images and programs",
+    `3 to 5 min${needsZfs ? " plus the ZFS kernel" : ""} the first time, then 1 s`,
     async () => {
       await Promise.all([
         ensureExecutable(),

@@ -91,7 +91,7 @@ export async function createHeadscaleKey(plan: LabPlan, options: Required<AuthKe
 export async function createHeadscaleApiKey(plan: LabPlan): Promise<string> {
   const answer = await askHeadscale(plan, ["apikeys", "create", "--expiration", "24h"]);
   const key = /hskey-api-\S+|^\S+$/m.exec(answer.trim())?.[0];
-  if (key === undefined) throw new Error(`headscale made no API key: ${answer}`);
+  if (key === undefined) throw new Error(`Headscale did not create an API key: ${answer}`);
   return key;
 }
 

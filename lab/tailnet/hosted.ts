@@ -115,7 +115,7 @@ async function ask<T>(
     `the control server answered ${method} ${path} with ${response.status}`,
     {
       likely: (await response.text()).trim(),
-      fix: `look into the log of the lab "${plan.name}": log/control.log`,
+      fix: `read the log of the lab "${plan.name}": log/control.log`,
     },
   );
 }

@@ -37,7 +37,7 @@ export async function deleteNode(plan: LabPlan, label: string): Promise<void> {
   const node = nodes.find((each) => each.label === label);
   if (node === undefined) {
     throw new UserError("E_LAB_TAILNET", `the tailnet of the lab "${plan.name}" has no device ${label}`, {
-      likely: `it has: ${nodes.map((each) => each.label).join(", ") || "none"}`,
+      likely: `its devices are: ${nodes.map((each) => each.label).join(", ") || "none"}`,
       fix: "name one of these",
     });
   }

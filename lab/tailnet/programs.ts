@@ -33,7 +33,7 @@ async function build(wanted: readonly Name[], progress: (line: string) => void):
   const built = await Promise.all(wanted.map((name) => isBuilt(name, digest)));
   const missing = wanted.filter((_, index) => !built[index]);
   if (missing.length === 0) return;
-  progress(`building ${missing.join(", ")} (minutes the first time, later seconds)`);
+  progress(`building ${missing.join(", ")} (a few minutes the first time, then seconds)`);
   await mkdir(binDir, { recursive: true });
   await withScratch(join(cacheDir, "tailnet-build"), async (scratch) => {
     const packages = missing.map((name) => PACKAGES[name]);

@@ -18,7 +18,7 @@ export async function untilReady<T>(
     const pid = await daemonPid(plan, daemon);
     const ready = pid === undefined ? undefined : await check(pid);
     if (ready !== undefined) return ready;
-    if (pid === undefined) throw await notReady(plan, daemon, "ended at once");
+    if (pid === undefined) throw await notReady(plan, daemon, "exited immediately");
     if (Date.now() > deadline)
       throw await notReady(plan, daemon, `was not ready after ${timeoutMs / 1000} s`);
     await Bun.sleep(25);
@@ -46,6 +46,6 @@ async function notReady(plan: LabPlan, daemon: string, how: string): Promise<Use
   const lastWords = (await readFile(log, "utf8").catch(() => "")).trim().split("\n").slice(-5).join("\n");
   return new UserError("E_LAB_TAILNET", `${daemon} of the lab "${plan.name}" ${how}`, {
     likely: lastWords || "it printed nothing",
-    fix: `look into ${log}`,
+    fix: `read ${log}`,
   });
 }

@@ -66,7 +66,7 @@ async function build(dir: string): Promise<void> {
   if (exitCode !== 0) {
     throw new UserError("E_LAB_IMAGE", "the kernel with ZFS could not be built", {
       likely: timedOut ? "the build took more than an hour" : stderr.trim().split("\n").slice(-8).join("\n"),
-      fix: `look at what is left in ${root}; the next try starts anew`,
+      fix: `inspect the partial build in ${root}; the next attempt starts from scratch`,
     });
   }
   await rename(join(root, "out"), dir);

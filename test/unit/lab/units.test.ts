@@ -15,14 +15,14 @@ describe("units on the lab's command line", () => {
   });
 
   test.each(["", "fast", "-5ms", "5 m", "1e3"])("%p is no time", (text) => {
-    expect(() => parseMilliseconds(text)).toThrow("a time like 120ms");
+    expect(() => parseMilliseconds(text)).toThrow("a time such as 120ms");
   });
 
   test.each(["", "101%", "-1%", "2"])("%p is no share", (text) => {
-    expect(() => parseFraction(text)).toThrow("a share like 1%");
+    expect(() => parseFraction(text)).toThrow("a fraction such as 1%");
   });
 
   test.each(["", "0", "fast", "5 Mbit/s"])("%p is no rate", (text) => {
-    expect(() => parseMbit(text)).toThrow("a rate like 20Mbit");
+    expect(() => parseMbit(text)).toThrow("a rate such as 20Mbit");
   });
 });

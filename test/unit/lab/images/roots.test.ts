@@ -48,6 +48,6 @@ test("with one root all Proxmox hosts have its release", () => {
 test("without roots nothing changes, and what is no root is refused", () => {
   expect(onRoots(read, [])).toEqual(read);
   for (const wrong of [old, join(dir, "none")]) {
-    expect(() => onRoots(read, [wrong])).toThrow("no root file system of Debian 12 or 13");
+    expect(() => onRoots(read, [wrong])).toThrow("does not contain a Debian 12 or 13 root file system");
   }
 });
