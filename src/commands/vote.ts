@@ -25,7 +25,7 @@ const addCommand = defineCommand({
     ...changeFlags,
   },
   help: `Run this on a cluster node while all nodes are online. HOST is an SSH
-destination with root or sudo access, such as root@100.64.0.9 or pi@192.0.2.5. It
+destination with root access or passwordless sudo, such as root@100.64.0.9. It
 must run Debian, Ubuntu or Raspberry Pi OS, and the nodes must be able to reach
 its TCP port 5403. It stores no cluster data, so a Raspberry Pi is enough.
 
