@@ -51,7 +51,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/rootfs": 79,
   "scenarios/seat": 165,
   "scenarios/takeover": 900,
-  "scenarios/takeover-faults": 1600,
+  "scenarios/takeover-faults": 2200,
   "scenarios/tune-cut-short": 232,
   "scenarios/tune-power-cut": 430,
   "scenarios/undo-cut-short": 176,
