@@ -49,6 +49,6 @@ function px(value: number): string {
   return String(Math.round(value * 10) / 10);
 }
 
-export function escaped(words: string): string {
+function escaped(words: string): string {
   return words.replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;");
 }
