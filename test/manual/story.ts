@@ -1,5 +1,6 @@
 /** The lab in which the manual is followed, and what its pages can ask of that lab with `<!-- lab: NAME -->`. */
 import { takeDown } from "../../lab/down.ts";
+import { inNamespace } from "../../lab/fabric/in-namespace.ts";
 import { giveSecrets } from "../../lab/flows/give-secrets.ts";
 import { onRoots } from "../../lab/images/roots.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
@@ -7,8 +8,8 @@ import { crashHost } from "../../lab/machines/power.ts";
 import { planLab } from "../../lab/plan.ts";
 import { parseScenario } from "../../lab/scenarios/load.ts";
 import vote from "../../lab/scenarios/vote.ts";
-import { startControl, stopControl } from "../../lab/tailnet/control.ts";
 import { labUp } from "../../lab/up.ts";
+import { runOk } from "../../src/host/run.ts";
 import { BOTH, DATA, untilQueue } from "../scenarios/copies.ts";
 import { type Fixture, fixtureOf, STARTABLE } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-house.ts";
@@ -59,11 +60,9 @@ export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>
   },
 
   async "wait until the tailnet reports pve1 as offline"(lab) {
-    // By itself, the coordination server takes minutes to notice a dead connection.
-    await stopControl(lab.plan);
-    await startControl(lab.plan);
+    // By default, the coordination server's kernel takes a quarter of an hour to give up on a dead connection.
+    await runOk(inNamespace(lab.plan.control.namespace, ["sysctl", "-q", "-w", "net.ipv4.tcp_retries2=5"]));
     await until(lab, "pve2", "tailscale status | grep -q 'pve1.*offline'");
-    await until(lab, "pve2", "test $(tailscale status --json | grep -c '\"Online\": true') = 2");
   },
 
   async "pve1 boots"(lab) {
