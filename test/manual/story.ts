@@ -1,9 +1,11 @@
 /** The lab in which the manual is followed, and what its pages can ask of that lab with `<!-- lab: NAME -->`. */
+import { join } from "node:path";
 import { takeDown } from "../../lab/down.ts";
 import { inNamespace } from "../../lab/fabric/in-namespace.ts";
 import { giveSecrets } from "../../lab/flows/give-secrets.ts";
 import { onRoots } from "../../lab/images/roots.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
+import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { planLab } from "../../lab/plan.ts";
 import { parseScenario } from "../../lab/scenarios/load.ts";
@@ -74,13 +76,20 @@ export const ACTIONS: Readonly<Record<string, (lab: Fixture) => Promise<unknown>
 
   async "wait until the unreplicated changes are saved"(lab) {
     await untilSaved(lab);
-    // To the host's kernel every volume is the lab's scratch disk, so that is where the guest's files have to be.
-    await lab.sh(
-      "pve2",
-      `set -e; files=$(mktemp -d); mkdir $files/srv; echo 1001 >$files/srv/orders.csv
-      mkfs.ext4 -qF -d $files /dev/zvol/${DATA}/${DISK}`,
-    );
+    await giveFileSystem(lab);
   },
 
   "VM 100 obeys the next shutdown request": (lab) => obeyShutdown(lab, "pve2", 100),
 };
+
+/**
+ * Gives the saved disk a file to list. To pve2's kernel every volume is the lab's scratch disk, so the file system goes
+ * there. It is made on this machine, because not every host has mkfs.ext4.
+ */
+async function giveFileSystem({ plan, host, sh }: Fixture): Promise<void> {
+  const [files, image] = [join(plan.dir, "guest-files"), join(plan.dir, "guest.ext4")];
+  await Bun.write(join(files, "srv/orders.csv"), "1001\n");
+  await runOk(["mkfs.ext4", "-q", "-d", files, image, "8M"]);
+  await putFile(plan, host("pve2"), image, "/root/guest.ext4");
+  await sh("pve2", `dd if=/root/guest.ext4 of=/dev/zvol/${DATA}/${DISK} bs=1M conv=fsync`);
+}
