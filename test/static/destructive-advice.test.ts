@@ -3,6 +3,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
+import { parsePage } from "../manual/blocks.ts";
 
 /** Commands that destroy data, as a message or a page spells them. Code that runs one has it as a list of arguments. */
 const DESTRUCTIVE = new RegExp(
@@ -25,10 +26,12 @@ test("advice that destroys data says so next to the command", async () => {
   const files = FILES.flatMap((glob) => [...new Glob(glob).scanSync(projectDir)]);
   const silent: string[] = [];
   for (const file of files.filter((one) => !SKIPPED.test(one))) {
-    const lines = (await readFile(join(projectDir, file), "utf8")).split("\n");
+    const text = await readFile(join(projectDir, file), "utf8");
+    const lines = text.split("\n");
+    const output = file.endsWith(".md") ? recordedOutput(text) : [];
     for (const [index, line] of lines.entries()) {
       const [command] = line.match(DESTRUCTIVE) ?? [];
-      if (command === undefined || !isAdvice(file, line)) continue;
+      if (command === undefined || !isAdvice(file, line) || output.includes(line.trim())) continue;
       // A message may continue on the next line of the source, and so may a comment on an example.
       const said = `${line} ${lines[index + 1]}`.replace(DESTRUCTIVE, "");
       if (!NAMES_THE_LOSS.test(said)) silent.push(`${file}:${index + 1}: ${command}`);
@@ -36,6 +39,12 @@ test("advice that destroys data says so next to the command", async () => {
   }
   expect(silent).toEqual([]);
 });
+
+/** What a page quotes from a run in the lab. Those messages are checked where src/ writes them. */
+function recordedOutput(page: string): string[] {
+  const commands = parsePage(page).flatMap((step) => (step.kind === "block" ? step.commands : []));
+  return commands.flatMap(({ output }) => output.map((line) => line.trim()));
+}
 
 /** Not a comment, and not the name or the examples of the destructive command itself. */
 function isAdvice(file: string, line: string): boolean {
