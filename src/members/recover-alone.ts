@@ -126,7 +126,9 @@ export function houseWords(missing: readonly { readonly name: string }[]): strin
 
 /** Lets a side decide with the votes that it has. */
 export function giveQuorum(side: Side): Step {
-  const { shell } = speaker(side);
+  const { shell, facts } = speaker(side);
+  // Source: docs/facts/corosync.md#votes.
+  const needsQDevice = side.votes === 1 && parseCorosyncConf(facts.conf ?? "")?.qdevice === true;
   return {
     name: "quorum",
     title: `lower the expected votes to ${side.votes} on ${sideName(side)}, until the other nodes return`,
@@ -140,6 +142,7 @@ export function giveQuorum(side: Side): Step {
         if (exitCode !== 0) throw noQuorum(shell.name, stderr);
         doing("waiting for /etc/pve to become writable");
         const isWritable = await poll(60_000, 500, async () => ((await canWrite(shell)) ? true : undefined));
+        if (!isWritable && needsQDevice) throw qdeviceStillExpected(shell.name);
         if (!isWritable) throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
       });
       return "/etc/pve is writable";
@@ -154,6 +157,13 @@ async function canWrite(reader: Reader): Promise<boolean> {
     reader.run(["stat", "--dereference", "--format=%a", "/etc/pve/nodes"], { timeoutMs: 10_000 }),
   ]);
   return parsePvecmStatus(stdout)?.quorate === true && mode.stdout.trim() === "755";
+}
+
+function qdeviceStillExpected(name: string): UserError {
+  return new UserError("E_RECOVER", `could not restore quorum on ${name}`, {
+    likely: "the QDevice gives this node no vote, and corosync keeps expecting that vote",
+    fix: "bring the QDevice host back. If you cannot, follow the steps for a QDevice that is down in tailmox help failover",
+  });
 }
 
 function noQuorum(name: string, likely: string): UserError {
