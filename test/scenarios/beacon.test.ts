@@ -18,6 +18,9 @@ describeLab("hosts that hold no key and no password of each other", () => {
       ],
       defaultLink: { rttMs: 20 },
     });
+    // A tunnel that both ends open at the same moment can take longer to come up than the first test allows.
+    const address = (await fixture.sh("pve2", "tailscale ip -4")).trim();
+    await fixture.sh("pve1", `until ping -c 1 -W 1 ${address}; do sleep 0.2; done`);
   });
 
   afterAll(() => fixture.close());
