@@ -1,11 +1,26 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { join } from "node:path";
+import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
+import { bootHost } from "../../lab/machines/boot.ts";
+import { crashHost } from "../../lab/machines/power.ts";
+import { projectDir } from "../../lab/paths.ts";
 import { describeLab } from "../lab-only.ts";
 import { bootStory } from "../manual/story.ts";
 import { followPage, pagesInOrder } from "../manual/walk.ts";
+import { BOTH } from "./copies.ts";
 import type { Fixture } from "./fixture.ts";
-import { runningOn, takeoversOn } from "./takeovers.ts";
+import { untilWritable } from "./lan-house.ts";
+import {
+  deleteKept,
+  makeBootable,
+  obeyShutdown,
+  runningOn,
+  succeeds,
+  takeoversOn,
+  untilSaved,
+} from "./takeovers.ts";
 
-/** The walk of `npm run docs:output`, which here writes nothing. */
+/** The walk of `npm run docs:output`, which here writes nothing, and two procedures that it leaves out. */
 describeLab("the manual, followed literally", () => {
   let lab: Fixture;
 
@@ -21,4 +36,45 @@ describeLab("the manual, followed literally", () => {
     expect(await runningOn(lab, "pve2")).toEqual([]);
     expect(await takeoversOn(lab, "pve1")).toEqual([]);
   });
+
+  test("a failover while the QDevice is down as well", async () => {
+    const [ignoreVote = "", failOver = "", ...restoreVote] = await commandsUnder(
+      "failover",
+      "If the QDevice is down as well",
+    );
+    const confirmed = `${failOver} --yes --accept-risk node-is-off alive`;
+    for (const host of ["witness", "pve1"]) await crashHost(lab.plan, lab.host(host));
+    await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
+    await expect(lab.sh("pve2", confirmed)).rejects.toThrow("the QDevice gives this node no vote");
+
+    await lab.sh("pve2", `${ignoreVote} && ${confirmed}`);
+    expect(await runningOn(lab, "pve2")).toEqual([100]);
+
+    for (const host of ["witness", "pve1"]) await bootHost(lab.plan, lab.host(host));
+    await untilSaved(lab);
+    await lab.sh("pve2", restoreVote.join(" && "));
+    await untilWritable(lab, BOTH, 3);
+    expect(await runningOn(lab, "pve1")).toEqual([]);
+    await deleteKept(lab);
+    await makeBootable(lab, "pve1");
+    await obeyShutdown(lab, "pve2", 100);
+    await succeeds(lab, "pve2", "migrate 100 pve1");
+  });
+
+  test("undoing the quick start leaves two standalone hosts, and VM 100 running", async () => {
+    for (const command of await commandsUnder("quick-start", "Undo")) {
+      const [, line, host = ""] = /^(.+?) +# on (\w+)/.exec(command) ?? [];
+      await lab.sh(host, `${line} --yes`);
+    }
+
+    for (const host of BOTH) expect(await lab.holds(host, "test -e /etc/pve/corosync.conf")).toBe(false);
+    expect(await runningOn(lab, "pve1")).toEqual([100]);
+  });
 });
+
+/** Returns the lines of the `sh` blocks in one section of a page. The walk does not run those. */
+async function commandsUnder(page: string, heading: string): Promise<string[]> {
+  const text = await Bun.file(join(projectDir, "docs", `${page}.md`)).text();
+  const section = text.split("\n## ").find((one) => one.startsWith(`${heading}\n`)) ?? "";
+  return [...section.matchAll(/```sh\n([^`]+)```/g)].flatMap(([, block = ""]) => block.trim().split(/\n */));
+}
