@@ -34,7 +34,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/join-with-guests": 300,
   "scenarios/lan-cluster": 750,
   "scenarios/leave": 820,
-  "scenarios/manual": 345,
+  "scenarios/manual": 820,
   "scenarios/monitor": 1045,
   "scenarios/move": 281,
   "scenarios/network": 294,
