@@ -104,7 +104,7 @@ describeLab("a cluster that was made on a LAN", () => {
       "100.64.",
     );
     expect(await succeeds(lab, "pve3", "up --to-lan")).toContain("Nothing to do");
-    expect(await succeeds(lab, "pve3", "undo")).toContain("tailmox's changes to pve3 have been reverted");
+    expect(await succeeds(lab, "pve3", "undo")).toContain("pve3 has no changes to revert");
     const running = up("pve1", "--yes");
     await lab.sh(
       "pve1",
