@@ -64,7 +64,8 @@ describeLab("the heartbeat of the monitor", () => {
 
   async function untilCalledBy(host: string): Promise<void> {
     await callersWithin(0);
-    expect(await poll(200_000, 1_000, async () => (await callers())[0])).toBe(host);
+    // While no node is calling, a later one may be the first to notice, and calls until it hears of this one.
+    expect(await poll(200_000, 1_000, async () => (await callers()).find((one) => one === host))).toBe(host);
   }
 });
 
