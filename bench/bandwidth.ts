@@ -1,7 +1,7 @@
 import { readLinks, readRelay, setLink } from "../lab/fabric/relay-control.ts";
 import { median, pingFrom } from "../lab/measure.ts";
 import { labExists, loadLab } from "../lab/store.ts";
-import { WIRE_SHARE } from "../src/bandwidth/stream.ts";
+import { WIRE_SHARE } from "../src/links/bandwidth/stream.ts";
 import { type Fixture, fixtureOf, startFixture } from "../test/scenarios/fixture.ts";
 import { sendBulk } from "./bulk.ts";
 

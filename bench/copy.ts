@@ -1,5 +1,5 @@
 import { cutRole, heal, setLink } from "../lab/fabric/relay-control.ts";
-import { WIRE_SHARE } from "../src/bandwidth/stream.ts";
+import { WIRE_SHARE } from "../src/links/bandwidth/stream.ts";
 import {
   BOTH,
   copy,

@@ -1,11 +1,11 @@
-import { FORECAST_DEFAULTS, forecast, outlookOf } from "../src/forecast/forecast.ts";
-import type { Mesh } from "../src/forecast/mesh.ts";
-import { seededRandom } from "../src/forecast/random.ts";
-import { bestRing, ringOrder } from "../src/forecast/ring.ts";
-import { EXACT_PLACES, exactTour, type TourCost } from "../src/forecast/shortest-ring.ts";
-import { simulateRing } from "../src/forecast/simulate.ts";
-import { stabilityModel } from "../src/forecast/stability.ts";
-import { PROXMOX_DEFAULTS, tunedSettings } from "../src/forecast/timers.ts";
+import { FORECAST_DEFAULTS, forecast, outlookOf } from "../src/links/forecast/forecast.ts";
+import type { Mesh } from "../src/links/forecast/mesh.ts";
+import { seededRandom } from "../src/links/forecast/random.ts";
+import { bestRing, ringOrder } from "../src/links/forecast/ring.ts";
+import { EXACT_PLACES, exactTour, type TourCost } from "../src/links/forecast/shortest-ring.ts";
+import { simulateRing } from "../src/links/forecast/simulate.ts";
+import { stabilityModel } from "../src/links/forecast/stability.ts";
+import { PROXMOX_DEFAULTS, tunedSettings } from "../src/links/forecast/timers.ts";
 
 const DAY = { seed: 1, hours: 24, runs: 200 };
 

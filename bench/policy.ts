@@ -1,8 +1,8 @@
-import { editPolicy } from "../src/policy/edit.ts";
-import type { Features } from "../src/policy/needs.ts";
-import { readPolicy } from "../src/policy/read-policy.ts";
-import { reportOn } from "../src/policy/report.ts";
-import { parsePolicyText } from "../src/policy/text.ts";
+import { editPolicy } from "../src/tailnet/policy/edit.ts";
+import type { Features } from "../src/tailnet/policy/needs.ts";
+import { readPolicy } from "../src/tailnet/policy/read-policy.ts";
+import { reportOn } from "../src/tailnet/policy/report.ts";
+import { parsePolicyText } from "../src/tailnet/policy/text.ts";
 
 const FEATURES: Features = {
   tag: "tag:tailmox",

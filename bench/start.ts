@@ -1,5 +1,5 @@
-import { ensureExecutable } from "../build.ts";
 import { median } from "../lab/measure.ts";
+import { ensureExecutable } from "../scripts/build.ts";
 
 const RUNS = 30;
 

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { workedRotationMs } from "../src/forecast/delays.ts";
+import { workedRotationMs } from "../src/links/forecast/delays.ts";
 import { ringCells } from "./ring/evidence.ts";
 import { judgeRings } from "./ring/judge.ts";
 import { expectedEndings } from "./stability/endings.ts";

@@ -12,13 +12,13 @@ if (process.argv.length === 3 && process.argv[2] === "--version") {
   console.log(await hear(process.env.TAILMOX_ASKPASS_SOCKET));
   process.exit();
 } else if (process.argv[2] === "guard") {
-  // systemd starts this one (src/guard/arm.ts); it is in no help.
+  // systemd starts this one (src/membership/rollback/arm.ts); it is in no help.
   const { runGuardCommand } = await import("./commands/guard.ts");
   process.exitCode = await runGuardCommand(process.argv.slice(3));
   process.exit();
 } else if (process.argv[2] === "monitor" && process.argv[3] === "run") {
-  // And this one (src/monitor/install.ts), without the commands, which would only take memory.
-  const { runMonitor } = await import("./monitor/monitor.ts");
+  // And this one (src/health/monitor/install.ts), without the commands, which would only take memory.
+  const { runMonitor } = await import("./health/monitor/monitor.ts");
   await runMonitor(process.env);
 } else {
   const { runProgram } = await import("./program.ts");

@@ -1,7 +1,7 @@
 import { Glob } from "bun";
 import { projectDir } from "../lab/paths.ts";
-import { seededRandom } from "../src/forecast/random.ts";
 import { run } from "../src/host/run.ts";
+import { seededRandom } from "../src/links/forecast/random.ts";
 
 /**
  * Roughly how many seconds each file that needs a lab takes on two cores, without the one-time set-up and the build of

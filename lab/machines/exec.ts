@@ -2,7 +2,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { chmod, copyFile, rename } from "node:fs/promises";
 import { join } from "node:path";
-import { ensureExecutable } from "../../build.ts";
+import { ensureExecutable } from "../../scripts/build.ts";
 import { UserError } from "../../src/errors.ts";
 import { PROGRAM } from "../../src/host/host.ts";
 import { type RunResult, run } from "../../src/host/run.ts";

@@ -1,4 +1,4 @@
-import { probesFor } from "../../src/health/facts.ts";
+import { probesFor } from "../../src/pve/probes.ts";
 import type { Words } from "./recorder.ts";
 
 /** What tailmox asks Proxmox and corosync on a host of this name, in every state. */

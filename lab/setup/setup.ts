@@ -1,4 +1,4 @@
-import { ensureExecutable } from "../../build.ts";
+import { ensureExecutable } from "../../scripts/build.ts";
 import { ensureImage } from "../images/image.ts";
 import type { Progress } from "../progress.ts";
 import { ensureStandIn } from "../pve/build.ts";

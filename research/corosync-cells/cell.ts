@@ -1,4 +1,4 @@
-import type { TotemSettings } from "../../src/forecast/timers.ts";
+import type { TotemSettings } from "../../src/links/forecast/timers.ts";
 
 /** A cluster of bare corosync processes, each in a network namespace of its own. */
 export interface Cell {

@@ -1,4 +1,4 @@
-import type { TotemSettings } from "../../src/forecast/timers.ts";
+import type { TotemSettings } from "../../src/links/forecast/timers.ts";
 import { type PlacedCell, portAt } from "./fabric.ts";
 
 /**

@@ -1,8 +1,8 @@
 import { pingFrom } from "../../lab/measure.ts";
 import type { LabPlan } from "../../lab/plan.ts";
-import { workedRotationMs } from "../../src/forecast/delays.ts";
-import { rotationMs } from "../../src/forecast/ring.ts";
-import { PROXMOX_DEFAULTS } from "../../src/forecast/timers.ts";
+import { workedRotationMs } from "../../src/links/forecast/delays.ts";
+import { rotationMs } from "../../src/links/forecast/ring.ts";
+import { PROXMOX_DEFAULTS } from "../../src/links/forecast/timers.ts";
 import { type Machine, measureCells } from "../corosync-cells/batch.ts";
 import { type Cell, waysWithin } from "../corosync-cells/cell.ts";
 import { type PlacedCell, portAt } from "../corosync-cells/fabric.ts";

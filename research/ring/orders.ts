@@ -1,6 +1,6 @@
-import type { Mesh } from "../../src/forecast/mesh.ts";
-import { seededRandom } from "../../src/forecast/random.ts";
-import { bestRing } from "../../src/forecast/ring.ts";
+import type { Mesh } from "../../src/links/forecast/mesh.ts";
+import { seededRandom } from "../../src/links/forecast/random.ts";
+import { bestRing } from "../../src/links/forecast/ring.ts";
 import type { Topology } from "./topologies.ts";
 
 /** The topology as the forecast is told it. */

@@ -1,4 +1,4 @@
-import { seededRandom } from "../../src/forecast/random.ts";
+import { seededRandom } from "../../src/links/forecast/random.ts";
 
 /** Hosts at places: delays by the letters of their sites, or each way its own. */
 export interface Topology {

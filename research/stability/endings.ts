@@ -1,5 +1,5 @@
 import type { LabPlan } from "../../lab/plan.ts";
-import { ringFigures } from "../../src/forecast/delays.ts";
+import { ringFigures } from "../../src/links/forecast/delays.ts";
 import { type Machine, measureCells } from "../corosync-cells/batch.ts";
 import { signalHost, startHost } from "../corosync-cells/corosync.ts";
 import { type PlacedCell, setLoss } from "../corosync-cells/fabric.ts";

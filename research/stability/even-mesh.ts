@@ -1,4 +1,4 @@
-import type { Mesh } from "../../src/forecast/mesh.ts";
+import type { Mesh } from "../../src/links/forecast/mesh.ts";
 
 /** Hosts that are all equally far from each other, with as much loss in every direction. */
 export function evenMesh(count: number, rttMs: number, loss: number): Mesh {

@@ -1,6 +1,6 @@
-import { changesOfSilence } from "../../src/forecast/outages.ts";
-import { seededRandom } from "../../src/forecast/random.ts";
-import { type StabilityModel, stabilityModel } from "../../src/forecast/stability.ts";
+import { changesOfSilence } from "../../src/links/forecast/outages.ts";
+import { seededRandom } from "../../src/links/forecast/random.ts";
+import { type StabilityModel, stabilityModel } from "../../src/links/forecast/stability.ts";
 import { evenMesh } from "./even-mesh.ts";
 import { type EvenShape, fastDataUp, settingsOf } from "./grid.ts";
 

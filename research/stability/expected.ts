@@ -1,5 +1,5 @@
-import { simulateRing } from "../../src/forecast/simulate.ts";
-import { stabilityModel } from "../../src/forecast/stability.ts";
+import { simulateRing } from "../../src/links/forecast/simulate.ts";
+import { stabilityModel } from "../../src/links/forecast/stability.ts";
 import { evenMesh } from "./even-mesh.ts";
 import { type EvenCell, fastDataUp, settingsOf } from "./grid.ts";
 

@@ -1,4 +1,4 @@
-import { PROXMOX_DEFAULTS, type TotemSettings, tunedSettings } from "../../src/forecast/timers.ts";
+import { PROXMOX_DEFAULTS, type TotemSettings, tunedSettings } from "../../src/links/forecast/timers.ts";
 import type { Cell } from "../corosync-cells/cell.ts";
 import { evenMesh } from "./even-mesh.ts";
 

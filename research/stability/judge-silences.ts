@@ -1,4 +1,4 @@
-import { seededRandom } from "../../src/forecast/random.ts";
+import { seededRandom } from "../../src/links/forecast/random.ts";
 import { BAD_MS, type BurstCell } from "./bursts.ts";
 import { expectedOfSilence } from "./expected-silence.ts";
 import type { OutageCell } from "./outages.ts";

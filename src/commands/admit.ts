@@ -4,7 +4,7 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { type AdmitResult, admit } from "../members/admit.ts";
+import { type AdmitResult, admit } from "../membership/up/admit.ts";
 import { VERSION } from "../version.ts";
 import { tagFlag } from "./control-server.ts";
 

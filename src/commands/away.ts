@@ -1,6 +1,6 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { type SpareResult, setSpareHosts } from "../members/away.ts";
+import { type SpareResult, setSpareHosts } from "../membership/planned-absence.ts";
 
 export const awayCommand = defineCommand({
   name: "away",

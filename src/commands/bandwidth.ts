@@ -1,19 +1,20 @@
-import { rateFlag, rateWords, THIN_MBIT, withGiven, withMeasured } from "../bandwidth/lines.ts";
-import { LIMITS, limitsFor, measureWays, routerOf, timeWrite, waysAmong } from "../bandwidth/measure.ts";
-import { readLines, writeLines } from "../bandwidth/members.ts";
-import { getsThrough } from "../bandwidth/migration.ts";
 import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
-import type { Cluster } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
 import { seconds } from "../format.ts";
 import { openGate } from "../host/host.ts";
 import { plain } from "../host/log.ts";
-import { reachHost } from "../peers/shell.ts";
-import { agreed } from "../ui.ts";
-import { applyLines, undoLines } from "./bandwidth-apply.ts";
+import {
+  LIMITS,
+  limitsFor,
+  measureWays,
+  routerOf,
+  timeWrite,
+  waysAmong,
+} from "../links/bandwidth/measure.ts";
+import { getsThrough } from "../links/bandwidth/migration.ts";
 import {
   type ChangeFlags,
   dryRun,
@@ -25,7 +26,13 @@ import {
   readMembers,
   tableOf,
   ui,
-} from "./bandwidth-members.ts";
+} from "../links/bandwidth/nodes.ts";
+import { applyLines, undoLines } from "../links/bandwidth/plan.ts";
+import { reachHost } from "../pve/ssh.ts";
+import { readLines, writeLines } from "../pve/state/bandwidth.ts";
+import type { Cluster } from "../pve/types.ts";
+import { rateFlag, rateWords, THIN_MBIT, withGiven, withMeasured } from "../pve/uplinks.ts";
+import { agreed } from "../ui.ts";
 
 const showCommand = defineCommand({
   name: "show",

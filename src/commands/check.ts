@@ -1,13 +1,13 @@
 import { z } from "zod";
-import { checkPeers } from "../check/check.ts";
-import type { CheckReport } from "../check/report.ts";
 import { defineCommand, lookFlags } from "../cli/command.ts";
 import { readSecretFile } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, lookHere } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { ERROR_CODES } from "../errors.ts";
-import { parsePasswords } from "../peers/passwords.ts";
+import { checkPeers } from "../links/check/check.ts";
+import type { CheckReport } from "../links/check/report.ts";
+import { parsePasswords } from "../links/discovery/passwords.ts";
 import { VERSION } from "../version.ts";
 import { tagFlag } from "./control-server.ts";
 

@@ -3,14 +3,14 @@ import type { changeFlags, Flags, Given } from "../cli/command.ts";
 import { givenSecret, readSecretFile } from "../cli/flags.ts";
 import { askOnTerminal } from "../cli/prompt.ts";
 import { type CommandContext, changeHere, type Done } from "../cli/run.ts";
-import { type Credential, parseCredential } from "../control/http.ts";
-import { HOSTED_API, openControlPlane } from "../control/open.ts";
-import type { ControlPlane } from "../control/server.ts";
 import { UserError } from "../errors.ts";
 import type { Journal } from "../host/log.ts";
-import type { Features } from "../policy/needs.ts";
-import { parseSelector } from "../policy/rules.ts";
-import type { Dialect } from "../policy/text.ts";
+import { type Credential, parseCredential } from "../tailnet/api/http.ts";
+import { HOSTED_API, openControlPlane } from "../tailnet/api/open.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
+import type { Features } from "../tailnet/policy/needs.ts";
+import { parseSelector } from "../tailnet/policy/rules.ts";
+import type { Dialect } from "../tailnet/policy/text.ts";
 
 /** Flags of every command that speaks to the control server's API. */
 export const apiFlags = {

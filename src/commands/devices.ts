@@ -2,13 +2,13 @@ import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { lookJournal } from "../cli/run.ts";
-import { parseCorosyncConf } from "../cluster/corosync-conf.ts";
-import { chooseDevices, duplicates, staleDevices } from "../control/devices.ts";
-import type { Device } from "../control/server.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
+import { parseCorosyncConf } from "../pve/corosync-conf.ts";
+import { chooseDevices, duplicates, staleDevices } from "../tailnet/api/devices.ts";
+import type { Device } from "../tailnet/api/server.ts";
 import { agreed } from "../ui.ts";
 import { apiFlags, changeTailnet, openPlane, tagFlag } from "./control-server.ts";
 

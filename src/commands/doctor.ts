@@ -3,19 +3,19 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, lookHere, lookJournal } from "../cli/run.ts";
-import { mayFailWords } from "../cluster/spare.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
+import { readLocalStateFindings } from "../health/checks/state.ts";
+import { purposeWords, votesOf, whoMayFail } from "../health/checks/votes.ts";
 import { ALONE, CHECKS, diagnose } from "../health/diagnose.ts";
-import type { ClusterFacts } from "../health/facts.ts";
 import { type Finding, reportOf } from "../health/finding.ts";
-import { lookAtCluster, lookAtHost, type Seen } from "../health/look.ts";
-import { readLocalStateFindings } from "../health/state-checks.ts";
-import { purposeWords, votesOf, whoMayFail } from "../health/votes.ts";
 import { closedGate, type Gate, type Host } from "../host/host.ts";
 import { type Journal, plain } from "../host/log.ts";
-import { withHaDisarmed } from "../proxmox/ha.ts";
-import { applySteps, type Step } from "../steps/step.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { withHaDisarmed } from "../pve/ha.ts";
+import { lookAtCluster, lookAtHost, type Seen } from "../pve/inspect.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
+import { mayFailWords } from "../pve/quorum.ts";
 import { agreed } from "../ui.ts";
 
 export const doctorCommand = defineCommand({

@@ -1,11 +1,11 @@
 import { z } from "zod";
 import { defineCommand, lookFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
-import { FORECAST_DEFAULTS, type Forecast, forecast, outlookOf } from "../forecast/forecast.ts";
-import { type Mesh, nameOf } from "../forecast/mesh.ts";
-import { insertionId, newIdsForBestRing, ringOrder } from "../forecast/ring.ts";
 import { plain } from "../host/log.ts";
-import { forecastLines, forecastResult, type NodeIds } from "./forecast-text.ts";
+import { FORECAST_DEFAULTS, type Forecast, forecast, outlookOf } from "../links/forecast/forecast.ts";
+import { type Mesh, nameOf } from "../links/forecast/mesh.ts";
+import { forecastLines, forecastResult, type NodeIds } from "../links/forecast/report.ts";
+import { insertionId, newIdsForBestRing, ringOrder } from "../links/forecast/ring.ts";
 import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-input.ts";
 
 /** `tailmox forecast`: exit status 0, whatever the verdict. */

@@ -2,11 +2,11 @@ import { hostname } from "node:os";
 import { reportError } from "../cli/report-error.ts";
 import { assertRoot } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { runGuard } from "../guard/join-guard.ts";
-import { notAsBefore } from "../guard/state.ts";
 import { openGate, openHost } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
 import { noJournal, openJournal } from "../host/log.ts";
+import { runGuard } from "../membership/rollback/join-guard.ts";
+import { notAsBefore } from "../pve/state/join-guard.ts";
 
 /** `tailmox guard restore`, for the guard's service alone: one line into its journal. Gives the exit status. */
 export async function runGuardCommand(argv: readonly string[]): Promise<number> {

@@ -9,9 +9,9 @@ import { UserError } from "../errors.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
 import { oneWayLoss } from "../host/ping.ts";
-import { matrixCsv, matrixFile, pairLoss } from "../latency/matrix-file.ts";
-import { type MeasuredLink, type Measurement, measure } from "../latency/measure.ts";
-import { type Roster, readRoster } from "../latency/roster.ts";
+import { matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
+import { type MeasuredLink, type Measurement, measure } from "../links/latency/measure.ts";
+import { type Roster, readRoster } from "../links/latency/roster.ts";
 import { tagFlag } from "./control-server.ts";
 
 export const latencyCommand = defineCommand({

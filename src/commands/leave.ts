@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { type LeaveResult, leaveCluster } from "../members/leave.ts";
+import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
 
 export const leaveCommand = defineCommand({
   name: "leave",

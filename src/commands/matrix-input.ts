@@ -4,21 +4,21 @@ import type { Flags, Given } from "../cli/command.ts";
 import { type LookFlags, lookHere } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { messageOf, UserError } from "../errors.ts";
-import type { SettingsFor } from "../forecast/advice.ts";
-import { FORECAST_DEFAULTS } from "../forecast/forecast.ts";
-import { badMatrix, parseLatencyMatrix } from "../forecast/matrix.ts";
-import { fullMesh, type Mesh, without, withUnmeasured } from "../forecast/mesh.ts";
+import { usesHa } from "../health/checks/data.ts";
+import { readGiven } from "../host/given-file.ts";
+import type { SettingsFor } from "../links/forecast/advice.ts";
+import { FORECAST_DEFAULTS } from "../links/forecast/forecast.ts";
+import { badMatrix, parseLatencyMatrix } from "../links/forecast/matrix.ts";
+import { fullMesh, type Mesh, without, withUnmeasured } from "../links/forecast/mesh.ts";
 import {
   PROXMOX_DEFAULTS,
   parseSettingsFile,
   type TotemSettings,
   tunedSettings,
-} from "../forecast/timers.ts";
-import { usesHa } from "../health/data.ts";
-import { readGiven } from "../host/given-file.ts";
-import { matrixFile } from "../latency/matrix-file.ts";
-import { measure } from "../latency/measure.ts";
-import { readRoster } from "../latency/roster.ts";
+} from "../links/forecast/timers.ts";
+import { matrixFile } from "../links/latency/matrix-file.ts";
+import { measure } from "../links/latency/measure.ts";
+import { readRoster } from "../links/latency/roster.ts";
 import { tagFlag } from "./control-server.ts";
 
 /** Flags that forecast and tune have in common. */

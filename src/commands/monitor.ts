@@ -5,11 +5,7 @@ import { envelope } from "../cli/report-error.ts";
 import { assertRoot, changeHere, lookHere } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
-import type { Host } from "../host/host.ts";
-import { keepSecret, plain } from "../host/log.ts";
-import { ownProgram, poll } from "../host/run.ts";
-import { inTailnetRange } from "../ip.ts";
-import { troubleWith } from "../monitor/heartbeat.ts";
+import { troubleWith } from "../health/monitor/heartbeat.ts";
 import {
   isInstalled,
   type MonitorSettings,
@@ -18,13 +14,17 @@ import {
   readAfterS,
   switchOff,
   switchOn,
-} from "../monitor/install.ts";
-import { askView, type MonitorState, monitorState } from "../monitor/peers.ts";
-import type { ClusterView } from "../monitor/view.ts";
-import { readLocalNode } from "../proxmox/node.ts";
-import { readPlace } from "../proxmox/place.ts";
-import { applySteps, type Step } from "../steps/step.ts";
-import { readTailnet } from "../tailscale/tailnet.ts";
+} from "../health/monitor/install.ts";
+import { askView, type MonitorState, monitorState } from "../health/monitor/peers.ts";
+import type { ClusterView } from "../health/monitor/view.ts";
+import type { Host } from "../host/host.ts";
+import { keepSecret, plain } from "../host/log.ts";
+import { ownProgram, poll } from "../host/run.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { inTailnetRange } from "../ip.ts";
+import { readPlace } from "../pve/membership.ts";
+import { readLocalNode } from "../pve/node.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { agreed } from "../ui.ts";
 
 const onCommand = defineCommand({

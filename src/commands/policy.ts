@@ -10,20 +10,20 @@ import {
 } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, lookJournal } from "../cli/run.ts";
-import { type ApplyOutcome, applyPolicy, type PolicyTalk, undoPolicy } from "../control/change-policy.ts";
-import type { ControlPlane } from "../control/server.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
 import { BACKUPS } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { parsePrefix } from "../ip.ts";
-import type { Device } from "../policy/access.ts";
-import { type Features, needWords } from "../policy/needs.ts";
-import { printPolicy } from "../policy/print.ts";
-import { readPolicy } from "../policy/read-policy.ts";
-import { missingWords, type NeedReport, type PolicyReport, reportOn } from "../policy/report.ts";
-import { type Dialect, parsePolicyText } from "../policy/text.ts";
+import { type ApplyOutcome, applyPolicy, type PolicyTalk, undoPolicy } from "../tailnet/api/change-policy.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
+import type { Device } from "../tailnet/policy/access.ts";
+import { type Features, needWords } from "../tailnet/policy/needs.ts";
+import { printPolicy } from "../tailnet/policy/print.ts";
+import { readPolicy } from "../tailnet/policy/read-policy.ts";
+import { missingWords, type NeedReport, type PolicyReport, reportOn } from "../tailnet/policy/report.ts";
+import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
 import { agreed } from "../ui.ts";
 import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "./control-server.ts";
 

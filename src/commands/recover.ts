@@ -2,8 +2,8 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { type RecoverResult, recoverCluster } from "../members/recover.ts";
-import { counted } from "../merge/words.ts";
+import { counted } from "../membership/import/format.ts";
+import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",

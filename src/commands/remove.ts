@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { type RemoveResult, removeMember } from "../members/remove.ts";
+import { type RemoveResult, removeMember } from "../membership/remove/remove.ts";
 import { apiFlags, planeIfGiven } from "./control-server.ts";
 
 export const removeCommand = defineCommand({

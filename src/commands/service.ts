@@ -2,12 +2,12 @@ import { type CommandGroup, changeFlags, defineCommand, type Flags, lookFlags } 
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type Done, lookJournal } from "../cli/run.ts";
-import { type ServiceState, serviceState } from "../control/devices.ts";
-import type { ControlPlane } from "../control/server.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
 import { poll } from "../host/run.ts";
+import { type ServiceState, serviceState } from "../tailnet/api/devices.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
 import { agreed } from "../ui.ts";
 import { apiFlags, changeTailnet, openPlane, serviceName, tagFlag } from "./control-server.ts";
 

@@ -1,16 +1,16 @@
 import { defineCommand, lookFlags } from "../cli/command.ts";
 import { envelope, errorEnvelope, errorLines } from "../cli/report-error.ts";
 import { assertRoot, lookHere } from "../cli/run.ts";
-import { mayFailWords } from "../cluster/spare.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
+import { askView } from "../health/monitor/peers.ts";
+import type { ClusterView } from "../health/monitor/view.ts";
 import { type MemberStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import type { Host } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { inTailnetRange } from "../ip.ts";
-import { askView } from "../monitor/peers.ts";
-import type { ClusterView } from "../monitor/view.ts";
-import { pathWords } from "../tailscale/tailnet.ts";
+import { mayFailWords } from "../pve/quorum.ts";
+import { pathWords } from "../tailnet/cli/tailnet.ts";
 
 export const statusCommand = defineCommand({
   name: "status",

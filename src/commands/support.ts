@@ -5,10 +5,10 @@ import { envelope } from "../cli/report-error.ts";
 import { assertRoot, lookHere, lookJournal } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { diagnose } from "../health/diagnose.ts";
-import { lookAtCluster, type Seen } from "../health/look.ts";
 import { gather, type Probe } from "../host/gather.ts";
 import { closedGate, type Reader } from "../host/host.ts";
 import { redact } from "../host/log.ts";
+import { lookAtCluster, type Seen } from "../pve/inspect.ts";
 import { VERSION } from "../version.ts";
 import { doctorLines } from "./doctor.ts";
 

@@ -7,11 +7,11 @@ import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given }
 import { duration, givenSecret, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
-import type { ControlPlane } from "../control/server.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns } from "../format.ts";
 import { localTransport } from "../host/local.ts";
 import { ownProgram } from "../host/run.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";

@@ -3,25 +3,19 @@ import { changeFlags, defineCommand, type Flags, type Given } from "../cli/comma
 import { duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, changeHere } from "../cli/run.ts";
-import { awayWords } from "../cluster/away.ts";
-import type { Cluster } from "../cluster/types.ts";
 import { UserError } from "../errors.ts";
-import { FORECAST_DEFAULTS, isWorthTuning } from "../forecast/forecast.ts";
-import { parseLatencyMatrix } from "../forecast/matrix.ts";
-import { fullMesh, type Mesh } from "../forecast/mesh.ts";
-import { ringOrder } from "../forecast/ring.ts";
-import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS, parseSettingsFile } from "../forecast/timers.ts";
 import type { Reader } from "../host/host.ts";
 import { uninterrupted } from "../host/interrupt.ts";
 import { plain } from "../host/log.ts";
-import { matrixFile } from "../latency/matrix-file.ts";
-import { measure } from "../latency/measure.ts";
-import { memberRoster } from "../latency/roster.ts";
-import type { Step } from "../steps/step.ts";
-import { tuneMembers } from "../tune/tune.ts";
-import { MASTER_CONF } from "../tune/tune-guard.ts";
-import { agreed } from "../ui.ts";
-import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-input.ts";
+import type { Step } from "../host/step.ts";
+import { FORECAST_DEFAULTS, isWorthTuning } from "../links/forecast/forecast.ts";
+import { parseLatencyMatrix } from "../links/forecast/matrix.ts";
+import { fullMesh, type Mesh } from "../links/forecast/mesh.ts";
+import { ringOrder } from "../links/forecast/ring.ts";
+import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS, parseSettingsFile } from "../links/forecast/timers.ts";
+import { matrixFile } from "../links/latency/matrix-file.ts";
+import { measure } from "../links/latency/measure.ts";
+import { memberRoster } from "../links/latency/roster.ts";
 import {
   type ChangedKey,
   changedKeys,
@@ -33,7 +27,13 @@ import {
   type TunePlan,
   tuneLines,
   tuneResult,
-} from "./tune-plan.ts";
+} from "../links/tune/plan.ts";
+import { tuneMembers } from "../links/tune/tune.ts";
+import { MASTER_CONF } from "../links/tune/tune-guard.ts";
+import { awayWords } from "../pve/planned-absence.ts";
+import type { Cluster } from "../pve/types.ts";
+import { agreed } from "../ui.ts";
+import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-input.ts";
 
 const tuneFlags = {
   ...matrixFlags,

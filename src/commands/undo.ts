@@ -1,8 +1,8 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { RISKS } from "../up/context.ts";
-import { type UndoResult, undo } from "../up/undo.ts";
+import { RISKS } from "../membership/up/context.ts";
+import { type UndoResult, undo } from "../membership/up/undo.ts";
 
 export const undoCommand = defineCommand({
   name: "undo",

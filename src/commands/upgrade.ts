@@ -3,9 +3,9 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { wrap } from "../format.ts";
+import { ownHost } from "../links/tune/plan.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
-import { guestNumbers, typedCommand } from "./copy.ts";
-import { ownHost } from "./tune-plan.ts";
+import { guestNumbers, typedCommand } from "./replicate.ts";
 
 export const upgradeCommand = defineCommand({
   name: "upgrade",

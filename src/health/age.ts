@@ -1,4 +1,4 @@
-import type { ClusterFacts, MemberFacts } from "./facts.ts";
+import type { ClusterFacts, MemberFacts } from "../pve/probes.ts";
 import type { Finding } from "./finding.ts";
 
 /**

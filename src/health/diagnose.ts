@@ -1,21 +1,21 @@
+import type { ClusterFacts } from "../pve/probes.ts";
 import type { IsSure } from "./age.ts";
-import { configurationChecks, givenUp } from "./configuration.ts";
-import { dataChecks, lostLogs } from "./data.ts";
-import type { ClusterFacts } from "./facts.ts";
-import { haWithoutSpareVote } from "./fencing.ts";
+import { lineChecks } from "./checks/bandwidth.ts";
+import { configurationChecks, givenUp } from "./checks/configuration.ts";
+import { dataChecks, lostLogs } from "./checks/data.ts";
+import { takeoverChecks } from "./checks/failovers.ts";
+import { haWithoutSpareVote } from "./checks/fencing.ts";
+import { houseChecks } from "./checks/lan-fallback.ts";
+import { linkChecks } from "./checks/links.ts";
+import { nameChecks, ownName } from "./checks/names.ts";
+import { protectionChecks } from "./checks/protection.ts";
+import { rebootChecks } from "./checks/reboot.ts";
+import { unfinishedMoves, unreadableFiles } from "./checks/state.ts";
+import { tailnetChecks } from "./checks/tailnet.ts";
+import { versionChecks } from "./checks/versions.ts";
+import { serviceDown, voteChecks } from "./checks/votes.ts";
+import { writtenConfChecks } from "./checks/written-conf.ts";
 import type { Check, Finding } from "./finding.ts";
-import { houseChecks } from "./house.ts";
-import { lineChecks } from "./line-checks.ts";
-import { linkChecks } from "./links.ts";
-import { nameChecks, ownName } from "./names.ts";
-import { protectionChecks } from "./protection-checks.ts";
-import { rebootChecks } from "./reboot-checks.ts";
-import { unfinishedMoves, unreadableFiles } from "./state-checks.ts";
-import { tailnetChecks } from "./tailnet.ts";
-import { takeoverChecks } from "./takeover-checks.ts";
-import { versionChecks } from "./versions.ts";
-import { serviceDown, voteChecks } from "./votes.ts";
-import { writtenConfChecks } from "./written-conf.ts";
 
 /** What can be wrong with a host in no cluster. */
 export const ALONE: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs, unreadableFiles];

@@ -1,5 +1,5 @@
 import type { Host } from "../host/host.ts";
-import type { ClusterFacts } from "./facts.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
 
 /** Something that is wrong, or will be. */
 export interface Finding {

@@ -1,16 +1,16 @@
-import { guardWords } from "../guard/state.ts";
 import { closedGate, type Host } from "../host/host.ts";
 import { noJournal } from "../host/log.ts";
 import { rttFigures } from "../host/ping.ts";
-import { readLocalNode } from "../proxmox/node.ts";
-import { readPlace } from "../proxmox/place.ts";
-import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailscale/tailnet.ts";
+import { lookAtCluster } from "../pve/inspect.ts";
+import { readPlace } from "../pve/membership.ts";
+import { readLocalNode } from "../pve/node.ts";
+import type { ClusterFacts, MemberFacts } from "../pve/probes.ts";
+import { guardWords } from "../pve/state/join-guard.ts";
+import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
+import { readLocalStateFindings } from "./checks/state.ts";
+import { offOnPurpose, spareVotes, thirdVoteHost, votesOf, whoMayFail } from "./checks/votes.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
-import type { ClusterFacts, MemberFacts } from "./facts.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
-import { lookAtCluster } from "./look.ts";
-import { readLocalStateFindings } from "./state-checks.ts";
-import { offOnPurpose, spareVotes, thirdVoteHost, votesOf, whoMayFail } from "./votes.ts";
 
 export interface MemberStatus {
   readonly id: number;

@@ -1,9 +1,9 @@
 import { connect, isIPv4 } from "node:net";
 import { z } from "zod";
-import type { HomeLan } from "../cluster/house.ts";
 import { networkOf } from "../ip.ts";
 import type { Reader } from "./host.ts";
 import { parseJson } from "./json.ts";
+import type { HomeLan } from "./lan-fallback-file.ts";
 
 /** What this host's way into the internet is made of. */
 export interface Network {

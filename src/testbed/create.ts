@@ -1,9 +1,9 @@
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { poll } from "../host/run.ts";
-import { readLocalNode } from "../proxmox/node.ts";
-import { readPlace } from "../proxmox/place.ts";
-import { applySteps, type Step } from "../steps/step.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { readPlace } from "../pve/membership.ts";
+import { readLocalNode } from "../pve/node.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
 import { giveIdentity, type Identity, letIn, readIdentity, sharedIdentities } from "./identity.ts";

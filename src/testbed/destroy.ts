@@ -1,10 +1,10 @@
-import type { ControlPlane, Device } from "../control/server.ts";
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
-import { listVms } from "../proxmox/guests.ts";
-import { qm } from "../proxmox/qm.ts";
-import { applySteps, type Step } from "../steps/step.ts";
-import { readTailnet, withTag } from "../tailscale/tailnet.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { qm } from "../pve/qm.ts";
+import { listVms } from "../pve/vms.ts";
+import type { ControlPlane, Device } from "../tailnet/api/server.ts";
+import { readTailnet, withTag } from "../tailnet/cli/tailnet.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { tryGuest } from "./guest.ts";
 import { noteDevice } from "./identity.ts";

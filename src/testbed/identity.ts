@@ -2,8 +2,8 @@ import { randomBytes } from "node:crypto";
 import { UserError } from "../errors.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { poll } from "../host/run.ts";
-import { PROXMOX_MS } from "../proxmox/ask.ts";
-import { readTailnet } from "../tailscale/tailnet.ts";
+import { PROXMOX_MS } from "../pve/ask.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { type Guest, lanAddresses } from "./guest.ts";
 import { type RecordedDevice, type TestbedHost, type TestVm, updateMark, withDevice } from "./vms.ts";
 

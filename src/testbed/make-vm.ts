@@ -1,5 +1,5 @@
-import { readVm } from "../proxmox/guests.ts";
-import { qm } from "../proxmox/qm.ts";
+import { qm } from "../pve/qm.ts";
+import { readVm } from "../pve/vms.ts";
 import { destroyVm } from "./destroy.ts";
 import type { CreateOptions, CreatePlan, NodePlan } from "./plan.ts";
 import { awaitTasks, freeVm } from "./power.ts";

@@ -1,7 +1,7 @@
-import type { ControlPlane } from "../control/server.ts";
 import { UserError } from "../errors.ts";
-import { listVms, readSnapshots, readVm } from "../proxmox/guests.ts";
-import { applySteps, type Step } from "../steps/step.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { listVms, readSnapshots, readVm } from "../pve/vms.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { type DeviceHistory, forgetDevices } from "./destroy.ts";
 import { awaitGuest, tryGuest } from "./guest.ts";

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
-import { readSnapshots, readVm, type Snapshot } from "../proxmox/guests.ts";
-import { qm } from "../proxmox/qm.ts";
+import { qm } from "../pve/qm.ts";
+import { readSnapshots, readVm, type Snapshot } from "../pve/vms.ts";
 import { freeVm } from "./power.ts";
 import type { TestbedHost, TestVm, VmState } from "./vms.ts";
 import { type RecordedDevice, readSnapshotMark, snapshotText } from "./vms.ts";

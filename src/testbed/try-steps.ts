@@ -1,14 +1,14 @@
 import { basename } from "node:path";
 import { z } from "zod";
-import type { ControlPlane } from "../control/server.ts";
 import { UserError } from "../errors.ts";
 import { type Host, PROGRAM } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
 import { copyFile } from "../host/ssh.ts";
-import { readPlace } from "../proxmox/place.ts";
-import type { Step } from "../steps/step.ts";
-import { PUBLISHES_HOSTNAME } from "../steps/web-page.ts";
+import type { Step } from "../host/step.ts";
+import { readPlace } from "../pve/membership.ts";
+import { PUBLISHES_HOSTNAME } from "../pve/web-interface.ts";
+import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
 import { assertNoForeignDevices, taggedPeers } from "./destroy.ts";
 import { awaitGuest, findSshEndpoint, type Guest, type SshEndpoint } from "./guest.ts";

@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
-import { readLocalNode } from "../proxmox/node.ts";
-import { applySteps, type Step } from "../steps/step.ts";
-import { readTailnet } from "../tailscale/tailnet.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { readLocalNode } from "../pve/node.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { assertNoForeignDevices, taggedByApi, taggedPeers } from "./destroy.ts";
 import { planRevert, readyVms } from "./revert.ts";

@@ -1,7 +1,7 @@
 import { messageOf } from "../errors.ts";
 import type { Argv } from "../host/host.ts";
-import { readPower, readSnapshots } from "../proxmox/guests.ts";
-import { readTailnet } from "../tailscale/tailnet.ts";
+import { readPower, readSnapshots } from "../pve/vms.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { findSshEndpoint, type Guest, tryGuest } from "./guest.ts";
 import { atOnce } from "./power.ts";
 import { chooseVms, readSnapshotMark, readTestbed, type TestbedHost, type TestVm } from "./vms.ts";

@@ -3,15 +3,8 @@ import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { type HostKey, sshTransport } from "../host/ssh.ts";
-import {
-  type Power,
-  readPower,
-  readSnapshots,
-  readVm,
-  type Snapshot,
-  type VmConfig,
-} from "../proxmox/guests.ts";
-import { readLocalNode } from "../proxmox/node.ts";
+import { readLocalNode } from "../pve/node.ts";
+import { type Power, readPower, readSnapshots, readVm, type Snapshot, type VmConfig } from "../pve/vms.ts";
 
 /** A VM of the testbed: the mark has its number and its UUID. */
 export interface TestVm {

@@ -1,5 +1,5 @@
-import type { ClusterFacts } from "../health/facts.ts";
 import type { Gate, Host } from "../host/host.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
 import type { Ui } from "../ui.ts";
 
 export type UpgradeUi = Ui & { readonly gate: Gate };

@@ -1,13 +1,13 @@
-import { reach, readClusterFiles } from "../copies/facts.ts";
 import { UserError } from "../errors.ts";
 import { guestWords } from "../format.ts";
+import { reach, readClusterFiles } from "../guests/replication/facts.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import { readHaStatus } from "../proxmox/ha-status.ts";
-import { listRunning } from "../proxmox/place.ts";
-import { endedWell, listTasks } from "../proxmox/qm.ts";
-import { byBootOrder, type GuestSetup, isRunning, order, readSetup, startupOf } from "../takeover/guest.ts";
+import { byBootOrder, type GuestSetup, isRunning, order, readSetup, startupOf } from "../pve/guests.ts";
+import { readHaStatus } from "../pve/ha-status.ts";
+import { listRunning } from "../pve/membership.ts";
+import { endedWell, listTasks } from "../pve/qm.ts";
 import type { Work } from "./context.ts";
 import { requestStart, serviceId } from "./ha.ts";
 

@@ -1,12 +1,12 @@
 import { UserError } from "../errors.ts";
+import { offOnPurpose, votesOf } from "../health/checks/votes.ts";
 import { diagnose } from "../health/diagnose.ts";
-import type { ClusterFacts } from "../health/facts.ts";
 import type { Finding } from "../health/finding.ts";
-import { lookAtCluster } from "../health/look.ts";
-import { offOnPurpose, votesOf } from "../health/votes.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
+import { lookAtCluster } from "../pve/inspect.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
 import type { UpgradeUi, Work } from "./context.ts";
 
 /** What a restart does not make worse; some of it a restart causes, or an update mends. */

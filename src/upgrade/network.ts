@@ -1,15 +1,15 @@
 /** Decides whether a node will reach the cluster again after a reboot (docs/facts/proxmox.md#reboots). */
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import { type NeededGuest, neededGuests, parseControlAddresses, selfHosted } from "../health/boot-needs.ts";
-import type { ClusterFacts } from "../health/facts.ts";
-import { needsTailnetForQuorum } from "../health/reboot-checks.ts";
+import { needsTailnetForQuorum } from "../health/checks/reboot.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/control-server.ts";
 import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
-import { parseGuest } from "../proxmox/guests.ts";
-import { readTailnet } from "../tailscale/tailnet.ts";
-import { type GuestSetup, isSet } from "../takeover/guest.ts";
+import { type NeededGuest, neededGuests, parseControlAddresses, selfHosted } from "../pve/boot-needs.ts";
+import { type GuestSetup, isSet } from "../pve/guests.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
+import { parseGuest } from "../pve/vms.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";
 

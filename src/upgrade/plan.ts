@@ -1,16 +1,16 @@
-import { reach, readClusterFiles } from "../copies/facts.ts";
 import type { UserError } from "../errors.ts";
 import { guestWords } from "../format.ts";
-import type { ClusterFacts } from "../health/facts.ts";
-import type { Turn } from "../health/upgrade-record.ts";
+import { reach, readClusterFiles } from "../guests/replication/facts.ts";
 import type { Host } from "../host/host.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
+import type { Turn } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { cephObjection } from "./ceph.ts";
 import type { RiskName } from "./context.ts";
 import { readRunning } from "./guests.ts";
 import { assertHaResponds } from "./ha.ts";
 import { quorumRisk } from "./health.ts";
-import { planShelters } from "./moves.ts";
+import { planShelters } from "./migrations.ts";
 import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
 import { isKernel, readUpdates, restartsTailscale, staysOnKernel, type Updates } from "./updates.ts";
 

@@ -3,24 +3,25 @@
  * replicated first, so that their replicas are complete if the node never comes back. If anything fails on the way, or
  * the user presses Ctrl-C, the guests are started again and the node stays up.
  */
-import { readClusterFiles } from "../copies/facts.ts";
+
 import { reasonOf, UserError } from "../errors.ts";
 import { guestWords, lastLines } from "../format.ts";
-import type { NeededGuest } from "../health/boot-needs.ts";
-import type { ClusterFacts } from "../health/facts.ts";
-import type { Turn } from "../health/upgrade-record.ts";
-import { offOnPurpose } from "../health/votes.ts";
+import { readClusterFiles } from "../guests/replication/facts.ts";
+import { offOnPurpose } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import type { GuestSetup } from "../takeover/guest.ts";
+import type { NeededGuest } from "../pve/boot-needs.ts";
+import type { GuestSetup } from "../pve/guests.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
+import type { Turn } from "../pve/state/upgrade.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
 import { readGuests, readRunning, shutDown, start } from "./guests.ts";
 import { assertHaResponds, freezeHa, thawHa } from "./ha.ts";
 import { SETTLE_MS, untilSafe } from "./health.ts";
 import { beginTrial, endTrial } from "./kernel.ts";
-import { moveAway } from "./moves.ts";
+import { moveAway } from "./migrations.ts";
 import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
 import { assertTurn, readTurn, replaceTurn } from "./record.ts";
 import { jobsOfNode, replicate } from "./replication.ts";

@@ -1,9 +1,9 @@
 import { UserError } from "../errors.ts";
-import { type Turn, UPGRADE_RECORD, UPGRADE_STATE } from "../health/upgrade-record.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { readState } from "../host/state-file.ts";
-import { LOCKS, must, replacePveFile, takePveLock } from "../proxmox/config-files.ts";
-import { syncDisk } from "../steps/publish-address.ts";
+import { LOCKS, must, replacePveFile, takePveLock } from "../pve/config-files.ts";
+import { syncDisk } from "../pve/publish-address.ts";
+import { type Turn, UPGRADE_RECORD, UPGRADE_STATE } from "../pve/state/upgrade.ts";
 
 /** Throws E_STATE_FILE if the record is damaged or from a newer version. */
 export function readTurn(reader: Pick<Reader, "text">): Promise<Turn | undefined> {

@@ -1,9 +1,9 @@
-import { isOn, setting } from "../cluster/section-file.ts";
-import { type ClusterFiles, reach, readClusterFiles } from "../copies/facts.ts";
-import { runJob } from "../copies/hand-over.ts";
 import { reasonOf, UserError } from "../errors.ts";
-import { targetOf } from "../health/takeovers.ts";
+import { type ClusterFiles, reach, readClusterFiles } from "../guests/replication/facts.ts";
+import { runJob } from "../guests/replication/hand-over.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
+import { isOn, setting } from "../pve/section-file.ts";
+import { targetOf } from "../pve/state/failovers.ts";
 import type { Work } from "./context.ts";
 
 export interface Job {

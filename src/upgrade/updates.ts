@@ -4,7 +4,7 @@ import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/apt-updates.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { versionThere } from "../host/program.ts";
-import { parseFreeBytes } from "../up/host.ts";
+import { parseFreeBytes } from "../membership/up/host.ts";
 import { VERSION } from "../version.ts";
 import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
 

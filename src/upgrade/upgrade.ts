@@ -4,17 +4,17 @@
  * node can resume it.
  */
 import { randomUUID } from "node:crypto";
-import { homeOf, reach, readClusterFiles } from "../copies/facts.ts";
 import { afterChanges } from "../errors.ts";
-import type { Turn } from "../health/upgrade-record.ts";
-import { offOnPurpose } from "../health/votes.ts";
+import { homeOf, reach, readClusterFiles } from "../guests/replication/facts.ts";
+import { offOnPurpose } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
-import { underJoinLock } from "../proxmox/join-lock.ts";
-import { applySteps, type Step } from "../steps/step.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { underJoinLock } from "../pve/lock.ts";
+import type { Turn } from "../pve/state/upgrade.ts";
 import { agreed } from "../ui.ts";
 import type { RiskName, Run, UpgradeUi, Work } from "./context.ts";
 import { readClusterFacts, SETTLE_MS, untilSafe, untilWell } from "./health.ts";
-import { type HostEnd, updateHost } from "./one-host.ts";
+import { type HostEnd, updateHost } from "./one-node.ts";
 import { dueWords, type NodePlan, planNode, remainingUpdates, resumeWords } from "./plan.ts";
 import { anotherRun, readTurn, replaceTurn } from "./record.ts";
 import type { Update } from "./updates.ts";

@@ -10,8 +10,8 @@ import { pingFrom } from "../../lab/measure.ts";
 import { type LabPlan, planLab } from "../../lab/plan.ts";
 import { loadScenario } from "../../lab/scenarios/load.ts";
 import { labUp } from "../../lab/up.ts";
-import { parseLatencyMatrix } from "../../src/forecast/matrix.ts";
-import { fullMesh } from "../../src/forecast/mesh.ts";
+import { parseLatencyMatrix } from "../../src/links/forecast/matrix.ts";
+import { fullMesh } from "../../src/links/forecast/mesh.ts";
 import { describeLab } from "../lab-only.ts";
 
 const measured = z.object({

@@ -1,10 +1,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cp, mkdir, mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { ensureExecutable } from "../../build.ts";
 import { projectDir } from "../../lab/paths.ts";
 import manifest from "../../package.json" with { type: "json" };
-import { makePackage } from "../../package.ts";
+import { ensureExecutable } from "../../scripts/build.ts";
+import { makePackage } from "../../scripts/package.ts";
 import { run, runOk } from "../../src/host/run.ts";
 import { fakeSsh } from "./fake-ssh.ts";
 

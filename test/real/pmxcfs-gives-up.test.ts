@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { REJOIN_MS } from "../../src/proxmox/pmxcfs.ts";
+import { REJOIN_MS } from "../../src/pve/pmxcfs.ts";
 import { describeLab } from "../lab-only.ts";
 import { FILL } from "../scenarios/fault-injection.ts";
 import { expectFirst, untilFindings } from "../scenarios/findings.ts";

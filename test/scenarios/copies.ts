@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import { type FirstCopy, parseQueue, QUEUE_FILE } from "../../src/health/first-copies.ts";
 import { poll } from "../../src/host/run.ts";
+import { type FirstCopy, parseQueue, QUEUE_FILE } from "../../src/pve/state/initial-syncs.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 import { checksumOf, fillVolume } from "./volumes.ts";
 

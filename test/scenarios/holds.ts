@@ -1,7 +1,7 @@
 import { basename } from "node:path/posix";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import { isOpen } from "../../src/health/takeovers.ts";
 import { poll } from "../../src/host/run.ts";
+import { isOpen } from "../../src/pve/state/failovers.ts";
 import type { Fixture } from "./fixture.ts";
 import { until } from "./lan-house.ts";
 import { succeeds, takeoversOn, untilSaved } from "./takeovers.ts";

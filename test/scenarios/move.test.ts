@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { poll } from "../../src/host/run.ts";
-import { MOVES_DIR } from "../../src/proxmox/move-record.ts";
+import { MOVES_DIR } from "../../src/pve/state/migration.ts";
 import { describeLab } from "../lab-only.ts";
 import { twoHouses } from "./copies.ts";
 import type { Fixture } from "./fixture.ts";

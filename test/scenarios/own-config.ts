@@ -1,4 +1,4 @@
-import { ownConfig } from "../unit/merge/samples.ts";
+import { ownConfig } from "../unit/membership/import/samples.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 
 /**

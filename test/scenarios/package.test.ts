@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { ensureExecutable, writeSums } from "../../build.ts";
 import { putFile } from "../../lab/machines/exec.ts";
-import { makePackage, sign } from "../../package.ts";
+import { ensureExecutable, writeSums } from "../../scripts/build.ts";
+import { makePackage, sign } from "../../scripts/package.ts";
 import { poll, runOk } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";

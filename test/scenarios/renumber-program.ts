@@ -6,7 +6,7 @@ import {
   renumberGuests,
   unfinishedRenumbering,
   whyNotRenumbered,
-} from "../../src/steps/renumber.ts";
+} from "../../src/membership/import/renumber.ts";
 
 /**
  * Runs on a host of the lab, as `tailmox up` does it: first what an earlier run left, then `FROM TO`. With `why KIND ID`

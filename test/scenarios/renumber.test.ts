@@ -53,7 +53,7 @@ const MOMENTS = {
   "the old configuration is gone": "! test -e /etc/pve/qemu-server/105.conf",
 };
 
-/** A SIGKILL at each change is in test/unit/steps/renumber-cut-short.test.ts. */
+/** A SIGKILL at each change is in test/unit/membership/steps/renumber-cut-short.test.ts. */
 describeLab("a stopped VM of a standalone host gets another number", () => {
   let fixture: Fixture;
   /** By its old number, before. */

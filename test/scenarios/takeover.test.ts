@@ -3,7 +3,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { TAKEOVERS_FILE } from "../../src/health/takeovers.ts";
+import { TAKEOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate, untilSent } from "./copies.ts";
 import { findingsOn } from "./findings.ts";

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { hostLines } from "../../lab/machines/lines.ts";
-import { isOpen, parseTakeovers, TAKEOVERS_FILE, type Takeover } from "../../src/health/takeovers.ts";
 import { poll } from "../../src/host/run.ts";
+import { isOpen, parseTakeovers, TAKEOVERS_FILE, type Takeover } from "../../src/pve/state/failovers.ts";
 import { DATA } from "./copies.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 

@@ -4,7 +4,7 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { projectDir } from "../../lab/paths.ts";
-import { TAKEOVERS_FILE } from "../../src/health/takeovers.ts";
+import { TAKEOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate } from "./copies.ts";
 import { findingsOn } from "./findings.ts";

@@ -3,8 +3,8 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { Glob } from "bun";
 import type { Command } from "commander";
-import { WRITTEN } from "../../docs.ts";
 import { projectDir } from "../../lab/paths.ts";
+import { WRITTEN } from "../../scripts/docs.ts";
 import { pageOf, readable, TOPICS } from "../../src/commands/help.ts";
 import { makeProgram } from "../../src/program.ts";
 

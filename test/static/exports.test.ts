@@ -6,8 +6,10 @@ import { projectDir } from "../../lab/paths.ts";
 
 /** Whoever changes what a file offers has to know who takes it: so it offers nothing that nobody takes. */
 test("what a file of src/ exports is imported somewhere", async () => {
-  const folders = ["src", "lab", "test", "bench", "research"].map((folder) => `${folder}/**/*.{ts,tsx}`);
-  const files = ["*.ts", ...folders].flatMap((glob) => [...new Glob(glob).scanSync(projectDir)]);
+  const folders = ["src", "scripts", "lab", "test", "bench", "research"].map(
+    (folder) => `${folder}/**/*.{ts,tsx}`,
+  );
+  const files = folders.flatMap((glob) => [...new Glob(glob).scanSync(projectDir)]);
   const texts = await Promise.all(files.map((file) => readFile(join(projectDir, file), "utf8")));
   const imported = new Set(texts.flatMap(importsIn));
   const unused = files.flatMap((file, index) =>

@@ -64,7 +64,7 @@ test("the way through up that newcomers are given has all its phases, in their o
   const way = [...(await read("docs/contributing.md")).matchAll(/^\d+\. `(src\/\S+)`/gm)].map(
     ([, file]) => file,
   );
-  const list = await read("src/up/up.ts");
+  const list = await read("src/membership/up/up.ts");
   const body = list.slice(list.indexOf("async function goThrough"));
   // Files of which it takes only types are no phases.
   const phases = [...list.matchAll(/^import \{([^}]+)\} from "\.\/(.+)";/gm)].map(([, names = "", file]) => ({
@@ -72,7 +72,7 @@ test("the way through up that newcomers are given has all its phases, in their o
     calledAt: body.search(new RegExp(`\\b(${names.match(/\w+/g)?.join("|")})\\(`)),
   }));
   expect(way.filter((file) => file?.startsWith("src/up/"))).toEqual([
-    "src/up/up.ts",
+    "src/membership/up/up.ts",
     ...phases.sort((a, b) => a.calledAt - b.calledAt).map(({ file }) => file),
   ]);
 });

@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { type Features, type Need, needsOf, needWords } from "../../src/policy/needs.ts";
+import { type Features, type Need, needsOf, needWords } from "../../src/tailnet/policy/needs.ts";
 
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
 

@@ -6,7 +6,7 @@ import { run } from "../../src/host/run.ts";
 const bin = (name: string) => join(projectDir, "node_modules/.bin", name);
 
 // What runs in a browser has a project of its own: the rest must not take `document` for something that is there.
-test.each([".", "src/monitor/page"])("all sources of %s type-check", async (project) => {
+test.each([".", "src/health/monitor/page"])("all sources of %s type-check", async (project) => {
   const { exitCode, stdout } = await run([bin("tsc"), "-p", project], {
     cwd: projectDir,
     timeoutMs: 280_000,

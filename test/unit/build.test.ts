@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { mkdir, mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { ensureExecutable, readSources } from "../../build.ts";
 import manifest from "../../package.json" with { type: "json" };
+import { ensureExecutable, readSources } from "../../scripts/build.ts";
 import { run, runOk } from "../../src/host/run.ts";
 
 /** Each would leave "taken" behind or change what is printed, if it were read. */

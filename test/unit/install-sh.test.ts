@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { writeSums } from "../../build.ts";
-import { makePackage, sign } from "../../package.ts";
+import { writeSums } from "../../scripts/build.ts";
+import { makePackage, sign } from "../../scripts/package.ts";
 import { type RunResult, run, runOk } from "../../src/host/run.ts";
 
 const INSTALLER = join(import.meta.dir, "../../packaging/install.sh");

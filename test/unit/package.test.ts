@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import { bashCompletion, zshCompletion } from "../../completion.ts";
-import { manPage } from "../../docs.ts";
-import { makePackage } from "../../package.ts";
+import { bashCompletion, zshCompletion } from "../../scripts/completion.ts";
+import { manPage } from "../../scripts/docs.ts";
+import { makePackage } from "../../scripts/package.ts";
 import { run, runOk } from "../../src/host/run.ts";
 
 /** Set-up installs these (lab/setup/debian-packages.ts). */

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { chmod, copyFile, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
-import { ensureExecutable } from "../../build.ts";
+import { ensureExecutable } from "../../scripts/build.ts";
 import { run } from "../../src/host/run.ts";
 
 const main = join(import.meta.dir, "../../src/main.ts");

@@ -1,16 +1,16 @@
 import { describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { readLines } from "../../src/bandwidth/members.ts";
 import { readApply } from "../../src/cli/run-record.ts";
-import { isJoining, readArmed } from "../../src/guard/state.ts";
-import { readAnswers } from "../../src/monitor/reader.ts";
-import { readLeaving } from "../../src/proxmox/leave-record.ts";
-import { readCreated } from "../../src/proxmox/place.ts";
-import { readRecords } from "../../src/steps/brought-records.ts";
-import { hasDropIn } from "../../src/steps/corosync-order.ts";
-import { planRestoredHosts } from "../../src/steps/hosts-file.ts";
-import { readRecord } from "../../src/tune/tune.ts";
+import { readAnswers } from "../../src/health/monitor/reader.ts";
+import { readRecord } from "../../src/links/tune/tune.ts";
+import { hasDropIn } from "../../src/membership/steps/corosync-order.ts";
+import { planRestoredHosts } from "../../src/membership/steps/hosts-file.ts";
+import { readCreated } from "../../src/pve/membership.ts";
+import { readLines } from "../../src/pve/state/bandwidth.ts";
+import { readRecords } from "../../src/pve/state/imports.ts";
+import { isJoining, readArmed } from "../../src/pve/state/join-guard.ts";
+import { readLeaving } from "../../src/pve/state/leave.ts";
 import { fakeHost } from "./fake-host.ts";
 
 /**

@@ -1,4 +1,4 @@
-import { printPolicy } from "../../../src/policy/print.ts";
+import { printPolicy } from "../../../src/tailnet/policy/print.ts";
 
 /** Addresses of the devices, to be named in rules. */
 export interface Addresses {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { isIPv4 } from "node:net";
 import { parsePrefix } from "../../../src/ip.ts";
-import { accessOf, type Traffic } from "../../../src/policy/access.ts";
-import { readPolicy } from "../../../src/policy/read-policy.ts";
-import { parsePolicyText } from "../../../src/policy/text.ts";
+import { accessOf, type Traffic } from "../../../src/tailnet/policy/access.ts";
+import { readPolicy } from "../../../src/tailnet/policy/read-policy.ts";
+import { parsePolicyText } from "../../../src/tailnet/policy/text.ts";
 import { describeLab } from "../../lab-only.ts";
 import { type FilterRule, type RecordedNode, type Recording, recordings } from "./recorded.ts";
 
@@ -91,7 +91,7 @@ function deviceOf({ name, tags, user, address }: RecordedNode) {
   };
 }
 
-/** What the client's packet filter does, written after its source (wgengine/filter), independently of src/policy. */
+/** What the client's packet filter does, written after its source (wgengine/filter), independently of src/tailnet/policy. */
 function passes(
   filter: readonly FilterRule[],
   from: string,

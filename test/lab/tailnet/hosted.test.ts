@@ -207,7 +207,7 @@ describeLab("a lab with the hosted kind of tailnet", () => {
     await expect(setPolicy(plan, "{}")).rejects.toMatchObject({ code: "E_LAB_NO_TAILNET" });
   });
 
-  /** Of two attempts the second: the first may be told what became of the one before (src/steps/log-in.ts). */
+  /** Of two attempts the second: the first may be told what became of the one before (src/membership/steps/log-in.ts). */
   async function answerTo(key: string, ...more: string[]): Promise<string> {
     const first = await logIn(plan, pve2, key, more);
     if (first.exitCode === 0) return "logged in";

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { setHostedSettings } from "../../../lab/tailnet/hosted.ts";
 import { poll } from "../../../src/host/run.ts";
-import { CERTIFICATE, proxyCertificatePath } from "../../../src/proxmox/web-certificate.ts";
+import { CERTIFICATE, proxyCertificatePath } from "../../../src/pve/web-certificate.ts";
 import type { WebFixture } from "./fixture.ts";
 
 /** Tailscale's certificate on Proxmox's own port, where pve2 joins on the way; and a tailnet without certificates. */

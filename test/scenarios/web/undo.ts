@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { proxyCertificatePath } from "../../../src/proxmox/web-certificate.ts";
+import { proxyCertificatePath } from "../../../src/pve/web-certificate.ts";
 import type { WebFixture } from "./fixture.ts";
 
 /** The way back: pve2 leaves its cluster by hand, then `undo`. */

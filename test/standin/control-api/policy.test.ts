@@ -2,8 +2,8 @@ import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import fc from "fast-check";
-import { applyPolicy, undoPolicy } from "../../../src/control/change-policy.ts";
-import { FEATURES, policyTexts } from "../../unit/policy/policies.ts";
+import { applyPolicy, undoPolicy } from "../../../src/tailnet/api/change-policy.ts";
+import { FEATURES, policyTexts } from "../../unit/tailnet/policy/policies.ts";
 import { agreeing, makeTailnet, type TestTailnet } from "./tailnet.ts";
 
 const DIR = "/var/lib/tailmox/backups";

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { openApi, parseCredential } from "../../../src/control/http.ts";
-import { openControlPlane } from "../../../src/control/open.ts";
+import { openApi, parseCredential } from "../../../src/tailnet/api/http.ts";
+import { openControlPlane } from "../../../src/tailnet/api/open.ts";
 import { makeTailnet, type TestTailnet, TOKEN } from "./tailnet.ts";
 
 describe("a control API that refuses, is slow, or is not there", () => {

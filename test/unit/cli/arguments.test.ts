@@ -3,8 +3,8 @@ import { Command as Parser } from "commander";
 import { z } from "zod";
 import { addCommand, defineCommand } from "../../../src/cli/command.ts";
 import { upCommand } from "../../../src/commands/up.ts";
+import { destinationOf, parseTargets } from "../../../src/membership/remote/ssh.ts";
 import { whatIsMeant } from "../../../src/program.ts";
-import { destinationOf, parseTargets } from "../../../src/seat/ssh.ts";
 
 /** What a command with the arguments and the flag `--without` of `tailmox up` gets. */
 async function given(...argv: string[]) {

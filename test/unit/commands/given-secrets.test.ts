@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { readAuthKey } from "../../../src/cli/flags.ts";
 import { checkedHooks } from "../../../src/commands/monitor.ts";
-import { parseCredential } from "../../../src/control/http.ts";
+import { parseCredential } from "../../../src/tailnet/api/http.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "secrets-"));
 afterAll(() => rmSync(dir, { recursive: true }));

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { silentScreen } from "../../../src/cli/screen.ts";
 import { fitTimers, lookAtTimers } from "../../../src/commands/tune.ts";
-import { FOUNDERS_SETTINGS, tunedSettings } from "../../../src/forecast/timers.ts";
 import { closedGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { FOUNDERS_SETTINGS, tunedSettings } from "../../../src/links/forecast/timers.ts";
 import { fakeHost } from "../fake-host.ts";
-import { evenMesh, inOrder } from "../forecast/meshes.ts";
+import { evenMesh, inOrder } from "../links/forecast/meshes.ts";
 
 const mesh = evenMesh(3, 90, 0, { mtu: 1280 });
 

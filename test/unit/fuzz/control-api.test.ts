@@ -1,7 +1,7 @@
 import { afterAll, expect, test } from "bun:test";
 import fc from "fast-check";
-import { openControlPlane } from "../../../src/control/open.ts";
 import { UserError } from "../../../src/errors.ts";
+import { openControlPlane } from "../../../src/tailnet/api/open.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
 
 let body = "";

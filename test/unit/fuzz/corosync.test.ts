@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { editCorosyncConf, parseCorosyncConf } from "../../../src/cluster/corosync-conf.ts";
-import { parseSettingsFile } from "../../../src/forecast/timers.ts";
-import { knetStats, parseCmap } from "../../../src/proxmox/corosync.ts";
+import { parseSettingsFile } from "../../../src/links/forecast/timers.ts";
+import { knetStats, parseCmap } from "../../../src/pve/corosync.ts";
+import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync-conf.ts";
 import { anyText, survives } from "./texts.ts";
 
 const CONF = `nodelist {

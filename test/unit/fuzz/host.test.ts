@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { parseClockKept } from "../../../src/host/clock.ts";
+import { parseClockKept } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
 import {
   lansOf,
@@ -10,12 +10,12 @@ import {
   parseResolvers,
 } from "../../../src/host/network.ts";
 import { parseEchoes, parseOwnMtu, parsePingRefusal } from "../../../src/host/ping.ts";
-import { inFstab, inStorages } from "../../../src/host/remote-servers.ts";
-import { parseEchoLines } from "../../../src/latency/probe-host.ts";
-import { parsePasswords } from "../../../src/peers/passwords.ts";
-import { parseKnownHost } from "../../../src/peers/shell.ts";
-import { parseFreeBytes } from "../../../src/up/host.ts";
-import { parseSs, parseWho } from "../../../src/up/way-in.ts";
+import { parsePasswords } from "../../../src/links/discovery/passwords.ts";
+import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
+import { parseSs, parseWho } from "../../../src/membership/up/access.ts";
+import { parseFreeBytes } from "../../../src/membership/up/host.ts";
+import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
+import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
 
 const RUNS = { numRuns: 500 };

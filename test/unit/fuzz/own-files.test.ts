@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { parseLatencyCsv, parseLatencyMatrix } from "../../../src/forecast/matrix.ts";
-import { readArmed, readReport } from "../../../src/guard/state.ts";
 import type { Reader } from "../../../src/host/host.ts";
 import { parseJson } from "../../../src/host/json.ts";
-import { parseFacts, readPacket } from "../../../src/peers/beacon-protocol.ts";
+import { parseFacts, readPacket } from "../../../src/links/discovery/beacon-protocol.ts";
+import { parseLatencyCsv, parseLatencyMatrix } from "../../../src/links/forecast/matrix.ts";
+import { readArmed, readReport } from "../../../src/pve/state/join-guard.ts";
 import { anyJsonLike, anyText, survives } from "./texts.ts";
 
 const RUNS = { numRuns: 300 };

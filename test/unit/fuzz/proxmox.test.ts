@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import type { Reader } from "../../../src/host/host.ts";
-import { isFirewallOn } from "../../../src/merge/firewall-settings.ts";
-import { mergePve } from "../../../src/merge/merge.ts";
-import { parseFirewall } from "../../../src/proxmox/firewall.ts";
-import { parseGuest } from "../../../src/proxmox/guests.ts";
-import { parsePublishedAddress } from "../../../src/proxmox/node.ts";
-import { describeCluster, parseMembers, parsePvecmStatus, readCreated } from "../../../src/proxmox/place.ts";
-import { readJoinOutput } from "../../../src/proxmox/pvecm.ts";
-import { daysLeft } from "../../../src/proxmox/web-certificate.ts";
-import { ownConfig } from "../merge/samples.ts";
+import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
+import { mergePve } from "../../../src/membership/import/merge.ts";
+import { parseFirewall } from "../../../src/pve/firewall.ts";
+import { describeCluster, parseMembers, parsePvecmStatus, readCreated } from "../../../src/pve/membership.ts";
+import { parsePublishedAddress } from "../../../src/pve/node.ts";
+import { readJoinOutput } from "../../../src/pve/pvecm.ts";
+import { parseGuest } from "../../../src/pve/vms.ts";
+import { daysLeft } from "../../../src/pve/web-certificate.ts";
+import { ownConfig } from "../membership/import/samples.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
 
 const RUNS = { numRuns: 500 };

@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { readLoginAnswer, unmentionedFlags } from "../../../src/tailscale/login.ts";
-import { parsePongs } from "../../../src/tailscale/ping.ts";
+import { readLoginAnswer, unmentionedFlags } from "../../../src/tailnet/cli/login.ts";
+import { parsePongs } from "../../../src/tailnet/cli/ping.ts";
 import {
   approvedAddresses,
   readPort443,
   readServicePort,
   servicesWithWebPage,
   WEB_TARGET,
-} from "../../../src/tailscale/serve.ts";
-import { parsePrefs, parseStatus, withTag } from "../../../src/tailscale/tailnet.ts";
+} from "../../../src/tailnet/cli/serve.ts";
+import { parsePrefs, parseStatus, withTag } from "../../../src/tailnet/cli/tailnet.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
 
 const NODE = {

@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
 import { ageOfVerdict, openAges } from "../../../src/health/age.ts";
+import { votesOf } from "../../../src/health/checks/votes.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import type { MemberFacts } from "../../../src/health/facts.ts";
-import { votesOf } from "../../../src/health/votes.ts";
-import { parseStatus } from "../../../src/tailscale/tailnet.ts";
+import type { MemberFacts } from "../../../src/pve/probes.ts";
+import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 
 /** What a monitor says in rounds of a minute, each with what is different about some members then. */

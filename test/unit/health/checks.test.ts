@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
-import { editCorosyncConf } from "../../../src/cluster/corosync-conf.ts";
 import { doctorLines } from "../../../src/commands/doctor.ts";
-import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/forecast/timers.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import { type ClusterFacts, countUnrest, type MemberFacts } from "../../../src/health/facts.ts";
-import { failedCopies, lateCopies, longestPauseMs } from "../../../src/health/replication.ts";
-import { parseFirewall } from "../../../src/proxmox/firewall.ts";
-import { stuckServices } from "../../../src/proxmox/ha-stuck.ts";
-import { parsePvecmStatus } from "../../../src/proxmox/place.ts";
-import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailscale/tailnet.ts";
+import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/links/forecast/timers.ts";
+import { editCorosyncConf } from "../../../src/pve/corosync-conf.ts";
+import { parseFirewall } from "../../../src/pve/firewall.ts";
+import { stuckServices } from "../../../src/pve/ha-stuck.ts";
+import { parsePvecmStatus } from "../../../src/pve/membership.ts";
+import { type ClusterFacts, countUnrest, type MemberFacts } from "../../../src/pve/probes.ts";
+import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication-state.ts";
+import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 
 const find = (...args: Parameters<typeof clusterOf>) => diagnose(clusterOf(...args));

@@ -1,5 +1,5 @@
-import type { ClusterFacts, MemberFacts } from "../../../src/health/facts.ts";
-import { parseFirewall } from "../../../src/proxmox/firewall.ts";
+import { parseFirewall } from "../../../src/pve/firewall.ts";
+import type { ClusterFacts, MemberFacts } from "../../../src/pve/probes.ts";
 
 /** The corosync.conf of three members. */
 export function confOf(version: number, name = "tailmox"): string {

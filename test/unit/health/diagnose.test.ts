@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { doctorLines } from "../../../src/commands/doctor.ts";
+import { assertNotShutOut } from "../../../src/health/checks/votes.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import { parseUnits } from "../../../src/health/facts.ts";
-import { assertNotShutOut } from "../../../src/health/votes.ts";
-import { waitingMs } from "../../../src/proxmox/pmxcfs.ts";
-import { parseStatus } from "../../../src/tailscale/tailnet.ts";
+import { waitingMs } from "../../../src/pve/pmxcfs.ts";
+import { parseUnits } from "../../../src/pve/probes.ts";
+import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 
 const ids = (...args: Parameters<typeof clusterOf>) => diagnose(clusterOf(...args)).map(({ id }) => id);

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { statusLines, withVersions } from "../../../src/commands/status.ts";
-import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../src/guard/state.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../src/pve/state/join-guard.ts";
 import { healthy } from "../../contract/monitor-page/views.ts";
 import { fakeHost } from "../fake-host.ts";
 

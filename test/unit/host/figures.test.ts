@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { oneWayLoss, rttFigures } from "../../../src/host/ping.ts";
-import { gentlePace } from "../../../src/latency/probe-host.ts";
+import { gentlePace } from "../../../src/links/latency/probe-host.ts";
 
 test("figures of echoes are the middle, the 95th of a hundred and the worst", () => {
   const rtt = Array.from({ length: 101 }, (_, i) => 100 - i);

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { skewOfDate } from "../../../src/host/clock.ts";
+import { skewOfDate } from "../../../src/host/clock-skew.ts";
 import type { Reader } from "../../../src/host/host.ts";
 import { lansOf, parseAddresses } from "../../../src/host/network.ts";
 import {

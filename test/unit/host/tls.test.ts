@@ -2,11 +2,11 @@ import { expect, test } from "bun:test";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { parseCredential } from "../../../src/control/http.ts";
-import { openControlPlane } from "../../../src/control/open.ts";
+import { webhook } from "../../../src/health/monitor/notify.ts";
 import { runOk } from "../../../src/host/run.ts";
 import { type TlsAnswer, tryTls, untilSteady } from "../../../src/host/tls.ts";
-import { webhook } from "../../../src/monitor/tell.ts";
+import { parseCredential } from "../../../src/tailnet/api/http.ts";
+import { openControlPlane } from "../../../src/tailnet/api/open.ts";
 
 const NEW: TlsAnswer = { kind: "verified", validTo: new Date("2027-01-01") };
 const OLD: TlsAnswer = { kind: "not verified", reason: "self-signed certificate in certificate chain" };

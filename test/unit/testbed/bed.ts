@@ -4,7 +4,7 @@ import { type CreateRequest, createTestbed } from "../../../src/testbed/create.t
 import { destroyTestbed } from "../../../src/testbed/destroy.ts";
 import { type RevertOptions, revertTestbed } from "../../../src/testbed/revert.ts";
 import { openTestbedHost } from "../../../src/testbed/vms.ts";
-import { silentProgress } from "../up/options.ts";
+import { silentProgress } from "../membership/up/options.ts";
 import { type FakeProxmox, fakeProxmox, proxmoxWith, TEMPLATE } from "./fake-proxmox.ts";
 
 export const ui = { progress: silentProgress, ask: undefined, journal: noJournal };

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { ControlPlane, Device } from "../../../src/control/server.ts";
+import type { ControlPlane, Device } from "../../../src/tailnet/api/server.ts";
 import { readMark, readTestbed, snapshotText, stillOurs, updateMark } from "../../../src/testbed/vms.ts";
 import { bedOfTwo, destroy, groundOf, revert } from "./bed.ts";
 import type { FakeProxmox } from "./fake-proxmox.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { ControlPlane, Device } from "../../../src/control/server.ts";
+import type { ControlPlane, Device } from "../../../src/tailnet/api/server.ts";
 import { assertNoForeignDevices, staleTestDevices } from "../../../src/testbed/destroy.ts";
 import { type Identity, renameInHosts, sharedIdentities } from "../../../src/testbed/identity.ts";
 import { reportMarkdown } from "../../../src/testbed/try-steps.ts";

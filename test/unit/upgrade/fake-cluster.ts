@@ -1,7 +1,5 @@
 import { afterEach, beforeEach, mock, spyOn } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
-import type { MemberFacts } from "../../../src/health/facts.ts";
-import { readableTurn, UPGRADE_RECORD } from "../../../src/health/upgrade-record.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../../../src/host/apt-updates.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "../../../src/host/control-server.ts";
 import {
@@ -15,6 +13,8 @@ import {
 } from "../../../src/host/host.ts";
 import * as interrupt from "../../../src/host/interrupt.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import type { MemberFacts } from "../../../src/pve/probes.ts";
+import { readableTurn, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import type { Progress } from "../../../src/ui.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { clusterOf, confOf } from "../health/cluster-of.ts";

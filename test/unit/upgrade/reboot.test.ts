@@ -1,8 +1,8 @@
 import { beforeEach, describe, expect, spyOn, test } from "bun:test";
-import { reach } from "../../../src/copies/facts.ts";
-import { UPGRADE_RECORD } from "../../../src/health/upgrade-record.ts";
-import { readSetup } from "../../../src/takeover/guest.ts";
-import * as movePlan from "../../../src/takeover/move-plan.ts";
+import * as movePlan from "../../../src/guests/migrate/plan.ts";
+import { reach } from "../../../src/guests/replication/facts.ts";
+import { readSetup } from "../../../src/pve/guests.ts";
+import { UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import { OFF, votes } from "../health/cluster-of.ts";
 import {
   FakeCluster,

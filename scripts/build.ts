@@ -1,0 +1,178 @@
+import { createHash } from "node:crypto";
+import { mkdir, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
+import { basename, join } from "node:path";
+import manifest from "../package.json" with { type: "json" };
+import { run, runOk } from "../src/host/run.ts";
+
+export interface Sources {
+  /** Of a release "0.2.0"; else with the time, "0.2.0-dev.20261222083528", so that builds that differ are told apart. */
+  readonly version: string;
+  /** When they were last changed. */
+  readonly date: Date;
+}
+
+/** Of the last commit, so that the same sources give the same bytes; what is not committed, or without git, is of now. */
+export async function readSources(folder = project): Promise<Sources> {
+  // It is named, since git would also take a repository around this one.
+  const git = ["git", `--git-dir=${join(folder, ".git")}`, `--work-tree=${folder}`] as const;
+  const [commit, changed] = await Promise.all([
+    run([...git, "log", "-1", "--format=%ct"]),
+    run([...git, "status", "--porcelain", "--untracked-files=no"]),
+  ]);
+  const isCommitted = commit.exitCode === 0 && changed.exitCode === 0 && changed.stdout === "";
+  const seconds = isCommitted ? Number(commit.stdout) : Math.floor(Date.now() / 1000);
+  const date = new Date(seconds * 1000);
+  const time = date.toISOString().replace(/\D/g, "").slice(0, 14);
+  return { version: manifest.version.replace(/-dev$/, `-dev.${time}`), date };
+}
+
+/** Writes all executables into dist/. Prints and gives what it wrote. */
+export async function buildAll({ version }: Sources): Promise<string[]> {
+  for (const system of allSystems) {
+    const started = performance.now();
+    await compile(system, version, dist);
+    console.log(`${target(system)}  ${((performance.now() - started) / 1000).toFixed(1)} s`);
+  }
+  return allSystems.map(target);
+}
+
+/**
+ * Writes into a folder of its own what somebody with a machine like this one needs for `tailmox up HOST...`: the
+ * executable for that machine, and those for the hosts.
+ */
+export async function buildForSeat({ version }: Sources, into: string): Promise<void> {
+  const own = `${process.platform === "win32" ? "windows" : process.platform}-${process.arch}`;
+  const system = allSystems.find((name) => name === own);
+  if (!system) throw new Error(`there is no tailmox for ${own}, only for ${allSystems.join(", ")}`);
+  await rm(into, { recursive: true, force: true });
+  for (const one of new Set<System>([system, "linux-x64", "linux-arm64"])) await compile(one, version, into);
+}
+
+/**
+ * The executable for this machine's processor, built only when a source file changed since the last time.
+ * Gives its path under dist/.
+ */
+export function ensureExecutable(): Promise<string> {
+  underWay ??= compileIfStale();
+  return underWay;
+}
+
+/** Two callers at once in one process share one build. */
+let underWay: Promise<string> | undefined;
+
+async function compileIfStale(): Promise<string> {
+  const system = process.arch === "arm64" ? "linux-arm64" : "linux-x64";
+  const stamp = join(cache, `built-${system}`);
+  const digest = await sourcesDigest();
+  const built = await readFile(stamp, "utf8").catch(() => "");
+  if (built !== digest || !(await Bun.file(target(system)).exists())) {
+    // The time in it is that of the commit that it was built at: later ones that change nothing in it build nothing.
+    await compile(system, (await readSources()).version, dist);
+    await mkdir(cache, { recursive: true });
+    await writeFile(stamp, digest);
+  }
+  return target(system);
+}
+
+const project = join(import.meta.dir, "..");
+const cache = join(project, ".cache");
+export const dist = join(project, "dist");
+
+const SUMS = "SHA256SUMS";
+
+/**
+ * Baseline: many a home server's processor has no AVX2. Hosts run Linux; the others are for laptops from which
+ * `tailmox up HOST...` is started, and were never run (docs/decisions.md#executable).
+ */
+const SYSTEMS = {
+  "linux-x64": "bun-linux-x64-baseline",
+  "linux-arm64": "bun-linux-arm64",
+  "darwin-arm64": "bun-darwin-arm64",
+  "darwin-x64": "bun-darwin-x64",
+  "windows-x64": "bun-windows-x64-baseline",
+} as const;
+type System = keyof typeof SYSTEMS;
+const allSystems = Object.keys(SYSTEMS) as System[];
+
+function fileName(system: System): string {
+  return `tailmox-${system}${system === "windows-x64" ? ".exe" : ""}`;
+}
+
+export function target(system: System): string {
+  return join(dist, fileName(system));
+}
+
+/**
+ * An executable of Bun's runs the `preload` of a bunfig.toml, and takes the variables of an .env, from whatever directory
+ * it is started in: /tmp, a user's home. tailmox runs as root. The last two are off by default, and stay so.
+ */
+const NOTHING_FROM_HERE = ["bunfig", "dotenv", "tsconfig", "package-json"].map(
+  (kind) => `--no-compile-autoload-${kind}`,
+);
+
+async function compile(system: System, version: string, into: string): Promise<void> {
+  // A build that is interrupted leaves no half executable under the real name; the file's name is in its bytes.
+  const folder = join(into, `unfinished-${process.pid}-${system}`);
+  const unfinished = join(folder, fileName(system));
+  await mkdir(folder, { recursive: true });
+  try {
+    await runOk(
+      [
+        process.execPath,
+        "build",
+        "--compile",
+        `--target=${SYSTEMS[system]}`,
+        "--minify",
+        // Bytecode halves the start: the parser has nothing left to do (docs/decisions.md#executable).
+        "--bytecode",
+        "--format=esm",
+        ...NOTHING_FROM_HERE,
+        `--define=BUILT_VERSION=${JSON.stringify(version)}`,
+        `--outfile=${unfinished}`,
+        join(project, "src/main.ts"),
+      ],
+      { cwd: project, timeoutMs: 300_000, env: { BUN_INSTALL_CACHE_DIR: join(cache, "bun") } },
+    );
+    // Sums of the executable that was there before are no longer true.
+    await rm(join(into, SUMS), { force: true });
+    await rename(unfinished, join(into, fileName(system)));
+  } finally {
+    await rm(folder, { recursive: true, force: true });
+  }
+}
+
+/** Writes SHA256SUMS of these files into their folder, and gives its path. */
+export async function writeSums(paths: readonly string[], into: string): Promise<string> {
+  const lines = await Promise.all(
+    paths.map(async (path) => {
+      const digest = createHash("sha256")
+        .update(await readFile(path))
+        .digest("hex");
+      return `${digest}  ${basename(path)}\n`;
+    }),
+  );
+  await writeFile(join(into, SUMS), lines.join(""));
+  return join(into, SUMS);
+}
+
+async function sourcesDigest(): Promise<string> {
+  // The executable carries pages of docs/, too.
+  const entries = await Promise.all([
+    readdir(join(project, "src"), { recursive: true, withFileTypes: true }),
+    readdir(join(project, "docs"), { withFileTypes: true }),
+  ]);
+  const files = entries
+    .flat()
+    .filter((entry) => entry.isFile())
+    .map((entry) => join(entry.parentPath, entry.name));
+  const hash = createHash("sha256").update(Bun.version);
+  for (const file of [
+    ...files.sort(),
+    join(project, "package-lock.json"),
+    join(project, "scripts/build.ts"),
+    join(project, "SECURITY.md"),
+  ]) {
+    hash.update(`\0${file}\0`).update(await readFile(file));
+  }
+  return hash.digest("hex");
+}

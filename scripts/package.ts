@@ -1,0 +1,152 @@
+import { createHash } from "node:crypto";
+import { chmod, copyFile, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { parseArgs } from "node:util";
+import { copyright } from "../packaging/copyright.ts";
+import { messageOf } from "../src/errors.ts";
+import { wrap } from "../src/format.ts";
+import { runOk } from "../src/host/run.ts";
+import { buildAll, dist, readSources, target, writeSums } from "./build.ts";
+import { bashCompletion, zshCompletion } from "./completion.ts";
+import { manPage } from "./docs.ts";
+
+/** `npm run package`: all that a release is made of, in dist/; docs/releasing.md says what is done with it. */
+async function makeRelease(keyFile: string | undefined): Promise<void> {
+  const sources = await readSources();
+  const executables = await buildAll(sources);
+  // Packages of before have other names, and would be taken for a part of this.
+  const old = (await readdir(dist)).filter((name) => name.endsWith(".deb") || name === "npm");
+  for (const name of old) await rm(join(dist, name), { recursive: true });
+  const packages: string[] = [];
+  for (const [arch, system] of [
+    ["amd64", "linux-x64"],
+    ["arm64", "linux-arm64"],
+  ] as const) {
+    packages.push(await makePackage({ arch, executable: target(system), ...sources, into: dist }));
+  }
+  const installer = join(dist, "install.sh");
+  await copyFile(part("install.sh"), installer);
+  const sums = await writeSums([...executables, ...packages, installer], dist);
+  for (const path of packages) console.log(path);
+  if (keyFile !== undefined) console.log(await sign(sums, keyFile));
+}
+
+/** Writes FILE.sig beside the file; ssh-keygen asks for the key's passphrase. Throws E_COMMAND_FAILED. */
+export async function sign(file: string, keyFile: string): Promise<string> {
+  // It would ask whether to overwrite.
+  await rm(`${file}.sig`, { force: true });
+  await runOk(["ssh-keygen", "-Y", "sign", "-f", keyFile, "-n", "file", file], { timeoutMs: 300_000 });
+  return `${file}.sig`;
+}
+
+export interface PackageSpec {
+  readonly arch: "amd64" | "arm64";
+  readonly executable: string;
+  /** As tailmox says it. */
+  readonly version: string;
+  /** Of the sources: the package has no other time in it, so that the same sources give the same bytes. */
+  readonly date: Date;
+  readonly into: string;
+}
+
+/** Writes the Debian package, and gives its path. */
+export async function makePackage(spec: PackageSpec): Promise<string> {
+  const { arch, executable, date, into } = spec;
+  // For apt "~" comes before the end: what leads to a release is older than the release (deb-version(7)).
+  const version = spec.version.replace("-", "~");
+  await mkdir(into, { recursive: true });
+  const root = await mkdtemp(join(into, "package-"));
+  const path = join(into, `tailmox_${version}_${arch}.deb`);
+  const zipped = (text: string) => Bun.gzipSync(new TextEncoder().encode(text), { level: 9 });
+  const put = async (name: string, content: string | Uint8Array, mode = 0o644) => {
+    await mkdir(dirname(join(root, name)), { recursive: true, mode: 0o755 });
+    await writeFile(join(root, name), content);
+    await chmod(join(root, name), mode);
+  };
+  try {
+    await put("usr/bin/tailmox", await readFile(executable), 0o755);
+    await put("usr/share/bash-completion/completions/tailmox", bashCompletion());
+    await put("usr/share/zsh/vendor-completions/_tailmox", zshCompletion());
+    await put("usr/share/man/man1/tailmox.1.gz", zipped(manPage(spec.version, date)));
+    await put("usr/share/doc/tailmox/changelog.gz", zipped(await changelog(version, date)));
+    await put("usr/share/doc/tailmox/copyright", await copyright());
+    await put("usr/share/doc/tailmox/grafana.json", await readFile(part("grafana.json"), "utf8"));
+    await put("usr/share/lintian/overrides/tailmox", await readFile(part("lintian-overrides"), "utf8"));
+    const files = await filesOf(root);
+    const sums = await Promise.all(files.map(async (file) => `${await md5(join(root, file))}  ${file}\n`));
+    const sizes = files.map((file) => Math.ceil(Bun.file(join(root, file)).size / 1024));
+    const control = (await readFile(part("control"), "utf8"))
+      .replace("VERSION", version)
+      .replace("ARCHITECTURE", arch)
+      .replace("SIZE", String(sizes.reduce((sum, size) => sum + size, 0)));
+    await put("DEBIAN/control", control);
+    await put("DEBIAN/md5sums", sums.join(""));
+    for (const script of ["postinst", "prerm", "postrm"]) {
+      await put(`DEBIAN/${script}`, await readFile(part(script), "utf8"), 0o755);
+    }
+    await chmod(root, 0o755);
+    // It sorts the files, and gives them this date. xz takes four times as long and saves a seventh.
+    await runOk(["dpkg-deb", "-Zgzip", "-z6", "--root-owner-group", "--build", root, path], {
+      timeoutMs: 600_000,
+      env: { SOURCE_DATE_EPOCH: String(Math.floor(date.getTime() / 1000)) },
+    });
+    return path;
+  } finally {
+    await rm(root, { recursive: true, force: true });
+  }
+}
+
+function part(name: string): string {
+  return join(import.meta.dir, "..", "packaging", name);
+}
+
+async function filesOf(root: string): Promise<string[]> {
+  const entries = await readdir(root, { recursive: true, withFileTypes: true });
+  return entries
+    .filter((entry) => entry.isFile())
+    .map((entry) => join(entry.parentPath, entry.name).slice(root.length + 1))
+    .sort();
+}
+
+async function md5(path: string): Promise<string> {
+  return createHash("md5")
+    .update(await readFile(path))
+    .digest("hex");
+}
+
+/** CHANGELOG.md in Debian's form (deb-changelog(5)). */
+async function changelog(version: string, date: Date): Promise<string> {
+  const text = await readFile(join(import.meta.dir, "..", "CHANGELOG.md"), "utf8");
+  const maintainer = /^Maintainer: (.*)$/m.exec(await readFile(part("control"), "utf8"))?.[1] ?? "";
+  const [, ...releases] = text.split(/^## /m);
+  // An entry needs a date: the first one has that of the sources, older ones that of their release.
+  return releases
+    .flatMap((release, place) => {
+      const [, named = "", released] = /^([\d.]+)(?:, (\d{4}-\d\d-\d\d))?/.exec(release) ?? [];
+      if (place > 0 && released === undefined) return [];
+      const when = released === undefined ? date : new Date(released);
+      const points = release
+        .split("\n")
+        .slice(1)
+        .flatMap((line) => pointOf(line));
+      const day = when.toUTCString().replace("GMT", "+0000");
+      return `tailmox (${place === 0 ? version : named}) stable; urgency=medium\n\n${points.join("\n")}\n\n -- ${maintainer}  ${day}\n`;
+    })
+    .join("\n");
+}
+
+function pointOf(line: string): string[] {
+  const plain = line.replace(/\[([^\]]+)\]\([^)]+\)/g, "$1").replace(/\*\*|`/g, "");
+  if (plain === "" || plain.startsWith("#")) return [];
+  return wrap(plain.replace(/^- /, ""), "  * ", "    ");
+}
+
+if (import.meta.main) {
+  try {
+    const { values } = parseArgs({ options: { sign: { type: "string" } } });
+    await makeRelease(values.sign);
+  } catch (error) {
+    console.error(messageOf(error));
+    process.exitCode = 1;
+  }
+}

@@ -1,0 +1,248 @@
+import { z } from "zod";
+import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { duration, riskFlag } from "../cli/flags.ts";
+import { envelope } from "../cli/report-error.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
+import { guestWords, longTime, wrap } from "../format.ts";
+import {
+  applyFailover,
+  type TakeoverOptions,
+  type TakeoverResult,
+  takeOver,
+} from "../guests/failover/failover.ts";
+import { compareHolds } from "../guests/failover/holds.ts";
+import { readRecords } from "../guests/failover/records.ts";
+import {
+  findKept,
+  listLines,
+  planDelete,
+  planShow,
+  type Shown,
+  shownLines,
+  stillKept,
+  wholeDiskLines,
+} from "../guests/failover/saved-data.ts";
+import { serve } from "../guests/failover/service.ts";
+import { rehearse } from "../guests/failover/test-failover.ts";
+import { readClusterFiles } from "../guests/replication/facts.ts";
+import { serviceJournal } from "../guests/replication/unit.ts";
+import { closedGate, type Host, openGate } from "../host/host.ts";
+import { noJournal, plain } from "../host/log.ts";
+import { ownHost } from "../links/tune/plan.ts";
+import { nameOf, rehearsalWords } from "../pve/state/failovers.ts";
+import { readHolds } from "../pve/state/holds.ts";
+import { agreed, type Ui } from "../ui.ts";
+import { guestNumbers, typedCommand } from "./replicate.ts";
+
+const bootTime = duration("1s", "1h");
+
+const takeoverFlags = {
+  all: ["--all", "include guests that do not start at boot"],
+  acceptRisks: riskFlag({
+    alone: {
+      name: "node-is-off",
+      help: "you have confirmed that NODE is powered off. If it is still running, its guests can run on two nodes at once",
+    },
+    alive: "fail over although NODE still responds or appears online in the tailnet",
+    memory: "start guests although the target node has too little free memory",
+    "whole-disk": "let --delete also destroy whole disks, which may exist nowhere else",
+  }),
+  rehearse: ["--test", "test failover: boot isolated clones of the replicas, then delete them"],
+  bootTimeout: [
+    "--boot-timeout <TIME>",
+    "with --test: how long a guest may take to boot (default: 3m)",
+    bootTime.optional(),
+  ],
+  // The old name of --boot-timeout, where a number without a unit means seconds.
+  wait: [
+    "--wait <SECONDS>",
+    "",
+    z
+      .string()
+      .transform((text) => (/\d$/.test(text) ? `${text}s` : text))
+      .pipe(bootTime)
+      .optional(),
+  ],
+  kept: [
+    "--unreplicated <ID>",
+    "mount and list the saved unreplicated changes of a guest (ID is its VMID, or a name from the list)",
+    z.string().min(1).optional(),
+  ],
+  delete: ["--delete", "with --unreplicated: delete the changes permanently"],
+  service: ["--service", ""],
+  compare: ["--compare", ""],
+  ...changeFlags,
+} as const satisfies Flags;
+type TakeoverFlags = Given<typeof takeoverFlags>;
+
+export const takeoverCommand = defineCommand({
+  name: "failover",
+  summary: "Start the guests of a failed node from their replicas.",
+  args: "[NODE] [VMID...]",
+  flags: takeoverFlags,
+  help: `Run this on one of the remaining nodes; NODE is the failed node. It starts the
+guests that have "Start at boot" set, or the guests that you name. If the
+remaining nodes have no quorum, it lowers the expected votes first.
+
+The guests start without the changes made since their last sync. When NODE
+returns, tailmox saves those unreplicated changes before replication can
+overwrite them. To fail back, use tailmox migrate.
+
+Without arguments, it lists failovers in progress, saved changes and ZFS holds.
+More: tailmox help failover, tailmox help failback
+
+Examples:
+  tailmox failover pve1 --test
+  tailmox failover pve1
+  tailmox failover pve1 104 --accept-risk node-is-off
+      two nodes without a QDevice, and you know that pve1 is powered off
+  tailmox failover --unreplicated 104
+  tailmox failover --unreplicated 104 --delete
+      permanently deletes the saved changes of guest 104`,
+  async run(flags, args) {
+    assertUsage(flags, args);
+    assertRoot();
+    if (flags.service) await serve(await ownHost(openGate(serviceJournal), noJournal));
+    else if (flags.compare) await compareHolds(await ownHost(openGate(serviceJournal), noJournal));
+    else if (args.length === 0 && flags.kept === undefined) await list(flags);
+    else return changeHere("tailmox failover", flags, (place) => act(flags, args, place));
+    return 0;
+  },
+});
+
+function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
+  const rules = [
+    [flags.delete && !flags.kept, "--delete needs --unreplicated"],
+    [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
+    [(flags.bootTimeout ?? flags.wait) && !flags.rehearse, "--boot-timeout needs --test"],
+    [
+      flags.kept && (args.length > 0 || flags.all || flags.rehearse),
+      "--unreplicated takes one ID, and cannot be combined with a node, --all or --test",
+    ],
+    [
+      args.length === 0 &&
+        (flags.all || flags.rehearse || flags.acceptRisks.some((risk) => risk !== "whole-disk")),
+      "name the failed node",
+    ],
+    [flags.all && args.length > 1, "give VMIDs or --all, not both"],
+  ] as const;
+  const broken = rules.find(([isSo]) => isSo);
+  if (!broken) return;
+  throw new UserError("E_USAGE", broken[1], {
+    likely: "the usual form is: tailmox failover pve1",
+    fix: "tailmox failover --help",
+  });
+}
+
+async function list(flags: TakeoverFlags): Promise<void> {
+  const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
+  const [cluster, { takeovers, rehearsals }] = await Promise.all([readClusterFiles(here), readRecords(here)]);
+  const holds = await readHolds(here);
+  const tried = rehearsals.flatMap((one) =>
+    wrap(
+      `Test failover of ${one.node}, ${longTime(Date.now() - one.atMs)} ago: ${rehearsalWords(one)}.`,
+      "",
+      "  ",
+    ),
+  );
+  const result = { takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })), rehearsals, holds };
+  console.log(
+    flags.json
+      ? envelope({ ok: true, result })
+      : [...listLines(takeovers, cluster, holds), ...tried].join("\n"),
+  );
+}
+
+const DRY_RUN: Done = {
+  outcome: "dry run",
+  result: { outcome: "dry run" },
+  lines: ["", "Dry run: nothing was changed."],
+};
+
+async function act(
+  flags: TakeoverFlags,
+  [node = "", ...named]: readonly string[],
+  place: CommandContext,
+): Promise<Done> {
+  const ui = { ...place, progress: place.screen };
+  const here = await ownHost(place.gate, place.journal);
+  const options = { ...flags, node, guests: guestNumbers(named), command: typedCommand() };
+  if (flags.kept !== undefined) return onKept(here, flags.kept, flags, ui);
+  if (flags.rehearse)
+    return onRehearsal(here, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
+  const result = await takeOver(here, options, ui);
+  if (result.outcome === "dry run") return { ...DRY_RUN, result };
+  const fix =
+    `correct the cause (the guest configurations are in /etc/pve/nodes/${node}), then run this command again. ` +
+    "Restore a guest that has no replica from a backup";
+  return {
+    outcome: result.outcome,
+    result,
+    lines: ["", ...closing(result)],
+    failure: notRunning(result.left, fix),
+  };
+}
+
+function closing({ outcome, node, alone, guests }: TakeoverResult): string[] {
+  if (outcome === "nothing to do") return ["No guest was failed over."];
+  return [
+    `When ${node} returns, tailmox saves the guests' unreplicated changes. ` +
+      "Until then, do not enable or delete their replication jobs.",
+    ...(alone ? ["If this node reboots, it loses quorum. In that case, run this command again."] : []),
+    "To see the state of the failover: tailmox failover",
+    ...(guests.length > 0
+      ? [
+          `To fail back later: tailmox migrate ${guests
+            .map(({ guest }) => guest)
+            .sort()
+            .join(" ")} ${node}`,
+        ]
+      : []),
+  ].flatMap((line) => wrap(line, "", ""));
+}
+
+function notRunning(left: TakeoverResult["left"], fix: string): UserError | undefined {
+  if (left.length === 0) return undefined;
+  return new UserError("E_GUEST_FAILED", `${guestWords(left.map(({ guest }) => guest))} did not start`, {
+    likely: left.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
+    fix,
+  });
+}
+
+async function onRehearsal(here: Host, options: TakeoverOptions & { waitMs: number }, ui: Ui): Promise<Done> {
+  const rehearsal = await rehearse(await readClusterFiles(here), options, ui);
+  if (!rehearsal) return DRY_RUN;
+  const failed = rehearsal.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
+  const outcome = rehearsal.guests.length > 0 ? "rehearsed" : "nothing to do";
+  return {
+    outcome,
+    result: { outcome, ...rehearsal },
+    lines: ["", outcome === "rehearsed" ? `${rehearsalWords(rehearsal)}.` : "No guest was tested."],
+    failure: notRunning(
+      failed,
+      "correct the cause, then repeat the test. tailmox replicate shows which guests have a replica",
+    ),
+  };
+}
+
+async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): Promise<Done> {
+  const cluster = await readClusterFiles(here);
+  const takeover = findKept((await readRecords(here)).takeovers, word);
+  const existing = await stillKept(cluster, takeover);
+  const volumes: Shown[] = [];
+  const plan = flags.delete
+    ? planDelete(cluster, takeover, existing, flags.acceptRisks.includes("whole-disk"))
+    : planShow(cluster, { ...takeover, kept: existing }, volumes);
+  if (!(await agreed({ ...plan, command: typedCommand() }, flags, ui))) return DRY_RUN;
+  await applyFailover(here, plan.steps, ui.progress);
+  const outcome = flags.delete ? "deleted" : "shown";
+  const lines = [
+    "",
+    ...shownLines(volumes).map(plain),
+    ...wholeDiskLines({ ...takeover, kept: existing }, volumes).map(plain),
+    "",
+    `Copy the files that you need. Then, to delete the changes permanently:\n  tailmox failover --unreplicated ${word} --delete`,
+  ];
+  return { outcome, result: { outcome, name: nameOf(takeover), volumes }, lines: flags.delete ? [] : lines };
+}

@@ -1,0 +1,118 @@
+import { z } from "zod";
+import { changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
+import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { afterChanges, UserError } from "../errors.ts";
+import { guestWords } from "../format.ts";
+import { planMoves } from "../guests/migrate/migrate.ts";
+import { findMoves, type MoveRequest } from "../guests/migrate/plan.ts";
+import { readClusterFiles } from "../guests/replication/facts.ts";
+import { applySteps } from "../host/step.ts";
+import { ownHost } from "../links/tune/plan.ts";
+import { rateFlag } from "../pve/uplinks.ts";
+import { agreed } from "../ui.ts";
+import { guestNumbers, typedCommand } from "./replicate.ts";
+
+export const moveCommand = defineCommand({
+  name: "migrate",
+  summary: "Migrate guests to another node with minimal downtime.",
+  args: "[VMID... NODE]",
+  flags: {
+    all: ["--all", "instead of VMIDs: all guests that are not on NODE"],
+    from: ["--from <NODE>", "with --all: only the guests of this node", z.string().optional()],
+    restart: ["--restart", "shut down and restart the guests, even if they could migrate live"],
+    limitMbit: [
+      "--rate <RATE>",
+      "limit the rate for memory and initial syncs, such as 50mbit",
+      rateFlag.optional(),
+    ],
+    acceptRisk: riskFlag({
+      memory: "migrate although NODE has too little free memory",
+    }),
+    ...changeFlags,
+  },
+  help: `Sends the latest changes while the guest is still running. A VM then migrates
+live if the link speed is known (from tailmox bandwidth or --rate) and its
+memory can be sent within 5 min. Other guests are shut down and restarted on
+NODE. A guest without a replica on NODE gets an initial sync first, and a guest
+that does not start there is migrated back.
+
+After an interruption, run the same command again. More: tailmox help migrate
+
+Examples:
+  tailmox migrate 104 pve1 --dry-run
+  tailmox migrate 100 104 pve1
+  tailmox migrate --all --from pve1 pve2`,
+  async run(flags, args) {
+    if (flags.all ? args.length !== 1 : args.length < 2 || flags.from !== undefined) {
+      const what =
+        flags.from && !flags.all
+          ? "--from needs --all"
+          : "give one or more VMIDs or --all, followed by the target node";
+      throw new UserError("E_USAGE", what, {
+        likely: "the usual form is: tailmox migrate 100 104 pve1",
+        fix: "tailmox migrate --help",
+      });
+    }
+    assertRoot();
+    const guests = flags.all ? "all" : guestNumbers(args.slice(0, -1));
+    const request = {
+      ...flags,
+      guests,
+      target: args.at(-1) ?? "",
+      overcommit: flags.acceptRisk.includes("memory"),
+    } as const;
+    return changeHere("tailmox migrate", flags, (place) => move(request, place));
+  },
+});
+
+async function move(
+  request: MoveRequest & { yes: boolean; dryRun: boolean },
+  { gate, journal, screen, ask }: CommandContext,
+): Promise<Done> {
+  const { target } = request;
+  const cluster = await readClusterFiles(await ownHost(gate, journal));
+  const phase = screen.phase("Guests", "checking both nodes");
+  const { moves, left } = await findMoves(cluster, request);
+  phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to migrate`);
+  screen.note(...left.map(({ guest, why }) => `!! ${guest.title} is not migrated: ${why}`));
+  const plan = await planMoves(moves, request);
+  const guests = moves
+    .filter((one) => !plan.later.includes(one))
+    .map(({ guest, way }) => ({ guest: guest.id, from: guest.home, way }));
+  const staying = [
+    ...left,
+    ...plan.later.map(({ guest }) => ({
+      guest,
+      why: "its initial sync is in progress (see tailmox replicate)",
+    })),
+  ].map(({ guest, why }) => ({ guest: guest.id, why }));
+  const done = (outcome: string, line: string) => ({
+    outcome,
+    result: { outcome, target, guests, left: staying },
+    lines: ["", line],
+  });
+  if (
+    moves.length > 0 &&
+    !(await agreed({ ...plan, command: typedCommand() }, request, { progress: screen, journal, ask }))
+  )
+    return done("dry run", "Dry run: nothing was changed.");
+  await applySteps(cluster.here, plan.steps, screen).catch((error: unknown) => {
+    throw gate.passed === 0 ? error : afterChanges(error, "E_GUEST_FAILED");
+  });
+  const ended =
+    guests.length > 0
+      ? done("moved", `Migrated to ${target}: ${guestWords(guests.map(({ guest }) => guest))}.`)
+      : done("nothing to do", "No guest was migrated.");
+  if (staying.length === 0) return ended;
+  // Whoever switches the host off next must not take this for success.
+  const failure = new UserError(
+    "E_MOVE",
+    `${guestWords(staying.map(({ guest }) => guest))} did not migrate`,
+    {
+      likely: staying.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
+      fix: `for details: tailmox migrate ${staying[0]?.guest} ${target} --dry-run`,
+    },
+  );
+  return { ...ended, failure };
+}

@@ -1,0 +1,130 @@
+import { isIPv4 } from "node:net";
+import { z } from "zod";
+import { type CommandGroup, changeFlags, defineCommand } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
+import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
+import { wrap } from "../format.ts";
+import type { Host } from "../host/host.ts";
+import { counted } from "../membership/import/format.ts";
+import { addVote, removeVoteHere, type VoteResult } from "../membership/qdevice/qdevice.ts";
+import { makeConnections, needsPerson, parseTargets } from "../membership/remote/ssh.ts";
+
+const addCommand = defineCommand({
+  name: "add",
+  summary: "Set up a host outside the cluster as its QDevice.",
+  args: "<HOST>",
+  flags: {
+    address: [
+      "--address <ADDRESS>",
+      "the address at which the nodes reach HOST (default: its tailnet address)",
+      z.string().refine(isIPv4, "an IPv4 address").optional(),
+    ],
+    acceptRisk: riskFlag({
+      guest: "HOST is a guest of this cluster, so its vote fails together with its node",
+    }),
+    ...changeFlags,
+  },
+  help: `Run this on a cluster node while all nodes are online. HOST is an SSH
+destination with root access or passwordless sudo, such as root@100.64.0.9. It
+must run Debian, Ubuntu or Raspberry Pi OS, and the nodes must be able to reach
+its TCP port 5403. It stores no cluster data, so a Raspberry Pi is enough.
+
+Examples:
+  tailmox qdevice add root@100.64.0.9 --dry-run
+  tailmox qdevice add root@100.64.0.9
+  tailmox qdevice add admin@vps.example.com --address 203.0.113.7`,
+  async run(flags, [host = ""]) {
+    assertRoot();
+    const [target] = parseTargets([host]);
+    return changeHere("tailmox qdevice add", flags, async (place) => {
+      const there = target && (await openWitness(place, target));
+      if (!there) throw new Error("a host was named, and none was parsed");
+      const options = { ...flags, acceptRisks: flags.acceptRisk };
+      return closing(await addVote(place.host, there, options, { ...place, progress: place.screen }));
+    });
+  },
+});
+
+const removeCommand = defineCommand({
+  name: "remove",
+  summary: "Remove the QDevice, even one that tailmox did not set up.",
+  flags: changeFlags,
+  help: `Run this on a cluster node before a node joins or leaves, and whenever the
+number of nodes has become odd. All nodes must be online, but the QDevice host
+does not have to be.
+
+Examples:
+  tailmox qdevice remove --dry-run
+  tailmox qdevice remove`,
+  async run(flags) {
+    assertRoot();
+    return changeHere("tailmox qdevice remove", flags, async (place) =>
+      closing(await removeVoteHere(place.host, flags, { ...place, progress: place.screen })),
+    );
+  },
+});
+
+export const voteCommands: CommandGroup = {
+  name: "qdevice",
+  summary: "Add or remove a QDevice, a tie-breaking vote for an even number of nodes.",
+  commands: [addCommand, removeCommand],
+  help: `A two-node cluster needs both votes for quorum: when one node fails, /etc/pve
+becomes read-only on the other. A QDevice (elsewhere called a witness) is an
+external vote from a small host at a third site. With it, the remaining node
+keeps quorum.
+
+For where to put it, and which side survives a network partition, see
+tailmox help qdevice.
+
+Examples:
+  tailmox qdevice add root@100.64.0.9
+  tailmox qdevice remove`,
+};
+
+/** By the user's own ssh, which may have a question: a host key, a password. */
+async function openWitness(
+  { host, screen, ask }: CommandContext,
+  target: ReturnType<typeof parseTargets>[number],
+): Promise<Host> {
+  const connections = makeConnections();
+  const open = async () => {
+    const shell = await connections.open(target);
+    const { stdout } = await shell.run(["uname", "-n"], { timeoutMs: 20_000 });
+    const name = /^[\w-]{1,63}/.exec(stdout)?.[0] ?? target.name;
+    return host.other({ ...shell, name });
+  };
+  try {
+    return await open();
+  } catch (error) {
+    if (!ask || !needsPerson(error)) throw error;
+    screen.note(`SSH needs your input to log in to ${target.name}:`);
+    await connections.ask(target);
+    return open();
+  }
+}
+
+function closing(result: VoteResult): Done {
+  const { outcome, cluster, address, votes, copies, sides } = result;
+  const { quorum, expected } = votes.after;
+  const votesLine = `"${cluster}" now has ${counted(expected, "vote")} and needs ${quorum} for quorum.`;
+  const lines = {
+    "dry run": ["Dry run: nothing was changed."],
+    "nothing to do":
+      address === null
+        ? [`"${cluster}" has no QDevice.`]
+        : [`${address} is already the QDevice.`, ...wrap(sides[0] ?? "", "", "")],
+    added: [
+      `Added the QDevice at ${address}.`,
+      votesLine,
+      `Configuration backup: ${copies}`,
+      "Next: tailmox status     To undo: tailmox qdevice remove",
+    ],
+    removed: [
+      "Removed the QDevice.",
+      votesLine,
+      `Configuration backup: ${copies}`,
+      `Next: tailmox status     To undo: tailmox qdevice add root@${address ?? "HOST"}`,
+    ],
+  }[outcome];
+  return { outcome, result, lines: ["", ...lines] };
+}

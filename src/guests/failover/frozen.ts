@@ -1,0 +1,65 @@
+import { UserError } from "../../errors.ts";
+import { guestWords } from "../../format.ts";
+import type { Host } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import type { GuestSetup } from "../../pve/guests.ts";
+import { HA_MEMORY, type HaMemory, parseHaMemory, setHaStates } from "../../pve/ha-stuck.ts";
+import type { Takeover } from "../../pve/state/failovers.ts";
+
+/*
+ * HA freezes the guests of a node that reboots, and never recovers them if the node does not return
+ * (docs/facts/proxmox.md#high-availability). To fail such a guest over, tailmox lets HA ignore it, moves and starts it,
+ * and gives it back to HA.
+ */
+
+type HaGuest = Pick<GuestSetup, "id" | "ha">;
+
+export function isFrozen({ id }: HaGuest, memory: HaMemory | undefined): boolean {
+  return memory?.states.get(id) === "freeze";
+}
+
+/** Says why neither HA nor tailmox can start a guest that HA manages; undefined where one of them can. */
+export function haObstacle({ id, ha }: HaGuest, memory: HaMemory | undefined): string | undefined {
+  const ignore = `ha-manager set ${id} --state ignored`;
+  if (ha === undefined) return undefined;
+  if (ha === "disabled") return `it is disabled in HA. To let tailmox start it: ${ignore}`;
+  if (!memory) return `${HA_MEMORY} cannot be read, so it is unknown whether HA will recover it`;
+  if (memory.isDisarmed)
+    return "HA is disarmed and recovers no guests. To arm it: ha-manager crm-command arm-ha";
+  if (memory.states.get(id) !== "error") return undefined;
+  return `it is in HA's error state. To let tailmox start it: ha-manager set ${id} --state disabled; ${ignore}`;
+}
+
+/** HA's leader looks at its resources every 10 s, and is replaced within 2 minutes if it has failed. */
+const FORGET_MS = 180_000;
+
+/** Returns when HA has forgotten those of the guests that it manages. Throws E_GUEST_FAILED. */
+export async function takeFromHa(here: Host, guests: readonly HaGuest[]): Promise<void> {
+  const ids = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
+  if (ids.length === 0) return;
+  await here.change(
+    { what: `let HA ignore ${guestWords(ids)}`, undo: "ha-manager set --state started" },
+    (writer) => setHaStates(writer, new Map(ids.map((id) => [id, "ignored"]))),
+  );
+  const isForgotten = await poll(FORGET_MS, 1_000, async () => {
+    const memory = parseHaMemory((await here.text(HA_MEMORY)) ?? "");
+    return (memory !== undefined && !ids.some((id) => memory.states.has(id))) || undefined;
+  });
+  if (isForgotten) return;
+  throw new UserError("E_GUEST_FAILED", `HA keeps ${guestWords(ids)} frozen`, {
+    likely: "HA has no active master, so the request to ignore these guests was not processed",
+    fix: `on ${here.name}: systemctl restart pve-ha-crm; then run the same command again`,
+  });
+}
+
+/** Gives the guests of these records back to HA, in `state` or else in the one that they had. */
+export async function restoreHa(here: Host, takeovers: readonly Takeover[], state?: string): Promise<void> {
+  const states = new Map(
+    takeovers.flatMap(({ guest, haState }) => (haState ? [[guest, state ?? haState] as const] : [])),
+  );
+  if (states.size === 0) return;
+  const what = `give ${guestWords([...states.keys()])} back to HA`;
+  await here.change({ what, undo: "ha-manager set --state ignored" }, (writer) =>
+    setHaStates(writer, states, "ignored"),
+  );
+}

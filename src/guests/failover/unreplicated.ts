@@ -1,0 +1,107 @@
+import type { Dataset, Snapshot } from "../../pve/zfs.ts";
+import { commonSnapshot, extraSnapshots, runTime, writtenSince } from "../replication/compare.ts";
+
+/** What a node's volume has that the guest's current node lacks. */
+type Unreplicated = "nothing" | "changes" | "whole disk";
+
+/** What is known besides ZFS. Times are seconds since 1970. */
+export interface Evidence {
+  /** The replication job that leads to this node, and the start of its last good run from the guest's current node. */
+  readonly job: { readonly id: string; readonly lastSync: number } | undefined;
+  /** The migration with which the VM left this node, unless it was started here again afterwards. */
+  readonly migration: { readonly start: number; readonly end: number } | undefined;
+  /** The datasets that some guest's configuration names. */
+  readonly attached: ReadonlySet<string>;
+}
+
+/**
+ * Compares a volume with the one of the same name on the guest's current node (`live`). A difference counts as
+ * unreplicated data unless there is evidence that the current node has that data as well.
+ */
+export function unreplicatedIn(volume: Dataset, live: Dataset | undefined, evidence: Evidence): Unreplicated {
+  const base = live && commonSnapshot(live, volume);
+  if (!base) {
+    // An initial sync is still arriving.
+    if (volume.token !== undefined && volume.snapshots.length === 0) return "nothing";
+    // Without a job nothing overwrites it. An old replica that the owner chose to keep is left alone.
+    const lastSync = volume.snapshots.findLast(isOfJob);
+    if (!evidence.job && (!lastSync || writtenSince(volume, lastSync) === 0)) return "nothing";
+    return mustSetAside(volume, live, evidence.attached) ? "whole disk" : "nothing";
+  }
+  if (writtenSince(volume, base) === 0) return "nothing";
+  const extra = extraSnapshots(live, volume);
+  return isLeftByFailedRun(volume, live, extra, evidence) || isLeftByMigration(volume, extra, evidence)
+    ? "nothing"
+    : "changes";
+}
+
+/**
+ * For a volume that shares no snapshot with the guest's current node. A job would delete it as stale or fail at it; and
+ * one that no configuration names would be forgotten.
+ */
+export function mustSetAside(
+  volume: Dataset,
+  live: Dataset | undefined,
+  attached: ReadonlySet<string>,
+): boolean {
+  if (volume.snapshots.some(isOfJob)) return true;
+  return !isCloudInit(volume) && (live !== undefined || !attached.has(volume.name));
+}
+
+/**
+ * A run that breaks off between two disks leaves its snapshot on the target and deletes it on the source
+ * (docs/facts/zfs.md#a-lost-host). The source still has the data, provided that it is the node that made the last good
+ * run.
+ */
+function isLeftByFailedRun(
+  volume: Dataset,
+  live: Dataset,
+  extra: readonly Snapshot[],
+  { job }: Evidence,
+): boolean {
+  if (!job || job.lastSync === 0) return false;
+  const prefix = `__replicate_${job.id}_`;
+  const lastGood = live.snapshots.find(({ name }) => name === `${prefix}${job.lastSync}__`);
+  const received = extra.findLast(({ name }) => name.startsWith(prefix));
+  return (
+    volume.snapshots.some(({ guid }) => guid === lastGood?.guid) &&
+    received !== undefined &&
+    writtenSince(volume, received) === 0
+  );
+}
+
+/**
+ * A live migration takes a replication snapshot and sends all later writes through QEMU, so they remain on the old node
+ * without a snapshot until the next run (docs/facts/zfs.md#a-lost-host).
+ */
+function isLeftByMigration(volume: Dataset, extra: readonly Snapshot[], { migration }: Evidence): boolean {
+  const lastSync = volume.snapshots.findLast(isOfJob);
+  if (!migration || !lastSync || extra.includes(lastSync)) return false;
+  return runTime(lastSync) >= migration.start && runTime(lastSync) <= migration.end;
+}
+
+/** Reads `Evidence.migration` from the lines about one VM in a node's task lists (docs/facts/proxmox.md#tasks). */
+export function lastMigration(tasks: string): Evidence["migration"] {
+  const pattern = /^UPID:[^:]+:\w+:\w+:([0-9A-F]{8}):(\w+):\S*(?: [01](?= |$))?(?: ([0-9A-F]{8}) (.*))?$/gm;
+  const all = [...tasks.matchAll(pattern)].map(([, start = "", type, end = "", status = ""]) => ({
+    start: Number.parseInt(start, 16),
+    end: Number.parseInt(end, 16),
+    isMigration: type === "qmigrate",
+    hasSucceeded: /^(?:OK|WARNINGS)/.test(status),
+  }));
+  const last = all
+    .filter((one) => one.isMigration && one.hasSucceeded)
+    .toSorted((a, b) => a.start - b.start)
+    .at(-1);
+  if (!last || all.some((one) => !one.isMigration && one.start > last.start)) return undefined;
+  return { start: last.start, end: last.end };
+}
+
+export function isOfJob({ name }: Snapshot): boolean {
+  return name.startsWith("__replicate_");
+}
+
+/** Proxmox generates it at each start, and refuses to migrate a guest to a node that has an old one. */
+export function isCloudInit({ name }: Dataset): boolean {
+  return /\/vm-\d+-cloudinit$/.test(name);
+}

@@ -1,0 +1,206 @@
+import { seconds } from "../../format.ts";
+import { BACKUPS, type Reader } from "../../host/host.ts";
+import { rttFigures } from "../../host/ping.ts";
+import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/forecast/timers.ts";
+import { archivePve } from "../../membership/rollback/backups.ts";
+import { armHaAgain } from "../../pve/ha.ts";
+import { freeHa } from "../../pve/ha-stuck.ts";
+import type { ClusterFacts } from "../../pve/probes.ts";
+import type { Check, Finding } from "../finding.ts";
+import { restartPmxcfs, settingsOf } from "./configuration.ts";
+
+/** What keeps guests and their data safe: /etc/pve on the disk, copies on other members, and HA. */
+export const dataChecks: readonly Check[] = [
+  lostLogs,
+  failedCopies,
+  lateCopies,
+  stalledCopies,
+  haRisk,
+  haDisarmed,
+  haStuck,
+];
+
+/** Also of a host in no cluster (docs/facts/proxmox.md#the-database). */
+export function lostLogs({ members }: ClusterFacts): Finding[] {
+  return members.filter(({ hasLostLog }) => hasLostLog).map(({ name }) => lostLog(name));
+}
+
+function lostLog(name: string): Finding {
+  const restart = restartPmxcfs({ name });
+  return {
+    id: "lost-log",
+    level: "danger",
+    members: [name],
+    what: `a power failure on ${name} would lose its latest changes to /etc/pve, including new guests`,
+    why:
+      "Another program opened the pmxcfs database (earlier versions of tailmox did), " +
+      "and pmxcfs has been writing to a deleted file since. " +
+      "Restarting pve-cluster writes everything to disk, and guests keep running.",
+    fix: "tailmox doctor --fix",
+    repair: {
+      title: `${name}: back up /etc/pve, then restart pve-cluster`,
+      usually: restart.usually,
+      // A pmxcfs that takes too long to stop is killed, and what it had not written is nowhere else.
+      do: async (shellOf) => {
+        const archive = `${BACKUPS}/etc-pve-${new Date().toISOString().replace(/[:.]/g, "-")}.tar`;
+        await shellOf(name).change(
+          { what: `back up /etc/pve to ${archive}`, undo: `rm ${archive}` },
+          (writer) => archivePve(writer, archive),
+        );
+        return restart.do(shellOf);
+      },
+    },
+  };
+}
+
+/** A replication run overwrites its target. That is harmless only where the target protects its unreplicated data. */
+function runAdvice(members: ClusterFacts["members"], target: string, advice: string): string {
+  if (members.find(({ name }) => name === target)?.protection?.isRunning) return advice;
+  return (
+    `${advice}. That run erases any changes that exist only on ${target}. ` +
+    `If HA or an administrator moved the guest away from there, first run: tailmox failover ${target}`
+  );
+}
+
+function failedCopies({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, failedCopies: failed = [] }) =>
+    failed.map(({ guest, target, times, error, lastMs }) => ({
+      id: "replication",
+      level: "danger",
+      members: [name],
+      what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
+      why:
+        (lastMs === 0 ? "There is no replica yet" : `The last successful sync was on ${timeWords(lastMs)}`) +
+        (error === "" ? "." : `. Error: ${error}`),
+      fix: runAdvice(
+        members,
+        target,
+        `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
+      ),
+    })),
+  );
+}
+
+/** The job is on and nothing failed; it was just not done. */
+function lateCopies({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, lateCopies: late = [] }) =>
+    late.map(({ guest, target, job, schedule, lastMs }) => ({
+      id: "replication-late",
+      level: "danger",
+      members: [name],
+      what:
+        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${timeWords(lastMs)}, ` +
+        `and the schedule is ${schedule}`,
+      why: `If ${name} fails, all changes since then are lost. Either a replication run hangs, or the scheduler is not starting the jobs.`,
+      fix: runAdvice(
+        members,
+        target,
+        `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`,
+      ),
+    })),
+  );
+}
+
+function stalledCopies({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, firstCopies = [] }) =>
+    firstCopies.flatMap(({ guest, target, words, fix }): Finding[] => {
+      if (fix === null) return [];
+      const what = `the initial sync of guest ${guest} from ${name} to ${target} has stalled`;
+      return [{ id: "first-copy", level: "danger", members: [name], what, why: `Progress: ${words}.`, fix }];
+    }),
+  );
+}
+
+function timeWords(ms: number): string {
+  return `${new Date(ms).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+}
+
+/**
+ * Timers that may stop writes for longer than HA's watchdog waits: they were set with --accept-risk no-ha, or HA
+ * resources were added since. The round trips bound how long the ring is.
+ */
+function haRisk({ members }: ClusterFacts): Finding[] {
+  const settings = settingsOf(members);
+  if (!settings || !members.some(({ usesHa }) => usesHa)) return [];
+  const { tokenMs, consensusMs } = totemTimers(settings, members.length);
+  const timersMs = tokenMs + consensusMs;
+  const here = members.find((member) => member.here);
+  const known = [...(here?.echoes.values() ?? [])].flatMap(({ rttMs }) => rttFigures(rttMs)?.median ?? []);
+  // Token, consensus and 15 rotations (docs/facts/corosync.md#symbols-and-formulas). No rotation is shorter than the
+  // way to the farthest member and back, nor longer than the ways to all of them and back.
+  const least = timersMs + 15 * Math.max(0, ...known);
+  const most = timersMs + 15 * known.reduce((sum, rtt) => sum + rtt, 0);
+  if (most <= OUTAGE_LIMIT_MS) return [];
+  const isSure = least > OUTAGE_LIMIT_MS;
+  const span = isSure ? `more than ${seconds(least)}` : `${seconds(least)} to ${seconds(most)}`;
+  return [
+    {
+      id: "ha-timers",
+      level: "danger",
+      members: [],
+      what: `HA is not safe: when a node fails, /etc/pve is read-only for ${span}`,
+      why: `HA needs this to be less than ${seconds(OUTAGE_LIMIT_MS)}, and fences nodes after ${seconds(WATCHDOG_MS)}.`,
+      fix: isSure
+        ? "tailmox tune"
+        : "tailmox forecast shows the exact time, and tailmox tune adjusts the corosync timeouts",
+    },
+  ];
+}
+
+/** A run that changes corosync right now looks the same. */
+function haDisarmed({ members }: ClusterFacts): Finding[] {
+  const able = members.find(({ hasHaNote, quorum, silent }) => hasHaNote && quorum?.quorate && !silent);
+  if (!able) return [];
+  return [
+    {
+      id: "ha-disarmed",
+      level: "danger",
+      members: [],
+      what: "HA is disarmed: tailmox is changing corosync, or was interrupted while doing so",
+      why: "If a node fails, HA does not recover its guests. HA is armed again automatically 10 min after that tailmox run began.",
+      fix: "tailmox doctor --fix",
+      repair: {
+        title: "arm HA again",
+        usually: "usually 6 s",
+        do: async (shellOf) => {
+          await armHaAgain(shellOf(able.name), () => undefined);
+          return "HA is armed";
+        },
+      },
+    },
+  ];
+}
+
+/** As tailmox up to 0.2 left it when it removed the host that led HA. */
+function haStuck({ members }: ClusterFacts): Finding[] {
+  const able = members.find(({ haStuck: stuck, quorum }) => stuck?.length && quorum?.quorate);
+  const stuck = able?.haStuck?.join(", ");
+  if (!able || stuck === undefined) return [];
+  return [
+    {
+      id: "ha-stuck",
+      level: "broken",
+      members: [],
+      what: `HA is stuck for all guests: it expects ${stuck} on a node that was removed`,
+      why: "HA does not start, migrate or recover any guest. Guests that are running keep running.",
+      fix: "tailmox doctor --fix",
+      repair: {
+        title: `make HA find the current node of ${stuck}`,
+        usually: "usually 30 s",
+        do: async (shellOf) => {
+          const change = { what: `reset the HA state of ${stuck}`, undo: "nothing" };
+          await shellOf(able.name).change(change, (writer) => freeHa(writer, () => undefined));
+          return "HA works again";
+        },
+      },
+    },
+  ];
+}
+
+/**
+ * Any resource counts, also one that is disabled now: its guests can be started at any time
+ * (docs/facts/proxmox.md#high-availability).
+ */
+export async function usesHa(reader: Reader): Promise<boolean> {
+  return ((await reader.text("/etc/pve/ha/resources.cfg")) ?? "").trim() !== "";
+}

@@ -1,0 +1,119 @@
+import { guestWords } from "../../format.ts";
+import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import { isOpen, keptSentence, shortName, type Takeover } from "../../pve/state/failovers.ts";
+import { isStarting } from "../age.ts";
+import type { Check, Finding } from "../finding.ts";
+
+/** What guests wrote on a lost host after their last copy. */
+export const takeoverChecks: readonly Check[] = [rollbackAhead, openTakeovers, ranTwice, keptWrites];
+
+/** A job that has never run from the guest's current node will roll its target back, unless the target has a hold. */
+function rollbackAhead({ members }: ClusterFacts): Finding[] {
+  const untried = members.flatMap(({ untriedJobs = [] }) => untriedJobs);
+  return members.flatMap(({ name, protection }): Finding[] => {
+    const guests = untried.filter(({ target }) => target === name);
+    const isOffline = isAway(members, name);
+    const isExposed = protection?.isNeeded && !protection.isRunning;
+    if (guests.length === 0 || !(isOffline || isExposed)) return [];
+    return [
+      {
+        id: "rollback-ahead",
+        level: "danger",
+        members: [],
+        what: `${name} may have changes to ${numbers(guests)} that were never replicated`,
+        why:
+          `If HA or an administrator moved a guest away from ${name}, the next replication run erases those changes, ` +
+          "unless tailmox-protect.service is running there. " +
+          `${isOffline ? "That cannot be checked while the node is offline." : "It is not running."}`,
+        fix: `${isOffline ? `before you power on ${name}, run` : "run this now"} on another node: tailmox failover ${name}`,
+      },
+    ];
+  });
+}
+
+function ranTwice({ members }: ClusterFacts): Finding[] {
+  const twice = takeoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
+  return [...Map.groupBy(twice, ({ lost }) => lost)].map(([lost, own]) => ({
+    id: "ran-twice",
+    level: "danger",
+    members: [lost],
+    what: `${numbers(own)} ran on two nodes at once, and tailmox stopped the instance on ${lost}`,
+    why:
+      "The nodes could not reach each other. The data of both instances is preserved, " +
+      `but the running guest does not have what was written on ${lost}.`,
+    fix: `when tailmox failover lists the changes as saved, inspect them: tailmox failover --unreplicated ${firstName(own, members)}`,
+  }));
+}
+
+function openTakeovers({ members }: ClusterFacts): Finding[] {
+  const byHost = Map.groupBy(takeoversOf(members).filter(isOpen), ({ lost }) => lost);
+  return [...byHost].map(([lost, open]) => {
+    const about = {
+      members: [],
+      why: `Replication to ${lost} is disabled until the changes are saved. Do not enable it yourself: it would overwrite them.`,
+    };
+    const writes = `the unreplicated changes of ${numbers(open)} on ${lost}`;
+    const keeper = members.find(({ name }) => name === open[0]?.keeper);
+    const stalled = { ...about, id: "takeover-stalled", level: "danger" } as const;
+    if (!keeper || isAway(members, keeper.name) || (keeper.awaitsLostHosts === false && !isStarting(keeper)))
+      return {
+        ...stalled,
+        what: `no node is set up to save ${writes}`,
+        fix: `on a node other than ${lost}: tailmox failover ${lost}`,
+      };
+    const failed = open.find(({ trouble }) => trouble !== undefined);
+    if (failed) {
+      const what = `the unreplicated changes of guest ${failed.guest} on ${lost} cannot be saved: ${failed.trouble}`;
+      return { ...stalled, what, fix: "correct the cause; tailmox retries every minute" };
+    }
+    const waits = { ...about, id: "takeover", level: "advice" } as const;
+    return isAway(members, lost)
+      ? {
+          ...waits,
+          what: `${writes} will be saved when that node returns`,
+          fix:
+            `bring ${lost} back online when you can; see tailmox help failback. ` +
+            `Only if it will never return, remove it permanently, which gives up these changes: tailmox remove ${lost}`,
+        }
+      : {
+          ...waits,
+          what: `${writes} are being saved`,
+          fix: "wait, and do not migrate these guests until the changes are saved",
+        };
+  });
+}
+
+function keptWrites({ members }: ClusterFacts): Finding[] {
+  const byStage = Map.groupBy(
+    takeoversOf(members).filter((one) => !isOpen(one)),
+    ({ stage }) => stage,
+  );
+  return [...byStage].map(([stage, kept]) => ({
+    id: stage === "kept" ? "kept" : "kept-shown",
+    // Somebody has to be told once.
+    level: stage === "kept" ? "danger" : "advice",
+    members: [],
+    what: keptSentence(kept),
+    why: "This data was never replicated to the guest's current node, so the running guest does not have it.",
+    fix:
+      `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
+      `tailmox failover --unreplicated ${firstName(kept, members)}${stage === "kept" ? "" : " --delete"}`,
+  }));
+}
+
+function firstName([first]: readonly Takeover[], members: readonly MemberFacts[]): string {
+  return first ? shortName(first, takeoversOf(members)) : "";
+}
+
+function takeoversOf(members: readonly MemberFacts[]): Takeover[] {
+  return members.find(({ here }) => here)?.takeovers?.takeovers ?? [];
+}
+
+function isAway(members: readonly MemberFacts[], name: string): boolean {
+  const present = members.find(({ here }) => here)?.quorum?.presentIds;
+  return members.some((member) => member.name === name && present?.includes(member.id) === false);
+}
+
+function numbers(some: readonly { readonly guest: string }[]): string {
+  return guestWords(some.map(({ guest }) => guest));
+}

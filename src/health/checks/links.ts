@@ -1,0 +1,306 @@
+import { oneWayLoss, rttFigures } from "../../host/ping.ts";
+import { FELT_LOSS } from "../../links/forecast/loss.ts";
+import type { Link } from "../../links/forecast/matrix.ts";
+import type { Mesh } from "../../links/forecast/mesh.ts";
+import { ringOrder } from "../../links/forecast/ring.ts";
+import { FOUNDERS_SETTINGS, type TotemSettings } from "../../links/forecast/timers.ts";
+import { GREEN_BELOW, perTime, roughChanges } from "../../links/forecast/verdict.ts";
+import type { ClusterFacts, MemberFacts, PingCount } from "../../pve/probes.ts";
+import type { Check, Finding } from "../finding.ts";
+import { settingsOf } from "./configuration.ts";
+
+/** What lies between the members. */
+export const linkChecks: readonly Check[] = [
+  blockedUdp,
+  blockedTcp,
+  linkDown,
+  bigPackets,
+  lossy,
+  restless,
+  repeated,
+  relayed,
+];
+
+/** Pings get there, and corosync, which runs on both, does not: somebody drops its port. */
+function blockedUdp(facts: ClusterFacts): Finding[] {
+  const bad = pairsOf(facts).filter(
+    ([from, to]) =>
+      runsCorosync(from) &&
+      runsCorosync(to) &&
+      from.links?.get(to.id)?.connected === false &&
+      arePingsFine(from, to),
+  );
+  return blocked(bad, "UDP 5405", "corosync needs this port to form a cluster.");
+}
+
+function runsCorosync({ units }: MemberFacts): boolean {
+  return units.get("corosync") === "active";
+}
+
+/** sshd and pveproxy of the members, from each other. Refused is no firewall's work: there the service does not run. */
+function blockedTcp(facts: ClusterFacts): Finding[] {
+  const isSilent = (port: number) =>
+    pairsOf(facts).filter(
+      ([from, to]) => from.ports.get(to.id)?.get(port) === "silent" && arePingsFine(from, to),
+    );
+  return [
+    ...blocked(isSilent(22), "TCP 22", "Migration, replication and consoles need this port."),
+    ...blocked(isSilent(8006), "TCP 8006", "The web interface needs this port to show the other node."),
+  ];
+}
+
+function arePingsFine(from: MemberFacts, to: MemberFacts): boolean {
+  const { sent, rttMs } = from.echoes.get(to.id) ?? { sent: 0, rttMs: [] };
+  return rttMs.length > sent / 2;
+}
+
+/** One finding for a port; of one member, where that is the one that nobody reaches or that reaches nobody. */
+function blocked(pairs: readonly Pair[], port: string, why: string): Finding[] {
+  const [first] = pairs;
+  if (!first) return [];
+  const common = first.filter((member) => pairs.every((pair) => pair.includes(member)));
+  const [one] = common;
+  const others = namesIn(pairs).filter((name) => name !== one?.name);
+  const isOne = common.length === 1 && one !== undefined;
+  return [
+    {
+      id: "blocked-port",
+      level: "broken",
+      members: isOne ? [one.name] : namesIn(pairs),
+      what: `${port} is blocked between ${isOne ? `${one.name} and ${others.join(", ")}` : pairWords(pairs)}, although pings get through`,
+      why: `${why} Either a firewall on one of the nodes drops it, or the tailnet policy does not allow it.`,
+      fix: "run tailmox tailnet policy check --remote, and on both nodes: nft list ruleset",
+    },
+  ];
+}
+
+/** Two members that run, and neither corosync nor pings get from one to the other. */
+function linkDown(facts: ClusterFacts): Finding[] {
+  return pairsOf(facts)
+    .filter(
+      ([from, to]) =>
+        isThere(from) &&
+        isThere(to) &&
+        from.links?.get(to.id)?.connected === false &&
+        !arePingsFine(from, to),
+    )
+    .map(([from, to]) => ({
+      id: "link-down",
+      level: "broken",
+      members: [from.name, to.name],
+      what: `the corosync link from ${from.name} to ${to.name} is down`,
+      why: "A single broken link is enough to cause repeated membership changes in the whole cluster.",
+      fix: `on ${from.name}: tailmox check ${to.name}`,
+    }));
+}
+
+function isThere({ quorum, id }: MemberFacts): boolean {
+  return quorum?.presentIds.includes(id) ?? false;
+}
+
+/**
+ * A path that drops large packets in silence: small ones pass, so quorum and links look well, and /etc/pve hangs
+ * (docs/facts/corosync.md#mtu).
+ */
+function bigPackets(facts: ClusterFacts): Finding[] {
+  const bad = pairsOf(facts).filter(([from, to]) => {
+    const echoes = from.echoes.get(to.id);
+    return echoes !== undefined && echoes.big === 0 && echoes.rttMs.length > echoes.sent / 2;
+  });
+  if (bad.length === 0) return [];
+  return [
+    {
+      id: "big-packets",
+      level: "broken",
+      members: namesIn(bad),
+      what: `packets of 1280 bytes are lost between ${pairWords(bad)}, although small ones arrive`,
+      why: "Quorum and links look healthy, but changes to /etc/pve hang.",
+      fix: "set an MTU of at least 1360 along the path between these nodes; see tailmox help ports",
+    },
+  ];
+}
+
+/** Lines that lose packets: what it does to the cluster by the forecast (docs/latency.md), and what helps. */
+function lossy(facts: ClusterFacts): Finding[] {
+  const there = facts.members.filter(isThere);
+  // Both ends see the same line: the worse counts, as on the monitor's page.
+  const share = ([a, b]: Pair) => Math.max(...endsOf(a, b).map(({ sent, lost }) => lost / sent));
+  const bad = pairsOf({ ...facts, members: there })
+    .filter(([a, b]) => a.id < b.id && lossBetween(a, b).lost >= FEWEST_LOST)
+    // Where nearly nothing comes through, it is no line that loses some.
+    .filter((pair) => share(pair) >= FELT_LOSS && share(pair) < 0.5)
+    .sort((a, b) => share(b) - share(a));
+  const [worst] = bad;
+  if (!worst) return [];
+  const settings = settingsOf(facts.members);
+  const mesh = meshOf(there);
+  const changes = (timers: TotemSettings | undefined) =>
+    timers && mesh ? roughChanges(mesh, ringOrder(mesh), timers, FORECAST) : 0;
+  const perDay = changes(settings);
+  const isBorne = perDay < 10 * GREEN_BELOW;
+  const lines = bad.map((pair) => `${Math.round(100 * share(pair))} % between ${pairWords([pair])}`);
+  return [
+    {
+      id: "lossy",
+      level: isBorne ? "advice" : "danger",
+      members: namesIn(bad),
+      what: `packet loss is ${lines.join(", and ")}${isBorne ? "" : ", which is more than the corosync timeouts tolerate"}`,
+      why: isBorne
+        ? "The corosync timeouts tolerate this, so the cluster is stable. " +
+          "Lost packets are sent again, which slows down changes to /etc/pve, migration and replication."
+        : `With this loss, expect at least ${perTime(perDay)}. Each one blocks configuration changes for several seconds.`,
+      fix: [
+        ...(!isBorne && changes(FOUNDERS_SETTINGS) < perDay / 2
+          ? ["tailmox tune sets timeouts that tolerate this loss. To improve the link itself"]
+          : []),
+        lineWords(worst),
+      ].join(": "),
+    },
+  ];
+}
+
+const FORECAST = { seed: 1, fastDataUp: true, losses: "low" } as const;
+
+/** Of some 80 pings. Fewer are chance, also on a line that is well. */
+const FEWEST_LOST = 5;
+
+/** What most likely helps a line that loses packets. */
+function lineWords([a, b]: Pair): string {
+  if (isByRelay(a, b) || isByRelay(b, a)) {
+    return "the link uses a DERP relay, so allow incoming UDP 41641 on the router at one of the sites; see tailmox help ports";
+  }
+  return (
+    "if backups or uploads saturate the link, tailmox bandwidth reserves capacity for the cluster. " +
+    "Otherwise check for Wi-Fi or a mobile network on the path"
+  );
+}
+
+/** What each end has counted: corosync's pings where a monitor did, else the echoes of this look. */
+function endsOf(a: MemberFacts, b: MemberFacts): PingCount[] {
+  return [[a, b] as const, [b, a] as const].flatMap(([from, to]) => {
+    const { sent = 0, rttMs = [] } = from.echoes.get(to.id) ?? {};
+    const seen = from.pings.get(to.id) ?? { sent, lost: sent - rttMs.length };
+    return seen.sent > 0 ? [seen] : [];
+  });
+}
+
+function lossBetween(a: MemberFacts, b: MemberFacts): { sent: number; lost: number; loss: number } {
+  const ends = endsOf(a, b);
+  const sent = ends.reduce((sum, end) => sum + end.sent, 0);
+  const lost = ends.reduce((sum, end) => sum + end.lost, 0);
+  return { sent, lost, loss: sent === 0 ? 0 : oneWayLoss(sent, lost) };
+}
+
+/** Undefined where some pair is not known, or does not hear each other at all. */
+function meshOf(members: readonly MemberFacts[]): Mesh | undefined {
+  const links = members.map((from) =>
+    members.map((to): Link | undefined => {
+      const rttMs = rttFigures(
+        [from, to].flatMap((end) => end.echoes.get((end === from ? to : from).id)?.rttMs ?? []),
+      );
+      if (from === to || !rttMs) return undefined;
+      return { rttMs: rttMs.median, oneWayMs: rttMs.median / 2, jitterMs: 0, ...lossBetween(from, to) };
+    }),
+  );
+  const isWhole = links.every((row, from) => row.every((link, to) => from === to || link));
+  return isWhole && members.length > 1
+    ? { hosts: members.map(({ name, id }) => ({ name, nodeid: id })), links }
+    : undefined;
+}
+
+/**
+ * Links that went down, or rings that broke, again and again within the last hour. A reboot makes one of each. A host
+ * that may be off (`tailmox away`) comes and goes as it likes.
+ */
+function restless({ members }: ClusterFacts): Finding[] {
+  const bad = members.flatMap(({ name, lastHour, spareHosts }) => {
+    if (!lastHour) return [];
+    const downOf = (isSpare: boolean) =>
+      members
+        .filter(({ address }) => spareHosts.includes(address) === isSpare)
+        .map(({ id }) => lastHour.linksDown.get(id) ?? 0);
+    const linksDown = Math.max(0, ...downOf(false));
+    const ringsBroken = downOf(true).reduce((left, down) => Math.max(0, left - down), lastHour.ringsBroken);
+    return linksDown >= MANY || ringsBroken >= MANY ? [{ name, linksDown, ringsBroken }] : [];
+  });
+  if (bad.length === 0) return [];
+  const words = bad.map(
+    ({ name, linksDown, ringsBroken }) =>
+      `${name} logged ${linksDown} link ${linksDown === 1 ? "failure" : "failures"} and ${ringsBroken} token ${ringsBroken === 1 ? "timeout" : "timeouts"}`,
+  );
+  return [
+    {
+      id: "restless",
+      level: "danger",
+      members: bad.map(({ name }) => name),
+      what: `the cluster is unstable: in the last hour, ${words.join(", ")}`,
+      why:
+        "Each membership change blocks configuration changes for several seconds. " +
+        "Either a link fails intermittently, or the corosync timeouts are too short for its packet loss.",
+      fix: "tailmox tune measures the links and sets suitable timeouts",
+    },
+  ];
+}
+
+const MANY = 4;
+
+/** Messages that did not arrive at the first time (docs/facts/corosync.md#cmap). */
+function repeated({ members }: ClusterFacts): Finding[] {
+  const bad = members.flatMap(({ name, messages }) =>
+    messages !== undefined && messages.sent >= 1_000 && messages.repeated / messages.sent > 0.05
+      ? [{ name, share: Math.round((100 * messages.repeated) / messages.sent) }]
+      : [],
+  );
+  if (bad.length === 0) return [];
+  return [
+    {
+      id: "repeated",
+      level: "danger",
+      members: bad.map(({ name }) => name),
+      what: `corosync had to retransmit many messages: ${bad.map(({ name, share }) => `${name} ${share} %`).join(", ")}`,
+      why: "Packets are being lost, or the MTU is too small for large ones. Every change to /etc/pve takes longer.",
+      fix: "tailmox latency shows which links are affected",
+    },
+  ];
+}
+
+/** By both ends: one of them may still be on its way to a direct path. */
+function relayed(facts: ClusterFacts): Finding[] {
+  const bad = pairsOf(facts).filter(
+    ([from, to]) => isThere(from) && isThere(to) && isByRelay(from, to) && isByRelay(to, from),
+  );
+  if (bad.length === 0) return [];
+  return [
+    {
+      id: "relayed",
+      level: "advice",
+      members: namesIn(bad),
+      what: `${pairWords(bad)} reach each other only through a DERP relay`,
+      why: "A relay adds latency and limits throughput, so migration and replication are slow.",
+      fix: "allow incoming UDP 41641 on the router at one of the sites; see tailmox help ports",
+    },
+  ];
+}
+
+function isByRelay({ tailnet }: MemberFacts, { address }: MemberFacts): boolean {
+  return tailnet?.peers.find((peer) => peer.address === address)?.path.kind === "DERP";
+}
+
+type Pair = readonly [MemberFacts, MemberFacts];
+
+/** Each ordered pair: the two ends of a link may see it differently. */
+function pairsOf({ members }: ClusterFacts): Pair[] {
+  return members.flatMap((from) => members.filter((to) => to !== from).map((to): Pair => [from, to]));
+}
+
+function namesIn(pairs: readonly Pair[]): string[] {
+  return [...new Set(pairs.flat().map(({ name }) => name))];
+}
+
+/** "pve1 and pve2, pve1 and pve3", each pair once. */
+function pairWords(pairs: readonly Pair[]): string {
+  const words = pairs.map(([from, to]) =>
+    from.id < to.id ? `${from.name} and ${to.name}` : `${to.name} and ${from.name}`,
+  );
+  return [...new Set(words)].join(", ");
+}

@@ -1,0 +1,109 @@
+import { inTailnetRange } from "../../ip.ts";
+import { ownNameBack } from "../../membership/steps/own-name.ts";
+import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import type { ClusterFacts } from "../../pve/probes.ts";
+import type { Check, Finding } from "../finding.ts";
+
+/** Whether the members' names lead to where the others reach them. */
+export const nameChecks: readonly Check[] = [ownName, lanName, otherClusters, keyNotLetIn];
+
+/** Another program, or a hand, wrote /etc/hosts anew. pmxcfs looks its own name up at its start only. */
+export function ownName({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, address, ownAddresses, units, tailnet }): Finding[] => {
+    const state = units.get("pve-cluster");
+    if (ownAddresses?.length !== 0 || state === undefined || state === "not-found") return [];
+    const runs = state === "active";
+    const known = members.map((member) => ({ name: member.name, link0: member.address }));
+    const self = { name, address, dnsName: tailnet?.self.dnsName ?? "" };
+    // In a cluster that was made by hand the name may have meant another address than corosync's.
+    const step = inTailnetRange(address) ? ownNameBack({ self, members: known, runs }) : undefined;
+    return [
+      {
+        id: "own-name",
+        level: runs ? "danger" : "broken",
+        members: [name],
+        what: `/etc/hosts on ${name} has no address for ${name}${runs ? "" : ", and pve-cluster is not running there"}`,
+        why: runs
+          ? "pve-cluster needs that entry to start. After the next reboot, /etc/pve may be empty and no guest will start."
+          : "pve-cluster cannot start without that entry, and no Proxmox tool works without /etc/pve.",
+        fix: step
+          ? "tailmox doctor --fix"
+          : `on ${name}, add the line "ADDRESS ${name}" to /etc/hosts, then run: systemctl restart pve-cluster`,
+        ...(step && {
+          repair: {
+            title: `${name}: ${step.title}`,
+            usually: step.usually,
+            do: (shellOf) => step.do(shellOf(name), () => undefined),
+          },
+        }),
+      },
+    ];
+  });
+}
+
+/** corosync runs over the tailnet, and everything else still goes to an address of some LAN. */
+function lanName({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, address }) => {
+    const published = members.map((other) => other.published?.get(name)).find((ip) => ip !== undefined);
+    if (published === undefined || published === address) return [];
+    if (!inTailnetRange(address) || inTailnetRange(published)) return [];
+    return [
+      {
+        id: "lan-name",
+        level: "broken",
+        members: [name],
+        what: `Proxmox uses the LAN address ${published} for ${name}, instead of its tailnet address ${address}`,
+        why:
+          "From other sites, its pages in the web interface, its consoles, migration and replication time out, " +
+          "although the cluster has quorum.",
+        fix: `on ${name}: tailmox up`,
+      },
+    ];
+  });
+}
+
+/** Hosts beside the cluster that take themselves for a part of it, or have another one of its name. */
+function otherClusters({ name, members, others = [] }: ClusterFacts): Finding[] {
+  return others.flatMap((other): Finding[] => {
+    const conf = parseCorosyncConf(other.conf ?? "");
+    if (conf?.clusterName !== name) return [];
+    const lists = conf.nodes.some(({ links }) => members.some(({ address }) => links.get(0) === address));
+    if (lists) return [removed(other.name)];
+    return [
+      {
+        id: "same-name",
+        level: "danger",
+        members: [],
+        what: `there are two clusters called "${name}": ${other.name} (${other.address}) is in the other one`,
+        why: "Proxmox cannot merge clusters, and the next host may join the wrong one.",
+        fix: `to bring ${other.name} and its guests into this cluster, run on ${other.name}: tailmox leave, then tailmox up`,
+      },
+    ];
+  });
+}
+
+/** The others no longer list it: a host that was removed, and booted again with its old files. */
+export function removed(name: string): Finding {
+  return {
+    id: "removed",
+    level: "broken",
+    members: [name],
+    what: `${name} was removed from the cluster, but still has its old cluster configuration`,
+    why: "It still lists its old guests. If it is given quorum, they can run on two nodes at once.",
+    fix: `on ${name}: tailmox leave --accept-risk no-contact`,
+  };
+}
+
+/** Its root's key is none that the others let in: they reach it, and it does not reach them. */
+function keyNotLetIn({ members }: ClusterFacts): Finding[] {
+  return members
+    .filter(({ isLetIn }) => isLetIn === false)
+    .map(({ name }) => ({
+      id: "no-key",
+      level: "broken",
+      members: [name],
+      what: `root on ${name} cannot log in to the other nodes: its key is not in /etc/pve/priv/authorized_keys`,
+      why: "Migration and replication from that node fail.",
+      fix: `on ${name}: pvecm updatecerts`,
+    }));
+}

@@ -1,0 +1,74 @@
+import { guestWords } from "../../format.ts";
+import type { ClusterFacts } from "../../pve/probes.ts";
+import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/protection.ts";
+import { isStarting } from "../age.ts";
+import type { Check, Finding } from "../finding.ts";
+
+/** Whether each node would keep its unreplicated data, and what its holds are waiting for. */
+export const protectionChecks: readonly Check[] = [unprotected, failedHolds, remainingHolds];
+
+function unprotected({ members }: ClusterFacts): Finding[] {
+  return members
+    .filter(({ protection }) => protection?.isNeeded && !protection.isRunning)
+    .map(({ name }) => ({
+      id: "unprotected",
+      level: "danger",
+      members: [name],
+      what: `${name} takes part in replication, but ${PROTECT_UNIT} is not running there`,
+      why:
+        "If HA or an administrator moves a guest to another node, " +
+        `the next replication run erases the changes that exist only on ${name}.`,
+      fix: "tailmox doctor --fix",
+      repair: {
+        title: protectionTitle(name),
+        usually: "usually 3 s",
+        do: (shellOf) => installProtection(shellOf(name)),
+      },
+    }));
+}
+
+function failedHolds({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, protection }): Finding[] => {
+    if (!protection?.holdErrors) return [];
+    return [
+      {
+        id: "hold-failed",
+        level: "danger",
+        members: [name],
+        what: `${name} could not protect its replicated volumes with a snapshot: ${protection.holdErrors}`,
+        why: "If a guest has moved to another node, replication can erase the changes that exist only on this node.",
+        fix: `free up space on ${name} (zfs list -o space); the snapshot is retried every 10 s`,
+      },
+    ];
+  });
+}
+
+function remainingHolds({ members }: ClusterFacts): Finding[] {
+  return members.flatMap((member): Finding[] => {
+    const { name, protection } = member;
+    if (!protection) return [];
+    const stalled = {
+      id: "hold-stalled",
+      level: "danger",
+      members: [name],
+      why: `Replication to ${name} fails while the hold remains, so that it cannot overwrite data that exists only there.`,
+      fix: `correct the cause; tailmox retries every minute. For details, on ${name}: journalctl -u ${COMPARE_UNIT}`,
+    } as const;
+    if (protection.isComparisonBroken)
+      return [{ ...stalled, what: `${COMPARE_UNIT} fails on ${name}, so its ZFS holds are not released` }];
+    if (isStarting(member)) return [];
+    const open = protection.held.filter(({ state }) => state !== "saving");
+    return [...Map.groupBy(open, ({ reason }) => reason)].map(([reason, held]): Finding => {
+      const what = `${name} has a ZFS hold on the volumes of ${guestWords(held.map(({ guest }) => guest))}: ${reason}`;
+      if (held.some(({ state }) => state === "failed")) return { ...stalled, what };
+      return {
+        id: "hold-waiting",
+        level: "advice",
+        members: [name],
+        what,
+        why: "The hold protects changes that may exist only there. It also blocks a rollback and the deletion of these volumes.",
+        fix: "wait until the hold is released automatically; see tailmox help failback",
+      };
+    });
+  });
+}

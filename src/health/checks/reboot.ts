@@ -1,0 +1,80 @@
+import { guestWords } from "../../format.ts";
+import { inTailnetRange } from "../../ip.ts";
+import { neededGuests } from "../../pve/boot-needs.ts";
+import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import { isStarting } from "../age.ts";
+import type { Check, Finding } from "../finding.ts";
+import { votesOf } from "./votes.ts";
+
+/** Whether each node would come back from a reboot, and whether `tailmox upgrade` has left one half way. */
+export const rebootChecks: readonly Check[] = [unfinishedUpgrade, routerGuests, controlServer];
+
+function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
+  // A node without quorum may still have a record that the others have deleted.
+  const current = members.filter(({ quorum }) => quorum?.quorate);
+  const turn = (current.length > 0 ? current : members).find(({ upgrade }) => upgrade)?.upgrade;
+  if (!turn || !members.some(({ name }) => name === turn.node)) return [];
+  const stopped = turn.reboot?.running ?? [];
+  const left = [
+    ...(stopped.length > 0 ? [`${guestWords(stopped)} may still be stopped`] : []),
+    ...(turn.moving.length > 0 ? [`${guestWords(turn.moving)} may still run on another node`] : []),
+  ];
+  return [
+    {
+      id: "upgrade-unfinished",
+      level: "danger",
+      members: [turn.node],
+      what: [`the upgrade of ${turn.node} is not finished`, ...left].join("; "),
+      why: turn.reboot
+        ? 'Until it is finished, guests without "Start at boot" stay off, and a new kernel is not yet the default.'
+        : "Its packages may be only partly installed.",
+      fix: "unless it is still running, resume it on any node: tailmox upgrade",
+    },
+  ];
+}
+
+function routerGuests(facts: ClusterFacts): Finding[] {
+  return facts.members.flatMap((member): Finding[] => {
+    const { name, bootNeeds, house } = member;
+    const needed = bootNeeds && needsTailnetForQuorum(facts, member) ? neededGuests(bootNeeds) : [];
+    if (needed.length === 0) return [];
+    const atSite = (house?.noted ?? "").split("\n").filter(Boolean).length;
+    const hasLanQuorum = atSite * 2 > facts.members.length;
+    return [
+      {
+        id: "router-guest",
+        level: hasLanQuorum ? "advice" : "danger",
+        members: [name],
+        what: `${name} depends on one of its own guests to reach the cluster: ${needed.map(({ reason }) => reason).join("; ")}`,
+        why: hasLanQuorum
+          ? "After a reboot that guest starts only when the nodes at this site have formed a quorum over their LAN."
+          : "After a reboot guests start only with quorum, so the node stays cut off until someone fixes it on site.",
+        fix: `run that service outside ${name}; see tailmox help upgrade`,
+      },
+    ];
+  });
+}
+
+function controlServer(facts: ClusterFacts): Finding[] {
+  const names = facts.members
+    .filter((member) => needsTailnetForQuorum(facts, member) && !isStarting(member))
+    .filter(({ tailnet }) => tailnet?.state === "Running" && !tailnet.self.online)
+    .map(({ name }) => name);
+  if (names.length === 0) return [];
+  return [
+    {
+      id: "control-server",
+      level: "danger",
+      members: names,
+      what: `Tailscale's control server cannot be reached from ${names.join(", ")}`,
+      why: "Existing connections keep working, but a node that reboots or restarts tailscaled cannot rejoin the tailnet.",
+      fix: `do not reboot until it is back; on ${names[0]}, tailscale status shows the reason`,
+    },
+  ];
+}
+
+/** False for a cluster that runs over a LAN, and for a node whose own votes are a quorum. */
+export function needsTailnetForQuorum(facts: ClusterFacts, { id, address }: MemberFacts): boolean {
+  const votes = votesOf(facts);
+  return inTailnetRange(address) && (!votes || (votes.votes.get(id) ?? 1) < votes.neededVotes);
+}

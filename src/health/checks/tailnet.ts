@@ -1,0 +1,237 @@
+import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
+import { lockedOut } from "../../pve/firewall.ts";
+import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
+import { isStarting } from "../age.ts";
+import type { Check, Finding } from "../finding.ts";
+import { votesOf } from "./votes.ts";
+
+/** Tailscale on the members, as far as it carries the cluster. */
+export const tailnetChecks: readonly Check[] = [
+  stopped,
+  unseen,
+  movedAddress,
+  expiringKey,
+  lostTag,
+  coveredLan,
+  lockout,
+  unfitForGuests,
+  hurtful,
+  outdated,
+];
+
+function membersOnTailnet({ members }: ClusterFacts): MemberFacts[] {
+  return members.filter(({ address }) => inTailnetRange(address));
+}
+
+function stopped(facts: ClusterFacts): Finding[] {
+  return membersOnTailnet(facts).flatMap(({ name, tailnet, upMs }) =>
+    tailnet === undefined || tailnet.state === "Running" || isStarting({ upMs })
+      ? []
+      : [
+          {
+            id: "tailscale-down",
+            level: "broken",
+            members: [name],
+            what: `Tailscale on ${name} is ${tailnet.state}`,
+            why: "Cluster traffic uses Tailscale, so this node is cut off.",
+            fix: `on ${name}: tailscale up`,
+          },
+        ],
+  );
+}
+
+/** A host that is off is still listed; this one the control server no longer shows to the host that looks. */
+function unseen(facts: ClusterFacts): Finding[] {
+  const own = facts.members.find(({ here }) => here)?.tailnet;
+  if (own?.state !== "Running") return [];
+  const heard = votesOf(facts)?.presentIds ?? [];
+  return membersOnTailnet(facts)
+    .filter(
+      ({ id, here, silent, address }) =>
+        !here &&
+        silent !== undefined &&
+        !heard.includes(id) &&
+        !own.peers.some((peer) => peer.address === address),
+    )
+    .map(({ name, address }) => ({
+      id: "not-in-tailnet",
+      level: "broken",
+      members: [name],
+      what: `${name} (${address}) is no longer visible in the tailnet`,
+      why: "The device was deleted from the tailnet, or it lost its tag and the policy now hides it. The other nodes cannot reach it.",
+      fix: "find it in the Tailscale admin console (Machines) or with headscale nodes list, and tag it again",
+    }));
+}
+
+/** It was deleted from the tailnet and logged in again. */
+function movedAddress(facts: ClusterFacts): Finding[] {
+  return membersOnTailnet(facts).flatMap(({ name, address, tailnet }) => {
+    const now = tailnet?.self.address;
+    if (now === undefined || now === address) return [];
+    return [
+      {
+        id: "moved-address",
+        level: "broken",
+        members: [name],
+        what: `the tailnet address of ${name} has changed to ${now}, but the other nodes still use ${address}`,
+        why: "The device was deleted from the tailnet and logged in again. corosync does not know the new address.",
+        fix: `on ${name}: tailmox up`,
+      },
+    ];
+  });
+}
+
+function expiringKey(facts: ClusterFacts): Finding[] {
+  return membersOnTailnet(facts).flatMap(({ name, tailnet }) => {
+    const expiry = tailnet?.self.keyExpiry;
+    if (expiry === undefined) return [];
+    return [
+      {
+        id: "key-expires",
+        level: "danger",
+        members: [name],
+        what: `the Tailscale node key of ${name} expires on ${expiry.slice(0, 10)}`,
+        why: "When the key expires, the node is cut off from the cluster.",
+        fix: "disable key expiry for it in the Tailscale admin console (Machines), or tag it: the keys of tagged devices do not expire",
+      },
+    ];
+  });
+}
+
+/** One of the tags that most others have: the policy's rules no longer fit this member. */
+function lostTag(facts: ClusterFacts): Finding[] {
+  const known = membersOnTailnet(facts).flatMap(({ name, tailnet }) =>
+    tailnet ? [{ name, tags: tailnet.self.tags }] : [],
+  );
+  const all = [...new Set(known.flatMap(({ tags }) => tags))];
+  const common = all.filter(
+    (tag) => known.filter(({ tags }) => tags.includes(tag)).length > known.length / 2,
+  );
+  return known.flatMap(({ name, tags }) => {
+    const lost = common.filter((tag) => !tags.includes(tag));
+    if (lost.length === 0) return [];
+    return [
+      {
+        id: "lost-tag",
+        level: "danger",
+        members: [name],
+        what: `${name} does not have ${lost.join(", ")}, which the other nodes have`,
+        why: "The tailnet policy uses this tag to let the nodes reach each other.",
+        fix: "tag it again in the Tailscale admin console (Machines, Edit ACL tags), or with headscale nodes tag",
+      },
+    ];
+  });
+}
+
+/** A provider's NAT or a virtual IP may bring a second address at any time. */
+function unfitForGuests({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, unfitForGuests: [reason] }) =>
+    reason === undefined
+      ? []
+      : [
+          {
+            id: "migration-address",
+            level: "broken",
+            members: [name],
+            what: `no guest can migrate to ${name}: ${reason}`,
+            why: "That network is Proxmox's migration network, and each node needs exactly one address in it.",
+            fix:
+              `give ${name} exactly one address in that network, or remove the setting on any node: ` +
+              "pvesh set /cluster/options --delete migration",
+          },
+        ],
+  );
+}
+
+/** With accept-routes a subnet that somebody offers comes before the host's own network. */
+function coveredLan({ members }: ClusterFacts): Finding[] {
+  return members.flatMap(({ name, tailnet, prefs, lans }) => {
+    if (!prefs?.acceptRoutes) return [];
+    const found = (tailnet?.peers ?? []).flatMap((peer) =>
+      peer.routes.flatMap((route) =>
+        lans.filter((lan) => overlaps(route, lan)).map((lan) => ({ peer, route, lan })),
+      ),
+    );
+    const [first] = found;
+    if (!first) return [];
+    return [
+      {
+        id: "covered-lan",
+        level: "broken",
+        members: [name],
+        what: `${name} routes its own LAN ${first.lan} through ${first.peer.name}, which advertises ${first.route}`,
+        why: "The node accepts subnet routes from the tailnet, and they take precedence over its local routes.",
+        fix: `on ${name}: tailscale set --accept-routes=false`,
+      },
+    ];
+  });
+}
+
+/** With a tailnet address Proxmox's firewall no longer knows the host's LAN (docs/facts/proxmox.md#firewall). */
+function lockout(facts: ClusterFacts): Finding[] {
+  const closed = membersOnTailnet(facts).filter(({ lans, firewall, prefs }) => {
+    const sessions = lans.map((from) => ({ who: "its LAN", from }));
+    const out = lockedOut({ ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true }, sessions);
+    // One of several may be meant to be closed.
+    return lans.length > 0 && out.length === lans.length;
+  });
+  if (closed.length === 0) return [];
+  const names = closed.map(({ name }) => name);
+  const lans = [...new Set(closed.flatMap((member) => member.lans))];
+  return [
+    {
+      id: "lan-locked-out",
+      level: "advice",
+      members: names,
+      what: `the Proxmox firewall blocks logins to ${names.join(", ")} from the local LAN`,
+      why: "If Tailscale fails there, you can log in only at the console.",
+      fix: `under Datacenter > Firewall > IPSet, add ${lans.join(", ")} to the IP set "management"; see tailmox help ports`,
+    },
+  ];
+}
+
+function overlaps(a: string, b: string): boolean {
+  const [one, other] = [parsePrefix(a), parsePrefix(b)];
+  // A default route is an exit node's, and taken only when one is chosen.
+  if (!one || !other || one.bits === 0) return false;
+  return covers(one, other) || covers(other, one);
+}
+
+/** Those that can cut the cluster off; others are a matter of taste, and `tailmox up` asks about them. */
+function hurtful(facts: ClusterFacts): Finding[] {
+  return membersOnTailnet(facts).flatMap(({ name, prefs }) =>
+    (prefs ? hurtfulSettings(prefs) : [])
+      .filter((setting) => ["shields-up", "ssh", "auto-update"].includes(setting.name))
+      .map((setting) => ({
+        id: `tailscale-${setting.name}`,
+        level: setting.name === "auto-update" ? "danger" : "broken",
+        members: [name],
+        what: `Tailscale on ${name} has ${setting.name} enabled`,
+        why: `${setting.why[0]?.toUpperCase()}${setting.why.slice(1)}.`,
+        fix: `on ${name}: tailscale set --${setting.name}=false`,
+      })),
+  );
+}
+
+/** One finding for all: they are upgraded in one go, one after the other. */
+function outdated({ members }: ClusterFacts): Finding[] {
+  const old = members.flatMap(({ name, tailnet }) =>
+    tailnet?.newer ? [{ name, version: tailnet.version.split("-")[0], newer: tailnet.newer }] : [],
+  );
+  const [first] = old;
+  if (!first) return [];
+  const isUrgent = old.some(({ newer }) => newer.urgent);
+  return [
+    {
+      id: "old-tailscale",
+      level: isUrgent ? "danger" : "advice",
+      members: old.map(({ name }) => name),
+      what:
+        `Tailscale is out of date: ${old.map(({ name, version }) => `${name} ${version}`).join(", ")}; ` +
+        `${first.newer.version} is available${isUrgent ? " and fixes a security problem" : ""}`,
+      why: "Upgrading Tailscale briefly interrupts the tunnel, so upgrade one node at a time.",
+      fix: "on one node at a time: apt-get install --only-upgrade tailscale",
+    },
+  ];
+}

@@ -1,0 +1,123 @@
+import type { ClusterFacts } from "../../pve/probes.ts";
+import type { Check, Finding } from "../finding.ts";
+
+/** What runs on the members: versions, clocks, certificates. */
+export const versionChecks: readonly Check[] = [clocks, certificates, oldCorosync, apart, tailscaleApart];
+
+/** Proxmox refuses logins of another node from five minutes on, and judges the locks of HA by file times. */
+const MOST_SKEW_MS = 5_000;
+
+/** By the clock that most agree with, not by this host's. */
+function clocks({ members }: ClusterFacts): Finding[] {
+  const known = members.flatMap(({ name, here, clock }) =>
+    here ? [{ name, aheadMs: 0, accuracyMs: 0 }] : clock ? [{ name, ...clock }] : [],
+  );
+  const sorted = known.map(({ aheadMs }) => aheadMs).sort((a, b) => a - b);
+  const middle = sorted[Math.floor((sorted.length - 1) / 2)] ?? 0;
+  return known
+    .filter(({ aheadMs, accuracyMs }) => Math.abs(aheadMs - middle) - accuracyMs > MOST_SKEW_MS)
+    .map(({ name, aheadMs }) => ({
+      id: "clock",
+      level: "danger",
+      members: [name],
+      what: `the clock of ${name} is ${Math.round(Math.abs(aheadMs - middle) / 1000)} s ${aheadMs > middle ? "ahead" : "behind"}`,
+      why: "At a difference of five minutes, the other nodes reject its logins. HA and certificates also depend on the clock.",
+      fix: `on ${name}, run timedatectl. If the clock is not synchronized: apt-get install chrony`,
+    }));
+}
+
+/** Proxmox renews them by itself two weeks before their end (a daily timer), so this one was not. */
+function certificates({ members }: ClusterFacts): Finding[] {
+  return members
+    .filter(({ certificateDays }) => certificateDays !== undefined && certificateDays < 7)
+    .map(({ name, certificateDays = 0 }) => ({
+      id: "certificate",
+      level: certificateDays < 0 ? "broken" : "danger",
+      members: [name],
+      what: `the web interface certificate of ${name} ${certificateDays < 0 ? "has expired" : `expires in ${certificateDays} ${certificateDays === 1 ? "day" : "days"}`}`,
+      why: "With an expired certificate, browsers show a warning and API clients stop working.",
+      fix: `on ${name}: pvecm updatecerts --force; systemctl restart pveproxy`,
+    }));
+}
+
+/** The newest corosync of each release of Proxmox VE, and what older ones lack (docs/facts/corosync.md#packages-and-security). */
+const COROSYNC = [
+  {
+    release: "9",
+    newest: "3.1.10-pve3",
+    why: "With this version, a node that boots with an outdated configuration can freeze /etc/pve on all nodes.",
+  },
+  {
+    release: "8",
+    newest: "3.1.10-pve2",
+    why: "It has two known vulnerabilities, CVE-2026-35091 and CVE-2026-35092.",
+  },
+] as const;
+
+function oldCorosync({ members }: ClusterFacts): Finding[] {
+  return COROSYNC.flatMap(({ release, newest, why }) => {
+    const old = members
+      .filter(({ packages }) => packages.get("pve-manager")?.split(".")[0] === release)
+      .filter(({ packages }) => isOlder(packages.get("corosync") ?? "", newest))
+      .map(({ name }) => name);
+    if (old.length === 0) return [];
+    return [
+      {
+        id: "old-corosync",
+        level: "advice",
+        members: old,
+        what: `corosync on ${old.join(", ")} is older than ${newest}`,
+        why,
+        fix: "tailmox upgrade",
+      },
+    ];
+  });
+}
+
+/** Reads Debian's and Proxmox's versions: "3.1.9-2+deb13u1", "3.1.10-pve3", "3.1.10-pve2~bpo12+1". */
+function isOlder(version: string, than: string): boolean {
+  const [own, other] = [version, than].map((text) =>
+    (/^(\d+)\.(\d+)\.(\d+)(?:-pve(\d+))?/.exec(text)?.slice(1) ?? []).map((part = "0") => Number(part)),
+  );
+  if (!own?.length || !other) return false;
+  const place = own.findIndex((part, index) => part !== other[index]);
+  return place >= 0 && (own[place] ?? 0) < (other[place] ?? 0);
+}
+
+/** Proxmox supports different major versions only during an upgrade. */
+function apart({ members }: ClusterFacts): Finding[] {
+  const known = members.flatMap(({ name, packages }) => {
+    const version = packages.get("pve-manager");
+    return version === undefined ? [] : [{ name, version }];
+  });
+  if (new Set(known.map(({ version }) => version.split(".")[0])).size < 2) return [];
+  return [
+    {
+      id: "versions-apart",
+      level: "advice",
+      members: known.map(({ name }) => name),
+      what: `the nodes run different versions of Proxmox VE: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
+      why: "Proxmox supports this only during an upgrade, and guests cannot migrate back to the older version.",
+      fix: "upgrade the older nodes, one at a time: https://pve.proxmox.com/wiki/Upgrade_from_8_to_9",
+    },
+  ];
+}
+
+/** By major and minor version: smaller ones differ on the way of every upgrade. */
+function tailscaleApart({ members }: ClusterFacts): Finding[] {
+  const known = members.flatMap(({ name, tailnet }) => {
+    const version = tailnet?.version.split("-")[0];
+    return version === undefined ? [] : [{ name, version }];
+  });
+  if (new Set(known.map(({ version }) => version.split(".").slice(0, 2).join("."))).size < 2) return [];
+  return [
+    {
+      id: "tailscale-apart",
+      level: "advice",
+      members: known.map(({ name }) => name),
+      what: `the nodes run different versions of Tailscale: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
+      why: "This works, but a bug in an old version would affect only some links and be hard to find.",
+      fix: "tailmox upgrade",
+    },
+  ];
+}

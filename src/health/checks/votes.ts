@@ -1,0 +1,356 @@
+import { UserError } from "../../errors.ts";
+import { parseCorosyncConf, voteHost } from "../../pve/corosync-conf.ts";
+import type { PvecmStatus } from "../../pve/membership.ts";
+import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import { type Spare, spareOf, spareSentence } from "../../pve/quorum.ts";
+import { isStarting } from "../age.ts";
+import type { Check, Finding } from "../finding.ts";
+import { corosyncRepair, newestConf } from "./configuration.ts";
+
+/** Who is there, and whether that is a majority. */
+export const voteChecks: readonly Check[] = [
+  split,
+  noQuorum,
+  corosyncDown,
+  serviceDown,
+  shutOut,
+  away,
+  noShell,
+  thirdVote,
+];
+
+/** Two members that both may write, and do not see each other: one side was given its quorum by hand. */
+function split({ members }: ClusterFacts): Finding[] {
+  const writing = members.flatMap(({ id, name, quorum }) =>
+    quorum?.quorate ? [{ id, name, sees: quorum.presentIds }] : [],
+  );
+  // In the moment of a change some members still have the old list: that is no split.
+  const [pair] = writing.flatMap((one) =>
+    writing
+      .filter((other) => !one.sees.includes(other.id) && !other.sees.includes(one.id))
+      .map((other) => [one, other]),
+  );
+  if (!pair) return [];
+  const words = pair
+    .map(({ sees }) => members.filter(({ id }) => sees.includes(id)).map(({ name }) => name))
+    .map((names) => names.join(" and "))
+    .join(" versus ");
+  return [
+    {
+      id: "split",
+      level: "broken",
+      members: [],
+      what: `split brain: both sides of the cluster have quorum and accept changes (${words})`,
+      why:
+        "When the sides reconnect, the one with more changes overwrites the other's /etc/pve, " +
+        "including its guest configurations. The same guest may be running on both sides.",
+      fix: "run tailmox recover before the sides reconnect. You choose which side to keep, and the other side's changes are backed up",
+    },
+  ];
+}
+
+function noQuorum(facts: ClusterFacts): Finding[] {
+  const votes = votesOf(facts);
+  if (votes === undefined || votes.quorate) return [];
+  return [
+    {
+      id: "no-quorum",
+      level: "broken",
+      members: [],
+      what: `no quorum: ${votes.totalVotes} of ${votes.expectedVotes} votes`,
+      why: "/etc/pve is read-only, and guests do not start after a reboot.",
+      fix:
+        "bring the missing nodes back online. If a node has failed, run on a remaining node: " +
+        "tailmox failover NODE to start its guests, or tailmox recover to restore quorum only",
+    },
+  ];
+}
+
+/** Reached by ssh, but without corosync. */
+function corosyncDown({ members }: ClusterFacts): Finding[] {
+  return members.filter(isWithoutCorosync).map((member) => {
+    const finding = {
+      id: "corosync-down",
+      level: "broken" as const,
+      members: [member.name],
+      what: `corosync is not running on ${member.name} (${member.units.get("corosync")})`,
+      why: `${member.name} is not taking part in the cluster: its /etc/pve is read-only, and its vote is missing.`,
+    };
+    // So it is kept from the others while it gives way in a split: started now, it could win.
+    if (member.units.get("corosync") === "masked") {
+      return { ...finding, fix: "run tailmox recover to resume the interrupted recovery" };
+    }
+    return {
+      ...finding,
+      fix: `tailmox doctor --fix; if it stops again, on ${member.name}: journalctl -u corosync -n 30`,
+      repair: corosyncRepair(member),
+    };
+  });
+}
+
+function isWithoutCorosync(member: MemberFacts): boolean {
+  const state = member.units.get("corosync") ?? "";
+  const isDown = ["failed", "masked"].includes(state) || (state === "inactive" && !isStarting(member));
+  return member.conf !== undefined && isDown;
+}
+
+export function serviceDown({ members }: ClusterFacts): Finding[] {
+  // Where pve-cluster cannot start for want of the host's own name, that is said, with the mend (names.ts).
+  const able = members.filter(
+    ({ ownAddresses, units }) => ownAddresses?.length !== 0 || units.get("pve-cluster") === "active",
+  );
+  return able.flatMap(({ name, units, upMs }) =>
+    Object.entries(SERVICES)
+      // The others may be off on purpose, and without /etc/pve they cannot run.
+      .filter(
+        ([unit]) =>
+          units.get(unit) === "failed" ||
+          (unit === "pve-cluster" && units.get(unit) === "inactive" && !isStarting({ upMs })),
+      )
+      .slice(0, 1)
+      .map(([unit, why]) => ({
+        id: "service-down",
+        level: "broken",
+        members: [name],
+        what: `${unit} is not running on ${name}`,
+        why,
+        fix: `on ${name}: systemctl restart ${unit}; if it stops again: journalctl -u ${unit} -n 30`,
+      })),
+  );
+}
+
+const SERVICES = {
+  "pve-cluster": "Without /etc/pve, no Proxmox tool works on that node, and its web interface is down.",
+  pveproxy: "The web interface and the API are down on that node.",
+  pvescheduler: "No scheduled backups or replication runs start on that node.",
+};
+
+/**
+ * This host hears no member, and those that run do not let its root in: as after `tailmox remove`. Only its own look tells
+ * so, and only the others know for certain: they do the same while none of them has its /etc/pve.
+ */
+function shutOut({ members }: ClusterFacts): Finding[] {
+  const own = members.find(({ here }) => here);
+  const others = members.filter(({ here }) => !here);
+  const closed = others.filter(({ silent }) => silent === "shut out").map(({ name }) => name);
+  const [first] = closed;
+  const hearsOthers = others.some(({ id, silent }) => !silent || own?.quorum?.presentIds.includes(id));
+  if (!own || hearsOthers || first === undefined) return [];
+  return [
+    {
+      id: "shut-out",
+      level: "broken",
+      members: [own.name],
+      what:
+        `${own.name} was probably removed from the cluster: it sees no other node, ` +
+        `and ${closed.join(" and ")} ${closed.length === 1 ? "rejects" : "reject"} its root SSH key`,
+      why: `Its guests may now be running on another node. If ${own.name} is given quorum, they can run on two nodes at once.`,
+      fix:
+        `on ${first}: tailmox doctor. If it confirms that ${own.name} was removed, run on ${own.name}: ` +
+        "tailmox leave --accept-risk no-contact",
+    },
+  ];
+}
+
+/** Throws E_NODE_ALIVE on a host that the others seem to have removed: it must not go on alone. */
+export function assertNotShutOut(facts: ClusterFacts): void {
+  const [finding] = shutOut(facts);
+  if (!finding) return;
+  const likely = "it was removed while it was offline, and its guests may now be running on other nodes";
+  throw new UserError("E_NODE_ALIVE", finding.what, { likely, fix: finding.fix });
+}
+
+function away(facts: ClusterFacts): Finding[] {
+  const votes = votesOf(facts);
+  if (votes === undefined) return [];
+  const others = spareSentence(whoMayFail(facts, votes));
+  const spare = offOnPurpose(facts);
+  return facts.members
+    .filter(({ id }) => !votes.presentIds.includes(id))
+    .map((member) => ({
+      id: "member-away",
+      // What follows from it is no fault either, and it is left out itself in the end (diagnose.ts).
+      level: spare.includes(member) ? "advice" : "broken",
+      members: [member.name],
+      why: votes.quorate ? `The remaining nodes have quorum. ${others}` : "Its vote is missing.",
+      ...awayWords(member, votes.quorate),
+    }));
+}
+
+/** Members that are off, and may be (`tailmox away`); nobody where the others have no quorum without them. */
+export function offOnPurpose(facts: ClusterFacts): MemberFacts[] {
+  const votes = votesOf(facts);
+  if (!votes?.quorate) return [];
+  const isThere = ({ id }: MemberFacts) => votes.presentIds.includes(id);
+  const spare = new Set(facts.members.filter(isThere).flatMap(({ spareHosts }) => spareHosts));
+  // As for joins (src/pve/membership.ts): a host whose sshd answers is not off.
+  const isOff = ({ silent }: MemberFacts) => silent !== undefined && silent !== "shut out";
+  return facts.members.filter((member) => !isThere(member) && isOff(member) && spare.has(member.address));
+}
+
+/** Behind the votes; "" where nobody is. */
+export function purposeWords(facts: ClusterFacts): string {
+  const names = offOnPurpose(facts).map(({ name }) => name);
+  return names.length === 0
+    ? ""
+    : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} offline on purpose`;
+}
+
+function awayWords(member: MemberFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
+  const { name, silent } = member;
+  if (silent !== undefined) {
+    return {
+      what: `${name} is offline or unreachable: corosync does not see it, and ${SILENT[silent]}`,
+      fix:
+        `power it on. If it is running: tailmox check ${name}. ` +
+        "If it has failed, run this on a remaining node to start its guests: " +
+        `tailmox failover ${name}${isQuorate ? `. If it is offline on purpose: tailmox away ${name}` : ""}`,
+    };
+  }
+  if (isStarting(member)) {
+    return {
+      what: `${name} has just booted, and corosync does not see it yet`,
+      fix: `wait a few minutes. If it is still missing: tailmox check ${name}`,
+    };
+  }
+  return {
+    what: `${name} is running, but corosync does not see it`,
+    fix: `check that UDP 5405 is open between the nodes: tailmox check ${name}`,
+  };
+}
+
+const SILENT = {
+  "shut out": "it rejects root's SSH login",
+  refused: "SSH cannot connect",
+  late: "SSH timed out",
+  "no monitor": "its monitor does not respond",
+};
+
+/** It is there, and still nothing else is known of it. */
+function noShell({ members }: ClusterFacts): Finding[] {
+  return members
+    .filter(({ silent }) => silent === "refused" || silent === "shut out")
+    .map(({ name, address }) => ({
+      id: "no-shell",
+      level: "broken",
+      members: [name],
+      what: `root cannot log in to ${name} over SSH`,
+      why: "Proxmox needs SSH for migration, replication and consoles. No other check could be run on that node.",
+      // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
+      fix:
+        `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
+        `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
+    }));
+}
+
+/** A vote host that is off takes the vote with it, and nobody notices until a member fails, too. */
+function thirdVote(facts: ClusterFacts): Finding[] {
+  const host = thirdVoteHost(facts);
+  if (host === undefined) return [];
+  const votes = votesOf(facts);
+  // Each knows it best itself. Of one that does not answer the others know it as well.
+  const asked = facts.members.filter(
+    ({ id, quorum }) => quorum !== undefined || votes?.presentIds.includes(id),
+  );
+  const silent = asked.filter(({ id, quorum = votes }) => !quorum?.devices.get(id)?.startsWith("A,V"));
+  const names = silent.map(({ name }) => name);
+  const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes ?? [];
+  const isOdd = nodes.reduce((sum, node) => sum + node.votes, 0) % 2 === 1;
+  if (silent.length === 0 && !isOdd) return [];
+  if (silent.length === 0) {
+    return [
+      {
+        id: "vote-odd",
+        level: "advice",
+        members: [],
+        what: `${facts.members.length} nodes and the QDevice on ${host} make an even number of votes`,
+        why: "The cluster tolerates no more node failures than without the QDevice, and the QDevice host is one more machine that can fail.",
+        fix: "tailmox qdevice remove",
+      },
+    ];
+  }
+  const isGone = silent.length === asked.length;
+  return [
+    {
+      id: "vote-silent",
+      level: "danger",
+      members: isGone ? [] : names,
+      what: `the QDevice on ${host} is not voting${isGone ? "" : ` for ${names.join(", ")}`}`,
+      why: isGone
+        ? "The cluster has quorum while all nodes are online, but may lose it at the next failure."
+        : "This does no harm while all nodes are online. " +
+          `If another node goes down, even for a reboot, ${names.join(" and ")} may lose quorum.`,
+      fix: isGone
+        ? `on ${host}: systemctl status corosync-qnetd. Every node must be able to reach TCP 5403 there`
+        : `on ${names[0]}: journalctl -u corosync-qdevice. To set up the QDevice again: tailmox qdevice add root@${host}`,
+    },
+  ];
+}
+
+/** Whose corosync-qnetd has a vote; undefined where there is none. */
+export function thirdVoteHost(facts: ClusterFacts): string | undefined {
+  return voteHost(newestConf(facts) ?? "");
+}
+
+/**
+ * The votes as the part of the cluster that may write counts them, by the newest ring: some members notice a change
+ * later than others. Undefined where no corosync answered.
+ */
+export function votesOf(facts: ClusterFacts): PvecmStatus | undefined {
+  const known = facts.members.flatMap(({ quorum }) => quorum ?? []);
+  const [newest] = known.sort(
+    (a, b) =>
+      Number(b.quorate) - Number(a.quorate) || ringNumber(b) - ringNumber(a) || b.totalVotes - a.totalVotes,
+  );
+  // A third vote may not arrive on each of them: then there are no more to spare than that one has.
+  const fewest = known.findLast(
+    ({ ringId, quorate }) => ringId === newest?.ringId && quorate === newest.quorate,
+  );
+  return fewest && withoutUnheard(fewest, facts);
+}
+
+/**
+ * corosync counts a host that is off until its token and its patience are over: 22 s with the timers of `tailmox up`
+ * (docs/facts/corosync.md#outages). Its links know it after 8.
+ */
+function withoutUnheard(votes: PvecmStatus, { members }: ClusterFacts): PvecmStatus {
+  const present = members.filter(({ id }) => votes.presentIds.includes(id));
+  const gone = present.filter(({ id, silent }) => {
+    const others = present.filter((other) => other.id !== id);
+    const isUnheard = others.every(
+      ({ links }) => links?.get(id)?.connected === false && !links.get(id)?.hasSecond,
+    );
+    return silent !== undefined && others.length > 0 && isUnheard;
+  });
+  if (gone.length === 0) return votes;
+  const totalVotes = gone.reduce((sum, { id }) => sum - (votes.votes.get(id) ?? 1), votes.totalVotes);
+  return {
+    ...votes,
+    totalVotes,
+    quorate: votes.quorate && totalVotes >= votes.neededVotes,
+    presentIds: votes.presentIds.filter((id) => !gone.some((member) => member.id === id)),
+  };
+}
+
+/** It only grows; the ring's id has it behind the lowest node id, in hex (docs/facts/corosync.md#ring-and-node-ids). */
+function ringNumber({ ringId }: PvecmStatus): number {
+  return Number.parseInt(ringId.split(".")[1] ?? "0", 16);
+}
+
+/** How many votes can go before nothing can be changed; below 0: how many are missing. */
+export function spareVotes({ quorate, totalVotes, neededVotes }: PvecmStatus): number {
+  const spare = totalVotes - neededVotes;
+  // Other rules than the count may have a say: a tie that is broken, or members that all have to come first.
+  return quorate ? Math.max(0, spare) : Math.min(-1, spare);
+}
+
+/** Which hosts can. */
+export function whoMayFail(facts: ClusterFacts, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
+  const names = new Map(facts.members.map(({ id, name }) => [id, name]));
+  const third = thirdVoteHost(facts) ?? "the QDevice";
+  const present = [...presentIds, ...(votes.get(0) ? [0] : [])];
+  return spareOf(
+    present.map((id) => ({ name: names.get(id) ?? third, votes: votes.get(id) ?? 1 })),
+    neededVotes,
+  );
+}

@@ -1,0 +1,100 @@
+import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync-conf.ts";
+import type { ClusterFacts } from "../../pve/probes.ts";
+import { majorityOf } from "../../pve/quorum.ts";
+import type { Check, Finding } from "../finding.ts";
+import { newestConf } from "./configuration.ts";
+
+/** What people write into corosync.conf by hand, and what corosync makes of it. */
+export const writtenConfChecks: readonly Check[] = [sameIds, tieKeys, strayKeys];
+
+/** While corosync runs it goes on with the file that it read last: it refuses this one. */
+function sameIds(facts: ClusterFacts): Finding[] {
+  const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes ?? [];
+  const shared = sharedIds(nodes);
+  if (shared === undefined) return [];
+  const runs = facts.members.some(({ quorum }) => quorum?.quorate);
+  return [
+    {
+      id: "same-nodeid",
+      level: runs ? "danger" : "broken",
+      members: [],
+      what: `in corosync.conf, ${shared}`,
+      why:
+        `corosync cannot start with this file${runs ? ", so any node that restarts will stay offline" : ""}. ` +
+        "tailmox does not edit such a file.",
+      fix:
+        "in /etc/pve/corosync.conf, give each node a unique nodeid and increase config_version by 1. " +
+        "If that file is read-only, write the same text to /etc/corosync/corosync.conf on every node, and run there: " +
+        "systemctl restart corosync",
+    },
+  ];
+}
+
+/**
+ * People who want one of two hosts to go on write `two_node`. That is for hosts that can switch each other off: over
+ * distances both go on. With `expected_votes` a host that boots is content with so few; running ones do not go below what
+ * they had (docs/facts/corosync.md#votes).
+ */
+function tieKeys(facts: ClusterFacts): Finding[] {
+  const text = newestConf(facts) ?? "";
+  const keys = parseSections(text)?.sections.find(({ name }) => name === "quorum")?.keys;
+  const votes = (parseCorosyncConf(text)?.nodes ?? []).reduce((sum, node) => sum + node.votes, 0);
+  const expected = Number(keys?.get("expected_votes") ?? 0);
+  const isFew = expected > 0 && majorityOf(expected) * 2 <= votes;
+  if (keys?.get("two_node") !== "1" && !isFew) return [];
+  const found = keys?.get("two_node") === "1" ? "two_node" : "expected_votes";
+  return [
+    {
+      id: "two-node",
+      level: "danger",
+      members: [],
+      what:
+        found === "two_node"
+          ? "two_node in corosync.conf allows a split brain: both nodes keep quorum when the link between them fails"
+          : `expected_votes: ${expected} in corosync.conf allows a split brain: ` +
+            "a node that boots while the link is down has quorum on its own",
+      why:
+        "Each side then changes /etc/pve independently, and may start the other side's guests. " +
+        "When they reconnect, one side's changes are lost.",
+      fix:
+        `remove ${found === "two_node" ? "two_node and wait_for_all" : found} from /etc/pve/corosync.conf, ` +
+        `and increase config_version by 1. ${INSTEAD}`,
+    },
+  ];
+}
+
+const INSTEAD = "To survive the failure of one node, add a QDevice: tailmox qdevice add HOST";
+
+/** corosync reads a key in its own section alone, and says nothing of the others. */
+function strayKeys(facts: ClusterFacts): Finding[] {
+  const sections = parseSections(newestConf(facts) ?? "")?.sections ?? [];
+  const all = [...sections, ...sections.flatMap((section) => section.sections)];
+  return Object.entries(HOMES).flatMap(([home, keys]): Finding[] => {
+    const has = (section: Section) => keys.filter((key) => section.keys.has(key));
+    const strays = all.filter((section) => section.name !== home && has(section).length > 0);
+    return strays.map((section) => {
+      const names = has(section);
+      const isTie = names.includes("two_node");
+      return {
+        id: "stray-key",
+        level: "advice",
+        members: [],
+        what: `corosync ignores ${names.join(" and ")} in the ${section.name} section of corosync.conf`,
+        why: isTie
+          ? "The cluster still needs both votes: while one node is offline, the other is read-only."
+          : "The setting has no effect in that section.",
+        fix: isTie
+          ? `remove the setting. ${INSTEAD}`
+          : `if you need the setting, move it to the ${home} section and increase config_version by 1`,
+      };
+    });
+  });
+}
+
+/** The section of each key that people look up, and write somewhere (corosync.conf(5), votequorum(5)). */
+const HOMES: Readonly<Record<string, readonly string[]>> = {
+  quorum: ["two_node", "wait_for_all", "expected_votes", "auto_tie_breaker", "last_man_standing"],
+  totem: ["token", "token_coefficient", "token_retransmits_before_loss_const", "consensus", "knet_mtu"],
+  interface: ["knet_ping_interval", "knet_ping_timeout", "knet_link_priority"],
+  node: ["quorum_votes"],
+};

@@ -1,0 +1,100 @@
+import type { ClusterFacts } from "../../pve/probes.ts";
+import { spareVotes, votesOf } from "../checks/votes.ts";
+import type { ClusterView } from "./view.ts";
+
+type Sample = readonly [labels: Readonly<Record<string, string>>, value: number | null | undefined];
+
+/**
+ * The text of /metrics (prometheus.io/docs/instrumenting/exposition_formats). Names that begin with ha_cluster are those
+ * of ClusterLabs' ha_cluster_exporter, with its labels, so that its boards work. What is not known is left out.
+ */
+export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
+  const own = facts.members.find(({ here }) => here);
+  const votes = own?.quorum;
+  const wholeVotes = votesOf(facts);
+  const down = [...(own?.links?.values() ?? [])].filter(({ connected }) => !connected).length;
+  const node = own?.name ?? "";
+  const member = (name: string) => ({ node: name });
+  return [
+    metric("ha_cluster_corosync_quorate", "Whether this node has quorum.", [
+      [{}, votes && Number(votes.quorate)],
+    ]),
+    metric("ha_cluster_corosync_quorum_votes", "Quorum votes as reported by corosync on this node.", [
+      [{ type: "expected_votes" }, votes?.expectedVotes],
+      [{ type: "highest_expected" }, votes?.expectedVotes],
+      [{ type: "total_votes" }, votes?.totalVotes],
+      [{ type: "quorum" }, votes?.neededVotes],
+    ]),
+    metric("ha_cluster_corosync_ring_errors", "Number of this node's corosync links that are down.", [
+      [{}, own?.links && down],
+    ]),
+    metric(
+      "tailmox_votes_spare",
+      "Number of votes that the cluster can lose and still have quorum. A negative value is the number of votes missing for quorum.",
+      [[{}, wholeVotes && spareVotes(wholeVotes)]],
+    ),
+    metric(
+      "tailmox_member_online",
+      "Whether the node is in the current corosync membership.",
+      view.members.map(({ name, online }) => [member(name), online === null ? null : Number(online)]),
+    ),
+    metric(
+      "tailmox_member_monitor_up",
+      "Whether the monitor on the node responds to this monitor.",
+      view.members.map(({ name, monitor }) => [member(name), Number(monitor)]),
+    ),
+    metric(
+      "tailmox_facts_age_seconds",
+      "Age of the oldest frequently changing value that was collected from the node.",
+      facts.members.map(({ name, silent, ageMs }) => [
+        member(name),
+        silent === undefined ? Math.round(ageMs / 1000) : null,
+      ]),
+    ),
+    metric(
+      "tailmox_link_rtt_seconds",
+      "Median round-trip time of five pings over the tailnet, measured by the node `from`.",
+      view.links.map(({ from, to, rttSeconds }) => [{ from, to }, rttSeconds]),
+    ),
+    metric(
+      "tailmox_link_loss_ratio",
+      "Fraction of corosync's pings that went unanswered in the last five minutes.",
+      view.links.map(({ from, to, lossRatio }) => [{ from, to }, lossRatio]),
+    ),
+    metric(
+      "tailmox_link_up",
+      "Whether the corosync link from the node `from` to the node `to` is up.",
+      view.links.map(({ from, to, up }) => [{ from, to }, up === null ? null : Number(up)]),
+    ),
+    metric(
+      "tailmox_write_seconds",
+      "Estimated duration of a small write to /etc/pve: two rotations of the corosync token, calculated from the round-trip times. No test write is made.",
+      [[{}, view.ring.writeSeconds]],
+    ),
+    metric(
+      "tailmox_findings",
+      "Number of `tailmox doctor` findings that the monitor can detect, by level.",
+      (["broken", "danger", "advice"] as const).map((level) => [
+        { level },
+        view.findings.filter((finding) => finding.level === level).length,
+      ]),
+    ),
+    metric(
+      "tailmox_copy_timestamp_seconds",
+      "Unix time of the guest's last successful replication or backup.",
+      view.copies.map(({ guest, node, kind, place, time }) => [{ guest, node, kind, target: place }, time]),
+    ),
+    metric("tailmox_monitor_info", "The node and cluster that serve these metrics.", [
+      [{ node, cluster: facts.name }, 1],
+    ]),
+  ].join("");
+}
+
+function metric(name: string, help: string, samples: readonly Sample[]): string {
+  const lines = samples.flatMap(([labels, value]) => {
+    if (value === null || value === undefined) return [];
+    const words = Object.entries(labels).map(([key, text]) => `${key}="${text.replace(/["\\\n]/g, "\\$&")}"`);
+    return [`${name}${words.length === 0 ? "" : `{${words.join(",")}}`} ${value}\n`];
+  });
+  return lines.length === 0 ? "" : `# HELP ${name} ${help}\n# TYPE ${name} gauge\n${lines.join("")}`;
+}

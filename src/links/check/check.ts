@@ -1,0 +1,105 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { readLans } from "../../host/network.ts";
+import { readPlace } from "../../pve/membership.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import { findPeer } from "../../pve/types.ts";
+import { assertFit } from "../../tailnet/cli/fit.ts";
+import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import type { Progress } from "../../ui.ts";
+import { askingFrom, askPeers } from "../discovery/ask.ts";
+import { startBeacon } from "../discovery/beacon.ts";
+import { awaitPeers, PEER_WAIT_MS, type VisiblePeer, visiblePeers } from "../discovery/find.ts";
+import type { Passwords } from "../discovery/passwords.ts";
+import { routeWarnings } from "./checks.ts";
+import { type LocalEnd, lookByShell, preflight } from "./probe.ts";
+import {
+  type CheckReport,
+  describeCheck,
+  findingWords,
+  outcomeOf,
+  preflightTable,
+  tellOutcome,
+} from "./report.ts";
+
+interface CheckOptions {
+  /** Exact tag of the hosts. */
+  readonly tag: string;
+  /** Names or addresses; none means all with the tag. */
+  readonly peers: readonly string[];
+  readonly passwords: Passwords;
+  /** The version of this tailmox; peers compare it with theirs. */
+  readonly version: string;
+}
+
+/**
+ * The preflight alone: tests the network between this host and its peers, members or not. Answers peers meanwhile, so
+ * that two hosts can check each other. Changes nothing. Throws E_PEER_NOT_FOUND where there is nobody to check.
+ */
+export async function checkPeers(
+  host: Host,
+  options: CheckOptions,
+  progress: Progress,
+): Promise<CheckReport> {
+  // First, so that a host without Proxmox gets that error, and not one about /etc/pve.
+  const node = await readLocalNode(host);
+  const [place, facts] = await Promise.all([readPlace(host), readTailnet(host)]);
+  const { status, prefs, address } = assertFit(facts, { tag: options.tag, loginServer: undefined });
+  const own: LocalEnd = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
+  const peers = chosen(await findPeers(host, visiblePeers(status, options.tag), options, progress), options);
+  const beacon = await startBeacon(host, { ...own, version: options.version });
+  try {
+    const asking = askingFrom(host, address, { ...options, join: undefined }, { beacon });
+    const asked = await askPeers(asking, peers, [], options, { progress, ask: undefined });
+    const phase = progress.phase(
+      "Network",
+      `testing the connection to ${peers.length} ${peers.length === 1 ? "host" : "hosts"} (usually 2-4 s)`,
+    );
+    const reached = await preflight(host, own, peers, beacon, async (peer) => {
+      const contact = asked.find((one) => one.address === peer)?.contact;
+      return contact && lookByShell(contact, { own: address, peer }, beacon.answering);
+    });
+    tellOutcome(phase, outcomeOf(reached));
+    const routes = routeWarnings(prefs, status, await readLans(host));
+    progress.note(
+      ...preflightTable(reached),
+      ...routes.flatMap((finding) => findingWords("this host", finding)),
+    );
+    return describeCheck(own, reached, routes);
+  } finally {
+    beacon.close();
+  }
+}
+
+async function findPeers(
+  host: Host,
+  first: VisiblePeer[],
+  { tag, peers: wanted }: CheckOptions,
+  progress: Progress,
+): Promise<VisiblePeer[]> {
+  const areThere = (peers: readonly VisiblePeer[]) =>
+    peers.length > 0 && wanted.every((word) => findPeer(peers, word));
+  if (areThere(first)) return first;
+  const phase = progress.phase("Peers", `not found yet; waiting up to ${PEER_WAIT_MS / 1000} s`);
+  const peers = await awaitPeers(host, { tag, first, waitMs: PEER_WAIT_MS }, areThere);
+  if (areThere(peers)) phase.ok(`${peers.length} found with ${tag}`);
+  else phase.warn(`${peers.length} found with ${tag}`);
+  return peers;
+}
+
+function chosen(peers: readonly VisiblePeer[], { peers: wanted, tag }: CheckOptions): VisiblePeer[] {
+  if (peers.length === 0) throw notFound(`no other host with ${tag} is visible`);
+  if (wanted.length === 0) return [...peers];
+  return wanted.map((word) => {
+    const found = findPeer(peers, word);
+    if (found) return found;
+    throw notFound(`no host "${word}" with ${tag} is visible`);
+  });
+}
+
+function notFound(what: string): UserError {
+  return new UserError("E_PEER_NOT_FOUND", what, {
+    likely: "the host is not in the tailnet, has a different tag, or is hidden by the tailnet policy",
+    fix: "on this host, look up the name with tailscale status, then run tailmox tailnet policy check --remote",
+  });
+}

@@ -1,0 +1,294 @@
+import type { ClockSkew } from "../../host/clock-skew.ts";
+import type { Lan, TcpAnswer } from "../../host/network.ts";
+import type { Echoes, PacketSizes } from "../../host/ping.ts";
+import { covers, parsePrefix } from "../../ip.ts";
+import type { Finding, Obstacle } from "../../pve/types.ts";
+import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+
+/** Enough for a median and for a first look at loss; `tailmox latency` sends as many as one likes. */
+export const ECHOES = 20;
+
+/** If a quarter of so few are lost, the real loss is above 8 %: corosync would lose its token all the time. */
+const MOST_LOST = 0.25;
+
+/**
+ * No echo, or too few. Source of the bound: docs/facts/corosync.md#simulation; 5 or more of 20 at 8 % loss are 2 in
+ * 100 tries.
+ */
+export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
+  const common = { check: "icmp", code: "E_PEER_UNREACHABLE" } as const;
+  const lost = sent - rttMs.length;
+  if (rttMs.length === 0) {
+    return refusal === undefined
+      ? [
+          {
+            ...common,
+            what: `ping: no reply to any of ${sent} packets`,
+            likely: "the tailnet policy or a firewall drops ICMP",
+            fix: "tailmox tailnet policy check --remote",
+          },
+        ]
+      : [
+          {
+            ...common,
+            what: `ping: refused (${refusal})`,
+            likely: "a firewall on one of the two hosts rejects pings",
+            fix: "check the firewall on both hosts: nft list ruleset",
+          },
+        ];
+  }
+  if (lost / sent < MOST_LOST) return [];
+  return [
+    {
+      ...common,
+      check: "loss",
+      what: `${lost} of ${sent} pings were lost`,
+      likely: "the internet connection of one of the two hosts is saturated or faulty",
+      fix: "measure the packet loss of each link: tailmox latency --duration 60s",
+    },
+  ];
+}
+
+/** Some lost: too few echoes to say how bad that is. */
+export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
+  const lost = sent - rttMs.length;
+  if (lost === 0 || lost / sent >= MOST_LOST) return [];
+  return [
+    {
+      check: "loss",
+      what: `${lost} of ${sent} pings ${lost === 1 ? "was" : "were"} lost`,
+      likely: `chance or a lossy link; ${sent} pings are too few to tell which`,
+      fix: "run tailmox latency --duration 60s, then tailmox forecast",
+    },
+  ];
+}
+
+/** Without these hosts form no cluster. Source: docs/facts/proxmox.md#ports-and-services. */
+export const NEEDED_PORTS = [22, 8006] as const;
+/** Where `tailscale serve` shows the web page; nothing in a cluster depends on it. */
+export const WEB_PORT = 443;
+
+/** Linux sends each host one refusal a second, and the pings have used them up. */
+export const REJECTS = "the firewall that rejects the pings blocks this as well";
+
+const SERVICES = { 22: "sshd", 8006: "pveproxy" } as const;
+const UNITS = { 22: "ssh", 8006: "pveproxy" } as const;
+
+/** Each needed port that is not open. Refusal and silence have different causes, and so different fixes. */
+export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused: boolean): Obstacle[] {
+  return NEEDED_PORTS.flatMap((port) => {
+    const answer = ports.get(port);
+    const common = { check: `tcp ${port}`, code: "E_PEER_UNREACHABLE" } as const;
+    switch (answer?.kind) {
+      case "open":
+        return [];
+      case "refused":
+        return {
+          ...common,
+          what: `TCP ${port}: connection refused`,
+          likely: `${SERVICES[port]} is not running on that host, or its firewall rejects the connection`,
+          fix: `on that host: systemctl status ${UNITS[port]}; nft list ruleset`,
+        };
+      case "silent":
+        return {
+          ...common,
+          what: `TCP ${port}: no response within ${answer.afterMs / 1000} s`,
+          likely: pingsRefused ? REJECTS : "the packets are dropped, usually by the tailnet policy",
+          fix: pingsRefused
+            ? "check the firewall on both hosts: nft list ruleset"
+            : "tailmox tailnet policy check --remote",
+        };
+      default:
+        return {
+          ...common,
+          what: `TCP ${port}: ${answer?.reason ?? "not tested"}`,
+          likely: "a firewall on one of the two hosts rejects the connection",
+          fix: "check the firewall on both hosts: nft list ruleset",
+        };
+    }
+  });
+}
+
+/**
+ * Tailscale's own MTU, the knet_mtu for paths where that does not pass, and the size that knet begins with. Source:
+ * docs/facts/corosync.md#mtu.
+ */
+export const LADDER = [1280, 1200, 576] as const;
+const [WHOLE, ENOUGH] = LADDER;
+
+const LIKELY = "a network between the hosts has an MTU below 1360, and its router does not report it";
+
+/** Tokens pass, the data of /etc/pve does not: a cluster that is quorate and hangs (docs/facts/corosync.md#mtu). */
+export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolean): Obstacle[] {
+  if (!pingsPass || (largest !== undefined && largest >= ENOUGH)) return [];
+  const own = ownMtu !== undefined && ownMtu < ENOUGH;
+  return [
+    {
+      check: "mtu",
+      code: "E_MTU",
+      what: own
+        ? `packets of ${ENOUGH} bytes cannot leave this host: tailscale0 has an MTU of ${ownMtu}`
+        : `packets of ${ENOUGH} bytes ${largest === undefined ? "and smaller are" : "are"} dropped between the hosts`,
+      likely: own ? "TS_DEBUG_MTU is set in /etc/default/tailscaled" : LIKELY,
+      fix: own
+        ? "remove that setting on this host, then run systemctl restart tailscaled"
+        : "raise the MTU of the path between the two hosts to at least 1360; see tailmox help ports",
+    },
+  ];
+}
+
+export function mtuWarnings({ largest, ownMtu }: PacketSizes): Finding[] {
+  if (largest === undefined || largest < ENOUGH || largest >= WHOLE) return [];
+  const why =
+    ownMtu === undefined ? "are dropped between the hosts" : `cannot leave this host (MTU ${ownMtu})`;
+  return [
+    {
+      check: "mtu",
+      what: `packets of ${WHOLE} bytes ${why}; packets of ${largest} bytes get through`,
+      likely: ownMtu === undefined ? LIKELY : "TS_DEBUG_MTU is set in /etc/default/tailscaled",
+      fix: `after the join, run tailmox tune on any node; it sets knet_mtu to ${ENOUGH}`,
+    },
+  ];
+}
+
+/**
+ * A synchronised clock is right to well under a second, so this much means that it is not synchronised. Proxmox refuses
+ * logins of another node from five minutes on, and judges the locks of HA by file times.
+ */
+const MOST_SKEW_MS = 5_000;
+
+/** Warns only about a difference that is larger than the error of its measurement. */
+export function clockWarnings(skew: ClockSkew | undefined): Finding[] {
+  if (!skew || Math.abs(skew.aheadMs) - skew.accuracyMs <= MOST_SKEW_MS) return [];
+  const seconds = (ms: number) => `${(Math.abs(ms) / 1000).toFixed(0)} s`;
+  return [
+    {
+      check: "clock",
+      what: `its clock is ${seconds(skew.aheadMs)} ${skew.aheadMs > 0 ? "ahead of" : "behind"} this host's`,
+      likely:
+        "one of the two clocks is not synchronized; if it drifts further, logins between the nodes will fail",
+      fix: "run timedatectl on both hosts; on the one that is not synchronized, run apt-get install chrony",
+    },
+  ];
+}
+
+/** Proxmox supports members of different major versions only during an upgrade. */
+export function versionWarnings(own: string, peer: string | undefined): Finding[] {
+  if (peer === undefined || major(own) === major(peer)) return [];
+  return [
+    {
+      check: "version",
+      what: `it runs Proxmox VE ${peer}, but this host runs ${own}`,
+      likely: "one host has not been upgraded; Proxmox supports mixed major versions only during an upgrade",
+      fix: "upgrade the host with the older version when you can",
+    },
+  ];
+}
+
+function major(version: string): string {
+  return version.split(".")[0] ?? "";
+}
+
+/** A relayed path works; the forecast says whether it is good enough. Source: docs/facts/tailscale.md#paths. */
+export function pathWarnings(name: string, path: Path): Finding[] {
+  if (path.kind !== "DERP") return [];
+  const region = path.region === "" ? "" : ` (${path.region})`;
+  return [
+    {
+      check: "path",
+      what: `reachable only through a DERP relay${region}, which is slower`,
+      likely: "the routers at both sites block direct UDP connections",
+      fix: `open UDP 41641 on the router of ${name} or of this host; see tailmox help ports`,
+    },
+  ];
+}
+
+/** Between the daemons, until the path is direct: first contact goes by a relay (docs/facts/tailscale.md#paths). */
+export const WAKING_PINGS = 3;
+
+/** A peer that the control server calls offline, and that does not answer a ping either. */
+export function offline(): Obstacle {
+  return {
+    ...UNREACHABLE,
+    check: "online",
+    what: "offline",
+    likely: "the host is powered off, or tailscaled is not running on it",
+    fix: "power on that host, then check on it: systemctl status tailscaled",
+  };
+}
+
+/** If the two daemons cannot reach each other, nothing else can. */
+export function noPong(name: string): Obstacle {
+  return {
+    ...UNREACHABLE,
+    check: "online",
+    what: `no reply to ${WAKING_PINGS} Tailscale pings`,
+    likely: "the host has just gone offline, and the control server has not noticed yet",
+    fix: `on this host: tailscale ping ${name}; on ${name}: tailscale netcheck`,
+  };
+}
+
+const UNREACHABLE = { code: "E_PEER_UNREACHABLE" } as const;
+
+/** A host by its tailnet name and, where known, its node name. */
+export interface Named {
+  readonly name: string;
+  readonly address: string;
+  readonly node: string | undefined;
+}
+
+/**
+ * Other hosts with the same node name or address, as a clone has them. Names are compared without regard to case, since
+ * /etc/hosts does not distinguish PVE1 from pve1.
+ */
+export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] {
+  const common = { check: "name", code: "E_SAME_NAME" } as const;
+  return others.flatMap((other): Obstacle[] => {
+    if (other.address === one.address) {
+      return [
+        {
+          ...common,
+          what: `it has the same address as ${other.name}, ${one.address}`,
+          likely: "one host was cloned from the other, including /var/lib/tailscale",
+          fix: "on the clone: tailscale logout, then tailmox up",
+        },
+      ];
+    }
+    if (one.node === undefined || one.node.toLowerCase() !== other.node?.toLowerCase()) return [];
+    return [
+      {
+        ...common,
+        what: `it has the same node name as ${other.name} (${other.address}): ${one.node}`,
+        likely: "one host was cloned from the other, or both have the installer's default name",
+        fix: "rename one of the hosts first: https://pve.proxmox.com/wiki/Renaming_a_PVE_node",
+      },
+    ];
+  });
+}
+
+/**
+ * Accepted routes of other nodes that cover this host's own networks: Tailscale's table comes before the main one, so
+ * that packets for the LAN go into the tunnel. Source: docs/facts/tailscale.md#settings-that-hurt.
+ */
+export function routeWarnings(
+  { acceptRoutes }: Pick<Prefs, "acceptRoutes">,
+  { peers }: Pick<TailnetStatus, "peers">,
+  lans: readonly Lan[],
+): Finding[] {
+  if (!acceptRoutes) return [];
+  return peers.flatMap(({ name, routes }) =>
+    routes.flatMap((route) => {
+      const outer = parsePrefix(route);
+      const taken = lans.filter(({ network }) => {
+        const inner = parsePrefix(network);
+        return outer && inner && outer.bits > 0 && (covers(outer, inner) || covers(inner, outer));
+      });
+      return taken.map(({ network, device }) => ({
+        check: "routes",
+        what: `traffic for the local network ${network} (${device}) is routed to ${name}, which advertises ${route}`,
+        likely: "accept-routes is on, and both networks use the same addresses",
+        fix: "on this host: tailscale set --accept-routes=false",
+      }));
+    }),
+  );
+}

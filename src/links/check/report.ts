@@ -1,0 +1,198 @@
+import type { ErrorCode } from "../../errors.ts";
+import { alignColumns, milliseconds } from "../../format.ts";
+import type { TcpAnswer } from "../../host/network.ts";
+import { rttFigures } from "../../host/ping.ts";
+import { commonCode, type Finding, type Obstacle } from "../../pve/types.ts";
+import { type Path, pathWords } from "../../tailnet/cli/tailnet.ts";
+import type { Phase } from "../../ui.ts";
+import type { LocalEnd, ReachedPeer } from "./probe.ts";
+import type { UdpResult } from "./udp.ts";
+
+/** What was measured to one peer; times in ms, null where nothing came back. */
+interface PeerReport {
+  readonly name: string;
+  readonly address: string;
+  readonly node: string | null;
+  readonly pve: string | null;
+  readonly path: Path;
+  readonly echoes: { readonly sent: number; readonly lost: number };
+  readonly rttMs: { readonly median: number; readonly p95: number; readonly max: number } | null;
+  readonly jitterMs: number | null;
+  /** The largest packet that passed unfragmented, of those tried. */
+  readonly mtu: number | null;
+  readonly tcp: Readonly<Record<string, TcpAnswer["kind"]>>;
+  readonly udp: UdpResult | null;
+  readonly clock: { readonly aheadMs: number; readonly accuracyMs: number } | null;
+  readonly obstacles: readonly Obstacle[];
+  readonly unproven: readonly Obstacle[];
+  readonly warnings: readonly Finding[];
+}
+
+/** The `result` of `tailmox check --json`. */
+export interface CheckReport {
+  readonly node: string;
+  readonly address: string;
+  readonly tag: string;
+  readonly verdict: "ok" | "failed" | "unproven";
+  /** Of what failed, else of what is unproven; null when all is well. */
+  readonly code: ErrorCode | null;
+  readonly peers: readonly PeerReport[];
+  /** What is wrong with this host itself. */
+  readonly warnings: readonly Finding[];
+}
+
+export function describeCheck(
+  own: LocalEnd,
+  peers: readonly ReachedPeer[],
+  warnings: readonly Finding[],
+): CheckReport {
+  const failed = peers.flatMap(({ reach }) => reach.obstacles);
+  const unproven = peers.flatMap(({ reach }) => reach.unproven);
+  return {
+    node: own.node,
+    address: own.address,
+    tag: own.tag,
+    verdict: outcomeOf(peers).verdict,
+    code: commonCode(failed.length > 0 ? failed : unproven) ?? null,
+    peers: peers.map(describePeer),
+    warnings,
+  };
+}
+
+/** The result for all peers in one line. */
+interface Outcome {
+  readonly verdict: CheckReport["verdict"];
+  readonly words: string;
+}
+
+export function outcomeOf(peers: readonly ReachedPeer[]): Outcome {
+  const names = (of: readonly ReachedPeer[]) => of.map(({ node }) => node.name).join(", ");
+  const bad = peers.filter(({ reach }) => reach.obstacles.length > 0);
+  if (bad.length > 0) return { verdict: "failed", words: `cannot form a cluster with ${names(bad)}` };
+  const open = peers.filter(({ reach }) => reach.unproven.length > 0);
+  if (open.length > 0) return { verdict: "unproven", words: `could not test UDP to ${names(open)}` };
+  const distances = peers.map(({ node, reach }) => {
+    return `${node.name} ${milliseconds(rttFigures(reach.echoes.rttMs)?.median)}`;
+  });
+  return { verdict: "ok", words: `${distances.join(", ")}; all network checks passed` };
+}
+
+/** Ends a phase with it. Not tested is not wrong. */
+export function tellOutcome(phase: Pick<Phase, "ok" | "absent" | "warn">, { verdict, words }: Outcome): void {
+  if (verdict === "ok") phase.ok(words);
+  else if (verdict === "unproven") phase.absent(words);
+  else phase.warn(words);
+}
+
+function describePeer({ node, reach }: ReachedPeer): PeerReport {
+  const { echoes, clock } = reach;
+  const rtt = rttFigures(echoes.rttMs);
+  return {
+    name: node.name,
+    address: node.address,
+    node: reach.node ?? null,
+    pve: reach.pve ?? null,
+    path: reach.path,
+    echoes: { sent: echoes.sent, lost: echoes.sent - echoes.rttMs.length },
+    rttMs: rtt ? { median: rtt.median, p95: rtt.p95, max: rtt.max } : null,
+    jitterMs: rtt?.jitter ?? null,
+    mtu: reach.packets.largest ?? null,
+    tcp: Object.fromEntries([...reach.ports].map(([port, { kind }]) => [port, kind])),
+    udp: reach.kind === "tried" ? reach.udp : null,
+    clock: clock ?? null,
+    obstacles: reach.obstacles,
+    unproven: reach.unproven,
+    warnings: reach.warnings,
+  };
+}
+
+/** For `up`, where one line is enough while all is well: the table only with what stops a cluster or is not tested. */
+export function preflightTrouble(peers: readonly ReachedPeer[]): string[] {
+  const isWell = outcomeOf(peers).verdict === "ok";
+  return isWell ? peers.flatMap(findingLines) : preflightTable(peers);
+}
+
+/** A row for each peer, within 74 columns, and below them what was found, the worst first. */
+export function preflightTable(peers: readonly ReachedPeer[]): string[] {
+  // A cluster does not need 443: the column is there only where somebody serves the web page.
+  const served = peers.some(({ reach }) => reach.ports.get(443)?.kind === "open");
+  const head = [
+    "peer",
+    "path",
+    "RTT",
+    "jitter",
+    "loss",
+    "MTU",
+    "icmp",
+    "22",
+    ...(served ? ["443"] : []),
+    "8006",
+  ];
+  const rows = peers.map(({ node, reach }) => row(node.name, reach, served));
+  return ["", ...fitted([[...head, "udp 5405-12"], ...rows]), ...peers.flatMap(findingLines), ""];
+}
+
+function findingLines({ node, reach }: ReachedPeer): string[] {
+  return [
+    ...reach.obstacles.flatMap((one) => findingWords(node.name, one)),
+    ...reach.unproven.flatMap((one) => findingWords(node.name, one, "--")),
+    ...reach.warnings.flatMap((one) => findingWords(node.name, one)),
+  ];
+}
+
+export function findingWords(name: string, { what, likely, fix }: Finding, mark = "!!"): string[] {
+  return [`${mark} ${name}  ${what}`, `   Likely: ${likely}`, `   Fix: ${fix}`];
+}
+
+function row(name: string, reach: ReachedPeer["reach"], served: boolean): string[] {
+  if (reach.kind !== "tried") return [name, reach.kind === "offline" ? "offline" : "no reply"];
+  const { path, echoes, packets, ports, udp } = reach;
+  const rtt = rttFigures(echoes.rttMs);
+  const lost = 1 - echoes.rttMs.length / echoes.sent;
+  return [
+    name,
+    pathWords(path),
+    milliseconds(rtt?.median),
+    milliseconds(rtt?.jitter),
+    `${Math.round(lost * 100)} %`,
+    packets.largest === undefined ? "?" : String(packets.largest),
+    echoes.rttMs.length > 0 ? "ok" : "!!",
+    portMark(ports.get(22)),
+    ...(served ? [ports.get(443)?.kind === "open" ? "ok" : "-"] : []),
+    portMark(ports.get(8006)),
+    UDP_WORDS[udp.kind],
+  ];
+}
+
+const UDP_WORDS = { "both ways": "both ways", lost: "!! blocked", unproven: "untested" } as const;
+
+function portMark(answer: TcpAnswer | undefined): string {
+  return answer?.kind === "open" ? "ok" : "!!";
+}
+
+/** Beside the report's own margin of 6. */
+const WIDTH = 74;
+
+/**
+ * A table that is too wide loses blanks first, then the relay's region, which a line below names, then ends of names.
+ */
+function fitted(rows: readonly (readonly string[])[]): string[] {
+  const bare = rows.map(([name = "", path = "", ...cells]) => [
+    name,
+    path.replace(/^DERP .*/, "DERP"),
+    ...cells,
+  ]);
+  const tries = [alignColumns(rows), alignColumns(rows, 1), alignColumns(bare, 1)];
+  const fits = tries.find((lines) => widest(lines) <= WIDTH);
+  if (fits) return fits;
+  const room = Math.max(6, widest(rows.map(([name = ""]) => name)) - (widest(alignColumns(bare, 1)) - WIDTH));
+  const cut = (name: string) => (name.length <= room ? name : `${name.slice(0, room - 1)}~`);
+  return alignColumns(
+    bare.map(([name = "", ...cells]) => [cut(name), ...cells]),
+    1,
+  );
+}
+
+function widest(lines: readonly string[]): number {
+  return Math.max(...lines.map((line) => line.length));
+}

@@ -1,0 +1,129 @@
+import type { KnetStats } from "../../pve/corosync.ts";
+import type { Finding, Obstacle } from "../../pve/types.ts";
+import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
+import { REJECTS } from "./checks.ts";
+
+/** What was tried of UDP 5405-5412 to one peer. */
+interface UdpTries {
+  /** What a tailmox that runs there answered, or what happened instead. */
+  readonly beacon: BeaconAnswer;
+  /** The answers of an echo service started there over ssh; undefined where that was not tried or did not start. */
+  readonly byShell?: ReadonlyMap<number, Echo> | undefined;
+  /** What this host's own corosync says of its link to that peer; undefined where the two are in no cluster. */
+  readonly knet?: KnetStats | undefined;
+}
+
+/** The result of the tries. "unproven": nothing there could answer, which says nothing about the network. */
+export type UdpResult =
+  | { readonly kind: "both ways"; readonly by: "tailmox" | "ssh" | "corosync" }
+  | { readonly kind: "lost"; readonly how: "silence" | "way back" | "rejected" | "port 5405" }
+  | { readonly kind: "unproven" };
+
+/** Link 0's port: the one that tailmox's clusters use. */
+const LINK0 = 5405;
+
+/** A silent port counts as lost only where something was there to answer, or where all ports are silent. */
+export function judgeUdp({ beacon, byShell, knet }: UdpTries): UdpResult {
+  if (knet?.connected) return { kind: "both ways", by: "corosync" };
+  const { echoes, answers, facts } = beacon;
+  // The echo service started over ssh may also answer the last packets of the first try.
+  if (byShell && hasEcho(byShell) && !facts) return overall(byShell.get(LINK0) === "silent", "ssh");
+  // On a member corosync has port 5405, and answers only its own members.
+  if (hasEcho(echoes))
+    return overall(echoes.get(LINK0) === "silent" && facts?.place?.kind === "standalone", "tailmox");
+  // It answered to a random port here, but no answer came to the port that corosync uses.
+  if (answers) return { kind: "lost", how: "way back" };
+  if (all(echoes, "silent")) return { kind: "lost", how: "silence" };
+  if (!byShell || byShell.size === 0) return { kind: "unproven" };
+  return { kind: "lost", how: all(byShell, "refused") ? "rejected" : "way back" };
+}
+
+function overall(isLink0Lost: boolean, by: "tailmox" | "ssh"): UdpResult {
+  return isLink0Lost ? { kind: "lost", how: "port 5405" } : { kind: "both ways", by };
+}
+
+export function udpObstacles(
+  result: UdpResult,
+  { tcpFine, pingsRefused, tag }: { tcpFine: boolean; pingsRefused: boolean; tag: string },
+): Obstacle[] {
+  if (result.kind !== "lost") return [];
+  const common = { check: "udp", code: "E_UDP_FILTERED" } as const;
+  switch (result.how) {
+    case "silence":
+      return [
+        {
+          ...common,
+          what: `UDP 5405-5412: no response within 3 s${tcpFine ? "; TCP 22 and 8006 work" : ""}`,
+          likely: tcpFine
+            ? `the tailnet policy allows TCP to ${tag}, but not UDP 5405-5412; or a firewall on one of the ` +
+              "two hosts drops UDP"
+            : pingsRefused
+              ? REJECTS
+              : "whatever blocks the other ports also blocks UDP",
+          fix: "run tailmox tailnet policy check --remote, and check the firewall on both hosts: nft list ruleset",
+        },
+      ];
+    case "port 5405":
+      return [
+        {
+          ...common,
+          what: "UDP 5405: no response within 3 s; the other ports up to 5412 respond",
+          likely: "a firewall on one of the two hosts drops this port",
+          fix: "check the firewall on both hosts: nft list ruleset",
+        },
+      ];
+    case "way back":
+      return [
+        {
+          ...common,
+          what: "UDP 5405-5412: packets reach that host, but its replies are lost",
+          likely:
+            "a firewall on one of the two hosts drops them, or the tailnet policy does not allow this direction",
+          fix: "check the firewall on both hosts with nft list ruleset, and run tailmox tailnet policy check --remote",
+        },
+      ];
+    case "rejected":
+      return [
+        {
+          ...common,
+          what: "UDP 5405-5412: refused",
+          likely: "the firewall on that host rejects these ports",
+          fix: "on that host: nft list ruleset",
+        },
+      ];
+  }
+}
+
+export function udpUnproven(result: UdpResult): Obstacle[] {
+  if (result.kind !== "unproven") return [];
+  return [
+    {
+      check: "udp",
+      code: "E_UDP_UNPROVEN",
+      what: "UDP 5405-5412: not tested, because nothing on that host can reply",
+      likely: "tailmox is not running on that host, and root cannot log in to it over SSH",
+      fix: "run tailmox up, check or admit on that host at the same time; or, to join without this test, add --accept-risk udp-unproven to tailmox up",
+    },
+  ];
+}
+
+/** Corosync's link is down, whatever the pings say. */
+export function linkWarnings(knet: KnetStats | undefined): Finding[] {
+  if (!knet || knet.connected) return [];
+  return [
+    {
+      check: "link",
+      what: "the corosync link to that node is down",
+      likely: "corosync is not running on that node, or UDP 5405 is blocked",
+      fix: "on that node: systemctl status corosync; tailmox status",
+    },
+  ];
+}
+
+function hasEcho(echoes: ReadonlyMap<number, Echo>): boolean {
+  return [...echoes.values()].includes("echoed");
+}
+
+function all(echoes: ReadonlyMap<number, Echo>, wanted: Echo): boolean {
+  return [...echoes.values()].every((echo) => echo === wanted);
+}

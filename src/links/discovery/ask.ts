@@ -1,0 +1,156 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { type Called, findPeer, type Peer } from "../../pve/types.ts";
+import type { Ask, Phase, Ui } from "../../ui.ts";
+import type { Beacon } from "./beacon.ts";
+import { askFacts } from "./beacon-client.ts";
+import { completeMemberships, membershipWords } from "./claims.ts";
+import {
+  type Asking,
+  type Contact,
+  contactPeer,
+  contactVisible,
+  openFellowMembers,
+  openShell,
+} from "./contact.ts";
+import type { VisiblePeer } from "./find.ts";
+
+/** A peer that was asked which cluster it is in. */
+export interface AskedPeer extends Called {
+  readonly contact: Contact;
+}
+
+/** How this host asks: with its own key, and with each password only where the user sends it. */
+export function askingFrom(
+  host: Host,
+  address: string,
+  { passwords, join }: Pick<Asking, "passwords" | "join">,
+  { beacon }: { readonly beacon?: Pick<Beacon, "askFacts"> },
+): Asking {
+  const facts = beacon?.askFacts ?? ((peer: string) => askFacts(address, peer));
+  return { host, passwords, join, askFacts: facts, logIn: openShell };
+}
+
+/**
+ * Asks all peers at the same time which cluster they are in; then the person at the terminal, for the password of a
+ * member. One login is enough for a cluster. `before` are those that were asked already. Throws E_PASSWORD where one
+ * was refused and there is no other way to log in.
+ */
+export async function askPeers(
+  asking: Asking,
+  peers: readonly VisiblePeer[],
+  before: readonly AskedPeer[],
+  { version }: { readonly version: string },
+  { progress, ask }: Pick<Ui, "progress" | "ask">,
+): Promise<AskedPeer[]> {
+  // Before any password goes out: a name that two hosts have names nobody.
+  const strangers = asking.passwords.hosts.filter((host) => findPeer(peers, host) === undefined);
+  const phase = progress.phase("Cluster", "asking each host which cluster it is in");
+  const asked = await Promise.all(
+    peers.map(async (peer): Promise<AskedPeer> => {
+      const known = before.find(({ address }) => address === peer.address)?.contact;
+      const { name, dnsName, address } = peer;
+      return { name, dnsName, address, contact: await contactVisible(asking, peer, known) };
+    }),
+  );
+  let known = await openFellowMembers(asked);
+  // Where somebody is about to let this host in, no password is needed.
+  if (ask && !known.some(({ contact }) => contact.facts?.admits)) {
+    known = await askThePerson(asking, known, ask, phase);
+  }
+  const claims = completeMemberships(known.map(claimOf));
+  const unknown = claims.filter(({ verdict }) => verdict.kind === "unknown");
+  const byWords = Map.groupBy(claims, ({ verdict }) => membershipWords(verdict));
+  const words = [...byWords].map(([is, of]) => `${of.map(({ name }) => name).join(", ")} ${is}`).join("; ");
+  if (unknown.length > 0) phase.warn(words);
+  else phase.ok(words);
+  // One file for all hosts names this one, too, and those that are still to come: a slip matters where no way in was found.
+  const isShut = known.some((one) => lacksLogin(one, known));
+  progress.note(
+    ...(isShut ? strangers : []).map(
+      (host) => `!! No visible host is named ${host}, so its password is not used.`,
+    ),
+  );
+  progress.note(...unknown.flatMap(triedLines), ...known.flatMap((one) => versionLines(one, version)));
+  const isNews = ({ address }: AskedPeer) =>
+    before.find((one) => one.address === address)?.contact.password !== "refused";
+  const refused = known.filter((one) => one.contact.password === "refused" && lacksLogin(one, known));
+  if (!ask && refused.some(isNews)) throw passwordRefused(refused);
+  return known;
+}
+
+/** What is known of a peer so far, in the form that the rules need. */
+export function claimOf({ name, dnsName, address, contact }: AskedPeer) {
+  const { verdict, answered, named } = contact;
+  return { name, dnsName, address, verdict, answered, named };
+}
+
+/** A password is asked for only where it still matters, and one that opens a member opens its whole cluster. */
+async function askThePerson(
+  asking: Asking,
+  first: readonly AskedPeer[],
+  ask: Ask,
+  phase: Phase,
+): Promise<AskedPeer[]> {
+  let known = [...first];
+  for (const { address } of first) {
+    const one = known.find((other) => other.address === address);
+    if (!one || !lacksLogin(one, known)) continue;
+    phase.pause();
+    const contact = await askForPassword(asking, one, ask);
+    known = await openFellowMembers(known.map((other) => (other === one ? { ...one, contact } : other)));
+  }
+  return known;
+}
+
+/** Its sshd answers, and without a login its cluster is not known, or cannot be joined. */
+function lacksLogin(one: AskedPeer, known: readonly AskedPeer[]): boolean {
+  const claims = known.map(claimOf);
+  const { verdict } =
+    completeMemberships(claims).find(({ address }) => address === one.address) ?? claimOf(one);
+  if (one.contact.shell || !one.contact.hostKey || verdict.kind === "standalone") return false;
+  if (verdict.kind === "unknown") return true;
+  const { members } = verdict.cluster;
+  return !known.some(
+    ({ address, contact }) => contact.shell && members.some(({ link0 }) => link0 === address),
+  );
+}
+
+/** Three tries, as a login has; an empty answer leaves the peer as it is. */
+async function askForPassword(asking: Asking, { contact, ...peer }: AskedPeer, ask: Ask): Promise<Contact> {
+  let now = contact;
+  for (let left = 3; left > 0 && !now.shell; left--) {
+    const refused = now.password === "refused" ? "Not accepted. " : "";
+    const password = await ask.password(
+      `${refused}Root password for ${peer.name} (${peer.address}), empty to skip`,
+    );
+    if (password === undefined) break;
+    asking.passwords.add(peer, password);
+    const { password: _, ...before } = now;
+    now = await contactPeer(asking, peer, before);
+  }
+  return now;
+}
+
+function passwordRefused(refused: readonly AskedPeer[]): UserError {
+  const [{ name, address } = { name: "", address: "" }] = refused;
+  return new UserError(
+    "E_PASSWORD",
+    `${refused.map((one) => one.name).join(", ")} did not accept the root password`,
+    {
+      likely: "the password is wrong, or the SSH server only allows root to log in with a key",
+      fix: `test the login from this host with ssh root@${address}. If ${name} is in a cluster, you can run tailmox admit on it instead`,
+    },
+  );
+}
+
+function triedLines({ name, verdict }: Pick<Peer, "name" | "verdict">): string[] {
+  if (verdict.kind !== "unknown") return [];
+  return [`Could not query ${name}:`, ...verdict.tried.map((words) => `  ${words}`)];
+}
+
+function versionLines({ name, contact: { facts, otherVersion } }: AskedPeer, own: string): string[] {
+  if (otherVersion === undefined && (facts === undefined || facts.tailmox === own)) return [];
+  const theirs = facts ? `tailmox ${facts.tailmox}` : "another version of tailmox";
+  return [`!! ${name} runs ${theirs}, but this host runs ${own}. Use the same version on all hosts.`];
+}

@@ -1,0 +1,104 @@
+import { createSocket } from "node:dgram";
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import { readPlace } from "../../pve/membership.ts";
+import { askBeacon, askFacts, type BeaconAnswer } from "./beacon-client.ts";
+import type { BeaconFacts } from "./beacon-protocol.ts";
+import { type Responder, startResponder } from "./beacon-responder.ts";
+
+/** This host among its peers, while `up`, `check` or `admit` runs here. */
+export interface Beacon {
+  /** The version of this tailmox; peers compare it with theirs. */
+  readonly version: string;
+  readonly answering: Responder;
+  /** Tries all ports, and reads the facts; `heard` is called as soon as it is known whether a tailmox answers there. */
+  ask(address: string, heard?: (somebody: boolean) => void): Promise<BeaconAnswer>;
+  /** Reads only the facts, which is faster. */
+  askFacts(address: string): Promise<BeaconAnswer>;
+  /** Adds to the facts that peers get from now on; undefined removes it again. */
+  tell(news: { readonly [Key in keyof News]?: News[Key] | undefined }): void;
+  /** Before corosync starts here: lets go of its port. Throws E_PORT_TAKEN when something else holds that, too. */
+  makeRoom(corosync?: { readonly runsHere: boolean }): Promise<void>;
+  close(): void;
+}
+
+type News = Pick<BeaconFacts, "elects" | "admits" | "admitted" | "rootKey">;
+
+interface BeaconSpec {
+  readonly node: string;
+  readonly pve: string;
+  readonly version: string;
+  readonly address: string;
+  readonly tag: string;
+}
+
+/** Answers tagged peers from now on, until `close`. Changes nothing. */
+export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon> {
+  const { node, pve, version, address, tag } = spec;
+  let news: Parameters<Beacon["tell"]>[0] = {};
+  const facts = async (): Promise<BeaconFacts> => {
+    // In the middle of a create or a join there is no /etc/pve.
+    const place = await readPlace(host).catch(() => undefined);
+    const { elects, admits, admitted, rootKey } = news;
+    return {
+      node,
+      tailmox: version,
+      pve,
+      ...(place && { place }),
+      ...(elects !== undefined && { elects }),
+      ...(admits !== undefined && { admits }),
+      ...(admitted !== undefined && { admitted }),
+      ...(rootKey !== undefined && { rootKey }),
+    };
+  };
+  const answering = await startResponder(host, { address, tag, facts });
+  // Corosync on a single member does not use its port yet, and needs it when somebody joins.
+  if ((await facts()).place?.kind !== "standalone") answering.release(COROSYNC_PORT);
+  return {
+    version,
+    answering,
+    ask: (peer) => askBeacon(address, peer, { from: answering }),
+    askFacts: (peer) => askFacts(address, peer),
+    tell: (more) => {
+      news = { ...news, ...more };
+    },
+    makeRoom: async ({ runsHere } = { runsHere: false }) => {
+      answering.release(COROSYNC_PORT);
+      // Then corosync may have the port itself; it does so only with a second member.
+      if (runsHere) return;
+      const free = await poll(FREE_MS, 500, async () =>
+        (await isFree(address, COROSYNC_PORT)) ? true : undefined,
+      );
+      if (!free) throw portTaken(address);
+    },
+    close: answering.close,
+  };
+}
+
+/** Of link 0 (docs/facts/proxmox.md#ports-and-services). */
+const COROSYNC_PORT = 5405;
+/** A `tailmox check` on this host uses it for some 10 s. */
+const FREE_MS = 20_000;
+
+function isFree(address: string, port: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = createSocket("udp4");
+    const end = (free: boolean) => socket.close(() => resolve(free));
+    // An address that is not there is another matter, and corosync binds it all the same
+    // (docs/facts/proxmox.md#ports-and-services).
+    socket.once("error", (error: NodeJS.ErrnoException) => end(error.code !== "EADDRINUSE"));
+    socket.bind({ address, port, exclusive: true }, () => end(true));
+  });
+}
+
+function portTaken(address: string): UserError {
+  return new UserError(
+    "E_PORT_TAKEN",
+    `another program is using UDP ${COROSYNC_PORT} on ${address}, which corosync needs`,
+    {
+      likely: "a tailmox check is stuck, or one of your own programs uses the port",
+      fix: `on this host, find the program with ss -lunp sport = :${COROSYNC_PORT} and stop it, then run tailmox up again`,
+    },
+  );
+}

@@ -1,0 +1,32 @@
+import type { Host } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import { readTailnet, type TailnetNode, type TailnetStatus, withTag } from "../../tailnet/cli/tailnet.ts";
+
+/** A peer that is visible on the tailnet and has an address there. */
+export type VisiblePeer = TailnetNode & { readonly address: string };
+
+/** The others see a host some seconds after its login; more hosts may be starting. */
+export const PEER_WAIT_MS = 15_000;
+
+/** Looks for tagged peers until they are as wanted, or the time is over. Gives those that are visible then. */
+export async function awaitPeers(
+  host: Host,
+  { tag, first, waitMs }: { tag: string; first: VisiblePeer[]; waitMs: number },
+  areWanted: (peers: readonly VisiblePeer[]) => boolean,
+): Promise<VisiblePeer[]> {
+  let peers = first;
+  if (areWanted(peers)) return peers;
+  await poll(waitMs, 1_000, async () => {
+    const facts = await readTailnet(host);
+    if (facts.kind === "answers") peers = visiblePeers(facts.status, tag);
+    return areWanted(peers) ? true : undefined;
+  });
+  return peers;
+}
+
+/** Those with the exact tag that have an address, by name. */
+export function visiblePeers({ peers }: Pick<TailnetStatus, "peers">, tag: string): VisiblePeer[] {
+  return withTag(peers, tag)
+    .flatMap((node) => (node.address === undefined ? [] : [{ ...node, address: node.address }]))
+    .sort((a, b) => a.name.localeCompare(b.name));
+}

@@ -1,0 +1,138 @@
+import { UserError } from "../../errors.ts";
+import type { LatencyMatrix, Link, MatrixHost } from "./matrix.ts";
+
+/** Hosts of which every one reaches every other, with every link known. */
+export interface Mesh {
+  hosts: readonly MatrixHost[];
+  links: readonly (readonly (Link | undefined)[])[];
+}
+
+/** Each look at the ring goes through all pairs: with 300 hosts the answer took minutes. */
+const MOST_HOSTS = 100;
+
+/**
+ * The matrix as a full mesh. One dead pair of five hosts made 23 membership changes in 25 s and never settled
+ * (docs/facts/corosync.md#what-breaks-a-cluster), so nothing is forecast for less than a full mesh.
+ * @throws UserError E_MATRIX (one host), E_DEAD_PAIR or E_MATRIX_HOLES, naming the pairs.
+ */
+export function fullMesh(matrix: LatencyMatrix): Mesh {
+  const [only] = matrix.hosts;
+  if (matrix.hosts.length < 2) {
+    throw new UserError(
+      "E_MATRIX",
+      `The matrix has ${only ? `only one host, ${only.name}` : "no hosts"}, but a forecast needs at least two.`,
+      {
+        likely: "only one host has been measured, or the others were excluded",
+        fix: "measure at least two hosts",
+      },
+    );
+  }
+  if (matrix.hosts.length > MOST_HOSTS) {
+    throw new UserError(
+      "E_MATRIX",
+      `The matrix has ${matrix.hosts.length} hosts, but the forecast supports at most ${MOST_HOSTS}.`,
+      { likely: "the file lists all of your machines", fix: "keep only the Proxmox VE hosts in the file" },
+    );
+  }
+  const dead = pairsWhere(matrix, (link) => link !== undefined && (link.loss ?? 0) >= 1);
+  if (dead.length > 0) {
+    throw new UserError(
+      "E_DEAD_PAIR",
+      `No packets get through between ${pairList(dead)}. Corosync needs a full mesh: in a test with five nodes, one broken link caused 23 membership changes in 25 s, and the cluster never stabilized.`,
+      { likely: "a firewall, the tailnet policy or a router blocks the traffic", fix: fixFor(matrix, dead) },
+    );
+  }
+  const holes = pairsWhere(matrix, (link) => link === undefined);
+  if (holes.length > 0) {
+    throw new UserError("E_MATRIX_HOLES", `The matrix has no measurement between ${pairList(holes)}.`, {
+      likely: "the link was not measured from either end",
+      fix: fixFor(matrix, holes),
+    });
+  }
+  return matrix;
+}
+
+/** The link between two hosts of a mesh. */
+export function linkOf(mesh: Mesh, from: number, to: number): Link {
+  const link = mesh.links[from]?.[to];
+  if (link === undefined) throw new RangeError(`no link from host ${from} to host ${to}`);
+  return link;
+}
+
+/** Every directed link once, with the places of its hosts. */
+export function* linksOf(mesh: Mesh): Generator<{ from: number; to: number; link: Link }> {
+  for (const from of mesh.hosts.keys()) {
+    for (const to of mesh.hosts.keys()) if (from !== to) yield { from, to, link: linkOf(mesh, from, to) };
+  }
+}
+
+/** The name of the host at a place. */
+export function nameOf(mesh: Pick<Mesh, "hosts">, place: number): string {
+  return mesh.hosts[place]?.name ?? `host ${place}`;
+}
+
+/**
+ * The matrix without some hosts.
+ * @throws UserError E_MATRIX where a name is not in it.
+ */
+export function without<M extends LatencyMatrix>(matrix: M, names: readonly string[]): LatencyMatrix {
+  const same = (name: string) => (other: string) => other.toLowerCase() === name.toLowerCase();
+  for (const name of names) {
+    if (!matrix.hosts.some((host) => same(name)(host.name))) {
+      throw new UserError("E_MATRIX", `The matrix has no host ${name}.`, {
+        likely: "a typo",
+        fix: `use one of these names: ${matrix.hosts.map((host) => host.name).join(", ")}`,
+      });
+    }
+  }
+  const stays = (place: number) => !names.some(same(nameOf(matrix, place)));
+  return {
+    hosts: matrix.hosts.filter((_, place) => stays(place)),
+    links: matrix.links.filter((_, from) => stays(from)).map((row) => row.filter((_, to) => stays(to))),
+  };
+}
+
+/** The matrix with hosts that could not be measured: their links are taken to be like the slowest that was. */
+export function withUnmeasured(matrix: LatencyMatrix, more: readonly MatrixHost[]): LatencyMatrix {
+  const [slowest] = matrix.links
+    .flatMap((row) => row.flatMap((link) => link ?? []))
+    .sort((a, b) => b.rttMs - a.rttMs);
+  const hosts = [...matrix.hosts, ...more];
+  const link = (from: number, to: number) =>
+    Math.max(from, to) < matrix.hosts.length ? matrix.links[from]?.[to] : from === to ? undefined : slowest;
+  return { hosts, links: hosts.map((_, from) => hosts.map((_, to) => link(from, to))) };
+}
+
+type Pair = readonly [string, string];
+
+function pairsWhere(matrix: LatencyMatrix, test: (link: Link | undefined) => boolean): Pair[] {
+  return matrix.hosts.flatMap((a, i) =>
+    matrix.hosts.flatMap((b, j): Pair[] =>
+      i < j && (test(matrix.links[i]?.[j]) || test(matrix.links[j]?.[i])) ? [[a.name, b.name]] : [],
+    ),
+  );
+}
+
+function pairList(pairs: readonly Pair[]): string {
+  const shown = pairs.slice(0, 6).map(([a, b]) => `${a} and ${b}`);
+  if (pairs.length > shown.length) shown.push(`${pairs.length - shown.length} more`);
+  return shown.join(", ");
+}
+
+/** Fix the path, or leave out the fewest hosts (greedily) that rid the matrix of these pairs. */
+function fixFor(matrix: LatencyMatrix, pairs: readonly Pair[]): string {
+  const out: string[] = [];
+  let left = pairs;
+  while (left.length > 0) {
+    const counts = matrix.hosts.map(({ name }) => left.filter((pair) => pair.includes(name)).length);
+    const worst = nameOf(matrix, counts.indexOf(Math.max(...counts)));
+    out.push(worst);
+    left = left.filter((pair) => !pair.includes(worst));
+  }
+  const rest = matrix.hosts.length - out.length;
+  const instead =
+    rest < 2
+      ? ""
+      : `, or limit the forecast to the other ${rest} hosts: ${out.map((name) => `--without ${name}`).join(" ")}`;
+  return `repair or measure ${pairs.length === 1 ? "that link" : "those links"}${instead}`;
+}

@@ -1,0 +1,296 @@
+import { wrap } from "../../format.ts";
+import type { Forecast, ForecastOptions, RingForecast } from "./forecast.ts";
+import type { InsertionId, NewId } from "./ring.ts";
+import { perTime, type Rating, ratePerTime } from "./verdict.ts";
+
+/** The forecast for people: verdict first, figures beside their names, the next command last. */
+export function forecastLines(
+  judged: Forecast,
+  ids: NodeIds,
+  compared: Compared,
+  { settings, ha, isLiving }: { settings: string; ha: boolean; isLiving: boolean },
+): string[] {
+  const { verdict, ring } = judged;
+  const colour = verdict.colour.toUpperCase();
+  const others = verdict.reasons.slice(1).map(({ text }) => `Also: ${text}.`);
+  const rows: [string, string | undefined][] = [
+    [
+      "ring order",
+      `${ring.order.join(" -> ")}; one token rotation takes ${ms(ring.rotationMs)}${betterRing(judged)}`,
+    ],
+    ["/etc/pve", fileChange(judged)],
+    ["node failure", outages(judged)],
+    ["node join", joining(judged)],
+    ["stability", stability(judged, compared)],
+    ["short outage", cutOff(judged)],
+    ["packet loss", measurement(judged)],
+    ["HA fencing", ha ? fencing(judged) : undefined],
+    ["weakest link", weakest(judged)],
+    ["headroom", room(judged)],
+    ["untested", beyond(judged)],
+    ...idRows(judged, ids),
+  ];
+  return withoutNoBreak([
+    ...wrap(sentence(verdict, ring.order.length, compared, settings), `${colour.padEnd(7)}`, "       "),
+    ...others.flatMap((text) => wrap(text, "       ", "       ")),
+    "",
+    ...rows.flatMap(([name, text]) =>
+      text === undefined ? [] : wrap(text, `  ${name.padEnd(14)}`, " ".repeat(16)),
+    ),
+    "",
+    ...wrap(
+      `Settings: ${settings}. The model matches tests with real corosync within a factor of 3. It ignores Tailscale restarts, and includes bursts of packet loss only if the matrix lists them (see tailmox help latency).`,
+      "",
+      "",
+    ),
+    ...wrap(nextCommand(judged, settings, isLiving), "Next: ", "      "),
+  ]);
+}
+
+/** Lines as they are shown. */
+export function withoutNoBreak(lines: readonly string[]): string[] {
+  return lines.map((line) => line.replaceAll(NO_BREAK, " "));
+}
+
+/** Between a figure and its unit until the lines are made. */
+const NO_BREAK = "\u00a0";
+
+function betterRing({ ring }: Forecast): string {
+  return isShorter(ring) ? ` (${ms(ring.best.rotationMs)} in the best order)` : "";
+}
+
+function fileChange({ figures }: Forecast): string {
+  const { mean, p99 } = figures.writeLatencyMs;
+  return `a small change takes about ${ms(figures.fileChangeMs)}; a corosync message waits ${ms(mean)} on average (99th percentile: ${ms(p99)})`;
+}
+
+function outages({ figures, ring }: Forecast): string {
+  const { crash, leave } = figures.outageMs;
+  const stalled = `configuration changes are blocked for ${ms(crash)} after a power failure, or for ${ms(leave)} after a clean shutdown`;
+  return ring.order.length > 2
+    ? stalled
+    : `${stalled}; with two nodes and no QDevice, they stay blocked until the node returns`;
+}
+
+function joining({ figures }: Forecast): string {
+  return `configuration changes pause for ${ms(figures.joinMs.stall)}; the new node is ready after ${ms(figures.joinMs.usable)}`;
+}
+
+function fencing({ watchdog: { limitMs, marginMs } }: Forecast): string {
+  const margin = marginMs < 0 ? `exceeds that by ${ms(-marginMs)}` : `leaves a margin of ${ms(marginMs)}`;
+  return `HA fences a node that cannot write for ${ms(limitMs)}; a node failure ${margin}`;
+}
+
+function stability({ changes }: Forecast, { name, context }: Compared): string {
+  const other = `with ${name} settings, ${context.changes ? rate(context.changes.mean) : "the cluster cannot form"}`;
+  if (changes === undefined) return `the cluster cannot form; ${other}`;
+  const [low, high] = [changes.low, changes.high].map((end) => rate(end));
+  const interval = low === high ? "" : ` (between ${low} and ${high})`;
+  return `${perTime(changes.mean)}${interval}; ${other}`;
+}
+
+/** What it costs when one host is cut off for a while. */
+function cutOff({ silences }: Forecast): string | undefined {
+  const free = silences.findLast(({ changes }) => changes === 0);
+  const costly = silences.filter(({ changes }) => changes > 0);
+  const count = (changes: number) => (changes < 0.05 ? "less than 0.1" : changes.toFixed(1));
+  const parts = [
+    ...(free ? [`up to ${ms(free.ms)} has no effect`] : []),
+    ...costly.map(({ ms: length, changes }, index) =>
+      index === 0
+        ? `${ms(length)} causes ${count(changes)} membership changes`
+        : `${ms(length)} causes ${count(changes)}`,
+    ),
+  ];
+  return parts.length === 0 ? undefined : `one node unreachable for ${parts.join(", ")}`;
+}
+
+function measurement({ measured }: Forecast): string {
+  const { fewestProbes, linksWithoutLoss, lossBound, wanted } = measured;
+  const bound = `${(lossBound * 100).toFixed(lossBound < 0.01 ? 2 : 1)} %`;
+  if (linksWithoutLoss > 0) {
+    return `not measured in ${linksWithoutLoss} link ${linksWithoutLoss === 1 ? "direction" : "directions"}; 0.05 % is assumed, and up to ${bound} is considered possible`;
+  }
+  if (fewestProbes === undefined)
+    return `up to ${bound}, taken as given because the matrix has no ping counts`;
+  const seen = `may be as high as ${bound}, based on at least ${fewestProbes} pings per link`;
+  return wanted === undefined
+    ? seen
+    : `${seen}; ${wanted.probes} pings (tailmox latency --duration ${wanted.minutes}m --save FILE) could lower the worst-case rate of membership changes to ${rate(wanted.wouldBound)}`;
+}
+
+function weakest({ weakest: { pair, host }, ring }: Forecast): string {
+  const loss = pair.loss === undefined ? "loss unknown" : `${(pair.loss * 100).toFixed(1)} % loss each way`;
+  const where = `${pair.names.join(" and ")} (${ms(pair.rttMs)}, ${loss})`;
+  if (host === undefined) return where;
+  const { rotationMs, verdict } = host.without;
+  const share = ring.rotationMs === 0 ? 0 : Math.round((1 - rotationMs / ring.rotationMs) * 100);
+  const part = share > 0 ? ` (${share} % less)` : "";
+  return `${where}. The weakest node is ${host.name}: without it, a rotation would take ${ms(rotationMs)}${part} and the verdict would be ${verdict.toUpperCase()}`;
+}
+
+function room({ moreHosts, verdict }: Forecast): string | undefined {
+  if (verdict.colour === "red") return undefined;
+  return moreHosts === 0
+    ? "one more node with similar latency would make the verdict worse"
+    : `${moreHosts} more ${moreHosts === 1 ? "node" : "nodes"} with similar latency can join without making the verdict worse`;
+}
+
+/** What is beyond all measurements, but for the loss, which is among the reasons. */
+function beyond({ beyond: { hosts, rtt } }: Forecast): string | undefined {
+  const said = [hosts, rtt].filter((text) => text !== undefined);
+  return said.length === 0 ? undefined : said.join("; ");
+}
+
+/** The node ids that make the ring as short as it can be. */
+export interface NodeIds {
+  /** No host has an id yet. */
+  readonly planned: boolean;
+  /** Members that would need another one. */
+  readonly changes: readonly NewId[];
+  /** Hosts without id, each as if it alone joined the others. */
+  readonly joiners: readonly (InsertionId & { readonly name: string })[];
+}
+
+function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [string, string][] {
+  const gain = isShorter(ring)
+    ? `: a rotation would take ${ms(ring.best.rotationMs)} instead of ${ms(ring.rotationMs)}`
+    : "";
+  const best = ring.best.order.map((name, place) => `${name} ${ring.best.nodeids[place]}`).join(", ");
+  const other = changes.map(({ name, nodeid }) => `${name} as ID ${nodeid}`).join(", ");
+  return [
+    ...(planned
+      ? [["node IDs", `${best}${gain} (the gaps leave room for more nodes)`] as [string, string]]
+      : []),
+    ...joiners.map(({ name, nodeid, after, before, addsMs }): [string, string] => [
+      "joining host",
+      `${name} as ID ${nodeid}, between ${after} and ${before}, adds ${ms(addsMs)} to a rotation`,
+    ]),
+    ...(gain === "" || changes.length === 0
+      ? []
+      : [
+          [
+            "better IDs",
+            `${other}${gain}. A node cannot change its ID: migrate its guests away, remove it from the cluster and join it again, one node at a time`,
+          ] as [string, string],
+        ]),
+  ];
+}
+
+function nextCommand({ verdict, weakest: { host } }: Forecast, settings: string, isLiving: boolean): string {
+  const matrix = isLiving ? "" : " --matrix FILE";
+  if (settings !== "tuned") return `tailmox tune${matrix} --dry-run`;
+  if (verdict.colour !== "red") return "tailmox up";
+  const rest = host && host.without.verdict !== "red" ? ` --without ${host.name}` : "";
+  return `tailmox forecast${matrix}${rest || " --without HOST..."}`;
+}
+
+/** A gain of less than a per cent is none. */
+function isShorter({ rotationMs, best }: Forecast["ring"]): boolean {
+  return best.rotationMs < 0.99 * rotationMs;
+}
+
+/** A rate with its unit, short: `3.1 a day`. */
+export function rate(perDay: number): string {
+  const [figure, unit] = ratePerTime(perDay);
+  return figure === "0" ? "none in years" : `${figure} ${unit}`;
+}
+
+/** A time in the unit that suits it; figure and unit stay on one line. */
+export function ms(value: number): string {
+  if (value >= 10_000) return `${Math.round(value / 1000)}${NO_BREAK}s`;
+  if (value >= 1000) return `${(value / 1000).toFixed(1)}${NO_BREAK}s`;
+  return `${value >= 10 ? Math.round(value) : value.toFixed(1)}${NO_BREAK}ms`;
+}
+
+/** What the model leaves out, so that nobody takes silence for safety (docs/facts/corosync.md#not-measured). */
+const NOT_MODELLED = [
+  "bursts of packet loss that the matrix does not list, and simultaneous outages of several nodes",
+  "restarts of tailscaled or of DERP relays, and nodes that are too busy to respond",
+  "Proxmox's own state synchronization after a membership change",
+  "more than one corosync link between two nodes",
+] as const;
+
+/** The forecast as `--json` prints it. */
+export function forecastResult(
+  {
+    ring,
+    silences,
+    weakest,
+    moreHosts,
+    watchdog,
+    measured,
+    totem,
+    figures,
+    changes,
+    verdict,
+    beyond,
+  }: Forecast,
+  compared: Compared,
+  settings: string,
+  { ha, seed, hours }: ForecastOptions,
+) {
+  const perDay = changes && { mean: changes.mean, low: changes.low, high: changes.high };
+  return {
+    verdict: verdict.colour,
+    sentence: sentence(verdict, ring.order.length, compared, settings),
+    reasons: verdict.reasons.map(({ text }) => text),
+    settings,
+    ha,
+    ring,
+    fileChangeMs: figures.fileChangeMs,
+    writeLatencyMs: figures.writeLatencyMs,
+    membershipChangesPerDay: perDay ?? null,
+    linkDownsPerDay: changes?.linkDownsPerDay ?? null,
+    outageMs: figures.outageMs,
+    joinMs: figures.joinMs,
+    survives: {
+      tokensLostPerRotation: figures.survivesLosses,
+      outageOfOnePairMs: figures.survivesOutageMs,
+      outagesOfOneHost: silences,
+    },
+    watchdog,
+    weakest,
+    moreHosts,
+    totem,
+    timers: figures.timers,
+    compared: {
+      settings: compared.name,
+      verdict: compared.context.verdict.colour,
+      membershipChangesPerDay: compared.context.changes?.mean ?? null,
+    },
+    measured,
+    simulation: changes ? { seed, hours, ...changes.simulation } : null,
+    beyondMeasured: Object.values(beyond),
+    notModelled: NOT_MODELLED,
+  };
+}
+
+/** Settings judged beside the asked ones, so that the reader sees what they are worth. */
+interface Compared {
+  name: string;
+  context: RingForecast;
+}
+
+/** The verdict in one sentence; it says so where the honest answer is not to cluster at all. */
+function sentence(verdict: Rating, hosts: number, compared: Compared, settings: string): string {
+  const many = `${NUMBERS[hosts] ?? hosts} nodes`;
+  const [first] = verdict.reasons;
+  if (verdict.colour === "green" || first === undefined) return `${many} will form a stable cluster.`;
+  if (verdict.colour === "amber") return `${many} will work as a cluster, but ${first.text}.`;
+  if (settings !== "tuned" && compared.context.verdict.colour !== "red") {
+    return `These settings will not work: ${first.text}. With tuned settings, the verdict would be ${compared.context.verdict.colour.toUpperCase()}.`;
+  }
+  return `Do not cluster these hosts: ${first.text}. Use separate clusters and Proxmox Datacenter Manager.`;
+}
+
+const NUMBERS: Readonly<Record<number, string>> = {
+  2: "Two",
+  3: "Three",
+  4: "Four",
+  5: "Five",
+  6: "Six",
+  7: "Seven",
+  8: "Eight",
+  9: "Nine",
+};

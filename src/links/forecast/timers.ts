@@ -1,0 +1,282 @@
+import { z } from "zod";
+import { UserError } from "../../errors.ts";
+import { seconds } from "../../format.ts";
+import {
+  type ConfEdit,
+  editCorosyncConf,
+  parseCorosyncConf,
+  parseSections,
+  presentValues,
+  sharedIds,
+} from "../../pve/corosync-conf.ts";
+import { linksOf, type Mesh } from "./mesh.ts";
+import { rotationMs } from "./ring.ts";
+
+/**
+ * The keys of corosync.conf that decide how a cluster stands the distance, under their own names; times in ms.
+ * Limits: docs/facts/corosync.md#keys-and-limits (30 ms for timers, ping timeout at least 200).
+ */
+export const totemSettings = z
+  .object({
+    token: z.int().min(30).default(3000),
+    token_coefficient: z.int().min(0).default(650),
+    token_retransmits_before_loss_const: z.int().min(1).default(4),
+    token_retransmit: z.int().min(30).optional(),
+    consensus: z.int().min(30).optional(),
+    join: z.int().min(30).default(50),
+    knet_ping_interval: z.int().min(1).optional(),
+    knet_ping_timeout: z.int().min(200).optional(),
+    knet_pong_count: z.int().min(1).default(2),
+    /** 0: knet looks for it by itself. */
+    knet_mtu: z.int().min(0).default(0),
+  })
+  .refine((keys) => (keys.knet_ping_interval === undefined) === (keys.knet_ping_timeout === undefined), {
+    error: "knet_ping_interval and knet_ping_timeout must be set together, or not at all",
+    path: ["knet_ping_interval"],
+  });
+
+export type TotemSettings = z.output<typeof totemSettings>;
+
+/** Clusters of pve-cluster before 9.1.0 have coefficient 650, later ones 125 (docs/facts/proxmox.md#versions). */
+export const PROXMOX_DEFAULTS = {
+  "pve-8": totemSettings.parse({ token_coefficient: 650 }),
+  "pve-9": totemSettings.parse({ token_coefficient: 125 }),
+} as const;
+
+/** The timers in force, ms. */
+export interface TotemTimers {
+  tokenMs: number;
+  consensusMs: number;
+  retransmitMs: number;
+  holdMs: number;
+  pingIntervalMs: number;
+  pingTimeoutMs: number;
+  pongCount: number;
+}
+
+/** What corosync makes of the settings for so many hosts, cut to whole ms where it cuts (totemconfig.c). */
+export function totemTimers(settings: TotemSettings, hosts: number): TotemTimers {
+  const tokenMs = settings.token + Math.max(0, hosts - 2) * settings.token_coefficient;
+  const retransmitMs =
+    settings.token_retransmit ?? Math.trunc(tokenMs / (settings.token_retransmits_before_loss_const + 0.2));
+  return {
+    tokenMs,
+    consensusMs: settings.consensus ?? Math.trunc(Math.fround(1.2 * tokenMs)),
+    retransmitMs,
+    holdMs: Math.trunc(retransmitMs * 0.8 - 10),
+    pingIntervalMs: settings.knet_ping_interval ?? Math.trunc(tokenMs / (settings.knet_pong_count * 2)),
+    pingTimeoutMs: settings.knet_ping_timeout ?? Math.trunc(tokenMs / settings.knet_pong_count),
+    pongCount: settings.knet_pong_count,
+  };
+}
+
+/** An outage may last so long with HA, whose watchdog resets hosts at 60 s (docs/facts/corosync.md#outages). */
+export const OUTAGE_LIMIT_MS = 40_000;
+/** And so long where no HA resource is, and the operator said so. */
+export const OUTAGE_LIMIT_WITHOUT_HA_MS = 90_000;
+/** When Proxmox's watchdog resets a host that could not write (docs/facts/proxmox.md#high-availability). */
+export const WATCHDOG_MS = 60_000;
+
+const SHORTEST_TOKEN_MS = 10_000;
+/**
+ * On the wire; a tunnel of Tailscale carries 1280, and 1200 passes where that does not (docs/facts/corosync.md#mtu).
+ */
+const TUNNEL_MTU = 1280;
+const CAREFUL_MTU = 1200;
+
+/**
+ * For a cluster whose distances nobody knows yet: rings of up to 1.2 s, through every tunnel. With these no membership
+ * changed at up to 10 % loss, three to seven hosts (docs/facts/corosync.md#changes-under-loss). `tune` would choose 30
+ * retransmits and packets of 1280 bytes for a small ring that it has measured; the forecast is as good without
+ * (isWorthTuning).
+ */
+export const FOUNDERS_SETTINGS = totemSettings.parse({
+  token: SHORTEST_TOKEN_MS,
+  token_coefficient: 0,
+  token_retransmits_before_loss_const: 10,
+  knet_ping_interval: 500,
+  knet_ping_timeout: 8000,
+  knet_mtu: CAREFUL_MTU,
+});
+
+export interface TunedSettings {
+  settings: TotemSettings;
+  /** Why each key has its value. */
+  reasons: Record<TunedKey, string>;
+  /** False: the token that this ring needs makes a crash last longer than the limit. */
+  fits: boolean;
+}
+
+type TunedKey =
+  | "token"
+  | "token_coefficient"
+  | "token_retransmits_before_loss_const"
+  | "knet_ping_interval"
+  | "knet_ping_timeout"
+  | "knet_mtu";
+
+/**
+ * The settings of docs/facts/corosync.md#settings-for-long-distances for a ring, so that a crash's outage stays
+ * within `limitMs`.
+ */
+export function tunedSettings(
+  mesh: Mesh,
+  order: readonly number[],
+  { limitMs = OUTAGE_LIMIT_MS, longestOutageMs = 0 }: { limitMs?: number; longestOutageMs?: number } = {},
+): TunedSettings {
+  const turn = rotationMs(mesh, order);
+  const wanted = Math.max(
+    SHORTEST_TOKEN_MS,
+    8 * turn,
+    longestOutageMs === 0 ? 0 : longestOutageMs + 2 * turn + 1000,
+  );
+  const bound = Math.floor((limitMs - 15 * turn) / 2.2 / 500) * 500;
+  const needed = Math.ceil(wanted / 500) * 500;
+  const least = Math.ceil(Math.max(SHORTEST_TOKEN_MS, 8 * turn) / 500) * 500;
+  // A long outage that was once seen is worth less than the limit; the ring's own needs are not.
+  const token = Math.max(least, Math.min(needed, bound));
+  const retransmits = clamp(Math.round(token / Math.max(1.3 * turn, 250) - 0.2), 6, 30);
+  const retransmitMs = Math.trunc(token / (retransmits + 0.2));
+  const { mtu, why } = knetMtu(mesh);
+  return {
+    settings: totemSettings.parse({
+      token,
+      token_coefficient: 0,
+      token_retransmits_before_loss_const: retransmits,
+      knet_ping_interval: 500,
+      knet_ping_timeout: 0.8 * token,
+      knet_mtu: mtu,
+    }),
+    reasons: {
+      token: `a node is declared failed after ${seconds(token)} without a response; one token rotation takes ${seconds(turn)}`,
+      token_coefficient: "the timeouts then stay the same when a node joins",
+      token_retransmits_before_loss_const: `a lost token is retransmitted after ${retransmitMs} ms, which is longer than one rotation`,
+      knet_ping_interval: "with frequent pings, many must be lost in a row before a link is marked down",
+      knet_ping_timeout:
+        "there is no second link to switch to, so a long timeout costs nothing; the default marks the link down after one or two lost pings",
+      knet_mtu: why,
+    },
+    fits: token <= bound,
+  };
+}
+
+/** Never more than every path is known to carry: above that nothing is delivered and nothing is reported. */
+function knetMtu(mesh: Mesh): { mtu: number; why: string } {
+  const known = [...linksOf(mesh)].map(({ link }) => link.mtu);
+  const measured = known.filter((mtu) => mtu !== undefined);
+  const least = Math.min(TUNNEL_MTU, ...measured);
+  if (measured.length < known.length) {
+    return {
+      mtu: Math.min(CAREFUL_MTU, least),
+      why: "the MTU of some paths was not measured; this size fits through every tunnel",
+    };
+  }
+  return least === TUNNEL_MTU
+    ? { mtu: TUNNEL_MTU, why: "packets of the tunnel's full MTU get through on every link" }
+    : { mtu: least, why: "this is the largest packet size that gets through on every link" };
+}
+
+function clamp(value: number, low: number, high: number): number {
+  return Math.min(high, Math.max(low, value));
+}
+
+/** The keys of corosync.conf, which may also stand under `totem` or `result.totem` (what `tune --json` prints). */
+const jsonSettings = z.union([
+  z.object({ result: z.object({ totem: z.unknown() }) }).transform(({ result }) => result.totem),
+  z.object({ totem: z.unknown() }).transform(({ totem }) => totem),
+  z.record(z.string(), z.unknown()),
+]);
+
+/**
+ * Totem settings from a file: a corosync.conf, or JSON with its keys. Keys that are missing have corosync's defaults.
+ * @throws UserError E_SETTINGS where it is neither, holds an impossible value, or describes more than one link.
+ */
+export function parseSettingsFile(text: string, file: string): TotemSettings {
+  const raw = text.trimStart().startsWith("{") ? fromJson(text, file) : fromCorosyncConf(text, file);
+  const read = totemSettings.safeParse(raw);
+  if (read.success) return read.data;
+  const [issue] = read.error.issues;
+  throw badSettings(file, `${issue?.path.join(".") ?? "it"}: ${issue?.message ?? "invalid value"}`);
+}
+
+function fromJson(text: string, file: string): unknown {
+  let raw: unknown;
+  try {
+    raw = JSON.parse(text);
+  } catch (error) {
+    throw badSettings(file, `it is not valid JSON (${error instanceof Error ? error.message : "unknown"})`);
+  }
+  const settings = jsonSettings.catch({}).parse(raw);
+  const known = Object.keys(totemSettings.shape);
+  const given = Object.keys(z.record(z.string(), z.unknown()).catch({}).parse(settings));
+  if (given.some((key) => known.includes(key))) return settings;
+  throw badSettings(file, "it contains none of the totem keys");
+}
+
+/** As Proxmox 8 writes it, with none of the keys, it means corosync's defaults. */
+function fromCorosyncConf(text: string, file: string): unknown {
+  const root = parseSections(text);
+  if (root === undefined) throw badSettings(file, "a brace is missing");
+  const totem = root.sections.find(({ name }) => name === "totem");
+  if (totem === undefined) throw badSettings(file, "it has no totem section, so it is not a corosync.conf");
+  const shared = sharedIds(parseCorosyncConf(text)?.nodes ?? []);
+  if (shared !== undefined) throw badSettings(file, `corosync would not start with it: ${shared}`);
+  const links = totem.sections.filter(({ name }) => name === "interface");
+  const nodes = root.sections.find(({ name }) => name === "nodelist")?.sections ?? [];
+  const addresses = nodes.flatMap(({ keys }) =>
+    [...keys.keys()].filter((key) => /^ring[1-7]_addr$/.test(key)),
+  );
+  if (links.length > 1 || addresses.length > 0) {
+    throw badSettings(file, "it has more than one link, which the forecast does not model");
+  }
+  const numbers = [...totem.keys, ...(links[0]?.keys ?? [])]
+    .filter(([key]) => key in totemSettings.shape)
+    .map(([key, value]) => [key, Number(value)]);
+  return Object.fromEntries(numbers);
+}
+
+function badSettings(file: string, what: string): UserError {
+  return new UserError("E_SETTINGS", `${file} does not contain usable corosync settings: ${what}.`, {
+    likely: "this is the wrong file, or it was edited by hand",
+    fix: "specify pve-8, pve-9, tuned, a corosync.conf, or a JSON file with the totem keys",
+  });
+}
+
+/** The keys that tuning sets; those that it takes out follow from the token again. */
+const TOTEM_KEYS = ["token", "token_coefficient", "token_retransmits_before_loss_const", "knet_mtu"] as const;
+const DERIVED_KEYS = ["token_retransmit", "consensus", "hold"] as const;
+const LINK_KEYS = ["knet_ping_interval", "knet_ping_timeout"] as const;
+
+/** What these settings ask of corosync.conf. */
+export function settingsEdit(settings: TotemSettings): ConfEdit {
+  return {
+    totem: {
+      ...Object.fromEntries(DERIVED_KEYS.map((key) => [key, null])),
+      ...Object.fromEntries(TOTEM_KEYS.map((key) => [key, settings[key]])),
+    },
+    link: Object.fromEntries(LINK_KEYS.map((key) => [key, settings[key] ?? null])),
+  };
+}
+
+/** The texts that a tuning moves between: config_version is one higher in each than in the one before. */
+interface TuneTexts {
+  readonly old: string;
+  readonly new: string;
+  /** The old settings again. */
+  readonly back: string;
+}
+
+/**
+ * The three texts, and the values that the edit replaces. A file without config_version counts as version 0.
+ * @throws UserError E_COROSYNC_CONF, E_COROSYNC_LINKS.
+ */
+export function tuneTexts(old: string, edit: ConfEdit): { texts: TuneTexts; replaced: ConfEdit } {
+  const version = { totem: { config_version: null }, link: {} };
+  const now = presentValues(old, version).totem.config_version ?? 0;
+  const at = (text: string, number: number) =>
+    editCorosyncConf(text, { totem: { config_version: number }, link: {} });
+  return {
+    texts: { old, new: at(editCorosyncConf(old, edit), now + 1), back: at(old, now + 2) },
+    replaced: presentValues(old, edit),
+  };
+}

@@ -1,0 +1,84 @@
+import { isIP } from "node:net";
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import { isMissing } from "../../host/run.ts";
+import { ask } from "../../pve/ask.ts";
+import { readPlace } from "../../pve/membership.ts";
+import type { Cluster } from "../../pve/types.ts";
+import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
+
+/** A host whose links are measured. */
+export interface RosterHost {
+  readonly name: string;
+  /** Undefined: in no cluster yet. */
+  readonly nodeid: number | undefined;
+  /** What corosync uses, or would use, as link 0. */
+  readonly address: string;
+  readonly here: boolean;
+  /** It is off on purpose. */
+  readonly isAway?: boolean;
+}
+
+export interface Roster {
+  readonly scope:
+    | { readonly kind: "members"; readonly cluster: string }
+    | { readonly kind: "peers"; readonly tag: string };
+  readonly hosts: readonly RosterHost[];
+}
+
+/**
+ * Whose links matter here: those of all members, or, on a host that is in no cluster, of this host and the tagged peers.
+ * Throws E_NOTHING_TO_MEASURE where there is nobody else.
+ */
+export async function readRoster(reader: Reader, tag: string): Promise<Roster> {
+  const { stdout } = await reader.run(["uname", "-n"]);
+  const own = stdout.trim().split(".")[0] ?? "";
+  const isProxmox = !isMissing(await ask(reader, ["pveversion"]));
+  const place = isProxmox ? await readPlace(reader) : undefined;
+  return place?.kind === "member" ? memberRoster(reader, place.cluster, own) : tagged(reader, tag);
+}
+
+/** The members of a cluster, with `own` as this host. Throws E_NOTHING_TO_MEASURE where it is the only one. */
+export async function memberRoster(reader: Reader, { name, members }: Cluster, own: string): Promise<Roster> {
+  if (members.length < 2) throw nobodyElse(`"${name}" has only one node`, "run tailmox up on the next host");
+  const hosts = members.map(async (member) => ({
+    name: member.name,
+    nodeid: member.id,
+    address: await addressOf(reader, member.link0),
+    here: member.name === own,
+    ...(member.away && { isAway: true }),
+  }));
+  return { scope: { kind: "members", cluster: name }, hosts: await Promise.all(hosts) };
+}
+
+/** corosync.conf may have a name; ping and ssh have to use the same address for it. */
+async function addressOf(reader: Reader, link0: string): Promise<string> {
+  if (isIP(link0) !== 0) return link0;
+  const { stdout } = await reader.run(["getent", "ahosts", link0], { timeoutMs: 10_000 });
+  return stdout.split(/\s/, 1)[0] || link0;
+}
+
+async function tagged(reader: Reader, tag: string): Promise<Roster> {
+  const tailnet = await readTailnet(reader);
+  if (tailnet.kind !== "answers" || tailnet.status.self.address === undefined) {
+    throw nobodyElse("this host is neither in a cluster nor in a tailnet", "run tailmox up on this host");
+  }
+  const { self, peers } = tailnet.status;
+  const hosts = [self, ...withTag(peers, tag)].flatMap(({ name, address }) =>
+    address === undefined ? [] : [{ name, nodeid: undefined, address, here: address === self.address }],
+  );
+  hosts.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  if (hosts.length < 2)
+    throw nobodyElse(
+      `no other host with ${tag} is visible`,
+      "list the hosts that this one can see: tailscale status",
+    );
+  return { scope: { kind: "peers", tag }, hosts };
+}
+
+function nobodyElse(what: string, fix: string): UserError {
+  return new UserError("E_NOTHING_TO_MEASURE", `there is nothing to measure: ${what}`, {
+    likely: "this is the first host, or the tailnet policy hides the others",
+    fix,
+  });
+}

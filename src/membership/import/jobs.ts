@@ -1,0 +1,122 @@
+import {
+  isOn,
+  isSameSection,
+  listOf,
+  parseSections,
+  putSections,
+  type Section,
+  setting,
+  withSetting,
+} from "../../pve/section-file.ts";
+import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "./storage-names.ts";
+import { freeId } from "./storages.ts";
+
+interface Joiner {
+  readonly node: string;
+  /** The cluster's members before. */
+  readonly members: readonly string[];
+  /** The numbers of its guests. */
+  readonly guests: readonly string[];
+  readonly storages: {
+    readonly ids: StorageIds;
+    /** All that the joiner can use, by their ids in the cluster. */
+    readonly here: ReadonlySet<string>;
+  };
+  /** The names that its pools have in the cluster. */
+  readonly pools: ReadonlyMap<string, string>;
+}
+
+interface MergedJobs {
+  /** The cluster's jobs.cfg. */
+  readonly text: string;
+  /** How many backup jobs come along. */
+  readonly added: number;
+  /** What holds for the joiner from then on, and what stays behind, in words. */
+  readonly holds: readonly string[];
+  readonly left: readonly string[];
+}
+
+/**
+ * Adds backup jobs for the joiner's guests alone: a job for all of them would back up the whole cluster. The cluster's
+ * jobs for all guests include the joiner's, too, where they can: one whose storage is not there would fail each night,
+ * without a guest also, so each member gets its own. Source: docs/facts/proxmox.md#backups.
+ */
+export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJobs {
+  const { node, members, storages, pools } = joiner;
+  const after = new Map(parseSections(cluster).map((section) => [section.id, section]));
+  const theirs = [...after.values()];
+  const put = (job: Section) => after.set(job.id, job);
+  const holds: string[] = [];
+  const left: string[] = [];
+  for (const job of theirs.filter((one) => isForAll(one) && setting(one, "node") === undefined)) {
+    const to = `"${setting(job, "storage") ?? "local"}"`;
+    const missing = storagesNamedIn(job).filter((id) => !storages.here.has(id));
+    if (missing.length === 0) {
+      const excluded = listOf(setting(job, "exclude")).filter((id) => joiner.guests.includes(id));
+      const but = excluded.length > 0 ? `, except ${excluded.join(", ")}` : "";
+      if (joiner.guests.length > 0)
+        holds.push(`the cluster's backup job "${job.id}" also backs up this host's guests to ${to}${but}`);
+      continue;
+    }
+    for (const [index, member] of members.entries())
+      put(
+        withSetting(
+          index === 0 ? job : { ...job, id: freeId(`${job.id}-${member}`, (taken) => after.has(taken)) },
+          "node",
+          member,
+        ),
+      );
+    holds.push(
+      `the cluster's backup job "${job.id}" does not include this host's guests, because its storage "${missing[0]}" ` +
+        `is not available here; it continues for ${members.join(", ")}${members.length > 1 ? ", as one job per node" : ""}`,
+    );
+  }
+  const mine = parseSections(own);
+  let added = 0;
+  for (const job of mine) {
+    if (job.type !== "vzdump") {
+      left.push(`job "${job.id}" (${job.type})`);
+      continue;
+    }
+    const pool = setting(job, "pool");
+    const named = withSetting(withStorageIdsIn(job, storages.ids), "pool", pool && (pools.get(pool) ?? pool));
+    const same = after.get(job.id);
+    if (same && isSameJob(same, named)) {
+      const guests = listOf(setting(same, "vmid"));
+      const all = [...new Set([...guests, ...listOf(setting(job, "vmid"))])];
+      if (all.length > guests.length) put(withSetting(same, "vmid", all.sort().join(",")));
+      continue;
+    }
+    const mark = job.id.endsWith(`-${node}`) ? job.id : `${job.id}-${node}`;
+    const id = same
+      ? freeId(mark, (taken) => after.has(taken) || mine.some((one) => one.id === taken))
+      : job.id;
+    put(withSetting({ ...named, id }, "node", node));
+    added++;
+  }
+  return {
+    text: putSections(cluster, [...after.values()]),
+    ...{ added, holds, left },
+  };
+}
+
+/**
+ * The cluster's includes the joiner's guests, or will with their numbers: this host left the cluster with it, and with
+ * as much of it as made sense on a host alone.
+ */
+function isSameJob(theirs: Section, own: Section): boolean {
+  if (setting(theirs, "node") !== undefined || setting(own, "node") !== undefined) return false;
+  if (isForAll(theirs) !== isForAll(own)) return false;
+  const bare = (job: Section) => ({
+    ...job,
+    settings: job.settings.filter(([key]) => !["vmid", "exclude", "all", "fleecing"].includes(key)),
+  });
+  return isSameSection(bare(theirs), bare(own));
+}
+
+/** Who excludes guests means all others. */
+function isForAll(job: Section): boolean {
+  if (job.type !== "vzdump" || setting(job, "vmid") !== undefined || setting(job, "pool") !== undefined)
+    return false;
+  return isOn(job, "all") || setting(job, "exclude") !== undefined;
+}

@@ -1,0 +1,295 @@
+import { applyPatch, structuredPatch } from "diff";
+import { isSameSection, parseSections, putSections } from "../../pve/section-file.ts";
+import { isFirewallOn, mergeFirewall, withFirewallNames, withHostRules } from "./firewall-settings.ts";
+import { counted, named, pairs } from "./format.ts";
+import { mergeJobs } from "./jobs.ts";
+import { mergeMappings } from "./mappings.ts";
+import { oldJobs } from "./old-jobs.ts";
+import type { UserFiles } from "./people.ts";
+import { mergeRealms } from "./realms.ts";
+import type { SeenServers } from "./same-storage.ts";
+import { mergeNetworks } from "./sdn.ts";
+import { addSections, idsOf } from "./sections.ts";
+import { withStorageIds } from "./storage-names.ts";
+import { mergeStorages } from "./storages.ts";
+import { mergeUsers } from "./users.ts";
+
+/** Texts below /etc/pve, by path: "storage.cfg". Each character is one byte, so that files stay as they are. */
+export type PveFiles = ReadonlyMap<string, string>;
+
+/** One file below /etc/pve; undefined where there is none. */
+export interface PveChange {
+  readonly path: string;
+  readonly was: string | undefined;
+  readonly is: string | undefined;
+}
+
+export interface Guest {
+  readonly id: string;
+  readonly kind: "qemu" | "lxc";
+  readonly name: string;
+}
+
+/** What becomes of a host's own /etc/pve when it joins a cluster. */
+export interface Merge {
+  /** Of the cluster's files, in the order in which they may be written: in one group all at once. */
+  readonly changes: readonly (readonly PveChange[])[];
+  readonly guests: readonly Guest[];
+  /** By the id that a storage has here: the one that it gets there. */
+  readonly storages: ReadonlyMap<string, string>;
+  /** In words: what comes along beside the guests, what of it gets another name, what holds for this host from then on, what stays behind. */
+  readonly comes: readonly string[];
+  readonly renamed: readonly string[];
+  readonly holds: readonly string[];
+  readonly left: readonly string[];
+  /** Where the switches of the two firewalls differ: the cluster's holds, and these guests have rules of their own. */
+  readonly firewall: { readonly on: boolean; readonly guests: readonly string[] } | undefined;
+  /** What keeps a host from joining, in words. */
+  readonly obstacles: readonly string[];
+}
+
+interface Joining {
+  readonly node: string;
+  /** The cluster's members before. */
+  readonly members: readonly string[];
+  /** Names in the host's /etc/passwd. */
+  readonly accounts?: ReadonlySet<string>;
+  /** The settings of this very cluster as they were when this host left it. */
+  readonly before?: PveFiles | undefined;
+  /** What was seen of the servers that storages are on; without it nothing shows that two are one. */
+  readonly seen?: SeenServers | undefined;
+}
+
+/**
+ * Brings a host's own configuration into a cluster's. What only this host has is added for this host alone; of two
+ * things of one name the cluster's keeps it. What holds for everybody stays the cluster's, and is said.
+ * Source: docs/facts/proxmox.md#joining-with-guests.
+ */
+export function mergePve(
+  host: PveFiles,
+  cluster: PveFiles,
+  { node, members, accounts = new Set(), before, seen }: Joining,
+): Merge {
+  const own = sinceLeaving(host, cluster, before);
+  const after = new Map<string, string>();
+  const comes: string[] = [];
+  const renamed: string[] = [];
+  const holds: string[] = [];
+  const left: string[] = [];
+  const mine = (path: string) => own.get(path) ?? "";
+  const theirs = (path: string) => after.get(path) ?? cluster.get(path) ?? "";
+  const put = (path: string, text: string | undefined) => {
+    if (text !== undefined && text !== theirs(path)) after.set(path, text);
+  };
+  const guests = guestsOf(own, node);
+
+  const storages = mergeStorages(own, cluster, {
+    ...{ node, members, seen, before: before?.get("storage.cfg") },
+  });
+  put("storage.cfg", storages.text);
+  for (const [path, text] of storages.secrets) put(path, text);
+  comes.push(...named("storage", storages.added));
+  renamed.push(...storages.renamed);
+  holds.push(...storages.holds);
+  left.push(...storages.left);
+
+  const add = (path: string, what: string) => {
+    const merged = addSections(mine(path), theirs(path), { what });
+    put(path, merged.text);
+    comes.push(...named(what, merged.added));
+    left.push(...merged.left);
+    return merged;
+  };
+
+  const realms = mergeRealms(mine("domains.cfg"), theirs("domains.cfg"), before?.get("domains.cfg"));
+  put("domains.cfg", realms.text);
+  comes.push(...named("authentication realm", realms.added));
+  left.push(...realms.left);
+  for (const id of realms.added) put(`priv/realm/${id}.pw`, own.get(`priv/realm/${id}.pw`));
+
+  const users = mergeUsers(userFiles(mine), userFiles(theirs), {
+    node,
+    guests: new Set(guests.map(({ id }) => id)),
+    storages: new Map(storages.added.map((id) => [id, storages.ids.get(id) ?? id])),
+    sameRealms: realms.same,
+    otherRealms: realms.others,
+    accounts,
+    before: before?.get("user.cfg"),
+  });
+  put("user.cfg", users.users);
+  put("priv/shadow.cfg", users.passwords);
+  put("priv/token.cfg", users.tokens);
+  put("priv/tfa.cfg", users.secondFactors);
+  for (const [kind, all] of Map.groupBy(users.added, (one) => one))
+    comes.push(counted(all.length, KINDS[kind] ?? kind));
+  renamed.push(...users.renamed, ...pairs("pool", users.pools));
+  holds.push(...users.holds);
+  left.push(...users.left);
+
+  const old = oldJobs(mine("vzdump.cron"));
+  left.push(...old.left);
+  const jobs = mergeJobs(putSections(mine("jobs.cfg"), old.jobs), theirs("jobs.cfg"), {
+    ...{ node, members, guests: guests.map(({ id }) => id), storages, pools: users.pools },
+  });
+  put("jobs.cfg", jobs.text);
+  if (jobs.added > 0) comes.push(counted(jobs.added, "backup job"));
+  holds.push(...jobs.holds);
+  left.push(...jobs.left);
+  for (const path of ["mapping/pci.cfg", "mapping/usb.cfg", "mapping/directory.cfg"]) {
+    const devices = mergeMappings(mine(path), theirs(path), node);
+    put(path, devices.text);
+    comes.push(...named("mapped device", devices.added));
+  }
+  const firewall = mergeFirewall(mine("firewall/cluster.fw"), theirs("firewall/cluster.fw"), node);
+  put("firewall/cluster.fw", firewall.text);
+  renamed.push(...firewall.renamed);
+  left.push(...firewall.left);
+  const withNames = (rules: string) => withFirewallNames(rules, firewall.names);
+  const networks = mergeNetworks(mine, theirs, { node, withNames });
+  for (const [path, text] of networks.files) put(path, text);
+  comes.push(...networks.comes);
+  holds.push(...networks.holds);
+  left.push(...networks.left);
+  add("virtual-guest/cpu-models.conf", "CPU model");
+  add("priv/acme/plugins.cfg", "ACME plugin");
+  for (const path of own.keys()) {
+    if (!path.startsWith("priv/acme/") || path.endsWith(".cfg")) continue;
+    const account = `ACME account "${path.slice("priv/acme/".length)}"`;
+    if (!cluster.has(path)) {
+      put(path, own.get(path));
+      comes.push(account);
+    } else if (cluster.get(path) !== own.get(path))
+      left.push(`${account}: the cluster has a different one with the same name`);
+  }
+
+  const home = `nodes/${node}/`;
+  for (const file of ["config", "pveproxy-ssl.pem", "pveproxy-ssl.key"])
+    put(home + file, own.get(home + file));
+  const hostRules = withHostRules(withNames(mine(`${home}host.fw`)), firewall.rules);
+  if (hostRules !== "") put(`${home}host.fw`, hostRules);
+  const withRules: string[] = [];
+  for (const { id, kind } of guests) {
+    const path = `${home}${FOLDERS[kind]}/${id}.conf`;
+    put(path, withStorageIds(mine(path), storages.ids));
+    const rules = own.get(`firewall/${id}.fw`);
+    if (rules === undefined) continue;
+    put(`firewall/${id}.fw`, withNames(rules));
+    if (isFirewallOn(rules)) withRules.push(id);
+  }
+  left.push(...whatHoldsForAll(own, cluster));
+  return {
+    changes: inOrder(after, cluster),
+    guests,
+    storages: storages.ids,
+    comes,
+    renamed,
+    holds,
+    left,
+    firewall:
+      firewall.on.here === firewall.on.there ? undefined : { on: firewall.on.there, guests: withRules },
+    obstacles: [
+      ...named("HA resource", idsOf(parseSections(mine("ha/resources.cfg")))),
+      ...named("replication job", idsOf(parseSections(mine("replication.cfg")))),
+    ],
+  };
+}
+
+/** Settings for all members, of which a host that leaves keeps a copy, and takes nothing out of the cluster's. */
+const FOR_ALL =
+  /^(?:(?:datacenter|domains|notifications|status)\.cfg|firewall\/cluster\.fw|sdn\/.*|virtual-guest\/cpu-models\.conf)$/;
+
+/**
+ * A joiner's files, where it was in this very cluster before: what it has not changed since it left is as the cluster has
+ * it now, and so nothing of its own.
+ */
+function sinceLeaving(own: PveFiles, cluster: PveFiles, before: PveFiles | undefined): PveFiles {
+  if (!before) return own;
+  return new Map(
+    [...own].flatMap(([path, text]): [string, string][] => {
+      const now = FOR_ALL.test(path) && before.get(path) === text ? cluster.get(path) : text;
+      return now === undefined ? [] : [[path, now]];
+    }),
+  );
+}
+
+/** What lies on a member that a broken join has left, as if it had been taken back. */
+export function withoutChanges(files: PveFiles, changes: readonly PveChange[]): PveFiles {
+  const before = new Map(files);
+  for (const { path, was, is } of changes) {
+    const now = files.get(path);
+    if (now === is && was === undefined) before.delete(path);
+    else if (now === is && was !== undefined) before.set(path, was);
+    else if (now !== undefined && is !== undefined && was !== undefined) {
+      // Others have changed it since, in other lines.
+      const back = applyPatch(now, structuredPatch(path, path, is, was, "", "", { context: 1 }));
+      if (back !== false) before.set(path, back);
+    }
+  }
+  return before;
+}
+
+export const FOLDERS = { qemu: "qemu-server", lxc: "lxc" } as const;
+
+/** "guests 100, 103"; undefined where there are none. */
+export function guestList(ids: readonly string[]): string | undefined {
+  return ids.length === 0 ? undefined : `${ids.length === 1 ? "guest" : "guests"} ${ids.join(", ")}`;
+}
+
+export function guestsOf(files: PveFiles, node: string): Guest[] {
+  return [...files].flatMap(([path, text]): Guest[] => {
+    const [, owner, folder, id] = /^nodes\/([^/]+)\/(qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
+    if (owner !== node || id === undefined) return [];
+    const name = /^(?:name|hostname):[ \t]*([\w.-]+)/m.exec(text)?.[1] ?? "";
+    return [{ id, kind: folder === "lxc" ? "lxc" : "qemu", name }];
+  });
+}
+
+function userFiles(text: (path: string) => string): UserFiles {
+  return {
+    users: text("user.cfg"),
+    passwords: text("priv/shadow.cfg"),
+    tokens: text("priv/token.cfg"),
+    secondFactors: text("priv/tfa.cfg"),
+  };
+}
+
+/** Options, notes, metric servers and notifications of the datacenter. */
+function whatHoldsForAll(own: PveFiles, cluster: PveFiles): string[] {
+  const there = new Set((cluster.get("datacenter.cfg") ?? "").split("\n"));
+  const options = (own.get("datacenter.cfg") ?? "").split("\n").flatMap((line) => {
+    const name = /^([\w-]+):/.exec(line)?.[1];
+    return name === undefined || name === "keyboard" || there.has(line) ? [] : [name];
+  });
+  const notes = (own.get("datacenter.cfg") ?? "").split("\n").filter((line) => line.startsWith("#"));
+  const others = (path: string, what: string) => {
+    const theirs = new Map(parseSections(cluster.get(path) ?? "").map((section) => [section.id, section]));
+    const mine = parseSections(own.get(path) ?? "").filter((section) => {
+      const same = theirs.get(section.id);
+      return !same || !isSameSection(same, section);
+    });
+    return named(what, idsOf(mine));
+  };
+  return [
+    ...named("datacenter option", options),
+    ...(notes.every((line) => there.has(line)) ? [] : ["the datacenter's notes"]),
+    ...others("status.cfg", "metric server"),
+    ...others("notifications.cfg", "notification setting"),
+  ];
+}
+
+/**
+ * Guests first, which reserves their numbers, then what is secret, then the storages, then the rest.
+ * Source: docs/facts/proxmox.md#joining-with-guests.
+ */
+function inOrder(after: ReadonlyMap<string, string>, cluster: PveFiles): PveChange[][] {
+  const rank = (path: string) => {
+    if (/^nodes\/[^/]+\/(qemu-server|lxc)\//.test(path)) return 0;
+    if (path.startsWith("priv/")) return 1;
+    return path === "storage.cfg" ? 2 : 3;
+  };
+  const groups: PveChange[][] = [[], [], [], []];
+  for (const [path, is] of after) groups[rank(path)]?.push({ path, was: cluster.get(path), is });
+  return groups.filter((group) => group.length > 0);
+}
+
+const KINDS: Readonly<Record<string, string>> = { token: "API token" };

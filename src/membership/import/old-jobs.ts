@@ -1,0 +1,44 @@
+import type { Section } from "../../pve/section-file.ts";
+
+const DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+
+/**
+ * Backup jobs that were made before Proxmox VE 7.1 and never changed since are lines for cron, in vzdump.cron: these as
+ * entries of jobs.cfg, which is what the web page makes of them when somebody changes one. What is no such line is given
+ * as `left`. Source: docs/facts/proxmox.md#backups.
+ */
+export function oldJobs(text: string): { readonly jobs: Section[]; readonly left: string[] } {
+  const lines = text.split("\n").filter((line) => !/^(?:\s*$|#|PATH\s*=)/.test(line));
+  const read = lines.map((line, index) => readLine(line, `old-backup-${index + 1}`) ?? line);
+  return {
+    jobs: read.flatMap((one) => (typeof one === "string" ? [] : [one])),
+    left: read.flatMap((one) => (typeof one === "string" ? [`"${one}" in vzdump.cron`] : [])),
+  };
+}
+
+/** `30 2 * * sat           root vzdump 100 101 --mode snapshot --quiet 1 --storage nas`; `#vzdump` is switched off. */
+function readLine(line: string, id: string): Section | undefined {
+  const [, minute = "", hour = "", weekdays = "", off, words = ""] =
+    /^(\d+)\s+(\d+)\s+\*\s+\*\s+(\S+)\s+root\s+(?:\/\S+\/)?(#)?vzdump(?:\s+(.*))?$/.exec(line) ?? [];
+  const days = weekdays === "*" ? [] : weekdays.toLowerCase().split(",");
+  const names = days.map((day) => DAYS[Number(day)] ?? day);
+  if (minute === "" || names.some((name) => !DAYS.includes(name))) return undefined;
+  const guests: string[] = [];
+  const settings: [string, string][] = [];
+  const args = [...words.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map(([, a, b, c]) => a ?? b ?? c ?? "");
+  for (let at = 0; at < args.length; at++) {
+    const [, key, value] = /^--?([a-z][a-z-]*)(?:=(.*))?$/.exec(args[at] ?? "") ?? [];
+    if (key === undefined) guests.push(args[at] ?? "");
+    else settings.push([key, value ?? args[++at] ?? "1"]);
+  }
+  const time = `${hour.padStart(2, "0")}:${minute.padStart(2, "0")}`;
+  return {
+    ...{ type: "vzdump", id },
+    settings: [
+      ["schedule", [names.join(","), time].filter(Boolean).join(" ")],
+      ["enabled", off === undefined ? "1" : "0"],
+      ...settings.filter(([key]) => key !== "quiet"),
+      ...(guests.length > 0 ? [["vmid", guests.join(",")] as [string, string]] : []),
+    ],
+  };
+}

@@ -1,0 +1,106 @@
+import { z } from "zod";
+import { UserError } from "../../errors.ts";
+import type { Writer } from "../../host/host.ts";
+import { parseJson } from "../../host/json.ts";
+import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
+import { orFail } from "../../host/run.ts";
+import type { Leaving } from "../../pve/state/leave.ts";
+import { readRootKey } from "../steps/authorize.ts";
+import { ownPart, READ_FILES } from "./own-part.ts";
+
+/** Where the database for the time after is made; a rename puts it in place. */
+export const OWN_DATABASE = `${DATABASE}.own`;
+
+/**
+ * Makes OWN_DATABASE of the present database, pmxcfs being off: the same files, without all that is the cluster's or
+ * the others'. So /etc/pve is never empty while guests and a firewall depend on it, and one rename is the whole change.
+ * Gives false where the present database is in no cluster any more. Throws E_LEAVE. Source of the format:
+ * docs/facts/proxmox.md#cluster-file-system.
+ */
+export async function makeOwnDatabase(
+  writer: Writer,
+  { node, rootKeys }: Pick<Leaving, "node" | "rootKeys">,
+): Promise<boolean> {
+  await must(writer, [...COPY_DATABASE, OWN_DATABASE]);
+  const rows = await readRows(writer);
+  const files = rows.filter(({ type }) => type === FILE);
+  if (!files.some(({ path }) => path === "corosync.conf")) return false;
+  // A host whose disk was copied from a member keeps the key that both have.
+  const own = await readRootKey(writer);
+  const theirs = rootKeys.filter((key) => key !== own);
+  const { drop, change } = ownPart(files, node, theirs);
+  const gone = rows.filter(({ path, type }) => drop.has(path) || (type !== FILE && isOthers(path, node)));
+  const texts = files.flatMap(({ inode, path }) => {
+    const text = change.get(path);
+    return text === undefined || drop.has(path) ? [] : [[inode, text] as const];
+  });
+  const script = [
+    "begin;",
+    `delete from tree where inode in (${gone.map(({ inode }) => inode).join(",")});`,
+    ...texts.map(
+      ([inode, text]) =>
+        `update tree set data=x'${Buffer.from(text, "latin1").toString("hex")}' where inode=${inode};`,
+    ),
+    "commit;",
+  ].join("\n");
+  const { exitCode, stderr } = await writer.run(["sqlite3", "-bail", OWN_DATABASE], {
+    timeoutMs: 60_000,
+    input: script,
+  });
+  if (exitCode !== 0) throw failed("writing the database", stderr);
+  await assertWhole(writer, files.length - drop.size);
+  await must(writer, ["sync", OWN_DATABASE]);
+  return true;
+}
+
+/** Folders of other nodes, and of what all of is dropped. */
+function isOthers(path: string, node: string): boolean {
+  const [, host] = /^nodes\/([^/]+)/.exec(path) ?? [];
+  return (host !== undefined && host !== node) || /^(?:ha|priv\/lock)(?:\/|$)/.test(path);
+}
+
+const FILE = 8;
+
+const row = z.object({
+  inode: z.int().positive(),
+  type: z.int(),
+  path: z.string(),
+  /** Each character is one byte, so that what people wrote in another encoding stays. */
+  text: z
+    .string()
+    .transform((hex) => Buffer.from(hex, "hex").toString("latin1"))
+    .nullable(),
+});
+
+async function readRows(writer: Writer): Promise<z.infer<typeof row>[]> {
+  const { stdout } = await must(writer, ["sqlite3", "-json", OWN_DATABASE, ROWS]);
+  const rows = z.array(row).safeParse(parseJson(stdout));
+  if (!rows.success) throw failed("reading the database", "tailmox does not recognize its format");
+  return rows.data;
+}
+
+const ROWS = `with recursive p(inode, path) as (
+  select inode, name from tree where parent = 0 and inode <> 0
+  union all select t.inode, p.path || '/' || t.name from tree t join p on t.parent = p.inode
+) select inode, type, path, case when path in (${READ_FILES.map((path) => `'${path}'`).join(", ")})
+  then hex(data) end as text from p join tree using (inode)`;
+
+/** pmxcfs refuses an entry whose folder is not there. */
+async function assertWhole(writer: Writer, wanted: number): Promise<void> {
+  const orphans = "select count(*) from tree where parent <> 0 and parent not in (select inode from tree)";
+  const { stdout } = await must(writer, [
+    "sqlite3",
+    OWN_DATABASE,
+    `pragma integrity_check; ${orphans}; select count(*) from tree where type = ${FILE} and inode <> 0`,
+  ]);
+  if (stdout.trim() !== `ok\n0\n${wanted}`) throw failed("checking the new database", stdout);
+}
+
+const must = orFail(failed, 60_000);
+
+function failed(what: string, likely: string): UserError {
+  return new UserError("E_LEAVE", `could not extract this node's part of /etc/pve (${what})`, {
+    likely: likely.trim() || "no error message was printed",
+    fix: "on this node, check the free space with df -h /var/lib, then run tailmox leave again",
+  });
+}

@@ -1,0 +1,174 @@
+import { UserError } from "../../errors.ts";
+import { type Host, PROGRAM } from "../../host/host.ts";
+import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
+import { membershipWords } from "../../links/discovery/claims.ts";
+import { readPlace } from "../../pve/membership.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { agreed, type Phase, type ShownPlan } from "../../ui.ts";
+import { isSameCluster } from "../up/decide.ts";
+import { formCluster } from "./form.ts";
+import {
+  type InTailnet,
+  makeSeat,
+  namesOf,
+  planFor,
+  planOf,
+  runOn,
+  type Seat,
+  type Seated,
+  type SeatOptions,
+  type SeatResult,
+  type SeatUi,
+} from "./hosts.ts";
+import { upThere } from "./remote-up.ts";
+import { type Connections, needsPerson, type Target } from "./ssh.ts";
+
+/**
+ * `tailmox up` on all these hosts, from wherever this runs: each does its own part, by its own tailmox. A host that fails
+ * is left where it stands, and the others go on.
+ */
+export async function upFromSeat(
+  here: Host,
+  connections: Connections,
+  options: SeatOptions,
+  ui: SeatUi,
+): Promise<SeatResult> {
+  const seat = makeSeat(options, ui);
+  const hosts = await reachAll(seat, here, connections);
+  ui.progress.note(...(await Promise.all(hosts.map(({ host }) => otherCopies(host)))).flat());
+  assertOneCluster(hosts);
+  const ready = await putTailmox(seat, hosts);
+  const inTailnet = await joinTailnet(seat, ready);
+  if (!options.staging) await formCluster(seat, inTailnet);
+  else if (!options.dryRun) for (const { name } of inTailnet) seat.end(name, "staged");
+  const members = hosts.filter(({ name }) => !["failed", "dry run"].includes(seat.endOf(name).outcome));
+  const places = await Promise.all(members.map(({ host }) => readPlace(host).catch(() => undefined)));
+  const cluster = places.flatMap((place) => (place?.kind === "member" ? [place.cluster] : []))[0];
+  return { hosts: seat.ends(), cluster };
+}
+
+/** All at once where ssh has no question; the others one after the other, on the terminal. */
+async function reachAll(seat: Seat, here: Host, connections: Connections): Promise<Seated[]> {
+  const { options, ui } = seat;
+  const asking: Target[] = [];
+  const look = async (target: Target, line: Phase): Promise<readonly [Seated, string]> => {
+    const host = here.other(await connections.open(target));
+    // What an earlier run of this has left under way there goes first: in the middle of a join nothing is certain.
+    line.doing("waiting for any running tailmox command");
+    await host.run([PROGRAM, "attach", "--json"], { timeoutMs: options.upMs });
+    line.doing("checking this host");
+    const node = await readLocalNode(host);
+    const [place, address] = [await readPlace(host), await tailnetAddress(host, options.tag)];
+    const program = await programFor(host);
+    const isReady = await hasProgram(host, program);
+    const is = place.kind === "member" ? `in "${place.cluster.name}"` : membershipWords(place);
+    const words = `${node.name}, Proxmox VE ${node.pve.version}, ${is}`;
+    return [{ name: target.name, host, node, place, address, program, isReady }, words];
+  };
+  const reached = await seat.onAll<Target, Seated | undefined>(
+    options.targets,
+    "logging in",
+    async (target, line) => {
+      try {
+        return await look(target, line);
+      } catch (error) {
+        if (!ui.ask || !needsPerson(error)) throw error;
+        asking.push(target);
+        line.absent("SSH needs your input");
+        return [undefined, ""];
+      }
+    },
+  );
+  for (const target of asking) {
+    ui.progress.note(`SSH prompt for ${target.name}:`);
+    await connections.ask(target);
+  }
+  // The connections are open now.
+  const all = [...reached, ...(await seat.onAll(asking, "logging in", look))];
+  return options.targets.flatMap(({ name }) => all.find((one) => one?.name === name) ?? []);
+}
+
+/** Of a host that is logged in with the tag. */
+async function tailnetAddress(host: Host, tag: string): Promise<string | undefined> {
+  const facts = await readTailnet(host);
+  if (facts.kind !== "answers" || facts.status.state !== "Running") return undefined;
+  return facts.status.self.tags.includes(tag) ? facts.status.self.address : undefined;
+}
+
+/** Nobody can know which of two clusters is meant. One that is a host alone and minutes old gives way. */
+function assertOneCluster(hosts: readonly Seated[]): void {
+  const firm = hosts.flatMap(({ name, place }) =>
+    place.kind === "member" && !place.cluster.provisional ? [{ name, cluster: place.cluster }] : [],
+  );
+  const [first] = firm;
+  const other = first && firm.find(({ cluster }) => !isSameCluster(cluster, first.cluster));
+  if (!first || !other) return;
+  throw new UserError("E_SEVERAL_CLUSTERS", `${first.name} and ${other.name} are in different clusters`, {
+    likely: `"${first.cluster.name}" and "${other.cluster.name}"; Proxmox cannot merge two clusters`,
+    fix: "list the nodes of only one of these clusters",
+  });
+}
+
+async function putTailmox(seat: Seat, hosts: readonly Seated[]): Promise<Seated[]> {
+  const { options, ui } = seat;
+  const without = hosts.filter(({ isReady }) => !isReady);
+  if (without.length === 0) return [...hosts];
+  const names = namesOf(without);
+  const newer = await Promise.all(without.map(({ host }) => newerThere(host, options.version)));
+  const plan: ShownPlan = {
+    title: `Plan for ${names}`,
+    steps: [
+      {
+        title: `install tailmox ${options.version} as ${PROGRAM}`,
+        why: "each host runs its own setup, and shows its plan first",
+      },
+    ],
+    losses: without.flatMap(({ name }, index) =>
+      newer[index] === undefined
+        ? []
+        : `!! ${name} has a newer version of tailmox (${newer[index]}), which would be replaced.`,
+    ),
+    question: `Continue with ${names}?`,
+  };
+  if (!(await agreed(plan, options, ui))) {
+    for (const { name } of without) seat.end(name, "dry run");
+    ui.progress.note(`The remaining steps for ${names} can be planned only after tailmox is installed.`);
+    return hosts.filter(({ isReady }) => isReady);
+  }
+  const copied = await seat.onAll(without, "copying tailmox", async (one) => {
+    await copyProgram(one.host, one.program, options.version);
+    return [one, `tailmox ${options.version} installed`];
+  });
+  return hosts.filter((one) => one.isReady || copied.includes(one));
+}
+
+/** Tailscale and the login, on all that lack them at once. */
+async function joinTailnet(seat: Seat, hosts: readonly Seated[]): Promise<InTailnet[]> {
+  const { options, ui } = seat;
+  const isIn = (one: Seated): one is InTailnet => one.address !== undefined;
+  const lacking = hosts.filter((one) => options.staging || !isIn(one));
+  const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none"])];
+  const planned = await seat.onAll(lacking, "checking Tailscale", async (one, line) => {
+    const end = await planOf(seat, one, line, flags);
+    return [{ ...one, end }, end.plans.length === 0 ? "nothing to do" : "changes planned"];
+  });
+  const changing = planned.filter((one) => one.end.plans.length > 0 || !isIn(one));
+  if (changing.length > 0 && !(await agreed(planFor(changing), options, ui))) {
+    for (const { name } of changing) seat.end(name, "dry run");
+    return hosts.filter(isIn);
+  }
+  const joined = await seat.onAll(changing, "Tailscale", async (one, line) => {
+    await upThere(one.host, runOn(seat, one, line, flags));
+    const address = await tailnetAddress(one.host, options.tag);
+    if (address !== undefined) return [{ ...one, address }, `in the tailnet, ${address}`];
+    throw new UserError("E_TAILSCALE_DOWN", `${one.name} has no address in the tailnet`, {
+      likely: "Tailscale was stopped on that host a moment ago",
+      fix: `check tailscale status on ${one.name}, then run the same command again`,
+    });
+  });
+  return hosts.flatMap((one) => {
+    if (seat.endOf(one.name).outcome === "failed") return [];
+    return joined.find(({ name }) => name === one.name) ?? (isIn(one) ? one : []);
+  });
+}

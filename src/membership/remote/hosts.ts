@@ -1,0 +1,182 @@
+import { messageOf, UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { assertNotStopped } from "../../host/interrupt.ts";
+import type { Program } from "../../host/program.ts";
+import type { LocalNode } from "../../pve/node.ts";
+import type { Cluster, Place } from "../../pve/types.ts";
+import type { Phase, ShownPlan, Together, Ui } from "../../ui.ts";
+import { planThere, type RemoteEnd, type RemoteRun } from "./remote-up.ts";
+import type { Target } from "./ssh.ts";
+
+export interface SeatOptions {
+  readonly targets: readonly Target[];
+  /** Flags of `tailmox up` that go on to each host. */
+  readonly flags: readonly string[];
+  readonly authKey: string | undefined;
+  readonly tag: string;
+  readonly staging: boolean;
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+  /** How long `tailmox up` may take on one host. */
+  readonly upMs: number;
+  readonly version: string;
+}
+
+/** How it ended for one host. */
+interface HostEnd {
+  /** As it was named. */
+  readonly host: string;
+  readonly outcome: "nothing to do" | "changed" | "created" | "joined" | "staged" | "dry run" | "failed";
+  readonly error?: UserError;
+}
+
+export interface SeatResult {
+  readonly hosts: readonly HostEnd[];
+  /** Undefined where none of them is a member. */
+  readonly cluster: Cluster | undefined;
+}
+
+export type SeatUi = Ui & Together;
+
+/** One of the hosts, as root there. */
+export interface Seated {
+  readonly name: string;
+  readonly host: Host;
+  readonly node: LocalNode;
+  readonly place: Place;
+  readonly program: Program;
+  /** It has this very tailmox. */
+  readonly isReady: boolean;
+  /** In the tailnet, with the tag; undefined before it is there. */
+  readonly address: string | undefined;
+}
+
+export type InTailnet = Seated & { readonly address: string };
+
+export interface Seat {
+  readonly options: SeatOptions;
+  readonly ui: SeatUi;
+  end(name: string, outcome: HostEnd["outcome"]): void;
+  fail(name: string, error: unknown): void;
+  endOf(name: string): HostEnd;
+  ends(): HostEnd[];
+  /** Warnings that were shown, with their host. */
+  readonly told: Set<string>;
+  /** Does something on several hosts at once, each with its line; gives what came of it where it went well. */
+  onAll<H extends { readonly name: string }, T>(
+    hosts: readonly H[],
+    doing: string,
+    work: (host: H, line: Phase) => Promise<readonly [result: T, words: string]>,
+  ): Promise<T[]>;
+}
+
+export function makeSeat(options: SeatOptions, ui: SeatUi): Seat {
+  const ends = new Map<string, HostEnd>();
+  const endOf = (host: string): HostEnd => ends.get(host) ?? { host, outcome: "nothing to do" };
+  const fail = (host: string, cause: unknown) => {
+    const error =
+      cause instanceof UserError
+        ? cause
+        : new UserError("E_INTERNAL", messageOf(cause), {
+            likely: "a bug in tailmox, or unexpected output from another program",
+            fix: "please report this with the log",
+            cause,
+          });
+    ends.set(host, { host, outcome: "failed", error });
+  };
+  return {
+    options,
+    ui,
+    fail,
+    end: (host, outcome) => ends.set(host, { host, outcome }),
+    endOf,
+    told: new Set(),
+    ends: () => options.targets.map(({ name }) => endOf(name)),
+    async onAll(hosts, doing, work) {
+      if (hosts.length === 0) return [];
+      assertNotStopped();
+      const lines = ui.together(
+        hosts.map(({ name }) => name),
+        doing,
+      );
+      const results = await Promise.all(
+        hosts.map(async (host, index) => {
+          const line = lines[index] ?? NO_LINE;
+          try {
+            const [result, words] = await work(host, line);
+            line.ok(words);
+            return [result];
+          } catch (error) {
+            line.warn(messageOf(error));
+            fail(host.name, error);
+            return [];
+          }
+        }),
+      );
+      assertNotStopped();
+      return results.flat();
+    },
+  };
+}
+
+const still = () => undefined;
+const NO_LINE: Phase = { doing: still, ok: still, absent: still, warn: still, pause: still };
+
+/** What `tailmox up` would do there; each warning once. */
+export async function planOf(
+  seat: Seat,
+  one: Seated,
+  line: Phase,
+  flags: readonly string[],
+): Promise<RemoteEnd> {
+  const end = await planThere(one.host, runOn(seat, one, line, flags));
+  const warnings = end.warnings.filter((words) => !seat.told.has(`${one.name}: ${words}`));
+  for (const words of warnings) seat.told.add(`${one.name}: ${words}`);
+  return { ...end, warnings };
+}
+
+export function runOn(seat: Seat, { name }: Seated, line: Phase, flags: readonly string[]): RemoteRun {
+  const { authKey, upMs } = seat.options;
+  const visit: RemoteRun["visit"] = (words, url) => seat.ui.progress.visit(`${name}: ${words}`, url);
+  return { flags, authKey, timeoutMs: upMs, doing: line.doing, visit };
+}
+
+interface Planned {
+  readonly name: string;
+  readonly end: Pick<RemoteEnd, "plans" | "warnings">;
+}
+
+/** The plans of several hosts as one: what all of them do stands there once, all else with the host's name. */
+export function planFor(hosts: readonly Planned[]): ShownPlan {
+  const names = namesOf(hosts);
+  const of = (lines: readonly { readonly name: string; readonly line: string }[]) =>
+    [...Map.groupBy(lines, ({ line }) => line)].map(([line, those]) => {
+      const isAll = those.length === hosts.length;
+      return { line, on: isAll ? "" : namesOf(those) };
+    });
+  // The longest plan first: what only some have to do comes before what all do next.
+  const longest = hosts.toSorted((a, b) => stepsOf(b).length - stepsOf(a).length);
+  const steps = longest.flatMap((one) =>
+    stepsOf(one).map(({ title, why }) => ({ name: one.name, line: title, why })),
+  );
+  const losses = hosts.flatMap(({ name, end }) =>
+    [...end.warnings, ...end.plans.flatMap((plan) => plan.losses)].map((line) => ({ name, line })),
+  );
+  return {
+    title: `Plan for ${names}`,
+    steps: of(steps).map(({ line, on }) => {
+      const why = steps.find((step) => step.line === line)?.why;
+      return { title: on === "" ? line : `${on}: ${line}`, ...(why !== undefined && { why }) };
+    }),
+    losses: of(losses).map(({ line, on }) => (on === "" ? line : `${on}: ${line}`)),
+    question: `Continue with ${names}?`,
+  };
+}
+
+function stepsOf({ end }: Planned): ShownPlan["steps"] {
+  return end.plans.flatMap(({ steps }) => steps);
+}
+
+export function namesOf(hosts: readonly { readonly name: string }[]): string {
+  return hosts.map(({ name }) => name).join(", ");
+}

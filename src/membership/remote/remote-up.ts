@@ -1,0 +1,141 @@
+import { z } from "zod";
+import { ERROR_CODES, type ErrorCode, UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import { type Argv, type Host, PROGRAM } from "../../host/host.ts";
+import { assertNotStopped } from "../../host/interrupt.ts";
+import { parseJson } from "../../host/json.ts";
+import type { RunResult } from "../../host/run.ts";
+import type { ShownPlan } from "../../ui.ts";
+
+export interface RemoteRun {
+  /** Flags of `tailmox up`. */
+  readonly flags: readonly string[];
+  /** Goes there by standard input. */
+  readonly authKey: string | undefined;
+  readonly timeoutMs: number;
+  /** What goes on there now. */
+  readonly doing: (words: string) => void;
+  /** A page that somebody has to open. */
+  readonly visit: (words: string, url: string) => void;
+}
+
+/** What `tailmox up --json` says on a host. */
+export interface RemoteEnd {
+  readonly outcome: string;
+  readonly plans: readonly ShownPlan[];
+  readonly warnings: readonly string[];
+}
+
+/** What `tailmox up` would do on a host. Changes nothing. Throws what it throws there. */
+export function planThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
+  return untilSaid(host, run, (options) => host.run(argvOf("--dry-run", run), options));
+}
+
+/**
+ * Runs `tailmox up --yes` on a host. It goes on there when the connection is lost: then, and where another run is under
+ * way, this waits for that one and asks again. Throws what it throws there.
+ */
+export function upThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
+  const change = { what: `run tailmox up on ${host.name}`, undo: `tailmox undo on ${host.name}` };
+  return untilSaid(host, run, (options) =>
+    host.change(change, (writer) => writer.run(argvOf("--yes", run), options)),
+  );
+}
+
+function argvOf(how: "--dry-run" | "--yes", { flags, authKey }: RemoteRun): Argv {
+  const key = authKey === undefined ? [] : ["--auth-key-file=-"];
+  return [PROGRAM, "up", how, "--json", "--verbose", ...key, ...flags];
+}
+
+type Attempt = (options: Parameters<Host["run"]>[1]) => Promise<RunResult>;
+
+async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<RemoteEnd> {
+  const deadline = performance.now() + run.timeoutMs;
+  const leftMs = () => Math.max(1_000, Math.ceil(deadline - performance.now()));
+  for (let lost = 0; ; ) {
+    assertNotStopped();
+    const input = run.authKey === undefined ? {} : { input: run.authKey };
+    const result = await attempt({ ...input, timeoutMs: leftMs(), onStderr: listen(run) });
+    const said = answer.safeParse(parseJson(result.stdout)).data;
+    if (said?.ok) {
+      const { plans = [], warnings = [] } = said.dryRun ?? {};
+      return { outcome: said.result.outcome, plans, warnings };
+    }
+    const isBusy = said?.error.code === "E_RUN_LOCKED";
+    if (said && !isBusy) throw asError(said.error);
+    if (!said) lost += 1;
+    // null: ssh itself was killed.
+    const isLost = !said && [SSH_FAILED, null].includes(result.exitCode);
+    if (result.timedOut || (!said && !isLost) || lost > MOST_LOST) {
+      throw unheard(host.name, result);
+    }
+    if (said && performance.now() >= deadline) throw asError(said.error);
+    run.doing(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
+    await Bun.sleep(AGAIN_MS);
+    // Ends with the run that it shows.
+    await host.run([PROGRAM, "attach", "--json"], { timeoutMs: leftMs() });
+  }
+}
+
+/** What ssh exits with when it lost the connection, or found none (ssh(1)). */
+const SSH_FAILED = 255;
+const MOST_LOST = 5;
+const AGAIN_MS = 3_000;
+
+function unheard(name: string, { stderr, timedOut, durationMs }: RunResult): UserError {
+  const late = `it did not finish within ${Math.round(durationMs / 60_000)} min`;
+  return new UserError("E_SEAT_LOST", `the result of tailmox up on ${name} is unknown`, {
+    // What tailmox says there goes on is indented; ssh's own words are not.
+    likely: timedOut ? late : lastLines(stderr.replace(/^\s.*$/gm, "")) || "the connection was lost",
+    fix: "it may still be running on that host; run the same command again to wait for it and resume",
+  });
+}
+
+const text = z.string();
+const plan = z.object({
+  title: text,
+  steps: z.array(z.object({ title: text, why: text.exactOptional() })),
+  losses: z.array(text),
+});
+const answer = z.discriminatedUnion("ok", [
+  z.object({
+    ok: z.literal(true),
+    result: z.object({ outcome: text }),
+    dryRun: z.object({ plans: z.array(plan), warnings: z.array(text) }).optional(),
+  }),
+  z.object({ ok: z.literal(false), error: z.object({ code: text, what: text, likely: text, fix: text }) }),
+]);
+
+function asError({ code, what, likely, fix }: Record<"code" | "what" | "likely" | "fix", string>): UserError {
+  const known = Object.keys(ERROR_CODES).find((one): one is ErrorCode => one === code) ?? "E_INTERNAL";
+  return new UserError(known, what, { likely, fix });
+}
+
+/** Reads what `--json --verbose` writes to standard error (src/cli/run.ts): what goes on, and pages to open. */
+export function listen({ doing, visit }: Pick<RemoteRun, "doing" | "visit">): (text: string) => void {
+  let rest = "";
+  let note: string[] = [];
+  return (more) => {
+    const lines = (rest + more).split("\n").map((line) => line.slice(0, LONGEST_LINE));
+    rest = lines.pop() ?? "";
+    for (const line of lines) {
+      const now = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(line)?.[1];
+      const noted = /^ {6}(\S.*)$/.exec(line)?.[1];
+      if (now !== undefined) doing(now.replace(/ \(usually [^)]*\)?$/, ""));
+      if (noted !== undefined && /^https?:\/\/[!-~]{1,1000}$/.test(noted)) {
+        visit(note.join(" ").replace(/:$/, ""), noted);
+        note = [];
+      } else if (noted !== undefined) {
+        // Only what stands right above the page belongs to it.
+        note = /^(ran|asked|change): /.test(noted) ? [] : [...note, noted].slice(-MOST_LINES);
+      } else if (line !== "") {
+        note = [];
+      }
+    }
+  };
+}
+
+/** A page's address is the longest; all else is broken at 80 columns. */
+const LONGEST_LINE = 1_100;
+/** Of words above a page. */
+const MOST_LINES = 10;

@@ -1,0 +1,202 @@
+import { lookup } from "node:dns/promises";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { networkInterfaces } from "node:os";
+import { join } from "node:path";
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import type { Argv, Writer } from "../../host/host.ts";
+import { localTransport } from "../../host/local.ts";
+import { assertPresent, type RunOptions, type RunResult, run } from "../../host/run.ts";
+import { filesByCommand, quote } from "../../host/ssh.ts";
+
+/** A host as the user names it for ssh. */
+export interface Target {
+  /** What ssh takes: USER@HOST, ssh://USER@HOST:PORT, or a name of the user's ssh configuration. */
+  readonly ssh: string;
+  /** Only for an IPv6 address, which OpenSSH 9.2 rejects in a URI. */
+  readonly port?: string;
+  /** Without the user: how people call it. */
+  readonly name: string;
+}
+
+/** Throws E_USAGE for what ssh would take for a flag, and for a host that stands there twice. */
+export function parseTargets(words: readonly string[]): Target[] {
+  const targets = words.map(parseTarget);
+  const twice = targets.find(({ name }, index) => targets.findIndex((one) => one.name === name) !== index);
+  if (twice) throw badTarget(`${twice.name} is listed twice`);
+  return targets;
+}
+
+/** Splits the word into its parts and joins them again, so that every spelling ends in one that ssh accepts. */
+function parseTarget(word: string): Target {
+  // The name includes the port, because several hosts behind one router share an address.
+  const [, scheme, user = "", name] =
+    /^(ssh:\/\/)?([^@\s/]+@)?(\[[0-9A-Fa-f:.]+\](?::\d+)?|\w[\w.:%-]*)\/?$/.exec(word) ?? [];
+  if (name === undefined || user.startsWith("-")) throw badTarget(`"${word}" is not a valid host`);
+  const port = /^(?:\[.+\]|[^:]+):(\d+)$/.exec(name)?.[1];
+  if (port !== undefined && (Number(port) < 1 || Number(port) > 65_535))
+    throw badTarget(`the port in "${word}" is not between 1 and 65535`);
+  const ipv6 = /^\[(.+)\]/.exec(name)?.[1];
+  if (ipv6 !== undefined) return { ssh: `${user}${ipv6}`, name, ...(port !== undefined && { port }) };
+  // ssh accepts HOST:PORT only in a URI.
+  return { ssh: `${scheme ?? (port === undefined ? "" : "ssh://")}${user}${name}`, name };
+}
+
+/** The arguments that make ssh connect to this host. */
+export function destinationOf({ ssh, port }: Target): string[] {
+  return port === undefined ? [ssh] : ["-p", port, ssh];
+}
+
+function badTarget(what: string): UserError {
+  return new UserError("E_USAGE", what, {
+    likely: "a typo",
+    fix: "list each host once, in a form that ssh accepts: tailmox up root@home.lan root@parents.example.org",
+  });
+}
+
+/**
+ * The user's own ssh to his own hosts: his configuration, agent and jump hosts count, unlike between members. They end
+ * with this process.
+ */
+export interface Connections {
+  /**
+   * Root's way to a host. Never asks anything; throws what `needsPerson` knows where ssh would have to. Throws
+   * E_SEAT_LOGIN, or E_NOT_ROOT.
+   */
+  open(target: Target): Promise<Writer>;
+  /** Logs in on the terminal, where ssh asks about host keys, passphrases and passwords. */
+  ask(target: Target): Promise<void>;
+}
+
+export function makeConnections(): Connections {
+  // Windows' OpenSSH shares no connections: there each command logs in, by key. Short, since a socket's path is.
+  const folder = process.platform === "win32" ? undefined : mkdtempSync("/tmp/tailmox-");
+  const opened: Target[] = [];
+  if (folder !== undefined) process.once("exit", () => endAll(folder));
+  const optionsFor = ({ name }: Target) => [
+    ...OPTIONS,
+    ...(folder === undefined
+      ? []
+      : [
+          "ControlMaster=auto",
+          "ControlPersist=120",
+          `ControlPath=${join(folder, socketName(name, opened))}`,
+        ]),
+  ];
+  const argvTo = (target: Target, more: readonly string[], line: string): Argv => [
+    "ssh",
+    "-T",
+    ...[...more, ...optionsFor(target)].flatMap((option) => ["-o", option]),
+    ...destinationOf(target),
+    "--",
+    line,
+  ];
+  const bySsh =
+    (target: Target): Writer["run"] =>
+    (argv, options) =>
+      // Out of reach of a Ctrl-C that is meant for tailmox.
+      run(argvTo(target, ["BatchMode=yes", "LogLevel=ERROR"], argv.map(quote).join(" ")), {
+        ...options,
+        ownSession: true,
+      });
+  return {
+    async open(target) {
+      opened.push(target);
+      if (await isThisHost(target)) return asRoot(target, (argv, options) => run(argv, options), true);
+      const there = bySsh(target);
+      const hello = assertPresent(await there(["true"], { timeoutMs: LOGIN_MS }), "openssh-client");
+      if (hello.exitCode !== 0) throw notIn(target, hello);
+      return asRoot(target, there, false);
+    },
+    async ask(target) {
+      const child = Bun.spawn([...argvTo(target, ["NumberOfPasswordPrompts=3"], "true")], {
+        stdio: ["inherit", "ignore", "inherit"],
+        timeout: PERSON_MS,
+      });
+      await child.exited;
+    },
+  };
+}
+
+/** For what is sent to these hosts only commands count: no forwarding, no terminal; and each wait has an end. */
+const OPTIONS = [
+  "ConnectTimeout=15",
+  "ServerAliveInterval=10",
+  "ServerAliveCountMax=3",
+  "ClearAllForwardings=yes",
+  "ForwardAgent=no",
+  "RemoteCommand=none",
+];
+const LOGIN_MS = 60_000;
+const PERSON_MS = 300_000;
+
+/** However tailmox ends, by a Ctrl-C as well: so there is no time for promises. */
+function endAll(folder: string): void {
+  for (const socket of readdirSync(folder)) {
+    const argv = ["ssh", "-O", "exit", "-o", `ControlPath=${join(folder, socket)}`, "host"];
+    Bun.spawnSync(argv, { stdio: ["ignore", "ignore", "ignore"], timeout: 2_000 });
+  }
+  rmSync(folder, { recursive: true, force: true });
+}
+
+function socketName(name: string, opened: readonly Target[]): string {
+  return String(opened.findIndex((one) => one.name === name));
+}
+
+/** Whether a person could help: an unknown host key, a passphrase, a password. */
+export function needsPerson(error: unknown): boolean {
+  return (
+    error instanceof UserError &&
+    error.code === "E_SEAT_LOGIN" &&
+    /Permission denied|Host key verification failed/.test(error.likely)
+  );
+}
+
+function notIn(target: Target, { stderr, timedOut }: RunResult): UserError {
+  const late = `no response within ${LOGIN_MS / 1000} s`;
+  return new UserError("E_SEAT_LOGIN", `cannot log in to ${target.name} over SSH`, {
+    likely: lastLines(stderr, 2) || (timedOut ? late : "ssh gave no reason"),
+    fix: `test the login manually: ssh ${destinationOf(target).join(" ")}`,
+  });
+}
+
+/** As root, or by a sudo that asks no password. */
+async function asRoot(target: Target, there: Writer["run"], isLocal: boolean): Promise<Writer> {
+  const { name } = target;
+  const isRoot = async (...sudo: readonly string[]) => {
+    const [file = "id", ...args] = [...sudo, "id", "-u"];
+    return (await there([file, ...args], { timeoutMs: 20_000 })).stdout.trim() === "0";
+  };
+  const direct = await isRoot();
+  if (!direct && !(await isRoot("sudo", "-n"))) throw notRoot(name);
+  if (direct && isLocal) return localTransport(name);
+  const sudo: readonly string[] = direct ? [] : ["sudo", "-n"];
+  const asRootThere = (argv: Argv, options?: RunOptions) => {
+    const [file = "env", ...args] = [...sudo, "env", "LC_ALL=C", ...argv];
+    return there([file, ...args], options);
+  };
+  return {
+    name,
+    run: asRootThere,
+    ...filesByCommand(name, asRootThere, `ssh ${destinationOf(target).join(" ")}`),
+  };
+}
+
+function notRoot(name: string): UserError {
+  return new UserError("E_NOT_ROOT", `the user on ${name} is not root and cannot use sudo`, {
+    likely: "sudo asks for a password, which tailmox does not send",
+    fix: `log in as root (root@${name}), or allow this user to run sudo without a password`,
+  });
+}
+
+/** The seat may be one of the hosts: then no ssh is needed. A port or a jump leads elsewhere, whatever the name. */
+async function isThisHost(target: Target): Promise<boolean> {
+  const { stdout } = await run(["ssh", "-G", ...destinationOf(target)], { timeoutMs: 10_000 });
+  const setting = (name: string) => new RegExp(`^${name} (.+)$`, "m").exec(stdout)?.[1];
+  const jump = setting("proxyjump") ?? setting("proxycommand") ?? "none";
+  const hostname = setting("hostname");
+  if (hostname === undefined || jump !== "none" || setting("port") !== "22") return false;
+  const found = await lookup(hostname).catch(() => undefined);
+  const own = Object.values(networkInterfaces()).flatMap((all) => (all ?? []).map(({ address }) => address));
+  return found !== undefined && own.includes(found.address);
+}

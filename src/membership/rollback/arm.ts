@@ -1,0 +1,183 @@
+import { UserError } from "../../errors.ts";
+import { type Argv, BACKUPS, PROGRAM, type Writer } from "../../host/host.ts";
+import { orFail, SYNC_MS } from "../../host/run.ts";
+import { APPLY_UNIT } from "../../host/unit.ts";
+import {
+  AFTER_BOOT_S,
+  AFTER_TIMEOUT_S,
+  ARMED_FILE,
+  type Armed,
+  BOOT_ID,
+  BOOT_TIMER,
+  GUARD_DIR,
+  GUARD_SERVICE,
+  GUARD_TIMER,
+  JOINING_FILE,
+  REPORT_FILE,
+  RUN_FILE,
+  UNIT_DIR,
+} from "../../pve/state/join-guard.ts";
+import { makeCopies, READY_DATABASE, readyDatabase } from "./backups.ts";
+
+export interface GuardSpec {
+  readonly node: string;
+  readonly cluster: string;
+  /** The systemd unit that pvecm will run in. */
+  readonly unit: string;
+  readonly joinTimeoutMs: number;
+  /** The running program: its file, and the script where an interpreter runs it. */
+  readonly program: readonly [string, ...string[]];
+}
+
+/**
+ * Before a join: copies what it replaces, and has systemd restore this host later unless the join has succeeded by
+ * then. That needs neither the network, nor this process, nor the program's present file. Throws E_GUARD, and then
+ * nothing is armed.
+ */
+export async function armGuard(writer: Writer, spec: GuardSpec, now = new Date()): Promise<Armed> {
+  const folder = `${BACKUPS}/join-${now.toISOString().replace(/[:.]/g, "-")}`;
+  const copies = await makeCopies(writer, folder);
+  try {
+    return await arm(writer, spec, { copies: folder, ...copies }, now);
+  } catch (error) {
+    await disarmGuard(writer).catch(() => undefined);
+    throw error;
+  }
+}
+
+async function arm(
+  writer: Writer,
+  spec: GuardSpec,
+  copies: Pick<Armed, "copies" | "saved" | "absent">,
+  now: Date,
+): Promise<Armed> {
+  const joinTimeoutS = Math.ceil(spec.joinTimeoutMs / 1000);
+  await writer.remove(REPORT_FILE);
+  await readyDatabase(writer, copies.copies);
+  const units = guardUnits(await keepProgram(writer, spec.program), joinTimeoutS);
+  for (const [name, text] of units) await writer.write(`${UNIT_DIR}/${name}`, text, 0o644);
+  const armed: Armed = {
+    node: spec.node,
+    cluster: spec.cluster,
+    unit: spec.unit,
+    ...copies,
+    armedAt: now.toISOString(),
+    boot: await writer.text(BOOT_ID),
+    firesAt: new Date(now.getTime() + (joinTimeoutS + AFTER_TIMEOUT_S) * 1000).toISOString(),
+  };
+  await writer.write(RUN_FILE, APPLY_UNIT, 0o600);
+  await writer.write(JOINING_FILE, "", 0o600);
+  await writer.write(ARMED_FILE, `${JSON.stringify(armed, null, 1)}\n`, 0o600);
+  await must(writer, ["systemctl", "daemon-reload"]);
+  await must(writer, ["systemctl", "enable", BOOT_TIMER]);
+  await must(writer, ["systemctl", "restart", GUARD_TIMER]);
+  // All of it must survive a power cut right after this, also the link that `enable` made.
+  await must(writer, ["sync", "--file-system", GUARD_DIR, UNIT_DIR]);
+  return armed;
+}
+
+/**
+ * Copies the program: the file that was started may be on a USB stick, or be replaced by an upgrade. Where no program
+ * may run from /var, it uses the installed one. Starts it once, to be sure that the guard can.
+ */
+async function keepProgram(writer: Writer, [file, ...script]: GuardSpec["program"]): Promise<string[]> {
+  const copy = `${GUARD_DIR}/tailmox`;
+  await must(writer, ["install", "-D", "-m", "0700", file, copy]);
+  const stays = /^\/(usr|opt)\//.test(file);
+  for (const program of stays ? [copy, file] : [copy]) {
+    const { exitCode } = await writer.run([program, ...script, "--version"], { timeoutMs: 30_000 });
+    if (exitCode === 0) return [program, ...script];
+  }
+  throw new UserError(
+    "E_GUARD",
+    `the join was not started, because it could not be rolled back: ${copy} cannot be executed`,
+    {
+      likely: "/var is mounted with noexec",
+      fix: `install -m 0755 ${file} ${PROGRAM}; then run ${PROGRAM} up`,
+    },
+  );
+}
+
+const must = orFail(
+  (command, likely) =>
+    new UserError("E_GUARD", `the join was not started: ${command} failed`, {
+      likely,
+      fix: "check systemctl status and df -h /var/lib, then run tailmox up again",
+    }),
+);
+
+/**
+ * While a join replaces /etc/pve it is empty for some seconds. Proxmox's firewall would take its rules away, and its
+ * scheduler see no jobs (docs/facts/proxmox.md#joining-with-guests).
+ */
+const FROZEN = ["pve-firewall.service", "pvescheduler.service"] as const;
+
+/** One that does not run cannot be frozen, and need not be. */
+export async function freezeServices(writer: Writer): Promise<void> {
+  for (const unit of FROZEN) await writer.run(["systemctl", "freeze", unit], { timeoutMs: 15_000 });
+}
+
+/** On every way out of a join: a frozen service cannot be restarted. */
+export async function thawServices(writer: Writer): Promise<void> {
+  for (const unit of FROZEN) await writer.run(["systemctl", "thaw", unit], { timeoutMs: 15_000 });
+}
+
+/** The same for systemd; it may fail. */
+export const THAW: readonly Argv[] = FROZEN.map((unit) => ["-systemctl", "thaw", unit]);
+
+/** Removes the guard; the copies stay. Idempotent, and safe from within the guard's own service. */
+export async function disarmGuard(writer: Writer): Promise<void> {
+  // First: from here on its service does nothing, whatever comes of the rest.
+  await writer.remove(ARMED_FILE);
+  await thawServices(writer);
+  await writer.run(["systemctl", "stop", GUARD_TIMER], { timeoutMs: 30_000 });
+  await writer.run(["systemctl", "disable", "--now", BOOT_TIMER], { timeoutMs: 30_000 });
+  for (const unit of [GUARD_SERVICE, GUARD_TIMER, BOOT_TIMER]) await writer.remove(`${UNIT_DIR}/${unit}`);
+  await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 60_000 });
+  await writer.run(["rm", "-rf", "--", GUARD_DIR, READY_DATABASE]);
+  await writer.run(["sync", "--file-system", UNIT_DIR], { timeoutMs: SYNC_MS });
+}
+
+/**
+ * The guard's units, by name. Two timers, because systemd fires an OnBootSec that is past at once, and
+ * OnActiveSec starts again after a boot (systemd.timer(5)). Nothing here waits for the network.
+ */
+export function guardUnits(program: readonly string[], joinTimeoutS: number): ReadonlyMap<string, string> {
+  const service = `# Written by tailmox; removed when the join has succeeded or was undone.
+[Unit]
+Description=Restores this host if its join to a cluster fails (tailmox)
+ConditionPathExists=${ARMED_FILE}
+StartLimitIntervalSec=0
+
+[Service]
+Type=oneshot
+ExecStart=${[...program, "guard", "restore"].join(" ")}
+Environment=HOME=/root LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+TimeoutStartSec=600
+Restart=on-failure
+RestartSec=20
+`;
+  return new Map([
+    [GUARD_SERVICE, service],
+    [GUARD_TIMER, timer("after arming", `OnActiveSec=${joinTimeoutS + AFTER_TIMEOUT_S}`)],
+    [
+      BOOT_TIMER,
+      `${timer("after a boot", `OnBootSec=${AFTER_BOOT_S}`)}
+[Install]
+WantedBy=timers.target
+`,
+    ],
+  ]);
+}
+
+function timer(when: string, trigger: string): string {
+  return `# Written by tailmox.
+[Unit]
+Description=Guard of a join, ${when} (tailmox)
+
+[Timer]
+${trigger}
+AccuracySec=1s
+Unit=${GUARD_SERVICE}
+`;
+}

@@ -1,0 +1,154 @@
+import { basename, dirname } from "node:path";
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import type { Argv, Reader, Writer } from "../../host/host.ts";
+import { COPY_DATABASE, DATABASE, LOST_LOG } from "../../host/pve-database.ts";
+import { orFail } from "../../host/run.ts";
+
+/** What a join replaces outside of /etc/pve. Source: docs/facts/proxmox.md#what-a-join-replaces, measured. */
+const REPLACED = [
+  "/etc/corosync",
+  "/var/lib/corosync",
+  "/root/.ssh/authorized_keys",
+  "/root/.ssh/known_hosts",
+  "/root/.ssh/config",
+  "/etc/ssh/sshd_config",
+  "/etc/ssh/ssh_known_hosts",
+] as const;
+
+/** A second copy of the database, beside it: the restore only renames it, which works on a full disk, too. */
+export const READY_DATABASE = `${DATABASE}.tailmox`;
+
+/** Root's authorized keys: on stock hosts the file is a link into /etc/pve. */
+const ROOT_KEYS = "/root/.ssh/authorized_keys";
+
+/** Writes to the disk what joins and restores have changed; Proxmox's tools do not do that. */
+export const SYNC: Argv = ["sync", "--file-system", "/etc/corosync", "/var/lib/pve-cluster", "/root/.ssh"];
+
+interface Copies {
+  readonly saved: string[];
+  readonly absent: string[];
+}
+
+/**
+ * Copies into `folder` (0700, files 0600) all that a join replaces: the database behind /etc/pve, /etc/pve as a
+ * readable archive, and the files outside. On the disk when it returns. Throws E_GUARD: nothing else was changed then.
+ */
+export async function makeCopies(writer: Writer, folder: string): Promise<Copies> {
+  await must(writer, ["install", "-d", "-m", "0700", folder, `${folder}/files`]);
+  await copyDatabase(writer, folder);
+  const copies: Copies = { saved: [], absent: [] };
+  for (const path of REPLACED) {
+    if (!(await isThere(writer, path))) {
+      copies.absent.push(path);
+      continue;
+    }
+    const copy = copyOf(folder, path);
+    await must(writer, ["install", "-d", dirname(copy)]);
+    await must(writer, ["cp", "-a", "-T", "--", path, copy]);
+    if (!(await isSame(writer, copy, path)))
+      throw failed(`the backup of ${path} differs from the original`, "the file changed during the backup");
+    copies.saved.push(path);
+  }
+  await writer.write(`${folder}/authorized_keys`, (await writer.text(ROOT_KEYS)) ?? "", 0o600);
+  await writer.write(`${folder}/digests`, await digestPve(writer), 0o600);
+  await must(writer, ["sync", "--file-system", folder]);
+  return copies;
+}
+
+/**
+ * Whether a folder lists it, a link into nothing included. What a program says of a missing file proves nothing:
+ * `cp --parents` of Debian 12 says "No such file" of files that it copies.
+ */
+export async function isThere(reader: Reader, path: string): Promise<boolean> {
+  return (await reader.list(dirname(path))).includes(basename(path));
+}
+
+export function copyOf(folder: string, path: string): string {
+  return `${folder}/files${path}`;
+}
+
+/** Compares files, links and whole folders; false as well where one of them cannot be read. */
+export async function isSame(writer: Writer, one: string, other: string): Promise<boolean> {
+  const argv: Argv = ["diff", "--brief", "--recursive", "--no-dereference", "--", one, other];
+  return (await writer.run(argv, { timeoutMs: 60_000 })).exitCode === 0;
+}
+
+/** Puts READY_DATABASE there, unless it is. Throws E_GUARD. */
+export async function readyDatabase(writer: Writer, folder: string): Promise<void> {
+  const copy = `${folder}/config.db`;
+  if (await isSame(writer, copy, READY_DATABASE)) return;
+  await must(writer, ["install", "-m", "0600", copy, READY_DATABASE]);
+  await must(writer, ["sync", READY_DATABASE, dirname(READY_DATABASE)]);
+}
+
+/** sha256sum's lines for every file of /etc/pve that somebody wrote, in the order of names. */
+export async function digestPve(writer: Writer): Promise<string> {
+  const { stdout } = await writer.run(["find", "/etc/pve", ...WRITTEN, "-exec", "sha256sum", "{}", "+"], {
+    timeoutMs: 60_000,
+  });
+  const lines = stdout.split("\n").filter(Boolean);
+  return `${lines.sort((a, b) => a.slice(64).localeCompare(b.slice(64))).join("\n")}\n`;
+}
+
+/**
+ * Without the files that pmxcfs generates (they begin with a dot), and those that the HA services write every few
+ * seconds.
+ */
+const WRITTEN = [
+  "-xdev",
+  "-type",
+  "f",
+  "!",
+  "-name",
+  ".*",
+  "!",
+  "-name",
+  "lrm_status*",
+  "!",
+  "-name",
+  "manager_status*",
+];
+
+async function copyDatabase(writer: Writer, folder: string): Promise<void> {
+  const copy = `${folder}/config.db`;
+  const { exitCode, stderr } = await writer.run([...COPY_DATABASE, copy], { timeoutMs: 120_000 });
+  if (exitCode === LOST_LOG) {
+    throw new UserError(
+      "E_GUARD",
+      `nothing was changed, because /etc/pve on ${writer.name} cannot be backed up`,
+      {
+        likely: stderr.trim(),
+        fix: `run tailmox doctor --fix on ${writer.name} (guests keep running), then run the same command again`,
+      },
+    );
+  }
+  if (exitCode !== 0) throw failed("the database behind /etc/pve could not be copied", stderr);
+  await archivePve(writer, `${folder}/etc-pve.tar`);
+}
+
+/** All of /etc/pve as files that people can read, for root alone. Throws E_GUARD. */
+export async function archivePve(writer: Writer, archive: string): Promise<void> {
+  await must(writer, ["install", "-D", "-m", "0600", "/dev/null", archive]);
+  const tar = await writer.run([
+    "tar",
+    "--create",
+    `--file=${archive}`,
+    "--exclude=./.*",
+    "-C",
+    "/etc/pve",
+    ".",
+  ]);
+  // 1 is "a file changed as we read it": the database's copy is the one that counts.
+  if (tar.exitCode !== 0 && tar.exitCode !== 1) throw failed("/etc/pve could not be archived", tar.stderr);
+  await must(writer, ["sync", archive]);
+}
+
+const must = orFail((command, likely) => failed(`${command} failed`, likely));
+
+function failed(what: string, likely: string): UserError {
+  return new UserError("E_GUARD", `nothing was changed, because the configuration backup failed: ${what}`, {
+    likely: lastLines(likely, 3) || "the command gave no reason",
+    fix: "check the free space (df -h /var/lib), then run the same command again",
+  });
+}

@@ -1,0 +1,229 @@
+import { messageOf } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { poll, withDeadline } from "../../host/run.ts";
+import { votesOf } from "../../links/discovery/claims.ts";
+import { readPlace } from "../../pve/membership.ts";
+import {
+  GUARD_SERVICE,
+  type GuardReport,
+  notAsBefore,
+  REPORT_FILE,
+  RUN_FILE,
+  readArmed,
+  readReport,
+} from "../../pve/state/join-guard.ts";
+import { type Cluster, sameName } from "../../pve/types.ts";
+import { disarmGuard } from "./arm.ts";
+import { endUnits, restoreOutside } from "./restore.ts";
+
+export interface UndoSpec {
+  readonly node: string;
+  /** Of this host, on link 0. */
+  readonly address: string;
+  readonly through: { readonly name: string };
+  /** The unit that pvecm ran in. */
+  readonly unit: string;
+  readonly askMember: () => Promise<Cluster | undefined>;
+  /** Takes this host out of the cluster's node list, by way of the member. */
+  readonly takeOut: () => Promise<void>;
+  /** Takes the root key out of the cluster that pvecm put there. */
+  readonly forgetKey: () => Promise<void>;
+}
+
+interface Undone {
+  /** What stands now, a line for each side. */
+  readonly words: string;
+  /** What has to be done by hand; undefined when both sides are as they were. */
+  readonly left: string | undefined;
+}
+
+/**
+ * Takes a failed join back, in the one order that is safe: pvecm and corosync of this host are ended and seen
+ * to be, then the cluster forgets the host, then the host gets its own /etc/pve back. Never throws: what could
+ * not be done is said. Source: docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#leaving-a-cluster.
+ */
+export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
+  const seen = await readJoinState(host, spec);
+  if (!seen.hereTouched && seen.listed === false) {
+    const here = await restore(host, spec.node, false);
+    const nothing = "The join left nothing behind.";
+    return { words: `${seen.words}\n${here.left === undefined ? nothing : here.words}`, left: here.left };
+  }
+  const ended = await host
+    .change({ what: "end what the join started", undo: "tailmox up" }, async (writer) => {
+      await endUnits(writer, [spec.unit]);
+      if (seen.hereTouched) await endUnits(writer, ["pve-cluster", "corosync"]);
+    })
+    .then(() => undefined, messageOf);
+  if (ended !== undefined) return { words: `${seen.words}\nNot rolled back: ${ended}`, left: BY_HAND };
+  const there = await forget(spec, seen.listed);
+  const here = await restore(host, spec.node, seen.hereTouched);
+  const key = there.left ?? (await spec.forgetKey().then(() => undefined, messageOf));
+  return { words: `${there.words}\n${here.words}`, left: here.left ?? key };
+}
+
+interface Side {
+  readonly words: string;
+  readonly left: string | undefined;
+}
+
+/** The cluster's side: out of the node list, and quorate. */
+async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side> {
+  const { node, through } = spec;
+  if (listed === undefined) {
+    return {
+      words: `${through.name} did not respond, so it is unknown whether it still lists ${node}`,
+      left: `when ${through.name} responds again, run tailmox up here; it removes the stale entry first`,
+    };
+  }
+  const trouble = listed
+    ? await withDeadline(spec.takeOut(), 90_000, () => new Error("no response within 90 s")).then(
+        () => undefined,
+        messageOf,
+      )
+    : undefined;
+  let cluster: Cluster | undefined;
+  const whole = await poll(20_000, 1_000, async () => {
+    cluster = await spec.askMember().catch(() => undefined);
+    return cluster?.quorate && !isListed(cluster, spec) ? true : undefined;
+  });
+  if (whole && cluster) {
+    const how = listed ? `${node} removed from the cluster` : `${node} is not in the cluster`;
+    return { words: `${how} (${votesOf(cluster)})`, left: undefined };
+  }
+  const state = cluster
+    ? `${isListed(cluster, spec) ? "lists" : "does not list"} ${node} (${votesOf(cluster)})`
+    : "does not respond";
+  return {
+    words: `${through.name} ${state}${trouble === undefined ? "" : `: ${trouble}`}`,
+    left: `on ${through.name}, run pvecm expected 1 (only if it has no quorum), then: pvecm delnode ${node}`,
+  };
+}
+
+/** This host's side. */
+function restore(host: Host, node: string, touched: boolean): Promise<Side> {
+  const restored = touched ? byGuard(host, node) : withoutGuard(host, node);
+  return restored.catch((error: unknown) => ({
+    words: `${node} could not be restored: ${messageOf(error)}`,
+    left: BY_HAND,
+  }));
+}
+
+/** pvecm did not come to replace /etc/pve, but has changed sshd's configuration before it logs in at the member. */
+async function withoutGuard(host: Host, node: string): Promise<Side> {
+  const armed = await readArmed(host);
+  const change = {
+    what: "restore the SSH configuration, and disarm the automatic rollback",
+    undo: "nothing",
+  };
+  return host.change(change, async (writer) => {
+    const wrong = armed && notAsBefore(await restoreOutside(writer, armed));
+    await disarmGuard(writer);
+    return wrong === undefined
+      ? { words: `${node} is standalone, and its configuration was not replaced`, left: undefined }
+      : {
+          words: `${node} is standalone; ${wrong}`,
+          left: `compare these files with the backup in ${armed?.copies}`,
+        };
+  });
+}
+
+/** The same that would restore it without tailmox. */
+async function byGuard(host: Host, node: string): Promise<Side> {
+  if (!(await readArmed(host)))
+    return { words: `${node} cannot be restored, because no automatic rollback is armed`, left: BY_HAND };
+  const change = { what: "start the automatic rollback of this host", undo: "tailmox up" };
+  return host.change(change, async (writer) => {
+    // By its own clock the guard ends this run first; now that would end the one that tells what came of it.
+    await writer.remove(RUN_FILE);
+    await writer.run(["systemctl", "start", GUARD_SERVICE], { timeoutMs: 330_000 });
+    const report = await readReport(writer);
+    if (report?.outcome === "restored") await writer.remove(REPORT_FILE);
+    // The guard goes only when it is done; a full disk takes no report of it.
+    if (!report && !(await readArmed(writer))) {
+      const left = `check what the rollback did: journalctl -u ${GUARD_SERVICE}`;
+      return { words: `${node} was rolled back, but the rollback could not write a report`, left };
+    }
+    return restoredSide(node, report);
+  });
+}
+
+function restoredSide(node: string, report: GuardReport | undefined): Side {
+  if (report?.outcome !== "restored") {
+    const why = report?.trouble ?? "the automatic rollback left no report";
+    return {
+      words: `${node} has not been rolled back yet: ${why}`,
+      left: `check journalctl -u ${GUARD_SERVICE}, then ${BY_HAND}`,
+    };
+  }
+  const { files, copies } = report;
+  const wrong = notAsBefore(report);
+  return wrong === undefined
+    ? {
+        words: `${node} is standalone again with its original /etc/pve (${files} files verified)`,
+        left: undefined,
+      }
+    : {
+        words: `${node} is standalone again; ${wrong}`,
+        left: `compare these files with the backup in ${copies}`,
+      };
+}
+
+const BY_HAND = "restore this host manually, as described in tailmox help recovery";
+
+interface JoinState {
+  /** What stands on both sides, a line each. */
+  readonly words: string;
+  /** true when something of this host was replaced. */
+  readonly hereTouched: boolean;
+  /** Whether the cluster's node list has this host; undefined when nobody answered. */
+  readonly listed: boolean | undefined;
+}
+
+/** The state of both sides after a join that failed: facts only, and "unknown" where nobody answered. */
+async function readJoinState(
+  host: Host,
+  spec: {
+    node: string;
+    address: string;
+    through: { name: string };
+    askMember: () => Promise<Cluster | undefined>;
+  },
+): Promise<JoinState> {
+  const [here, member] = await Promise.all([
+    describeHere(host, spec.node),
+    spec.askMember().catch(() => undefined),
+  ]);
+  const listed = member && isListed(member, spec);
+  const there =
+    member === undefined
+      ? `${spec.through.name} did not respond, so its state is unknown`
+      : `${spec.through.name} ${listed ? "lists" : "does not list"} ${spec.node} (${votesOf(member)})`;
+  return { words: `${here.words}\n${there}`, hereTouched: here.touched, listed };
+}
+
+/** Whether a cluster's node list has this very host, and not another of its name. */
+export function isListed(
+  { members }: Cluster,
+  { node, address }: { node: string; address: string },
+): boolean {
+  return members.some(({ name, link0 }) => sameName(name, node) && link0 === address);
+}
+
+async function describeHere(host: Host, node: string): Promise<{ words: string; touched: boolean }> {
+  const [place, conf] = await Promise.all([
+    readPlace(host).catch(() => undefined),
+    host.list("/etc/corosync"),
+  ]);
+  const leftovers = conf.includes("authkey") || conf.includes("corosync.conf");
+  if (place?.kind === "standalone") {
+    const rest = leftovers ? ", but cluster files remain in /etc/corosync" : " and unchanged";
+    return { words: `${node} is standalone${rest}`, touched: leftovers };
+  }
+  if (place === undefined) return { words: `/etc/pve is not mounted on ${node}`, touched: true };
+  const readOnly = place.cluster.quorate ? "" : " with a read-only /etc/pve";
+  return {
+    words: `${node} is configured as a cluster node${readOnly} (${votesOf(place.cluster)})`,
+    touched: true,
+  };
+}

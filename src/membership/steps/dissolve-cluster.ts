@@ -1,0 +1,226 @@
+import { reasonOf, UserError } from "../../errors.ts";
+import { BACKUPS, type Host, type Writer } from "../../host/host.ts";
+import { orFail, poll } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { underJoinLock } from "../../pve/lock.ts";
+import { forgetCreated, noteCreated, readCreated, readPlace } from "../../pve/membership.ts";
+import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
+import type { Armed } from "../../pve/state/join-guard.ts";
+import type { Cluster } from "../../pve/types.ts";
+import { digestPve, makeCopies } from "../rollback/backups.ts";
+import { compare, endUnits, putBack } from "../rollback/restore.ts";
+
+interface DissolveSpec {
+  readonly node: string;
+  /** Of this host, in the tailnet. */
+  readonly address: string;
+  readonly cluster: Cluster;
+  /** How long another host's join to this cluster is waited for. */
+  readonly waitMs: number;
+}
+
+/**
+ * This host's own cluster of one goes: the host is standalone then, with its /etc/pve as it was. Under the cluster's
+ * own join lock, so that nobody joins it meanwhile, and only while nobody has. Source:
+ * docs/facts/proxmox.md#leaving-a-cluster.
+ */
+export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec): Step {
+  return {
+    name: "dissolve",
+    title: `dissolve this host's own cluster "${cluster.name}", which has no other nodes and no guests`,
+    why: "tailmox up created it within the last hour, and another cluster exists; the rest of /etc/pve is kept",
+    usually: "usually 10-20 s",
+    check: async (host) => (await readPlace(host)).kind === "standalone",
+    do: async (host, doing) => {
+      const holder = { name: node, address, work: "is dissolving this cluster" };
+      return underJoinLock(host, holder, { waitMs, doing }, async () => {
+        await assertAlone(host, cluster);
+        const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help recovery" };
+        return await host.change(change, async (writer) => {
+          doing("backing up the configuration");
+          const folder = `${BACKUPS}/dissolve-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+          const copies = { copies: folder, ...(await makeCopies(writer, folder)) };
+          const created = await readCreated(writer);
+          if (created) await noteCreated(writer, { ...created, dissolving: folder });
+          return becomeStandalone(writer, copies, doing);
+        });
+      });
+    },
+  };
+}
+
+/** A run that dissolved this host's cluster was ended in its middle, and this one goes on there. */
+export function finishDissolving(folder: string): Step {
+  return {
+    name: "dissolve",
+    title: "finish dissolving this host's single-node cluster",
+    why: "an earlier run of tailmox up was interrupted",
+    usually: "usually 10-20 s",
+    check: async () => false,
+    do: (host, doing) =>
+      host.change(
+        { what: "finish dissolving this host's cluster", undo: "tailmox help recovery" },
+        (writer) => becomeStandalone(writer, { copies: folder, saved: [], absent: [] }, doing),
+      ),
+  };
+}
+
+/**
+ * Gives the folder of the copies where dissolving was begun and not ended. A beginning that changed nothing leaves its
+ * note, too: then the cluster still has its quorum, or others have joined it since.
+ */
+export async function unfinishedDissolving(host: Host): Promise<string | undefined> {
+  const created = await readCreated(host);
+  if (created?.dissolving === undefined) return undefined;
+  const place = await readPlace(host).catch(() => undefined);
+  if (place?.kind === "member" && place.cluster.quorate) return undefined;
+  return (await hasOthers(host)) ? undefined : created.dissolving;
+}
+
+/** By the node list that corosync starts with, which is there without /etc/pve. */
+async function hasOthers(host: Host): Promise<boolean> {
+  const conf = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "");
+  return (conf?.nodes.length ?? 0) > 1;
+}
+
+async function assertAlone(host: Host, { name }: Cluster): Promise<void> {
+  const place = await readPlace(host);
+  if (place.kind === "member" && place.cluster.name === name && place.cluster.provisional) return;
+  const now =
+    place.kind === "standalone"
+      ? "this host is standalone"
+      : `its nodes are ${place.cluster.members.map((member) => member.name).join(", ")}`;
+  throw new UserError("E_CLUSTER_CHANGED", `"${name}" has changed and will not be dissolved: ${now}`, {
+    likely: "another host joined it in the meantime, or guests were created",
+    fix: "run tailmox up again",
+  });
+}
+
+type Copies = Pick<Armed, "copies" | "saved" | "absent">;
+
+/**
+ * Makes the last member of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster.
+ * If a step fails, everything is restored from the backups and E_DISSOLVE is thrown. Can be repeated after any
+ * interruption.
+ */
+async function becomeStandalone(
+  writer: Writer,
+  copies: Copies,
+  doing: (words: string) => void,
+): Promise<string> {
+  const before = (await writer.text(`${copies.copies}/digests`)) ?? "";
+  try {
+    doing("stopping corosync and pve-cluster");
+    await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
+    await withoutCluster(writer);
+    doing("starting pve-cluster");
+    await must(writer, ["systemctl", "start", "pve-cluster"]);
+    await untilStandalone(writer);
+  } catch (error) {
+    throw await backAgain(writer, copies, error);
+  }
+  const rings = await ringState(writer);
+  if (rings.length > 0) await must(writer, ["rm", "-f", "--", ...rings]);
+  const { files, differing } = compare(before, await digestPve(writer));
+  const others = differing.filter((name) => !/\/corosync\.conf(\.new)?$/.test(name));
+  doing("generating a certificate");
+  await untilProxmoxAnswers(writer);
+  await must(writer, ["pvecm", "updatecerts", "--force"]);
+  await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
+  await forgetCreated(writer);
+  await syncDisk(writer);
+  const rest = others.length === 0 ? "" : `, changed in the meantime: ${others.join(", ")}`;
+  return `standalone, ${files} files in /etc/pve unchanged${rest}`;
+}
+
+/** pmxcfs in local mode: without a quorum it lets corosync.conf be removed. A unit, so that its end can be seen. */
+async function withoutCluster(writer: Writer): Promise<void> {
+  const start = [
+    "systemd-run",
+    "--quiet",
+    "--collect",
+    "--service-type=forking",
+    `--unit=${LOCAL_UNIT}`,
+  ] as const;
+  await must(writer, [...start, "--", "pmxcfs", "-l"]);
+  await until(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
+  await writer.remove("/etc/pve/corosync.conf");
+  await must(writer, [
+    "rm",
+    "-rf",
+    "--",
+    ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`),
+  ]);
+  await endUnits(writer, [LOCAL_UNIT]);
+  await until(writer, "/etc/pve is still mounted", (text) => text === undefined);
+}
+
+const LOCAL_UNIT = "tailmox-pmxcfs.service";
+
+/** What corosync remembers of its rings. */
+export async function ringState(writer: Writer): Promise<string[]> {
+  return (await writer.list("/var/lib/corosync")).map((name) => `/var/lib/corosync/${name}`);
+}
+
+export async function untilStandalone(writer: Writer): Promise<void> {
+  const done = await poll(30_000, 300, async () => {
+    const place = await readPlace(writer).catch(() => undefined);
+    return place?.kind === "standalone" ? true : undefined;
+  });
+  if (!done) throw new Error("the host is still not standalone after 30 s");
+}
+
+/** Gives the error that says what stands now. */
+async function backAgain(writer: Writer, copies: Copies, cause: unknown): Promise<UserError> {
+  const failed = reasonOf(cause);
+  // A run that goes on with an earlier one has no list of what was saved; the copies stay for a hand.
+  const back =
+    copies.saved.length === 0
+      ? "the backup has to be restored manually"
+      : await restore(writer, copies).catch(reasonOf);
+  const here =
+    back === undefined
+      ? "it was rolled back and is a single-node cluster again"
+      : `it was not rolled back: ${back}`;
+  return new UserError("E_DISSOLVE", `this host's own cluster could not be dissolved; ${here}`, {
+    likely: failed,
+    fix: `check journalctl -u pve-cluster -u corosync, then run tailmox up again; the backup is in ${copies.copies}`,
+    cause,
+  });
+}
+
+/** undefined when the cluster of one is there again. */
+async function restore(writer: Writer, copies: Copies): Promise<string | undefined> {
+  await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
+  await putBack(writer, copies);
+  await must(writer, ["systemctl", "start", "corosync", "pve-cluster"]);
+  const member = await poll(30_000, 500, async () => {
+    const place = await readPlace(writer).catch(() => undefined);
+    return place?.kind === "member" && place.cluster.quorate ? true : undefined;
+  });
+  if (!member) return "it has no quorum after 30 s";
+  const created = await readCreated(writer);
+  if (created) await noteCreated(writer, { cluster: created.cluster, by: created.by, at: created.at });
+  return undefined;
+}
+
+async function until(
+  writer: Writer,
+  late: string,
+  holds: (text: string | undefined) => boolean,
+): Promise<void> {
+  const done = await poll(15_000, 200, async () => {
+    const text = await writer.text("/etc/pve/.members").catch(() => undefined);
+    return holds(text) ? true : undefined;
+  });
+  if (!done) throw new Error(late);
+}
+
+const must = orFail(
+  (command, likely) =>
+    new UserError("E_DISSOLVE", `${command} failed while dissolving this host's cluster`, {
+      likely,
+      fix: "check journalctl -u pve-cluster, then run tailmox up again",
+    }),
+);

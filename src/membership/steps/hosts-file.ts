@@ -1,0 +1,150 @@
+import { UserError } from "../../errors.ts";
+import { HOSTS_TEMPLATE } from "../../host/cloud-init.ts";
+import { BACKUPS, type Host, type Reader } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import {
+  editHosts,
+  editTemplate,
+  type HostsEntry,
+  readBlock,
+  resolveIn,
+  undoHosts,
+  withoutBlock,
+} from "../../pve/hosts-file.ts";
+
+export interface HostsFileSpec {
+  readonly node: string;
+  readonly address: string;
+  readonly before: string | undefined;
+  readonly entries: readonly HostsEntry[];
+}
+
+/** The node's own name resolves to its tailnet address: from it Proxmox takes the address that it publishes. */
+export function hostsFile({ node, address, before, entries }: HostsFileSpec): Step {
+  const now = before === undefined ? "" : ` (${before} becomes ${node}.lan)`;
+  return {
+    name: "hosts file",
+    ...(before === address
+      ? { title: `add the names of all nodes to ${HOSTS}` }
+      : { title: `point ${node} to ${address} in ${HOSTS}${now}` }),
+    usually: "usually under 1 s",
+    check: async (host) => {
+      const text = (await host.text(HOSTS)) ?? "";
+      return text === editHosts(text, entries);
+    },
+    do: async (host) => {
+      await writeHosts(host, (await host.text(HOSTS)) ?? "", entries);
+      const [first] = resolveIn((await host.text(HOSTS)) ?? "", node);
+      return first === undefined ? `${node} does not resolve` : `${node} resolves to ${first}`;
+    },
+  };
+}
+
+/** Edits /etc/hosts, whose text is `before`, after a copy of it was made. */
+export async function writeHosts(host: Host, before: string, entries: readonly HostsEntry[]): Promise<void> {
+  const backup = `${BACKUPS}/hosts-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+  await host.change({ what: `edit ${HOSTS}`, undo: `cp ${backup} ${HOSTS}` }, async (writer) => {
+    await writer.write(backup, before, 0o600);
+    await writer.write(HOSTS, editHosts(before, entries), 0o644);
+  });
+}
+
+const HOSTS = "/etc/hosts";
+
+/** cloud-init writes /etc/hosts anew at each boot: what it writes must say the same. */
+export function hostsTemplate({ entries }: { readonly entries: readonly HostsEntry[] }): Step {
+  return {
+    name: "cloud-init",
+    title: `add the same names to ${HOSTS_TEMPLATE}`,
+    why: "cloud-init regenerates /etc/hosts from this template at every boot (manage_etc_hosts)",
+    usually: "usually under 1 s",
+    check: async (host) => {
+      const text = await host.text(HOSTS_TEMPLATE);
+      return text === undefined || text === editTemplate(text, entries);
+    },
+    do: async (host) => {
+      const text = (await host.text(HOSTS_TEMPLATE)) ?? "";
+      const backup = `${BACKUPS}/template-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+      const change = { what: `edit ${HOSTS_TEMPLATE}`, undo: `cp ${backup} ${HOSTS_TEMPLATE}` };
+      await host.change(change, async (writer) => {
+        await writer.write(backup, text, 0o600);
+        await writer.write(HOSTS_TEMPLATE, editTemplate(text, entries), 0o644);
+      });
+      return "updated";
+    },
+  };
+}
+
+/** True when tailmox has lines in the template. */
+export async function hasTemplateLines(reader: Pick<Reader, "text">): Promise<boolean> {
+  return readBlock((await reader.text(HOSTS_TEMPLATE)) ?? "") !== undefined;
+}
+
+/** Takes tailmox's lines out of the template again. */
+export async function cleanTemplate(host: Host): Promise<void> {
+  const text = await restoredTemplate(host);
+  if (text === undefined) return;
+  await host.change({ what: `take tailmox's lines out of ${HOSTS_TEMPLATE}`, undo: "tailmox up" }, (writer) =>
+    writer.write(HOSTS_TEMPLATE, text, 0o644),
+  );
+}
+
+/** The saved template where nobody else edited it since; else what is there, without our lines. */
+async function restoredTemplate(host: Host): Promise<string | undefined> {
+  const now = (await host.text(HOSTS_TEMPLATE)) ?? "";
+  const entries = readBlock(now);
+  if (!entries) return undefined;
+  for (const name of (await host.list(BACKUPS)).filter((each) => each.startsWith("template-")).reverse()) {
+    const before = await host.text(`${BACKUPS}/${name}`);
+    if (before !== undefined && !readBlock(before) && editTemplate(before, entries) === now) return before;
+  }
+  return withoutBlock(now);
+}
+
+/** What /etc/hosts becomes, and the address that the node's name has then. */
+interface RestoredHosts {
+  readonly text: string;
+  readonly address: string;
+}
+
+/** undefined when tailmox has no lines there. Throws E_UNDO_HOSTS when the node's name would be nowhere after it. */
+export async function planRestoredHosts(reader: Reader, node: string): Promise<RestoredHosts | undefined> {
+  const now = (await reader.text(HOSTS)) ?? "";
+  const text = undoHosts(now, (await savedHosts(reader)) ?? "");
+  if (text === undefined) return undefined;
+  const [address] = resolveIn(text, node);
+  if (address !== undefined) return { text, address };
+  throw new UserError(
+    "E_UNDO_HOSTS",
+    `without tailmox's entries in ${HOSTS}, the name ${node} would not resolve`,
+    {
+      likely: `the file has been edited, and no backup in ${BACKUPS} contains the original address`,
+      fix: `add the line "ADDRESS ${node}" to ${HOSTS}, then run tailmox undo again`,
+    },
+  );
+}
+
+/** The last one that was saved before tailmox had lines in it. */
+async function savedHosts(reader: Reader): Promise<string | undefined> {
+  const names = (await reader.list(BACKUPS)).filter((name) => name.startsWith("hosts-"));
+  for (const name of names.reverse()) {
+    const text = await reader.text(`${BACKUPS}/${name}`);
+    if (text !== undefined && !text.includes("# BEGIN tailmox")) return text;
+  }
+  return undefined;
+}
+
+export function restoreHostsFile(node: string, { text, address }: RestoredHosts): Step {
+  return {
+    name: "hosts file",
+    title: `remove tailmox's entries from ${HOSTS}, and point ${node} back to ${address}`,
+    usually: "usually under 1 s",
+    check: async (host) => (await host.text(HOSTS)) === text,
+    do: async (host) => {
+      await host.change({ what: `take tailmox's lines out of ${HOSTS}`, undo: "tailmox up" }, (writer) =>
+        writer.write(HOSTS, text, 0o644),
+      );
+      return `${node} resolves to ${address}`;
+    },
+  };
+}

@@ -1,0 +1,346 @@
+import { randomUUID } from "node:crypto";
+import { open, unlink } from "node:fs/promises";
+import { UserError } from "../../errors.ts";
+import { lastLines, timeSpan } from "../../format.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
+import { stopAsked } from "../../host/interrupt.ts";
+import { poll, type RunResult } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import {
+  adminPage,
+  type LoginAnswer,
+  readLoginAnswer,
+  unmentionedFlags,
+  type WaitingFor,
+} from "../../tailnet/cli/login.ts";
+import { parseStatus, readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+
+interface LoginSpec {
+  /** undefined: by a link that somebody opens. */
+  readonly authKey: string | undefined;
+  /** undefined: Tailscale's own control server. */
+  readonly loginServer: string | undefined;
+  readonly tag: string;
+  readonly patience: LoginTimeouts;
+}
+
+/** A fresh login, by key or by link, with the settings that a cluster needs from the first moment on. */
+export function logIn(spec: LoginSpec): Step {
+  const way = spec.authKey === undefined ? ", using a login link" : "";
+  return {
+    name: "log in",
+    title: `log in to ${spec.loginServer ?? "Tailscale"} as ${spec.tag}${way}`,
+    why: "accept-dns, accept-routes, shields-up and auto-update are disabled, because each can break a cluster",
+    usually: spec.authKey === undefined ? "waits for you to log in" : "usually 2-5 s",
+    check: async (host) => {
+      const facts = await readTailnet(host);
+      return facts.kind === "answers" && facts.status.state === "Running";
+    },
+    do: async (host, doing) => {
+      const status = await host.change(
+        { what: "log in to the tailnet", undo: "tailscale logout" },
+        async (writer) => {
+          const { authKey } = spec;
+          if (authKey === undefined) return loginByLink(host, writer, spec, doing);
+          return withKeyFile(authKey, (keyFile) => loginByKey(host, writer, spec, keyFile, doing));
+        },
+      );
+      await host.change(
+        { what: "disable Tailscale auto-update", undo: "tailscale set --auto-update" },
+        (writer) => disableAutoUpdate(writer),
+      );
+      return `logged in as ${status.self.name}, ${status.self.address}`;
+    },
+  };
+}
+
+/**
+ * Whoever opens the link must own the tag; both kinds of control server take the wish here
+ * (docs/facts/tailscale.md#headscale).
+ */
+async function loginByLink(
+  host: Host,
+  writer: Writer,
+  spec: LoginSpec,
+  doing: (words: string) => void,
+): Promise<TailnetStatus> {
+  doing("requesting a login link");
+  const flags = loginFlags(spec, { askForTag: true });
+  assertLoggedIn(await tailscaleUp(writer, flags, { ...spec, byLink: true }, spec.patience, doing), spec);
+  return running(host);
+}
+
+/**
+ * Which control server wants the tag asked for, and which refuses that for a key that carries it, cannot be
+ * known beforehand (docs/facts/tailscale.md#headscale). The vendor's takes both, so there the tag is asked for at
+ * once; on another one the key speaks first, and the tag is asked for only when the key brought none.
+ */
+async function loginByKey(
+  host: Host,
+  writer: Writer,
+  spec: LoginSpec,
+  keyFile: string,
+  doing: (words: string) => void,
+): Promise<TailnetStatus> {
+  const attempt = (how: { askForTag: boolean; again?: boolean }) => {
+    const flags = [`--auth-key=file:${keyFile}`, ...loginFlags(spec, how)];
+    return tailscaleUp(writer, flags, { ...spec, byLink: false }, spec.patience, doing);
+  };
+  const askFirst = spec.loginServer === undefined;
+  doing("logging in");
+  const first = await attempt({ askForTag: askFirst });
+  if (first.kind === "tags refused" && askFirst) {
+    doing("logging in with the key's own tags");
+    assertLoggedIn(await attempt({ askForTag: false }), spec);
+  } else {
+    assertLoggedIn(first, spec);
+  }
+  const status = await running(host);
+  if (status.self.tags.includes(spec.tag) || askFirst) return status;
+  doing(`requesting ${spec.tag}`);
+  // Nobody can be connected through this login yet: it is seconds old. So a new login cuts nobody off.
+  const second = await attempt({ askForTag: true, again: true });
+  return second.kind === "ok" ? await running(host) : status;
+}
+
+function loginFlags(
+  spec: LoginSpec,
+  { askForTag, again }: { askForTag: boolean; again?: boolean },
+): string[] {
+  return [
+    ...(spec.loginServer === undefined ? [] : [`--login-server=${spec.loginServer}`]),
+    ...(again ? ["--force-reauth"] : []),
+    // Named even when empty, lest an earlier attempt's wish be taken for a setting to keep.
+    `--advertise-tags=${askForTag ? spec.tag : ""}`,
+    "--accept-dns=false",
+    "--accept-routes=false",
+    "--shields-up=false",
+  ];
+}
+
+function assertLoggedIn(answer: LoginAnswer, { loginServer, patience }: LoginSpec): void {
+  if (answer.kind === "ok") return;
+  if (answer.kind === "nobody came" && answer.waitingFor !== "control server") {
+    throw answer.waitingFor === "login" ? notOpened(patience) : notApproved(loginServer, patience);
+  }
+  const words =
+    answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.words;
+  throw new UserError("E_LOGIN_FAILED", `the login to ${loginServer ?? "Tailscale"} failed`, {
+    likely: lastLines(words, 3) || "tailscale up gave no reason",
+    fix: FIXES[answer.kind],
+  });
+}
+
+const FIXES: Record<Exclude<LoginAnswer["kind"], "ok">, string> = {
+  "key refused": "create a new auth key (reusable, pre-approved, with the tag), then run tailmox up again",
+  "tags refused":
+    "use an auth key that has the tag, or add the tag to tagOwners in the tailnet policy; then run tailmox up again",
+  "nobody came": "check that this host can reach the control server, then run tailmox up again",
+  failed: "check tailscale status and journalctl -u tailscaled, then run tailmox up again",
+};
+
+function notOpened({ personMs }: LoginTimeouts): UserError {
+  return new UserError("E_LOGIN_TIMEOUT", `the login was not completed within ${timeSpan(personMs)}`, {
+    likely: "the login link was not opened, or the login in the browser was not finished",
+    fix: "run tailmox up again for a new link; add --login-timeout 30m to wait longer, or --auth-key-file FILE to log in unattended",
+  });
+}
+
+async function running(host: Host): Promise<TailnetStatus> {
+  const status = await poll(30_000, 500, async () => {
+    const facts = await readTailnet(host);
+    const isUp = facts.kind === "answers" && facts.status.state === "Running" && facts.status.self.address;
+    return facts.kind === "answers" && isUp ? facts.status : undefined;
+  });
+  if (status) return status;
+  throw new UserError(
+    "E_LOGIN_FAILED",
+    "the login succeeded, but no tailnet address was assigned within 30 s",
+    {
+      likely: "the control server is slow, or IPv4 is disabled for this host",
+      fix: "check tailscale status, then run tailmox up again",
+    },
+  );
+}
+
+/** Builds without an updater of their own (a distribution's) refuse this setting: then there is none to fear. */
+async function disableAutoUpdate(writer: Writer): Promise<void> {
+  const argv = ["tailscale", "set", "--auto-update=false"] as const;
+  const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 15_000 });
+  if (exitCode === 0 || stderr.includes("not supported")) return;
+  throw new UserError("E_LOGIN_FAILED", "Tailscale auto-update could not be disabled", {
+    likely: stderr.trim(),
+    fix: "tailscale set --auto-update=false",
+  });
+}
+
+/**
+ * The key stands in no argument list, and in no folder: its file has lost its name before the key is written, so nothing
+ * is left of it even when this process is killed. tailscale reads it by this process's descriptor, as often as it likes.
+ */
+async function withKeyFile<T>(key: string, use: (path: string) => Promise<T>): Promise<T> {
+  const path = `/dev/shm/tailmox-${randomUUID()}`;
+  const file = await open(path, "wx", 0o600);
+  try {
+    await unlink(path);
+    await file.writeFile(key);
+    return await use(`/proc/${process.pid}/fd/${file.fd}`);
+  } finally {
+    await file.close();
+  }
+}
+
+/** How long others are waited for while a host logs in, and how they are told. */
+interface LoginTimeouts {
+  /** For a person who opens the login link or approves the host, in ms. */
+  readonly personMs: number;
+  /** Shows a page that a person has to open. */
+  readonly visit: (words: string, url: string) => void;
+}
+
+/**
+ * `tailscale up`, which itself waits for ever, bounded: for the control server 60 s, for a person as long as
+ * `patience` says, with the page shown that this person has to open. Settings that somebody else made are kept,
+ * as `up` demands (docs/facts/tailscale.md#all-settings-or-none). A refusal counts when it comes twice. A Ctrl-C ends
+ * the wait: throws E_INTERRUPTED.
+ */
+export async function tailscaleUp(...attempt: Parameters<typeof attemptOnce>): Promise<LoginAnswer> {
+  const answer = await attemptOnce(...attempt);
+  if (answer.kind !== "key refused" && answer.kind !== "tags refused") return answer;
+  await Bun.sleep(STALE_MS);
+  return attemptOnce(...attempt);
+}
+
+/**
+ * tailscaled 1.102.3 may tell what became of the attempt before: right after a wrong key 3 of 60 good ones were refused
+ * in its words, and taken a second later, keys for one use as well.
+ */
+const STALE_MS = 1_000;
+
+async function attemptOnce(
+  writer: Writer,
+  flags: readonly string[],
+  spec: { readonly byLink: boolean; readonly loginServer: string | undefined },
+  patience: LoginTimeouts,
+  doing: (words: string) => void,
+): Promise<LoginAnswer> {
+  const first = await bounded(writer, flags, spec, patience, doing);
+  const others = unmentionedFlags(first.stderr, [...flags, "--timeout"]);
+  const { exitCode, stderr, waitingFor } =
+    others.length === 0 ? first : await bounded(writer, [...flags, ...others], spec, patience, doing);
+  return waitingFor === undefined ? readLoginAnswer(exitCode, stderr) : { kind: "nobody came", waitingFor };
+}
+
+async function bounded(
+  writer: Writer,
+  flags: readonly string[],
+  { byLink, loginServer }: { byLink: boolean; loginServer: string | undefined },
+  { personMs, visit }: LoginTimeouts,
+  doing: (words: string) => void,
+): Promise<Pick<RunResult, "exitCode" | "stderr"> & { waitingFor?: WaitingFor }> {
+  // Bounded a second time by its own flag: should tailmox die, it does not stay behind for ever.
+  const longestMs = Math.max(personMs, SERVER_MS) + 5_000;
+  const argv: Argv = ["tailscale", "up", ...flags, `--timeout=${Math.ceil(longestMs / 1000)}s`];
+  const ended = new AbortController();
+  const ending = writer.run(argv, { timeoutMs: longestMs + 5_000, signal: ended.signal });
+  let waitingFor: WaitingFor = "control server";
+  let since = performance.now();
+  let shown = "";
+  for (;;) {
+    const result = await Promise.race([ending, Bun.sleep(500).then(() => undefined)]);
+    if (result) return result;
+    const now = await whatFor(writer, byLink, loginServer);
+    if (now.waitingFor !== waitingFor) since = performance.now();
+    waitingFor = now.waitingFor;
+    if (now.url !== shown && now.url !== "") {
+      shown = now.url;
+      visit(`${WORDS[waitingFor]} (within ${timeSpan(personMs)})`, now.url);
+    }
+    if (waitingFor !== "control server") doing(DOING[waitingFor]);
+    const late = performance.now() - since > (waitingFor === "control server" ? SERVER_MS : personMs);
+    if (!late && !stopAsked()) continue;
+    ended.abort();
+    await ending;
+    if (stopAsked()) throw stopped();
+    return { exitCode: null, stderr: "", waitingFor };
+  }
+}
+
+/** Waits until an administrator has approved this host. Gives false when `personMs` have gone by. */
+async function untilApproved(
+  reader: Reader,
+  loginServer: string | undefined,
+  { personMs, visit }: LoginTimeouts,
+): Promise<boolean> {
+  const deadline = performance.now() + personMs;
+  visit(`${WORDS.approval} (within ${timeSpan(personMs)})`, adminPage(loginServer));
+  while (performance.now() < deadline) {
+    if (stopAsked()) throw stopped();
+    if ((await whatFor(reader, false, loginServer)).waitingFor !== "approval") return true;
+    await Bun.sleep(500);
+  }
+  return false;
+}
+
+async function whatFor(
+  reader: Reader,
+  byLink: boolean,
+  loginServer: string | undefined,
+): Promise<{ waitingFor: WaitingFor; url: string }> {
+  const { stdout } = await reader.run(["tailscale", "status", "--json", "--peers=false"], {
+    timeoutMs: 10_000,
+  });
+  const status = parseStatus(stdout);
+  if (status?.state === "NeedsMachineAuth") return { waitingFor: "approval", url: adminPage(loginServer) };
+  if (byLink && status?.state === "NeedsLogin" && status.authUrl !== "") {
+    return { waitingFor: "login", url: status.authUrl };
+  }
+  return { waitingFor: "control server", url: "" };
+}
+
+const SERVER_MS = 60_000;
+
+const WORDS: Record<WaitingFor, string> = {
+  login: "Open this page and log in",
+  approval: "A tailnet administrator must approve this host",
+  "control server": "",
+};
+
+const DOING: Record<Exclude<WaitingFor, "control server">, string> = {
+  login: "waiting for you to open the login link",
+  approval: "waiting for an administrator's approval",
+};
+
+function stopped(): UserError {
+  return new UserError("E_INTERRUPTED", "interrupted while waiting for the login", {
+    likely: "Ctrl-C, a signal, or a closed terminal",
+    fix: "run tailmox up again to resume with a new login link",
+  });
+}
+
+/** A host that is logged in and waits until an administrator of the tailnet approves it. Changes nothing. */
+export function awaitApproval(loginServer: string | undefined, patience: LoginTimeouts): Step {
+  return {
+    name: "approval",
+    title: "wait for a tailnet administrator to approve this host",
+    why: "this tailnet requires approval for new devices",
+    usually: "waits for an administrator",
+    check: async (host) => {
+      const facts = await readTailnet(host);
+      return facts.kind === "answers" && facts.status.state !== "NeedsMachineAuth";
+    },
+    do: async (host, doing) => {
+      doing("waiting for an administrator's approval");
+      if (await untilApproved(host, loginServer, patience)) return "approved";
+      throw notApproved(loginServer, patience);
+    },
+  };
+}
+
+/** For a login that ended here, too. */
+function notApproved(loginServer: string | undefined, { personMs }: LoginTimeouts): UserError {
+  return new UserError("E_NOT_APPROVED", `this host was not approved within ${timeSpan(personMs)}`, {
+    likely: "this tailnet requires approval for new devices",
+    fix: `approve it at ${adminPage(loginServer)}, then run tailmox up again; add --login-timeout 30m to wait longer`,
+  });
+}

@@ -1,0 +1,94 @@
+import { UserError } from "../../errors.ts";
+import type { Reader, Writer } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import { inTailnetRange } from "../../ip.ts";
+import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { type HostsEntry, namesOfAll, resolveIn } from "../../pve/hosts-file.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import { publishAddress } from "../../pve/publish-address.ts";
+import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { bringNames } from "./names-everywhere.ts";
+
+/** A host's own name and address, and those of the members of its cluster. */
+interface OwnName {
+  readonly self: HostsEntry;
+  readonly members: readonly { readonly name: string; readonly link0: string }[];
+  /** pve-cluster was started while the name still stood there. */
+  readonly runs: boolean;
+}
+
+/**
+ * The host's own name is in /etc/hosts again, and pve-cluster runs, which does not start without it
+ * (docs/facts/proxmox.md#name-and-address).
+ */
+export function ownNameBack({ self, members, runs }: OwnName): Step {
+  const { name, address } = self;
+  return {
+    name: "hostname",
+    title: `point ${name} to ${address} in /etc/hosts${runs ? "" : ", and start pve-cluster"}`,
+    usually: "usually 5-10 s",
+    check: async (host) => (await hasOwnName(host, name)) && (await isMounted(host)),
+    do: async (host, doing) => {
+      await bringNames(host, () => namesOfAll(self, members));
+      if (await isMounted(host)) return `${name} resolves to ${address}`;
+      const published = await publishAddress({ node: name, address, renewCertificate: false }).do(
+        host,
+        doing,
+      );
+      const others = await host.change(
+        { what: "start the services that failed without /etc/pve", undo: "-" },
+        startFailed,
+      );
+      return others.length === 0 ? published : `${published}; starting ${others.join(", ")}`;
+    },
+  };
+}
+
+/**
+ * After a boot without /etc/pve most of Proxmox's services have failed. One of them, pve-guests, starts guests and
+ * shuts them down in good order later, and takes no start by hand: so another unit wants them. Nobody waits for them,
+ * since guests may take minutes. Gives their names.
+ */
+async function startFailed(writer: Writer): Promise<string[]> {
+  const list = ["systemctl", "list-units", "--failed", "--plain", "--no-legend", "pve*.service"] as const;
+  const { stdout } = await writer.run(list, { timeoutMs: 20_000 });
+  const units = [...stdout.matchAll(/^[ \t]*(\S+)\.service\b/gm)].flatMap(([, unit]) => unit ?? []);
+  if (units.length === 0) return [];
+  await writer.run(["systemctl", "reset-failed", ...units], { timeoutMs: 20_000 });
+  const wants = units.map((unit) => `${unit}.service`).join(" ");
+  await writer.run(["systemd-run", "--quiet", "--collect", `--property=Wants=${wants}`, "--", "true"], {
+    timeoutMs: 60_000,
+  });
+  return units;
+}
+
+/**
+ * What a host has lost whose pve-cluster cannot start for want of its own name; undefined on all others. Throws
+ * E_PVE_DOWN where nobody knows the address.
+ */
+export async function readLostName(host: Reader): Promise<OwnName | undefined> {
+  if (await isMounted(host)) return undefined;
+  const { name } = await readLocalNode(host);
+  if (await hasOwnName(host, name)) return undefined;
+  const nodes = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "")?.nodes ?? [];
+  const members = nodes.map((node) => ({ name: node.name, link0: node.links.get(0) ?? "" }));
+  const tailnet = await readTailnet(host);
+  const status = tailnet.kind === "answers" ? tailnet.status.self : undefined;
+  const listed = members.find((member) => member.name === name)?.link0 ?? "";
+  const address = inTailnetRange(listed) ? listed : status?.address;
+  if (address !== undefined) {
+    return { self: { name, address, dnsName: status?.dnsName ?? "" }, members, runs: false };
+  }
+  throw new UserError("E_PVE_DOWN", `/etc/hosts on ${name} has no address for ${name}`, {
+    likely: "another program overwrote the file; pve-cluster cannot start without that entry",
+    fix: `on ${name}, add the line "ADDRESS ${name}" to /etc/hosts, then run: systemctl restart pve-cluster`,
+  });
+}
+
+async function hasOwnName(host: Reader, name: string): Promise<boolean> {
+  return resolveIn((await host.text("/etc/hosts")) ?? "", name).length > 0;
+}
+
+async function isMounted(host: Reader): Promise<boolean> {
+  return (await host.text("/etc/pve/.members").catch(() => undefined)) !== undefined;
+}

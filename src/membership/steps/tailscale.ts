@@ -1,0 +1,187 @@
+import { UserError } from "../../errors.ts";
+import type { Argv, Host, Writer } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import {
+  type Codename,
+  fetchKeyring,
+  KEYRING_PATH,
+  LIST_PATH,
+  sourcesList,
+} from "../../tailnet/cli/login.ts";
+import { type HurtfulSetting, hurtfulSettings, readTailnet } from "../../tailnet/cli/tailnet.ts";
+
+/** Tailscale from the vendor's apt repository. Source: docs/facts/tailscale.md#installation. */
+export function installTailscale(codename: Codename): Step {
+  return {
+    name: "install Tailscale",
+    title: "install Tailscale from pkgs.tailscale.com with apt",
+    usually: "usually 10-30 s",
+    check: async (host) => (await readTailnet(host)).kind !== "not installed",
+    do: async (host, doing) => {
+      doing("fetching the repository's signing key");
+      const keyring = await fetchKeyring(codename);
+      await host.change(
+        { what: "add Tailscale's apt repository", undo: `rm ${KEYRING_PATH} ${LIST_PATH}` },
+        async (writer) => {
+          await writer.write(KEYRING_PATH, keyring, 0o644);
+          await writer.write(LIST_PATH, sourcesList(codename), 0o644);
+        },
+      );
+      await host.change(
+        {
+          what: "install the package tailscale",
+          undo: "apt-get purge tailscale tailscale-archive-keyring (deletes this host's tailnet identity)",
+        },
+        (writer) => installPackage(writer, doing),
+      );
+      doing("waiting for tailscaled");
+      return `Tailscale ${await runningVersion(host)} installed`;
+    },
+  };
+}
+
+export function removePackage(host: Host): Promise<void> {
+  return host.change({ what: "remove Tailscale and its repository", undo: "tailmox up" }, async (writer) => {
+    await apt(writer, ["purge", "-y", "tailscale", "tailscale-archive-keyring"]);
+    await writer.remove(KEYRING_PATH);
+    await writer.remove(LIST_PATH);
+  });
+}
+
+async function installPackage(writer: Writer, doing: (words: string) => void): Promise<void> {
+  doing("updating the package list");
+  // This list only: Proxmox's enterprise repository fails without subscription, and is not our business.
+  await apt(writer, [
+    "update",
+    "-o",
+    "Dir::Etc::sourcelist=sources.list.d/tailscale.list",
+    "-o",
+    "Dir::Etc::sourceparts=-",
+    "-o",
+    "APT::Get::List-Cleanup=0",
+  ]);
+  doing("installing the package");
+  await apt(writer, ["install", "-y", "tailscale", "tailscale-archive-keyring"]);
+}
+
+async function apt(writer: Writer, words: readonly string[]): Promise<void> {
+  // Another apt may hold the lock (unattended upgrades): waiting is right, for ever is not.
+  const argv: Argv = ["apt-get", "-o", "DPkg::Lock::Timeout=120", ...words];
+  const result = await writer.run(argv, {
+    timeoutMs: 420_000,
+    env: { DEBIAN_FRONTEND: "noninteractive", LC_ALL: "C" },
+  });
+  const broken = result.stdout
+    .concat(result.stderr)
+    .split("\n")
+    .filter((line) => /^(?:E|W|Err)[: ]/.test(line));
+  // apt-get update exits 0 when a repository could not be reached.
+  if (result.exitCode === 0 && !(words[0] === "update" && broken.length > 0)) return;
+  throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${words[0]} failed`, {
+    likely: broken.slice(-3).join("\n") || result.stderr.trim() || "apt printed nothing",
+    fix: "run apt-get manually on this host and fix the errors that it reports, then run the tailmox command again",
+  });
+}
+
+async function runningVersion(host: Host): Promise<string> {
+  const version = await poll(30_000, 500, async () => {
+    const facts = await readTailnet(host);
+    return facts.kind === "answers" ? facts.status.version.split("-")[0] : undefined;
+  });
+  if (version !== undefined) return version;
+  throw new UserError("E_TAILSCALE_DOWN", "tailscaled was installed but does not respond after 30 s", {
+    likely: "the tailscaled service fails to start, often because /dev/net/tun is missing",
+    fix: "check systemctl status tailscaled and journalctl -u tailscaled",
+  });
+}
+
+/** tailscaled running, now and after each boot. */
+export function startTailscaled(): Step {
+  return {
+    name: "start tailscaled",
+    title: "enable and start the tailscaled service",
+    why: "Tailscale is installed, but its service does not respond",
+    usually: "usually 2 s",
+    check: async (host) => (await readTailnet(host)).kind === "answers",
+    do: async (host) => {
+      await host.change(
+        { what: "start tailscaled", undo: "systemctl disable --now tailscaled" },
+        async (writer) => {
+          const argv = ["systemctl", "enable", "--now", "tailscaled"] as const;
+          const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 60_000 });
+          if (exitCode !== 0) throw down(stderr.trim());
+        },
+      );
+      const answers = await poll(30_000, 500, async () =>
+        (await readTailnet(host)).kind === "answers" ? true : undefined,
+      );
+      if (!answers) throw down("it started, but does not respond after 30 s");
+      return "running";
+    },
+  };
+}
+
+function down(likely: string): UserError {
+  return new UserError("E_TAILSCALE_DOWN", "tailscaled is not running", {
+    likely: likely || "systemctl gave no reason",
+    fix: "check systemctl status tailscaled and journalctl -u tailscaled",
+  });
+}
+
+/** A login that was taken down by `tailscale down`: up again, with the settings that it has. */
+export function resumeTailscale(): Step {
+  return {
+    name: "tailscale up",
+    title: "reconnect to the tailnet (tailscale up)",
+    why: "this host is logged in, but Tailscale is stopped",
+    usually: "usually 2 s",
+    check: async (host) => {
+      const facts = await readTailnet(host);
+      return facts.kind === "answers" && facts.status.state === "Running";
+    },
+    do: async (host) => {
+      await host.change({ what: "tailscale up", undo: "tailscale down" }, async (writer) => {
+        // Without any flag: with one, `up` would ask for all settings (docs/facts/tailscale.md#all-settings-or-none).
+        const result = await writer.run(["tailscale", "up"], { timeoutMs: 30_000 });
+        if (result.exitCode === 0) return;
+        throw new UserError("E_TAILSCALE_DOWN", "Tailscale did not reconnect", {
+          likely: result.timedOut ? "no response within 30 s" : result.stderr.trim(),
+          fix: "check tailscale status",
+        });
+      });
+      return "connected";
+    },
+  };
+}
+
+/**
+ * Switches off one setting of an existing login. `tailscale set` touches nothing else
+ * (docs/facts/tailscale.md#command-line).
+ */
+export function changeSetting({ name, why }: HurtfulSetting, { mayLoseSsh }: { mayLoseSsh: boolean }): Step {
+  const off = `tailscale set --${name}=false`;
+  return {
+    name: `disable ${name}`,
+    title: off,
+    why: `with this setting enabled, ${why}`,
+    usually: "usually under 1 s",
+    check: async (host) => {
+      const facts = await readTailnet(host);
+      return facts.kind === "answers" && !hurtfulSettings(facts.prefs).some((one) => one.name === name);
+    },
+    do: async (host) => {
+      await host.change({ what: off, undo: `tailscale set --${name}` }, async (writer) => {
+        const risk = name === "ssh" && mayLoseSsh ? ["--accept-risk=lose-ssh"] : [];
+        const argv = ["tailscale", "set", `--${name}=false`, ...risk] as const;
+        const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 20_000 });
+        if (exitCode === 0) return;
+        throw new UserError("E_TAILNET_UNFIT", `${off} failed`, {
+          likely: stderr.trim() || "tailscale gave no reason",
+          fix: off,
+        });
+      });
+      return "done";
+    },
+  };
+}

@@ -1,0 +1,327 @@
+import { UserError } from "../../errors.ts";
+import { timeSpan } from "../../format.ts";
+import type { Host } from "../../host/host.ts";
+import { interrupted, stopAsked } from "../../host/interrupt.ts";
+import { fingerprint } from "../../host/ssh.ts";
+import { type Beacon, startBeacon } from "../../links/discovery/beacon.ts";
+import type { BeaconAnswer } from "../../links/discovery/beacon-client.ts";
+import { guestWords, membershipWords } from "../../links/discovery/claims.ts";
+import { readPlace } from "../../pve/membership.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import { isWhole } from "../../pve/planned-absence.ts";
+import type { Cluster } from "../../pve/types.ts";
+import { assertFit } from "../../tailnet/cli/fit.ts";
+import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
+import { agreed, type Ui } from "../../ui.ts";
+import { acceptKey, keyIsKept, withdrawKey } from "../steps/authorize.ts";
+
+export interface AdmitOptions {
+  readonly tag: string;
+  /** Only this one: its name or address in the tailnet; undefined: any host, after a question. */
+  readonly peer: string | undefined;
+  /** Only the host with this root key, as ssh-keygen -l shows it. */
+  readonly fingerprint: string | undefined;
+  /** How long to wait for a host to ask, and then again for its join. */
+  readonly waitMs: number;
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+  /** The version of this tailmox; peers compare it with theirs. */
+  readonly version: string;
+}
+
+/** The `result` of `tailmox admit --json`. */
+export interface AdmitResult {
+  readonly node: string;
+  readonly outcome: "joined" | "dry run";
+  readonly admitted: Pick<Applicant, "name" | "address" | "node" | "fingerprint">;
+  readonly cluster: Cluster;
+}
+
+/**
+ * Lets a tagged host into this member's cluster without a password: accepts its root key for the time of its join.
+ * Throws E_ADMIT_NO_MEMBER, E_ADMIT_NOBODY, E_NOT_AGREED or E_ADMIT_FAILED; the key is gone again then.
+ */
+export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<AdmitResult> {
+  const phase = ui.progress.phase("Host", "checking this node");
+  const own = await readLocalNode(host);
+  const [place, tailnet] = await Promise.all([readPlace(host), readTailnet(host)]);
+  const { address } = assertFit(tailnet, { tag: options.tag, loginServer: undefined });
+  if (place.kind !== "member" || !place.cluster.quorate) throw noMember(own.name);
+  phase.ok(`${own.name}, ${membershipWords(place)}`);
+  const { tag, version } = options;
+  const beacon = await startBeacon(host, { node: own.name, pve: own.pve.version, version, address, tag });
+  beacon.tell({ admits: true });
+  try {
+    const { cluster } = place;
+    const look = () => readApplicants(host, { tag, cluster }, beacon.askFacts);
+    const applicant = await findApplicant(look, cluster, options, ui);
+    const admitted = {
+      name: applicant.name,
+      address: applicant.address,
+      node: applicant.node,
+      fingerprint: applicant.fingerprint,
+    };
+    if (options.dryRun) return { node: own.name, outcome: "dry run", admitted, cluster };
+    const joined = await letIn(host, applicant, beacon, options, ui);
+    return { node: own.name, outcome: "joined", admitted, cluster: joined };
+  } finally {
+    beacon.close();
+  }
+}
+
+/**
+ * The first host that asks and gets a yes. After a no that address is ignored, and the next host is shown: the first
+ * one must not block the others.
+ */
+export async function findApplicant(
+  look: () => Promise<Seen>,
+  cluster: Cluster,
+  options: AdmitOptions,
+  ui: Ui,
+): Promise<Applicant> {
+  const { progress, ask } = ui;
+  const wanted = options.peer ?? "a host";
+  const time = timeSpan(options.waitMs);
+  let phase = progress.phase("Peers", `waiting up to ${time} for ${wanted}; run tailmox up on that host`);
+  const deadline = performance.now() + options.waitMs;
+  const refused = new Set<string>();
+  for (;;) {
+    const seen = await look();
+    const asking = seen.applicants.filter(({ address }) => !refused.has(address));
+    const applicant = asking.find((one) => isWanted(options, one));
+    if (applicant) {
+      phase.ok(`${applicant.name} is asking to join (${describe(applicant)})`);
+      const plan = planFor(applicant, cluster, options);
+      // Where one host was named, a no ends it.
+      if (!ask || options.yes || options.dryRun || options.peer !== undefined) {
+        await agreed(plan, options, ui);
+        return applicant;
+      }
+      progress.plan(plan.title, plan.steps, plan.losses);
+      if (await ask.goOn(`Authorize ${applicant.name} to join?`)) return applicant;
+      refused.add(applicant.address);
+      phase = progress.phase(
+        "Peers",
+        `${applicant.name} was refused; waiting for other hosts (Ctrl-C to stop)`,
+      );
+    } else if (performance.now() >= deadline) {
+      phase.warn(refused.size === 0 ? "no host asked to join" : "no other host asked to join");
+      throw nobody(refused.size === 0 ? wanted : "another host", { ...seen, applicants: asking }, options);
+    } else {
+      await Bun.sleep(1_000);
+    }
+  }
+}
+
+function describe({ pve, guests }: Applicant): string {
+  return `Proxmox VE ${pve}${guests === undefined ? "" : `, ${guestWords(guests)}`}`;
+}
+
+function planFor(applicant: Applicant, cluster: Cluster, { waitMs }: AdmitOptions) {
+  const { name, address, node } = applicant;
+  return {
+    command: `admit --peer ${address}`,
+    title: `Plan to let ${name} (${address}) join`,
+    steps: [
+      {
+        title: `accept its SSH key ${applicant.fingerprint} from ${address} until it has joined`,
+        why: `for up to ${timeSpan(waitMs)}; tailmox up on ${name} shows the same key`,
+      },
+    ],
+    losses: [`As a node of "${cluster.name}", ${node} can log in to all other nodes as root.`],
+  };
+}
+
+/** Accepting and removing the key is one change: Ctrl-C ends it early, and always removes the key. */
+function letIn(
+  host: Host,
+  applicant: Applicant,
+  beacon: Beacon,
+  { waitMs }: AdmitOptions,
+  { progress }: Ui,
+): Promise<Cluster> {
+  const { node, name, address, key } = applicant;
+  const change = {
+    what: `accept the root key of ${name} (${applicant.fingerprint})`,
+    undo: 'the key is removed automatically: systemctl list-timers "tailmox-admit-*"',
+  };
+  return host.change(change, async (writer) => {
+    const phase = progress.phase("Join", `accepting the key of ${name}`);
+    const grant = await acceptKey(writer, { address, key, forMs: waitMs });
+    beacon.tell({ admitted: address });
+    let end: JoinEnd | undefined;
+    try {
+      end = await watchJoin(applicant, {
+        untilMs: waitMs,
+        look: async () => {
+          const place = await readPlace(host).catch(() => undefined);
+          return place?.kind === "member" ? place.cluster : undefined;
+        },
+        keyIsKept: () => keyIsKept(host, key),
+        ask: beacon.askFacts,
+        doing: phase.doing,
+      });
+    } finally {
+      beacon.tell({ admitted: undefined });
+      await withdrawKey(writer, grant, { joined: end?.kind === "joined" && { node } });
+    }
+    if (end.kind !== "joined") {
+      phase.warn(`${node} did not join; its key was removed`);
+      throw end.kind === "stopped" ? interrupted("between") : failed(node, end);
+    }
+    const { presentVotes, expectedVotes } = end.cluster;
+    phase.ok(`${node} has joined, ${presentVotes} of ${expectedVotes} votes`);
+    return end.cluster;
+  });
+}
+
+function isWanted({ peer, fingerprint }: AdmitOptions, applicant: Applicant): boolean {
+  const { name, address } = applicant;
+  const isNamed = peer === undefined || peer === address || peer.toLowerCase() === name.toLowerCase();
+  return isNamed && (fingerprint === undefined || fingerprint === applicant.fingerprint);
+}
+
+function noMember(node: string): UserError {
+  return new UserError("E_ADMIT_NO_MEMBER", `${node} is not in a quorate cluster`, {
+    likely: "tailmox up has not run on this host yet, or too many nodes are offline",
+    fix: "run tailmox admit on a cluster node that has quorum; pvecm status shows whether it does",
+  });
+}
+
+function nobody(wanted: string, { applicants, silent }: Seen, { tag, waitMs }: AdmitOptions): UserError {
+  const others = [
+    // With another key or name than --fingerprint and --peer say.
+    ...applicants.map(
+      (one) =>
+        `${one.name} (${one.address}, ${one.fingerprint}) is asking to join, but does not match --peer or --fingerprint`,
+    ),
+    ...(silent.length > 0 ? [`visible: ${silent.join(", ")}`] : []),
+  ];
+  const seen = others.length === 0 ? `no other host with ${tag} is visible` : others.join("; ");
+  return new UserError("E_ADMIT_NOBODY", `${wanted} did not ask to join within ${timeSpan(waitMs)}`, {
+    likely: `tailmox up is not running on the new host, or UDP 5405-5412 is blocked; ${seen}`,
+    fix: "run tailmox up on the new host while tailmox admit is waiting on this node; tailmox check HOST tests the network between them",
+  });
+}
+
+function failed(node: string, end: Exclude<JoinEnd, { kind: "joined" }>): UserError {
+  const left = end.listed
+    ? ` The cluster still lists ${node}; running tailmox up on ${node} again removes that entry.`
+    : "";
+  return new UserError("E_ADMIT_FAILED", `${node} did not join; its key was removed`, {
+    likely:
+      end.kind === "given up"
+        ? `tailmox up has exited on ${node}, and its output gives the reason.${left}`
+        : `the join took too long.${left}`,
+    fix: `fix the problem that tailmox up reported on ${node}, then run tailmox admit on this node and tailmox up on ${node} again`,
+  });
+}
+
+/** A host that asks to join, by its own answers. */
+export interface Applicant {
+  /** First label of its DNS name in the tailnet. */
+  readonly name: string;
+  readonly address: string;
+  /** Its Proxmox node name. */
+  readonly node: string;
+  readonly pve: string;
+  readonly tailmox: string;
+  readonly guests: number | undefined;
+  /** Root's public key, type and key. */
+  readonly key: string;
+  readonly fingerprint: string;
+}
+
+interface Seen {
+  readonly applicants: readonly Applicant[];
+  /** Tagged hosts that are not members, and do not ask. */
+  readonly silent: readonly string[];
+}
+
+/** Which tagged hosts ask to join. The tunnel proves who answers at an address. */
+async function readApplicants(
+  host: Host,
+  { tag, cluster }: { tag: string; cluster: Cluster },
+  ask: (address: string) => Promise<BeaconAnswer>,
+): Promise<Seen> {
+  const facts = await readTailnet(host);
+  const peers = facts.kind === "answers" ? withTag(facts.status.peers, tag) : [];
+  const others = peers.flatMap(({ name, address }) =>
+    address === undefined || cluster.members.some(({ link0 }) => link0 === address)
+      ? []
+      : [{ name, address }],
+  );
+  const answers = await Promise.all(
+    others.map(async (host) => ({ ...host, applicant: applicantOf(host, await ask(host.address)) })),
+  );
+  return {
+    applicants: answers.flatMap(({ applicant }) => applicant ?? []),
+    silent: answers.flatMap(({ name, applicant }) => (applicant ? [] : [name])),
+  };
+}
+
+function applicantOf(
+  { name, address }: { name: string; address: string },
+  { facts }: BeaconAnswer,
+): Applicant | undefined {
+  if (facts?.rootKey === undefined) return undefined;
+  const { node, pve, tailmox, place, rootKey: key } = facts;
+  const guests = place?.kind === "standalone" ? place.guests : undefined;
+  return { name, address, node, pve, tailmox, guests, key, fingerprint: fingerprint(key) };
+}
+
+/** How a join that was let in ended. */
+export type JoinEnd =
+  | { readonly kind: "joined"; readonly cluster: Cluster }
+  /** tailmox there has ended, and the host is no member. */
+  | { readonly kind: "given up"; readonly listed: boolean }
+  | { readonly kind: "time over"; readonly listed: boolean }
+  | { readonly kind: "stopped"; readonly listed: boolean };
+
+interface Watch {
+  readonly untilMs: number;
+  /** The cluster as this member sees it; undefined while it cannot tell. */
+  readonly look: () => Promise<Cluster | undefined>;
+  /** Whether pvecm has written the joiner's key into the cluster's list, which it does last. */
+  readonly keyIsKept: () => Promise<boolean>;
+  readonly ask: (address: string) => Promise<BeaconAnswer>;
+  readonly doing: (words: string) => void;
+  readonly everyMs?: number;
+}
+
+/** Watches a join until it has ended, for a bounded time. */
+export async function watchJoin({ node, address }: Applicant, watch: Watch): Promise<JoinEnd> {
+  const deadline = performance.now() + watch.untilMs;
+  let refusals = 0;
+  let listed = false;
+  for (;;) {
+    const [cluster, answer] = await Promise.all([watch.look(), watch.ask(address)]);
+    const member = cluster?.members.find(({ link0 }) => link0 === address);
+    listed = cluster ? member !== undefined : listed;
+    // Refused: the host is up, and no tailmox runs on it any more. Silence proves nothing.
+    refusals = isRefused(answer) ? refusals + 1 : 0;
+    const isOver = refusals >= REFUSALS;
+    if (cluster && member?.online && isWhole(cluster) && (isOver || (await watch.keyIsKept()))) {
+      return { kind: "joined", cluster };
+    }
+    if (isOver) return { kind: "given up", listed };
+    if (stopAsked()) return { kind: "stopped", listed };
+    if (performance.now() >= deadline) return { kind: "time over", listed };
+    watch.doing(words(node, cluster, listed));
+    await Bun.sleep(watch.everyMs ?? 2_000);
+  }
+}
+
+/** One may be chance: a port that is being released. */
+const REFUSALS = 3;
+
+function isRefused({ echoes }: BeaconAnswer): boolean {
+  const all = [...echoes.values()];
+  return all.includes("refused") && !all.includes("echoed");
+}
+
+function words(node: string, cluster: Cluster | undefined, listed: boolean): string {
+  if (!cluster) return "waiting for the cluster to respond";
+  if (!listed) return `waiting for ${node} to join`;
+  return `${node} was added, ${cluster.presentVotes} of ${cluster.expectedVotes} votes`;
+}

@@ -1,0 +1,326 @@
+import type { UserError } from "../../errors.ts";
+import { compareAddresses, inTailnetRange } from "../../ip.ts";
+import { isConfirmed } from "../../links/discovery/claims.ts";
+import { cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
+import {
+  type Cluster,
+  findPeer,
+  type LocalHost,
+  type Member,
+  type Peer,
+  type Place,
+  sameName,
+} from "../../pve/types.ts";
+
+interface DecideOptions {
+  /** Be the founder, whoever would be elected. */
+  readonly create?: boolean;
+  /** Join through this peer: its name or address. */
+  readonly join?: string;
+  /** Create though nothing is known of these peers, or no way leads to them: names or addresses. */
+  readonly without?: readonly string[];
+  /** Nobody looks at the plan: a member that only speaks for itself has to be named then. */
+  readonly unattended?: boolean;
+}
+
+/** What this host should do, or the reason why it must do nothing. */
+export type Decision =
+  | { readonly kind: "already member"; readonly cluster: Cluster }
+  | {
+      readonly kind: "create";
+      readonly why: string;
+      readonly alone: boolean;
+      /** Peers that are passed over, as it was wished. */
+      readonly without: readonly Peer[];
+    }
+  | {
+      readonly kind: "join";
+      readonly cluster: Cluster;
+      readonly through: Peer;
+      /** Not only that host itself says that it is a member. */
+      readonly confirmed: boolean;
+      /** The provisional cluster of this host alone, which is dissolved before. */
+      readonly leaves?: Cluster;
+    }
+  /** The cluster lists this very host, which is standalone: an earlier join was undone here alone. */
+  | { readonly kind: "own entry"; readonly cluster: Cluster; readonly through: Peer }
+  | {
+      readonly kind: "not founder";
+      readonly founder: Founder;
+      readonly why: string;
+      /** Peers that would elect another one. */
+      readonly dissent: readonly Peer[];
+    }
+  | { readonly kind: "refused"; readonly refusal: Refusal };
+
+interface Founder {
+  readonly name: string;
+  readonly address: string;
+}
+
+export type Refusal =
+  | { readonly why: "other cluster"; readonly own: Cluster; readonly other: Cluster }
+  | {
+      readonly why: "address changed";
+      readonly cluster: Cluster;
+      readonly listed: string;
+      readonly now: string;
+    }
+  | { readonly why: "own lan cluster"; readonly cluster: Cluster; readonly listed: string }
+  | { readonly why: "peer not found"; readonly wanted: string }
+  | { readonly why: "peer standalone"; readonly peer: Peer }
+  | { readonly why: "peers unknown"; readonly peers: readonly Peer[] }
+  | { readonly why: "several clusters"; readonly clusters: readonly Cluster[] }
+  | { readonly why: "other founder"; readonly founder: Founder; readonly dissent: readonly Peer[] }
+  | { readonly why: "ceph"; readonly cluster: Cluster }
+  | { readonly why: "name taken"; readonly cluster: Cluster; readonly listed: Member }
+  | { readonly why: "qdevice"; readonly cluster: Cluster }
+  | { readonly why: "cluster not whole"; readonly cluster: Cluster }
+  | { readonly why: "member away"; readonly error: UserError }
+  | { readonly why: "half moved"; readonly cluster: Cluster }
+  | { readonly why: "more links"; readonly cluster: Cluster; readonly links: number }
+  | { readonly why: "lan cluster"; readonly cluster: Cluster; readonly links: readonly string[] }
+  | { readonly why: "link0 elsewhere"; readonly cluster: Cluster; readonly links: readonly string[] }
+  | { readonly why: "no shell"; readonly peer: Peer }
+  | { readonly why: "unconfirmed"; readonly peer: Peer; readonly cluster: Cluster }
+  | { readonly why: "peers unreachable"; readonly peers: readonly Peer[] };
+
+/** Decides from facts alone. A peer that did not answer is never taken for a standalone one. */
+export function decide(own: LocalHost, peers: readonly Peer[], wishes: DecideOptions): Decision {
+  if (own.place.kind === "member") return asMember(own, own.place.cluster, peers, wishes);
+  if (wishes.join !== undefined) return joinNamed(own, peers, wishes.join);
+  // Whoever only says that he has a cluster does not stand in the way of one that others confirm.
+  const confirmed = staying(clustersOf(peers.filter((peer) => isConfirmed(peer, peers))));
+  const clusters = confirmed.length > 0 ? confirmed : staying(clustersOf(peers));
+  if (clusters.length > 1) return refuse({ why: "several clusters", clusters });
+  const [cluster] = clusters;
+  return cluster ? joinOrRefuse(own, peers, cluster, wishes) : electFounder(own, own.place, peers, wishes);
+}
+
+/** The tailnet address of the founder by this decision; undefined where none is elected. */
+export function electedBy(own: Pick<LocalHost, "address">, decision: Decision): string | undefined {
+  if (decision.kind === "create") return own.address;
+  return decision.kind === "not founder" ? decision.founder.address : undefined;
+}
+
+function asMember(own: LocalHost, cluster: Cluster, peers: readonly Peer[], wishes: DecideOptions): Decision {
+  const elsewhere = linkElsewhere(own, cluster);
+  if (elsewhere) return refuse(elsewhere);
+  const settled = { kind: "already member", cluster } as const;
+  if (wishes.join !== undefined) {
+    const named = findPeer(peers, wishes.join);
+    if (named?.verdict.kind !== "member" || isSameCluster(named.verdict.cluster, cluster)) return settled;
+    const other = named.verdict.cluster;
+    if (!cluster.provisional) return refuse({ why: "other cluster", own: cluster, other });
+    return leaving(cluster, joinOrRefuse(own, peers, other, { named }));
+  }
+  if (!cluster.provisional) return settled;
+  // This host's own cluster gives way to none that only a single host speaks of.
+  const believed = peers.filter((peer) => isConfirmed(peer, peers));
+  const others = clustersOf(believed).filter((other) => !isSameCluster(other, cluster));
+  const clusters = staying([cluster, ...others]);
+  const [other] = clusters;
+  if (!other || clusters.includes(cluster)) return settled;
+  if (clusters.length > 1) return refuse({ why: "several clusters", clusters });
+  return leaving(cluster, joinOrRefuse(own, peers, other));
+}
+
+function leaving(leaves: Cluster, decision: Decision): Decision {
+  return decision.kind === "join" ? { ...decision, leaves } : decision;
+}
+
+function joinNamed(own: LocalHost, peers: readonly Peer[], wanted: string): Decision {
+  const peer = findPeer(peers, wanted);
+  if (!peer) return refuse({ why: "peer not found", wanted });
+  if (peer.verdict.kind === "unknown") return refuse({ why: "peers unknown", peers: [peer] });
+  if (peer.verdict.kind === "standalone") return refuse({ why: "peer standalone", peer });
+  return joinOrRefuse(own, peers, peer.verdict.cluster, { named: peer });
+}
+
+function refuse(refusal: Refusal): Decision {
+  return { kind: "refused", refusal };
+}
+
+/**
+ * The host with most to lose first. Nothing changes for the founder's guests; a joiner's may need other numbers, and have to
+ * be off for that.
+ */
+export function byGuests(a: Standalone, b: Standalone): number {
+  return (b.running ?? 0) - (a.running ?? 0) || b.guests - a.guests;
+}
+
+/** There is no cluster yet: every peer must be known to be standalone, and all hosts elect the same founder. */
+function electFounder(
+  own: LocalHost,
+  place: Standalone,
+  peers: readonly Peer[],
+  { create: insists = false, without: names = [] }: DecideOptions,
+): Decision {
+  const stray = names.find((name) => findPeer(peers, name) === undefined);
+  if (stray !== undefined) return refuse({ why: "peer not found", wanted: stray });
+  const named = names.map((name) => findPeer(peers, name));
+  // One that answers takes part in the election all the same: it elects, too.
+  const without = peers.filter((peer) => named.includes(peer) && !(isKnown(peer) && isReached(peer)));
+  const voters = peers.filter((peer) => !without.includes(peer));
+  const unknown = voters.filter((peer) => !isKnown(peer));
+  if (unknown.length > 0) return refuse({ why: "peers unknown", peers: unknown });
+  const [founder] = [{ name: own.node, address: own.address, place }, ...voters.map(candidate)].sort(
+    (a, b) => byGuests(a.place, b.place) || compareAddresses(a.address, b.address),
+  );
+  const isOwn = founder === undefined || founder.address === own.address;
+  const why = founder?.place.running
+    ? "it has the most running guests"
+    : founder?.place.guests
+      ? "it has the most guests"
+      : "it has the lowest tailnet address";
+  const elected: Founder = isOwn ? { name: own.node, address: own.address } : founderOf(founder);
+  const dissent = voters.filter(({ elects }) => elects !== undefined && elects !== elected.address);
+  const waits = !isOwn && !insists;
+  // Who waits for the founder need not reach the others yet.
+  const matter = waits ? voters.filter(({ address }) => address === elected.address) : voters;
+  const unreachable = matter.filter((peer) => !isReached(peer));
+  if (unreachable.length > 0) return refuse({ why: "peers unreachable", peers: unreachable });
+  if (waits) return { kind: "not founder", founder: elected, why, dissent };
+  if (dissent.length > 0 && !insists) return refuse({ why: "other founder", founder: elected, dissent });
+  const create = { kind: "create", alone: peers.length === 0, without } as const;
+  if (!isOwn) return { ...create, why: "--create was given" };
+  return { ...create, why: create.alone ? "no other host is visible" : why };
+}
+
+function isKnown({ verdict }: Peer): boolean {
+  return verdict.kind !== "unknown";
+}
+
+function isReached({ obstacles }: Peer): boolean {
+  return obstacles.length === 0;
+}
+
+function founderOf({ name, address }: Founder): Founder {
+  return { name, address };
+}
+
+function candidate({ name, address, verdict }: Peer) {
+  const place: Standalone = verdict.kind === "standalone" ? verdict : { kind: "standalone", guests: 0 };
+  return { name, address, place };
+}
+
+type Standalone = Extract<Place, { kind: "standalone" }>;
+
+/** Joins this cluster, through the named peer or the nearest that lets this host in; or says why not. */
+function joinOrRefuse(
+  own: LocalHost,
+  peers: readonly Peer[],
+  cluster: Cluster,
+  { named, unattended = false }: { readonly named?: Peer; readonly unattended?: boolean } = {},
+): Decision {
+  const there = withoutAway(cluster);
+  const members = peers.filter((peer) => there.members.some((member) => member.link0 === peer.address));
+  const through = named ?? nearest(members.filter(({ shell, hostKey }) => shell && hostKey !== undefined));
+  const listed = cluster.members.find((member) => sameName(member.name, own.node));
+  // Nobody else can have this host's tailnet address. Before votes are judged: its entry alone may cost quorum.
+  if (listed?.link0 === own.address) {
+    return through
+      ? { kind: "own entry", cluster, through }
+      : refuse({ why: "peers unknown", peers: members });
+  }
+  const refusal = listed
+    ? ({ why: "name taken", cluster, listed } as const)
+    : (objection(own, cluster) ??
+      (unattended && !named ? unconfirmed(members, peers, cluster) : undefined) ??
+      wayBarred(members, there));
+  if (refusal) return refuse(refusal);
+  if (!through) return refuse({ why: "peers unknown", peers: members });
+  return { kind: "join", cluster, through, confirmed: named !== undefined || isConfirmed(through, peers) };
+}
+
+/** What of the cluster or of this host speaks against it. */
+function objection(own: LocalHost, cluster: Cluster): Refusal | undefined {
+  const { links = 1 } = cluster;
+  if (cluster.qdevice) return { why: "qdevice", cluster };
+  if (own.ceph) return { why: "ceph", cluster };
+  if (cluster.halfMoved) return { why: "half moved", cluster };
+  if (links > 1) return { why: "more links", cluster, links };
+  if (!isWhole(cluster)) return { why: "cluster not whole", cluster };
+  const error = cannotDoWithout(cluster, "join");
+  return error && { why: "member away", error };
+}
+
+/** Before anybody waits to be let in there. */
+function unconfirmed(
+  members: readonly Peer[],
+  peers: readonly Peer[],
+  cluster: Cluster,
+): Refusal | undefined {
+  const [peer] = members;
+  if (!peer || members.some((member) => isConfirmed(member, peers))) return undefined;
+  return { why: "unconfirmed", peer, cluster };
+}
+
+/** What is not seen, or does not answer. */
+function wayBarred(members: readonly Peer[], cluster: Cluster): Refusal | undefined {
+  const foreign = cluster.members.filter(({ link0 }) => !members.some(({ address }) => address === link0));
+  const links = foreign.map(({ link0 }) => link0);
+  // The peer that told of this cluster is a member, and visible: its link 0 is elsewhere, too.
+  if (members.length === 0) return { why: "lan cluster", cluster, links };
+  if (foreign.length > 0) return { why: "link0 elsewhere", cluster, links };
+  // The lock that keeps joins apart lies there, and the way to undo a join leads through a shell.
+  const keeper = members.find(({ address }) => address === cluster.members[0]?.link0);
+  const barred = keeper && !keeper.shell ? keeper : undefined;
+  // What is only unproven may be proven once there is a shell.
+  const unreachable = members.filter(({ obstacles, unproven }) =>
+    obstacles.some((one) => !(barred && unproven.includes(one))),
+  );
+  if (unreachable.length > 0) return { why: "peers unreachable", peers: unreachable };
+  return barred ? { why: "no shell", peer: barred } : undefined;
+}
+
+/** By round trip. */
+function nearest(peers: readonly Peer[]): Peer | undefined {
+  const rtt = ({ rttMs }: Peer) => rttMs ?? Number.MAX_VALUE;
+  return [...peers].sort((a, b) => rtt(a) - rtt(b))[0];
+}
+
+/** A member whose link 0 is not its tailnet address: enrolled anew, or of a cluster that is not on the tailnet. */
+function linkElsewhere(own: Pick<LocalHost, "node" | "address">, cluster: Cluster): Refusal | undefined {
+  const listed = cluster.members.find((member) => sameName(member.name, own.node))?.link0;
+  if (listed === undefined || listed === own.address) return undefined;
+  return inTailnetRange(listed) === inTailnetRange(own.address)
+    ? { why: "address changed", cluster, listed, now: own.address }
+    : { why: "own lan cluster", cluster, listed };
+}
+
+/** Peers of one cluster report the same one: one entry each, the report of the quorate part first. */
+export function clustersOf(peers: readonly Peer[]): Cluster[] {
+  const clusters: Cluster[] = [];
+  const reports = peers.flatMap(({ verdict }) => (verdict.kind === "member" ? [verdict.cluster] : []));
+  for (const cluster of reports.sort(byWorth)) {
+    if (!clusters.some((other) => isSameCluster(cluster, other))) clusters.push(cluster);
+  }
+  return clusters;
+}
+
+/** Two clusters may bear one name: they are one only when they share a member. */
+export function isSameCluster(a: Cluster, b: Cluster): boolean {
+  return (
+    a.name === b.name &&
+    a.members.some((one) => b.members.some((two) => one.name === two.name && one.link0 === two.link0))
+  );
+}
+
+/**
+ * Those of several clusters that stay. A provisional one gives way to any other, and of nothing but such the one
+ * with the lowest address stays: hosts that see the same agree.
+ */
+function staying(clusters: readonly Cluster[]): Cluster[] {
+  const firm = clusters.filter(({ provisional }) => !provisional);
+  if (firm.length > 0) return firm;
+  const address = ({ members }: Cluster) => members[0]?.link0 ?? "";
+  return [...clusters].sort((a, b) => compareAddresses(address(a), address(b))).slice(0, 1);
+}
+
+/** The quorate part knows better; a report that tells whether the cluster is provisional knows more. */
+function byWorth(a: Cluster, b: Cluster): number {
+  const worth = ({ quorate, provisional }: Cluster) =>
+    (quorate ? 2 : 0) + (provisional === undefined ? 0 : 1);
+  return worth(b) - worth(a);
+}

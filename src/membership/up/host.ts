@@ -1,0 +1,211 @@
+import { UserError } from "../../errors.ts";
+import { readClockKept } from "../../host/clock-skew.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { pingedNeighbours, readNetwork } from "../../host/network.ts";
+import { guestWords } from "../../links/discovery/claims.ts";
+import { readPlace } from "../../pve/membership.ts";
+import { readLeftovers, readLocalNode } from "../../pve/node.ts";
+import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
+import { parseSections } from "../../pve/section-file.ts";
+import { type Place, sameName } from "../../pve/types.ts";
+import { guestsOnTheWay, inProvidersNat } from "../../pve/underlay.ts";
+import { readGuestMacs } from "../../pve/vms.ts";
+import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import type { Progress } from "../../ui.ts";
+import { isFirewallOn } from "../import/firewall-settings.ts";
+import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./context.ts";
+import { finishEarlier, tellGuardNews } from "./resume.ts";
+
+/** Phase 1: ends what an earlier run was stopped in, reads this host, and refuses what is too dangerous. */
+export async function checkHost(
+  host: Host,
+  options: UpOptions,
+  ui: UpUi,
+): Promise<{ readonly own: LocalFacts; readonly hasFinishedEarlier: boolean }> {
+  await tellGuardNews(host, options, ui.progress);
+  const hasFinishedEarlier = await finishEarlier(host, options, ui);
+  const own = await readLocalHost(host, ui.progress);
+  ui.journal.write({ event: "host", ...own.facts });
+  assertLocalRisks(own, options, ui.progress);
+  return { own, hasFinishedEarlier };
+}
+
+/** What this host is, and whether it can be clustered at all. Changes nothing. */
+export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
+  const phase = progress.phase("Host", "checking this host");
+  const node = await readLocalNode(host);
+  const place = await readPlace(host);
+  const members = place.kind === "member" ? place.cluster.members : [];
+  const [facts, leftovers, hasGivenUp] = await Promise.all([
+    readHostFacts(host, node.name, place),
+    place.kind === "member" ? [] : readLeftovers(host, node.name),
+    readGivenUp(host, members.find(({ name }) => sameName(name, node.name))?.id),
+  ]);
+  if (leftovers.length > 0) throw onceClustered(leftovers);
+  if (place.kind === "standalone") assertRoom(facts.freeBytes);
+  if (hasGivenUp) throw gaveUp("E_PVE_DOWN", node.name);
+  const membership =
+    place.kind === "member" ? `in "${place.cluster.name}"` : `${guestWords(place.guests)}, not in a cluster`;
+  phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${membership}`);
+  if (facts.clock === "not synchronised") progress.note(CLOCK_DRIFTS);
+  return { node, place, facts };
+}
+
+const CLOCK_DRIFTS =
+  "!! This host's clock is not synchronized. If it drifts, logins and certificates fail. " +
+  "Fix: apt-get install chrony";
+
+/**
+ * A join keeps /etc/pve twice, each at most 128 MiB (docs/facts/proxmox.md#cluster-file-system), beside Tailscale's
+ * package.
+ */
+const LEAST_FREE_BYTES = 300e6;
+
+function assertRoom(freeBytes: number | undefined): void {
+  if (freeBytes === undefined || freeBytes >= LEAST_FREE_BYTES) return;
+  throw new UserError("E_DISK_FULL", `only ${Math.floor(freeBytes / 1e6)} MB are free in /var/lib`, {
+    likely: "packages, logs or backups have filled the disk; tailmox needs up to 300 MB to back up /etc/pve",
+    fix: "free some space (du -xh --max-depth=2 /var | sort -h | tail), then run tailmox up again",
+  });
+}
+
+function onceClustered(leftovers: readonly string[]): UserError {
+  return new UserError(
+    "E_ONCE_CLUSTERED",
+    `this host still has files from an earlier cluster: ${leftovers.join(", ")}`,
+    {
+      likely: "a join failed, or the host was removed from its cluster without being cleaned up",
+      fix: "if this host will never return to that cluster, delete the files as described in tailmox help recovery",
+    },
+  );
+}
+
+type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun">;
+
+/**
+ * Throws E_RISK where this host's own network makes a cluster dangerous, unless that risk is accepted. For a member,
+ * which has it already, and in a dry run it is only a warning.
+ */
+export function assertLocalRisks({ facts, place }: LocalFacts, options: Options, progress: Progress): void {
+  const risks = ownRisks(facts).filter(({ name }) => !options.staging || name === "cgnat");
+  const [open] = risks.filter(({ name }) => !options.acceptRisks.includes(name));
+  if (!open || options.dryRun || place.kind === "member") {
+    for (const { seen, means } of risks) progress.note(`!! ${seen}: ${means}.`);
+    return;
+  }
+  throw riskError(open);
+}
+
+/** The same of another member. */
+export function localRisks(facts: HostFacts, node: string): { name: Risk; error: UserError }[] {
+  return ownRisks(facts).map((risk) => ({
+    name: risk.name,
+    error: riskError({ ...risk, seen: `${node}: ${risk.seen}` }),
+  }));
+}
+
+function riskError({ name, seen, means, fix }: OwnRisk): UserError {
+  return new UserError("E_RISK", seen, {
+    likely: means,
+    fix: `${fix}; or accept this risk: --accept-risk ${name}`,
+  });
+}
+
+interface OwnRisk {
+  readonly name: Risk;
+  readonly seen: string;
+  readonly means: string;
+  readonly fix: string;
+}
+
+function ownRisks({ providersNat, routerGuests }: HostFacts): OwnRisk[] {
+  return [
+    ...(providersNat.length > 0 ? [{ ...CGNAT, seen: providersNat.join("; ") }] : []),
+    ...(routerGuests.length > 0 ? [{ ...ROUTER_GUEST, seen: routerGuests.join("; ") }] : []),
+  ];
+}
+
+/** Source: docs/facts/tailscale.md#packet-filter. */
+const CGNAT = {
+  name: "cgnat",
+  means: "tailscaled's firewall drops packets from 100.64.0.0/10 that do not arrive through the tunnel",
+  fix:
+    'give tag:tailmox the node attribute "disable-linux-cgnat-drop-rule" in the tailnet policy (Tailscale 1.98 or ' +
+    "later), or move this network to another address range",
+} as const;
+
+/** Guests start at boot only when the cluster is quorate, and the cluster is reached through this guest. */
+const ROUTER_GUEST = {
+  name: "router-guest",
+  means:
+    "after a reboot, guests do not start until the node has quorum, but without this guest the node may be " +
+    "unable to reach the cluster. Only nodes that share a LAN and hold a majority of the votes regain quorum " +
+    "without it, after a minute or two",
+  fix: "use a router and a DNS server that are not guests of this host",
+} as const;
+
+/** Looks at all of it at once; changes nothing. */
+async function readHostFacts(reader: Reader, node: string, place: Place): Promise<HostFacts> {
+  const pve = async (path: string) => (await reader.text(`/etc/pve/${path}`)) ?? "";
+  const [resolvesTo, storages, resources, ceph, firewall, clock, freeBytes, network, macs, tailnet] =
+    await Promise.all([
+      resolve(reader, node),
+      pve("storage.cfg"),
+      pve("ha/resources.cfg"),
+      reader.text("/etc/pve/ceph.conf"),
+      pve("firewall/cluster.fw"),
+      readClockKept(reader),
+      readFreeBytes(reader, "/var/lib"),
+      readNetwork(reader),
+      readGuestMacs(reader, node),
+      ownTailnet(reader),
+    ]);
+  const neighbours = macs.size === 0 ? network.neighbours : await pingedNeighbours(reader, network);
+  return {
+    resolvesTo,
+    guests: place.kind === "standalone" ? place.guests : undefined,
+    storages: names(storages),
+    haResources: names(resources),
+    qdevice: place.kind === "member" && place.cluster.qdevice,
+    ceph: ceph !== undefined,
+    firewall: isFirewallOn(firewall),
+    clock,
+    freeBytes,
+    providersNat: tailnet.filters ? inProvidersNat({ ...network, ownTailnet: tailnet.addresses }) : [],
+    routerGuests: guestsOnTheWay(network, neighbours, macs),
+  };
+}
+
+/** `"nas" (nfs)`. */
+function names(sections: string): string[] {
+  return parseSections(sections).map(({ type, id }) => `"${id}" (${type})`);
+}
+
+async function resolve(reader: Reader, node: string): Promise<string[]> {
+  const { stdout } = await reader.run(["getent", "ahosts", node], { timeoutMs: 10_000 });
+  const addresses = stdout.split("\n").flatMap((line) => line.split(/\s+/)[0] || []);
+  return [...new Set(addresses)].filter((address) => !address.startsWith("127.") && address !== "::1");
+}
+
+/** Its tailnet addresses, and whether tailscaled filters packets; it will, where it is not there yet. */
+async function ownTailnet(reader: Reader): Promise<{ addresses: readonly string[]; filters: boolean }> {
+  const facts = await readTailnet(reader).catch(() => undefined);
+  if (facts?.kind !== "answers") return { addresses: [], filters: true };
+  const { self, capabilities } = facts.status;
+  const exempt = "disable-linux-cgnat-drop-rule" in capabilities;
+  return {
+    addresses: self.address === undefined ? [] : [self.address],
+    filters: facts.prefs.filtersPackets && !exempt,
+  };
+}
+
+/** Bytes that are free where a path is or would be; undefined when df does not say. */
+async function readFreeBytes(reader: Reader, path: string): Promise<number | undefined> {
+  const argv = ["df", "--output=avail", "-B1", path] as const;
+  return parseFreeBytes((await reader.run(argv, { timeoutMs: 5_000 })).stdout);
+}
+
+export function parseFreeBytes(text: string): number | undefined {
+  const bytes = /^[ \t]*(\d+)[ \t]*$/m.exec(text)?.[1];
+  return bytes === undefined ? undefined : Number(bytes);
+}

@@ -1,0 +1,99 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import { votesOf } from "../../links/discovery/claims.ts";
+import { type HeldLock, type LockHolder, takeJoinLock } from "../../pve/lock.ts";
+import { cannotDoWithout, isWhole } from "../../pve/planned-absence.ts";
+import { type Cluster, sameName } from "../../pve/types.ts";
+import type { JoinLock } from "../steps/join-cluster.ts";
+import { isSameCluster } from "./decide.ts";
+import { joinRefusal, noShell } from "./refusal-messages.ts";
+
+type Self = Pick<LockHolder, "name" | "address">;
+
+interface KnownMember {
+  readonly name: string;
+  readonly address: string;
+  readonly shell?: Host;
+  readonly ask: () => Promise<Cluster | undefined>;
+}
+
+/**
+ * One join at a time: the lock lies on the member with the lowest node id, and without root's ssh to it there is no
+ * join. Under the lock the cluster is asked once more: another host may have joined, or failed to, since the plan was
+ * made. A member of this host's name must not be there: pvecm would replace it (docs/facts/proxmox.md#join).
+ */
+export function joinLockOn(
+  self: Self,
+  cluster: Cluster,
+  known: readonly KnownMember[],
+  { waitMs, settleMs = SETTLE_MS }: { waitMs: number; settleMs?: number },
+): JoinLock {
+  const [first] = cluster.members;
+  const keeper = known.find(({ address }) => address === first?.link0);
+  let lock: HeldLock | undefined;
+  let members: Cluster["members"] = [];
+  const joinLock: JoinLock = {
+    take: async (doing) => {
+      if (!keeper?.shell) throw noShell(keeper ?? { name: first?.name ?? "?", address: first?.link0 ?? "?" });
+      lock = await takeJoinLock(keeper.shell, { ...self, work: "is joining" }, { waitMs, doing });
+      try {
+        const now = await completeCluster(cluster, keeper, settleMs);
+        const refusal = cannotDoWithout(now, "join");
+        if (refusal) throw refusal;
+        assertNameFree(now, self);
+        ({ members } = now);
+      } catch (error) {
+        await joinLock.release();
+        throw error;
+      }
+    },
+    members: () => members,
+    release: async () => {
+      const held = lock;
+      lock = undefined;
+      await held?.release();
+    },
+  };
+  return joinLock;
+}
+
+/** A host that has just joined takes a moment to be counted by all. */
+const SETTLE_MS = 15_000;
+
+async function completeCluster(cluster: Cluster, keeper: KnownMember, settleMs: number): Promise<Cluster> {
+  let now: Cluster | undefined;
+  const isComplete = await poll(settleMs, 1_000, async () => {
+    now = await keeper.ask().catch(() => undefined);
+    return now && isWhole(now) ? true : undefined;
+  });
+  if (!now || !isSameCluster(now, cluster)) {
+    const words = now ? `is now in "${now.name}"` : "does not respond, or is no longer in a cluster";
+    throw new UserError("E_CLUSTER_CHANGED", `${keeper.name} ${words}`, {
+      likely: `"${cluster.name}" was dissolved so that its node could join another cluster`,
+      fix: "run tailmox up again",
+    });
+  }
+  if (isComplete) return now;
+  throw new UserError("E_CLUSTER_NOT_WHOLE", `nodes of "${now.name}" are offline: ${votesOf(now)}`, {
+    likely: "a node went offline, or another host is joining right now",
+    fix: "wait until pvecm status on a cluster node shows all votes, then run tailmox up again",
+  });
+}
+
+function assertNameFree(cluster: Cluster, self: Self): void {
+  const listed = cluster.members.find(({ name }) => sameName(name, self.name));
+  if (!listed) return;
+  if (listed.link0 !== self.address) throw joinRefusal({ why: "name taken", cluster, listed }, "");
+  throw new UserError("E_CLUSTER_CHANGED", `"${cluster.name}" already lists this host`, {
+    likely: "another join of this host was started at the same time",
+    fix: "run tailmox up again",
+  });
+}
+
+/** Where nothing is joined. */
+export const NO_LOCK: JoinLock = {
+  take: async () => undefined,
+  members: () => [],
+  release: async () => undefined,
+};

@@ -1,0 +1,211 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { orFail, poll } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import { publishConf, untilConfUnlocked } from "../../links/tune/publish.ts";
+import { LOCAL_CONF, MASTER_CONF } from "../../links/tune/tune-guard.ts";
+import { ask } from "../../pve/ask.ts";
+import { parseCmap } from "../../pve/corosync.ts";
+import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync-conf.ts";
+import { withHaDisarmed } from "../../pve/ha.ts";
+import { underJoinLock } from "../../pve/lock.ts";
+import { parsePvecmStatus, readPlace } from "../../pve/membership.ts";
+import { type Cluster, type Member, sameName } from "../../pve/types.ts";
+import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { Refusal } from "./decide.ts";
+
+interface Move {
+  readonly step: Step;
+  /** As it will be: the list of the members that stayed, with this host at its new address. */
+  readonly cluster: Cluster;
+}
+
+interface MoveSpec {
+  readonly node: string;
+  readonly refusal: Extract<Refusal, { why: "address changed" }>;
+  readonly reach: ReachMember;
+}
+
+/**
+ * This member has another address in the tailnet than the others expect. corosync refuses to change the address of a
+ * listed node, so it is taken out of the node list and put in again; nobody else is restarted. Throws
+ * E_CLUSTER_NOT_WHOLE where a member would not learn of it, or none could decide; then nothing was changed. Source:
+ * docs/facts/proxmox.md#corosync-conf.
+ */
+export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move> {
+  const { cluster: own, listed, now } = refusal;
+  const isOther = ({ name }: Member) => !sameName(name, node);
+  if ((own.links ?? 1) > 1) throw notNow(refusal, "the cluster has more than one corosync link");
+  const first = (await Promise.all(own.members.filter(isOther).map(reach))).find(isHost);
+  const place = first && (await readPlace(first));
+  if (place?.kind !== "member") throw notNow(refusal, "no other node is reachable over SSH");
+  // Since this host was cut off, members may have come and gone.
+  const seen = place.cluster;
+  const staying = seen.members.filter(isOther);
+  const hosts = (await Promise.all(staying.map(reach))).filter(isHost);
+  const [keeper] = hosts;
+  const away = staying.filter(({ name, online }) => !online || !hosts.some((host) => host.name === name));
+  // The last one of two has no quorum without this host, which cannot have one either.
+  if (!keeper || away.length > 0 || (!seen.quorate && staying.length > 1)) {
+    throw notNow(
+      refusal,
+      away.length > 0
+        ? `offline or unreachable: ${away.map(({ name }) => name).join(", ")}`
+        : "the other nodes have no quorum",
+    );
+  }
+  const before = own.members.find(({ name }) => sameName(name, node));
+  if (!before) throw notNow(refusal, `${node} is missing from its own corosync.conf`);
+  const moved: Member = { ...before, link0: now, published: listed };
+  const members = [...staying, moved];
+  return {
+    cluster: { ...seen, members },
+    step: moveStep({ node: before.name, old: listed, now, hosts, keeper }),
+  };
+}
+
+function isHost(shell: Host | string): shell is Host {
+  return typeof shell !== "string";
+}
+
+interface MoveParts {
+  readonly node: string;
+  readonly old: string;
+  readonly now: string;
+  /** The others; the first holds the lock, and its file is the one that is edited. */
+  readonly hosts: readonly Host[];
+  readonly keeper: Host;
+}
+
+function moveStep(parts: MoveParts): Step {
+  const { node, old, now, hosts, keeper } = parts;
+  return {
+    name: "new address",
+    title: `change the cluster address of ${node} from ${old} to ${now}`,
+    why: "the node is removed from corosync.conf and added again; the other nodes are not restarted",
+    usually: "usually 15 s, with HA 45 s",
+    check: async () => false,
+    do: async (here, doing) => {
+      const holder = { name: node, address: now, work: "is changing its address" };
+      await underJoinLock(keeper, holder, { waitMs: 120_000, doing }, () =>
+        withHaDisarmed(keeper, doing, async () => {
+          // It cannot be reached where the others look for it; so its vote counts nowhere while they decide.
+          await here.change({ what: "stop corosync", undo: "systemctl start corosync" }, (writer) =>
+            must(writer, ["systemctl", "stop", "corosync"]),
+          );
+          await relist(here, parts, doing);
+          doing("starting corosync with the new node list");
+          await takeList(here, keeper);
+        }),
+      );
+      return `active on ${hosts.length + 1} nodes`;
+    },
+  };
+}
+
+/** Goes on where an earlier run was ended: this host's own file still has its section when theirs has lost it. */
+async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing: (words: string) => void) {
+  const read = async () => (await keeper.text(MASTER_CONF)) ?? "";
+  const addressIn = (text: string) =>
+    parseCorosyncConf(text)
+      ?.nodes.find(({ name }) => name === node)
+      ?.links.get(0);
+  let text = await read();
+  if (addressIn(text) === now) return;
+  const section = nodeSection(text, node) ?? nodeSection((await here.text(LOCAL_CONF)) ?? "", node);
+  if (section === undefined)
+    throw failed(`${node} is missing from every node list`, "corosync.conf was edited in the meantime");
+  const publish = async (from: string, to: string, what: string) => {
+    await expectOwnVote(keeper);
+    await untilConfUnlocked(keeper, doing);
+    await publishConf(keeper, from, to, { what, undo: `tailmox up on ${node}` });
+  };
+  if (addressIn(text) !== undefined) {
+    doing("removing the old address from the node list");
+    await publish(text, withoutNode(text, node), `without ${node}`);
+    text = await read();
+    await untilInForce(hosts, text);
+  }
+  doing("adding the new address to the node list");
+  const added = withNode(text, section, now);
+  await publish(text, added, `${node} at ${now}`);
+  await untilInForce(hosts, added);
+}
+
+/** The other one of two members has no quorum: this host has just given up its own vote. */
+async function expectOwnVote(keeper: Host): Promise<void> {
+  const status = parsePvecmStatus((await ask(keeper, ["pvecm", "status"])).stdout);
+  if (!status || status.quorate || status.totalVotes !== 1 || status.expectedVotes !== 2) return;
+  const change = { what: "pvecm expected 1", undo: "pvecm expected 2" };
+  await keeper.change(change, async (writer) => {
+    await must(writer, ["pvecm", "expected", "1"]);
+    // pmxcfs notices a new quorum within some seconds.
+    const probe = "/etc/pve/tailmox-quorum";
+    await poll(20_000, 500, async () => {
+      const { exitCode } = await writer.run(["mkdir", "-p", probe], { timeoutMs: 20_000 });
+      return exitCode === 0 ? true : undefined;
+    });
+    await writer.run(["rmdir", probe], { timeoutMs: 20_000 });
+  });
+}
+
+async function untilInForce(hosts: readonly Host[], text: string): Promise<void> {
+  const version = String(parseCorosyncConf(text)?.configVersion);
+  const late = await Promise.all(
+    hosts.map(async (host) => {
+      const inForce = await poll(30_000, 250, async () => {
+        const { stdout } = await host.run(["corosync-cmapctl", "-g", "totem.config_version"], {
+          timeoutMs: 10_000,
+        });
+        return parseCmap(stdout).get("totem.config_version") === version ? true : undefined;
+      });
+      return inForce ? [] : [host.name];
+    }),
+  );
+  const names = late.flat();
+  if (names.length > 0)
+    throw failed(
+      `${names.join(", ")} did not load version ${version} of corosync.conf`,
+      "corosync is busy there",
+    );
+}
+
+/** Its own /etc/pve follows by itself, once it is a member again. */
+async function takeList(here: Host, keeper: Host): Promise<void> {
+  const text = await keeper.text(LOCAL_CONF);
+  if (text === undefined)
+    throw failed(`${keeper.name} has no ${LOCAL_CONF}`, "it has left the cluster in the meantime");
+  await here.change(
+    { what: `replace ${LOCAL_CONF} with the cluster's version`, undo: "tailmox up" },
+    async (writer) => {
+      await writer.write(LOCAL_CONF, text, 0o644);
+      await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
+      await must(writer, ["systemctl", "start", "corosync"]);
+    },
+  );
+  const synced = await poll(60_000, 500, async () =>
+    (await here.text(MASTER_CONF).catch(() => undefined)) === text ? true : undefined,
+  );
+  if (!synced)
+    throw failed("it has not rejoined the other nodes after 60 s", "UDP 5405 is blocked between them");
+}
+
+const must = orFail((command, likely) => failed(`${command} failed`, likely));
+
+function failed(what: string, likely: string): UserError {
+  return new UserError("E_ADDRESS_CHANGED", `this node's new address is not active yet: ${what}`, {
+    likely,
+    fix: "run tailmox up again to resume; for the manual procedure, see tailmox help recovery",
+  });
+}
+
+function notNow({ cluster, listed, now }: MoveSpec["refusal"], likely: string): UserError {
+  return new UserError(
+    "E_CLUSTER_NOT_WHOLE",
+    `this node's tailnet address is now ${now}, but "${cluster.name}" expects ${listed}; the address can be changed only while all other nodes are online`,
+    {
+      likely,
+      fix: "bring them online, then run tailmox up here again; or give this node its old address back",
+    },
+  );
+}

@@ -1,0 +1,222 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { readLans } from "../../host/network.ts";
+import { rttFigures } from "../../host/ping.ts";
+import { fingerprint } from "../../host/ssh.ts";
+import { routeWarnings } from "../../links/check/checks.ts";
+import { lookByShell, preflight, type Reach } from "../../links/check/probe.ts";
+import { findingWords, outcomeOf, preflightTrouble, tellOutcome } from "../../links/check/report.ts";
+import { type AskedPeer, askingFrom, askPeers, claimOf } from "../../links/discovery/ask.ts";
+import { type Beacon, startBeacon } from "../../links/discovery/beacon.ts";
+import { completeMemberships } from "../../links/discovery/claims.ts";
+import { type Asking, contactPeer, openFellowMembers, openShell } from "../../links/discovery/contact.ts";
+import { awaitPeers, type VisiblePeer, visiblePeers } from "../../links/discovery/find.ts";
+import { awayIn } from "../../pve/planned-absence.ts";
+import type { Peer } from "../../pve/types.ts";
+import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
+import type { Progress } from "../../ui.ts";
+import { counted } from "../import/format.ts";
+import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";
+import { startMemberProbe } from "./ring.ts";
+
+/** Other hosts that run `up` get answers from this one, until it is closed. */
+export function answerPeers({
+  host,
+  own: { node },
+  tailnet: { address },
+  options,
+}: UpContext): Promise<Beacon> {
+  const { version, tag } = options;
+  return startBeacon(host, { node: node.name, pve: node.pve.version, version, address, tag });
+}
+
+/**
+ * Phase 4: who else is there, in which cluster, and whether a cluster could reach them. `before` are those that were
+ * asked already. A member has nothing to decide, unless --join names another host, or its new cluster may be dissolved
+ * for another. Changes nothing.
+ */
+export async function meetPeers(
+  context: UpContext,
+  before: readonly KnownPeer[] = [],
+): Promise<readonly KnownPeer[]> {
+  const { own, options, ui } = context;
+  if (own.place.kind === "standalone" || options.join !== undefined) return lookAround(context, before);
+  if (!own.place.cluster.provisional) return [];
+  return lookAround(
+    { ...context, options: { ...options, peerWaitMs: 0 }, ui: { ...ui, ask: undefined } },
+    before,
+  );
+}
+
+async function lookAround(
+  { host, own: { node, place }, tailnet, options, ui }: UpContext,
+  before: readonly KnownPeer[],
+): Promise<KnownPeer[]> {
+  const { progress, beacon } = ui;
+  const { address } = tailnet;
+  const seen = await findPeers(host, tailnet, options, ui);
+  if (seen.length === 0) return [];
+  const met = before.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, contact }));
+  const all = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
+  const asked = all.filter((one) => !isOffOnPurpose(one, all));
+  const there = seen.filter((peer) => asked.some((one) => one.address === peer.address));
+  const own = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
+  const phase = progress.phase(
+    "Network",
+    `testing ports and MTU to ${counted(there.length, "peer")} (usually 2-4 s)`,
+  );
+  const reached = await preflight(host, own, there, beacon, async (peer) => {
+    const contact = asked.find((one) => one.address === peer)?.contact;
+    return contact && lookByShell(contact, { own: address, peer }, beacon?.answering);
+  });
+  tellOutcome(phase, outcomeOf(reached));
+  progress.note(...preflightTrouble(reached), ...(await ownRouteLines(host, tailnet)));
+  const known = describePeers(
+    asked.map((one, index) => ({ ...one, reach: reached[index]?.reach })),
+    options,
+  );
+  for (const { peer } of known) ui.journal.write({ event: "peer", ...peer });
+  return known.map(startMemberProbe);
+}
+
+/** It did not answer, and a member says that it may be off: no way to it is looked for. */
+function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
+  const away = all
+    .map(claimOf)
+    .flatMap(({ verdict }) => (verdict.kind === "member" ? awayIn(verdict.cluster) : []));
+  return claimOf(peer).verdict.kind === "unknown" && away.some(({ link0 }) => link0 === peer.address);
+}
+
+/** Problems with this host's own routes belong to no peer, and stop nothing. */
+async function ownRouteLines(host: Host, { status, prefs }: LocalTailnet): Promise<string[]> {
+  const found = routeWarnings(prefs, status, await readLans(host));
+  return found.flatMap((finding) => findingWords("this host", finding));
+}
+
+async function findPeers(
+  host: Host,
+  tailnet: LocalTailnet,
+  { tag, peerWaitMs }: UpOptions,
+  { progress }: UpUi,
+): Promise<VisiblePeer[]> {
+  const phase = progress.phase("Peers", `looking for hosts with ${tag}`);
+  const first = visiblePeers(tailnet.status, tag);
+  const isThere = (peers: readonly VisiblePeer[]) => peers.length > 0;
+  if (!isThere(first)) phase.doing(`none found yet; waiting up to ${peerWaitMs / 1000} s`);
+  const peers = await awaitPeers(host, { tag, first, waitMs: peerWaitMs }, isThere);
+  if (peers.length === 0) phase.warn(`no other host with ${tag} is visible`);
+  else phase.ok(`${peers.map(({ name }) => name).join(", ")} (${tag})`);
+  return peers;
+}
+
+/** Asks these peers again which cluster they are in; the others stay as they are. No questions at the terminal. */
+async function askAgain(
+  asking: Asking,
+  known: readonly KnownPeer[],
+  addresses: readonly string[],
+  options: Pick<UpOptions, "acceptRisks">,
+): Promise<KnownPeer[]> {
+  const asked = await Promise.all(
+    known.map(async ({ peer: { name, dnsName, address }, contact }): Promise<AskedPeer> => {
+      const peer = { name, dnsName, address };
+      return {
+        ...peer,
+        contact: addresses.includes(address) ? await contactPeer(asking, peer, contact) : contact,
+      };
+    }),
+  );
+  const open = await openFellowMembers(asked);
+  return describePeers(
+    open.map((one, index) => ({ ...one, reach: known[index]?.reach, around: known[index]?.around })),
+    options,
+  );
+}
+
+/** What the rules need to know of each peer. What could not be proven stops, unless that risk was taken. */
+function describePeers(
+  asked: readonly (AskedPeer & {
+    readonly reach: Reach | undefined;
+    readonly around?: KnownPeer["around"];
+  })[],
+  { acceptRisks }: Pick<UpOptions, "acceptRisks">,
+): KnownPeer[] {
+  const known = asked.flatMap(({ reach, around, ...one }) => {
+    if (!reach) return [];
+    const { shell, hostKey, noShell, password, facts } = one.contact;
+    const { unproven, warnings } = reach;
+    const isAccepted = acceptRisks.includes("udp-unproven");
+    const peer: Peer = {
+      ...claimOf(one),
+      obstacles: [...reach.obstacles, ...(isAccepted ? [] : unproven)],
+      unproven,
+      warnings,
+      rttMs: rttFigures(reach.echoes.rttMs)?.median,
+      shell: shell !== undefined,
+      ...(noShell !== undefined && !shell && { noShell }),
+      ...(password === "may open" && !shell && { mayOpen: true }),
+      ...(hostKey && { hostKey: fingerprint(`${hostKey.type} ${hostKey.key}`) }),
+      ...(facts?.elects !== undefined && { elects: facts.elects }),
+    };
+    return [{ peer, reach, contact: one.contact, ...(around && { around }) }];
+  });
+  const completed = completeMemberships(known.map(({ peer }) => peer));
+  return known.map((one, index) => ({ ...one, peer: completed[index] ?? one.peer }));
+}
+
+interface Look {
+  /** Only those at these addresses; default: all. */
+  readonly only?: readonly string[];
+  /** Tries the network again to peers that were not reached; a new peer is tried in any case. */
+  readonly retry?: boolean;
+}
+
+/** The peers as they are now, asked without output. */
+export async function lookAgain(
+  context: UpContext,
+  known: readonly KnownPeer[],
+  { only, retry = false }: Look = {},
+): Promise<KnownPeer[]> {
+  const { host, own, tailnet, options, ui } = context;
+  const facts = await readTailnet(host);
+  if (facts.kind !== "answers") return [...known];
+  const visible = withTag(facts.status.peers, options.tag).flatMap(({ address }) => address ?? []);
+  const good = known.filter(({ peer }) => !retry || peer.obstacles.length === 0);
+  if (visible.every((address) => good.some(({ peer }) => peer.address === address))) {
+    return askAgain(askingFrom(host, tailnet.address, options, ui), known, only ?? visible, options);
+  }
+  const now: LocalTailnet = { ...tailnet, status: facts.status, prefs: facts.prefs };
+  const silent: UpUi = { ...ui, ask: undefined, progress: quiet(ui.progress) };
+  return lookAround({ host, own, tailnet: now, options: { ...options, peerWaitMs: 0 }, ui: silent }, known);
+}
+
+function quiet(progress: Progress): Progress {
+  const still = () => undefined;
+  const phase = { doing: still, ok: still, absent: still, warn: still, pause: still };
+  return { ...progress, phase: () => phase, note: still };
+}
+
+/** How the peer that a decision names was reached. */
+export function contactOf(peer: Peer, known: readonly KnownPeer[]): KnownPeer {
+  const found = known.find((one) => one.peer.address === peer.address);
+  if (found) return found;
+  throw new UserError("E_INTERNAL", `the decision names ${peer.name}, which is not a known peer`, {
+    likely: "a bug in tailmox",
+    fix: "please report this with the log",
+  });
+}
+
+/** Root's shells on the others but this one. */
+export function shellsBeside(through: Host, known: readonly KnownPeer[]): Host[] {
+  return known.flatMap(({ contact: { shell } }) => (shell && shell !== through ? [shell] : []));
+}
+
+/** A shell that was open before the join; else by root's key, which the members take since. */
+export function shellOn(host: Host, known: readonly KnownPeer[]): ReachMember {
+  return async ({ name, link0: address }) => {
+    const before = known.find(({ peer }) => peer.address === address)?.contact.shell;
+    if (before) return before;
+    const opened = await openShell(host, { name, address });
+    return opened.kind === "open" ? opened.shell : opened.why;
+  };
+}

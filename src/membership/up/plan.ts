@@ -1,0 +1,286 @@
+import type { Host } from "../../host/host.ts";
+import { ownProgram } from "../../host/run.ts";
+import type { Plan, Step } from "../../host/step.ts";
+import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
+import { awayIn, awayWords } from "../../pve/planned-absence.ts";
+import { protectionSteps } from "../../pve/protection.ts";
+import { publishAddress } from "../../pve/publish-address.ts";
+import { removeNode } from "../../pve/pvecm.ts";
+import { owedWords, readRecords } from "../../pve/state/imports.ts";
+import { type Cluster, type Member, type Peer, type RingPlace, sameName } from "../../pve/types.ts";
+import { guestList, type Merge } from "../import/merge.ts";
+import { type Renumbering, renumberGuests } from "../import/renumber.ts";
+import { corosyncOrder } from "../steps/corosync-order.ts";
+import { createCluster, foundersKey, foundersTimers } from "../steps/create-cluster.ts";
+import { dissolveCluster } from "../steps/dissolve-cluster.ts";
+import { type HostsFileSpec, hostsFile, hostsTemplate } from "../steps/hosts-file.ts";
+import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
+import { planHouses } from "../steps/lan-fallback.ts";
+import { namesEverywhere, whoLacksNames } from "../steps/names-everywhere.ts";
+import { offerService } from "../steps/offer-service.ts";
+import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./context.ts";
+import type { Decision } from "./decide.ts";
+import { assertNobodyElse } from "./decision.ts";
+import { planGuests } from "./guests.ts";
+import { joinLockOn, NO_LOCK } from "./join-lock.ts";
+import { contactOf, shellOn, shellsBeside } from "./peers.ts";
+import { noShell } from "./refusal-messages.ts";
+import { forecastWords, type JoinPreview } from "./ring.ts";
+import {
+  aloneRisk,
+  firewallRisk,
+  hasHostsTemplate,
+  joinFencingWarnings,
+  lossesOf,
+  storageRisks,
+} from "./warnings.ts";
+import type { WebPlan } from "./web.ts";
+
+interface Found {
+  readonly known: readonly KnownPeer[];
+  /** Of a join. */
+  readonly join?: JoinPreview | undefined;
+  /** Of a member with a new address. */
+  readonly move?: Step | undefined;
+  readonly settings: readonly Step[];
+  readonly web: WebPlan;
+}
+
+/** Its `steps` are the `first`, which come before the cluster is verified, and the `last`. */
+interface UpPlan extends Plan {
+  readonly first: readonly Step[];
+  readonly last: readonly Step[];
+  /** False where it has only steps for the web page, Tailscale's settings and the like. */
+  readonly changesMembership: boolean;
+}
+
+/** Phase 7: all that is left to do, as one plan. Changes nothing. */
+export async function planAll(context: UpContext, decision: PlannedDecision, found: Found): Promise<UpPlan> {
+  const { host, ui } = context;
+  const { known, join, settings, web } = found;
+  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const membership = await planMembership(context, decision, found);
+  const first = [...settings, ...membership.steps];
+  const last = await missingOf(host, [
+    ...web.steps,
+    web.service && offerService(web.service),
+    decision.kind === "create" ? undefined : await planHouse(context, decision.cluster, known),
+    ...(await protectionSteps([host])),
+    join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
+  ]);
+  return {
+    ...membership,
+    steps: [...first, ...last],
+    first,
+    last,
+    changesMembership: membership.steps.length > 0,
+  };
+}
+
+/** Those that do not hold yet. */
+async function missingOf(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
+  const all = steps.flatMap((step) => step ?? []);
+  const holds = await Promise.all(all.map((step) => step.check(host)));
+  return all.filter((_, index) => !holds[index]);
+}
+
+/** What makes this host a member, or a better one, with what it means for it. */
+async function planMembership(
+  context: UpContext,
+  decision: PlannedDecision,
+  { known, join, move }: Found,
+): Promise<Plan> {
+  const { host, own, options } = context;
+  const self = selfIn(context);
+  const brings = decision.kind === "join" ? await planGuests(context, decision, known) : undefined;
+  const need = { host, self, known, options, ringPlace: join?.ringPlace, ...brings, move };
+  const assertStillFirst = () => assertNobodyElse(context, known);
+  const steps = await planSteps(decision, { ...need, assertStillFirst });
+  const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (creates the cluster: ${decision.why})` : ""}`;
+  if (steps.length === 0) return { title, steps, losses: [] };
+  // On a member the storages are the cluster's: they were asked about when it was formed.
+  const isRenamed = decision.kind !== "already member" && steps.some(({ name }) => name === "hosts file");
+  const members = decision.kind === "join" ? decision.cluster.members : [];
+  const named = [
+    ...(isRenamed ? await storageRisks(host, namesOfAll(self, members)) : []),
+    ...(brings && decision.kind === "join" ? firewallRisk(brings.merge, decision.cluster.name) : []),
+  ];
+  const isAccepted = ({ name }: (typeof named)[number]) => options.acceptRisks.includes(name);
+  const isMeant = decision.kind !== "create" || !decision.alone || options.create;
+  const owed = brings?.owed ?? (decision.kind === "create" ? (await readRecords(host)).map(owedWords) : []);
+  return {
+    title,
+    steps,
+    forecast: join && forecastWords(join),
+    losses: [
+      ...(decision.kind === "join" && !decision.confirmed ? [claimWords(decision.through)] : []),
+      ...(await lossesOf(host, decision, brings?.merge, bringsWords(need))),
+      ...awayWords(awayIn({ members })),
+      ...owed,
+      ...(decision.kind === "join"
+        ? await joinFencingWarnings(
+            contactOf(decision.through, known).contact.shell,
+            decision.cluster,
+            self.name,
+          )
+        : []),
+      ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
+      ...(move ? oldDevice(self) : []),
+    ],
+    risks: [
+      ...named.filter((risk) => !isAccepted(risk)).map(({ error }) => error),
+      ...(isMeant ? [] : [aloneRisk(options.tag)]),
+    ],
+  };
+}
+
+/** Members that share a LAN, this host among them or not, learn of each other. */
+async function planHouse(
+  context: UpContext,
+  { members }: Cluster,
+  known: readonly KnownPeer[],
+): Promise<Step | undefined> {
+  const { host } = context;
+  const self = selfIn(context);
+  const others = members
+    .filter(({ name }) => !sameName(name, self.name))
+    .map(async (member) => {
+      const shell = member.online ? await shellOn(host, known)(member) : undefined;
+      return {
+        name: member.name,
+        address: member.link0,
+        shell: typeof shell === "string" ? undefined : shell,
+      };
+    });
+  return planHouses([{ ...self, shell: host }, ...(await Promise.all(others))]);
+}
+
+/** The tailnet gives a host that logs in anew another name while its old device is there. */
+function oldDevice({ name, dnsName }: { readonly name: string; readonly dnsName: string }): string[] {
+  const [label = name] = dnsName.split(".");
+  if (sameName(label, name)) return [];
+  return [
+    `!! This node is named ${label} in the tailnet, because its old device ${name} still exists. Fix: ` +
+      `tailmox tailnet devices prune ${name}`,
+  ];
+}
+
+function claimWords({ name, address, hostKey = "" }: Peer): string {
+  return (
+    `No other node confirms that ${name} (${address}) is in this cluster. Check its SSH host key: ${hostKey} ` +
+    `(to compare, run on ${name}: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub)`
+  );
+}
+
+/** The decisions that lead to a plan. */
+type PlannedDecision = Extract<Decision, { kind: "create" | "join" | "already member" }>;
+
+interface PlanNeed {
+  readonly host: Host;
+  /** This host as the others will know it. */
+  readonly self: HostsEntry;
+  readonly known: readonly KnownPeer[];
+  readonly options: Pick<UpOptions, "clusterName" | "waitMs" | "joinTimeoutMs">;
+  /** Where a joiner belongs in the ring. */
+  readonly ringPlace?: RingPlace | undefined;
+  /** Of a join: what comes along, and the guests that get another number before. */
+  readonly merge?: Merge | undefined;
+  readonly renumberings?: readonly Renumbering[] | undefined;
+  /** Of a member with a new address. */
+  readonly move?: Step | undefined;
+  /** Throws E_CLUSTER_CHANGED when another host has a cluster now. */
+  readonly assertStillFirst: () => Promise<void>;
+}
+
+/** What is left to do for a decision, in order: the steps that do not hold yet. */
+export async function planSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {
+  return missingOf(need.host, await allSteps(decision, need));
+}
+
+async function allSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {
+  const { host, self, known, options } = need;
+  const { name: node, address } = self;
+  const reach = shellOn(host, known);
+  if (decision.kind === "already member") {
+    const { cluster } = decision;
+    const lackedBy = await whoLacksNames(node, cluster.members, reach);
+    const published = cluster.members.find(({ name }) => sameName(name, node))?.published;
+    return [
+      corosyncOrder(),
+      ...(need.move ? [need.move] : []),
+      foundersKey(cluster),
+      foundersTimers({ ...self, cluster, waitMs: options.waitMs }),
+      hostsFile(await hostsSpec(host, self, cluster.members)),
+      // In a cluster that was made by hand that is often the address in its LAN.
+      ...(published === undefined || published === address
+        ? []
+        : [publishAddress({ node, address, renewCertificate: true })]),
+      namesEverywhere({ ...self, node, lackedBy, reach, turn: NO_LOCK }),
+    ];
+  }
+  if (decision.kind === "create") {
+    const { clusterName } = options;
+    return [
+      corosyncOrder(),
+      ...(await ownName(host, self, [])),
+      publishAddress({ node, address, renewCertificate: true }),
+      createCluster({ node, address, clusterName, assertStillFirst: need.assertStillFirst }),
+    ];
+  }
+  const { cluster, through, leaves } = decision;
+  const { shell, hostKey, ask } = contactOf(through, known).contact;
+  if (!shell || !hostKey) throw noShell(through);
+  const contacts = known.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, ...contact }));
+  const turn = joinLockOn(self, cluster, contacts, options);
+  const { joinTimeoutMs } = options;
+  return [
+    corosyncOrder(),
+    ...(leaves ? [dissolveCluster({ node, address, cluster: leaves, waitMs: options.waitMs })] : []),
+    ...(await ownName(host, self, cluster.members)),
+    ...(need.renumberings?.length ? [renumberGuests(node, need.renumberings)] : []),
+    // A joiner gets a new certificate anyway (docs/facts/proxmox.md#name-and-address).
+    publishAddress({ node, address, renewCertificate: false }),
+    armGuardStep(
+      { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
+      turn,
+    ),
+    joinCluster({
+      ...{ cluster, through, node, address, hostKey, turn },
+      ...(need.ringPlace && { ringPlace: need.ringPlace }),
+      brings: bringsWords(need),
+      member: shell,
+      others: shellsBeside(shell, known),
+      askMember: ask,
+      takeOut: () => removeNode(shell, self),
+      timeoutMs: joinTimeoutMs,
+    }),
+    namesEverywhere({ ...self, node, reach, turn }),
+  ];
+}
+
+/** The guests that come along, by the numbers that they will have. */
+function bringsWords({
+  merge,
+  renumberings = [],
+}: Pick<PlanNeed, "merge" | "renumberings">): string | undefined {
+  const numberOf = (id: string) => renumberings.find(({ from }) => `${from}` === id)?.to ?? id;
+  return guestList((merge?.guests ?? []).map(({ id }) => `${numberOf(id)}`));
+}
+
+/** The names of all in /etc/hosts, and in the template that it is written from. */
+async function ownName(host: Host, self: HostsEntry, members: readonly Member[]): Promise<Step[]> {
+  const spec = await hostsSpec(host, self, members);
+  if (!(await hasHostsTemplate(host))) return [hostsFile(spec)];
+  const entries = readBlock(editHosts(spec.text, spec.entries)) ?? spec.entries;
+  return [hostsFile(spec), hostsTemplate({ entries })];
+}
+
+async function hostsSpec(
+  host: Host,
+  self: HostsEntry,
+  members: readonly Member[],
+): Promise<HostsFileSpec & { readonly text: string }> {
+  const text = (await host.text("/etc/hosts")) ?? "";
+  const { name: node, address } = self;
+  return { text, node, address, before: resolveIn(text, node)[0], entries: namesOfAll(self, members) };
+}

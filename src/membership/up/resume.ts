@@ -1,0 +1,158 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { applySteps, type Plan } from "../../host/step.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import {
+  type Armed,
+  GUARD_DIR,
+  type GuardReport,
+  isJoining,
+  notAsBefore,
+  REPORT_FILE,
+  readArmed,
+  readReport,
+  whenItFires,
+} from "../../pve/state/join-guard.ts";
+import { agreed, type Progress } from "../../ui.ts";
+import { finishRenumbering, unfinishedRenumbering } from "../import/renumber.ts";
+import { disarmGuard } from "../rollback/arm.ts";
+import { finishJoin, isQuorateMember, isUntouched } from "../rollback/join-guard.ts";
+import { isOff } from "../rollback/restore.ts";
+import { finishDissolving, unfinishedDissolving } from "../steps/dissolve-cluster.ts";
+import { ownNameBack, readLostName } from "../steps/own-name.ts";
+import type { UpOptions, UpUi } from "./context.ts";
+
+type Options = Pick<UpOptions, "dryRun">;
+
+/**
+ * Says what the guard of an earlier join did. Throws E_GUARD_ARMED while that join is not finished: it may still
+ * succeed, and nothing else may change the host meanwhile.
+ */
+export async function tellGuardNews(host: Host, { dryRun }: Options, progress: Progress): Promise<void> {
+  const report = await readReport(host);
+  const armed = await readArmed(host);
+  if (report) {
+    progress.note(...newsOf(report));
+    // A failure is shown until it is fixed.
+    if (!dryRun && report.outcome !== "failed") {
+      const change = { what: "delete the report of the automatic rollback", undo: "nothing" };
+      await host.change(change, (writer) => writer.remove(REPORT_FILE));
+    }
+  }
+  // Once the join has succeeded nothing puts this host back; releaseGuard does what is left.
+  if (!armed || !(await isJoining(host))) return;
+  if ((await hasJoined(host, armed, dryRun, progress)) || (await removeIdleGuard(host, armed, dryRun)))
+    return;
+  throw new UserError(
+    "E_GUARD_ARMED",
+    `an earlier join of this host to "${armed.cluster}" has not finished`,
+    {
+      likely:
+        `tailmox was interrupted during the join; the automatic rollback restores this host ${whenItFires(armed)}, ` +
+        "unless the join succeeds first",
+      fix: "wait, or roll back now: systemctl start tailmox-guard. Then run tailmox up again",
+    },
+  );
+}
+
+/** After verify: removes the guard, with root's keys in the cluster's file. The copies stay. */
+export async function releaseGuard(host: Host, { dryRun }: Options, progress: Progress): Promise<void> {
+  const armed = await readArmed(host);
+  // Its folder is removed last: if only that is left, an earlier run was stopped while it removed the guard.
+  const isLeft = armed !== undefined || (await host.list(GUARD_DIR)).length > 0;
+  if (!isLeft || dryRun) return;
+  await host.change({ what: "disarm the automatic rollback", undo: "nothing" }, async (writer) => {
+    if (armed) await finishJoin(writer, armed);
+    await disarmGuard(writer);
+  });
+  if (armed) progress.note(`The configuration from before the join is backed up in ${armed.copies}`);
+}
+
+/** A quorate member stays one. Its pvecm, which goes on without tailmox, writes keys and certificates last. */
+async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Progress): Promise<boolean> {
+  if (!(await isQuorateMember(host))) return false;
+  if (dryRun) return true;
+  const phase = (await isOff(host, armed.unit))
+    ? undefined
+    : progress.phase("Join", "an earlier join is still running (usually 5 s more)");
+  const change = { what: `finish the join to "${armed.cluster}"`, undo: "nothing" };
+  await host.change(change, (writer) => finishJoin(writer, armed));
+  phase?.ok(`an earlier run joined this host to "${armed.cluster}"`);
+  return true;
+}
+
+/** The earlier run ended before pvecm began: nothing has to be restored, and this run starts from the beginning. */
+async function removeIdleGuard(host: Host, armed: Armed, dryRun: boolean): Promise<boolean> {
+  if (dryRun || !(await isOff(host, armed.unit))) return false;
+  return host.change(
+    { what: "disarm an automatic rollback that is not needed", undo: "nothing" },
+    async (writer) => {
+      if (!(await isUntouched(writer, armed))) return false;
+      await disarmGuard(writer);
+      return true;
+    },
+  );
+}
+
+function newsOf(report: GuardReport): string[] {
+  const { outcome, node, cluster, at, copies, trouble } = report;
+  const when = `${at.slice(0, 19).replace("T", " ")} UTC`;
+  const wrong = notAsBefore(report);
+  const rest = wrong === undefined ? "" : `; ${wrong} (backup: ${copies})`;
+  switch (outcome) {
+    case "kept":
+      return [];
+    case "untouched":
+      return [`The last join to "${cluster}" stopped before it changed /etc/pve (${when})${rest}.`];
+    case "failed":
+      return [
+        `!! The last join to "${cluster}" failed, and ${node} has not been rolled back yet (${when}): ${trouble ?? "unknown"}. ` +
+          `Backup: ${copies}`,
+      ];
+    case "restored":
+      return [`!! The last join to "${cluster}" failed, and ${node} was rolled back (${when})${rest}.`];
+  }
+}
+
+/**
+ * Ends what an earlier run was stopped in the middle of, and without which this host cannot be read, one after the other.
+ * Gives whether something was done.
+ */
+export async function finishEarlier(
+  host: Host,
+  options: Pick<UpOptions, "dryRun" | "yes">,
+  ui: UpUi,
+): Promise<boolean> {
+  let isDone = false;
+  // Each once: what is still unfinished after its step would be done for ever.
+  for (const look of [leftDissolving, withoutName, leftRenumbering]) {
+    const plan = await look(host);
+    if (!plan) continue;
+    if (!(await agreed(plan, options, ui))) return isDone;
+    await applySteps(host, plan.steps, ui.progress);
+    isDone = true;
+  }
+  return isDone;
+}
+
+const BEGUN = "Plan: finish an interrupted run";
+
+async function leftDissolving(host: Host): Promise<Plan | undefined> {
+  const copies = await unfinishedDissolving(host);
+  return copies === undefined ? undefined : { title: BEGUN, steps: [finishDissolving(copies)], losses: [] };
+}
+
+async function withoutName(host: Host): Promise<Plan | undefined> {
+  const lost = await readLostName(host);
+  if (!lost) return undefined;
+  const title = `Plan: /etc/hosts has no address for ${lost.self.name}, so pve-cluster cannot start`;
+  return { title, steps: [ownNameBack(lost)], losses: [] };
+}
+
+async function leftRenumbering(host: Host): Promise<Plan | undefined> {
+  const { name } = await readLocalNode(host);
+  const guests = await unfinishedRenumbering(host, name);
+  return guests.length === 0
+    ? undefined
+    : { title: BEGUN, steps: [finishRenumbering(name, guests)], losses: [] };
+}

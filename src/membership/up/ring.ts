@@ -1,0 +1,310 @@
+import { UserError } from "../../errors.ts";
+import { usesHa } from "../../health/checks/data.ts";
+import type { Reader } from "../../host/host.ts";
+import { rttFigures } from "../../host/ping.ts";
+import { type JoinForecast, joinForecast } from "../../links/forecast/forecast.ts";
+import { type LatencyMatrix, parseLatencyMatrix } from "../../links/forecast/matrix.ts";
+import { fullMesh, type Mesh } from "../../links/forecast/mesh.ts";
+import { ringPlace } from "../../links/forecast/ring.ts";
+import { parseSettingsFile } from "../../links/forecast/timers.ts";
+import { matrixFile } from "../../links/latency/matrix-file.ts";
+import type { MeasuredLink } from "../../links/latency/measure.ts";
+import { gentlePace, type HostProbe, type PathProbe, probeFrom } from "../../links/latency/probe-host.ts";
+import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
+import { awayIn, withoutAway } from "../../pve/planned-absence.ts";
+import { majorityOf, mayFailWords, type Spare, spareOf } from "../../pve/quorum.ts";
+import type { Cluster, RingPlace } from "../../pve/types.ts";
+import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./context.ts";
+
+/** What is known before a join: the place in the ring, and the forecast. */
+export interface JoinPreview {
+  readonly ringPlace: RingPlace;
+  /** Who may fail then, while all others are there. */
+  readonly spare: Spare;
+  /** Undefined: some link is not known. */
+  readonly mesh: Mesh | undefined;
+  /** Or why there is none, in words. */
+  readonly forecast: JoinForecast | string;
+}
+
+/** Phase 6, of a join: what the cluster would be like. Throws E_RISK where that is bad. Changes nothing. */
+export async function forecastJoin(
+  context: UpContext,
+  cluster: Cluster,
+  known: readonly KnownPeer[],
+): Promise<JoinPreview> {
+  const preview = await previewJoin(cluster, selfIn(context), known, context.ui);
+  assertNotRed(preview, context.options);
+  return preview;
+}
+
+/**
+ * Measures the links of the cluster with this host in it, places this host in the ring, and forecasts what they will
+ * be like with the timers that the cluster has. Throws E_DEAD_PAIR: less than a full mesh never settles.
+ */
+export async function previewJoin(
+  cluster: Cluster,
+  self: Joiner,
+  known: readonly KnownPeer[],
+  ui: Pick<UpUi, "progress" | "journal">,
+): Promise<JoinPreview> {
+  const [matrix, timers] = await Promise.all([
+    measureJoinLinks(withoutAway(cluster), self, known, ui),
+    readTimers(memberShell(cluster, known)),
+  ]);
+  const measured = meshOrWhy(matrix);
+  const place = ringPlace(cluster.members, self.name, rttIn(matrix));
+  const spare = spareWith(cluster, self);
+  if (typeof measured === "string") {
+    return { ringPlace: place, spare, mesh: undefined, forecast: measured };
+  }
+  const [away] = awayIn(cluster);
+  // The lines that were measured can show that it will be bad, but not that it will be good.
+  if (away) {
+    const forecast = forecastOf(measured, timers);
+    const isRed = typeof forecast !== "string" && forecast.verdict.colour === "red";
+    const unknown = `The links to ${away.name} cannot be measured while it is offline.`;
+    return { ringPlace: place, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
+  }
+  const hosts = measured.hosts.map((host) =>
+    host.name === self.name ? { ...host, nodeid: place.nodeid } : host,
+  );
+  const mesh = { ...measured, hosts };
+  const forecast = forecastOf(mesh, timers);
+  ui.journal.write({ event: "forecast", ...(typeof forecast === "string" ? { forecast } : forecast) });
+  return { ringPlace: place, spare, mesh, forecast };
+}
+
+/** Proxmox gives a joiner one vote; members may have been given more. */
+function spareWith({ members }: Cluster, { name }: Joiner): Spare {
+  const voters = [...members, { name, votes: 1 }];
+  return spareOf(voters, majorityOf(voters.reduce((sum, { votes }) => sum + votes, 0)));
+}
+
+function meshOrWhy(matrix: LatencyMatrix): Mesh | string {
+  try {
+    return fullMesh(matrix);
+  } catch (error) {
+    if (!(error instanceof UserError)) throw error;
+    if (error.code !== "E_DEAD_PAIR") return `Not every link was measured. ${error.message}`;
+    throw new UserError("E_DEAD_PAIR", error.message, {
+      likely: "a firewall, the tailnet policy or a router blocks traffic between them",
+      fix: "run tailmox check OTHER-HOST on one of the two, fix what it reports, then run tailmox up here again",
+    });
+  }
+}
+
+function rttIn({ hosts, links }: LatencyMatrix) {
+  const place = (name: string) => hosts.findIndex((host) => host.name === name);
+  return (a: string, b: string) => links[place(a)]?.[place(b)]?.rttMs;
+}
+
+function memberShell({ members }: Cluster, known: readonly KnownPeer[]): Reader | undefined {
+  const isMember = (address: string) => members.some(({ link0 }) => link0 === address);
+  return known.find(({ peer, contact }) => contact.shell && isMember(peer.address))?.contact.shell;
+}
+
+interface Timers {
+  /** corosync.conf. */
+  readonly text: string;
+  readonly ha: boolean;
+}
+
+/** Undefined where no member can be read. */
+async function readTimers(member: Reader | undefined): Promise<Timers | undefined> {
+  try {
+    if (!member) return undefined;
+    const [text, ha] = await Promise.all([member.text(MASTER_CONF), usesHa(member)]);
+    return text === undefined ? undefined : { text, ha };
+  } catch {
+    return undefined;
+  }
+}
+
+function forecastOf(mesh: Mesh, timers: Timers | undefined): JoinForecast | string {
+  const unread = "corosync.conf could not be read from any node.";
+  if (!timers) return unread;
+  try {
+    return joinForecast(mesh, parseSettingsFile(timers.text, MASTER_CONF), { ha: timers.ha });
+  } catch (error) {
+    return error instanceof UserError ? error.message : unread;
+  }
+}
+
+/** This host as the others will know it. */
+interface Joiner {
+  readonly name: string;
+  readonly address: string;
+}
+
+/**
+ * The links of the cluster that this host joins: its own from the preflight, and those between the members, measured
+ * there over ssh by all at once. The joiner comes last and has no nodeid yet. What nobody measured is not in it, and a
+ * pair through which nothing came has loss 1. Takes some 3 s with two members or more, less where `startMemberProbe`
+ * has begun it; changes nothing.
+ */
+async function measureJoinLinks(
+  cluster: Cluster,
+  self: Joiner,
+  known: readonly KnownPeer[],
+  { progress }: Pick<UpUi, "progress">,
+): Promise<LatencyMatrix> {
+  const { members } = cluster;
+  let links = ownLinks(cluster, self, known);
+  if (members.length > 1) {
+    const phase = progress.phase("Latency", "measuring the links between the existing nodes (usually 3 s)");
+    const theirs = await membersLinks(cluster, known);
+    phase.ok(`measured between the ${members.length} existing nodes`);
+    links = [...links, ...theirs];
+  }
+  const hosts = [
+    ...members.map(({ name, id }) => ({ name, nodeid: id })),
+    { name: self.name, nodeid: undefined },
+  ];
+  // By way of the file's form: what is missing in a measurement is judged in one place.
+  return mtuBothWays(parseLatencyMatrix(JSON.stringify(matrixFile({ hosts, links })), "the measurement"));
+}
+
+/** An echo comes back as large as it went. */
+function mtuBothWays({ hosts, links }: LatencyMatrix): LatencyMatrix {
+  const sized = links.map((row, from) =>
+    row.map((link, to) => {
+      const mtu = link?.mtu ?? links[to]?.[from]?.mtu;
+      return link && { ...link, ...(mtu !== undefined && { mtu }) };
+    }),
+  );
+  return { hosts, links: sized };
+}
+
+function ownLinks({ members }: Cluster, self: Joiner, known: readonly KnownPeer[]): MeasuredLink[] {
+  return members.flatMap(({ name, link0 }) => {
+    const reach = known.find(({ peer }) => peer.address === link0)?.reach;
+    if (!reach) return [];
+    const { sent, rttMs } = reach.echoes;
+    // Without an echo nothing is known; the preflight decides whether that stops the join.
+    if (rttMs.length === 0) return [];
+    return [linkFrom(self.name, name, { sent, rttMs, mtu: reach.packets.largest })];
+  });
+}
+
+async function membersLinks({ members }: Cluster, known: readonly KnownPeer[]): Promise<MeasuredLink[]> {
+  const rows = await Promise.all(
+    members.map(async (from): Promise<MeasuredLink[]> => {
+      const one = known.find(({ peer }) => peer.address === from.link0);
+      const others = members.filter((other) => other !== from);
+      const begun = await one?.around;
+      const isComplete = others.every(({ link0 }) => begun?.byAddress.has(link0));
+      const probe = isComplete ? begun : await (one && probeMembers(one, others));
+      return probe ? others.flatMap((to) => linkIn(probe, from.name, to)) : [];
+    }),
+  );
+  return rows.flat();
+}
+
+/** Begins to measure the links of a member to the others of its cluster: a join needs them a little later. */
+export function startMemberProbe(one: KnownPeer): KnownPeer {
+  const { address, verdict } = one.peer;
+  if (verdict.kind !== "member") return one;
+  const others = withoutAway(verdict.cluster).members.filter(({ link0 }) => link0 !== address);
+  return others.length === 0 ? one : { ...one, around: probeMembers(one, others) };
+}
+
+/** Undefined for a member that cannot be asked. That stops no join: the other ends of its links may know. */
+async function probeMembers(
+  { contact: { shell } }: KnownPeer,
+  others: Cluster["members"],
+): Promise<HostProbe | undefined> {
+  const addresses = others.map(({ link0 }) => link0);
+  const pace = gentlePace(others.length + 1, PROBE_MS);
+  // Corosync keeps these paths in use.
+  return shell && probeFrom(shell, addresses, pace, { awake: true }).catch(() => undefined);
+}
+
+const PROBE_MS = 1_500;
+
+/** Pings may be blocked where corosync is not: only without both nothing passes. */
+function linkIn(
+  { byAddress, knet }: HostProbe,
+  from: string,
+  to: { readonly name: string; readonly link0: string; readonly id: number },
+): MeasuredLink[] {
+  const pings = byAddress.get(to.link0);
+  const link = knet.get(to.id);
+  if (!pings || (pings.rttMs.length === 0 && !link)) return [];
+  return [linkFrom(from, to.name, pings, link)];
+}
+
+function linkFrom(
+  from: string,
+  to: string,
+  { sent, rttMs, mtu }: Pick<PathProbe, "sent" | "rttMs" | "mtu">,
+  knet?: MeasuredLink["knet"],
+): MeasuredLink {
+  const lost = Math.max(0, sent - rttMs.length);
+  return { from, to, sent, lost, rttMs: rttFigures(rttMs), mtu, path: undefined, knet };
+}
+
+/** What the cluster will be like after a join, below its plan. Figures only where something is wrong. */
+export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" | "spare">): string {
+  if (typeof forecast === "string") return `Forecast: unknown. ${forecast}`;
+  const { hosts, verdict, figures, changes, wanted } = forecast;
+  const reasons = verdict.reasons.map(({ text }) => text).join("; ");
+  const changeS = (figures.fileChangeMs / 1000).toFixed(1);
+  return [
+    ...(reasons === "" ? [] : [`Forecast: ${verdict.colour}: ${reasons}.`]),
+    // Without it no ring can form at all.
+    ...(changes ? [lossWords(hosts, spare)] : []),
+    ...(changes && changeS !== "0.0" ? [`A configuration change takes about ${changeS} s.`] : []),
+    ...(reasons !== "" && wanted
+      ? [`For a more precise measurement: tailmox latency --duration ${wanted.minutes}m`]
+      : []),
+  ].join(" ");
+}
+
+function lossWords(hosts: number, spare: Spare): string {
+  if (hosts === 2 && spare.needed.length === 0) {
+    return "With 2 nodes, the cluster loses quorum while either is offline (see tailmox help qdevice).";
+  }
+  return `With ${hosts} nodes, ${mayFailWords(spare).replace(/^1 /, "one ")}.`;
+}
+
+/** Throws E_RISK where the forecast is red and that risk is not accepted. A dry run only shows it. */
+export function assertNotRed(
+  { forecast }: Pick<JoinPreview, "forecast">,
+  { acceptRisks, dryRun }: Pick<UpOptions, "acceptRisks" | "dryRun">,
+): void {
+  if (typeof forecast === "string" || forecast.verdict.colour !== "red" || dryRun) return;
+  if (acceptRisks.includes("forecast-red")) return;
+  throw new UserError("E_RISK", "the forecast is red: the cluster would be unreliable with this host in it", {
+    likely: forecast.verdict.reasons.map(({ text }) => text).join("; "),
+    fix: redFix(forecast),
+  });
+}
+
+/** As `--json` prints it. */
+export function forecastResult({ forecast }: Pick<JoinPreview, "forecast">) {
+  if (typeof forecast === "string") return { verdict: "unknown", reasons: [forecast] };
+  const { verdict, figures, changes, totem, fewestProbes, tuned } = forecast;
+  return {
+    verdict: verdict.colour,
+    reasons: verdict.reasons.map(({ text }) => text),
+    rotationMs: figures.rotationMs,
+    fileChangeMs: figures.fileChangeMs,
+    outageMs: figures.outageMs,
+    membershipChangesPerDay: changes ? { mean: changes.mean, low: changes.low, high: changes.high } : null,
+    fewestProbes: fewestProbes ?? null,
+    totem,
+    tuned,
+  };
+}
+
+/** A cluster of one host cannot be tuned for two yet. */
+function redFix({ tuned, hosts }: JoinForecast): string {
+  const accept = "--accept-risk forecast-red";
+  if (tuned === "red") {
+    return `use two separate clusters with Proxmox Datacenter Manager instead; or join anyway: ${accept}`;
+  }
+  return hosts > 2
+    ? `run tailmox tune on a cluster node first, which makes the forecast ${tuned}; or join anyway: ${accept}`
+    : `join with ${accept}, then run tailmox tune, which makes the forecast ${tuned}`;
+}

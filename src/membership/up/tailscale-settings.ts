@@ -1,0 +1,149 @@
+import { isIPv4 } from "node:net";
+import { z } from "zod";
+import type { Host, Reader } from "../../host/host.ts";
+import { parseJson } from "../../host/json.ts";
+import type { Step } from "../../host/step.ts";
+import { inTailnetRange } from "../../ip.ts";
+import { resolveIn } from "../../pve/hosts-file.ts";
+import { type HurtfulSetting, hurtfulSettings, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+import type { Progress } from "../../ui.ts";
+import { changeSetting } from "../steps/tailscale.ts";
+import { readAdministrators } from "./access.ts";
+import type { LocalTailnet, UpOptions } from "./context.ts";
+import { type RemoteServer, readRemoteServers } from "./remote-servers.ts";
+
+/**
+ * An existing login keeps its settings: those that hurt a cluster are switched off where nothing here depends on them.
+ * What stays on is told, with what needs it; losing a session needs --accept-risk.
+ */
+export async function planSettings(
+  host: Host,
+  { prefs, status, address }: LocalTailnet,
+  { acceptRisks }: Pick<UpOptions, "acceptRisks">,
+  progress: Pick<Progress, "note">,
+): Promise<Step[]> {
+  const mayLoseSsh = acceptRisks.includes("lose-ssh");
+  const steps: Step[] = [];
+  for (const setting of hurtfulSettings(prefs)) {
+    const off = `tailscale set --${setting.name}=false`;
+    const cutOff = mayLoseSsh ? [] : await whoIsCutOff(host, setting, address);
+    const needs = await dependentsOf(host, setting, status);
+    if (cutOff.length + needs.length === 0) {
+      steps.push(changeSetting(setting, { mayLoseSsh }));
+      continue;
+    }
+    const fix =
+      cutOff.length > 0
+        ? `log in over the LAN or at the console, then run: ${off}; or accept this risk: tailmox up --accept-risk lose-ssh`
+        : off;
+    progress.note(
+      `!! ${setting.name} stays enabled in Tailscale. Risk: ${setting.why}.`,
+      ...cutOff.map((who) => `   Disabling it would disconnect ${who}.`),
+      ...needs.map((what) => `   This host needs it for ${what}`),
+      `   Fix: ${fix}`,
+    );
+  }
+  return steps;
+}
+
+/** The sessions that end when a setting is switched off. Only these two settings carry any. */
+async function whoIsCutOff(host: Host, { name }: HurtfulSetting, address: string): Promise<string[]> {
+  if (name === "ssh") return (await isTailnetSession(host, address)) ? ["your own session"] : [];
+  if (name !== "accept-routes") return [];
+  return (await sessionsBySubnetRoute(host)).map((from) => `the session from ${from}`);
+}
+
+/** What on this host stops working when a setting is switched off, in words; none when nothing was found. */
+async function dependentsOf(host: Host, { name }: HurtfulSetting, status: TailnetStatus): Promise<string[]> {
+  if (name === "accept-routes") return throughSubnetRoute(host);
+  if (name === "accept-dns") return throughMagicDns(host, status);
+  return [];
+}
+
+/** Servers that the kernel reaches through the tunnel though they are no hosts of the tailnet. */
+async function throughSubnetRoute(host: Host): Promise<string[]> {
+  const servers = await readRemoteServers(host);
+  const found = await Promise.all(
+    servers.map(async (one) => {
+      const address = await addressOf(host, one.server);
+      if (address === undefined || !(await isBySubnetRoute(host, address))) return [];
+      return [words(one, `${address} is reached through a subnet route`)];
+    }),
+  );
+  return found.flat();
+}
+
+/** Servers whose names only MagicDNS knows. */
+async function throughMagicDns(host: Host, { self, peers }: TailnetStatus): Promise<string[]> {
+  const domain = self.dnsName.slice(self.dnsName.indexOf("."));
+  const short = new Set(peers.map(({ name }) => name));
+  const hosts = (await host.text("/etc/hosts")) ?? "";
+  return (await readRemoteServers(host))
+    .filter(({ server }) => !isIPv4(server) && (server.endsWith(domain) || short.has(server)))
+    .filter(({ server }) => resolveIn(hosts, server).length === 0)
+    .map((one) => words(one, "only MagicDNS resolves this name"));
+}
+
+async function addressOf(host: Host, server: string): Promise<string | undefined> {
+  if (isIPv4(server)) return server;
+  const { stdout } = await host.run(["getent", "ahosts", server], { timeoutMs: 10_000 });
+  return stdout.split(/\s+/).find(isIPv4);
+}
+
+function words({ what, server }: RemoteServer, why: string): string {
+  return `${what} (${server}: ${why})`;
+}
+
+/**
+ * True when tailmox was started in a Tailscale SSH session, or in any ssh session to the tailnet address: it ends when
+ * Tailscale SSH is switched off. Seen in the environment and, because sudo and su remove that, in the processes above
+ * this one.
+ */
+export async function isTailnetSession(
+  reader: Pick<Reader, "text">,
+  address: string,
+  { ssh, pid }: { ssh: string | undefined; pid: number } = {
+    ssh: process.env.SSH_CONNECTION,
+    pid: process.ppid,
+  },
+): Promise<boolean> {
+  // SSH_CONNECTION: client address, client port, server address, server port.
+  if (ssh?.split(" ")[2] === address) return true;
+  let parent = pid;
+  for (let depth = 0; depth < 64 && parent > 1; depth++) {
+    const status = (await reader.text(`/proc/${parent}/status`)) ?? "";
+    if (/^Name:\s+tailscaled$/m.test(status)) return true;
+    parent = Number(/^PPid:\s+(\d+)$/m.exec(status)?.[1] ?? 0);
+  }
+  return false;
+}
+
+/** The addresses from which people are connected through the tunnel: without Tailscale they are cut off. */
+export async function sessionsThroughTunnel(reader: Reader): Promise<string[]> {
+  const people = await readAdministrators(reader);
+  const through = await Promise.all(people.map((address) => isThroughTunnel(reader, address)));
+  return people.filter((_, index) => through[index]);
+}
+
+/** Those among them whose network is behind another host: without accept-routes they are cut off. */
+async function sessionsBySubnetRoute(reader: Reader): Promise<string[]> {
+  return (await sessionsThroughTunnel(reader)).filter((address) => !isOfTailnet(address));
+}
+
+/** Whether the kernel reaches an address through the tunnel, though it is none of the tailnet's own. */
+async function isBySubnetRoute(reader: Reader, address: string): Promise<boolean> {
+  return !isOfTailnet(address) && (await isThroughTunnel(reader, address));
+}
+
+async function isThroughTunnel(reader: Reader, address: string): Promise<boolean> {
+  const { stdout } = await reader.run(["ip", "-json", "route", "get", address], { timeoutMs: 5_000 });
+  const [route] = routeJson.safeParse(parseJson(stdout)).data ?? [];
+  return route?.dev.startsWith("tailscale") ?? false;
+}
+
+/** The second is the tailnet's range of IPv6 (tailscale.com/net/tsaddr). */
+function isOfTailnet(address: string): boolean {
+  return inTailnetRange(address) || address.toLowerCase().startsWith("fd7a:115c:a1e0:");
+}
+
+const routeJson = z.array(z.object({ dev: z.string().default("") }));

@@ -1,0 +1,121 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { keepSecret } from "../../host/log.ts";
+import { poll } from "../../host/run.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import type { LocalNode } from "../../pve/node.ts";
+import { assertFit } from "../../tailnet/cli/fit.ts";
+import { keyObjection } from "../../tailnet/cli/login.ts";
+import { hurtfulSettings, readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
+import { agreed } from "../../ui.ts";
+import { awaitApproval, logIn } from "../steps/log-in.ts";
+import { changeSetting, installTailscale, resumeTailscale, startTailscaled } from "../steps/tailscale.ts";
+import type { LocalTailnet, UpOptions, UpUi } from "./context.ts";
+import { planSettings } from "./tailscale-settings.ts";
+
+/**
+ * Phase 2: Tailscale installed, logged in, tagged; its `settings` are steps for the second plan. Gives undefined when a
+ * dry run ends here, because what comes after can only be known from inside the tailnet.
+ */
+export async function joinTailnet(
+  host: Host,
+  node: LocalNode,
+  options: UpOptions,
+  ui: UpUi,
+): Promise<{ readonly tailnet: LocalTailnet; readonly settings: readonly Step[] } | undefined> {
+  const { progress } = ui;
+  let phase = progress.phase("Tailscale", "checking Tailscale");
+  let facts = await settledTailnet(host);
+  const steps = planTailnet(facts, node, options, ui);
+  if (steps.length > 0) {
+    phase.absent(missingWords(facts));
+    const plan = { title: `Plan for ${node.name}: Tailscale`, steps, losses: [] };
+    if (!(await agreed(plan, options, ui))) return undefined;
+    await applySteps(host, steps, progress);
+    phase = progress.phase("Tailscale", "checking again");
+    facts = await settledTailnet(host);
+  }
+  const tailnet: LocalTailnet = assertFit(facts, options);
+  phase.ok(`running, ${options.tag}, ${tailnet.address} (${tailnet.status.self.dnsName})`);
+  return { tailnet, settings: await planSettings(host, tailnet, options, progress) };
+}
+
+/** A daemon that has just started does not yet know whether it is logged in. */
+async function settledTailnet(host: Host): Promise<TailnetFacts> {
+  const settled = await poll(15_000, 500, async () => {
+    const facts = await readTailnet(host);
+    const unsettled = facts.kind === "answers" && ["NoState", "Starting"].includes(facts.status.state);
+    return unsettled ? undefined : facts;
+  });
+  return settled ?? readTailnet(host);
+}
+
+/**
+ * The steps that still lead into the tailnet, where peers can reach this host; none when it is there. Throws E_AUTH_KEY
+ * for an unusable key.
+ */
+function planTailnet(
+  facts: TailnetFacts,
+  { codename }: LocalNode,
+  options: UpOptions,
+  { progress }: UpUi,
+): Step[] {
+  const patience = { personMs: options.loginTimeoutMs, visit: progress.visit };
+  const login = () => logIn({ ...options, authKey: usableKey(options), patience });
+  if (facts.kind === "not installed") return [installTailscale(codename), login()];
+  if (facts.kind === "daemon down") return [startTailscaled(), whereMissing(login()), resumeTailscale()];
+  switch (facts.status.state) {
+    case "Stopped":
+      return [resumeTailscale()];
+    case "NeedsLogin":
+    case "NoState":
+      return [login()];
+    case "NeedsMachineAuth":
+      return [awaitApproval(facts.prefs.loginServer || undefined, patience)];
+    default:
+      return hurtfulSettings(facts.prefs)
+        .filter(({ name }) => name === "shields-up")
+        .map((setting) => changeSetting(setting, { mayLoseSsh: false }));
+  }
+}
+
+/** Whether a daemon that is down is logged in is known only when it runs. */
+function whereMissing(login: Step): Step {
+  return {
+    ...login,
+    title: `${login.title}, if it is not logged in already`,
+    check: async (host) => {
+      const facts = await settledTailnet(host);
+      return facts.kind === "answers" && !["NeedsLogin", "NoState"].includes(facts.status.state);
+    },
+  };
+}
+
+/** undefined without a key: then somebody logs in by a link. */
+function usableKey({ authKey: key, loginServer, tag }: UpOptions): string | undefined {
+  if (key === undefined) return undefined;
+  keepSecret(key);
+  const objection = keyObjection(key, loginServer);
+  if (objection === undefined) return key;
+  throw new UserError("E_AUTH_KEY", `the auth key cannot be used: ${objection}`, {
+    likely: "it is a different kind of secret, or it is incomplete",
+    fix: `use an auth key (reusable, not ephemeral, with ${tag}); an OAuth secret needs ?ephemeral=false`,
+  });
+}
+
+function missingWords(facts: TailnetFacts): string {
+  switch (facts.kind) {
+    case "not installed":
+      return "not installed";
+    case "daemon down":
+      return "installed, but tailscaled does not respond";
+    case "answers":
+      return STATES[facts.status.state] ?? "not logged in";
+  }
+}
+
+const STATES: Readonly<Record<string, string>> = {
+  Stopped: "logged in, but stopped",
+  NeedsMachineAuth: "logged in, waiting for approval",
+  Running: "logged in, but no peer can reach this host: shields-up is enabled",
+};

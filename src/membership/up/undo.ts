@@ -1,0 +1,245 @@
+import { UserError } from "../../errors.ts";
+import { isInstalled, switchOff } from "../../health/monitor/install.ts";
+import type { Host } from "../../host/host.ts";
+import { uninstallCommand } from "../../host/program.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import { unshape } from "../../links/bandwidth/apply.ts";
+import { SHAPER } from "../../links/bandwidth/shaper.ts";
+import { resolveIn } from "../../pve/hosts-file.ts";
+import { readPlace } from "../../pve/membership.ts";
+import { type LocalNode, readLocalNode } from "../../pve/node.ts";
+import { hasProtection, removeProtection } from "../../pve/protection.ts";
+import { publishAddress } from "../../pve/publish-address.ts";
+import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
+import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
+import {
+  askPort443,
+  hasRenewal,
+  removeCertificate,
+  stopRenewing,
+  stopServing,
+  unsetCertificate,
+} from "../../pve/web-interface.ts";
+import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
+import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
+import { agreed } from "../../ui.ts";
+import { counted } from "../import/format.ts";
+import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
+import { cleanTemplate, hasTemplateLines, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
+import { forgetHouse, knowsHouse } from "../steps/lan-fallback.ts";
+import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
+import { removePackage } from "../steps/tailscale.ts";
+import type { Risk, UpUi } from "./context.ts";
+import { isTailnetSession, sessionsThroughTunnel } from "./tailscale-settings.ts";
+
+interface UndoOptions {
+  /** Also log out of Tailscale and remove it. */
+  readonly tailscale: boolean;
+  readonly acceptRisks: readonly Risk[];
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+}
+
+/** The `result` of `tailmox undo --json`. */
+export interface UndoResult {
+  readonly node: string;
+  readonly outcome: "nothing to do" | "undone" | "dry run";
+  readonly steps: readonly string[];
+  /** The command that removes tailmox itself afterwards. */
+  readonly uninstall: string | null;
+}
+
+/** Undoes what `up` changed on a host that is in no cluster, or in one on a LAN. Throws E_UNDO_MEMBER on other members. */
+export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<UndoResult> {
+  const { progress } = ui;
+  const phase = progress.phase("Host", "looking for changes made by tailmox");
+  const node = await readLocalNode(host);
+  const place = await readPlace(host);
+  if (place.kind === "member" && (await readLanState(host, node.name)) !== "on lan") {
+    throw isMember(node.name, place.cluster.name, (await readLanRecord(host)) !== undefined);
+  }
+  const where = place.kind === "member" ? "in a LAN cluster" : "not in a cluster";
+  const steps = await planUndo(host, node, await readTailnet(host), options);
+  phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
+  const about = { node: node.name, uninstall: await uninstallCommand(host) };
+  const titles = steps.map(({ title }) => title);
+  if (steps.length === 0) return { ...about, outcome: "nothing to do", steps: [] };
+  const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: [] };
+  if (!(await agreed(plan, options, ui))) return { ...about, outcome: "dry run", steps: titles };
+  await applySteps(host, steps, progress);
+  return { ...about, outcome: "undone", steps: titles };
+}
+
+async function planUndo(
+  host: Host,
+  node: LocalNode,
+  tailnet: TailnetFacts,
+  options: UndoOptions,
+): Promise<Step[]> {
+  const hosts = await planRestoredHosts(host, node.name);
+  const hasOrder = await hasDropIn(host);
+  const address = hosts?.address ?? resolveIn((await host.text("/etc/hosts")) ?? "", node.name)[0];
+  const publish = address && publishAddress({ node: node.name, address, renewCertificate: true });
+  // The drop-in goes last: where it is left alone, an undo was cut, maybe before Proxmox had the old address again.
+  const isCut = !hosts && hasOrder && publish && !(await publish.check(host));
+  return [
+    // First, because it refuses while a hold is needed.
+    ...((await hasProtection(host)) ? [undoing(PROTECTION, removeProtection)] : []),
+    ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
+    ...((await host.text(SHAPER)) === undefined ? [] : [undoing(BANDWIDTH, unshape)]),
+    ...(await undoWeb(host, node.name, tailnet)),
+    ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
+    ...((await hasTemplateLines(host)) ? [undoing(TEMPLATE, cleanTemplate)] : []),
+    ...(publish && (hosts || isCut) ? [publish] : []),
+    ...((await knowsHouse(host)) ? [undoing(HOUSE, forgetHouse)] : []),
+    ...(hasOrder ? [undoing(DROP_IN, removeDropIn)] : []),
+    ...(await undoTailscale(host, node, tailnet, options)),
+  ];
+}
+
+/** A step that takes something back. It is planned only where that is there. */
+function undoing(
+  words: Pick<Step, "name" | "title" | "why" | "usually">,
+  takeBack: (host: Host) => Promise<void>,
+): Step {
+  return {
+    ...words,
+    check: async () => false,
+    do: async (host) => {
+      await takeBack(host);
+      return "done";
+    },
+  };
+}
+
+/** Without its repository Tailscale would get no updates, so both are removed together. */
+async function undoTailscale(
+  host: Host,
+  { codename }: LocalNode,
+  tailnet: TailnetFacts,
+  options: UndoOptions,
+): Promise<Step[]> {
+  if (tailnet.kind === "not installed") {
+    const ours = (await host.text(LIST_PATH)) === sourcesList(codename);
+    return ours ? [undoing(REPOSITORY, removeList)] : [];
+  }
+  if (!options.tailscale) return [];
+  const address = tailnet.kind === "answers" ? (tailnet.status.self.address ?? "") : "";
+  const isCutOff = async () =>
+    (await isTailnetSession(host, address)) || (await sessionsThroughTunnel(host)).length > 0;
+  if (!options.acceptRisks.includes("lose-ssh") && (await isCutOff())) throw losesSsh();
+  return [undoing(TAILSCALE, removeTailscale)];
+}
+
+async function removeTailscale(host: Host): Promise<void> {
+  await host.change({ what: "log out of the tailnet", undo: "tailmox up" }, async (writer) => {
+    await writer.run(["tailscale", "logout"], { timeoutMs: 30_000 });
+  });
+  await removePackage(host);
+}
+
+function removeList(host: Host): Promise<void> {
+  return host.change({ what: `remove ${LIST_PATH}`, undo: "tailmox up" }, (writer) =>
+    writer.remove(LIST_PATH),
+  );
+}
+
+const PROTECTION = {
+  name: "data protection",
+  title: "remove the service that protects unreplicated data, and release its ZFS holds",
+  usually: "usually 2 s",
+};
+const DROP_IN = {
+  name: "corosync drop-in",
+  title: "remove the systemd drop-in that starts corosync after tailscaled",
+  usually: "usually 1 s",
+};
+const HOUSE = {
+  name: "LAN fallback",
+  title: "remove the service that lets corosync use the LAN while the tailnet is down",
+  usually: "usually 1 s",
+};
+const BANDWIDTH = {
+  name: "bandwidth",
+  title: "remove the traffic shaping that tailmox bandwidth set up",
+  usually: "usually 1 s",
+};
+const TEMPLATE = {
+  name: "cloud-init",
+  title: "remove tailmox's entries from the cloud-init template for /etc/hosts",
+  usually: "usually under 1 s",
+};
+const REPOSITORY = {
+  name: "repository",
+  title: `remove Tailscale's apt repository (${LIST_PATH})`,
+  usually: "usually under 1 s",
+};
+const TAILSCALE = {
+  name: "Tailscale",
+  title: "log out of the tailnet, and remove Tailscale and its apt repository",
+  why: "this host permanently loses its tailnet address; the device stays in the admin console until you delete it",
+  usually: "usually 5-10 s",
+};
+
+function isMember(node: string, cluster: string, wasMoved: boolean): UserError {
+  return new UserError("E_UNDO_MEMBER", `${node} is still in the cluster "${cluster}"`, {
+    likely: "tailmox undo cannot run on a node whose cluster uses the tailnet",
+    fix: `on this node, run tailmox leave${wasMoved ? " (or tailmox up --to-lan, to move the whole cluster back to its LAN)" : ""}, then tailmox undo`,
+  });
+}
+
+function losesSsh(): UserError {
+  return new UserError(
+    "E_NOT_AGREED",
+    "removing Tailscale would disconnect a session that uses the tailnet",
+    {
+      likely:
+        "someone is connected to SSH or the web interface from a tailnet device, or from a network behind one",
+      fix: "log in over the LAN or at the console; or accept this risk: tailmox undo --tailscale --accept-risk lose-ssh",
+    },
+  );
+}
+
+/** The steps that undo how the web page is shown in the tailnet, as far as tailmox did it. */
+async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise<Step[]> {
+  const self = tailnet.kind === "answers" ? tailnet.status.self : undefined;
+  const dnsName = self?.dnsName ?? "";
+  const serves = self !== undefined && (await askPort443(host, dnsName))?.kind === "web page";
+  const isSet = (await readProxyCertificate(host, node)) === "tailmox";
+  const isKept = (await host.text(CERTIFICATE.cert)) !== undefined;
+  const offered = self === undefined ? [] : await askOwnServices(host, dnsName);
+  return [
+    ...offered.map((service) => undoing(offeredWords(service), (own) => withdrawService(own, service))),
+    ...(serves ? [undoing(SERVE, stopServing)] : []),
+    ...((await hasRenewal(host)) ? [undoing(RENEWAL, stopRenewing)] : []),
+    ...(isSet ? [undoing(SET, (own) => unsetCertificate(own, node))] : []),
+    ...(isKept ? [undoing(KEPT, removeCertificate)] : []),
+  ];
+}
+
+const SERVE = {
+  name: "web interface",
+  title: "stop serving the web interface on port 443 of the tailnet (tailscale serve --https=443 off)",
+  usually: "usually 1 s",
+};
+const offeredWords = (service: string) => ({
+  name: "Service",
+  title: `stop serving ${service} (tailscale serve clear ${service})`,
+  usually: "usually 1 s",
+});
+const RENEWAL = {
+  name: "renewal",
+  title: "remove the timer that renews the certificate",
+  usually: "usually 1 s",
+};
+const SET = {
+  name: "certificate",
+  title:
+    "switch back to the default Proxmox certificate, and delete the Tailscale certificate (pvenode cert delete)",
+  usually: "usually 2 s",
+};
+const KEPT = {
+  name: "certificate files",
+  title: "remove the Tailscale certificate and key from /var/lib/tailmox",
+  usually: "usually under 1 s",
+};

@@ -1,0 +1,188 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import type { Beacon } from "../../links/discovery/beacon.ts";
+import type { Mesh } from "../../links/forecast/mesh.ts";
+import type { Cluster, Finding, Place } from "../../pve/types.ts";
+import { agreed } from "../../ui.ts";
+import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
+import { clearOwnEntry, decideWhatToDo, lookForOtherCluster } from "./decision.ts";
+import { checkHost } from "./host.ts";
+import { answerPeers, meetPeers } from "./peers.ts";
+import { planAll } from "./plan.ts";
+import { forecastJoin, forecastResult } from "./ring.ts";
+import type { OfferedService } from "./service.ts";
+import { joinTailnet } from "./tailscale.ts";
+import { verify } from "./verify.ts";
+import { planWeb, showWeb, type Web } from "./web.ts";
+
+/** What `up` found and did; the `result` of `tailmox up --json`. */
+export interface UpResult {
+  readonly node: string;
+  readonly pve: string;
+  readonly host: HostFacts;
+  /** "staged": ended before any peer was asked, as --staging says. */
+  readonly outcome: "nothing to do" | "changed" | "created" | "joined" | "dry run" | "staged";
+  /** It has changed something; in a dry run: it would. */
+  readonly changed: boolean;
+  /** Absent when a dry run ended before the tailnet was there. */
+  readonly tailnet?: { readonly address: string; readonly dnsName: string; readonly version: string };
+  readonly web?: Web;
+  readonly service?: OfferedService;
+  readonly peers: readonly {
+    readonly name: string;
+    readonly address: string;
+    readonly rttMs: number | null;
+    readonly unproven: readonly Finding[];
+    readonly warnings: readonly Finding[];
+  }[];
+  /** Of a join. */
+  readonly forecast?: ReturnType<typeof forecastResult>;
+  readonly cluster?: Cluster;
+}
+
+/** With the links of the cluster that this host has joined, which `tune` can use. */
+interface UpEnd extends Omit<UpResult, "changed"> {
+  readonly mesh?: Mesh | undefined;
+}
+
+/**
+ * Makes this host a member: the list below from top to bottom, and anew where another host was faster meanwhile. Throws
+ * UserError when it cannot be.
+ */
+export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEnd & UpResult> {
+  const met: Met = { known: [], beacon: undefined, before: undefined };
+  let hasPlan = false;
+  const plan: UpUi["progress"]["plan"] = (...shown) => {
+    hasPlan = true;
+    ui.progress.plan(...shown);
+  };
+  for (let round = 1; ; round++) {
+    try {
+      const end = await goThrough(host, options, { ...ui, progress: { ...ui.progress, plan } }, met);
+      if (end !== "look anew") return withChanged(end, hasPlan);
+      if (round >= MOST_ROUNDS) throw restless();
+    } catch (error) {
+      const isNews = error instanceof UserError && error.code === "E_CLUSTER_CHANGED";
+      if (!isNews || round >= MOST_ROUNDS) throw error;
+      ui.progress.note(`!! ${error.message}. Checking again.`);
+    } finally {
+      met.beacon?.close();
+      met.beacon = undefined;
+    }
+  }
+}
+
+/** The plan for Tailscale counts, too, and that of an earlier round. */
+function withChanged(end: UpEnd, hasPlan: boolean): UpEnd & UpResult {
+  const outcome = end.outcome === "nothing to do" && hasPlan ? "changed" : end.outcome;
+  return { ...end, outcome, changed: hasPlan || outcome === "changed" };
+}
+
+/** Each round ends because another host was faster: with more hosts than that a person should look. */
+const MOST_ROUNDS = 5;
+
+function restless(): UserError {
+  return new UserError("E_CLUSTER_CHANGED", "the cluster changed every time this host was about to join", {
+    likely: "other hosts are creating or joining clusters at the same time",
+    fix: "wait until they have finished, then run tailmox up again",
+  });
+}
+
+/** What one round leaves to the next. */
+interface Met {
+  /** The peers as they were seen last, with the ways that lead to them. */
+  known: readonly KnownPeer[];
+  beacon: Beacon | undefined;
+  /** Where this host stood at first. */
+  before: Place | undefined;
+}
+
+/** Facts, plan, consent, steps, verify. Two plans at most in a usual run: into the tailnet, and all the rest. */
+async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Promise<UpEnd | "look anew"> {
+  const { progress } = ui;
+
+  // 1. Host.
+  const { own, hasFinishedEarlier } = await checkHost(host, options, ui);
+  met.before ??= own.place;
+  const about = { node: own.node.name, pve: own.node.pve.version, host: own.facts };
+
+  // 2. Tailscale.
+  const joined = await joinTailnet(host, own.node, options, ui);
+  if (!joined) {
+    progress.note("The remaining steps can be planned only after this host has joined the tailnet.");
+    return { ...about, outcome: "dry run", peers: [] };
+  }
+  const { tailnet, settings } = joined;
+  const { address, status } = tailnet;
+  const found = { ...about, tailnet: { address, dnsName: status.self.dnsName, version: status.version } };
+  const alone: UpContext = { host, own, tailnet, options, ui };
+
+  // 3. Web.
+  const web = await planWeb(alone);
+  if (options.staging) return stage(alone, found, [...settings, ...web.steps], web.web);
+
+  // 4. Peers.
+  met.beacon = await answerPeers(alone);
+  const context: UpContext = { ...alone, ui: { ...ui, beacon: met.beacon } };
+  met.known = await meetPeers(context, met.known);
+
+  // 5. Decision: create, join or stay.
+  const { decision, known, move } = await decideWhatToDo(context, met.known);
+  met.known = known;
+  const seen = { ...found, web: web.web, peers: known.map(summary) };
+  if (decision.kind === "own entry") {
+    return (await clearOwnEntry(context, decision, known)) ? "look anew" : { ...seen, outcome: "dry run" };
+  }
+
+  // 6. Ring.
+  const join = decision.kind === "join" ? await forecastJoin(context, decision.cluster, known) : undefined;
+  const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };
+
+  // 7. Plan, consent, and the steps that make a member.
+  const plan = await planAll(context, decision, { known, join, move, settings, web });
+  const { steps, changesMembership: changed } = plan;
+  if (steps.length > 0 && !(await agreed(plan, options, ui))) return { ...foreseen, outcome: "dry run" };
+  if (changed && decision.kind !== "already member") {
+    await met.beacon.makeRoom({ runsHere: decision.kind === "join" && decision.leaves !== undefined });
+  }
+  await applySteps(host, plan.first, progress, steps);
+  const better = decision.kind === "create" ? await lookForOtherCluster(context, known) : undefined;
+  if (better) {
+    met.known = better;
+    return "look anew";
+  }
+
+  // 8. Verify, and the steps that need a member.
+  const cluster = await verify(context, { known, changed, before: met.before });
+  const shown = await showWeb(context, web, await applySteps(host, plan.last, progress, steps));
+  const rest = steps.length > 0 || hasFinishedEarlier ? "changed" : "nothing to do";
+  return {
+    ...foreseen,
+    outcome: changed ? OUTCOMES[decision.kind] : rest,
+    ...shown,
+    cluster,
+    mesh: join?.mesh,
+  };
+}
+
+const OUTCOMES = { create: "created", join: "joined", "already member": "changed" } as const;
+
+/** With --staging it ends in the tailnet. */
+async function stage(
+  { host, own: { place }, options, ui }: UpContext,
+  found: Omit<UpEnd, "outcome" | "peers">,
+  steps: readonly Step[],
+  web: Web,
+): Promise<UpEnd> {
+  const plan = { title: `Plan for ${found.node}`, steps, losses: [] };
+  const isAgreed = steps.length === 0 ? !options.dryRun : await agreed(plan, options, ui);
+  if (isAgreed) await applySteps(host, steps, ui.progress);
+  const cluster = place.kind === "member" && { cluster: place.cluster };
+  return { ...found, outcome: isAgreed ? "staged" : "dry run", web, peers: [], ...cluster };
+}
+
+function summary({ peer }: KnownPeer): UpResult["peers"][number] {
+  const { name, address, rttMs, unproven, warnings } = peer;
+  return { name, address, rttMs: rttMs ?? null, unproven, warnings };
+}

@@ -1,0 +1,232 @@
+import { timeSpan } from "../../format.ts";
+import { stopAsked } from "../../host/interrupt.ts";
+import { fingerprint } from "../../host/ssh.ts";
+import type { Beacon } from "../../links/discovery/beacon.ts";
+import { lockHolder } from "../../pve/lock.ts";
+import { readRootKey } from "../steps/authorize.ts";
+import type { KnownPeer, UpContext } from "./context.ts";
+import type { Decision } from "./decide.ts";
+import { lookAgain } from "./peers.ts";
+import { type Awaited, awaitedBy } from "./wait-for.ts";
+
+interface Decided {
+  readonly decision: Decision;
+  readonly known: readonly KnownPeer[];
+}
+
+/**
+ * What this host should do. While the founder has not created the cluster, another host is joining, or peers are in the
+ * middle of a change, it waits and asks again, for `--wait` at most. A dry run does not wait.
+ */
+export async function decideWithOthers(
+  context: UpContext,
+  first: readonly KnownPeer[],
+  decide: (known: readonly KnownPeer[]) => Decision,
+): Promise<Decided> {
+  const { waitMs, dryRun } = context.options;
+  const deadline = performance.now() + (dryRun ? 0 : waitMs);
+  let known = first;
+  for (;;) {
+    const decision = decide(known);
+    const awaited = withoutLock(awaitedBy(decision), known);
+    if (!awaited) return { decision, known };
+    const leftMs = () => deadline - performance.now();
+    if (leftMs() <= 0 || (awaited.kind === "join" && (await joiner(awaited, known)) === undefined)) {
+      return { decision, known };
+    }
+    const differs = (now: readonly KnownPeer[]) => key(decide(now)) !== key(decision);
+    const others = awaited.kind === "admission" ? awaited.first : awaited;
+    const settled = others && (await waitFor(context, known, others, leftMs(), differs));
+    const changed =
+      settled ?? (awaited.kind === "admission" ? await awaitAdmission(context, known, leftMs()) : undefined);
+    if (!changed) return { decision, known };
+    known = await lookAgain(context, changed, { retry: true });
+  }
+}
+
+/** A restart of pve-cluster with a new certificate takes 5 to 10 s. */
+const UNSETTLED_MS = 20_000;
+/** On a slow machine with five hosts that start at the same time one look alone takes that long. */
+const LEAST_LOOKS = 3;
+const ASK_EVERY_MS = 3_000;
+
+type Awaitable = Exclude<Awaited, { kind: "admission" }>;
+
+/** The peers as soon as they lead to another decision; undefined when the time is over. */
+async function waitFor(
+  context: UpContext,
+  known: readonly KnownPeer[],
+  awaited: Awaitable,
+  ms: number,
+  differs: (known: readonly KnownPeer[]) => boolean,
+): Promise<readonly KnownPeer[] | undefined> {
+  const since = performance.now();
+  const [windowMs, leastLooks] = timeFor(awaited, ms);
+  const phase = context.ui.progress.phase("Waiting", words(awaited, windowMs));
+  let now = known;
+  for (let looks = 1; ; looks++) {
+    if (awaited.kind === "unsettled") now = await lookAgain(context, now, { retry: true });
+    // Mostly those that are waited for; now and then all, since another one may be faster.
+    else now = await lookAgain(context, now, looks % 5 === 0 ? {} : { only: awaited.addresses });
+    const other = awaited.kind === "join" ? await joiner(awaited, now) : undefined;
+    // The other join has ended and votes are still missing: the decision says so.
+    if (differs(now) || (awaited.kind === "join" && other === undefined)) {
+      phase.ok(done(awaited, now));
+      return now;
+    }
+    if (other !== undefined) phase.doing(`${other}, waiting for it`);
+    const waitedMs = performance.now() - since;
+    if (waitedMs >= ms || (waitedMs >= windowMs && looks >= leastLooks)) break;
+    await Bun.sleep(ASK_EVERY_MS);
+  }
+  const seconds = Math.round((performance.now() - since) / 1000);
+  phase.warn(`gave up after ${seconds} s: ${stillMissing(awaited)}`);
+  return undefined;
+}
+
+/** For how long to wait, and for how many looks at least. */
+function timeFor(awaited: Awaitable, ms: number): readonly [number, number] {
+  if (awaited.kind !== "unsettled") return [ms, 1];
+  return awaited.once ? [0, 1] : [Math.min(ms, UNSETTLED_MS), LEAST_LOOKS];
+}
+
+function words(awaited: Awaitable, ms: number): string {
+  const most = `for up to ${timeSpan(ms)}`;
+  switch (awaited.kind) {
+    case "founder":
+      return `waiting for ${awaited.name} to create the cluster, ${most}; run tailmox up there`;
+    case "join":
+      return `waiting for another host to join "${awaited.cluster}", ${most}`;
+    case "unsettled":
+      return `asking ${awaited.names.join(", ")} again${awaited.once ? "" : `, ${most}`}`;
+  }
+}
+
+function done(awaited: Awaitable, known: readonly KnownPeer[]): string {
+  switch (awaited.kind) {
+    case "founder":
+      return keeperOf(awaited, known)?.peer.verdict.kind === "member"
+        ? `${awaited.name} has created the cluster`
+        : `${awaited.name} no longer needs to create the cluster`;
+    case "join":
+      return `the other join to "${awaited.cluster}" has finished`;
+    case "unsettled":
+      return `${awaited.names.join(", ")} responded`;
+  }
+}
+
+function stillMissing(awaited: Awaitable): string {
+  switch (awaited.kind) {
+    case "founder":
+      return `${awaited.name} has not created the cluster`;
+    case "join":
+      return `another host is still joining "${awaited.cluster}"`;
+    case "unsettled":
+      return `no new information from ${awaited.names.join(", ")}`;
+  }
+}
+
+/** Where the join lock cannot be read, missing votes may be those of a host that is joining. */
+function withoutLock(awaited: Awaited | undefined, known: readonly KnownPeer[]): Awaited | undefined {
+  if (awaited?.kind !== "join" || keeperOf(awaited, known)?.contact.shell) return awaited;
+  const { addresses } = awaited;
+  return { kind: "unsettled", names: [`"${awaited.cluster}"`], addresses };
+}
+
+/** Who is joining that cluster now, by the lock on its member. */
+async function joiner(awaited: Awaited, known: readonly KnownPeer[]): Promise<string | undefined> {
+  const shell = keeperOf(awaited, known)?.contact.shell;
+  return shell && lockHolder(shell).catch(() => undefined);
+}
+
+function keeperOf(
+  { addresses }: Pick<Awaited, "addresses">,
+  known: readonly KnownPeer[],
+): KnownPeer | undefined {
+  return known.find(({ peer }) => addresses.includes(peer.address));
+}
+
+/** Two decisions are the same while they would wait for the same. */
+function key(decision: Decision): string {
+  return JSON.stringify([decision.kind, awaitedBy(decision)]);
+}
+
+/**
+ * This host cannot log in to any member: waits until somebody there lets it in with `tailmox admit`, for `ms` at most.
+ * Gives the peers as they are then, undefined when nobody has. Without a terminal it waits only where a tailmox has
+ * answered: otherwise nobody may be there to read what to type.
+ */
+export async function awaitAdmission(
+  context: UpContext,
+  known: readonly KnownPeer[],
+  ms: number,
+): Promise<readonly KnownPeer[] | undefined> {
+  const { host, tailnet, ui } = context;
+  const { beacon, progress } = ui;
+  const rootKey = beacon && (await readRootKey(host));
+  if (!beacon || rootKey === undefined || !(ui.ask || known.some(hasAnswered))) return undefined;
+  progress.note(
+    `To authorize this host, run tailmox admit on ${whereToAdmit(known)}`,
+    `Check that it shows this key fingerprint: ${fingerprint(rootKey)}`,
+  );
+  const phase = progress.phase("Admission", `waiting to be authorized, for up to ${timeSpan(ms)}`);
+  beacon.tell({ rootKey });
+  try {
+    const deadline = performance.now() + ms;
+    while (performance.now() < deadline && !stopAsked()) {
+      const news = await readNews(beacon, known, tailnet.address);
+      if (news === "answered") {
+        phase.ok("other hosts have responded");
+        return lookAgain(context, known, { retry: true });
+      }
+      if (news === "admitted") {
+        phase.doing("authorized; logging in");
+        const now = await lookAgain(context, known, { retry: true });
+        if (now.some(({ contact }) => contact.shell)) {
+          phase.ok("authorized");
+          return now;
+        }
+        await Bun.sleep(LOG_IN_EVERY_MS);
+      }
+      await Bun.sleep(LOOK_EVERY_MS);
+    }
+    phase.warn("this host was not authorized in time");
+    return undefined;
+  } finally {
+    beacon.tell({ rootKey: undefined });
+  }
+}
+
+const LOOK_EVERY_MS = 1_000;
+/** Where it was let in, but ssh still fails. */
+const LOG_IN_EVERY_MS = 10_000;
+
+/** When it was asked, or a moment later in the preflight. Its tailmox may have ended since. */
+function hasAnswered({ contact, reach }: KnownPeer): boolean {
+  return (contact.facts ?? reach.beacon.facts) !== undefined;
+}
+
+function whereToAdmit(known: readonly KnownPeer[]): string {
+  const names = (kind: "member" | "unknown") =>
+    known.filter(({ peer }) => peer.verdict.kind === kind).map(({ peer }) => peer.name);
+  const members = names("member");
+  if (members.length > 0) return `${members.join(" or ")}.`;
+  return `a cluster node. If ${names("unknown").join(" or ")} is not in a cluster yet, run tailmox up there instead.`;
+}
+
+/**
+ * "admitted": a peer has accepted this host's key. Only then it logs in, since sshd of Debian 13 blocks an address
+ * after some failed logins (sshd_config(5), PerSourcePenalties). "answered": a peer that nothing was known of.
+ */
+async function readNews(
+  beacon: Beacon,
+  known: readonly KnownPeer[],
+  own: string,
+): Promise<"admitted" | "answered" | undefined> {
+  const answers = await Promise.all(known.map(({ peer }) => beacon.askFacts(peer.address)));
+  if (answers.some(({ facts }) => facts?.admitted === own)) return "admitted";
+  const isNew = known.some(
+    ({ peer }, index) => peer.verdict.kind === "unknown" && answers[index]?.facts?.place !== undefined,
+  );
+  return isNew ? "answered" : undefined;
+}

@@ -1,0 +1,178 @@
+import { isIPv4 } from "node:net";
+import { UserError } from "../../errors.ts";
+import { readHostsManager } from "../../host/cloud-init.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/fencing.ts";
+import type { HostsEntry } from "../../pve/hosts-file.ts";
+import { type Cluster, type Peer, sameName } from "../../pve/types.ts";
+import type { Merge } from "../import/merge.ts";
+import { missingKeys } from "../rollback/join-guard.ts";
+import type { Risk } from "./context.ts";
+import type { Decision } from "./decide.ts";
+import { inStorages, type RemoteServer } from "./remote-servers.ts";
+
+/**
+ * What the decision means for this host beyond its steps; below its plan. `merge` and `guests`, who come along, are those
+ * of a join.
+ */
+export async function lossesOf(
+  host: Host,
+  decision: Decision,
+  merge: Merge | undefined,
+  guests: string | undefined,
+): Promise<string[]> {
+  const login = await rootLogin(host);
+  if (decision.kind === "create") return [...decision.without.map(ignoredPeer), ...login, MEMBERSHIP];
+  if (decision.kind !== "join") return [];
+  const ownKey = (await host.text("/root/.ssh/id_rsa.pub")) ?? "";
+  const keys = missingKeys((await host.text("/root/.ssh/authorized_keys")) ?? "", ownKey).map(keyName);
+  return [
+    ...(merge ? mergeWords(merge, guests) : []),
+    ...(keys.length > 0 ? [`These SSH keys will grant root access to every node: ${keys.join(", ")}`] : []),
+    ...login,
+    MEMBERSHIP,
+  ];
+}
+
+/** A single node with HA is safe, because it always has quorum. A second node ends that. */
+export async function joinFencingWarnings(
+  member: Reader | undefined,
+  { members }: Cluster,
+  joiner: string,
+): Promise<string[]> {
+  const usesHa = hasHaResources(await member?.text(HA_RESOURCES));
+  const others = members.filter(({ name }) => !sameName(name, joiner));
+  return fencingWarnings(usesHa, [...others, { name: joiner, votes: 1, online: true }]);
+}
+
+function mergeWords({ comes, renamed, holds, left }: Merge, guests: string | undefined): string[] {
+  const some = (before: string, words: readonly string[]) =>
+    words.length === 0 ? [] : [`${before}: ${words.join("; ")}.`];
+  return [
+    ...some("Imported", [...(guests === undefined ? [] : [guests]), ...comes]),
+    ...some("Renamed", renamed),
+    ...some("After the join", holds),
+    ...some("Not imported (kept in a backup, see tailmox help recovery)", left),
+  ];
+}
+
+/** What --accept-risk can agree to before somebody is asked. */
+interface NamedRisk {
+  readonly name: Risk;
+  readonly error: UserError;
+}
+
+/**
+ * The cluster's firewall switch holds for the joiner, too. Where its own is set otherwise, guests would stand open, or
+ * rules that nobody has tried would begin to hold.
+ */
+export function firewallRisk({ firewall }: Merge, cluster: string): NamedRisk[] {
+  if (!firewall) return [];
+  const { on, guests } = firewall;
+  const ids = guests.length === 0 ? "" : ` (guests with rules: ${guests.join(", ")})`;
+  const words = on
+    ? `the firewall is disabled here but enabled in "${cluster}": the cluster's rules will apply to this host after the join${ids}`
+    : `the firewall is enabled here but disabled in "${cluster}": after the join, this host and its guests will be unfiltered${ids}`;
+  return risk("firewall-switch", words, {
+    likely: "the firewall is enabled or disabled for the whole cluster (Datacenter > Firewall > Options)",
+    fix: "set this option here as it is in the cluster, and check that everything still works",
+  });
+}
+
+function risk(name: Risk, words: string, { likely, fix }: { likely: string; fix: string }): NamedRisk[] {
+  const more = `; or accept this risk: --accept-risk ${name}`;
+  return [{ name, error: new UserError("E_RISK", words, { likely, fix: `${fix}${more}` }) }];
+}
+
+/** A policy that hides the peers looks just like the first host of a tailnet. */
+export function aloneRisk(tag: string): UserError {
+  return new UserError("E_CREATE_ALONE", `no other host with ${tag} is visible`, {
+    likely: "this is the first host, or the tailnet policy hides the others; nothing was created",
+    fix: "check tailscale status. If this is the first host, run: tailmox up --create",
+  });
+}
+
+/** Proxmox writes it into sshd's configuration, whatever stood there; on stock hosts it does already. */
+async function rootLogin(host: Host): Promise<string[]> {
+  const text = (await host.text("/etc/ssh/sshd_config")) ?? "";
+  return /^PermitRootLogin yes$/m.test(text)
+    ? []
+    : ["Proxmox will allow root to log in over SSH with a password (PermitRootLogin yes)."];
+}
+
+const MEMBERSHIP =
+  "A node that cannot reach a majority of the cluster has no quorum: it cannot change /etc/pve, and " +
+  "does not start its guests after a reboot.";
+
+function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
+  const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map((words) =>
+    // ssh ends its sentence.
+    words.replace(/\.$/, ""),
+  );
+  return (
+    `Without ${name} (${address}), as requested: ${seen.join("; ")}. If that host is already in a cluster, ` +
+    "you will have two separate clusters."
+  );
+}
+
+/** What people know a key by: its comment, else its type and end. */
+function keyName(line: string): string {
+  const [, type = "", key = "", comment = ""] = /((?:ssh|ecdsa|sk)-\S+)\s+(\S+)\s*(.*)$/.exec(line) ?? [];
+  return comment || `${type} ...${key.slice(-8)}`;
+}
+
+/**
+ * A storage whose server is a node's name is reached through the tailnet once that name has the tailnet address. Changes
+ * nothing.
+ */
+export async function storageRisks(host: Host, entries: readonly HostsEntry[]): Promise<NamedRisk[]> {
+  const moved = await movedStorages(host, entries);
+  if (moved.length === 0) return [];
+  return risk("storage-name", moved.join("; "), {
+    likely:
+      "/etc/pve/storage.cfg refers to the server by its node name, which will resolve to its tailnet address",
+    fix: "replace the name in that file with an IP address or NODE.lan",
+  });
+}
+
+/** In words, the storages whose server is one of these names and resolves elsewhere now. */
+async function movedStorages(host: Host, entries: readonly HostsEntry[]): Promise<string[]> {
+  const storages = inStorages((await host.text("/etc/pve/storage.cfg")) ?? "");
+  const found = await Promise.all(
+    storages.map(async ({ what, server }: RemoteServer) => {
+      const entry = entries.find(({ name }) => isNameOf(server, name));
+      if (!entry) return [];
+      const { stdout } = await host.run(["getent", "ahosts", server], { timeoutMs: 10_000 });
+      const now = stdout.split(/\s+/).find(isIPv4);
+      if (now === undefined || now === entry.address) return [];
+      return [
+        `${what} on ${server} would be reached through the tailnet: ${entry.address} instead of ${now}`,
+      ];
+    }),
+  );
+  return found.flat();
+}
+
+/** pve1 and pve1.example.lan; pve1.lan stays the LAN's. */
+function isNameOf(server: string, name: string): boolean {
+  const [word, short] = [server.toLowerCase(), name.toLowerCase()];
+  return word === short || (word.startsWith(`${short}.`) && word !== `${short}.lan`);
+}
+
+/**
+ * Whether cloud-init writes /etc/hosts from a template at each boot, which has to say the same then. Throws
+ * E_CLOUD_INIT where it does so without one: the names would be gone with the next boot.
+ */
+export async function hasHostsTemplate(reader: Reader): Promise<boolean> {
+  const manager = await readHostsManager(reader);
+  if (manager.kind !== "cloud-init") return manager.kind === "template";
+  throw new UserError(
+    "E_CLOUD_INIT",
+    `cloud-init writes this host's name into /etc/hosts: ${manager.words}`,
+    {
+      likely:
+        "the host was installed from a cloud image; after the next boot, its name would resolve to the old address again",
+      fix: "echo 'manage_etc_hosts: false' > /etc/cloud/cloud.cfg.d/99-hosts.cfg; then run tailmox up again",
+    },
+  );
+}

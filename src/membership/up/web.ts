@@ -1,0 +1,225 @@
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import { tryTcp } from "../../host/network.ts";
+import type { Step } from "../../host/step.ts";
+import { tryTls, untilSteady } from "../../host/tls.ts";
+import {
+  daysUntil,
+  hasAcme,
+  type ProxyCertificate,
+  readProxyCertificate,
+} from "../../pve/web-certificate.ts";
+import {
+  askPort443,
+  fetchCertificate,
+  renewCertificate,
+  renews,
+  serveWeb,
+  setCertificate,
+} from "../../pve/web-interface.ts";
+import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
+import type { Phase } from "../../ui.ts";
+import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./context.ts";
+import { assertServiceCan, type OfferedService, showService } from "./service.ts";
+
+/** How the web page is reached, beside its address and port; `reason` says why it is none. */
+export interface Web {
+  readonly kind: WebKind;
+  readonly url?: string;
+  readonly validDays?: number;
+  readonly reason?: string;
+}
+
+interface PagePlan {
+  /** As it stands, or as it will when the steps are done. */
+  readonly web: Web;
+  readonly steps: readonly Step[];
+}
+
+export interface WebPlan extends PagePlan {
+  /** The one name for the web pages of all members, where this host is to offer it. */
+  readonly service: ServiceName | undefined;
+}
+
+/** This host as browsers know it. */
+interface WebPage {
+  readonly name: string;
+  readonly dnsName: string;
+  readonly address: string;
+}
+
+/**
+ * Phase 3: how browsers will reach this host. Throws where --web or --service asks for what cannot be. Changes
+ * nothing.
+ */
+export async function planWeb(context: UpContext): Promise<WebPlan> {
+  const { host, tailnet, options } = context;
+  const service =
+    options.service === undefined || options.staging
+      ? undefined
+      : await assertServiceCan(host, tailnet.status, options.service);
+  return { ...(await planPage(context, selfIn(context))), service };
+}
+
+/** Tries the web page and the Service once the steps are done, but for those that `failed`. */
+export async function showWeb(
+  context: UpContext,
+  plan: WebPlan,
+  failed: ReadonlyMap<string, UserError>,
+): Promise<{ readonly web: Web; readonly service?: OfferedService }> {
+  const web = await showPage(context, plan, failed);
+  const service = plan.service && (await showService(context.host, plan.service, context.ui.progress));
+  return { web, ...(service && { service }) };
+}
+
+/** The web page under the host's own name. */
+async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage): Promise<PagePlan> {
+  const phase = ui.progress.phase("Web", "checking port 443 and the certificate");
+  const choice = chooseWeb(await readWeb(host, page.name, tailnet), options.web);
+  if (choice.kind === "none") {
+    if (options.web !== undefined && options.web !== "none") throw refused(options.web, choice);
+    phase.absent(`not set up: ${choice.why}`);
+    return { web: { kind: "none", reason: choice.why }, steps: [] };
+  }
+  const { kind } = choice;
+  if (choice.holds) return { web: await verified(phase, kind, page), steps: [] };
+  phase.absent("not set up yet");
+  // Asked for by --web a failure is an error; as a default it must not keep this host out of the cluster.
+  const optional = options.web === undefined ? WEB_PAGE : undefined;
+  return { web: { kind }, steps: stepsFor(kind, page, options).map((step) => ({ ...step, optional })) };
+}
+
+const WEB_PAGE = "web page";
+
+function stepsFor(
+  kind: "serve" | "cert",
+  { name: node, dnsName, address }: WebPage,
+  { staging }: Pick<UpOptions, "staging">,
+): Step[] {
+  if (staging) return [fetchCertificate(dnsName, { toFiles: false })];
+  if (kind === "serve") {
+    return [fetchCertificate(dnsName, { toFiles: false }), serveWeb({ dnsName, address })];
+  }
+  const spec = { node, dnsName, address };
+  return [fetchCertificate(dnsName, { toFiles: true }), setCertificate(spec), renewCertificate(spec)];
+}
+
+async function showPage(
+  context: UpContext,
+  { web, steps }: PagePlan,
+  failed: ReadonlyMap<string, UserError>,
+): Promise<Web> {
+  const error = failed.get(WEB_PAGE);
+  if (error) return { kind: "none", reason: `${error.message}: ${error.likely}` };
+  if (steps.length === 0 || web.kind === "none") return web;
+  // Old workers of pveproxy present the old certificate for some 5 s (docs/facts/proxmox.md#certificates).
+  const patience = web.kind === "cert" ? { steadyMs: 15_000 } : {};
+  return verified(
+    context.ui.progress.phase("Web", "testing the web interface"),
+    web.kind,
+    selfIn(context),
+    patience,
+  );
+}
+
+/** The phase's verdict is what a TLS connection shows. */
+async function verified(
+  phase: Phase,
+  kind: WebKind,
+  { dnsName, address }: Pick<WebPage, "dnsName" | "address">,
+  { steadyMs }: { steadyMs?: number } = {},
+): Promise<Web> {
+  const port = kind === "serve" ? 443 : 8006;
+  const url = `https://${dnsName}${port === 443 ? "" : `:${port}`}`;
+  const ask = () => tryTls({ address, port, name: dnsName });
+  const answer = await (steadyMs === undefined ? ask() : untilSteady(ask, { ms: steadyMs }));
+  if (answer.kind === "verified") {
+    const validDays = daysUntil(answer.validTo);
+    phase.ok(`${url}, certificate valid for ${validDays} days`);
+    return { kind, url, validDays };
+  }
+  phase.warn(`${url} does not work yet: ${answer.reason}`);
+  return { kind, url, reason: answer.reason };
+}
+
+function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): UserError {
+  return new UserError("E_WEB_REFUSED", `--web ${wanted} is not possible: ${why}`, {
+    likely: "a setting of this host or its tailnet prevents it; the web interface was not changed",
+    fix: fix ?? "tailmox up --web none",
+  });
+}
+
+/** What the choice depends on. */
+export interface WebFacts {
+  readonly dnsName: string;
+  /** The tailnet gives this host a certificate for its name. */
+  readonly certifiable: boolean;
+  readonly port443: Port443;
+  readonly proxyCertificate: ProxyCertificate;
+  readonly acme: boolean;
+  /** The timer that renews the certificate runs. */
+  readonly renews: boolean;
+}
+
+type WebChoice =
+  | { readonly kind: "serve" | "cert"; readonly holds: boolean }
+  | { readonly kind: "none"; readonly why: string; readonly fix?: string };
+
+/** What to do about the web page; without --web what is there already, else serve where that is possible. */
+export function chooseWeb(facts: WebFacts, wanted: WebKind | undefined): WebChoice {
+  if (wanted === "none") return { kind: "none", why: "you chose --web none" };
+  if (!facts.certifiable) {
+    return {
+      kind: "none",
+      why: "this tailnet has no HTTPS certificates",
+      fix: "enable HTTPS on the DNS page of the admin console; Headscale does not support certificates",
+    };
+  }
+  const kind = wanted ?? (facts.proxyCertificate === "tailmox" ? "cert" : "serve");
+  return kind === "cert" ? chooseCert(facts) : chooseServe(facts);
+}
+
+function chooseServe({ port443 }: WebFacts): WebChoice {
+  if (port443.kind === "foreign") {
+    return { kind: "none", why: port443.words, fix: "free port 443, or use --web cert" };
+  }
+  return { kind: "serve", holds: port443.kind === "web page" };
+}
+
+function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
+  if (proxyCertificate === "foreign") {
+    return {
+      kind: "none",
+      why: "pveproxy already has a custom certificate, which tailmox does not replace",
+      fix: "use --web serve; or permanently delete that certificate and its private key: pvenode cert delete",
+    };
+  }
+  if (acme) {
+    return {
+      kind: "none",
+      why: "Proxmox is configured to get this node's certificate through ACME",
+      fix: "use --web serve, or remove ACME from the node's configuration (see pvenode config get)",
+    };
+  }
+  return { kind: "cert", holds: proxyCertificate === "tailmox" && renews };
+}
+
+/** How the web page is shown in the tailnet now. Changes nothing. */
+async function readWeb(host: Host, node: string, { status, address }: LocalTailnet): Promise<WebFacts> {
+  const { dnsName } = status.self;
+  const certifiable = status.certifiable.includes(dnsName);
+  const [port443, proxyCertificate, acme, renewing] = await Promise.all([
+    certifiable ? readPort(host, dnsName, address) : ({ kind: "free" } as const),
+    readProxyCertificate(host, node),
+    hasAcme(host, node),
+    renews(host, { node, dnsName }),
+  ]);
+  return { dnsName, certifiable, port443, proxyCertificate, acme, renews: renewing };
+}
+
+async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {
+  const port = await askPort443(host, dnsName);
+  if (!port) return { kind: "foreign", words: "tailmox cannot parse the output of tailscale serve" };
+  if (port.kind !== "free" || (await tryTcp(address, 443, 2_000)).kind !== "open") return port;
+  return { kind: "foreign", words: "another program on this host uses port 443" };
+}

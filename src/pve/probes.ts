@@ -1,0 +1,491 @@
+import { movesIn, type UnfinishedMove } from "../health/checks/migrations.ts";
+import { type UnreadableFile, unreadableIn } from "../health/checks/state-files.ts";
+import type { ClockSkew } from "../host/clock-skew.ts";
+import type { Answer, Gathered, Probe } from "../host/gather.ts";
+import { TRY_PORTS } from "../host/host.ts";
+import { HOUSE_FILE, type HomeLan } from "../host/lan-fallback-file.ts";
+import { homeLanOf, lansOf, parseAddresses } from "../host/network.ts";
+import { parseEchoes } from "../host/ping.ts";
+import { FIND_LOST_LOG } from "../host/pve-database.ts";
+import { parseRouter } from "../links/bandwidth/measure.ts";
+import { boundNetworks, unfitWords } from "../links/bandwidth/migration.ts";
+import { SHAPER } from "../links/bandwidth/shaper.ts";
+import { TUNE_RECORD } from "../links/tune/tune-guard.ts";
+import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
+import { type BootNeeds, bootNeedsProbes, parseBootNeeds } from "./boot-needs.ts";
+import { type KnetStats, knetStats, parseCmap } from "./corosync.ts";
+import type { ConfNode } from "./corosync-conf.ts";
+import { type FirewallFile, parseFirewall } from "./firewall.ts";
+import { HA_NOTE } from "./ha.ts";
+import { GUEST_LIST, HA_MEMORY, stuckServices } from "./ha-stuck.ts";
+import { resolveIn } from "./hosts-file.ts";
+import { type PvecmStatus, parseMembers, parsePvecmStatus } from "./membership.ts";
+import { parseSpareHosts, SPARE_HOSTS_FILE } from "./planned-absence-file.ts";
+import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "./pmxcfs.ts";
+import { parseGuestNumbers } from "./pve-files.ts";
+import {
+  type FailedCopy,
+  failedCopies,
+  type LateCopy,
+  lateCopies,
+  REPLICATION_STATE,
+} from "./replication-state.ts";
+import { parseSections } from "./section-file.ts";
+import { LINES_FILE, parseShaping, type Shaping } from "./state/bandwidth.ts";
+import {
+  parseTakeovers,
+  TAKEOVER_UNIT,
+  TAKEOVERS_FILE,
+  type TakeoverRecords,
+  type UntriedJob,
+  untriedJobs,
+} from "./state/failovers.ts";
+import { PROTECTION_PROBES, type Protection, protectionOf } from "./state/holds.ts";
+import { type CopyProgress, firstCopies, QUEUE_FILE } from "./state/initial-syncs.ts";
+import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
+import { PRINT_MOVE_RECORDS } from "./state/migration.ts";
+import { readableTurn, type Turn, UPGRADE_RECORD } from "./state/upgrade.ts";
+import { daysLeft } from "./web-certificate.ts";
+
+/** What was seen on one member. Whatever is undefined is unknown: it did not answer, or not in time. */
+export interface MemberFacts {
+  readonly name: string;
+  readonly id: number;
+  /** On link 0. */
+  readonly address: string;
+  /** It is the host that looks. */
+  readonly here: boolean;
+  /**
+   * Nothing came by root's ssh: the sshd there does not let it in, it was refused or found nobody, or the time was over;
+   * or the monitor, which has no ssh, got no answer from the one there. undefined where it answered.
+   */
+  readonly silent: "shut out" | "refused" | "late" | "no monitor" | undefined;
+  /**
+   * For how long the oldest of its answers is known, of those that change within minutes: 0 for whoever has just asked
+   * (src/health/age.ts).
+   */
+  readonly ageMs: number;
+  /** Since it was booted, when it was asked. */
+  readonly upMs: number | undefined;
+  /** Its own files and services were all read in time: what is missing there is known to be missing. */
+  readonly isRead: boolean;
+  /** The corosync.conf that its corosync reads. */
+  readonly conf: string | undefined;
+  /** The same file in /etc/pve, as this member sees it. */
+  readonly masterConf: string | undefined;
+  /** SHA-256 of the key by which members know each other. */
+  readonly keyDigest: string | undefined;
+  /** States of the units, in systemd's words: "active", "failed", "inactive", "masked". */
+  readonly units: ReadonlyMap<string, string>;
+  /** undefined where its corosync does not run. */
+  readonly quorum: PvecmStatus | undefined;
+  /** Node ids in the process group of pmxcfs. */
+  readonly group: readonly number[] | undefined;
+  /** Its pmxcfs runs, and takes no changes any more. */
+  readonly hasGivenUp?: boolean;
+  /** For how long its pmxcfs has been waiting for the state of a member; undefined when it does not. */
+  readonly waitsForMs: number | undefined;
+  /** What its pmxcfs writes goes into a deleted file, and is gone with the next power cut. */
+  readonly hasLostLog: boolean;
+  /** What its own /etc/hosts gives its name, loopback left out; undefined where that could not be read. */
+  readonly ownAddresses: readonly string[] | undefined;
+  /** Whoever reads a file of /etc/pve there waits for ever. */
+  readonly pveHangs: boolean;
+  /** What it knows as the others' addresses, by name. */
+  readonly published: ReadonlyMap<string, string | undefined> | undefined;
+  /** Links as its knet counts them, by node id. */
+  readonly links: ReadonlyMap<number, KnetStats> | undefined;
+  readonly tailnet: TailnetStatus | undefined;
+  readonly prefs: Prefs | undefined;
+  /** Versions of Debian packages, by name. */
+  readonly packages: ReadonlyMap<string, string>;
+  readonly clock: ClockSkew | undefined;
+  /** Echoes to the other members, by node id. */
+  readonly echoes: ReadonlyMap<number, MemberEchoes>;
+  /** corosync's own pings of the last minutes, by node id: only a monitor has counted them. */
+  readonly pings: ReadonlyMap<number, PingCount>;
+  readonly lastHour: Unrest | undefined;
+  /** Of corosync, since it started. */
+  readonly messages: { readonly sent: number; readonly repeated: number } | undefined;
+  /** Why Proxmox refuses to migrate guests to it: it has none or several addresses in the network that is set for that. */
+  readonly unfitForGuests: readonly string[];
+  /** Its own networks, such as 192.168.1.0/24. */
+  readonly lans: readonly string[];
+  /** The LAN of its router, and what it knows of the members there. */
+  readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
+  /** Where the cluster is being moved, as far as this member knows. */
+  readonly movingTo?: ReturnType<typeof movingTo>;
+  readonly unfinishedMoves?: readonly UnfinishedMove[];
+  readonly unreadableFiles?: readonly UnreadableFile[];
+  /** TCP ports of the other members as seen from here, by node id; only after a thorough look. */
+  readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
+  /** Its root's key is among those that the members let in. */
+  readonly isLetIn: boolean | undefined;
+  /** How long the certificate that Proxmox made for it is valid. */
+  readonly certificateDays: number | undefined;
+  readonly failedCopies: readonly FailedCopy[] | undefined;
+  readonly lateCopies: readonly LateCopy[] | undefined;
+  readonly firstCopies?: readonly CopyProgress[];
+  readonly untriedJobs?: readonly UntriedJob[];
+  readonly takeovers?: TakeoverRecords | undefined;
+  readonly protection?: Protection | undefined;
+  /** The service of `tailmox takeover` runs there. */
+  readonly awaitsLostHosts?: boolean | undefined;
+  readonly usesHa: boolean;
+  /** tailmox has disarmed HA, and not armed it again yet. */
+  readonly hasHaNote: boolean;
+  /** Guests that HA fails at, and all others with them. */
+  readonly haStuck?: readonly string[];
+  /** Its way into the internet, as `tailmox bandwidth` has shared it out. */
+  readonly line: {
+    /** What is known of all members' lines, as text. */
+    readonly known: string | undefined;
+    /** undefined where `tc` does not say. */
+    readonly shaping: Shaping | undefined;
+    readonly shaper: string | undefined;
+    readonly router: string | null;
+  };
+  /** The record of an unfinished `tailmox upgrade`. */
+  readonly upgrade?: Turn | undefined;
+  readonly bootNeeds?: BootNeeds;
+  /** What it knows of members that may be off, by their addresses. */
+  readonly spareHosts: readonly string[];
+  /** Proxmox's, of the cluster and of this member. */
+  readonly firewall: { readonly cluster: FirewallFile; readonly host: FirewallFile };
+}
+
+interface MemberEchoes {
+  readonly sent: number;
+  readonly rttMs: readonly number[];
+  /** How many of some unfragmentable packets of 1280 bytes came back; undefined where none was sent. */
+  readonly big: number | undefined;
+}
+
+export interface PingCount {
+  readonly sent: number;
+  readonly lost: number;
+}
+
+/** What corosync logged within the last hour. */
+interface Unrest {
+  /** How often the link to each of the others went down, by node id. */
+  readonly linksDown: ReadonlyMap<number, number>;
+  readonly ringsBroken: number;
+}
+
+/** "silent": packets are dropped on the way. */
+type PortAnswer = "open" | "refused" | "silent";
+
+/** Everything that the checks judge. */
+export interface ClusterFacts {
+  readonly name: string;
+  readonly members: readonly MemberFacts[];
+  /** Hosts with the members' tag that this cluster does not list, as far as root's key gets in there. */
+  readonly others?: readonly OtherHost[];
+}
+
+export interface OtherHost {
+  readonly name: string;
+  readonly address: string;
+  /** Its corosync.conf; undefined where it is in no cluster. */
+  readonly conf: string | undefined;
+}
+
+/**
+ * What each member is asked, and for how long it is waited for. Those come first that `status` has a column for: a busy
+ * host takes long to start all of them.
+ */
+const PROBES = {
+  packages: {
+    argv: ["dpkg-query", "-W", "pve-manager", "corosync", "tailscale"],
+    seconds: 6,
+  },
+  tailnet: { argv: ["tailscale", "status", "--json"], seconds: 6 },
+  quorum: { argv: ["corosync-quorumtool", "-siH"], seconds: 6 },
+  // In a container the first program began later than the kernel.
+  uptime: file("/proc/uptime"),
+  init: file("/proc/1/stat"),
+  conf: file("/etc/corosync/corosync.conf"),
+  masterConf: file("/etc/pve/corosync.conf"),
+  members: file("/etc/pve/.members"),
+  key: { argv: ["sha256sum", "--", "/etc/corosync/authkey"], seconds: 6 },
+  units: {
+    argv: [
+      "systemctl",
+      "show",
+      "--property=Id,ActiveState,LoadState",
+      "corosync",
+      "pve-cluster",
+      "pveproxy",
+      "pvescheduler",
+    ],
+    seconds: 6,
+  },
+  stats: { argv: ["corosync-cmapctl", "-m", "stats"], seconds: 6 },
+  group: { argv: ["corosync-cpgtool"], seconds: 6 },
+  pmxcfs: {
+    argv: ["journalctl", "--no-pager", "-b", "-o", "short-unix", "-u", "pve-cluster", "-n", "100"],
+    seconds: 6,
+  },
+  lostLog: { argv: FIND_LOST_LOG, seconds: 6 },
+  hosts: file("/etc/hosts"),
+  prefs: { argv: ["tailscale", "debug", "prefs"], seconds: 6 },
+  unrest: {
+    // Not by its unit: corosync moves itself out of the unit's cgroup where it gets no real-time priority there.
+    argv: [
+      ...["journalctl", "--no-pager", "-t", "corosync", "--since=-1h", "-o", "cat", "-n", "500"],
+      "--grep=link: 0 is down|processor failed",
+    ],
+    seconds: 6,
+  },
+  addresses: { argv: ["ip", "-json", "address", "show"], seconds: 6 },
+  // Not all of the file: it may have the password of a proxy, and the monitor passes on what it reads.
+  datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
+  copies: file(REPLICATION_STATE),
+  firstCopies: file(QUEUE_FILE),
+  takeovers: file(TAKEOVERS_FILE),
+  takeoverUnit: { argv: ["systemctl", "is-active", TAKEOVER_UNIT], seconds: 6 },
+  ...PROTECTION_PROBES,
+  copyJobs: file("/etc/pve/replication.cfg"),
+  rootKey: file("/root/.ssh/id_rsa.pub"),
+  keysLetIn: file("/etc/pve/priv/authorized_keys"),
+  ha: file("/etc/pve/ha/resources.cfg"),
+  haNote: file(HA_NOTE),
+  haMemory: file(HA_MEMORY),
+  spareHosts: file(SPARE_HOSTS_FILE),
+  house: file(HOUSE_FILE),
+  lanRecord: file(LAN_RECORD),
+  moves: { argv: PRINT_MOVE_RECORDS, seconds: 5 },
+  tuneRecord: file(TUNE_RECORD),
+  guestList: file(GUEST_LIST),
+  firewall: file("/etc/pve/firewall/cluster.fw"),
+  lines: file(LINES_FILE),
+  shaper: file(SHAPER),
+  upgrade: file(UPGRADE_RECORD),
+  shaping: { argv: ["tc", "-json", "qdisc", "show", "dev", "tailscale0"], seconds: 6 },
+  routes: { argv: ["ip", "-json", "route", "show", "default"], seconds: 6 },
+  neighbours: { argv: ["ip", "-json", "neigh", "show"], seconds: 6 },
+} as const satisfies Readonly<Record<string, Probe>>;
+
+/** All that the member of this name is asked; a thorough look takes some 3 s, and leaves lines in logs of sshd. */
+export function probesFor(
+  name: string,
+  others: readonly ConfNode[],
+  isThorough: boolean,
+): Record<string, Probe> {
+  const probes = others.flatMap(({ id, links }) => {
+    const address = links.get(0);
+    return address === undefined ? [] : Object.entries(wayProbes(id, address, isThorough));
+  });
+  return { ...PROBES, ...ownFiles(name), ...bootNeedsProbes(name), ...Object.fromEntries(probes) };
+}
+
+function ownFiles(name: string) {
+  const folder = `/etc/pve/nodes/${name}`;
+  return { certificate: file(`${folder}/pve-ssl.pem`), hostFirewall: file(`${folder}/host.fw`) };
+}
+
+/**
+ * Small echoes for time and loss, and some that fill the packets of a tunnel. The first of each pays for the path. A
+ * few echoes tell the time; for loss there have to be many.
+ */
+function wayProbes(id: number, address: string, isThorough: boolean): Record<string, Probe> {
+  const ping = (...how: readonly string[]): Probe => ({
+    argv: ["ping", "-n", "-W", "1", ...how, address],
+    seconds: 6,
+  });
+  return {
+    [`echo-${id}`]: isThorough ? ping("-c", "41", "-i", "0.05") : ping("-c", "6", "-i", "0.1"),
+    [`big-${id}`]: ping("-c", "4", "-i", "0.2", "-M", "do", "-s", "1252"),
+    ...(isThorough && {
+      [`ports-${id}`]: { argv: [...TRY_PORTS, "4", address, ...PORTS.map(String)], seconds: 6 },
+    }),
+  };
+}
+
+/** sshd and pveproxy, which members need of each other (docs/facts/proxmox.md#ports-and-services). */
+const PORTS = [22, 8006] as const;
+
+export function file(path: string, seconds = 5): Probe {
+  return { argv: ["cat", "--", path], seconds };
+}
+
+/** Reads what it answered; all is unknown where nothing came. */
+export function factsOf(
+  member: Pick<MemberFacts, "name" | "id" | "address" | "here">,
+  gathered: Gathered | undefined,
+): Omit<MemberFacts, "silent"> {
+  const answer = (name: ProbeName) => gathered?.answers.get(name);
+  const text = (name: ProbeName) => okText(answer(name));
+  const members = parseMembers(text("members") ?? "");
+  const stats = text("stats");
+  const counted = stats === undefined ? undefined : parseCmap(stats);
+  const groupText = text("group");
+  const journal = text("pmxcfs");
+  const hosts = text("hosts");
+  const upMs = readUpMs(text("uptime"), text("init"));
+  const homes = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
+  const moves = movesIn(text("moves") ?? "", homes ?? new Map(), gathered?.clockMs ?? 0);
+  const shaping = text("shaping");
+  const prefs = parsePrefs(text("prefs") ?? "");
+  const addresses = parseAddresses(text("addresses") ?? "");
+  return {
+    ...member,
+    ageMs: 0,
+    upMs,
+    isRead: (["conf", "key", "units", "packages"] as const).every((name) => answer(name) !== undefined),
+    conf: text("conf"),
+    masterConf: text("masterConf"),
+    keyDigest: text("key")?.split(" ")[0],
+    units: parseUnits(text("units") ?? ""),
+    // Without a quorum it exits with 2.
+    quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
+    group: groupText === undefined ? undefined : parseGroup(groupText),
+    hasGivenUp: hasFailedToWrite(journal ?? "") || hasLeftGroup(groupText ?? "", member.id),
+    waitsForMs: journal === undefined || !gathered ? undefined : waitingMs(journal, gathered.clockMs),
+    hasLostLog: (text("lostLog") ?? "") !== "",
+    ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, member.name),
+    // A host that is merely busy is late with files of its disk, too.
+    pveHangs:
+      text("conf") !== undefined && ["masterConf", "members", "ha"].every((name) => gathered?.late.has(name)),
+    published: members && new Map([...members.nodes].map(([name, { ip }]) => [name, ip])),
+    links: counted && knetStats(counted),
+    tailnet: parseStatus(text("tailnet") ?? ""),
+    prefs,
+    packages: parsePackages(answer("packages")?.stdout ?? ""),
+    clock: member.here ? undefined : gathered?.clock,
+    echoes: byMember(gathered, "echo", (id, text) => readEchoes(text, gathered?.answers.get(`big-${id}`))),
+    pings: new Map(),
+    ports: byMember(gathered, "ports", (_, text) => readPorts(text)),
+    isLetIn: isAmong(text("rootKey"), text("keysLetIn")),
+    // It exits with 1 where no line fits.
+    lastHour: gathered && countUnrest(answer("unrest")?.stdout ?? ""),
+    messages: counted && {
+      sent: Number(counted.get("stats.srp.mcast_tx") ?? 0),
+      repeated: Number(counted.get("stats.srp.mcast_retx") ?? 0),
+    },
+    unfitForGuests:
+      addresses.length === 0
+        ? []
+        : boundNetworks(text("datacenter") ?? "").flatMap(
+            (network) => unfitWords("it", network, addresses) ?? [],
+          ),
+    lans: lansOf(addresses).map(({ network }) => network),
+    house: answer("house") && {
+      lan: homeLanOf(text("addresses") ?? "", text("routes") ?? "", text("neighbours") ?? ""),
+      noted: text("house") ?? "",
+    },
+    movingTo: movingTo(text("lanRecord")),
+    unfinishedMoves: moves.unfinished,
+    unreadableFiles: [...unreadableIn(member.name, text), ...moves.unreadable],
+    certificateDays: daysLeft(text("certificate") ?? ""),
+    failedCopies: failedCopies(text("copies") ?? ""),
+    firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
+    lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
+    untriedJobs: untriedJobs(
+      member.name,
+      homes ?? new Map(),
+      parseSections(text("copyJobs") ?? ""),
+      text("copies") ?? "",
+    ),
+    takeovers: parseTakeovers(text("takeovers") ?? ""),
+    protection: protectionOf(member.name, homes ?? new Map(), text),
+    awaitsLostHosts: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
+    usesHa: (text("ha") ?? "").trim() !== "",
+    hasHaNote: text("haNote") !== undefined,
+    haStuck: stuckServices(text("haMemory") ?? "", text("guestList") ?? "", text("masterConf") ?? ""),
+    line: {
+      known: text("lines"),
+      shaping: shaping === undefined ? undefined : parseShaping(shaping),
+      shaper: text("shaper"),
+      router: parseRouter(text("routes") ?? "", text("neighbours") ?? ""),
+    },
+    upgrade: readableTurn(text("upgrade")),
+    bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
+    spareHosts: parseSpareHosts(text("spareHosts") ?? "").map(({ link0 }) => link0),
+    firewall: {
+      cluster: parseFirewall(text("firewall") ?? ""),
+      host: parseFirewall(text("hostFirewall") ?? ""),
+    },
+  };
+}
+
+/** /proc/uptime, in seconds, less when the first program began: field 22 of its stat, in hundredths (proc(5)). */
+function readUpMs(uptime = "", init = ""): number | undefined {
+  const began = Number(init.slice(init.lastIndexOf(")") + 2).split(" ")[19]);
+  const upMs = Number.parseFloat(uptime) * 1_000 - began * 10;
+  return Number.isNaN(upMs) ? undefined : upMs;
+}
+
+function okText(answer: Answer | undefined): string | undefined {
+  return answer?.exitCode === 0 ? answer.stdout : undefined;
+}
+
+type ProbeName =
+  | keyof typeof PROBES
+  | keyof ReturnType<typeof ownFiles>
+  | keyof ReturnType<typeof bootNeedsProbes>;
+
+/** The answers of the probes `KIND-ID`, by node id. */
+function byMember<T>(
+  gathered: Gathered | undefined,
+  kind: string,
+  read: (id: number, text: string) => T,
+): Map<number, T> {
+  return new Map(
+    [...(gathered?.answers ?? [])].flatMap(([name, { stdout }]): [number, T][] => {
+      const [found, id] = name.split("-");
+      return found === kind && id !== undefined ? [[Number(id), read(Number(id), stdout)]] : [];
+    }),
+  );
+}
+
+function readEchoes(text: string, big: Answer | undefined): MemberEchoes {
+  const counted = (echoes: string) => parseEchoes(echoes).filter(({ seq }) => seq > 1);
+  const sent = Number(/^(\d+) packets transmitted/m.exec(text)?.[1] ?? 1) - 1;
+  return { sent, rttMs: counted(text).map(({ ms }) => ms), big: big && counted(big.stdout).length };
+}
+
+/** Reads what TRY_PORTS prints: "8006 silent". */
+function readPorts(text: string): Map<number, PortAnswer> {
+  return new Map(
+    [...text.matchAll(/^(\d+) (open|refused|silent)$/gm)].map(([, port, answer]) => [
+      Number(port),
+      answer as PortAnswer,
+    ]),
+  );
+}
+
+/** Whether a public key is in a file of keys; undefined where one of the two is unknown. */
+function isAmong(key: string | undefined, keys: string | undefined): boolean | undefined {
+  const own = key?.split(" ")[1];
+  return own === undefined || keys === undefined ? undefined : keys.includes(own);
+}
+
+/** Counts the lines of corosync's log for links and rings (docs/facts/corosync.md#tools-and-log-lines). */
+export function countUnrest(log: string): Unrest {
+  const byHost = Map.groupBy(log.matchAll(/host: (\d+) link: 0 is down/g), ([, host]) => host);
+  const linksDown = new Map([...byHost].map(([host, { length }]) => [Number(host), length]));
+  return { linksDown, ringsBroken: [...log.matchAll(/A processor failed, forming/g)].length };
+}
+
+/**
+ * Reads `systemctl show --property=Id,ActiveState,LoadState` of several units: "masked" is one that cannot start,
+ * "not-found" one that is not installed.
+ */
+export function parseUnits(text: string): Map<string, string> {
+  const blocks = text.split("\n\n").filter((block) => block.includes("Id="));
+  const units = blocks.map((block) => {
+    const value = (key: string) => new RegExp(`^${key}=(.*)$`, "m").exec(block)?.[1] ?? "";
+    const cannotStart =
+      ["masked", "not-found"].includes(value("LoadState")) && value("ActiveState") !== "active";
+    return [value("Id").replace(/\.service$/, ""), value(cannotStart ? "LoadState" : "ActiveState")] as const;
+  });
+  return new Map(units.filter(([id]) => id !== ""));
+}
+
+function parsePackages(text: string): Map<string, string> {
+  return new Map(
+    [...text.matchAll(/^([^\s:]+)\S*\t(\S+)$/gm)].map(([, name = "", version = ""]) => [name, version]),
+  );
+}

@@ -1,0 +1,150 @@
+import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import { type Argv, type Host, PROGRAM, type Reader } from "../host/host.ts";
+import { copyProgram, newerThere, programFor, versionThere } from "../host/program.ts";
+import { orFail } from "../host/run.ts";
+import type { Step } from "../host/step.ts";
+import { VERSION } from "../version.ts";
+import SCRIPT from "./protect.sh" with { type: "text" };
+
+/*
+ * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
+ * holds; it is a shell script so that it can run early in the boot and costs little memory. tailmox itself runs only
+ * while there are holds, and decides what becomes of them (src/guests/failover/holds.ts).
+ */
+
+export const PROTECT_UNIT = "tailmox-protect.service";
+export const COMPARE_UNIT = "tailmox-compare.service";
+/** The datasets of the ZFS storages and the guests with replication jobs, as protect.sh has noted them. */
+export const REPLICATED_FILE = "/var/lib/tailmox/replicated";
+/** What ZFS said when protect.sh could not take a hold. */
+export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
+export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
+
+const SCRIPT_PATH = "/var/lib/tailmox/protect.sh";
+
+/** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
+const PROTECT = `# Written by tailmox. See: tailmox help takeover
+[Unit]
+Description=tailmox: protects data that has not been replicated
+After=zfs-import.target zfs-mount.service
+Before=ssh.service
+ConditionPathExists=${PROGRAM}
+StartLimitIntervalSec=0
+
+[Service]
+Environment=LC_ALL=C
+ExecStartPre=-/bin/sh ${SCRIPT_PATH} hold
+ExecStart=/bin/sh ${SCRIPT_PATH} watch
+TimeoutStartSec=60
+TimeoutStopSec=5
+Restart=always
+RestartSec=10
+
+[Install]
+WantedBy=multi-user.target
+`;
+
+const COMPARE = `# Written by tailmox. ${PROTECT_UNIT} starts it, and it ends when no holds are left.
+[Unit]
+Description=tailmox: compares held volumes with each guest's current node
+After=pve-cluster.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+ExecStart=${PROGRAM} takeover --compare
+Environment=HOME=/root
+TimeoutStopSec=5
+Restart=on-failure
+RestartSec=10
+`;
+
+const FILES = [
+  [SCRIPT_PATH, SCRIPT],
+  [`/etc/systemd/system/${COMPARE_UNIT}`, COMPARE],
+  [`/etc/systemd/system/${PROTECT_UNIT}`, PROTECT],
+] as const;
+
+/**
+ * Returns a step for each of these nodes that has ZFS and lacks the protection or has an outdated one. If a step fails,
+ * the command warns and goes on, unless the node is `required`: there it needs tailmox itself.
+ */
+export async function protectionSteps(
+  nodes: readonly Host[],
+  required: readonly Host[] = [],
+): Promise<Step[]> {
+  const steps = [...new Map(nodes.map((node) => [node.name, node])).values()].map(async (node) => {
+    const { stdout } = await node.run(LIST_POOLS, { timeoutMs: 60_000 });
+    if (stdout.trim() === "" || (await isProtected(node))) return [];
+    const step: Step = {
+      name: "data protection",
+      title: protectionTitle(node.name),
+      why: "after a boot or a loss of quorum, replication must not overwrite changes that exist only on that node",
+      usually: "usually 3 s",
+      optional: required.some(({ name }) => name === node.name) ? undefined : protectionTitle(node.name),
+      check: async () => false,
+      do: () => installProtection(node),
+    };
+    return [step];
+  });
+  return (await Promise.all(steps)).flat();
+}
+
+export function protectionTitle(node: string): string {
+  return `install ${PROTECT_UNIT} and ${PROGRAM} on ${node}`;
+}
+
+async function isProtected(node: Reader): Promise<boolean> {
+  const [state, version = "0.0.0", ...texts] = await Promise.all([
+    node.run(["systemctl", "is-active", PROTECT_UNIT], { timeoutMs: 10_000 }),
+    versionThere(node),
+    ...FILES.map(([path]) => node.text(path)),
+  ]);
+  const isCurrent = version === VERSION && FILES.every(([, text], index) => texts[index] === text);
+  // The files of a newer tailmox are left alone.
+  return state.exitCode === 0 && (isCurrent || Bun.semver.order(version, VERSION) > 0);
+}
+
+/** Whether the node has this version of tailmox or a newer one. */
+export async function hasCurrentProgram(node: Reader): Promise<boolean> {
+  return (await versionThere(node)) === VERSION || (await newerThere(node, VERSION)) !== undefined;
+}
+
+export async function installProtection(node: Host): Promise<string> {
+  if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
+  await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
+    for (const [path, text] of FILES) await writer.write(path, text, 0o644);
+    await must(writer, ["systemctl", "daemon-reload"]);
+    await must(writer, ["systemctl", "enable", "--quiet", PROTECT_UNIT]);
+    // It is needed most at the boot after a power failure.
+    await must(writer, ["sync", "--file-system", SCRIPT_PATH, "/etc/systemd/system"]);
+    await must(writer, ["systemctl", "restart", PROTECT_UNIT]);
+  });
+  return `${PROTECT_UNIT} is running on ${node.name}`;
+}
+
+export async function hasProtection(node: Reader): Promise<boolean> {
+  return (await node.text(SCRIPT_PATH)) !== undefined;
+}
+
+/** Releases the holds of a standalone host. Throws E_COPY_IN_THE_WAY on a cluster node that still has some. */
+export async function removeProtection(node: Host): Promise<void> {
+  const { exitCode, stderr } = await node.change(
+    { what: `remove ${PROTECT_UNIT}`, undo: "tailmox up" },
+    (writer) => writer.run(["sh", SCRIPT_PATH, "remove"], { timeoutMs: 600_000 }),
+  );
+  if (exitCode === 0) return;
+  throw new UserError("E_COPY_IN_THE_WAY", `${node.name} still has ZFS holds that only tailmox releases`, {
+    likely: lastLines(stderr, 3),
+    fix: `on ${node.name}, tailmox failover without arguments shows what each hold is waiting for; run this command again when it lists none`,
+  });
+}
+
+const must = orFail(
+  (command, likely) =>
+    new UserError("E_COMMAND_FAILED", `${command} failed`, {
+      likely,
+      fix: `check systemctl status ${PROTECT_UNIT}, then run the same command again`,
+    }),
+);

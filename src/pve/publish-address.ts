@@ -1,0 +1,106 @@
+import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import type { Host, Reader, Writer } from "../host/host.ts";
+import { orFail, poll, SYNC_MS } from "../host/run.ts";
+import type { Step } from "../host/step.ts";
+import { SYNC } from "../membership/rollback/backups.ts";
+import { PROXMOX_MS } from "./ask.ts";
+import { parseMembers } from "./membership.ts";
+import { readPublishedAddress } from "./node.ts";
+import { isCertifiedFor } from "./web-certificate.ts";
+
+interface PublishAddressSpec {
+  readonly node: string;
+  readonly address: string;
+  readonly renewCertificate: boolean;
+}
+
+/**
+ * pmxcfs resolves its own name at its start only, so it is restarted. Source: docs/facts/proxmox.md#name-and-address.
+ */
+export function publishAddress({ node, address, renewCertificate }: PublishAddressSpec): Step {
+  const certificate = renewCertificate ? "; renew the node's certificate and restart the web interface" : "";
+  return {
+    name: "restart pve-cluster",
+    title: `restart pve-cluster so that ${node} advertises ${address}${certificate}`,
+    usually: renewCertificate ? "usually 5-10 s" : "usually 2 s",
+    // A run that was cut after the restart has left a certificate for the address of before.
+    check: async (host) =>
+      (await readPublishedAddress(host, node)) === address &&
+      (!renewCertificate || (await isCertifiedFor(host, { node, address }))),
+    do: async (host, doing) => {
+      doing("restarting pve-cluster");
+      const undo = "systemctl restart pve-cluster";
+      await host.change({ what: "restart pve-cluster", undo }, async (writer) => {
+        // After five failures in a row systemd starts it no more.
+        await writer.run(["systemctl", "reset-failed", "pve-cluster"], { timeoutMs: 20_000 });
+        await must(writer, ["systemctl", "restart", "pve-cluster"]);
+      });
+      await assertPublished(host, node, address);
+      await untilProxmoxAnswers(host);
+      if (!renewCertificate) return `advertises ${address}`;
+      doing("generating a certificate for the new address");
+      await host.change(
+        { what: "renew the node's certificate", undo: "pvecm updatecerts --force" },
+        async (writer) => {
+          await must(writer, ["pvecm", "updatecerts", "--force"]);
+          await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
+        },
+      );
+      return `advertises ${address}, certificate renewed`;
+    },
+  };
+}
+
+async function assertPublished(host: Host, node: string, address: string): Promise<void> {
+  const published = await poll(20_000, 300, async () => {
+    const mounted = parseMembers((await host.text("/etc/pve/.members")) ?? "") !== undefined;
+    const seen = await readPublishedAddress(host, node);
+    return mounted && seen === address ? seen : undefined;
+  });
+  if (published !== undefined) return;
+  const seen = await readPublishedAddress(host, node);
+  throw new UserError(
+    "E_NAMES_FAILED",
+    `Proxmox advertises ${seen ?? "no address"} for ${node}, not ${address}`,
+    {
+      likely: "another source of hostnames (nsswitch.conf, cloud-init) takes precedence over /etc/hosts",
+      fix: `check getent ahosts ${node} and journalctl -u pve-cluster, then run tailmox up again`,
+    },
+  );
+}
+
+const must = orFail(
+  (command, likely) =>
+    new UserError("E_NAMES_FAILED", `${command} failed`, {
+      likely,
+      fix: "check systemctl status pve-cluster and journalctl -u pve-cluster, then run tailmox up again",
+    }),
+);
+
+/**
+ * Waits until Proxmox's own tools get an answer from pmxcfs. For some seconds after its restart they all fail
+ * with "ipcc_send_rec[1] failed: Connection refused" (docs/facts/proxmox.md#while-pmxcfs-is-down). Throws E_PVE_DOWN.
+ */
+export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
+  let words = "";
+  const answered = await poll(30_000, 500, async () => {
+    const argv = ["pvesh", "get", "/version", "--output-format", "json"] as const;
+    const result = await reader.run(argv, { timeoutMs: PROXMOX_MS });
+    words = result.stderr.trim();
+    return result.exitCode === 0 ? true : undefined;
+  });
+  if (answered) return;
+  throw new UserError("E_PVE_DOWN", `pve-cluster on ${reader.name} does not respond to the Proxmox tools`, {
+    likely: lastLines(words) || "pmxcfs is not running",
+    fix: `on ${reader.name}, check systemctl status pve-cluster and journalctl -u pve-cluster`,
+  });
+}
+
+/**
+ * Brings what create or join wrote to the disk. Proxmox's tools do not: a host that lost power ten seconds
+ * after its join came back with an empty /etc/corosync/authkey, and corosync did not start (seen in the lab).
+ */
+export async function syncDisk(writer: Writer): Promise<void> {
+  await writer.run(SYNC, { timeoutMs: SYNC_MS });
+}

@@ -1,0 +1,177 @@
+import { z } from "zod";
+import { longTime } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import { line } from "../../host/json.ts";
+import { parseState, type StateFile, stateError } from "../../host/state-file.ts";
+import { nodeName } from "../membership.ts";
+import { copiesIn } from "../replication-state.ts";
+import { isOn, type Section, setting } from "../section-file.ts";
+
+/** What `tailmox takeover` has done, and still has to do. In /etc/pve, so that any member can go on with it. */
+export const TAKEOVERS_FILE = "/etc/pve/tailmox-takeovers.json";
+export const TAKEOVER_UNIT = "tailmox-takeover.service";
+
+const guest = z.string().regex(/^\d{1,9}$/);
+
+const takeover = z.object({
+  guest,
+  lost: nodeName,
+  /** The member whose service waits for the lost one. */
+  keeper: nodeName,
+  takenMs: z.number(),
+  /** When the copy was made that the guest went on from. */
+  copiedMs: z.number(),
+  /** The latest time at which it can have written on the lost host. */
+  endedMs: z.number().optional(),
+  /** Of the ZFS storages that it has disks on. */
+  pools: z.array(line),
+  /** Of the other ZFS storages, which may have a disk that was removed from its configuration. */
+  otherPools: z.array(line).optional(),
+  /** Those that tailmox has disabled. */
+  jobs: z.array(line),
+  mustStart: z.boolean(),
+  /** "saved": all is safe, but the jobs are still held. "shown": somebody has looked at what is kept. */
+  stage: z.enum(["away", "saving", "saved", "kept", "shown"]),
+  kept: z.array(
+    z.object({
+      node: nodeName,
+      dataset: z.string().regex(/^\w[\w.:/ -]*\/kept-[\w.-]+$/),
+      bytes: z.number(),
+      /** The guid of the guest's snapshot that it is a clone of. A whole disk has none. */
+      origin: line.optional(),
+    }),
+  ),
+  trouble: line.optional(),
+  /** A node found this data by itself, without `tailmox takeover`. It may have had only a replica. */
+  detected: z.boolean().optional(),
+  /** The guest was still running on the lost node, and was stopped there. */
+  ranTwice: z.boolean().optional(),
+  /** HA had frozen the guest, so tailmox lets HA ignore it until it has started. This is the state to restore. */
+  haState: z.string().regex(/^\w+$/).optional(),
+});
+export type Takeover = z.output<typeof takeover>;
+
+const rehearsal = z.object({
+  node: nodeName,
+  atMs: z.number(),
+  guests: z.array(
+    z.object({
+      guest,
+      on: nodeName.nullable(),
+      ok: z.boolean(),
+      words: line,
+      startMs: z.number(),
+      ageMs: z.number(),
+    }),
+  ),
+});
+export type Rehearsal = z.output<typeof rehearsal>;
+
+const records = z.object({
+  schemaVersion: z.literal(1),
+  takeovers: z.array(takeover),
+  /** The last one of each member. */
+  rehearsals: z.array(rehearsal),
+});
+export type TakeoverRecords = z.output<typeof records>;
+
+/** For `status` and `doctor`, which report a damaged file as a finding: returns undefined for one. */
+export function parseTakeovers(text: string): TakeoverRecords | undefined {
+  return stateError(TAKEOVERS_STATE, text || undefined) ? undefined : takeoversIn(text);
+}
+
+export const TAKEOVERS_STATE: StateFile<TakeoverRecords> = {
+  path: TAKEOVERS_FILE,
+  schema: records,
+  records: "unfinished failovers, and the unreplicated data that was saved",
+  fix:
+    `run mv ${TAKEOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, ` +
+    "which finds the unreplicated data again in ZFS. Enable disabled replication jobs only after that has run on their targets",
+  code: "E_TAKEOVER",
+};
+
+/** Throws E_TAKEOVER for a damaged or newer file. An empty one is left by a power failure while it was created. */
+export function takeoversIn(text: string | undefined): TakeoverRecords {
+  return (
+    parseState(TAKEOVERS_STATE, text || undefined) ?? { schemaVersion: 1, takeovers: [], rehearsals: [] }
+  );
+}
+
+/** The service still has work with it. */
+export function isOpen({ stage }: Takeover): boolean {
+  return stage !== "kept" && stage !== "shown";
+}
+
+/** Those that a member has a part in; throws E_TAKEOVER for a damaged or newer file. */
+export async function takeoversWith(reader: Reader, node: string): Promise<Takeover[]> {
+  const { takeovers } = takeoversIn(await reader.text(TAKEOVERS_FILE));
+  return takeovers.filter(
+    ({ lost, keeper, kept }) => lost === node || keeper === node || kept.some((one) => one.node === node),
+  );
+}
+
+/** "104-20261225-171203", in UTC: a guest may be taken over more than once. */
+export function nameOf({ guest, takenMs }: Pick<Takeover, "guest" | "takenMs">): string {
+  return `${guest}-${new Date(takenMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
+}
+
+/** What to give to --kept: the VMID, unless the guest has several records. */
+export function shortName(takeover: Takeover, all: readonly Takeover[]): string {
+  return all.filter(({ guest }) => guest === takeover.guest).length > 1 ? nameOf(takeover) : takeover.guest;
+}
+
+/** A kept dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. */
+export function isWholeDisk({ origin }: Takeover["kept"][number]): boolean {
+  return origin === undefined;
+}
+
+/** For example "12 min of changes from guest 104", or "1 whole disk from guest 104". */
+export function keptWords({ guest, copiedMs, takenMs, endedMs = takenMs, kept }: Takeover): string {
+  const disks = kept.filter(isWholeDisk).length;
+  const parts = [
+    ...(disks === 0 || disks < kept.length ? [`${longTime(endedMs - copiedMs)} of changes`] : []),
+    ...(disks > 0 ? [`${disks} whole disk${disks > 1 ? "s" : ""}`] : []),
+  ];
+  return `${parts.join(" and ")} from guest ${guest}`;
+}
+
+/** For example "unreplicated data has been saved: 12 min of changes from guest 104". */
+export function keptSentence(takeovers: readonly Takeover[]): string {
+  const list = takeovers.map(keptWords).join(", ");
+  return `unreplicated data has been saved: ${list}`;
+}
+
+export function rehearsalWords({ guests }: Rehearsal): string {
+  const good = guests.filter(({ ok }) => ok);
+  const count = `${good.length} of ${guests.length} ${guests.length === 1 ? "guest" : "guests"} started`;
+  if (good.length === 0) return count;
+  const slowest = Math.ceil(Math.max(...good.map(({ startMs }) => startMs)) / 1000);
+  return `${count}${good.length === 1 ? "" : ", each"} within ${slowest} s, with data up to ${longTime(Math.max(...good.map(({ ageMs }) => ageMs)))} old`;
+}
+
+/** Where a job copies to: one whose guest has come to its target turns round (docs/facts/zfs.md#a-lost-host). */
+export function targetOf(job: Section, home: string | undefined): string {
+  const target = setting(job, "target") ?? "";
+  return target === home ? (setting(job, "source") ?? "") : target;
+}
+
+/** A job that is enabled, and has never run from the member that has its guest now: it is new, or HA moved the guest. */
+export interface UntriedJob {
+  readonly guest: string;
+  readonly target: string;
+}
+
+/** Of one member, by the text of its REPLICATION_STATE. */
+export function untriedJobs(
+  home: string,
+  homes: ReadonlyMap<string, string>,
+  jobs: readonly Section[],
+  state: string,
+): UntriedJob[] {
+  const done = copiesIn(state).filter(({ last_sync: last }) => last > 0);
+  return jobs
+    .filter((job) => !isOn(job, "disable"))
+    .map((job) => ({ guest: job.id.split("-")[0] ?? "", target: targetOf(job, home) }))
+    .filter(({ guest }) => homes.get(guest) === home)
+    .filter(({ guest, target }) => !done.some((one) => one.guest === guest && one.target === target));
+}

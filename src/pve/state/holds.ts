@@ -1,0 +1,80 @@
+import { z } from "zod";
+import { lastLines } from "../../format.ts";
+import type { Probe } from "../../host/gather.ts";
+import type { Reader } from "../../host/host.ts";
+import { line, parseJson } from "../../host/json.ts";
+import { plain } from "../../host/log.ts";
+import { readState, type StateFile } from "../../host/state-file.ts";
+import { COMPARE_UNIT, HOLD_ERRORS_FILE, LIST_POOLS, PROTECT_UNIT } from "../protection.ts";
+import { parseSections } from "../section-file.ts";
+import { targetOf } from "./failovers.ts";
+
+/** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */
+export const HOLDS_FILE = "/run/tailmox/holds.json";
+
+const heldGuest = z.object({
+  guest: z.string().regex(/^\d{1,9}$/),
+  /** The guest belongs to this node, so its hold blocks no replication run. */
+  isOwn: z.boolean(),
+  /** "saving" means that a failover record has taken over, and reports its own progress. */
+  state: z.enum(["waiting", "saving", "failed"]),
+  reason: line,
+});
+export type HeldGuest = z.output<typeof heldGuest>;
+
+const holdsJson = z.object({ schemaVersion: z.literal(1), guests: z.array(heldGuest) });
+
+export const HOLDS_STATE: StateFile<z.output<typeof holdsJson>> = {
+  path: HOLDS_FILE,
+  schema: holdsJson,
+  records: "what the ZFS holds of that node are waiting for",
+  fix: `on that node: systemctl restart ${COMPARE_UNIT}, which writes it again`,
+};
+
+/** Throws E_STATE_FILE for a damaged or newer file. */
+export async function readHolds(node: Reader): Promise<HeldGuest[]> {
+  return (await readState(node, HOLDS_STATE))?.guests ?? [];
+}
+
+/** What one node says about the protection of its unreplicated data. */
+export interface Protection {
+  /** It has ZFS, and is the source or the target of a replication job. */
+  readonly isNeeded: boolean;
+  readonly isRunning: boolean;
+  /** The comparison ends with an error each time that it is started. */
+  readonly isComparisonBroken: boolean;
+  readonly holdErrors: string;
+  readonly held: readonly HeldGuest[];
+}
+
+export const PROTECTION_PROBES = {
+  pools: { argv: LIST_POOLS, seconds: 6 },
+  protectUnits: {
+    argv: ["systemctl", "show", "--property=Id,ActiveState,Result", PROTECT_UNIT, COMPARE_UNIT],
+    seconds: 6,
+  },
+  holdErrors: { argv: ["cat", "--", HOLD_ERRORS_FILE], seconds: 5 },
+  holds: { argv: ["cat", "--", HOLDS_FILE], seconds: 5 },
+} as const satisfies Readonly<Record<string, Probe>>;
+
+/** Returns undefined where the node did not answer. */
+export function protectionOf(
+  node: string,
+  homes: ReadonlyMap<string, string>,
+  text: (probe: keyof typeof PROTECTION_PROBES | "copyJobs") => string | undefined,
+): Protection | undefined {
+  const units = text("protectUnits")?.split("\n\n");
+  if (!units) return undefined;
+  const unit = (name: string) => units.find((one) => one.includes(`Id=${name}`)) ?? "";
+  const takesPart = parseSections(text("copyJobs") ?? "").some((job) => {
+    const home = homes.get(job.id.split("-")[0] ?? "");
+    return home === node || targetOf(job, home) === node;
+  });
+  return {
+    isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
+    isRunning: /^ActiveState=active$/m.test(unit(PROTECT_UNIT)),
+    isComparisonBroken: /^Result=exit-code$/m.test(unit(COMPARE_UNIT)),
+    holdErrors: plain(lastLines(text("holdErrors") ?? "", 2)),
+    held: holdsJson.safeParse(parseJson(text("holds") ?? "")).data?.guests ?? [],
+  };
+}

@@ -1,0 +1,75 @@
+import { z } from "zod";
+import type { Host, Reader } from "../../host/host.ts";
+import { readState, type StateFile } from "../../host/state-file.ts";
+import { must, replacePveFile } from "../config-files.ts";
+import { nodeName } from "../membership.ts";
+
+/**
+ * One file for each guest that was running when `tailmox move` began to migrate it, until it is seen running again.
+ * Without it, a guest that an interrupted move left off would look like one that is meant to be off. It is in /etc/pve
+ * so that the next run can be on any node.
+ */
+export const MOVES_DIR = "/etc/pve/tailmox-moves";
+
+const recordJson = z.object({
+  schemaVersion: z.literal(1),
+  from: nodeName,
+  to: nodeName,
+  way: z.enum(["live", "restart"]),
+  startedMs: z.number(),
+});
+
+export type MoveRecord = z.output<typeof recordJson>;
+
+export function moveState(guest: string): StateFile<MoveRecord> {
+  const path = `${MOVES_DIR}/${guest}.json`;
+  return {
+    path,
+    schema: recordJson,
+    records: `that guest ${guest} was running before an unfinished migration`,
+    fix: `start guest ${guest} if it should run, then delete the record: rm ${path}`,
+  };
+}
+
+/** The records of these guests, by VMID. Throws E_STATE_FILE. */
+export async function readMoveRecords(
+  here: Reader,
+  guests: readonly string[],
+): Promise<ReadonlyMap<string, MoveRecord>> {
+  const names = await here.list(MOVES_DIR);
+  const found = await Promise.all(
+    guests.map(async (guest) => {
+      const record = names.includes(`${guest}.json`) ? await readState(here, moveState(guest)) : undefined;
+      return record ? [[guest, record] as const] : [];
+    }),
+  );
+  return new Map(found.flat());
+}
+
+/** Throws E_PVE_WRITE. */
+export async function writeMoveRecord(here: Host, guest: string, record: MoveRecord): Promise<void> {
+  const { path } = moveState(guest);
+  await here.change({ what: `write ${path}`, undo: `rm ${path}` }, async (writer) => {
+    await must(writer, ["mkdir", "-p", MOVES_DIR]);
+    await replacePveFile(writer, path, `${JSON.stringify(record)}\n`);
+  });
+}
+
+/** Throws E_PVE_WRITE. */
+export async function removeMoveRecord(here: Host, guest: string): Promise<void> {
+  const { path } = moveState(guest);
+  await here.change({ what: `remove ${path}`, undo: "nothing" }, (writer) =>
+    must(writer, ["rm", "-f", "--", path]),
+  );
+}
+
+/** Prints all records, each line after its file's path. */
+export const PRINT_MOVE_RECORDS = ["grep", "-E", "-r", "--include=*.json", "^", MOVES_DIR] as const;
+
+/** Splits what PRINT_MOVE_RECORDS printed into each guest's text. */
+export function splitMoveRecords(output: string): Map<string, string> {
+  const texts = new Map<string, string>();
+  for (const [, guest = "", text = ""] of output.matchAll(/^[^:\n]*\/(\d+)\.json:(.*)$/gm))
+    texts.set(guest, (texts.get(guest) ?? "") + text);
+  return texts;
+}

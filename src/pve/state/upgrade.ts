@@ -1,0 +1,38 @@
+import { z } from "zod";
+import { parseJson } from "../../host/json.ts";
+import type { StateFile } from "../../host/state-file.ts";
+import { nodeName } from "../membership.ts";
+
+/** It is in /etc/pve so that any node can resume the upgrade, also after the node that began it has rebooted. */
+export const UPGRADE_RECORD = "/etc/pve/tailmox-upgrade.json";
+
+const guests = z.array(z.string().regex(/^\d+$/));
+
+const recordJson = z.object({
+  node: nodeName,
+  /** The run that works on this node. Records of earlier versions have none. */
+  run: z.string().optional(),
+  /** Guests that are to run on other nodes during the reboot, and to migrate back afterwards. */
+  moving: guests,
+  /** The user has agreed that the other nodes have no quorum without this one. */
+  mayCostQuorum: z.boolean(),
+  /** Set before the first guest is stopped: the boot that is to end, and the guests that ran in it. */
+  reboot: z.object({ bootId: z.string(), running: guests }).optional(),
+});
+
+/** The one node that is being upgraded, and how far that has come. */
+export type Turn = z.output<typeof recordJson>;
+
+export const UPGRADE_STATE: StateFile<Turn> = {
+  path: UPGRADE_RECORD,
+  schema: recordJson,
+  records: "an unfinished upgrade, which may have stopped or migrated guests",
+  fix:
+    `set it aside (mv ${UPGRADE_RECORD} /root/). tailmox then no longer knows which guests to bring back, so do ` +
+    "that yourself; see tailmox help upgrade",
+};
+
+/** For the health checks, which report a record that cannot be read separately (state-files.ts). */
+export function readableTurn(text: string | undefined): Turn | undefined {
+  return recordJson.safeParse(parseJson(text ?? "")).data;
+}

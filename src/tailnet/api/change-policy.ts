@@ -1,0 +1,228 @@
+import { createHash } from "node:crypto";
+import { z } from "zod";
+import { UserError } from "../../errors.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { parseState, stateError } from "../../host/state-file.ts";
+import { type EditOptions, editPolicy } from "../policy/edit.ts";
+import type { ControlPlane, StoredPolicy } from "./server.ts";
+
+/** How a change of the policy is shown and agreed to. */
+export interface PolicyTalk {
+  /** Shows what would change; the texts are whole policies. */
+  diff(before: string, after: string, added: readonly string[]): void;
+  note(words: string): void;
+  /** Throws E_NOT_AGREED on a no, and where nobody can be asked. */
+  agree(): Promise<unknown>;
+}
+
+interface ApplyOptions extends Omit<EditOptions, "dialect"> {
+  readonly backupDir: string;
+  readonly dryRun: boolean;
+}
+
+export type ApplyOutcome =
+  | { readonly kind: "nothing to do" | "dry run"; readonly added: readonly string[] }
+  | { readonly kind: "written"; readonly added: readonly string[]; readonly backup: string };
+
+/**
+ * Adds what a cluster needs to the tailnet's policy: read, edit as text, show, validate, ask, save the old text, write
+ * with the version that was read. If somebody else has changed it meanwhile it starts again, at most three times.
+ * Throws E_POLICY_*, E_API_*.
+ */
+export async function applyPolicy(
+  plane: ControlPlane,
+  host: Host,
+  options: ApplyOptions,
+  progress: PolicyTalk,
+): Promise<ApplyOutcome> {
+  for (let attempt = 1; attempt <= 3; attempt++) {
+    const stored = await plane.policy();
+    assertText(stored);
+    const { text, added } = editPolicy(stored.text, { ...options, dialect: plane.kind });
+    if (text === stored.text) return { kind: "nothing to do", added };
+    await assertOurs(plane, stored.text);
+    progress.diff(stored.text, text, added);
+    noteWarnings(await plane.validatePolicy(text), progress);
+    if (options.dryRun) return { kind: "dry run", added };
+    await progress.agree();
+    const backup = await keepPolicy(host, options.backupDir, {
+      url: plane.url,
+      before: stored.text,
+      after: text,
+    });
+    if (await write(plane, host, text, stored, () => forgetPolicy(host, backup))) {
+      return { kind: "written", added, backup: backup.path };
+    }
+    progress.note("Someone else changed the policy in the meantime. Starting again.");
+  }
+  throw raced();
+}
+
+function noteWarnings(warnings: readonly string[], { note }: PolicyTalk): void {
+  if (warnings.length > 0)
+    note(`The control server accepts the policy, with these warnings:\n${warnings.join("\n")}`);
+}
+
+/** Writes a policy if it is still the one that was read. If it was not written, `forget` runs. */
+async function write(
+  plane: ControlPlane,
+  host: Host,
+  text: string,
+  stored: StoredPolicy,
+  forget: () => Promise<void>,
+): Promise<boolean> {
+  const change = {
+    what: `write the policy of the tailnet at ${plane.url}`,
+    undo: "tailmox tailnet policy undo",
+  };
+  try {
+    const written = await host.change(change, () => plane.writePolicy(text, stored));
+    if (!written) await forget();
+    return written;
+  } catch (error) {
+    // Refused is not written. With a broken connection nobody knows: the backup stays.
+    if (error instanceof UserError && error.code !== "E_API_UNREACHABLE") await forget();
+    throw error;
+  }
+}
+
+function raced(): UserError {
+  return new UserError("E_POLICY_RACE", "someone else changed the policy three times in a row", {
+    likely: "another administrator or an automated job is editing the policy",
+    fix: "nothing was written; try again later",
+  });
+}
+
+async function assertOurs(plane: ControlPlane, text: string): Promise<void> {
+  const objection = await plane.policyObjection(text);
+  if (objection === undefined) return;
+  throw new UserError("E_POLICY_EXTERNAL", "the policy of this tailnet is managed somewhere else", {
+    likely: objection,
+    fix: "run `tailmox tailnet policy print`, and add its rules where the policy is managed",
+  });
+}
+
+/** Bytes that are not UTF-8 could not be written back unchanged. */
+function assertText({ text }: StoredPolicy): void {
+  if (!text.includes("\uFFFD")) return;
+  throw new UserError("E_POLICY_SYNTAX", "the policy contains characters that are not valid UTF-8", {
+    likely: "a comment was pasted from a file with a different encoding",
+    fix: "correct them in the admin console, then try again",
+  });
+}
+
+interface UndoOutcome {
+  readonly kind: "written" | "dry run";
+  /** The file that the text came from. */
+  readonly backup: string;
+}
+
+/**
+ * Restores the policy from before `policy apply`, unchanged to the byte. Refuses when somebody has edited it since:
+ * that would be lost. Throws E_POLICY_NO_BACKUP, E_POLICY_CHANGED, E_POLICY_RACE, E_STATE_FILE, E_API_*.
+ */
+export async function undoPolicy(
+  plane: ControlPlane,
+  host: Host,
+  options: { readonly backupDir: string; readonly dryRun: boolean },
+  progress: PolicyTalk,
+): Promise<UndoOutcome> {
+  const { backups, unreadable } = await policyBackups(host, options.backupDir, plane.url);
+  for (let attempt = 1; attempt <= 3; attempt++) {
+    const stored = await plane.policy();
+    const backup = backups.find(({ after }) => after === digestOf(stored.text));
+    if (!backup) throw unreadable ?? nothingToUndo(backups, options.backupDir, plane.url);
+    const old = await host.text(backup.path);
+    if (old === undefined) throw nothingToUndo([], options.backupDir, plane.url);
+    progress.diff(stored.text, old, []);
+    noteWarnings(await plane.validatePolicy(old), progress);
+    if (options.dryRun) return { kind: "dry run", backup: backup.path };
+    await progress.agree();
+    if (await write(plane, host, old, stored, async () => undefined)) {
+      return { kind: "written", backup: backup.path };
+    }
+    progress.note("Someone else changed the policy in the meantime. Starting again.");
+  }
+  throw raced();
+}
+
+function nothingToUndo(backups: readonly PolicyBackup[], dir: string, url: string): UserError {
+  const [newest] = backups;
+  if (newest) {
+    return new UserError("E_POLICY_CHANGED", "the policy was changed after `policy apply`", {
+      likely: "someone edited it, or the change has already been undone",
+      fix: `nothing was written; restore what you need manually from the previous policy in ${newest.path}`,
+    });
+  }
+  return new UserError("E_POLICY_NO_BACKUP", `there is no saved policy of ${url} in ${dir}`, {
+    likely: "tailmox tailnet policy apply was run on another machine, or with another --backup-dir",
+    fix: "run this command on that machine, or pass the directory with --backup-dir DIR",
+  });
+}
+
+/** A saved policy that `policy apply` replaced. */
+interface PolicyBackup {
+  /** The file with the old text. */
+  readonly path: string;
+  readonly record: string;
+  readonly url: string;
+  /** Digest of the text that was written instead. */
+  readonly after: string;
+}
+
+/** Saves a policy, with a digest of the new one, in files of mode 0600. Not in a dry run. */
+async function keepPolicy(
+  host: Host,
+  dir: string,
+  { url, before, after }: { url: string; before: string; after: string },
+): Promise<PolicyBackup> {
+  const time = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
+  const name = `${dir}/policy-${time}-${digestOf(after).slice(0, 8)}`;
+  const backup = { path: `${name}.hujson`, record: `${name}.json`, url, after: digestOf(after) };
+  const change = {
+    what: `save the tailnet's policy in ${backup.path}`,
+    undo: `rm ${backup.path} ${backup.record}`,
+  };
+  await host.change(change, async (writer) => {
+    await writer.write(backup.path, before, 0o600);
+    await writer.write(
+      backup.record,
+      `${JSON.stringify({ ...backup, before: digestOf(before) }, null, 2)}\n`,
+      0o600,
+    );
+  });
+  return backup;
+}
+
+/** Removes a backup that is not needed, since nothing was written. */
+async function forgetPolicy(host: Host, { path, record }: PolicyBackup): Promise<void> {
+  const change = { what: `remove ${path}, because the policy was not written`, undo: "not needed" };
+  await host.change(change, async (writer) => {
+    await writer.remove(path);
+    await writer.remove(record);
+  });
+}
+
+/** The backups of a control server, newest first. An unreadable record matters only if no other one fits. */
+async function policyBackups(reader: Reader, dir: string, url: string) {
+  const names = (await reader.list(dir)).filter((name) => /^policy-.*\.json$/.test(name));
+  const backups: PolicyBackup[] = [];
+  let unreadable: UserError | undefined;
+  for (const name of names.sort().reverse()) {
+    const path = `${dir}/${name}`;
+    const fix = `compare ${path.replace(/\.json$/, ".hujson")} with the current policy, and restore it by hand`;
+    const file = { path, schema: recordJson, records: "which policy a backup was replaced with", fix };
+    const text = await reader.text(path);
+    const error = stateError(file, text);
+    unreadable ??= error;
+    const backup = error ? undefined : parseState(file, text);
+    if (backup?.url === url) backups.push(backup);
+  }
+  return { backups, unreadable };
+}
+
+function digestOf(text: string): string {
+  return createHash("sha256").update(text).digest("hex");
+}
+
+const recordJson = z.object({ path: z.string(), record: z.string(), url: z.string(), after: z.string() });

@@ -1,0 +1,172 @@
+import { UserError } from "../../errors.ts";
+import type { Device, Service, ServiceHost } from "./server.ts";
+
+interface PruneOptions {
+  /** Names or ids; none means what is stale. */
+  readonly wanted: readonly string[];
+  /** Addresses of members of this host's own cluster. */
+  readonly members: readonly string[];
+  /** Whether devices that are online, or members, may go as well. */
+  readonly acceptOnline: boolean;
+}
+
+/**
+ * The devices that may be deleted, each with the reason. Throws E_DEVICE_NOT_FOUND for a name that no tagged device
+ * has, or several have, and E_DEVICE_KEPT for one that is in use.
+ */
+export function chooseDevices(
+  tagged: readonly Device[],
+  { wanted, members, acceptOnline }: PruneOptions,
+  nowMs: number,
+): readonly StaleDevice[] {
+  const isMember = ({ addresses }: Device) => addresses.some((address) => members.includes(address));
+  if (wanted.length === 0) return staleDevices(tagged, nowMs).filter(({ device }) => !isMember(device));
+  return wanted.map((name) => {
+    const device = find(tagged, name);
+    if (!acceptOnline && isMember(device))
+      throw kept(
+        device,
+        "is a node of this cluster",
+        `if it has failed permanently, run tailmox remove ${device.hostname} here first`,
+      );
+    if (!acceptOnline && device.online)
+      throw kept(device, "is online", `run tailscale logout on ${device.name} first`);
+    return { device, why: "named" };
+  });
+}
+
+function find(tagged: readonly Device[], name: string): Device {
+  const byId = tagged.find(({ id }) => id === name);
+  const found = tagged.filter((device) => device.name === name || device.hostname === name);
+  const [only, another] = found;
+  if (byId) return byId;
+  if (only && !another) return only;
+  const ids = found.map(({ id, name: own }) => `${own} is ${id}`).join(", ");
+  throw only
+    ? new UserError("E_DEVICE_NOT_FOUND", `${found.length} devices are called "${name}"`, {
+        likely: `a host was reinstalled: ${ids}`,
+        fix: "give the device's ID instead of its name",
+      })
+    : new UserError("E_DEVICE_NOT_FOUND", `no tagged device is called "${name}"`, {
+        likely: "it was deleted, or has a different tag",
+        fix: "list the devices with tailmox tailnet devices",
+      });
+}
+
+function kept({ name, id }: Device, why: string, instead: string): UserError {
+  return new UserError("E_DEVICE_KEPT", `${name} (${id}) ${why}`, {
+    likely: "it is still in use, or you meant another device",
+    fix: `${instead}, or delete it anyway with --accept-risk online`,
+  });
+}
+
+interface StaleDevice {
+  readonly device: Device;
+  /** Why it counts as stale. */
+  readonly why: string;
+}
+
+/**
+ * Devices that a reinstalled host left behind: offline for an hour at least, and never seen since another device of the
+ * same host name and tag was added, which is online. Less is no proof: a host that is switched off looks the same as
+ * one that is gone.
+ */
+export function staleDevices(devices: readonly Device[], nowMs: number): readonly StaleDevice[] {
+  return devices.flatMap((device) => {
+    const seenMs = Date.parse(device.lastSeen ?? "");
+    if (device.online || device.external || Number.isNaN(seenMs) || nowMs - seenMs < HOUR_MS) return [];
+    const successor = devices.find(
+      (other) =>
+        other !== device &&
+        other.online &&
+        other.hostname === device.hostname &&
+        device.tags.some((tag) => other.tags.includes(tag)) &&
+        Date.parse(other.created) > seenMs,
+    );
+    if (!successor) return [];
+    return [
+      {
+        device,
+        why: `not seen since ${successor.name} was added, which has the same hostname and is online`,
+      },
+    ];
+  });
+}
+
+/** Devices that share a host name, by that name. */
+export function duplicates(devices: readonly Device[]): ReadonlyMap<string, readonly Device[]> {
+  const byName = Map.groupBy(devices, ({ hostname }) => hostname);
+  return new Map([...byName].filter(([, same]) => same.length > 1));
+}
+
+const HOUR_MS = 3_600_000;
+
+/** The state of a Service, host by host. */
+export interface ServiceState {
+  readonly service: Service | undefined;
+  readonly hosts: readonly ServiceHostState[];
+  /** At least one host answers for it. */
+  readonly ready: boolean;
+}
+
+interface ServiceHostState {
+  readonly name: string;
+  readonly approval: ServiceHost["approval"] | "not offered";
+  readonly configured: string;
+  /** What is missing, with the fix; undefined when this host answers. */
+  readonly blocked: string | undefined;
+}
+
+/** Combines what the control server says about a Service and about the tagged devices. */
+export function serviceState(
+  service: Service | undefined,
+  offers: readonly ServiceHost[],
+  tagged: readonly Device[],
+): ServiceState {
+  const hosts = tagged.map((device): ServiceHostState => {
+    const offer = offers.find(({ device: id }) => id === device.id);
+    const { approval = "not offered", configured = "-" } = offer ?? {};
+    return {
+      name: device.name,
+      approval,
+      configured,
+      blocked: service && blockage(service.name, device, offer),
+    };
+  });
+  const untagged = offers.filter(({ device: id }) => !tagged.some((device) => device.id === id));
+  return {
+    service,
+    hosts: [
+      ...hosts,
+      ...untagged.map(({ device, approval, configured }) => ({
+        name: device,
+        approval,
+        configured,
+        blocked: "it advertises the Service, but does not have the cluster's tag",
+      })),
+    ],
+    ready: service !== undefined && hosts.some(({ blocked }) => blocked === undefined),
+  };
+}
+
+function blockage(service: string, device: Device, offer: ServiceHost | undefined): string | undefined {
+  if (isOlder(device.version, 1, 86))
+    return `Tailscale ${device.version} is too old for Services; update it to 1.86 or later`;
+  if (!device.online) return "it is offline";
+  const serve = `tailscale serve --service=${service} --https=443 https+insecure://127.0.0.1:8006`;
+  if (!offer) return `it does not advertise the Service. On that node, run: ${serve}`;
+  if (offer.approval === "not-approved") {
+    return "it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply";
+  }
+  // Approved later than offered, a daemon sometimes misses it (docs/facts/tailscale.md#services).
+  if (offer.configured !== "ready")
+    return `it is not ready (${offer.configured}). On that node, run: tailscale serve clear ${service}; ${serve}`;
+  return undefined;
+}
+
+/** An unknown version counts as new enough. */
+function isOlder(version: string, major: number, minor: number): boolean {
+  const [, ownMajor, ownMinor] = /^(\d+)\.(\d+)/.exec(version) ?? [];
+  if (ownMajor === undefined) return false;
+  return Number(ownMajor) < major || (Number(ownMajor) === major && Number(ownMinor) < minor);
+}

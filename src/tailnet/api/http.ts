@@ -1,0 +1,334 @@
+import { z } from "zod";
+import { type ErrorCode, messageOf, UserError } from "../../errors.ts";
+import { keyLines } from "../../host/given-file.ts";
+import { parseJson } from "../../host/json.ts";
+import { type Journal, keepSecret, noJournal } from "../../host/log.ts";
+import { trustedFetch } from "../../host/tls.ts";
+import { isPrivate } from "../../ip.ts";
+
+/** One request to a control server's API. */
+interface ApiRequest {
+  readonly method: "GET" | "POST" | "PUT" | "DELETE";
+  /** From the root: "/api/v2/tailnet/-/acl". */
+  readonly path: string;
+  readonly headers?: Readonly<Record<string, string>>;
+  readonly body?: string;
+  /** The scope that an OAuth client needs for it; in the error for a 403. */
+  readonly scope: string;
+  /** Status codes that are answers and not failures, 2xx besides. */
+  readonly expect?: readonly number[];
+}
+
+interface ApiAnswer {
+  readonly status: number;
+  readonly headers: Headers;
+  readonly text: string;
+}
+
+export interface Api {
+  readonly url: string;
+  /** Throws E_API_* with the scope named. */
+  request(request: ApiRequest): Promise<ApiAnswer>;
+  /** As `request`, with the answer parsed; throws E_API_ANSWER for another form. */
+  json<T extends z.ZodType>(schema: T, request: ApiRequest): Promise<z.output<T>>;
+}
+
+export interface ApiOptions {
+  /** Longest wait that a 429 may ask for, in ms. Default 30000. */
+  readonly maxWaitMs?: number;
+  /** Bound of each request, in ms. Default 20000. */
+  readonly timeoutMs?: number;
+  readonly tell?: (words: string) => void;
+  /** Gets a line for every answer. */
+  readonly journal?: Journal;
+}
+
+/**
+ * Opens the API of a control server. After a 429 it waits as long as Retry-After says, at most twice and no longer than
+ * `maxWaitMs`; 5xx and broken connections are tried again only where that cannot do something twice
+ * (docs/facts/tailscale.md#control-api). Throws E_API_PLAIN when the credential would be sent unencrypted.
+ */
+export function openApi(url: string, credential: Credential, options: ApiOptions = {}): Api {
+  // Tailscale's own documents give the address with the version behind it.
+  const base = url.replace(/(?:\/api\/v\d+)?\/*$/, "");
+  assertSafe(base);
+  const { maxWaitMs = 30_000, timeoutMs = 20_000, tell = () => undefined, journal = noJournal } = options;
+  let token = credential.kind === "token" ? credential.token : undefined;
+
+  const send = async ({ method, path, headers, body }: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
+    const started = performance.now();
+    try {
+      const answer = await trustedFetch(`${base}${path}`, {
+        method,
+        headers: { Accept: "application/json", ...headers },
+        ...(body !== undefined && { body }),
+        redirect: "error",
+        signal: AbortSignal.timeout(timeoutMs),
+      });
+      // Bytes, not text(): the policy's byte order mark is a part of it.
+      const bytes = await answer.arrayBuffer();
+      const ms = Math.round(performance.now() - started);
+      journal.write({ event: "request", method, path, status: answer.status, ms });
+      return { status: answer.status, headers: answer.headers, text: DECODER.decode(bytes) };
+    } catch (cause) {
+      throw unreachable(base, cause);
+    }
+  };
+
+  const insist = async (request: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
+    const mayRepeat = request.method !== "POST";
+    for (let attempt = 0; ; attempt++) {
+      const answer = await send(request).catch((error: unknown) => {
+        // After a timeout there is no point in waiting again.
+        if (mayRepeat && attempt < 2 && !isSilence(error)) return undefined;
+        throw error;
+      });
+      if (answer?.status !== 429 && answer && (answer.status < 500 || !mayRepeat || attempt >= 2))
+        return answer;
+      const waitMs = waitOf(answer, attempt);
+      if (answer?.status === 429 && (attempt >= 2 || waitMs > maxWaitMs)) throw busy(base, waitMs, maxWaitMs);
+      tell(`Retrying the request to ${new URL(base).host} in ${(waitMs / 1000).toFixed(1)} s`);
+      await Bun.sleep(waitMs);
+    }
+  };
+
+  const authorize = async (): Promise<string> => {
+    if (token !== undefined || credential.kind === "token") return token ?? "";
+    const { clientId, clientSecret } = credential;
+    const form = new URLSearchParams({
+      client_id: clientId,
+      client_secret: clientSecret,
+      grant_type: "client_credentials",
+    });
+    const answer = await insist({
+      method: "POST",
+      path: "/api/v2/oauth/token",
+      headers: { "Content-Type": "application/x-www-form-urlencoded" },
+      body: form.toString(),
+    });
+    const parsed = tokenJson.safeParse(parseJson(answer.text));
+    if (answer.status !== 200 || !parsed.success) throw failureOf(answer, "the OAuth client", base);
+    token = parsed.data.access_token;
+    keepSecret(token);
+    return token;
+  };
+
+  const request: Api["request"] = async ({ scope, expect = [], ...rest }) => {
+    for (let attempt = 0; ; attempt++) {
+      const bearer = await authorize();
+      const headers = { Authorization: `Bearer ${bearer}`, ...rest.headers };
+      const answer = await insist({ ...rest, headers });
+      if ((answer.status >= 200 && answer.status < 300) || expect.includes(answer.status)) return answer;
+      // An OAuth token is valid for an hour: one that expired meanwhile is replaced once.
+      if (answer.status === 401 && credential.kind === "oauth" && attempt === 0) token = undefined;
+      else throw failureOf(answer, scope, base);
+    }
+  };
+
+  return {
+    url: base,
+    request,
+    async json(schema, asked) {
+      const answer = await request(asked);
+      const parsed = schema.safeParse(parseJson(answer.text));
+      if (parsed.success) return parsed.data;
+      throw new UserError(
+        "E_API_ANSWER",
+        `tailmox cannot parse the response to ${asked.method} ${asked.path}`,
+        {
+          likely: `the URL is not a Tailscale or Headscale API, or the server is much newer than tailmox: ${answer.text.slice(0, 120)}`,
+          fix: "check --api-url",
+        },
+      );
+    },
+  };
+}
+
+const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
+
+const tokenJson = z.object({ access_token: z.string().min(1) });
+
+/** How long a 429 asks to wait, in seconds or as a date; without it, and for 5xx, 1, 2, 4 s with jitter. */
+function waitOf(answer: ApiAnswer | undefined, attempt: number): number {
+  const asked = answer?.headers.get("Retry-After") ?? "";
+  if (/^\d+$/.test(asked)) return Number(asked) * 1_000;
+  const date = Date.parse(asked);
+  if (!Number.isNaN(date)) return Math.max(0, date - Date.now());
+  return 1_000 * 2 ** attempt * (0.75 + Math.random() / 2);
+}
+
+function assertSafe(url: string): void {
+  const { protocol, hostname } = parseUrl(url);
+  const isNear = hostname === "localhost" || hostname === "[::1]" || isPrivate(hostname);
+  if (protocol === "https:" || (protocol === "http:" && isNear)) return;
+  throw new UserError("E_API_PLAIN", `the credential would be sent unencrypted to ${url}`, {
+    likely: "the URL uses plain HTTP with a public address",
+    fix: "use an https:// URL or a private address",
+  });
+}
+
+function parseUrl(url: string): URL {
+  try {
+    return new URL(url);
+  } catch (cause) {
+    throw new UserError("E_USAGE", `"${url}" is not a valid API URL`, {
+      likely: "http:// or https:// is missing",
+      fix: "give a full URL, such as --api-url https://api.tailscale.com",
+      cause,
+    });
+  }
+}
+
+function isSilence(error: unknown): boolean {
+  return error instanceof UserError && isTimeout(error.cause);
+}
+
+function isTimeout(cause: unknown): boolean {
+  return cause instanceof Error && cause.name === "TimeoutError";
+}
+
+export function unreachable(base: string, cause: unknown): UserError {
+  return new UserError("E_API_UNREACHABLE", `cannot reach ${base}`, {
+    likely: isTimeout(cause) ? "the request timed out" : messageOf(cause),
+    fix: "check --api-url, and this machine's DNS, clock and proxy settings",
+    cause,
+  });
+}
+
+function busy(base: string, waitMs: number, maxWaitMs: number): UserError {
+  return new UserError(
+    "E_API_BUSY",
+    `${base} is rate limiting requests, and accepts the next one in ${Math.ceil(waitMs / 1000)} s`,
+    {
+      likely: `this tailnet has sent too many requests (429), and tailmox waits at most ${maxWaitMs / 1000} s`,
+      fix: "nothing was changed; try again later",
+    },
+  );
+}
+
+/**
+ * What a control server says when it refuses; `data` names the policy tests that failed
+ * (docs/facts/tailscale.md#control-api). headscale says it in `message`, from 0.30 on in `detail` and `errors`
+ * (docs/facts/tailscale.md#headscale).
+ */
+const failureJson = z.object({
+  message: z.string().default(""),
+  detail: z.string().default(""),
+  errors: z.array(z.object({ message: z.string().default("") })).nullish(),
+  data: z
+    .array(
+      z.object({
+        user: z.string().default(""),
+        errors: z.array(z.string()).nullish(),
+        warnings: z.array(z.string()).nullish(),
+      }),
+    )
+    .nullish(),
+});
+
+/**
+ * What the server says of a policy that it takes: its answer has a `message` then, too, and only warnings. Undefined
+ * where it refuses.
+ */
+export function warningsOnly(text: string): string[] | undefined {
+  const parsed = failureJson.safeParse(parseJson(text === "" ? "{}" : text));
+  if (!parsed.success) return undefined;
+  const { message, data } = parsed.data;
+  const of = data ?? [];
+  if (of.some(({ errors }) => errors?.length)) return undefined;
+  const warnings = of.flatMap(({ user, warnings: words }) => (words ?? []).map((one) => `${user}: ${one}`));
+  return message === "" || warnings.length > 0 ? warnings : undefined;
+}
+
+/** The message of a refusal, with a line for each failed test. */
+export function refusalWords(text: string): string {
+  const parsed = failureJson.safeParse(parseJson(text));
+  if (!parsed.success) return text.trim().slice(0, 300);
+  const { message, detail, errors: reasons, data } = parsed.data;
+  const tests = (data ?? []).flatMap(({ user, errors, warnings }) =>
+    [...(errors ?? []), ...(warnings ?? [])].map((words) => `${user}: ${words}`),
+  );
+  const said = [message, detail, ...(reasons ?? []).map((reason) => reason.message), ...tests];
+  return said.filter((words) => words !== "").join("\n");
+}
+
+/** A refusal as an error for people. `scope` is what the credential needs for what was asked. */
+function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
+  const words = refusalWords(answer.text) || `status ${answer.status}`;
+  const known = KNOWN[answer.status];
+  if (!known) {
+    const busy = answer.status >= 500;
+    return new UserError(
+      busy ? "E_API_BUSY" : "E_API_ANSWER",
+      `${base} refused the request (${answer.status})`,
+      {
+        likely: words,
+        fix: busy
+          ? "the server has a problem; try again later"
+          : "correct the problem in the server's message above",
+      },
+    );
+  }
+  const [code, what, fix] = known;
+  return new UserError(code, `${what(scope, base)} (${answer.status})`, { likely: words, fix: fix(scope) });
+}
+
+type Known = readonly [ErrorCode, (scope: string, base: string) => string, (scope: string) => string];
+
+const NEW_CREDENTIAL = () =>
+  "create a new credential in the admin console (on a Headscale server: headscale apikeys create), and pass it with --credentials FILE";
+
+const KNOWN: Readonly<Record<number, Known>> = {
+  401: ["E_API_LOGIN", (_, base) => `${base} does not accept this credential`, NEW_CREDENTIAL],
+  403: [
+    "E_API_SCOPE",
+    (scope) => `the credential lacks permission for this request: it needs ${scope}`,
+    (scope) => `give the OAuth client the scope ${scope}, or use an administrator's API token`,
+  ],
+  404: [
+    "E_API_NOT_FOUND",
+    () => "the control server did not find the requested item",
+    (scope) => `check in the admin console that it exists, and that the credential has the scope ${scope}`,
+  ],
+  409: [
+    "E_API_CONFLICT",
+    () => "the control server reports a conflict",
+    () => "correct the problem in the server's message above, then try again",
+  ],
+};
+
+/** The credential of an administrator at a control server. */
+export type Credential =
+  | { readonly kind: "token"; readonly token: string }
+  | { readonly kind: "oauth"; readonly clientId: string; readonly clientSecret: string };
+
+/**
+ * Reads a credential from a file or the terminal: an API token, or an OAuth client as its secret alone or as two lines,
+ * id and secret. Throws E_API_CREDENTIALS; no message contains the text itself. Source:
+ * docs/facts/tailscale.md#tags-and-keys, docs/facts/tailscale.md#control-api.
+ */
+export function parseCredential(text: string): Credential {
+  const lines = keyLines(text);
+  for (const line of lines) keepSecret(line);
+  const [first = "", second, ...more] = lines;
+  if (first === "" || more.length > 0) throw unknownForm("it is empty, or has more than two lines");
+  if (second !== undefined) {
+    const isSwapped = /^(?:tskey|hskey)-client-/.test(first);
+    const [clientId, clientSecret] = isSwapped ? [second, first] : [first, second];
+    return { kind: "oauth", clientId, clientSecret };
+  }
+  if (/\s/.test(first)) throw unknownForm("it contains whitespace");
+  if (/^(?:tskey|hskey)-auth-/.test(first))
+    throw unknownForm("it is an auth key, which logs hosts in but gives no access to the API");
+  // The client's id is a part of its secret.
+  const [, id] = /^(?:tskey|hskey)-client-([^-]+)-/.exec(first) ?? [];
+  if (id !== undefined) return { kind: "oauth", clientId: id, clientSecret: first };
+  return { kind: "token", token: first };
+}
+
+function unknownForm(likely: string): UserError {
+  return new UserError("E_API_CREDENTIALS", "the credential is neither an API token nor an OAuth client", {
+    likely,
+    fix: "use an API token (tskey-api-... or hskey-api-...), an OAuth client secret (tskey-client-...), or a client ID and its secret on two lines",
+  });
+}

@@ -1,0 +1,40 @@
+import { UserError } from "../../errors.ts";
+import { trustedFetch } from "../../host/tls.ts";
+import { headscaleControl } from "./headscale.ts";
+import { type ApiOptions, type Credential, openApi, unreachable } from "./http.ts";
+import type { ControlPlane } from "./server.ts";
+import { hostedControl } from "./tailscale.ts";
+
+/** Where Tailscale's own API is. */
+export const HOSTED_API = "https://api.tailscale.com";
+
+/**
+ * Opens the API of a control server, and finds out which it is by asking for what only headscale answers without
+ * a key. Throws E_API_UNREACHABLE, E_API_PLAIN, and E_API_CREDENTIALS for a key that would go to the wrong one.
+ */
+export async function openControlPlane(
+  url: string,
+  credential: Credential,
+  options: ApiOptions = {},
+): Promise<ControlPlane> {
+  const api = openApi(url, credential, options);
+  const secret = credential.kind === "token" ? credential.token : credential.clientSecret;
+  if (api.url === HOSTED_API && secret.startsWith("hskey-")) {
+    throw new UserError("E_API_CREDENTIALS", `a Headscale API key would be sent to ${HOSTED_API}`, {
+      likely: "the URL of your Headscale server was not given",
+      fix: "run the command again with --api-url https://headscale.example.com, or set TAILMOX_API_URL",
+    });
+  }
+  return (await isHeadscale(api.url)) ? headscaleControl(api) : hostedControl(api);
+}
+
+/** headscale has /health; the hosted service does not. No credential is sent. Throws E_API_UNREACHABLE. */
+async function isHeadscale(base: string): Promise<boolean> {
+  if (base === HOSTED_API) return false;
+  const options = { signal: AbortSignal.timeout(10_000), redirect: "error" } as const;
+  const answer = await trustedFetch(`${base}/health`, options).catch((cause: unknown) => {
+    throw unreachable(base, cause);
+  });
+  const text = await answer.text().catch(() => "");
+  return answer.ok && /"status"\s*:\s*"pass"/.test(text);
+}

@@ -1,0 +1,107 @@
+import { z } from "zod";
+import { parseJson } from "../../host/json.ts";
+
+/** What uses port 443 of this host's tailnet name, as far as tailscaled knows. */
+export type Port443 =
+  | { readonly kind: "free" }
+  /** The Proxmox web page, and nothing else. */
+  | { readonly kind: "web page" }
+  | { readonly kind: "foreign"; readonly words: string };
+
+/** Where `tailscale serve` sends the web page: pveproxy has TLS with a certificate of its own authority. */
+export const WEB_TARGET = "https+insecure://127.0.0.1:8006";
+
+/**
+ * Reads `tailscale serve status --json`; undefined when it is something else. Source: docs/facts/tailscale.md#serve.
+ */
+export function readPort443(text: string, dnsName: string): Port443 | undefined {
+  const parsed = serveJson.safeParse(parseJson(text));
+  if (!parsed.success) return undefined;
+  const { TCP, Web, AllowFunnel, Foreground } = parsed.data;
+  const name = `${dnsName}:443`;
+  if (AllowFunnel?.[name]) {
+    return { kind: "foreign", words: "Tailscale Funnel exposes port 443 of this host to the internet" };
+  }
+  const sessions = Object.values(Foreground ?? {});
+  if (sessions.some((session) => session.TCP?.["443"])) {
+    return { kind: "foreign", words: "a foreground tailscale serve session uses port 443" };
+  }
+  const handler = TCP?.["443"];
+  if (!handler) return { kind: "free" };
+  if (!handler.HTTPS) return { kind: "foreign", words: "tailscale serve forwards port 443 as plain TCP" };
+  const handlers = Web?.[name]?.Handlers ?? {};
+  const foreign = Object.entries(handlers).find(([path, to]) => path !== "/" || !isWebPage(to.Proxy));
+  if (foreign) {
+    const [path, to] = foreign;
+    const what = to.Proxy || to.Path || "static text";
+    return { kind: "foreign", words: `tailscale serve already serves ${what} at ${path}` };
+  }
+  // Handlers are kept by name and port: after a rename those of the old name are left (docs/facts/tailscale.md#serve).
+  return handlers["/"] ? { kind: "web page" } : { kind: "free" };
+}
+
+function isWebPage(proxy: string): boolean {
+  return /^https\+insecure:\/\/(?:127\.0\.0\.1|localhost):8006\/?$/.test(proxy);
+}
+
+const tcp = z.record(z.string(), z.object({ HTTPS: z.boolean().default(false) })).nullish();
+
+const serveJson = z.object({
+  TCP: tcp,
+  Web: z
+    .record(
+      z.string(),
+      z.object({
+        Handlers: z
+          .record(z.string(), z.object({ Proxy: z.string().default(""), Path: z.string().default("") }))
+          .nullish(),
+      }),
+    )
+    .nullish(),
+  AllowFunnel: z.record(z.string(), z.boolean()).nullish(),
+  Foreground: z.record(z.string(), z.object({ TCP: tcp })).nullish(),
+});
+
+/** A Tailscale Service and its name in the tailnet. */
+export interface ServiceName {
+  /** "svc:tailmox". */
+  readonly service: string;
+  /** "tailmox.tail1234.ts.net". */
+  readonly dnsName: string;
+}
+
+/** The name that a Service gets beside a host of the same tailnet. Source: docs/facts/tailscale.md#services. */
+export function serviceNameBeside(service: string, hostDnsName: string): ServiceName {
+  const suffix = hostDnsName.slice(hostDnsName.indexOf("."));
+  return { service, dnsName: `${service.replace(/^svc:/, "")}${suffix}` };
+}
+
+/** What this host serves at port 443 of a Service; undefined when the answer is something else. */
+export function readServicePort(text: string, { service, dnsName }: ServiceName): Port443 | undefined {
+  const parsed = servicesJson.safeParse(parseJson(text));
+  if (!parsed.success) return undefined;
+  const config = parsed.data.Services?.[service];
+  return config === undefined ? { kind: "free" } : readPort443(JSON.stringify(config), dnsName);
+}
+
+/** The Services at whose port 443 this host serves the Proxmox web page. */
+export function servicesWithWebPage(text: string, hostDnsName: string): string[] {
+  const services = servicesJson.safeParse(parseJson(text)).data?.Services ?? {};
+  return Object.keys(services).filter(
+    (service) => readServicePort(text, serviceNameBeside(service, hostDnsName))?.kind === "web page",
+  );
+}
+
+/** The Service's addresses, as the control server sends them to approved hosts; undefined before that. */
+export function approvedAddresses(
+  capabilities: Readonly<Record<string, unknown>>,
+  service: string,
+): string[] | undefined {
+  const hosted = serviceHostCapability.safeParse(capabilities["service-host"]).data ?? [];
+  const found = hosted.flatMap((one) => (one[service] ? [one[service]] : []));
+  return found.length > 0 ? found.flat() : undefined;
+}
+
+const servicesJson = z.object({ Services: z.record(z.string(), z.unknown()).nullish() });
+
+const serviceHostCapability = z.array(z.record(z.string(), z.array(z.string())));

@@ -1,0 +1,277 @@
+import { isIPv4 } from "node:net";
+import { z } from "zod";
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import { line, parseJson } from "../../host/json.ts";
+import { isMissing } from "../../host/run.ts";
+
+/** How packets to a peer travel; unknown when there was no traffic lately (docs/facts/tailscale.md#status). */
+export type Path =
+  | { readonly kind: "direct" | "peer relay"; readonly via: string }
+  | { readonly kind: "DERP"; readonly region: string }
+  | { readonly kind: "unknown" };
+
+export interface TailnetNode {
+  /** Stable id of the control server. */
+  readonly id: string;
+  /** First label of the DNS name: unique in the tailnet, unlike the host name. The address where it has none. */
+  readonly name: string;
+  /** Without the trailing dot; "" where it has none. */
+  readonly dnsName: string;
+  /** IPv4. */
+  readonly address: string | undefined;
+  readonly tags: readonly string[];
+  /** Networks behind it that it routes, such as 192.168.1.0/24. */
+  readonly routes: readonly string[];
+  /** The control server's view; no proof of reachability. */
+  readonly online: boolean;
+  /** When the control server last saw it, RFC 3339; only of a peer that is offline. */
+  readonly lastSeen?: string;
+  readonly path: Path;
+  /** RFC 3339; undefined when the key never expires. */
+  readonly keyExpiry: string | undefined;
+}
+
+export interface TailnetStatus {
+  readonly version: string;
+  /** false: no network interface, corosync cannot work. */
+  readonly tun: boolean;
+  readonly state: string;
+  readonly authUrl: string;
+  readonly self: TailnetNode;
+  /**
+   * Names that this host can get a certificate for; none where the tailnet has no HTTPS
+   * (docs/facts/tailscale.md#status).
+   */
+  readonly certifiable: readonly string[];
+  /** What the control server grants this host, by name. */
+  readonly capabilities: Readonly<Record<string, unknown>>;
+  readonly peers: readonly TailnetNode[];
+  readonly health: readonly string[];
+  /** What the control server offers instead; absent where this is the latest, or it does not say (headscale). */
+  readonly newer?: NewerVersion;
+}
+
+export interface NewerVersion {
+  readonly version: string;
+  /** An important security update is missing. */
+  readonly urgent: boolean;
+}
+
+/** Reads `tailscale status --json`; undefined when it is something else. Source: docs/facts/tailscale.md#status. */
+export function parseStatus(text: string): TailnetStatus | undefined {
+  const parsed = statusJson.safeParse(parseJson(text));
+  if (!parsed.success) return undefined;
+  const { data } = parsed;
+  return {
+    version: data.Version,
+    tun: data.TUN,
+    state: data.BackendState,
+    authUrl: data.AuthURL,
+    self: node(data.Self),
+    certifiable:
+      "https" in (data.Self.CapMap ?? {}) ? (data.CertDomains ?? []).filter((name) => name !== "") : [],
+    capabilities: data.Self.CapMap ?? {},
+    peers: Object.values(data.Peer ?? {}).map(node),
+    health: data.Health ?? [],
+    ...newer(data.ClientVersion),
+  };
+}
+
+/** The nodes with exactly this tag: "tag:tailmox-old" is a different one. */
+export function withTag(nodes: readonly TailnetNode[], tag: string): TailnetNode[] {
+  return nodes.filter((candidate) => candidate.tags.includes(tag));
+}
+
+/**
+ * A name as DNS takes it, without its trailing dot; "" for all else. It goes into /etc/hosts, units and arguments, and
+ * the control server that chose it is not this host's administrator.
+ */
+const dnsName = z
+  .string()
+  .transform((name) =>
+    /^\w[\w-]{0,62}(?:\.\w[\w-]{0,62}){0,20}\.?$/.test(name) ? name.replace(/\.$/, "") : "",
+  );
+
+/** A page for a person to open; "" for all else. */
+const page = z.string().transform((url) => (/^https?:\/\/[!-~]{1,1000}$/.test(url) ? url : ""));
+
+const peerStatus = z.object({
+  ID: z.string().default(""),
+  DNSName: dnsName.default(""),
+  TailscaleIPs: z.array(z.string()).nullish(),
+  Tags: z.array(z.string()).nullish(),
+  PrimaryRoutes: z.array(z.string()).nullish(),
+  Online: z.boolean().default(false),
+  Active: z.boolean().default(false),
+  CurAddr: line.default(""),
+  PeerRelay: line.default(""),
+  Relay: line.default(""),
+  KeyExpiry: line.nullish(),
+  LastSeen: line.nullish(),
+});
+
+const statusJson = z.object({
+  Version: line,
+  TUN: z.boolean().default(false),
+  BackendState: line,
+  AuthURL: page.default(""),
+  Self: peerStatus.extend({ CapMap: z.record(z.string(), z.unknown()).nullish() }),
+  CertDomains: z.array(dnsName).nullish(),
+  Peer: z.record(z.string(), peerStatus).nullish(),
+  Health: z.array(line).nullish(),
+  // tailcfg.ClientVersion: what is false or empty is left out.
+  ClientVersion: z
+    .object({
+      RunningLatest: z.boolean().default(false),
+      LatestVersion: line.default(""),
+      UrgentSecurityUpdate: z.boolean().default(false),
+    })
+    .nullish()
+    .catch(undefined),
+});
+
+function newer(client: z.infer<typeof statusJson>["ClientVersion"]): Pick<TailnetStatus, "newer"> {
+  if (!client || client.RunningLatest || client.LatestVersion === "") return {};
+  return { newer: { version: client.LatestVersion, urgent: client.UrgentSecurityUpdate } };
+}
+
+function node(raw: z.infer<typeof peerStatus>): TailnetNode {
+  const address = raw.TailscaleIPs?.find(isIPv4);
+  return {
+    id: raw.ID,
+    name: raw.DNSName.split(".")[0] || (address ?? ""),
+    dnsName: raw.DNSName,
+    address,
+    tags: raw.Tags ?? [],
+    routes: raw.PrimaryRoutes ?? [],
+    online: raw.Online,
+    path: path(raw),
+    keyExpiry: raw.KeyExpiry ?? undefined,
+    // Go's time of zero stands for none.
+    ...(!raw.Online && raw.LastSeen && !raw.LastSeen.startsWith("0001") && { lastSeen: raw.LastSeen }),
+  };
+}
+
+/** `Relay` names the peer's home region always: only traffic without another path goes through it. */
+function path(raw: z.infer<typeof peerStatus>): Path {
+  if (raw.CurAddr !== "") return { kind: "direct", via: raw.CurAddr };
+  if (raw.PeerRelay !== "") return { kind: "peer relay", via: raw.PeerRelay };
+  return raw.Active ? { kind: "DERP", region: raw.Relay } : { kind: "unknown" };
+}
+
+/** A path as people name it. */
+export function pathWords(path: Path): string {
+  switch (path.kind) {
+    case "DERP":
+      return path.region === "" ? "DERP" : `DERP ${path.region}`;
+    case "unknown":
+      return "-";
+    default:
+      return path.kind;
+  }
+}
+
+/** Tailscale on a host, as far as it is there. */
+export type TailnetFacts =
+  | { readonly kind: "not installed" }
+  | { readonly kind: "daemon down"; readonly words: string }
+  | { readonly kind: "answers"; readonly status: TailnetStatus; readonly prefs: Prefs };
+
+/** The settings that matter to a cluster, by the names of `tailscale set`. */
+export interface Prefs {
+  readonly acceptRoutes: boolean;
+  readonly acceptDns: boolean;
+  readonly shieldsUp: boolean;
+  readonly ssh: boolean;
+  /** undefined: the tailnet's default decides. */
+  readonly autoUpdate: boolean | undefined;
+  readonly loginServer: string;
+  /** Its rules are in force in this host's firewall (--netfilter-mode=on). */
+  readonly filtersPackets: boolean;
+  /** Services that this host offers to serve: "svc:tailmox". */
+  readonly advertisedServices: readonly string[];
+}
+
+/** Reads Tailscale's state on a host. Throws E_TAILSCALE_DOWN for output that it does not understand. */
+export async function readTailnet(reader: Reader): Promise<TailnetFacts> {
+  const [status, prefs] = await Promise.all([
+    reader.run(["tailscale", "status", "--json"], { timeoutMs: 15_000 }),
+    reader.run(["tailscale", "debug", "prefs"], { timeoutMs: 15_000 }),
+  ]);
+  if (isMissing(status)) return { kind: "not installed" };
+  // Logged out and stopped exit 0 as well: another code means that nobody answered (docs/facts/tailscale.md#status).
+  if (status.exitCode !== 0) return { kind: "daemon down", words: status.stderr.trim() };
+  const parsed = parseStatus(status.stdout);
+  const parsedPrefs = parsePrefs(prefs.stdout);
+  if (parsed && parsedPrefs) return { kind: "answers", status: parsed, prefs: parsedPrefs };
+  throw new UserError("E_TAILSCALE_DOWN", "tailmox cannot parse the output of tailscale", {
+    likely: "this version of Tailscale is much newer or older than tailmox expects",
+    fix: "check tailscale version and tailscale status --json",
+  });
+}
+
+/** Reads `tailscale debug prefs`; undefined when it is something else. */
+export function parsePrefs(text: string): Prefs | undefined {
+  const parsed = prefsJson.safeParse(parseJson(text));
+  if (!parsed.success) return undefined;
+  const { data } = parsed;
+  return {
+    acceptRoutes: data.RouteAll,
+    acceptDns: data.CorpDNS,
+    shieldsUp: data.ShieldsUp,
+    ssh: data.RunSSH,
+    autoUpdate: data.AutoUpdate?.Apply ?? undefined,
+    loginServer: data.ControlURL,
+    filtersPackets: data.NetfilterMode === NETFILTER_ON,
+    advertisedServices: data.AdvertiseServices ?? [],
+  };
+}
+
+/** 0 is off, 1 leaves the rules unused (docs/facts/tailscale.md#status; preftype.NetfilterMode). */
+const NETFILTER_ON = 2;
+
+const prefsJson = z.object({
+  RouteAll: z.boolean().default(false),
+  CorpDNS: z.boolean().default(false),
+  ShieldsUp: z.boolean().default(false),
+  RunSSH: z.boolean().default(false),
+  AutoUpdate: z.object({ Apply: z.boolean().nullish() }).nullish(),
+  ControlURL: z.string().default(""),
+  NetfilterMode: z.number().default(NETFILTER_ON),
+  AdvertiseServices: z.array(z.string()).nullish(),
+});
+
+/** A setting of an existing login that hurts a cluster; by its name in `tailscale set`. */
+export interface HurtfulSetting {
+  readonly name: "accept-routes" | "accept-dns" | "shields-up" | "auto-update" | "ssh";
+  readonly why: string;
+}
+
+/** Those that are on. Source: docs/facts/tailscale.md#settings-that-hurt; an existing login keeps them unless asked. */
+export function hurtfulSettings(prefs: Prefs): HurtfulSetting[] {
+  return ALL.filter(({ name }) => isOn(prefs, name));
+}
+
+function isOn(prefs: Prefs, name: HurtfulSetting["name"]): boolean {
+  switch (name) {
+    case "accept-routes":
+      return prefs.acceptRoutes;
+    case "accept-dns":
+      return prefs.acceptDns;
+    case "shields-up":
+      return prefs.shieldsUp;
+    case "auto-update":
+      return prefs.autoUpdate === true;
+    case "ssh":
+      return prefs.ssh;
+  }
+}
+
+const ALL: readonly HurtfulSetting[] = [
+  { name: "accept-routes", why: "another device's subnet route can override this host's LAN route" },
+  { name: "accept-dns", why: "this host cannot resolve names while tailscaled is down" },
+  { name: "shields-up", why: "no peer can reach this host" },
+  { name: "auto-update", why: "all nodes may restart tailscaled at the same time" },
+  { name: "ssh", why: "Tailscale SSH takes over port 22, where Proxmox needs this host's own sshd" },
+];

@@ -1,0 +1,86 @@
+import { expect, test } from "bun:test";
+import { diagnose } from "../../../../src/health/diagnose.ts";
+import type { MemberFacts } from "../../../../src/pve/probes.ts";
+import type { Takeover } from "../../../../src/pve/state/failovers.ts";
+import { clusterOf, OFF, votes } from "../../health/cluster-of.ts";
+
+const TAKEOVER: Takeover = {
+  ...{ guest: "104", lost: "pve3", keeper: "pve2", takenMs: 9e6, copiedMs: 0, endedMs: 720_000, pools: [] },
+  ...{ jobs: [], mustStart: false, stage: "away", kept: [] },
+};
+
+/** On pve1, while pve3 is off. */
+function said(more: Partial<Takeover> | undefined, keeper: Partial<MemberFacts> = {}): string[] {
+  const rest = { quorum: votes([1, 2]), group: [1, 2] };
+  const takeovers = {
+    schemaVersion: 1 as const,
+    takeovers: more ? [{ ...TAKEOVER, ...more }] : [],
+    rehearsals: [],
+  };
+  return diagnose(clusterOf({ pve1: { ...rest, takeovers }, pve2: { ...rest, ...keeper }, pve3: OFF }))
+    .filter(({ id }) => id !== "member-away")
+    .map(({ level, what, fix }) => `${level}: ${what}. ${fix}`);
+}
+
+test("a guest that HA has taken is a danger until somebody looks after its last writes", () => {
+  expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve3" }] })).toEqual([
+    "danger: pve3 may have changes to guest 104 that were never replicated. before you power on pve3, run on another node: tailmox failover pve3",
+  ]);
+  expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve1" }] })).toEqual([]);
+});
+
+test("waiting is no alarm, unless the service is gone or fails", () => {
+  expect(said({}, { awaitsLostHosts: true }).join()).toStartWith(
+    "advice: the unreplicated changes of guest 104 on pve3",
+  );
+  expect(said({}, { awaitsLostHosts: false }).join()).toStartWith("danger: no node is set up to save");
+  expect(said({ trouble: "the pool is full" }).join()).toMatch(
+    /^danger: .* cannot be saved: the pool is full/,
+  );
+});
+
+test("what is kept alarms until somebody has looked at it", () => {
+  expect(said({ stage: "kept" })).toEqual([
+    "danger: unreplicated data has been saved: 12 min of changes from guest 104. inspect it: tailmox failover --unreplicated 104",
+  ]);
+  expect(said({ stage: "shown" }).join()).toStartWith("advice: ");
+});
+
+test("a guest that ran twice is a danger until somebody has looked at the other history", () => {
+  expect(said({ stage: "kept", ranTwice: true })[0]).toStartWith(
+    "danger: guest 104 ran on two nodes at once",
+  );
+  expect(said({ stage: "shown", ranTwice: true }).join()).not.toContain("danger");
+});
+
+const PROTECTED = { isNeeded: true, isRunning: true, isComparisonBroken: false, holdErrors: "", held: [] };
+
+test("a node without the protection is a danger also when it is back, and the advice to replicate names the loss", () => {
+  const failedCopies = [{ guest: "104", target: "pve3", times: 1, error: "", lastMs: 0 }];
+  const findings = (isRunning: boolean) =>
+    diagnose(
+      clusterOf({
+        pve2: { failedCopies, untriedJobs: [{ guest: "104", target: "pve3" }] },
+        pve3: { protection: { ...PROTECTED, isRunning } },
+      }),
+    );
+  expect(findings(false).map(({ id }) => id)).toEqual(["rollback-ahead", "unprotected", "replication"]);
+  expect(findings(false).at(-1)?.fix).toContain("erases any changes that exist only on pve3");
+  expect(findings(true).map(({ id }) => id)).toEqual(["replication"]);
+});
+
+test.each([
+  [
+    { held: [{ guest: "104", isOwn: true, state: "waiting", reason: "pve3 is offline" }] },
+    "advice hold-waiting",
+  ],
+  [
+    { held: [{ guest: "104", isOwn: false, state: "failed", reason: "it is locked" }] },
+    "danger hold-stalled",
+  ],
+  [{ isComparisonBroken: true }, "danger hold-stalled"],
+  [{ holdErrors: "out of space" }, "danger hold-failed"],
+] as const)("holds that are not released are reported: %j", (more, expected) => {
+  const findings = diagnose(clusterOf({ pve2: { protection: { ...PROTECTED, ...more } } }));
+  expect(findings.map(({ level, id }) => `${level} ${id}`)).toEqual([expected]);
+});

@@ -1,0 +1,78 @@
+import { expect, test } from "bun:test";
+import { listLines, rowsOf } from "../../../../src/guests/replication/list.ts";
+import { parseSections } from "../../../../src/pve/section-file.ts";
+import {
+  type FirstCopy,
+  firstCopies,
+  isWithin,
+  timeWindow,
+} from "../../../../src/pve/state/initial-syncs.ts";
+
+const NOW = 1_800_000_000_000;
+const HOUR = 3_600_000;
+
+function queue(...copies: Partial<FirstCopy>[]): string {
+  const one = { guest: "101", target: "pve2", askedMs: 0, stage: "sending", datasets: [], sent: [] };
+  const figures = { totalBytes: 200e9, leftBytes: 120e9, mbit: 10 };
+  return JSON.stringify({
+    schemaVersion: 1,
+    writtenMs: NOW,
+    copies: copies.map((more) => ({ ...one, ...figures, ...more })),
+  });
+}
+
+test("the list says what each guest has, and what is not known", () => {
+  const said = {
+    guests: `guest 100 photos\nguest 101 mail\nguest 102 \nbackup 100 ${NOW / 1000 - 7200} ok Proxmox Backup Server|vm/100\n`,
+    // The job of 102 is gone; Proxmox forgets its state a minute later.
+    copies: JSON.stringify({
+      100: { "local/pve2": { last_sync: NOW / 1000 - 720 } },
+      102: { "local/pve2": { last_sync: 1 } },
+    }),
+    firstCopies: queue({}),
+  };
+  const answers = new Map(Object.entries(said).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));
+  const homes = new Map(Object.entries({ 100: "pve1", 101: "pve1", 102: "pve1", 200: "pve3" }));
+  const jobs = parseSections("local: 100-0\n\ttarget pve2\n\tdisable\n");
+  expect(listLines(rowsOf({ homes, jobs }, new Map([["pve1", { answers, clockMs: NOW }]])), NOW)).toEqual([
+    "Guests with a replica on another node: 1 of 4 (1 unknown)",
+    "",
+    "  guest       node  replicas and backups",
+    "  100 photos  pve1  pve2: 12 min old; job 100-0 is disabled",
+    "                    backup on Proxmox Backup Server: 2 h old",
+    "  101 mail    pve1  pve2: initial sync, 40 % of 200 GB, needs about 1 day 3 h",
+    "  102         pve1  none",
+    "  200         pve3  unknown: pve3 is unreachable",
+    "",
+    "To replicate a guest: tailmox replicate VMID NODE",
+  ]);
+});
+
+test("a copy's time includes those before it, and its hours", () => {
+  const only = "23:00-07:00";
+  expect(firstCopies(queue({ only }, { only, stage: "queued" }), NOW).map(({ words }) => words)).toEqual([
+    "40 % of 200 GB, needs about 4 days, sending only during 23:00-07:00",
+    "40 % of 200 GB, queued, needs about 7 days, sending only during 23:00-07:00",
+  ]);
+});
+
+test("a night without the line alarms nobody; a day, a full pool and a dead service do", () => {
+  const fixOf = (copy: Partial<FirstCopy>, nowMs = NOW) => firstCopies(queue(copy), nowMs)[0]?.fix;
+  expect(fixOf({ trouble: { sinceMs: NOW - 9 * HOUR, what: "off" } })).toBeNull();
+  expect(fixOf({ trouble: { sinceMs: NOW - 24 * HOUR, what: "off" } })).toBe("tailmox check pve2");
+  expect(fixOf({ trouble: { sinceMs: NOW, what: "full", fix: "make room" } })).toBe("make room");
+  expect(fixOf({ limitMbit: 5, schedule: "*/5" }, NOW + HOUR)).toBe(
+    "tailmox replicate 101 pve2 --rate 5mbit --schedule '*/5'",
+  );
+});
+
+test("a host that was off for a day has time to start its service", () => {
+  expect(firstCopies(queue({}), NOW + 24 * HOUR, 60_000)[0]?.fix).toBeNull();
+});
+
+test("hours may cross midnight, and end at their last minute", () => {
+  const at = (time: string) => isWithin("23:00-07:00", new Date(`2026-01-01T${time}`));
+  expect(["22:59", "23:00", "00:00", "06:59", "07:00"].map(at)).toEqual([false, true, true, true, false]);
+  for (const text of ["23-7", "25:00-07:00", "7:00-07:00"])
+    expect(timeWindow.safeParse(text).success).toBe(false);
+});

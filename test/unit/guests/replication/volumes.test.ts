@@ -1,0 +1,52 @@
+import { expect, test } from "bun:test";
+import { guestOf } from "../../../../src/guests/replication/volumes.ts";
+import { parseSections } from "../../../../src/pve/section-file.ts";
+
+const STORAGES = parseSections(
+  "zfspool: tank\n\tpool tank/vms\n\nzfspool: own\n\tpool own\n\tnodes pve1\n\nzfspool: off\n\tdisable\n\tpool off\n\n" +
+    "lvmthin: local-lvm\n\tvgname pve\n\nnfs: nas\n\texport /vms\n",
+);
+
+test("a guest's volumes are those that Proxmox's job takes", () => {
+  const config = `name: photos
+ide0: tank:vm-100-cloudinit,media=cdrom
+ide2: none,media=cdrom
+scsi0: tank:base-900-disk-0/vm-100-disk-0,size=8G
+scsi1: size=8G,file=tank:vm-100-disk-1
+scsi2: local-lvm:vm-100-disk-0,replicate=0
+scsi3: nas:100/vm-100-disk-0.raw
+scsi4: tank:vm-1000-disk-0
+scsi5: tank:vm-100-disk-5,replicate=0
+unused0: tank:vm-100-disk-2
+
+[before]
+scsi5: tank:vm-100-disk-5
+vmstate: tank:vm-100-state-before
+
+[vzdump]
+`;
+  const { title, volumes, leftOut, snapshots } = guestOf("100", config, STORAGES, "pve2");
+  expect(title).toBe("guest 100 (photos)");
+  expect(volumes.map(({ dataset }) => dataset)).toEqual(
+    ["disk-0", "disk-1", "disk-2", "disk-5", "state-before"].map((name) => `tank/vms/vm-100-${name}`),
+  );
+  expect(leftOut).toEqual([
+    "local-lvm:vm-100-disk-0 (replicate=0)",
+    "nas:100/vm-100-disk-0.raw (on shared storage)",
+    "tank:vm-1000-disk-0 (it belongs to guest 1000)",
+  ]);
+  expect(snapshots).toEqual(["before", "__base__"]);
+});
+
+test.each([
+  ["scsi0: local-lvm:vm-100-disk-0", "qm disk move 100 scsi0"],
+  ["rootfs: local-lvm:vm-100-disk-0", "pct move-volume 100 rootfs"],
+  ["mp0: /srv/my films,mp=/srv", "replicate=0"],
+  ["scsi0: own:vm-100-disk-0", "add pve2 to the storage's nodes"],
+  ["scsi0: off:vm-100-disk-0", "Datacenter > Storage"],
+  ["scsi0: nas:100/vm-100-disk-0.raw", "Proxmox Backup Server"],
+])("%s is refused, with a way out", (config, fix) => {
+  expect(() => guestOf("100", config, STORAGES, "pve2")).toThrow(
+    expect.objectContaining({ code: "E_COPY_STORAGE", fix: expect.stringContaining(fix) }),
+  );
+});

@@ -1,0 +1,146 @@
+import { describe, expect, test } from "bun:test";
+import { isTold } from "../../../../src/health/age.ts";
+import type { Finding } from "../../../../src/health/finding.ts";
+import {
+  isSpeaker,
+  messageOf,
+  toTell,
+  type Watched,
+  watchFindings,
+} from "../../../../src/health/monitor/alerts.ts";
+import { clusterOf } from "../cluster-of.ts";
+
+const away: Finding = {
+  ...{ id: "member-away", level: "broken", members: ["pve3"] },
+  ...{ what: "pve3 is off", why: "Its vote is missing.", fix: "switch it on" },
+};
+const SPEAKERS = { here: "pve1", heard: ["pve1", "pve2"], total: 3, quorate: true };
+
+/** Rounds of 15 s, told after 60 s. Gives what was told, as "+3" for round 3, and "-20" where it went. */
+function tell(isThere: (round: number) => boolean, rounds = 60, speakers = () => SPEAKERS): string[] {
+  let watched: readonly Watched[] = [];
+  const told: string[] = [];
+  for (let round = 0; round < rounds; round++) {
+    const watch = watchFindings(watched, isThere(round) ? [away] : [], 15, 60);
+    const news = toTell(watch, speakers(), {});
+    watched = news.watched;
+    told.push(...news.came.map(() => `+${round}`), ...news.went.map(() => `-${round}`));
+  }
+  return told;
+}
+
+describe("an alert", () => {
+  test("comes once when something has lasted, and once when it is over", () => {
+    expect(tell((round) => round < 20)).toEqual(["+4", "-27"]);
+  });
+
+  test("does not come for what ends soon", () => {
+    expect(tell((round) => round < 3)).toEqual([]);
+  });
+
+  test("is one message, however often a line comes and goes", () => {
+    const told = tell((round) => round % 3 !== 0, 200);
+    expect(told).toHaveLength(1);
+  });
+
+  test("that is over is called what it was told as", () => {
+    const booted = { ...away, what: "pve3 was just booted" };
+    let watch = watchFindings([], [away], 15, 10);
+    for (const found of [[away], [booted], [], []]) watch = watchFindings(watch.watched, found, 15, 10);
+    expect(watch.went.map(({ what }) => what)).toEqual(["pve3 is off"]);
+  });
+
+  test("is not over because nobody tells of it any more", () => {
+    const down = { ...away, id: "service-down", what: "pveproxy does not run on pve3" };
+    const ends = (found: Finding, member: Parameters<typeof clusterOf>[0]) => {
+      const facts = clusterOf(member);
+      let watch = watchFindings([], [found], 15, 10);
+      for (const round of [[found], [], []])
+        watch = watchFindings(watch.watched, round, 15, 10, (...about) => isTold(facts, ...about));
+      expect(watch.watched).toEqual([]);
+      return watch.went.length === 1;
+    };
+    const silent = { pve3: { silent: "no monitor" } } as const;
+    expect([ends(down, silent), ends(down, {})]).toEqual([false, true]);
+    // corosync hears it again, with or without a monitor.
+    expect([ends(away, silent), ends(away, { pve1: silent.pve3 })]).toEqual([true, false]);
+  });
+
+  test("is not for advice", () => {
+    const watch = watchFindings([], [{ ...away, level: "advice" }], 15, 0);
+    expect(watch.watched).toEqual([]);
+  });
+});
+
+describe("one member speaks", () => {
+  const watched: Watched[] = [
+    {
+      ...{ key: "member-away pve3", level: "broken", what: "", why: "", fix: "" },
+      seenS: 60,
+      goneS: 0,
+      isNoted: true,
+      toldBy: null,
+    },
+  ];
+  const watch = { watched, came: watched, went: [] };
+
+  test("the first of those that hear each other", () => {
+    expect(isSpeaker(SPEAKERS)).toBe(true);
+    expect(isSpeaker({ ...SPEAKERS, here: "pve2" })).toBe(false);
+    expect(isSpeaker({ ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] })).toBe(true);
+  });
+
+  test("and none that is cut off from the others, but the one that is left of two", () => {
+    expect(isSpeaker({ ...SPEAKERS, heard: ["pve1"], quorate: false })).toBe(false);
+    expect(isSpeaker({ ...SPEAKERS, heard: ["pve1"], quorate: false, total: 2 })).toBe(true);
+  });
+
+  test("another one does not repeat what was told", () => {
+    const second = { ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] };
+    expect(toTell(watch, second, { "member-away pve3": "pve1" }).came).toEqual([]);
+    expect(toTell(watch, second, {}).came).toHaveLength(1);
+  });
+
+  test("and says that something is over, where the one that told it is gone", () => {
+    const went = watched.map((one) => ({ ...one, toldBy: "pve1" }));
+    const over = (here: string, heard: string[]) =>
+      toTell({ watched: [], came: [], went }, { ...SPEAKERS, here, heard }, {}).went.length;
+    expect(over("pve2", ["pve1", "pve2"])).toBe(0);
+    expect(over("pve1", ["pve1", "pve2"])).toBe(1);
+    expect(over("pve2", ["pve2", "pve3"])).toBe(1);
+  });
+});
+
+describe("its message", () => {
+  const { watched: [pve3, pve2] = [] } = watchFindings(
+    [],
+    [away, { ...away, members: ["pve2"], what: "pve2 is off" }],
+    0,
+    60,
+  );
+  const both = [pve3, pve2].flatMap((one) => one ?? []);
+  const page = "http://100.64.0.1:8016/";
+
+  test("says each sentence once", () => {
+    expect(messageOf({ came: both.slice(0, 1), went: [] }, "home", page)).toEqual({
+      title: "home: pve3 is off",
+      text: `Its vote is missing.\nFix: switch it on\n\n${page}`,
+      level: "broken",
+    });
+    const { title, text } = messageOf({ came: both, went: [] }, "home", page);
+    expect(title).toBe("home: pve3 is off (and 1 more)");
+    expect(text.match(/is off/g)).toHaveLength(1);
+    expect(messageOf({ came: [], went: both }, "home", page)).toEqual({
+      title: "home: resolved: pve3 is off (and 1 more)",
+      text: `Resolved: pve2 is off.\n\n${page}`,
+      level: "good",
+    });
+  });
+
+  test("has the whole sentence where the title is too short for it", () => {
+    const long = both.slice(0, 1).map((one) => ({ ...one, what: `${"pve3 ".repeat(60)}is off` }));
+    const { title, text } = messageOf({ came: long, went: [] }, "home", page);
+    expect(title).toHaveLength(250);
+    expect(text).toContain("pve3 is off.\n");
+  });
+});

@@ -1,0 +1,103 @@
+import { afterAll, beforeEach, describe, expect, test } from "bun:test";
+import { checkedHeartbeat } from "../../../../src/commands/monitor.ts";
+import { isToBeat, openHeartbeat, troubleWith } from "../../../../src/health/monitor/heartbeat.ts";
+
+let answer: () => Response;
+let calls: string[];
+const service = Bun.serve({
+  hostname: "127.0.0.1",
+  port: 0,
+  fetch({ method, url }) {
+    calls.push(`${method} ${url.replace(service.url.origin, "")}`);
+    return answer();
+  },
+});
+const address: string = `${service.url}api/push/secret?status=up`;
+beforeEach(() => {
+  answer = () => new Response("OK");
+  calls = [];
+});
+afterAll(() => service.stop(true));
+
+describe("the heartbeat", () => {
+  test("calls the address as it was given, twice a minute at most, and only while that is wanted", async () => {
+    const heartbeat = openHeartbeat(address);
+    for (const nowMs of [0, 3_000, 29_000, 30_000]) expect(await heartbeat.beat(true, nowMs)).toEqual([]);
+    expect(heartbeat.isBeating).toBe(true);
+    await heartbeat.beat(false, 90_000);
+    expect(heartbeat.isBeating).toBe(false);
+    expect(calls).toEqual(Array(2).fill("GET /api/push/secret?status=up"));
+  });
+
+  test("never beats without an address", async () => {
+    const heartbeat = openHeartbeat("");
+    expect(await heartbeat.beat(true, 0)).toEqual([]);
+    expect(heartbeat.isBeating).toBe(false);
+  });
+
+  test("says once that its calls fail, and once that they arrive again", async () => {
+    const heartbeat = openHeartbeat(address);
+    answer = () => new Response("", { status: 503 });
+    const words = "The heartbeat cannot be sent: the server returned HTTP 503";
+    expect(await heartbeat.beat(true, 0)).toEqual([{ ok: false, words }]);
+    expect(await heartbeat.beat(true, 60_000)).toEqual([]);
+    expect(heartbeat.isBeating).toBe(false);
+    answer = () => new Response(null, { status: 204 });
+    expect(await heartbeat.beat(true, 120_000)).toEqual([
+      { ok: true, words: "The heartbeat is being sent again" },
+    ]);
+  });
+
+  test.each([
+    ["the service does not recognize this URL", () => new Response("OK (not found)")],
+    ["the server returned HTTP 302", () => Response.redirect(`${service.url}login`)],
+  ])("does not count a call where %s", async (words, response) => {
+    answer = response;
+    expect(await troubleWith(address)).toBe(words);
+    expect(calls).toHaveLength(1);
+  });
+});
+
+describe("who calls", () => {
+  const members = (third: { online: boolean | null; offOnPurpose?: boolean }) => [
+    { name: "pve1", here: false, online: true },
+    { name: "pve2", here: true, online: true },
+    { name: "pve3", here: false, ...third },
+  ];
+
+  test("the first member whose calls arrive", () => {
+    const all = members({ online: true });
+    expect(isToBeat(all, true, (name) => name === "pve1")).toBe(false);
+    expect(isToBeat(all, true, (name) => name !== "pve1")).toBe(true);
+    expect(isToBeat(all, true, () => false)).toBe(true);
+  });
+
+  test("nobody without a quorum, or while a member is missing that should be there", () => {
+    const nobody = () => false;
+    expect(isToBeat(members({ online: true }), false, nobody)).toBe(false);
+    expect(isToBeat(members({ online: false }), true, nobody)).toBe(false);
+    expect(isToBeat(members({ online: null }), true, nobody)).toBe(false);
+    expect(isToBeat(members({ online: false, offOnPurpose: true }), true, nobody)).toBe(true);
+  });
+});
+
+describe("--heartbeat", () => {
+  test("takes an address or off, and keeps what is there without the flag", async () => {
+    expect(await checkedHeartbeat({ heartbeat: ` ${address}\r\n` })).toBe(address);
+    expect(await checkedHeartbeat({ heartbeat: "off" })).toBe("");
+    expect(await checkedHeartbeat({})).toBeUndefined();
+  });
+
+  test.each(["", "example.com/secret", "ftp://example.com/secret", "https://example.com/secret # home"])(
+    "refuses %p without showing it",
+    async (heartbeat) => {
+      const error: unknown = await checkedHeartbeat({ heartbeat }).catch((thrown: unknown) => thrown);
+      expect(error).toMatchObject({ code: "E_USAGE" });
+      expect(JSON.stringify(error) + String(error)).not.toContain("secret");
+    },
+  );
+
+  test("does not share standard input with the webhooks", async () => {
+    await expect(checkedHeartbeat({ heartbeat: "-", webhookFile: "-" })).rejects.toThrow("cannot both read");
+  });
+});

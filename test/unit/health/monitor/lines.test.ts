@@ -1,0 +1,49 @@
+import { describe, expect, test } from "bun:test";
+import { type Line, linesOf } from "../../../../src/health/monitor/page/link-states.ts";
+import { healthy, lossy, off } from "../../../contract/monitor-page/views.ts";
+
+const between = (lines: readonly Line[], a: string, b: string) =>
+  lines.find(({ ends }) => ends.includes(a) && ends.includes(b));
+
+describe("the lines of the page", () => {
+  test("each pair of members is one line", () => {
+    expect(linesOf(healthy(5))).toHaveLength(10);
+    expect(linesOf(healthy(5)).every(({ state }) => state === "good")).toBe(true);
+  });
+
+  test("a line that loses packets comes first", () => {
+    expect(linesOf(lossy(5))[0]).toMatchObject({
+      ends: ["parents", "vps"],
+      state: "lossy",
+      lossRatio: 0.031,
+    });
+  });
+
+  test("one end that hears nothing is enough for a line to be down, and is named", () => {
+    const view = healthy(3);
+    const links = view.links.map((link) =>
+      link.from === "vps" && link.to === "home" ? { ...link, up: false } : link,
+    );
+    expect(linesOf({ ...view, links })[0]).toMatchObject({
+      state: "down",
+      words: "down: vps receives nothing from home",
+    });
+  });
+
+  test("lines to a member that is off are no faults of their own", () => {
+    const lines = linesOf(off(3, ["vps"]));
+    expect(between(lines, "home", "vps")).toMatchObject({
+      state: "away",
+      words: "vps offline",
+      lossRatio: null,
+    });
+    expect(between(lines, "home", "parents")?.state).toBe("good");
+  });
+
+  test("what nobody has measured is not called good", () => {
+    const view = healthy(2);
+    const links = view.links.map((link) => ({ ...link, up: null, rttSeconds: null, lossRatio: null }));
+    expect(linesOf({ ...view, links })[0]?.state).toBe("unknown");
+    expect(linesOf({ ...view, links: [] })[0]?.state).toBe("unknown");
+  });
+});

@@ -1,0 +1,28 @@
+import { expect, test } from "bun:test";
+import { openEars } from "../../../../src/health/monitor/listeners.ts";
+import { MONITOR_PORT } from "../../../../src/health/monitor/peers.ts";
+import { listen } from "../../../../src/health/monitor/server.ts";
+
+/** In the tailnet's range, and not this machine's: as at boot, before Tailscale is up. */
+const LATE = "100.127.255.254";
+
+test("an address that comes late is no news; a port that is taken is said once, and used when it is free", async () => {
+  const said: string[] = [];
+  const nothing = () => undefined;
+  const [late, taken] = [false, true].map((onLoopback) =>
+    openEars(onLoopback, nothing, (_, words) => said.push(words)),
+  );
+  const other = await listen("127.0.0.1", MONITOR_PORT, nothing);
+  try {
+    await late?.open(LATE);
+    expect(said).toEqual([]);
+    for (let round = 0; round < 3; round++) await taken?.open(LATE);
+    expect(said).toEqual([expect.stringContaining(`cannot listen on 127.0.0.1:${MONITOR_PORT}`)]);
+    other.stop();
+    await taken?.open(LATE);
+    expect((await fetch(`http://127.0.0.1:${MONITOR_PORT}/`)).headers.get("x-frame-options")).toBe("DENY");
+  } finally {
+    other.stop();
+    taken?.close();
+  }
+});

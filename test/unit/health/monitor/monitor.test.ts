@@ -1,0 +1,357 @@
+import { afterEach, beforeEach, describe, expect, setSystemTime, test } from "bun:test";
+import { readdirSync } from "node:fs";
+import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { connect, type Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { startMonitor } from "../../../../src/health/monitor/monitor.ts";
+import type { Message } from "../../../../src/health/monitor/notify.ts";
+import { askMonitor, monitorState } from "../../../../src/health/monitor/peers.ts";
+import { listen } from "../../../../src/health/monitor/server.ts";
+import { clusterView, historyView } from "../../../../src/health/monitor/view.ts";
+import { poll } from "../../../../src/host/run.ts";
+import { confOf } from "../cluster-of.ts";
+
+let folder: string;
+beforeEach(async () => {
+  folder = await mkdtemp(join(tmpdir(), "tailmox-monitor-"));
+  await mkdir(join(folder, "facts"));
+});
+afterEach(() => rm(folder, { recursive: true }));
+
+/** As the reader leaves it: a mark with its round, the clock, and each answer behind its name and exit status. */
+async function write(
+  part: keyof typeof ROUNDS,
+  answers: Readonly<Record<string, string>>,
+  clockMs = Date.now(),
+): Promise<void> {
+  const mark = `${ROUNDS[part]}-mark`;
+  const lines = Object.entries(answers).map(([name, text]) => `${mark} ${name} 0\n${text}\n`);
+  await writeFile(join(folder, "facts", part), `${mark} ${clockMs}\n${lines.join("")}`);
+}
+
+const ROUNDS = { seldom: 20, often: 22, now: 23 } as const;
+
+const quorum = (ids: readonly number[]) => `Quorum information
+------------------
+Nodes:            ${ids.length}
+Ring ID:          1.5
+Quorate:          ${ids.length > 1 ? "Yes" : "No"}
+
+Votequorum information
+----------------------
+Expected votes:   3
+Total votes:      ${ids.length}
+Quorum:           2
+
+Membership information
+----------------------
+    Nodeid      Votes Name
+${ids.map((id) => `0x${id.toString(16).padStart(8, "0")}          1 100.64.0.${id}`).join("\n")}
+`;
+
+const echoes = (ms: number) =>
+  [1, 2, 3, 4, 5, 6]
+    .map((seq) => `64 bytes from 100.64.0.2: icmp_seq=${seq} ttl=64 time=${ms} ms`)
+    .join("\n");
+
+async function writeAll(ids: readonly number[]): Promise<void> {
+  await write("now", {
+    conf: confOf(5),
+    quorum: quorum(ids),
+    "echo-100.64.0.2": echoes(20),
+    "echo-100.64.0.3": echoes(90),
+  });
+  const Self = { Online: true, DNSName: "pve1.tail1234.ts.net.", TailscaleIPs: ["100.64.0.1"] };
+  const Peer = Object.fromEntries([2, 3].map((id) => [id, { TailscaleIPs: [`100.64.0.${id}`] }]));
+  const tailnet = JSON.stringify({ Version: "1.90.1", BackendState: "Running", Self, Peer });
+  await write("often", { masterConf: confOf(5), tailnet });
+  await write("seldom", {
+    packages: "pve-manager\t9.2.11\n",
+    guests: "guest 100 web\nbackup 100 1000 ok vzdump|/mnt/pve/nas/dump/vzdump-qemu-100.vma.zst\n",
+  });
+}
+
+function start(channel: { tell(message: Message): Promise<void> } = { tell: async () => undefined }) {
+  return startMonitor({
+    node: "pve1",
+    factsDir: join(folder, "facts"),
+    database: join(folder, "history.sqlite"),
+    afterS: 0.05,
+    channels: [{ name: "test", ...channel }],
+    heartbeat: "",
+    onLoopback: false,
+  });
+}
+
+describe("the monitor", () => {
+  test("shows what this member sees, and leaves out what it cannot know", async () => {
+    const monitor = start();
+    await monitor.round();
+    expect(monitor.served).toBeUndefined();
+    await writeAll([1, 2, 3]);
+    await monitor.round();
+    const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    expect(view).toMatchObject({
+      asked: "pve1",
+      verdict: { level: "healthy", mayFail: 1 },
+      members: [
+        { name: "pve1", here: true, online: true, monitor: true, pve: "9.2.11" },
+        { name: "pve2", online: true, monitor: false, pve: null },
+        { name: "pve3", online: true, monitor: false },
+      ],
+    });
+    expect(view.links.find(({ from, to }) => from === "pve1" && to === "pve3")?.rttSeconds).toBe(0.09);
+    expect(view.links.find(({ from }) => from === "pve2")?.rttSeconds).toBeNull();
+    const metrics = monitor.served?.metrics.text ?? "";
+    expect(metrics).toContain("ha_cluster_corosync_quorate 1\n");
+    expect(metrics).toContain('ha_cluster_corosync_quorum_votes{type="expected_votes"} 3\n');
+    expect(metrics).toContain('tailmox_link_rtt_seconds{from="pve1",to="pve2"} 0.02\n');
+    expect(metrics).toContain("tailmox_votes_spare 1\n");
+    expect(metrics).toContain(
+      'tailmox_copy_timestamp_seconds{guest="100",node="pve1",kind="backup",target="nas"} 1000\n',
+    );
+    expect(historyView.parse(JSON.parse(monitor.served?.history("day").text ?? "")).span).toBe("day");
+    monitor.close();
+  });
+
+  test("counts votes as corosync does: with two_node one of two is enough, and none is missing", async () => {
+    await writeAll([1]);
+    const alone = quorum([1]).replace("Quorate:          No", "Quorate:          Yes");
+    const two = alone
+      .replace("votes:   3", "votes:   2")
+      .replace("Quorum:           2", "Quorum:           1");
+    await write("now", { conf: confOf(5), quorum: two });
+    const monitor = start();
+    await monitor.round();
+    expect(monitor.served?.metrics.text).toContain("tailmox_votes_spare 0\n");
+    await write("now", { conf: confOf(5), quorum: quorum([1]) });
+    await monitor.round();
+    expect(monitor.served?.metrics.text).toContain("tailmox_votes_spare -1\n");
+    monitor.close();
+  });
+
+  test("names the host that may not fail where one has more votes", async () => {
+    await writeAll([1, 2, 3]);
+    const heavy = quorum([1, 2, 3])
+      .replace("1 100.64.0.1", "3 100.64.0.1")
+      .replace("Quorum:           2", "Quorum:           3");
+    await write("now", { conf: confOf(5), quorum: heavy });
+    const monitor = start();
+    await monitor.round();
+    const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    expect(view.verdict).toMatchObject({
+      mayFail: 0,
+      spare: "pve1 must stay online, any other node may fail.",
+    });
+    monitor.close();
+  });
+
+  test("promises no time for a change where nothing can be changed", async () => {
+    await writeAll([1]);
+    const monitor = start();
+    await monitor.round();
+    const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    expect(view).toMatchObject({ verdict: { level: "broken", mayFail: null }, ring: { writeSeconds: null } });
+    monitor.close();
+  });
+
+  test("takes an exchange of states that was read a minute ago for no frozen /etc/pve", async () => {
+    await writeAll([1, 2, 3]);
+    const readMs = Date.now() - 80_000;
+    const pmxcfs = `${Math.floor(readMs / 1000) - 1}.5 pve1 pmxcfs[9]: [dcdb] notice: starting data synchronisation\n`;
+    await write("often", { conf: confOf(5), masterConf: confOf(5), pmxcfs }, readMs);
+    const monitor = start();
+    await monitor.round();
+    const { verdict, findings } = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    expect(findings).toEqual([]);
+    expect(Math.abs((verdict.asOf ?? 0) - readMs / 1000)).toBeLessThan(2);
+    monitor.close();
+  });
+
+  test("tells the other monitors what it read, and its clock as it is when they ask", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    await monitor.round();
+    const members = ["127.0.0.1"];
+    const server = await listen("127.0.0.1", 28_017, () => monitor.served && { ...monitor.served, members });
+    await Bun.sleep(1_000);
+    const report = await askMonitor("127.0.0.1", 28_017);
+    expect(report?.answers.get("quorum")?.exitCode).toBe(0);
+    expect(Math.abs(report?.clock.aheadMs ?? Number.NaN)).toBeLessThan(500);
+    server.stop();
+    monitor.close();
+  });
+
+  test("tells once that a member is off, and once that it is back, also after a restart in between", async () => {
+    const told: string[] = [];
+    const channel = { tell: async ({ title }: Message) => void told.push(title) };
+    const rounds = async (monitor: ReturnType<typeof start>) => {
+      for (let round = 0; round < 5; round++) {
+        await monitor.round();
+        await Bun.sleep(60);
+      }
+      monitor.close();
+    };
+    await writeAll([1, 2]);
+    await rounds(start(channel));
+    await rounds(start(channel));
+    expect(told).toHaveLength(1);
+    expect(told[0]).toContain("pve3 is offline or unreachable");
+    await writeAll([1, 2, 3]);
+    await rounds(start(channel));
+    expect(told).toHaveLength(2);
+    expect(told[1]).toContain("resolved: pve3 is off");
+  });
+
+  test("tells of a third vote that has given up one member, while all are up", async () => {
+    const told: string[] = [];
+    await writeAll([1, 2, 3]);
+    const conf = `${confOf(5)}quorum {\n  device {\n    net {\n      host: 100.64.0.9\n    }\n  }\n}\n`;
+    const seen = quorum([1, 2, 3])
+      .replace(/1 100.64.0.[13]$/gm, (row) => row.replace(" ", "    A,V,NMW "))
+      .replace(/1 100.64.0.2$/m, "1         NR 100.64.0.2");
+    await write("often", { masterConf: conf });
+    await write("now", { conf, quorum: seen });
+    const monitor = start({ tell: async ({ title, level }) => void told.push(`${level}: ${title}`) });
+    for (let round = 0; round < 3; round++) {
+      await monitor.round();
+      await Bun.sleep(60);
+    }
+    monitor.close();
+    expect(told).toEqual(["danger: tailmox: the QDevice on 100.64.0.9 is not voting for pve2"]);
+  });
+
+  test("is silent of a host that is off on purpose, also where it was told of before", async () => {
+    const told: string[] = [];
+    const channel = { tell: async ({ title }: Message) => void told.push(title) };
+    await writeAll([1, 2]);
+    const monitor = start(channel);
+    const rounds = async () => {
+      for (let round = 0; round < 6; round++) {
+        await monitor.round();
+        await Bun.sleep(60);
+      }
+    };
+    await rounds();
+    const tailnet = JSON.stringify({ Version: "1.90.1", BackendState: "Running", Self: { Online: true } });
+    await write("often", { masterConf: confOf(5), tailnet, spareHosts: "100.64.0.3 pve3\n" });
+    await rounds();
+    expect(told).toHaveLength(1);
+    const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    expect(view.verdict).toMatchObject({
+      level: "healthy",
+      text: "2 of 3 votes are present; pve3 is offline on purpose.",
+    });
+    monitor.close();
+  });
+
+  test("says once that the clock jumped, and goes on", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    try {
+      await monitor.round();
+      setSystemTime(Date.now() + 7_200_000);
+      // What was read before the jump seems old now; the reader's next figures do not.
+      await monitor.round();
+      await writeAll([1, 2, 3]);
+      await monitor.round();
+    } finally {
+      setSystemTime();
+    }
+    const view = clusterView.parse(JSON.parse(monitor.served?.view.text ?? ""));
+    expect(view.events.map(({ text }) => text)).toEqual(["This node's clock jumped forward by 7200 s"]);
+    expect(view.verdict).toMatchObject({ level: "healthy", mayFail: 1 });
+    monitor.close();
+  });
+});
+
+describe("its server", () => {
+  test("answers ten thousand requests, while somebody holds all connections that he gets", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    await monitor.round();
+    const server = await listen("127.0.0.1", 28_016, () => monitor.served);
+    const url = "http://127.0.0.1:28016";
+    const before = openFiles();
+    const hostile = await hold(300, 28_016);
+    // Both ends of each are in this process.
+    expect(openFiles() - before).toBeLessThan(2 * 20 + 10);
+    let rounds = 0;
+    let asked = 0;
+    // A busy machine makes fewer rounds in this time: none at all would go on for ever.
+    const isOver = () => asked >= 10_000 && rounds > 3;
+    const client = async () => {
+      while (!isOver()) {
+        const turn = asked++ % 4;
+        const path = ["/api/view", "/metrics", "/api/history?span=year", "/%00../../etc/passwd"][turn];
+        const response = await fetch(`${url}${path}`);
+        await response.arrayBuffer();
+        expect(response.status).toBe(turn === 3 ? 404 : 200);
+      }
+    };
+    const clients = Promise.all(Array.from({ length: 20 }, client));
+    while (!isOver()) {
+      await monitor.round();
+      rounds++;
+      await Bun.sleep(20);
+    }
+    await clients;
+    // Nor does he keep them.
+    expect(
+      await poll(15_000, 200, async () => hostile.every(({ destroyed }) => destroyed) || undefined),
+    ).toBe(true);
+    server.stop();
+    monitor.close();
+  }, 60_000);
+
+  test("that has just begun is told from one that does not run", async () => {
+    const server = await listen("127.0.0.1", 28_019, () => undefined);
+    expect(await monitorState("127.0.0.1", 28_019)).toBe("starting");
+    server.stop();
+    expect(await monitorState("127.0.0.1", 28_020)).toBe("off");
+  });
+
+  test("can only be read, and is read under this host's own names alone", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    await monitor.round();
+    const server = await listen("127.0.0.1", 28_018, () => monitor.served);
+    const ask = (path: string, host = "127.0.0.1:28018", method = "GET") =>
+      fetch(`http://127.0.0.1:28018${path}`, { method, headers: { host } });
+    expect((await ask("/", undefined, "POST")).status).toBe(405);
+    expect((await ask("/api/facts")).status).toBe(403);
+    const view = await ask("/api/view", "pve1:8016");
+    expect(view.status).toBe(200);
+    expect(view.headers.get("content-security-policy")).toContain("default-src 'none'");
+    expect(view.headers.get("x-frame-options")).toBe("DENY");
+    expect((await ask("/api/view", "PVE1.tail1234.ts.net.")).status).toBe(200);
+    for (const path of ["/", "/api/view", "/metrics"]) {
+      // The name of a page of somebody else's, which turned into this address.
+      const said = await ask(path, "pve1.example.com:28018");
+      expect([said.status, await said.text()]).toEqual([
+        421,
+        "This node is not known by that hostname. Open the dashboard at http://127.0.0.1:8016/\n",
+      ]);
+    }
+    server.stop();
+    monitor.close();
+  });
+});
+
+function openFiles(): number {
+  return readdirSync("/proc/self/fd").length;
+}
+
+/** Connections of another host that never end their question. */
+async function hold(count: number, port: number): Promise<Socket[]> {
+  const sockets = Array.from({ length: count }, () => {
+    const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
+    socket.on("error", () => undefined);
+    socket.resume();
+    socket.write("GET /api/view HTTP/1.1\r\nX: ");
+    return socket;
+  });
+  await Bun.sleep(1_500);
+  return sockets;
+}

@@ -1,0 +1,89 @@
+import { expect, test } from "bun:test";
+import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { FACTS_DIR, readAnswers, readerProgram, writtenMs } from "../../../../src/health/monitor/reader.ts";
+import { poll } from "../../../../src/host/run.ts";
+
+/** Programs that the machine of a developer need not have: ping, and a journal in which corosync writes when asked. */
+const PROGRAMS = {
+  ping: 'echo "6 packets transmitted, 6 received, 0% packet loss"',
+  journalctl: `case "$*" in *--follow*) while [ ! -e "$NEWS" ]; do sleep 0.1; done; echo "link: host: 3 link: 0 is down"; exec sleep 100 ;; esac`,
+} as const;
+
+test("the reader asks for all, and again as soon as corosync says that something has changed", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
+  const conf = join(folder, "corosync.conf");
+  const news = join(folder, "news");
+  await writeFile(conf, "    ring0_addr: 127.0.0.1\n    ring0_addr: 127.0.0.2\n    ring0_addr: 127.0.0.3\n");
+  for (const [name, text] of Object.entries(PROGRAMS))
+    await writeFile(join(folder, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
+  const program = readerProgram({ node: "pve1", address: "127.0.0.1" })
+    .replaceAll(FACTS_DIR, folder)
+    .replaceAll("/etc/corosync/corosync.conf", conf);
+  const reader = Bun.spawn(["sh", "-c", program], {
+    env: { PATH: `${folder}:${process.env.PATH}`, NEWS: news },
+    stdout: "ignore",
+    stderr: "ignore",
+    // A group of its own, which ends with all that it started.
+    detached: true,
+  });
+  try {
+    const first = await poll(30_000, 50, () => readAnswers(folder));
+    // This machine is no Proxmox host: files that are missing end cat with 1.
+    expect(first?.answers.get("masterConf")).toEqual({ exitCode: 1, stdout: "" });
+    for (const address of ["127.0.0.2", "127.0.0.3"])
+      expect(first?.answers.get(`echo-${address}`)?.stdout).toContain("6 packets transmitted, 6 received");
+    expect(first?.answers.has("echo-127.0.0.1")).toBe(false);
+    await Bun.sleep(1_000);
+    const before = writtenMs(folder);
+    await writeFile(news, "");
+    const later = await poll(20_000, 50, async () => {
+      const next = await readAnswers(folder);
+      return next && next.oldestMs > (first?.oldestMs ?? 0) ? next : undefined;
+    });
+    expect(later?.answers.get("masterConf")?.exitCode).toBe(1);
+    expect(writtenMs(folder)).toBeGreaterThan(before);
+  } finally {
+    process.kill(-reader.pid, "SIGKILL");
+    await reader.exited;
+    await rm(folder, { recursive: true });
+  }
+}, 70_000);
+
+test("what was read last counts, whatever the clock said, also that nothing came", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
+  try {
+    const answer = (mark: string, name: string, text: string) => `${mark} ${name} 0\n${text}\n`;
+    const write = (part: string, mark: string, clock: number, ...answers: readonly string[]) =>
+      writeFile(join(folder, part), `${mark} ${clock}\n${answers.join("")}`);
+    await write(
+      ...(["seldom", "20-a", 9_000_000] as const),
+      ...["quorum", "conf", "packages"].map((name) => answer("20-a", name, "old")),
+    );
+    await write("often", "100-b", 5_000, answer("100-b", "quorum", "newer"), "100-b conf late\n");
+    await write("now", "101-c", 6_000, answer("101-c", "quorum", "newest"));
+    const read = await readAnswers(folder);
+    expect(read?.clockMs).toBe(6_000);
+    expect([...(read?.answers ?? [])].map(([name, { stdout }]) => [name, stdout])).toEqual([
+      ["quorum", "newest"],
+      ["packages", "old"],
+    ]);
+    expect([...(read?.late ?? [])]).toEqual(["conf"]);
+    // The conf was asked for when the rest of "often" was: nothing that changes is older.
+    expect(read?.oldestMs).toBe(5_000);
+  } finally {
+    await rm(folder, { recursive: true });
+  }
+});
+
+test("what cannot be read is no absence: a monitor without files to open is still that of a member", async () => {
+  const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
+  try {
+    expect(await readAnswers(folder)).toBeUndefined();
+    await mkdir(join(folder, "now"));
+    expect(readAnswers(folder)).rejects.toThrow("EISDIR");
+  } finally {
+    await rm(folder, { recursive: true });
+  }
+});

@@ -1,0 +1,33 @@
+import { expect, test } from "bun:test";
+import { ago, percent, roundTrip, wait } from "../../../../src/health/monitor/page/format.ts";
+
+test("times are as rough as people say them", () => {
+  const seen = [-5, 59, 60, 719, 7_140, 7_200, 86_400, 200_000].map((age) => ago(1_000_000 - age, 1_000_000));
+  expect(seen).toEqual([
+    "just now",
+    "just now",
+    "1 min ago",
+    "11 min ago",
+    "119 min ago",
+    "2 h ago",
+    "24 h ago",
+    "2 days ago",
+  ]);
+});
+
+test("a little loss is not shown as none, and what is not known not as 0", () => {
+  expect([null, 0, 0.0004, 0.004, 0.031, 0.0996, 1].map(percent)).toEqual([
+    "–",
+    "0 %",
+    "< 0.1 %",
+    "0.4 %",
+    "3.1 %",
+    "10 %",
+    "100 %",
+  ]);
+});
+
+test("round trips and waits have as many figures as one can use", () => {
+  expect([null, 0.0004, 0.0214, 1.24].map(roundTrip)).toEqual(["–", "0.4 ms", "21 ms", "1.2 s"]);
+  expect([null, 0.021, 0.2211, 1.24, 12.4].map(wait)).toEqual(["–", "21 ms", "0.22 s", "1.2 s", "12 s"]);
+});

@@ -1,0 +1,83 @@
+import { describe, expect, test } from "bun:test";
+import { mergeJobs } from "../../../../src/membership/import/jobs.ts";
+import { oldJobs } from "../../../../src/membership/import/old-jobs.ts";
+import { parseSections, putSections, setting } from "../../../../src/pve/section-file.ts";
+
+/** pve3 joins; its "nas" becomes "nas-pve3", and the cluster's own "nas" stays with the members. */
+const joiner = {
+  ...{ node: "pve3", members: ["pve1", "pve2"], guests: ["300"], pools: new Map([["shop", "shop-pve3"]]) },
+  storages: { ids: new Map([["nas", "nas-pve3"]]), here: new Set(["local", "nas-pve3"]) },
+};
+const merge = (own: string, cluster: string, more = {}) => {
+  const merged = mergeJobs(own, cluster, { ...joiner, ...more });
+  const nodes = parseSections(merged.text).map((job) => [job.id, setting(job, "node")] as const);
+  return { ...merged, nodes: Object.fromEntries(nodes) };
+};
+
+describe("a backup job of the cluster for all guests", () => {
+  test("includes the joiner's where its storage is there, and the plan says so", () => {
+    const job = "vzdump: nightly\n\tall 1\n\tschedule 02:00\n\tstorage local\n";
+    const { text, holds } = merge("", job);
+    expect(text).toBe(job);
+    expect(holds.join()).toMatch(/"nightly" also backs up this host's guests to "local"$/);
+    expect(merge("", `${job}\texclude 100,300\n`).holds.join()).toContain('to "local", except 300');
+  });
+
+  // Without a guest there, too: Proxmox looks for the storage first.
+  for (const [what, settings] of [
+    ["backups", "all 1\n\tstorage nas"],
+    ["backups of all but one guest", "exclude 100\n\tstorage nas"],
+    ["images of fleecing", "all 1\n\tfleecing enabled=1,storage=nas\n\tstorage local"],
+  ] as const) {
+    test(`goes on for each member alone where the joiner has no storage for its ${what}`, () => {
+      const { nodes, holds } = merge("", `vzdump: nightly\n\t${settings}\n`, { guests: [] });
+      expect(nodes).toEqual({ nightly: "pve1", "nightly-pve2": "pve2" });
+      expect(holds.join()).toMatch(
+        /"nightly" does not include this host's guests, because its storage "nas" is not available here/,
+      );
+    });
+  }
+
+  test("stays as it is where it is for some guests, or for one node", () => {
+    const jobs = "vzdump: a\n\tvmid 100\n\tstorage nas\n\nvzdump: b\n\tall 1\n\tnode pve2\n\tstorage nas\n";
+    expect(merge("", jobs)).toMatchObject({ text: jobs, holds: [] });
+  });
+});
+
+test("the joiner's own jobs are for its guests alone, with the names that hold in the cluster", () => {
+  const own =
+    "vzdump: a\n\tall 1\n\tfleecing 1,storage=nas\n\tstorage nas\n\nvzdump: b\n\tpool shop\n\nrealm-sync: c\n";
+  const { text, added, left } = merge(own, "vzdump: b\n\tvmid 200\n");
+  expect(text).toContain(
+    "vzdump: a\n\tall 1\n\tfleecing 1,storage=nas-pve3\n\tstorage nas-pve3\n\tnode pve3\n",
+  );
+  expect(text).toContain("vzdump: b-pve3\n\tpool shop-pve3\n\tnode pve3\n");
+  expect([added, left]).toEqual([2, ['job "c" (realm-sync)']]);
+});
+
+test("jobs of a host that was installed before Proxmox VE 7.1 are read from the lines for cron", () => {
+  const { jobs, left } = oldJobs(`# cluster wide vzdump cron schedule
+# Automatically generated file - do not edit
+
+PATH="/usr/sbin:/usr/bin:/sbin:/bin"
+
+30 2 * * sat,sun     root vzdump 100 101 --mailto 'a@example.org b@example.org' --quiet 1 --storage nas
+5 14 * * *           root #vzdump --all 1 --exclude=300 --mode stop
+@daily root vzdump 100
+`);
+  expect(putSections("", jobs)).toBe(`vzdump: old-backup-1
+	schedule sat,sun 02:30
+	enabled 1
+	mailto a@example.org b@example.org
+	storage nas
+	vmid 100,101
+
+vzdump: old-backup-2
+	schedule 14:05
+	enabled 0
+	all 1
+	exclude 300
+	mode stop
+`);
+  expect(left).toEqual(['"@daily root vzdump 100" in vzdump.cron']);
+});

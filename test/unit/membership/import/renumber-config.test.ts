@@ -1,0 +1,125 @@
+import { describe, expect, test } from "bun:test";
+import fc from "fast-check";
+import {
+  renumberConfig,
+  renumberJobs,
+  renumberUsers,
+  renumberVolume,
+  volumesOf,
+} from "../../../../src/membership/import/renumber-config.ts";
+
+const CONFIG = `#moved from local:105/vm-105-disk-0.qcow2
+boot: order=scsi0
+efidisk0: local-zfs:vm-105-disk-1,efitype=4m,size=1M
+ide0: local-zfs:vm-105-cloudinit,media=cdrom
+ide2: local:iso/debian-105.iso,media=cdrom,size=700M
+name: vm-105-disk-0
+net0: virtio=BC:24:11:00:01:05,bridge=vmbr0
+parent: one
+scsi0: file=local:9000/base-9000-disk-0.qcow2/105/vm-105-disk-0.qcow2,serial=105,size=32G
+scsi1: none,media=cdrom
+sata0: /dev/disk/by-id/vm-105-disk-0
+startup: order=105
+unused0: local-zfs:vm-105-disk-7
+
+[PENDING]
+tpmstate0: local-zfs:vm-105-disk-2,size=4M,version=v2.0
+
+[one]
+scsi0: local:9000/base-9000-disk-0.qcow2/105/vm-105-disk-0.qcow2,serial=105,size=32G
+virtio3: local-zfs:vm-1050-disk-0,size=1G
+vmstate: local-zfs:vm-105-state-one
+`;
+
+const KINDS = ["block", "folder", "clone", "linked", "free name"] as const;
+
+describe("a VM's configuration", () => {
+  test("gets the new number in the names of its own disks, in all sections, and nowhere else", () => {
+    const changed = renumberConfig(CONFIG, 105, 110).split("\n");
+    const differing = CONFIG.split("\n").flatMap((line, index) =>
+      line === changed[index] ? [] : [changed[index]],
+    );
+    expect(differing).toEqual([
+      "efidisk0: local-zfs:vm-110-disk-1,efitype=4m,size=1M",
+      "ide0: local-zfs:vm-110-cloudinit,media=cdrom",
+      "scsi0: file=local:9000/base-9000-disk-0.qcow2/110/vm-110-disk-0.qcow2,serial=105,size=32G",
+      "unused0: local-zfs:vm-110-disk-7",
+      "tpmstate0: local-zfs:vm-110-disk-2,size=4M,version=v2.0",
+      "scsi0: local:9000/base-9000-disk-0.qcow2/110/vm-110-disk-0.qcow2,serial=105,size=32G",
+      "vmstate: local-zfs:vm-110-state-one",
+    ]);
+  });
+
+  test("names each disk once, with the guest that it belongs to", () => {
+    expect(volumesOf(CONFIG).map(({ id, owner }) => [id.split("/").at(-1), owner])).toEqual([
+      ["local-zfs:vm-105-disk-1", 105],
+      ["local-zfs:vm-105-cloudinit", 105],
+      ["vm-105-disk-0.qcow2", 105],
+      ["local-zfs:vm-105-disk-7", 105],
+      ["local-zfs:vm-105-disk-2", 105],
+      ["local-zfs:vm-1050-disk-0", 1050],
+      ["local-zfs:vm-105-state-one", 105],
+    ]);
+  });
+
+  test("is the same again after a number and back, whatever is in it", () => {
+    const id = fc.integer({ min: 100, max: 120 });
+    const volume = fc.tuple(id, id, fc.nat(3), fc.constantFrom(...KINDS)).map(([owner, base, disk, kind]) => {
+      const name = `vm-${owner}-disk-${disk}`;
+      const ids = {
+        block: `zfs:${name}`,
+        folder: `local:${owner}/${name}.qcow2`,
+        clone: `zfs:base-${base}-disk-0/${name}`,
+        linked: `local:${base}/base-${base}-disk-0.raw/${owner}/${name}.qcow2`,
+        "free name": `local:${owner}/data.raw`,
+      };
+      return ids[kind];
+    });
+    const line = fc.oneof(
+      fc
+        .tuple(fc.constantFrom("scsi1", "unused0", "vmstate", "name"), volume)
+        .map((parts) => parts.join(": ")),
+      fc.string(),
+    );
+    fc.assert(
+      fc.property(fc.array(line), id, (lines, from) => {
+        const text = lines.join("\n");
+        const there = renumberConfig(text, from, 999);
+        expect(volumesOf(there).some(({ owner }) => owner === from)).toBe(false);
+        expect(volumesOf(there).length).toBe(volumesOf(text).length);
+        expect(renumberConfig(there, 999, from)).toBe(text);
+      }),
+    );
+  });
+
+  test("leaves the disk of a template alone, which no storage renames", () => {
+    for (const base of ["zfs:base-105-disk-0", "local:105/base-105-disk-0.raw"]) {
+      expect(renumberVolume(base, 105, 110)).toBe(base);
+    }
+  });
+});
+
+test("backup jobs include and exclude the new number, and keep all else", () => {
+  const jobs =
+    "vzdump: a-105\n\tvmid 1050,105\n\tmaxfiles 105\n\nvzdump: b\n\tall 1\n\texclude 105\n\texclude-path /105\n";
+  expect(renumberJobs(jobs, 105, 110)).toBe(
+    "vzdump: a-105\n\tvmid 1050,110\n\tmaxfiles 105\n\nvzdump: b\n\tall 1\n\texclude 110\n\texclude-path /105\n",
+  );
+});
+
+test("pools and rights have the new number, and names and comments keep theirs", () => {
+  const users = `user:105@pve:1:0::::105::
+group:105:105@pve::
+pool:105:room 105:105,1050:local:
+acl:1:/vms/105:105@pve:PVEAdmin:
+acl:1:/vms/1050:105@pve:PVEAdmin:
+acl:0:/pool/105:105@pve:PVEAdmin:
+`;
+  expect(renumberUsers(users, 105, 110)).toBe(`user:105@pve:1:0::::105::
+group:105:105@pve::
+pool:105:room 105:110,1050:local:
+acl:1:/vms/110:105@pve:PVEAdmin:
+acl:1:/vms/1050:105@pve:PVEAdmin:
+acl:0:/pool/105:105@pve:PVEAdmin:
+`);
+});

@@ -1,0 +1,41 @@
+import { expect, test } from "bun:test";
+import { openGate, openHost } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { ASK_DATABASE } from "../../../../src/host/pve-database.ts";
+import { readSides } from "../../../../src/membership/recover/facts.ts";
+import { houseWords } from "../../../../src/membership/recover/force-quorum.ts";
+import { fakeHost } from "../../fake-host.ts";
+import { clusterOf } from "../../health/cluster-of.ts";
+
+const ROOT = '[{"path":"","version":7,"writer":1,"mtime":1,"type":4,"digest":""}]';
+const ALONE =
+  "Quorate:          No\nExpected votes:   3\nTotal votes:      1\n0x00000001          1 pve1 (local)\n";
+const REFUSED = { exitCode: 1, stderr: "Cannot initialize QUORUM service" };
+
+test("a corosync that refuses to answer while it runs is asked again, and not taken for one that is off", async () => {
+  expect(await votesOf([REFUSED, ALONE], "active\n")).toEqual([1]);
+});
+
+test("a corosync that systemd knows as ended has no votes", async () => {
+  expect(await votesOf([REFUSED], "failed\n")).toEqual([0]);
+});
+
+test("going on without several members warns that they could get a quorum on their LAN, and one cannot", () => {
+  expect(houseWords([{ name: "pve2" }, { name: "pve3" }]).join()).toContain("If pve2 and pve3 share a LAN");
+  expect(houseWords([{ name: "pve2" }])).toEqual([]);
+});
+
+/** The votes of each side, by what corosync-quorumtool answers one time after the other on pve1. */
+async function votesOf(said: (string | typeof REFUSED)[], unit: string): Promise<number[]> {
+  const answers = { [ASK_DATABASE.join(" ")]: ROOT, "systemctl is-active": unit, "corosync-quorumtool": "" };
+  const { transport } = fakeHost({}, answers);
+  const run: typeof transport.run = async (argv, options) => {
+    const result = await transport.run(argv, options);
+    if (argv[0] !== "corosync-quorumtool") return result;
+    const next = said.shift() ?? "";
+    return typeof next === "string" ? { ...result, stdout: next } : { ...result, ...next };
+  };
+  const shell = openHost({ ...transport, run }, openGate(noJournal), noJournal);
+  const sides = await readSides({ facts: clusterOf(), shells: new Map([["pve1", shell]]) });
+  return sides.map(({ votes }) => votes);
+}

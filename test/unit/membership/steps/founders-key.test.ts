@@ -1,0 +1,34 @@
+import { expect, test } from "bun:test";
+import { openGate, openHost } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { foundersKey } from "../../../../src/membership/steps/create-cluster.ts";
+import type { Cluster } from "../../../../src/pve/types.ts";
+import { fakeHost } from "../../fake-host.ts";
+
+const cluster: Cluster = {
+  name: "tailmox",
+  quorate: false,
+  expectedVotes: 1,
+  presentVotes: 0,
+  qdevice: false,
+  members: [{ name: "pve1", id: 10, link0: "100.64.0.1", votes: 1, published: undefined, online: true }],
+};
+const made = JSON.stringify({ cluster: "tailmox", by: "tailmox up", at: "2026-01-01T00:00:00.000Z" });
+
+function host(size: string, files: Record<string, string> = { "/var/lib/tailmox/created.json": made }) {
+  const fake = fakeHost(files, { stat: size });
+  return { fake, host: openHost(fake.transport, openGate(noJournal), noJournal) };
+}
+
+const holds = (size: string, files?: Record<string, string>, among = cluster) =>
+  foundersKey(among).check(host(size, files).host);
+
+test("an empty key is replaced only where up made this cluster of one", async () => {
+  expect(await holds("0\n")).toBe(false);
+  expect(await holds("256\n")).toBe(true);
+  expect(await holds("")).toBe(true);
+  expect(await holds("0\n", {})).toBe(true);
+  expect(
+    await holds("0\n", undefined, { ...cluster, members: [...cluster.members, ...cluster.members] }),
+  ).toBe(true);
+});

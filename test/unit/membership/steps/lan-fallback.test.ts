@@ -1,0 +1,147 @@
+import { describe, expect, test } from "bun:test";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { diagnose } from "../../../../src/health/diagnose.ts";
+import { HOUSE_FILE, type Housed, houseText, ON_LAN_MARK } from "../../../../src/host/lan-fallback-file.ts";
+import { homeLanOf } from "../../../../src/host/network.ts";
+import { run } from "../../../../src/host/run.ts";
+import { HOUSE_SCRIPT } from "../../../../src/membership/steps/lan-fallback.ts";
+import { knetStats, parseCmap } from "../../../../src/pve/corosync.ts";
+import { clusterOf, confOf, OFF, votes } from "../../health/cluster-of.ts";
+
+const HOUSE = "100.64.0.1 192.168.1.11 pve1\n100.64.0.2 192.168.1.12 pve2\n";
+const lan = (id: number, router = "aa") => ({
+  address: `192.168.1.1${id}`,
+  network: "192.168.1.0/24",
+  router,
+});
+const housed = (id: number, at: Housed["lan"]): Housed => ({
+  name: `pve${id}`,
+  address: `100.64.0.${id}`,
+  lan: at,
+});
+
+describe("a house", () => {
+  const own = housed(1, lan(1));
+
+  test("is told from another with the same network by its router", () => {
+    const all = [housed(2, lan(2)), own, housed(3, lan(3, "bb"))];
+    expect(all.map((one) => houseText(one, all, ""))).toEqual([HOUSE, HOUSE, ""]);
+  });
+
+  test("keeps a member that is off, and forgets one that was removed", () => {
+    expect(houseText(own, [own, housed(2, "unknown")], HOUSE)).toBe(HOUSE);
+    expect(houseText(own, [own], HOUSE)).toBe("");
+  });
+
+  test("is the network of the router, unless that is a provider's", () => {
+    const device = (ifname: string, local: string) => ({ ifname, addr_info: [{ local, prefixlen: 24 }] });
+    const found = (state: string) =>
+      homeLanOf(
+        JSON.stringify([device("san0", "10.0.0.1"), device("vmbr0", "192.168.1.11")]),
+        '[{"gateway":"192.168.1.1"}]',
+        JSON.stringify([{ dst: "192.168.1.1", lladdr: "AA", state: [state] }]),
+      );
+    expect([found("STALE"), found("PERMANENT")]).toEqual([lan(1), undefined]);
+  });
+});
+
+describe("doctor", () => {
+  test("says that the LAN is used, and not what only follows from it", () => {
+    const conf = `${ON_LAN_MARK}\n${confOf(5)}`;
+    const links = knetStats(
+      parseCmap("stats.knet.node2.link0.connected (u8) = 0\nstats.knet.node2.link1.connected (u8) = 1\n"),
+    );
+    const found = diagnose(clusterOf({ pve1: { conf, links, quorum: votes([1, 2]) }, pve2: OFF, pve3: OFF }));
+    expect(found.map(({ id }) => id)).toEqual(["on-lan"]);
+  });
+
+  test("says how a move that was cut off goes on", () => {
+    const found = diagnose(clusterOf({ pve1: { movingTo: "lan" }, pve2: { silent: "refused" } }));
+    expect(found).toMatchObject([{ id: "half-moved", fix: expect.stringContaining("tailmox up --to-lan") }]);
+  });
+
+  test("advises where a house with the majority does not know its addresses", () => {
+    const found = (noted: string) =>
+      diagnose(
+        clusterOf({
+          pve1: { house: { lan: lan(1), noted: HOUSE } },
+          pve2: { house: { lan: lan(2), noted } },
+        }),
+      );
+    expect(found(HOUSE)).toEqual([]);
+    expect(found(HOUSE.replace(".11", ".7"))).toMatchObject([{ id: "unknown-house", members: ["pve2"] }]);
+  });
+});
+
+describe("the service", () => {
+  test("gives corosync the LAN after a minute, and takes it away a minute after the tailnet is back", async () => {
+    expect(await serve({ seconds: 55 })).toEqual({ conf: confOf(5), reloads: 0 });
+    const { conf, reloads } = await serve({ seconds: 90 });
+    expect(conf.match(/(?<=ring1_addr: ).*/g)).toEqual(["192.168.1.11", "192.168.1.12", "100.64.0.3"]);
+    expect(reloads).toBe(1);
+    const back = { hears: "2.link0 2.link1 3.link0", conf };
+    expect(await serve({ ...back, seconds: 55 })).toEqual({ conf, reloads: 0 });
+    expect(await serve({ ...back, seconds: 70 })).toEqual({ conf: confOf(5), reloads: 1 });
+  });
+
+  test.each([
+    ["a member elsewhere is heard", { hears: "3.link0" }],
+    ["the other one of the house is off", { neighbour: "FAILED" }],
+    ["that one answers in the tailnet, and only lacks corosync", { answering: "100.64.0.2" }],
+    ["this host is on another LAN", { address: "192.168.1.111" }],
+    [
+      "the house has half of the votes",
+      { conf: confOf(5).replace("nodeid: 3", "nodeid: 3\n quorum_votes: 2") },
+    ],
+    ["a third vote makes it half", { conf: `${confOf(5)}quorum {\n  device {\n    votes: 1\n  }\n}\n` }],
+    [
+      "the cluster has a second link",
+      { conf: confOf(5).replaceAll("nodeid:", "ring1_addr: 10.1.1.1\n nodeid:") },
+    ],
+  ] as [string, Partial<typeof WITHOUT_INTERNET>][])("does nothing where %s", async (_, world) => {
+    expect(await serve(world)).toEqual({ conf: world.conf ?? confOf(5), reloads: 0 });
+  });
+});
+
+const WITHOUT_INTERNET = {
+  conf: confOf(5),
+  hears: "",
+  answering: "nobody",
+  neighbour: "lladdr aa REACHABLE",
+  address: "192.168.1.11",
+  seconds: 70,
+};
+
+/** The script on pve1, with a clock that only its sleep moves. */
+async function serve(different: Partial<typeof WITHOUT_INTERNET>) {
+  const world = { ...WITHOUT_INTERNET, ...different };
+  const dir = await mkdtemp(join(tmpdir(), "house-"));
+  const played = `cd ${dir}; echo 0 >uptime; : >reloads; cp conf running
+    sleep() { now=$(($(cat uptime) + $1)); echo $now >uptime; [ $now -le ${world.seconds} ]; }
+    uname() { echo pve1.example.lan; }
+    sync() { :; }
+    ping() { [ "$7" = ${world.answering} ]; }
+    ip() { echo "inet ${world.address}/24 ${world.neighbour}"; }
+    timeout() {
+      if [ "$2" = corosync-cfgtool ]; then echo >>reloads; cp conf running; return; fi
+      echo 'stats.knet.node1.link0.connected (u8) = 1'
+      ! grep -q ring1_addr running || echo 'stats.knet.node1.link1.connected (u8) = 0'
+      case '${world.hears}' in *2.link0*3.link0*) ;; *) echo 'stats.knet.node9.link0.connected (u8) = 0' ;; esac
+      for link in ${world.hears}; do echo "stats.knet.node$link.connected (u8) = 1"; done
+    }\n`;
+  try {
+    await Promise.all([writeFile(join(dir, "conf"), world.conf), writeFile(join(dir, "house"), HOUSE)]);
+    const script = HOUSE_SCRIPT.replace("/etc/corosync/corosync.conf", "conf")
+      .replace(HOUSE_FILE, "house")
+      .replace("/proc/uptime", "uptime");
+    expect((await run(["sh", "-c", played + script])).stderr).toBe("");
+    const [conf, reloads] = await Promise.all(
+      ["conf", "reloads"].map((name) => readFile(join(dir, name), "utf8")),
+    );
+    return { conf: conf ?? "", reloads: reloads?.length };
+  } finally {
+    await rm(dir, { recursive: true });
+  }
+}

@@ -1,0 +1,18 @@
+import { expect, spyOn, test } from "bun:test";
+import { openApi, parseCredential } from "../../../../src/tailnet/api/http.ts";
+import { HOSTED_API, openControlPlane } from "../../../../src/tailnet/api/open.ts";
+
+test.each(["hskey-api-secret", "hskey-client-id-secret"])(
+  "a key of a headscale server is not sent to Tailscale's own, though nobody said where that server is: %s",
+  async (key) => {
+    const sent = spyOn(globalThis, "fetch").mockRejectedValue(new Error("no network here"));
+    const opened = openControlPlane(`${HOSTED_API}/`, parseCredential(key));
+    await expect(opened).rejects.toMatchObject({ code: "E_API_CREDENTIALS" });
+    expect(sent).not.toHaveBeenCalled();
+    sent.mockRestore();
+  },
+);
+
+test.each(["", "/", "/api/v2", "/api/v2/"])("the API's address may end with %j", (end) => {
+  expect(openApi(`https://api.tailscale.com${end}`, parseCredential("tskey-api-k-b")).url).toBe(HOSTED_API);
+});
