@@ -8,8 +8,8 @@ import {
   type Flag,
   type Flags,
   helpText,
-  lookFlags,
   type Command as OwnCommand,
+  readOnlyFlags,
 } from "../src/cli/command.ts";
 import { TOPICS, titleOf } from "../src/commands/help.ts";
 import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/commands/help-errors.ts";
@@ -51,7 +51,7 @@ ${[changeFlags.yes, changeFlags.dryRun, changeFlags.json, changeFlags.verbose].m
 
 /** Takes the common options out of a command's help, unless it describes them in its own way. Returns their names. */
 function hideCommonOptions(command: Command): string[] {
-  const common = [...Object.values<Flag>(lookFlags), ...Object.values<Flag>(changeFlags)].map(
+  const common = [...Object.values<Flag>(readOnlyFlags), ...Object.values<Flag>(changeFlags)].map(
     ([words, help, takes]) => `${words} ${help}${defaultWords(takes)}`,
   );
   const hidden = command.options.filter(({ flags, description }) =>
@@ -133,7 +133,7 @@ On the first host, on each further host, and then on any node, run:
 The manual is built in, and works without a network: tailmox help`)}
 ${groups.join("\n")}
 .SH COMMON OPTIONS
-${flagParts({ ...lookFlags, ...changeFlags, help: ["--help", "print the help of a command"] })}
+${flagParts({ ...readOnlyFlags, ...changeFlags, help: ["--help", "print the help of a command"] })}
 .SH EXIT STATUS
 ${EXIT_STATUS.map((what, status) => `.TP 4\n${status}\n${roff(what)}`).join("\n")}
 .PP
@@ -161,7 +161,7 @@ function commandPart(parent: string, command: OwnCommand | CommandGroup): string
   const name = `${parent}${command.name}`;
   const isGroup = "commands" in command;
   const args = isGroup ? " COMMAND" : command.args === undefined ? "" : ` ${command.args}`;
-  const common = Object.keys({ ...lookFlags, ...changeFlags });
+  const common = Object.keys({ ...readOnlyFlags, ...changeFlags });
   const own = isGroup ? [] : Object.entries(command.flags).filter(([flag]) => !common.includes(flag));
   return [
     `.SS tailmox ${name}${roff(args)}`,

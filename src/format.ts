@@ -83,6 +83,6 @@ export function size(bytes: number): string {
 }
 
 /** "guest 104", "guests 100, 104". */
-export function guestWords(ids: readonly string[]): string {
+export function formatGuests(ids: readonly string[]): string {
   return `${ids.length === 1 ? "guest" : "guests"} ${ids.join(", ")}`;
 }

@@ -10,19 +10,19 @@ import { bandwidthCommands } from "./commands/bandwidth.ts";
 import { checkCommand } from "./commands/check.ts";
 import { deviceCommands } from "./commands/devices.ts";
 import { doctorCommand } from "./commands/doctor.ts";
-import { takeoverCommand } from "./commands/failover.ts";
+import { failoverCommand } from "./commands/failover.ts";
 import { forecastCommand } from "./commands/forecast.ts";
 import { helpCommand, pageOf } from "./commands/help.ts";
 import { keyCommands } from "./commands/key.ts";
 import { latencyCommand } from "./commands/latency.ts";
 import { leaveCommand } from "./commands/leave.ts";
-import { moveCommand } from "./commands/migrate.ts";
+import { migrateCommand } from "./commands/migrate.ts";
 import { monitorCommands } from "./commands/monitor.ts";
 import { policyCommands } from "./commands/policy.ts";
-import { voteCommands } from "./commands/qdevice.ts";
+import { qdeviceCommands } from "./commands/qdevice.ts";
 import { recoverCommand } from "./commands/recover.ts";
 import { removeCommand } from "./commands/remove.ts";
-import { copyCommand } from "./commands/replicate.ts";
+import { replicateCommand } from "./commands/replicate.ts";
 import { serviceCommands } from "./commands/service.ts";
 import { statusCommand } from "./commands/status.ts";
 import { supportCommand } from "./commands/support.ts";
@@ -48,8 +48,8 @@ Examples:
 
 /** All commands, as `tailmox --help` groups them. */
 export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)[]>> = {
-  "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, voteCommands],
-  "Replicate, fail over and migrate:": [copyCommand, takeoverCommand, moveCommand],
+  "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, qdeviceCommands],
+  "Replicate, fail over and migrate:": [replicateCommand, failoverCommand, migrateCommand],
   "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],
   "Measure and tune the links:": [latencyCommand, forecastCommand, tuneCommand, bandwidthCommands],
   "Troubleshoot:": [doctorCommand, recoverCommand, attachCommand, supportCommand, helpCommand],

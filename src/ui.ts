@@ -22,7 +22,7 @@ export interface Progress extends StepDisplay {
 }
 
 export interface Phase {
-  doing(words: string): void;
+  update(words: string): void;
   ok(words: string): void;
   /** Nothing wrong, but nothing there yet. */
   absent(words: string): void;
@@ -57,7 +57,7 @@ export interface StepDisplay {
 
 export interface ShownStep {
   /** What goes on right now. */
-  doing(words: string): void;
+  update(words: string): void;
   ok(result: string): void;
   warn(words: string): void;
 }

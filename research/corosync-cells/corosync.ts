@@ -5,7 +5,7 @@ import { ensureImage } from "../../lab/images/image.ts";
 import type { LabPlan } from "../../lab/plan.ts";
 import { daemonLog, daemonPid, startDaemon } from "../../lab/processes.ts";
 import { runOk } from "../../src/host/run.ts";
-import { type Cmap, parseCmap } from "../../src/pve/corosync.ts";
+import { type Cmap, parseCmap } from "../../src/pve/corosync/cmap.ts";
 import { corosyncConf } from "./conf.ts";
 import { type PlacedCell, portAt } from "./fabric.ts";
 import { cellsProgram } from "./program.ts";

@@ -1,5 +1,5 @@
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import { knetStats, parseCmap } from "../../src/pve/corosync.ts";
+import { knetStats, parseCmap } from "../../src/pve/corosync/cmap.ts";
 import type { RingOfThree } from "../../test/cluster/tune/ring-of-three.ts";
 import type { Event } from "./events.ts";
 

@@ -32,7 +32,7 @@ export type Given<F extends Flags> = {
 };
 
 /** Flags of every command. A command that only looks leaves no trace, unless it is told to. */
-export const lookFlags = {
+export const readOnlyFlags = {
   json: ["--json", "print only the result, as JSON, on stdout"],
   verbose: ["--verbose", "show each command and change as it happens"],
   logFile: ["--log-file <FILE>", "write a log to FILE (default: none)", z.string().optional()],
@@ -42,8 +42,8 @@ export const lookFlags = {
 export const changeFlags = {
   yes: ["--yes", "confirm the plan without asking"],
   dryRun: ["--dry-run", "show the plan and change nothing"],
-  json: lookFlags.json,
-  verbose: lookFlags.verbose,
+  json: readOnlyFlags.json,
+  verbose: readOnlyFlags.verbose,
   logFile: ["--log-file <FILE>", "write the log to FILE", z.string().default("/var/log/tailmox.log")],
 } as const satisfies Flags;
 

@@ -7,7 +7,7 @@ import { poll } from "../host/run.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf, lockRun } from "../host/unit.ts";
 import type { Ask, ShownPlan } from "../ui.ts";
 import { VERSION } from "../version.ts";
-import type { changeFlags, Given, lookFlags } from "./command.ts";
+import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
 import { envelope, errorEnvelope, errorLines, reportError } from "./report-error.ts";
 import { type KeptApply, keepApply, readApply } from "./run-record.ts";
@@ -17,7 +17,7 @@ type ChangeFlags = Omit<Given<typeof changeFlags>, "yes" | "logFile"> & {
   /** undefined: none is kept. */
   readonly logFile: string | undefined;
 };
-export type LookFlags = Given<typeof lookFlags>;
+export type ReadOnlyFlags = Given<typeof readOnlyFlags>;
 
 /** What a command that changes this host works with. */
 export interface CommandContext {
@@ -211,12 +211,12 @@ function stoppedEarly(): UserError {
 }
 
 /** This host for a command that only looks: its gate stays closed. */
-export function lookHere(flags: LookFlags): Host {
-  return openHost(localTransport("this host"), closedGate, lookJournal(flags));
+export function openReadOnlyHost(flags: ReadOnlyFlags): Host {
+  return openHost(localTransport("this host"), closedGate, readOnlyJournal(flags));
 }
 
 /** Told on stderr with --verbose, and kept only where --log-file names a place: looking leaves no trace. */
-export function lookJournal({ verbose, logFile }: LookFlags): Journal {
+export function readOnlyJournal({ verbose, logFile }: ReadOnlyFlags): Journal {
   const kept = logFile === undefined ? noJournal : openJournal(logFile);
   return verbose ? telling(kept, makeScreen(process.stderr)) : kept;
 }

@@ -40,7 +40,7 @@ export function makeScreen(stream: Output, kept?: Output): Screen {
     };
     pending = current;
     return {
-      doing(words: string) {
+      update(words: string) {
         if (words !== row.words) keep(words);
         row.words = words;
         current.live?.draw();
@@ -76,7 +76,7 @@ export function makeScreen(stream: Output, kept?: Output): Screen {
     pending = current;
     return rows.map(
       (row): Phase => ({
-        doing(words) {
+        update(words) {
           row.words = words;
           if (open.has(row)) live?.draw();
         },
@@ -93,7 +93,7 @@ export function makeScreen(stream: Output, kept?: Output): Screen {
     step(count, name, usually) {
       const shown = begin(`  ${count}  `, `${name} (${usually})`, stepLines);
       return {
-        doing: (words) => shown.doing(`${name}: ${words} (${usually})`),
+        update: (words) => shown.update(`${name}: ${words} (${usually})`),
         ok: (result) => shown.ok(`${name}: ${result}`),
         warn: (result) => shown.warn(`${name}: ${result}`),
       };
@@ -129,7 +129,7 @@ export const silentScreen: Screen = {
 };
 
 const NO_PHASE = {
-  doing: () => undefined,
+  update: () => undefined,
   ok: () => undefined,
   absent: () => undefined,
   warn: () => undefined,

@@ -1,6 +1,6 @@
 import { readFile } from "node:fs/promises";
 import { displayedCommand } from "../cli/aliases.ts";
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot } from "../cli/run.ts";
 import { APPLY_LOG, type ApplyRecord, isRunning, readApply } from "../cli/run-record.ts";
@@ -11,7 +11,7 @@ import { redact } from "../host/log.ts";
 export const attachCommand = defineCommand({
   name: "attach",
   summary: "Follow the running tailmox command, or show the output of the last one.",
-  flags: lookFlags,
+  flags: readOnlyFlags,
   help: `Once a command has started to change this host, it keeps running even if its
 terminal is closed. attach shows that command's output, follows it, and exits
 with its exit status. Ctrl-C stops only attach. After a reboot, only

@@ -1,6 +1,6 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { type SpareResult, setSpareHosts } from "../membership/planned-absence.ts";
+import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
 
 export const awayCommand = defineCommand({
   name: "away",
@@ -43,12 +43,12 @@ function note(
   assertRoot();
   return changeHere(`tailmox ${command}`, flags, async ({ host, screen, journal, ask }) => {
     const ui = { progress: screen, journal, ask };
-    const result = await setSpareHosts(host, { ...flags, nodes, undo: command === "back" }, ui);
+    const result = await setPlannedAbsence(host, { ...flags, nodes, undo: command === "back" }, ui);
     return { outcome: result.outcome, result, lines: closing(result) };
   });
 }
 
-function closing({ outcome, cluster, spare }: SpareResult): string[] {
+function closing({ outcome, cluster, spare }: PlannedAbsenceResult): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   const which = spare.length === 0 ? "none" : spare.join(", ");
   return ["", `Nodes marked as away in "${cluster}": ${which}`, "Next: tailmox status"];

@@ -1,9 +1,10 @@
-import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli/command.ts";
+import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { seconds } from "../format.ts";
+import { clock } from "../host/clock.ts";
 import { openGate } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import {
@@ -29,25 +30,25 @@ import {
 } from "../links/bandwidth/nodes.ts";
 import { applyLines, undoLines } from "../links/bandwidth/plan.ts";
 import { reachHost } from "../pve/ssh.ts";
-import { readLines, writeLines } from "../pve/state/bandwidth.ts";
-import type { Cluster } from "../pve/types.ts";
-import { rateFlag, rateWords, THIN_MBIT, withGiven, withMeasured } from "../pve/uplinks.ts";
+import { readUplinks, writeUplinks } from "../pve/state/bandwidth.ts";
+import type { ClusterStatus } from "../pve/types.ts";
+import { formatRate, rateFlag, SLOW_MBIT, withGiven, withMeasured } from "../pve/uplinks.ts";
 import { agreed } from "../ui.ts";
 
 const showCommand = defineCommand({
   name: "show",
   summary: "Show each node's bandwidth and traffic shaping, and time a write to /etc/pve.",
-  flags: lookFlags,
+  flags: readOnlyFlags,
   help: `Examples:
   tailmox bandwidth
   tailmox bandwidth --json`,
   async run(flags) {
     assertRoot();
-    const journal = lookJournal(flags);
+    const journal = readOnlyJournal(flags);
     // Open for one small file in /etc/pve, which is written, timed and removed.
     const place = { gate: openGate(journal), journal };
     const { here, roster, reached } = await reachMembers(place);
-    const lines = await readLines(here);
+    const lines = await readUplinks(here);
     const members = await readMembers(roster, reached);
     const result = { writeMs: (await timeWrite(here)) ?? null, members: memberRows(roster, members, lines) };
     console.log(flags.json ? envelope({ ok: true, result }) : plain(showLines(result).join("\n")));
@@ -159,8 +160,8 @@ Examples:
  * where that cannot be told. Never throws.
  */
 export async function thinLine(
-  { host, gate, journal, screen }: Pick<CommandContext, "host" | "gate" | "journal" | "screen">,
-  { node, cluster }: { readonly node: string; readonly cluster: Cluster },
+  { host, journal, screen }: Pick<CommandContext, "host" | "journal" | "screen">,
+  { node, cluster }: { readonly node: string; readonly cluster: ClusterStatus },
 ): Promise<string[]> {
   const own = cluster.members.find(({ name }) => name === node);
   const other = cluster.members.find(({ name, online }) => name !== node && online);
@@ -171,7 +172,7 @@ export async function thinLine(
   );
   try {
     const there = { name: other.name, address: other.link0, here: false };
-    const reached = await reachHost(host, there, { gate, journal });
+    const reached = await reachHost(host, there);
     if (reached.kind !== "host") throw new Error(reached.why);
     const ends = [
       { host, address: own.link0 },
@@ -184,8 +185,8 @@ export async function thinLine(
       () => SHORT,
     );
     const [up = 0, down = 0] = ways.map(({ mbit }) => mbit);
-    phase.ok(`${rateWords(up)} to ${other.name}, ${rateWords(down)} from it`);
-    if (Math.min(up, down) >= THIN_MBIT) return [];
+    phase.ok(`${formatRate(up)} to ${other.name}, ${formatRate(down)} from it`);
+    if (Math.min(up, down) >= SLOW_MBIT) return [];
     return [
       "One backup over this link could slow down the whole cluster.",
       "To prevent that, run tailmox bandwidth measure, then tailmox bandwidth apply.",
@@ -210,12 +211,12 @@ async function noteLine(
 ): Promise<Done> {
   const member = members.find((one) => one.host.name === host);
   const router = member ? await routerOf(member.host) : null;
-  const noted = withGiven(lines, host, { ...given, time: new Date().toISOString(), router });
-  const words = `${rateWords(given.up)} up and ${rateWords(given.down)} down`;
+  const noted = withGiven(lines, host, { ...given, time: new Date(clock.now()).toISOString(), router });
+  const words = `${formatRate(given.up)} up and ${formatRate(given.down)} down`;
   const plan = { command: "bandwidth measure", title: "Plan", losses: [] };
   const steps = [{ title: `record the bandwidth of ${host} as ${words}` }];
   if (!(await agreed({ ...plan, steps }, flags, ui(place)))) return dryRun();
-  await writeLines(here, noted);
+  await writeUplinks(here, noted);
   return { outcome: "noted", result: { outcome: "noted", lines: noted.lines }, lines: [NEXT_APPLY] };
 }
 
@@ -237,16 +238,16 @@ async function measureLines(
   const plan = { command: "bandwidth measure", title: "Plan", steps: [{ title, why }], losses: [] };
   if (!(await agreed(plan, flags, ui(place)))) return dryRun();
   const phase = place.screen.phase("Bandwidth", "measuring");
-  const measured = await measureWays(here, ways, phase.doing, limitsOf);
+  const measured = await measureWays(here, ways, phase.update, limitsOf);
   phase.ok(`${ways.length} directions measured, ${Math.ceil(measured.sentMegabytes)} MB sent`);
   const routers = await Promise.all(
     members.map(async (member) => [member.host.name, await routerOf(member.host)] as const),
   );
   // Who names a host wants its figures anew, whoever gave them.
   const { [host ?? ""]: _, ...kept } = lines.lines;
-  const now = { time: new Date().toISOString(), routers: new Map(routers) };
+  const now = { time: new Date(clock.now()).toISOString(), routers: new Map(routers) };
   const found = withMeasured({ ...lines, lines: kept }, measured.ways, now);
-  await writeLines(here, found);
+  await writeUplinks(here, found);
   const rows = memberRows(roster, new Map(members.map((member) => [member.host.name, member])), found);
   const result = {
     outcome: "measured",

@@ -1,8 +1,8 @@
 import { z } from "zod";
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { readSecretFile } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, lookHere } from "../cli/run.ts";
+import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { ERROR_CODES } from "../errors.ts";
 import { checkPeers } from "../links/check/check.ts";
@@ -23,7 +23,7 @@ export const checkCommand = defineCommand({
       "file with the peers' root passwords as HOST=PASSWORD lines, used to test UDP over SSH",
       z.string().optional(),
     ],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `PEER is a hostname or an address. Without PEER, all tagged hosts are tested.
 
@@ -50,7 +50,7 @@ Examples:
     const passwords = parsePasswords(text, peers.length === 1 ? peers[0] : undefined);
     const screen = json ? silentScreen : makeScreen(process.stdout);
     const options = { tag, peers, passwords, version: VERSION };
-    const report = await checkPeers(lookHere(flags), options, screen);
+    const report = await checkPeers(openReadOnlyHost(flags), options, screen);
     if (json) console.log(envelope({ ok: true, result: report }));
     else for (const line of closing(report)) screen.say(line);
     return report.code === null ? 0 : ERROR_CODES[report.code];

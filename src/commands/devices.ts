@@ -1,12 +1,13 @@
-import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli/command.ts";
+import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { lookJournal } from "../cli/run.ts";
+import { readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
+import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
-import { parseCorosyncConf } from "../pve/corosync-conf.ts";
+import { parseCorosyncConf } from "../pve/corosync/conf.ts";
 import { chooseDevices, duplicates, staleDevices } from "../tailnet/api/devices.ts";
 import type { Device } from "../tailnet/api/server.ts";
 import { agreed } from "../ui.ts";
@@ -29,17 +30,17 @@ Examples:
 const listCommand = defineCommand({
   name: "list",
   summary: "List the tailnet's tagged devices, and point out stale ones.",
-  flags: { ...tagFlag, ...apiFlags, ...lookFlags },
+  flags: { ...tagFlag, ...apiFlags, ...readOnlyFlags },
   help: HELP,
   async run(flags) {
-    const plane = await openPlane(flags, (words) => console.error(words), lookJournal(flags));
+    const plane = await openPlane(flags, (words) => console.error(words), readOnlyJournal(flags));
     const tagged = withTag(await plane.devices(), flags.tag);
-    const stale = staleDevices(tagged, Date.now());
+    const stale = staleDevices(tagged, clock.now());
     const result = {
       devices: tagged,
       stale: stale.map(({ device, why }) => ({ id: device.id, name: device.name, why })),
     };
-    const lines = deviceLines(tagged, flags.tag, Date.now());
+    const lines = deviceLines(tagged, flags.tag, clock.now());
     console.log(flags.json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
     return 0;
   },
@@ -67,7 +68,7 @@ const pruneCommand = defineCommand({
         const tagged = withTag(await plane.devices(), flags.tag);
         const members = await memberAddresses(host);
         const options = { wanted, members, acceptOnline: flags.acceptRisk.includes("online") };
-        const chosen = chooseDevices(tagged, options, Date.now());
+        const chosen = chooseDevices(tagged, options, clock.now());
         const plan = {
           command: "tailnet devices prune",
           title: `Delete ${chosen.length} of ${deviceCount(tagged.length)} with ${flags.tag}`,

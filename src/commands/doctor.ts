@@ -2,20 +2,20 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, lookHere, lookJournal } from "../cli/run.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { readLocalStateFindings } from "../health/checks/state.ts";
-import { purposeWords, votesOf, whoMayFail } from "../health/checks/votes.ts";
+import { formatPlannedAbsence, votesOf, whoMayFail } from "../health/checks/votes.ts";
 import { ALONE, CHECKS, diagnose } from "../health/diagnose.ts";
 import { type Finding, reportOf } from "../health/finding.ts";
-import { closedGate, type Gate, type Host } from "../host/host.ts";
-import { type Journal, plain } from "../host/log.ts";
+import { type Host } from "../host/host.ts";
+import { plain } from "../host/log.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { withHaDisarmed } from "../pve/ha.ts";
-import { lookAtCluster, lookAtHost, type Seen } from "../pve/inspect.ts";
+import { withHaDisarmed } from "../pve/ha/ha.ts";
+import { type Inspection, inspectCluster, inspectHost } from "../pve/inspect.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
-import { mayFailWords } from "../pve/quorum.ts";
+import { formatMayFail } from "../pve/quorum.ts";
 import { agreed } from "../ui.ts";
 
 export const doctorCommand = defineCommand({
@@ -45,12 +45,7 @@ Examples:
   async run(flags) {
     assertRoot();
     if (!flags.fix) {
-      const { findings, lines, result } = await look(
-        lookHere(flags),
-        closedGate,
-        lookJournal(flags),
-        flags.wait,
-      );
+      const { findings, lines, result } = await look(openReadOnlyHost(flags), flags.wait);
       console.log(flags.json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
       return findings.some(({ level }) => level !== "advice") ? 1 : 0;
     }
@@ -69,9 +64,9 @@ interface Looked {
   readonly keeper: Host | undefined;
 }
 
-async function look(host: Host, gate: Gate, journal: Journal, withinMs: number): Promise<Looked> {
+async function look(host: Host, withinMs: number): Promise<Looked> {
   const [seen, local] = await Promise.all([
-    lookAtCluster(host, { gate, journal, withinMs, isThorough: true }),
+    inspectCluster(host, { withinMs, isThorough: true }),
     readLocalStateFindings(host),
   ]);
   if (!seen) return lookAlone(host, withinMs, local);
@@ -86,7 +81,7 @@ async function look(host: Host, gate: Gate, journal: Journal, withinMs: number):
 }
 
 async function lookAlone(host: Host, withinMs: number, local: readonly Finding[]): Promise<Looked> {
-  const findings = diagnose(await lookAtHost(host, withinMs), [...ALONE, () => local]);
+  const findings = diagnose(await inspectHost(host, withinMs), [...ALONE, () => local]);
   return {
     findings,
     lines: ["This host is not in a cluster. Next: tailmox up", ...findings.flatMap(findingLines)],
@@ -98,10 +93,10 @@ async function lookAlone(host: Host, withinMs: number, local: readonly Finding[]
 
 /** Looks, shows what can be done, does it, and looks again. */
 async function fix(
-  { host, gate, journal, screen, ask }: CommandContext,
+  { host, journal, screen, ask }: CommandContext,
   options: { readonly dryRun: boolean; readonly yes: boolean; readonly wait: number },
 ): Promise<Done> {
-  const before = await look(host, gate, journal, options.wait);
+  const before = await look(host, options.wait);
   for (const line of before.lines) screen.say(line);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
   if (repairs.length === 0) {
@@ -121,7 +116,7 @@ async function fix(
     return { outcome: "dry run", result: { ...before.result, fixed: [] }, lines };
   }
   await applySteps(host, steps, screen);
-  const after = await look(host, gate, journal, options.wait);
+  const after = await look(host, options.wait);
   return {
     outcome: "fixed",
     result: { ...after.result, fixed: repairs.map(({ title }) => title) },
@@ -130,7 +125,7 @@ async function fix(
 }
 
 /** A member that can tell HA something: one with /etc/pve. While that hangs none can, and each question to HA would. */
-export function keeperOfHa({ facts, shells }: Seen): Host | undefined {
+export function keeperOfHa({ facts, shells }: Inspection): Host | undefined {
   if (facts.members.some(({ waitsForMs, pveHangs }) => waitsForMs !== undefined || pveHangs))
     return undefined;
   const able = facts.members.filter((one) => one.quorum?.quorate && one.published && !one.hasGivenUp);
@@ -138,7 +133,7 @@ export function keeperOfHa({ facts, shells }: Seen): Host | undefined {
   return best && shells.get(best.name);
 }
 
-function shellOf(member: string, { shells }: Seen): Host {
+function shellOf(member: string, { shells }: Inspection): Host {
   const shell = shells.get(member);
   if (shell) return shell;
   throw new UserError("E_MEMBER_UNREACHED", `cannot log in to ${member}`, {
@@ -165,7 +160,9 @@ function resultOf(facts: ClusterFacts, findings: readonly Finding[]) {
 export function doctorLines(facts: ClusterFacts, findings: readonly Finding[]): string[] {
   const votes = votesOf(facts);
   const count = votes ? `${votes.totalVotes} of ${votes.expectedVotes} votes` : "votes unknown";
-  const more = votes?.quorate ? `, ${mayFailWords(whoMayFail(facts, votes))}${purposeWords(facts)}` : "";
+  const more = votes?.quorate
+    ? `, ${formatMayFail(whoMayFail(facts, votes))}${formatPlannedAbsence(facts)}`
+    : "";
   const late = facts.members
     .filter(({ silent, isRead }) => silent === "late" || (silent === undefined && !isRead))
     .map(({ name }) => name);

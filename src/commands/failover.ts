@@ -2,14 +2,14 @@ import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { guestWords, longTime, wrap } from "../format.ts";
+import { formatGuests, longTime, wrap } from "../format.ts";
 import {
   applyFailover,
-  type TakeoverOptions,
-  type TakeoverResult,
-  takeOver,
+  type FailoverOptions,
+  type FailoverResult,
+  failOver,
 } from "../guests/failover/failover.ts";
 import { compareHolds } from "../guests/failover/holds.ts";
 import { readRecords } from "../guests/failover/records.ts";
@@ -24,13 +24,14 @@ import {
   wholeDiskLines,
 } from "../guests/failover/saved-data.ts";
 import { serve } from "../guests/failover/service.ts";
-import { rehearse } from "../guests/failover/test-failover.ts";
-import { readClusterFiles } from "../guests/replication/facts.ts";
+import { testFailover } from "../guests/failover/test-failover.ts";
 import { serviceJournal } from "../guests/replication/unit.ts";
+import { clock } from "../host/clock.ts";
 import { closedGate, type Host, openGate } from "../host/host.ts";
 import { noJournal, plain } from "../host/log.ts";
 import { ownHost } from "../links/tune/plan.ts";
-import { nameOf, rehearsalWords } from "../pve/state/failovers.ts";
+import { readClusterConfig } from "../pve/nodes.ts";
+import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { guestNumbers, typedCommand } from "./replicate.ts";
@@ -76,7 +77,7 @@ const takeoverFlags = {
 } as const satisfies Flags;
 type TakeoverFlags = Given<typeof takeoverFlags>;
 
-export const takeoverCommand = defineCommand({
+export const failoverCommand = defineCommand({
   name: "failover",
   summary: "Start the guests of a failed node from their replicas.",
   args: "[NODE] [VMID...]",
@@ -136,12 +137,15 @@ function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
 }
 
 async function list(flags: TakeoverFlags): Promise<void> {
-  const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
-  const [cluster, { takeovers, rehearsals }] = await Promise.all([readClusterFiles(here), readRecords(here)]);
+  const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
+  const [cluster, { takeovers, rehearsals }] = await Promise.all([
+    readClusterConfig(here),
+    readRecords(here),
+  ]);
   const holds = await readHolds(here);
   const tried = rehearsals.flatMap((one) =>
     wrap(
-      `Test failover of ${one.node}, ${longTime(Date.now() - one.atMs)} ago: ${rehearsalWords(one)}.`,
+      `Test failover of ${one.node}, ${longTime(clock.now() - one.atMs)} ago: ${formatTestFailover(one)}.`,
       "",
       "  ",
     ),
@@ -171,7 +175,7 @@ async function act(
   if (flags.kept !== undefined) return onKept(here, flags.kept, flags, ui);
   if (flags.rehearse)
     return onRehearsal(here, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
-  const result = await takeOver(here, options, ui);
+  const result = await failOver(here, options, ui);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix =
     `correct the cause (the guest configurations are in /etc/pve/nodes/${node}), then run this command again. ` +
@@ -184,7 +188,7 @@ async function act(
   };
 }
 
-function closing({ outcome, node, alone, guests }: TakeoverResult): string[] {
+function closing({ outcome, node, alone, guests }: FailoverResult): string[] {
   if (outcome === "nothing to do") return ["No guest was failed over."];
   return [
     `When ${node} returns, tailmox saves the guests' unreplicated changes. ` +
@@ -202,23 +206,23 @@ function closing({ outcome, node, alone, guests }: TakeoverResult): string[] {
   ].flatMap((line) => wrap(line, "", ""));
 }
 
-function notRunning(left: TakeoverResult["left"], fix: string): UserError | undefined {
+function notRunning(left: FailoverResult["left"], fix: string): UserError | undefined {
   if (left.length === 0) return undefined;
-  return new UserError("E_GUEST_FAILED", `${guestWords(left.map(({ guest }) => guest))} did not start`, {
+  return new UserError("E_GUEST_FAILED", `${formatGuests(left.map(({ guest }) => guest))} did not start`, {
     likely: left.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
     fix,
   });
 }
 
-async function onRehearsal(here: Host, options: TakeoverOptions & { waitMs: number }, ui: Ui): Promise<Done> {
-  const rehearsal = await rehearse(await readClusterFiles(here), options, ui);
+async function onRehearsal(here: Host, options: FailoverOptions & { waitMs: number }, ui: Ui): Promise<Done> {
+  const rehearsal = await testFailover(await readClusterConfig(here), options, ui);
   if (!rehearsal) return DRY_RUN;
   const failed = rehearsal.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
   const outcome = rehearsal.guests.length > 0 ? "rehearsed" : "nothing to do";
   return {
     outcome,
     result: { outcome, ...rehearsal },
-    lines: ["", outcome === "rehearsed" ? `${rehearsalWords(rehearsal)}.` : "No guest was tested."],
+    lines: ["", outcome === "rehearsed" ? `${formatTestFailover(rehearsal)}.` : "No guest was tested."],
     failure: notRunning(
       failed,
       "correct the cause, then repeat the test. tailmox replicate shows which guests have a replica",
@@ -227,7 +231,7 @@ async function onRehearsal(here: Host, options: TakeoverOptions & { waitMs: numb
 }
 
 async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): Promise<Done> {
-  const cluster = await readClusterFiles(here);
+  const cluster = await readClusterConfig(here);
   const takeover = findKept((await readRecords(here)).takeovers, word);
   const existing = await stillKept(cluster, takeover);
   const volumes: Shown[] = [];

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { plain } from "../host/log.ts";
 import { FORECAST_DEFAULTS, type Forecast, forecast, outlookOf } from "../links/forecast/forecast.ts";
@@ -21,7 +21,7 @@ export const forecastCommand = defineCommand({
     ],
     // What `tailmox ring` was: the same, and its own fields in --json.
     ring: ["--ring", ""],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `Without --matrix, this measures the links for 5 s. Run it as root, on a node or
 on a host that has tagged peers. It changes nothing.

@@ -27,7 +27,7 @@ import troubleshooting from "../../docs/troubleshooting.md" with { type: "text" 
 import upgrade from "../../docs/upgrade.md" with { type: "text" };
 import web from "../../docs/web.md" with { type: "text" };
 import security from "../../SECURITY.md" with { type: "text" };
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
@@ -99,7 +99,7 @@ export const helpCommand = defineCommand({
   name: "help",
   summary: "Show or search the manual, or explain an error code.",
   args: "[WORD...]",
-  flags: lookFlags,
+  flags: readOnlyFlags,
   help: `
 The manual is built in, so it works without a network. Without arguments, this
 lists the pages. WORD can be a topic, a common term such as witness or RPO, an

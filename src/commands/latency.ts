@@ -1,9 +1,9 @@
 import { writeFile } from "node:fs/promises";
 import { z } from "zod";
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, lookHere } from "../cli/run.ts";
+import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
@@ -31,7 +31,7 @@ export const latencyCommand = defineCommand({
       z.string().optional(),
     ],
     csv: ["--csv", "print only the matrix, as CSV"],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `Every node pings every other node. On a host that is not in a cluster, the
 tagged hosts are measured instead. tailmox starts the pings over SSH as root, as
@@ -47,7 +47,7 @@ Examples:
     const { for: durationMs, watch, json, csv, save } = flags;
     if (json && csv) throw bothForms();
     assertRoot();
-    const here = lookHere(flags);
+    const here = openReadOnlyHost(flags);
     const roster = await readRoster(here, flags.tag);
     const screen = json || csv ? silentScreen : makeScreen(process.stdout);
     do {
@@ -57,7 +57,7 @@ Examples:
       let done = 0;
       const measurement = await measure(here, roster, durationMs, (name) => {
         done += 1;
-        phase.doing(`${name} is done, ${done} of ${length}`);
+        phase.update(`${name} is done, ${done} of ${length}`);
       });
       phase.ok(`${done} of ${length} hosts measured`);
       if (save !== undefined) await saveMatrix(save, measurement);

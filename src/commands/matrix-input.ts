@@ -1,7 +1,7 @@
 import { readFile } from "node:fs/promises";
 import { z } from "zod";
 import type { Flags, Given } from "../cli/command.ts";
-import { type LookFlags, lookHere } from "../cli/run.ts";
+import { openReadOnlyHost, type ReadOnlyFlags } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { usesHa } from "../health/checks/data.ts";
@@ -43,7 +43,7 @@ export const matrixFlags = {
   ],
 } as const satisfies Flags;
 
-type MatrixFlags = Pick<Given<typeof matrixFlags>, "matrix" | "tag" | "without"> & LookFlags;
+type MatrixFlags = Pick<Given<typeof matrixFlags>, "matrix" | "tag" | "without"> & ReadOnlyFlags;
 
 /**
  * The full mesh that the flags name, measured just now where they name no file.
@@ -124,10 +124,10 @@ interface MeshInput {
 export async function livingMesh(
   command: string,
   leftOut: readonly string[],
-  look: LookFlags & { readonly tag: string },
+  look: ReadOnlyFlags & { readonly tag: string },
 ): Promise<MeshInput> {
   if (process.getuid?.() !== 0) throw needsMatrix(command, "the command was not run as root");
-  const here = lookHere(look);
+  const here = openReadOnlyHost(look);
   const roster = await readRoster(here, look.tag).catch((error: unknown) => {
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
     throw isAlone ? needsMatrix(command, error.message) : error;

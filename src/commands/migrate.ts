@@ -3,17 +3,17 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { afterChanges, UserError } from "../errors.ts";
-import { guestWords } from "../format.ts";
-import { planMoves } from "../guests/migrate/migrate.ts";
-import { findMoves, type MoveRequest } from "../guests/migrate/plan.ts";
-import { readClusterFiles } from "../guests/replication/facts.ts";
+import { formatGuests } from "../format.ts";
+import { planMigrations } from "../guests/migrate/migrate.ts";
+import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts";
 import { applySteps } from "../host/step.ts";
 import { ownHost } from "../links/tune/plan.ts";
+import { readClusterConfig } from "../pve/nodes.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 import { agreed } from "../ui.ts";
 import { guestNumbers, typedCommand } from "./replicate.ts";
 
-export const moveCommand = defineCommand({
+export const migrateCommand = defineCommand({
   name: "migrate",
   summary: "Migrate guests to another node with minimal downtime.",
   args: "[VMID... NODE]",
@@ -67,16 +67,16 @@ Examples:
 });
 
 async function move(
-  request: MoveRequest & { yes: boolean; dryRun: boolean },
+  request: MigrationRequest & { yes: boolean; dryRun: boolean },
   { gate, journal, screen, ask }: CommandContext,
 ): Promise<Done> {
   const { target } = request;
-  const cluster = await readClusterFiles(await ownHost(gate, journal));
+  const cluster = await readClusterConfig(await ownHost(gate, journal));
   const phase = screen.phase("Guests", "checking both nodes");
-  const { moves, left } = await findMoves(cluster, request);
+  const { moves, left } = await findMigrations(cluster, request);
   phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to migrate`);
   screen.note(...left.map(({ guest, why }) => `!! ${guest.title} is not migrated: ${why}`));
-  const plan = await planMoves(moves, request);
+  const plan = await planMigrations(moves, request);
   const guests = moves
     .filter((one) => !plan.later.includes(one))
     .map(({ guest, way }) => ({ guest: guest.id, from: guest.home, way }));
@@ -102,13 +102,13 @@ async function move(
   });
   const ended =
     guests.length > 0
-      ? done("moved", `Migrated to ${target}: ${guestWords(guests.map(({ guest }) => guest))}.`)
+      ? done("moved", `Migrated to ${target}: ${formatGuests(guests.map(({ guest }) => guest))}.`)
       : done("nothing to do", "No guest was migrated.");
   if (staying.length === 0) return ended;
   // Whoever switches the host off next must not take this for success.
   const failure = new UserError(
     "E_MOVE",
-    `${guestWords(staying.map(({ guest }) => guest))} did not migrate`,
+    `${formatGuests(staying.map(({ guest }) => guest))} did not migrate`,
     {
       likely: staying.map(({ guest, why }) => `${guest}: ${why}`).join("\n"),
       fix: `for details: tailmox migrate ${staying[0]?.guest} ${target} --dry-run`,

@@ -1,11 +1,11 @@
 import { z } from "zod";
-import { type CommandGroup, changeFlags, defineCommand, lookFlags } from "../cli/command.ts";
+import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration, readSecretFile } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, changeHere, lookHere } from "../cli/run.ts";
+import { assertRoot, changeHere, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
-import { troubleWith } from "../health/monitor/heartbeat.ts";
+import { heartbeatProblem } from "../health/monitor/heartbeat.ts";
 import {
   isInstalled,
   type MonitorSettings,
@@ -22,7 +22,7 @@ import { keepSecret, plain } from "../host/log.ts";
 import { ownProgram, poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { inTailnetRange } from "../ip.ts";
-import { readPlace } from "../pve/membership.ts";
+import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { agreed } from "../ui.ts";
@@ -150,7 +150,7 @@ export async function checkedHeartbeat({
 /** A service that never got a call never misses one, so a wrong address would go unnoticed. Throws E_MONITOR. */
 async function assertHeard(address: string, screen: Screen): Promise<void> {
   const phase = screen.phase("Heartbeat", "sending a test request");
-  const trouble = await troubleWith(address);
+  const trouble = await heartbeatProblem(address);
   if (trouble === undefined) return phase.ok(`${new URL(address).host} accepted a test request`);
   throw new UserError("E_MONITOR", `the heartbeat cannot be sent: ${trouble}`, {
     likely: "the URL is wrong, or this node cannot reach the service",
@@ -162,7 +162,7 @@ async function assertHeard(address: string, screen: Screen): Promise<void> {
 async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" | "webhooks" | "heartbeat">> {
   const [{ name: node }, place, tailnet] = await Promise.all([
     readLocalNode(host),
-    readPlace(host),
+    readMembership(host),
     readTailnet(host),
   ]);
   if (place.kind !== "member") {
@@ -220,13 +220,13 @@ const offCommand = defineCommand({
 const statusCommand = defineCommand({
   name: "status",
   summary: "Show the dashboard URL, and whether the monitor runs on each node.",
-  flags: lookFlags,
+  flags: readOnlyFlags,
   help: `Examples:
   tailmox monitor status
   tailmox monitor status --json`,
   async run(flags) {
     assertRoot();
-    const here = lookHere(flags);
+    const here = openReadOnlyHost(flags);
     const settings = await readSettings(here);
     const isOn = await isInstalled(here);
     const view = isOn ? await readView(settings.address) : undefined;

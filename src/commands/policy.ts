@@ -6,10 +6,10 @@ import {
   defineCommand,
   type Flags,
   type Given,
-  lookFlags,
+  readOnlyFlags,
 } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
-import { type CommandContext, lookJournal } from "../cli/run.ts";
+import { type CommandContext, readOnlyJournal } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
@@ -19,10 +19,10 @@ import { parsePrefix } from "../ip.ts";
 import { type ApplyOutcome, applyPolicy, type PolicyTalk, undoPolicy } from "../tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Device } from "../tailnet/policy/access.ts";
-import { type Features, needWords } from "../tailnet/policy/needs.ts";
+import { type Features, formatNeed } from "../tailnet/policy/needs.ts";
 import { printPolicy } from "../tailnet/policy/print.ts";
 import { readPolicy } from "../tailnet/policy/read-policy.ts";
-import { missingWords, type NeedReport, type PolicyReport, reportOn } from "../tailnet/policy/report.ts";
+import { formatMissing, type NeedReport, type PolicyReport, reportOn } from "../tailnet/policy/report.ts";
 import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
 import { agreed } from "../ui.ts";
 import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "./control-server.ts";
@@ -49,7 +49,7 @@ const printCommand = defineCommand({
       "type of control server: hosted (Tailscale) or headscale",
       z.enum(SERVERS, "hosted or headscale").default("hosted"),
     ],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `Examples:
   tailmox tailnet policy print > policy.hujson
@@ -82,7 +82,7 @@ const checkCommand = defineCommand({
     ],
     ...featureFlags,
     ...apiFlags,
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `Checks FILE offline, or the tailnet's current policy with --remote. For each
 port, it shows the line of the policy that allows it. It exits with 4 if a
@@ -100,7 +100,7 @@ Examples:
     if ((path === undefined) !== remote) throw whichOne();
     const found = remote
       ? await fromTailnet(
-          await openPlane(flags, (words) => console.error(words), lookJournal(flags)),
+          await openPlane(flags, (words) => console.error(words), readOnlyJournal(flags)),
           features.tag,
         )
       : { text: await textOf(path ?? "-"), dialect: asked, members: [], name: path ?? "-" };
@@ -358,7 +358,7 @@ function verdictWords({ verdict, needs, problems }: PolicyReport): string {
 function needLines(report: NeedReport): string[] {
   const { need, answer, lines, why } = report;
   const no = need.optional ? "--" : "!!";
-  const head = `      ${needWords(need).padEnd(16)}${{ yes: "ok", maybe: "??", no }[answer]}  `;
+  const head = `      ${formatNeed(need).padEnd(16)}${{ yes: "ok", maybe: "??", no }[answer]}  `;
   const indent = " ".repeat(head.length);
   if (answer === "yes")
     return wrap(
@@ -366,7 +366,7 @@ function needLines(report: NeedReport): string[] {
       head,
       indent,
     );
-  const ports = missingWords(report);
+  const ports = formatMissing(report);
   const whose = need.optional ? "only tailmox monitor needs it; " : "";
   return wrap(`${ports === "" ? "" : `missing ${ports}: `}${whose}${why}`, head, indent);
 }

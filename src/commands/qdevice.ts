@@ -6,7 +6,7 @@ import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/r
 import { wrap } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { counted } from "../membership/import/format.ts";
-import { addVote, removeVoteHere, type VoteResult } from "../membership/qdevice/qdevice.ts";
+import { addQdevice, type QdeviceResult, removeQdeviceHere } from "../membership/qdevice/qdevice.ts";
 import { makeConnections, needsPerson, parseTargets } from "../membership/remote/ssh.ts";
 
 const addCommand = defineCommand({
@@ -40,7 +40,7 @@ Examples:
       const there = target && (await openWitness(place, target));
       if (!there) throw new Error("a host was named, and none was parsed");
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      return closing(await addVote(place.host, there, options, { ...place, progress: place.screen }));
+      return closing(await addQdevice(place.host, there, options, { ...place, progress: place.screen }));
     });
   },
 });
@@ -59,12 +59,12 @@ Examples:
   async run(flags) {
     assertRoot();
     return changeHere("tailmox qdevice remove", flags, async (place) =>
-      closing(await removeVoteHere(place.host, flags, { ...place, progress: place.screen })),
+      closing(await removeQdeviceHere(place.host, flags, { ...place, progress: place.screen })),
     );
   },
 });
 
-export const voteCommands: CommandGroup = {
+export const qdeviceCommands: CommandGroup = {
   name: "qdevice",
   summary: "Add or remove a QDevice, a tie-breaking vote for an even number of nodes.",
   commands: [addCommand, removeCommand],
@@ -103,7 +103,7 @@ async function openWitness(
   }
 }
 
-function closing(result: VoteResult): Done {
+function closing(result: QdeviceResult): Done {
   const { outcome, cluster, address, votes, copies, sides } = result;
   const { quorum, expected } = votes.after;
   const votesLine = `"${cluster}" now has ${counted(expected, "vote")} and needs ${quorum} for quorum.`;

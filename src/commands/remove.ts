@@ -1,7 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { type RemoveResult, removeMember } from "../membership/remove/remove.ts";
+import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
 import { apiFlags, planeIfGiven } from "./control-server.ts";
 
 export const removeCommand = defineCommand({
@@ -51,7 +51,7 @@ Examples:
       const { host, gate, screen, journal, ask } = place;
       const plane = await planeIfGiven(flags, (words) => screen.say(words), journal);
       const options = { ...flags, node, acceptRisks: flags.acceptRisk, plane };
-      const result = await removeMember(host, options, { progress: screen, ask, journal, gate });
+      const result = await removeFromCluster(host, options, { progress: screen, ask, journal, gate });
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },

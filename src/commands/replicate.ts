@@ -2,21 +2,23 @@ import { resolve } from "node:path";
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, lookJournal } from "../cli/run.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { type ClusterFiles, readClusterFiles } from "../guests/replication/facts.ts";
 import { listCopies, listLines } from "../guests/replication/list.ts";
 import { findCopies, foundLines, planCopies } from "../guests/replication/plan.ts";
 import { planStop } from "../guests/replication/remove.ts";
 import { planByDisk, planFromDisk } from "../guests/replication/seed.ts";
 import { serve } from "../guests/replication/service.ts";
 import { serviceJournal } from "../guests/replication/unit.ts";
+import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/host.ts";
 import { noJournal, plain } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
 import { applySteps, type Plan } from "../host/step.ts";
 import { ownHost } from "../links/tune/plan.ts";
-import { longestPauseMs } from "../pve/replication-state.ts";
+import type { ClusterConfig } from "../pve/nodes.ts";
+import { readClusterConfig } from "../pve/nodes.ts";
+import { longestPauseMs } from "../pve/replication/state.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 import { agreed } from "../ui.ts";
@@ -67,7 +69,7 @@ const copyFlags = {
 } as const satisfies Flags;
 type CopyFlags = Given<typeof copyFlags>;
 
-export const copyCommand = defineCommand({
+export const replicateCommand = defineCommand({
   name: "replicate",
   summary: "Replicate guests to another node, or list the replicas.",
   args: "[VMID... NODE]",
@@ -143,16 +145,18 @@ export function typedCommand(): string {
 }
 
 async function list(flags: CopyFlags): Promise<void> {
-  const here = await ownHost(closedGate, lookJournal({ ...flags, logFile: undefined }));
-  const guests = await listCopies(await readClusterFiles(here));
+  const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
+  const guests = await listCopies(await readClusterConfig(here));
   console.log(
-    flags.json ? envelope({ ok: true, result: { guests } }) : plain(listLines(guests, Date.now()).join("\n")),
+    flags.json
+      ? envelope({ ok: true, result: { guests } })
+      : plain(listLines(guests, clock.now()).join("\n")),
   );
 }
 
 async function changeCopies(flags: CopyFlags, args: readonly string[], place: CommandContext): Promise<Done> {
   const { screen, journal, ask, gate } = place;
-  const cluster = await readClusterFiles(await ownHost(gate, journal));
+  const cluster = await readClusterConfig(await ownHost(gate, journal));
   const { plan, outcome, closing, result } = await intend(cluster, flags, args, place);
   const done = (outcome: string, ...lines: string[]) => ({
     outcome,
@@ -176,7 +180,7 @@ interface Intent {
 }
 
 async function intend(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   flags: CopyFlags,
   args: readonly string[],
   { screen }: CommandContext,

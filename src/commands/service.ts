@@ -1,7 +1,7 @@
-import { type CommandGroup, changeFlags, defineCommand, type Flags, lookFlags } from "../cli/command.ts";
+import { type CommandGroup, changeFlags, defineCommand, type Flags, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { type Done, lookJournal } from "../cli/run.ts";
+import { type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
@@ -70,12 +70,12 @@ const statusCommand = defineCommand({
   flags: {
     ...serviceFlags,
     wait: ["--wait <TIME>", "how long to wait for a node to serve it", duration("0s", "1d").prefault("0s")],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: HELP,
   async run(flags) {
     const { name, tag, json, wait: waitMs } = flags;
-    const plane = await openPlane(flags, (words) => console.error(plain(words)), lookJournal(flags));
+    const plane = await openPlane(flags, (words) => console.error(plain(words)), readOnlyJournal(flags));
     let state = await readState(plane, name, tag);
     if (!state.ready && waitMs > 0) {
       console.error(`Waiting up to ${waitMs / 1_000} s for a node to serve ${name} (usually 5-30 s) ...`);

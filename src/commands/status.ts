@@ -1,31 +1,32 @@
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope, errorEnvelope, errorLines } from "../cli/report-error.ts";
-import { assertRoot, lookHere } from "../cli/run.ts";
+import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
 import { askView } from "../health/monitor/peers.ts";
 import type { ClusterView } from "../health/monitor/view.ts";
-import { type MemberStatus, readStatus, type StatusReport } from "../health/overview.ts";
+import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
+import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { inTailnetRange } from "../ip.ts";
-import { mayFailWords } from "../pve/quorum.ts";
-import { pathWords } from "../tailnet/cli/tailnet.ts";
+import { formatMayFail } from "../pve/quorum.ts";
+import { formatPath } from "../tailnet/cli/tailnet.ts";
 
 export const statusCommand = defineCommand({
   name: "status",
   summary: "Show quorum, the nodes, the links to them, and any problems.",
-  flags: { watch: ["--watch", "refresh every few seconds until you press Ctrl-C"], ...lookFlags },
+  flags: { watch: ["--watch", "refresh every few seconds until you press Ctrl-C"], ...readOnlyFlags },
   help: `Examples:
   tailmox status
   tailmox status --watch
   tailmox status --json`,
   async run(flags) {
     assertRoot();
-    const here = lookHere(flags);
+    const here = openReadOnlyHost(flags);
     if (flags.watch) return watch(here, flags.json);
     // Since the program was started.
-    const report = await look(here, Math.max(LOOK_MS / 2, LOOK_MS - performance.now()));
+    const report = await look(here, Math.max(LOOK_MS / 2, LOOK_MS - clock.monotonic()));
     console.log(flags.json ? envelope({ ok: true, result: report }) : plain(statusLines(report).join("\n")));
     return 0;
   },
@@ -45,7 +46,7 @@ const MONITOR_MS = 300;
 
 /** Only what is missing. */
 export function withVersions(report: StatusReport, view: Pick<ClusterView, "members">): StatusReport {
-  const members = report.cluster?.members.map((member): MemberStatus => {
+  const members = report.cluster?.members.map((member): NodeStatus => {
     const known = view.members.find(({ name }) => name === member.name);
     const version = member.version ?? known?.pve ?? null;
     const tailscale = known?.tailscale ? { version: known.tailscale, newer: null } : null;
@@ -65,7 +66,7 @@ async function watch(here: Host, json: boolean): Promise<number> {
     );
     if (json) console.log(seen.json);
     else show(seen.lines);
-    await Bun.sleep(WATCH_MS);
+    await clock.sleep(WATCH_MS);
   }
 }
 
@@ -75,7 +76,7 @@ const LOOK_MS = 1_600;
 
 /** In place on a terminal, one below the other elsewhere. */
 function show(lines: readonly string[]): void {
-  const time = new Date().toTimeString().slice(0, 8);
+  const time = new Date(clock.now()).toTimeString().slice(0, 8);
   const clear = process.stdout.isTTY ? "\x1b[H\x1b[2J" : "";
   console.log(
     `${clear}${plain(lines.join("\n"))}\n${time}, refreshing every ${WATCH_MS / 1000} s; press Ctrl-C to stop\n`,
@@ -98,7 +99,7 @@ export function statusLines({ node, pve, tailnet, guard, findings = [], cluster 
   }
   const { name, quorate, presentVotes, expectedVotes, mayFail, mayNotFail, thirdVote } = cluster;
   const outside = thirdVote === null ? "" : `; QDevice on ${thirdVote}`;
-  const votes = `${presentVotes} of ${expectedVotes} votes, ${mayFailWords({ count: mayFail ?? 0, needed: mayNotFail })}${outside}`;
+  const votes = `${presentVotes} of ${expectedVotes} votes, ${formatMayFail({ count: mayFail ?? 0, needed: mayNotFail })}${outside}`;
   const verdict =
     quorate === null
       ? "quorum unknown: corosync did not respond in time"
@@ -121,7 +122,7 @@ function findingLines({ what, fix }: FindingReport): string[] {
   return wrap(`${what}. Fix: ${fix}`, "!! ", "   ");
 }
 
-function memberRow(member: MemberStatus): string[] {
+function memberRow(member: NodeStatus): string[] {
   const { id, name, here, online, offOnPurpose, address, path, rttMs, loss, link, version, tailscale } =
     member;
   const versions = [version ?? "?", tailscale?.version ?? "?"];
@@ -130,7 +131,7 @@ function memberRow(member: MemberStatus): string[] {
     String(id),
     name,
     address,
-    pathWords(path),
+    formatPath(path),
     milliseconds(rttMs ?? undefined),
     loss === null ? "-" : `${Math.round(loss * 100)} %`,
     online === null

@@ -1,14 +1,15 @@
 import { open } from "node:fs/promises";
 import { z } from "zod";
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, lookHere, lookJournal } from "../cli/run.ts";
+import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { diagnose } from "../health/diagnose.ts";
+import { clock } from "../host/clock.ts";
 import { gather, type Probe } from "../host/gather.ts";
-import { closedGate, type Reader } from "../host/host.ts";
+import { type Reader } from "../host/host.ts";
 import { redact } from "../host/log.ts";
-import { lookAtCluster, type Seen } from "../pve/inspect.ts";
+import { type Inspection, inspectCluster } from "../pve/inspect.ts";
 import { VERSION } from "../version.ts";
 import { doctorLines } from "./doctor.ts";
 
@@ -21,7 +22,7 @@ export const supportCommand = defineCommand({
       "where to write the archive (default: tailmox-support-TIME.tar.gz)",
       z.string().optional(),
     ],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `The archive is meant for a bug report or for someone who is helping you. It
 contains hostnames, addresses and the last day's logs. It leaves out keys,
@@ -33,11 +34,11 @@ Examples:
   tailmox support --out /tmp/cluster.tar.gz`,
   async run(flags) {
     assertRoot();
-    const here = lookHere(flags);
-    const options = { gate: closedGate, journal: lookJournal(flags), withinMs: 10_000, isThorough: true };
-    const time = new Date().toISOString().slice(0, 19).replace(/[:T]/g, "-");
+    const here = openReadOnlyHost(flags);
+    const options = { withinMs: 10_000, isThorough: true };
+    const time = new Date(clock.now()).toISOString().slice(0, 19).replace(/[:T]/g, "-");
     const path = flags.out ?? `tailmox-support-${time}.tar.gz`;
-    const seen = await lookAtCluster(here, options);
+    const seen = await inspectCluster(here, options);
     const shells = seen ? [...seen.shells] : [["this-host", here] as const];
     const texts = await Promise.all(shells.map(([name, shell]) => textsOf(name, shell)));
     const files = Object.fromEntries([...summaryOf(seen), ...texts.flat()]);
@@ -69,7 +70,7 @@ async function writeArchive(path: string, files: Record<string, string>): Promis
   }
 }
 
-function summaryOf(seen: Seen | undefined): [string, string][] {
+function summaryOf(seen: Inspection | undefined): [string, string][] {
   const version: [string, string] = ["tailmox.txt", `tailmox ${VERSION}\n`];
   if (!seen) return [version];
   const findings = diagnose(seen.facts);

@@ -1,10 +1,10 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { z } from "zod";
-import { defineCommand, lookFlags } from "../cli/command.ts";
+import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, lookJournal } from "../cli/run.ts";
+import { assertRoot, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns } from "../format.ts";
 import { closedGate, openGate, openHost } from "../host/host.ts";
@@ -35,7 +35,7 @@ Examples:
 const statusCommand = defineCommand({
   name: "status",
   summary: "Show each test VM's state, address, tailnet device and snapshots.",
-  flags: lookFlags,
+  flags: readOnlyFlags,
   help: TESTBED_HELP,
   async run({ json }) {
     assertRoot();
@@ -96,7 +96,7 @@ const runCommand = defineCommand({
   flags: {
     on: ["--on <NODE...>", "run it only in these VMs", z.array(z.string()).default([])],
     timeout: ["--timeout <TIME>", "how long the command may run", duration("1s", "1d").prefault("10m")],
-    ...lookFlags,
+    ...readOnlyFlags,
   },
   help: `Exits with 0 if the command succeeded in every VM, and with 1 otherwise.
 
@@ -106,7 +106,7 @@ Examples:
   async run(flags, [program = "", ...args]) {
     assertRoot();
     const carrier = localTransport("this host");
-    const journal = lookJournal(flags);
+    const journal = readOnlyJournal(flags);
     stopBetweenChanges((line) => console.error(line));
     const ground = await openTestbedHost(openHost(carrier, openGate(journal), journal), carrier);
     const asked = { wanted: flags.on, argv: [program, ...args] as const, timeoutMs: flags.timeout };
@@ -127,7 +127,7 @@ const sshCommand = defineCommand({
   name: "ssh",
   summary: "Open a root shell in a test VM, or run one command there interactively.",
   args: "<NODE> [COMMAND...]",
-  flags: lookFlags,
+  flags: readOnlyFlags,
   help: `Examples:
   tailmox testbed ssh tailmox-test1
   tailmox testbed ssh tailmox-test1 -- tail /var/log/tailmox.log`,

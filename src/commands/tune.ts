@@ -4,6 +4,7 @@ import { duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { uninterrupted } from "../host/interrupt.ts";
 import { plain } from "../host/log.ts";
@@ -15,7 +16,7 @@ import { ringOrder } from "../links/forecast/ring.ts";
 import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS, parseSettingsFile } from "../links/forecast/timers.ts";
 import { matrixFile } from "../links/latency/matrix-file.ts";
 import { measure } from "../links/latency/measure.ts";
-import { memberRoster } from "../links/latency/roster.ts";
+import { nodeRoster } from "../links/latency/roster.ts";
 import {
   type ChangedKey,
   changedKeys,
@@ -28,10 +29,10 @@ import {
   tuneLines,
   tuneResult,
 } from "../links/tune/plan.ts";
-import { tuneMembers } from "../links/tune/tune.ts";
+import { tuneNodes } from "../links/tune/tune.ts";
 import { MASTER_CONF } from "../links/tune/tune-guard.ts";
-import { awayWords } from "../pve/planned-absence.ts";
-import type { Cluster } from "../pve/types.ts";
+import { formatAway } from "../pve/planned-absence.ts";
+import type { ClusterStatus } from "../pve/types.ts";
 import { agreed } from "../ui.ts";
 import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-input.ts";
 
@@ -147,18 +148,18 @@ async function applyTune(
     command: "tune",
     title: `Plan for ${hosts.size} nodes`,
     steps: planSteps(flags),
-    losses: awayWords(plan.away),
+    losses: formatAway(plan.away),
   };
   if (!(await agreed(shown, flags, { progress: screen, ask, journal }))) return "dry run";
   const keep = async (_: unknown, ms: number) => {
     if (flags.yes || !ask) return true;
     const question = `Keep these settings? Without an answer, they are rolled back in ${Math.round(ms / 1000)} s`;
-    return Promise.race([ask.goOn(question), Bun.sleep(ms).then(() => false)]);
+    return Promise.race([ask.goOn(question), clock.sleep(ms).then(() => false)]);
   };
   const confirmWithinMs = flags.confirmWithin;
   // As one change: stopped in its middle it takes the settings back, and only then ends.
   await uninterrupted(() =>
-    tuneMembers(here, hosts, { ...tuning, confirmWithinMs }, { display: screen, keep }),
+    tuneNodes(here, hosts, { ...tuning, confirmWithinMs }, { display: screen, keep }),
   );
   return flags.undo ? "undone" : "tuned";
 }
@@ -219,10 +220,10 @@ export async function fitTimers(
       if (isSame(plan)) return "no change needed";
       const step = (_: string, name: string) => {
         doing(name);
-        return { doing, ok: () => undefined, warn: () => undefined };
+        return { update: doing, ok: () => undefined, warn: () => undefined };
       };
       const ui = { display: { step }, keep: async () => true };
-      await tuneMembers(plan.here, plan.hosts, { ...plan.tuning, confirmWithinMs: 90_000 }, ui);
+      await tuneNodes(plan.here, plan.hosts, { ...plan.tuning, confirmWithinMs: 90_000 }, ui);
       return "applied. To undo: tailmox tune --undo";
     },
   };
@@ -241,7 +242,7 @@ interface TimersFound {
  */
 export async function lookAtTimers(
   place: Pick<CommandContext, "host" | "journal" | "screen">,
-  { mesh, node, cluster }: { mesh: Mesh | undefined; node: string; cluster: Cluster },
+  { mesh, node, cluster }: { mesh: Mesh | undefined; node: string; cluster: ClusterStatus },
 ): Promise<TimersFound> {
   try {
     const changes = await wantedChanges(place.host, mesh ?? (await shortLook(place, cluster, node)));
@@ -258,10 +259,10 @@ export async function lookAtTimers(
 /** The timers follow from round trips and packet sizes alone; loss and jitter, which take longer, are tune's to show. */
 async function shortLook(
   { host, screen }: Pick<CommandContext, "host" | "screen">,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   node: string,
 ): Promise<Mesh> {
-  const roster = await memberRoster(host, cluster, node);
+  const roster = await nodeRoster(host, cluster, node);
   const phase = screen.phase(
     "Timeouts",
     `measuring the links between ${roster.hosts.length} nodes (usually 3 s)`,

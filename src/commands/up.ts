@@ -13,15 +13,15 @@ import { ownHost } from "../links/tune/plan.ts";
 import { counted } from "../membership/import/format.ts";
 import { moveBackToLan, type ToLanResult } from "../membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
-import { upFromSeat } from "../membership/remote/controller.ts";
-import type { SeatOptions, SeatResult } from "../membership/remote/hosts.ts";
+import { upFromController } from "../membership/remote/controller.ts";
+import type { ControllerOptions, ControllerResult } from "../membership/remote/hosts.ts";
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
 import type { LocalFacts, Risk } from "../membership/up/context.ts";
 import { type UpResult, up } from "../membership/up/up.ts";
 import { isNodeName } from "../pve/node.ts";
 import { awayIn } from "../pve/planned-absence.ts";
 import { readLanState } from "../pve/state/lan-move.ts";
-import type { Cluster } from "../pve/types.ts";
+import type { ClusterStatus } from "../pve/types.ts";
 import { VERSION } from "../version.ts";
 import { thinLine } from "./bandwidth.ts";
 import { serviceName, tagFlag } from "./control-server.ts";
@@ -231,7 +231,7 @@ async function upOnAll(
   const connections = makeConnections();
   const logFile = process.getuid?.() === 0 ? flags.logFile : undefined;
   const { loginTimeout, wait, joinTimeout } = flags;
-  const options: SeatOptions = {
+  const options: ControllerOptions = {
     ...flags,
     targets,
     authKey,
@@ -244,7 +244,7 @@ async function upOnAll(
     { ...flags, logFile },
     async ({ host, screen, journal, ask }) => {
       const ui = { progress: screen, together: screen.together, journal, ask };
-      return seatEnd(await upFromSeat(host, connections, options, ui), flags.dryRun);
+      return seatEnd(await upFromController(host, connections, options, ui), flags.dryRun);
     },
     { isTailnetOnly: true },
   );
@@ -268,7 +268,7 @@ export function typedAgain(flags: Partial<Given<typeof upFlags>>): string[] {
   });
 }
 
-function seatEnd({ hosts, cluster }: SeatResult, dryRun: boolean): Done {
+function seatEnd({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
   const failed = hosts.flatMap(({ host, error }) => (error ? [{ host, error }] : []));
   const isOld = hosts.every(({ outcome }) => outcome === "nothing to do");
   const reasons = failed.flatMap(({ host, error }) => [
@@ -305,8 +305,8 @@ function seatEnd({ hosts, cluster }: SeatResult, dryRun: boolean): Done {
 }
 
 function reached(
-  hosts: SeatResult["hosts"],
-  cluster: SeatResult["cluster"],
+  hosts: ControllerResult["hosts"],
+  cluster: ControllerResult["cluster"],
   isOld: boolean,
 ): readonly string[] {
   const staged = hosts.filter(({ outcome }) => outcome === "staged").map(({ host }) => host);
@@ -324,7 +324,7 @@ function reached(
 }
 
 /** The cluster of a member beside others, all there: its timers have distances to fit. */
-function ringOf({ outcome, cluster }: UpResult): Cluster | undefined {
+function ringOf({ outcome, cluster }: UpResult): ClusterStatus | undefined {
   if (outcome === "dry run" || outcome === "staged" || !cluster) return undefined;
   return cluster.members.length > 1 && awayIn(cluster).length === 0 ? cluster : undefined;
 }

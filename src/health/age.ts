@@ -1,4 +1,4 @@
-import type { ClusterFacts, MemberFacts } from "../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
 import type { Finding } from "./finding.ts";
 
 /**
@@ -53,7 +53,7 @@ export function ageOfVerdict(
 }
 
 /** Those whose answers tell of these members; without names, of all. */
-function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly MemberFacts[] {
+function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly NodeFacts[] {
   return members.filter(
     ({ name, here, silent }) =>
       here || (silent === undefined && (names.length === 0 || names.includes(name))),
@@ -61,7 +61,7 @@ function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly 
 }
 
 /** It was booted a moment ago: what does not run there yet is no fault. */
-export function isStarting({ upMs }: Pick<MemberFacts, "upMs">): boolean {
+export function isStarting({ upMs }: Pick<NodeFacts, "upMs">): boolean {
   return upMs !== undefined && upMs < BOOT_MS;
 }
 

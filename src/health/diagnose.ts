@@ -10,7 +10,7 @@ import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
 import { protectionChecks } from "./checks/protection.ts";
 import { rebootChecks } from "./checks/reboot.ts";
-import { unfinishedMoves, unreadableFiles } from "./checks/state.ts";
+import { unfinishedMigrations, unreadableFiles } from "./checks/state.ts";
 import { tailnetChecks } from "./checks/tailnet.ts";
 import { versionChecks } from "./checks/versions.ts";
 import { serviceDown, voteChecks } from "./checks/votes.ts";
@@ -33,7 +33,7 @@ export const CHECKS: readonly Check[] = [
   ...protectionChecks,
   ...dataChecks,
   unreadableFiles,
-  unfinishedMoves,
+  unfinishedMigrations,
   ...rebootChecks,
   ...lineChecks,
   ...versionChecks,

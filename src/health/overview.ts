@@ -1,18 +1,17 @@
-import { closedGate, type Host } from "../host/host.ts";
-import { noJournal } from "../host/log.ts";
+import { type Host } from "../host/host.ts";
 import { rttFigures } from "../host/ping.ts";
-import { lookAtCluster } from "../pve/inspect.ts";
-import { readPlace } from "../pve/membership.ts";
+import { inspectCluster } from "../pve/inspect.ts";
+import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
-import type { ClusterFacts, MemberFacts } from "../pve/probes.ts";
-import { guardWords } from "../pve/state/join-guard.ts";
+import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
+import { formatGuard } from "../pve/state/join-guard.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
-import { offOnPurpose, spareVotes, thirdVoteHost, votesOf, whoMayFail } from "./checks/votes.ts";
+import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "./checks/votes.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 
-export interface MemberStatus {
+export interface NodeStatus {
   readonly id: number;
   readonly name: string;
   readonly here: boolean;
@@ -64,7 +63,7 @@ export interface StatusReport {
     readonly mayNotFail: readonly string[];
     /** The host outside of the cluster that has a vote in it; null where there is none. */
     readonly thirdVote: string | null;
-    readonly members: readonly MemberStatus[];
+    readonly members: readonly NodeStatus[];
     readonly findings: readonly FindingReport[];
   } | null;
 }
@@ -72,9 +71,9 @@ export interface StatusReport {
 /** Looks at the cluster from this host, all members at once, and gives what came in time. Changes nothing. */
 export async function readStatus(here: Host, withinMs: number): Promise<StatusReport> {
   const [guard = null, local, seen] = await Promise.all([
-    guardWords(here),
+    formatGuard(here),
     readLocalStateFindings(here),
-    lookAtCluster(here, { gate: closedGate, journal: noJournal, withinMs }),
+    inspectCluster(here, { withinMs }),
   ]);
   const own = seen?.facts.members.find((member) => member.here);
   if (!seen || !own) {
@@ -91,7 +90,7 @@ export async function readStatus(here: Host, withinMs: number): Promise<StatusRe
 }
 
 /** dpkg answered, and does not know it. */
-function lacksTailscale({ packages }: MemberFacts): boolean {
+function lacksTailscale({ packages }: NodeFacts): boolean {
   return packages.size > 0 && !packages.has("tailscale");
 }
 
@@ -104,7 +103,7 @@ async function readAlone(
   const [own, tailnet, failure] = await Promise.all([
     readLocalNode(here),
     readTailnet(here),
-    readPlace(here).then(
+    readMembership(here).then(
       () => undefined,
       (error: unknown) => (isUnfinished ? undefined : error),
     ),
@@ -121,11 +120,11 @@ function tailnetOf(status: TailnetStatus | undefined, without: string): StatusRe
 
 function clusterStatus(
   facts: ClusterFacts,
-  own: MemberFacts,
+  own: NodeFacts,
   local: readonly Finding[],
 ): StatusReport["cluster"] {
   const votes = votesOf(facts);
-  const spareHosts = offOnPurpose(facts);
+  const spareHosts = plannedOffline(facts);
   const spare = votes && whoMayFail(facts, votes);
   return {
     name: facts.name,
@@ -135,7 +134,7 @@ function clusterStatus(
     mayLose: votes ? Math.max(0, spareVotes(votes)) : null,
     mayFail: spare?.count ?? null,
     mayNotFail: spare?.needed ?? [],
-    thirdVote: thirdVoteHost(facts) ?? null,
+    thirdVote: qdeviceHost(facts) ?? null,
     members: facts.members.map((member) => ({
       ...memberStatus(member, own),
       online: votes?.presentIds.includes(member.id) ?? null,
@@ -146,7 +145,7 @@ function clusterStatus(
 }
 
 /** What this host sees of a member, and what that says of itself. */
-function memberStatus(member: MemberFacts, own: MemberFacts): Omit<MemberStatus, "online" | "offOnPurpose"> {
+function memberStatus(member: NodeFacts, own: NodeFacts): Omit<NodeStatus, "online" | "offOnPurpose"> {
   const { id, name, here, address, packages, tailnet } = member;
   const echoes = own.echoes.get(id);
   const link = own.links?.get(id);

@@ -1,3 +1,4 @@
+import { clock } from "./clock.ts";
 import type { Reader } from "./host.ts";
 
 /** How far another host's clock is ahead of this one's, in ms, and by how much that may be wrong. */
@@ -15,14 +16,14 @@ export async function askWebClock(
   port: number,
   timeoutMs = 4_000,
 ): Promise<ClockSkew | undefined> {
-  const sent = Date.now();
+  const sent = clock.now();
   const answer = await fetch(`https://${address}:${port}/`, {
     redirect: "manual",
     signal: AbortSignal.timeout(timeoutMs),
     // The tunnel has proven whose clock it is; the certificate is of Proxmox's own authority.
     tls: { rejectUnauthorized: false },
   }).catch(() => undefined);
-  const got = Date.now();
+  const got = clock.now();
   await answer?.body?.cancel();
   return skewOfDate(answer?.headers.get("date") ?? "", sent, got);
 }
@@ -37,16 +38,16 @@ export function skewOfDate(date: string, sent: number, got: number): ClockSkew |
 }
 
 /** Whether something keeps this host's clock right; "unknown" where systemd does not say. */
-export type ClockKept = "synchronised" | "not synchronised" | "unknown";
+export type ClockSync = "synchronised" | "not synchronised" | "unknown";
 
 /** Asks systemd, which asks the kernel: chrony, timesyncd and ntpd all tell it. */
-export async function readClockKept(reader: Reader): Promise<ClockKept> {
+export async function readClockSync(reader: Reader): Promise<ClockSync> {
   const argv = ["timedatectl", "show", "--property=NTPSynchronized"] as const;
   const { stdout } = await reader.run(argv, { timeoutMs: 10_000 });
   return parseClockKept(stdout);
 }
 
-export function parseClockKept(text: string): ClockKept {
+export function parseClockKept(text: string): ClockSync {
   const value = /^NTPSynchronized=(yes|no)$/m.exec(text)?.[1];
   if (value === undefined) return "unknown";
   return value === "yes" ? "synchronised" : "not synchronised";

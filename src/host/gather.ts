@@ -1,4 +1,5 @@
 import { randomBytes } from "node:crypto";
+import { clock } from "./clock.ts";
 
 /** A command of several that run at once, and how long it is waited for. */
 export interface Probe {
@@ -96,14 +97,14 @@ export async function gather(
   timeoutMs: number,
 ): Promise<Gathered | undefined> {
   const mark = `mark-${randomBytes(12).toString("hex")}`;
-  const sentMs = Date.now();
+  const sentMs = clock.now();
   const { stdout } = await reader.run(gatherArgv(probes, mark), { timeoutMs });
   const read = readGathered(stdout, mark);
   if (!read) return undefined;
-  const gotMs = Date.now();
+  const gotMs = clock.now();
   // Its clock was read somewhere between the question and the answer.
-  const clock = { aheadMs: read.clockMs - (sentMs + gotMs) / 2, accuracyMs: 500 + (gotMs - sentMs) / 2 };
-  return { ...read, clock };
+  const skew = { aheadMs: read.clockMs - (sentMs + gotMs) / 2, accuracyMs: 500 + (gotMs - sentMs) / 2 };
+  return { ...read, clock: skew };
 }
 
 /** As much of a host as this needs. */

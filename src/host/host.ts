@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "./apt-updates.ts";
+import { clock } from "./clock.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "./control-server.ts";
 import { gatheredCommands } from "./gather.ts";
 import { uninterrupted } from "./interrupt.ts";
@@ -44,6 +45,53 @@ export interface Writer extends Reader {
   remove(path: string): Promise<void>;
 }
 
+/** A host key as known_hosts writes it. */
+export interface HostKey {
+  readonly type: string;
+  readonly key: string;
+}
+
+/** How to log in to another host as root. */
+export interface SshLogin {
+  readonly name: string;
+  readonly address: string;
+  /** The only host key that is accepted. */
+  readonly key: HostKey;
+  /** The environment that offers a password (src/host/askpass.ts). Without it, only root's keys are tried. */
+  readonly askpass?: Readonly<Record<string, string>> | undefined;
+}
+
+/** A running program whose input or output is too large to hold in memory. */
+export interface StreamingProcess {
+  readonly output: AsyncIterable<Uint8Array>;
+  /** Waits until the program has taken the chunk. Returns false once it accepts no more input. */
+  write(chunk: Uint8Array): Promise<boolean>;
+  closeInput(): Promise<void>;
+  kill(): void;
+  readonly ended: Promise<Pick<RunResult, "exitCode" | "stderr">>;
+}
+
+/** The result of one attempt to open a TCP connection. */
+export type TcpAnswer =
+  | { readonly kind: "open"; readonly ms: number }
+  | { readonly kind: "refused" }
+  | { readonly kind: "silent"; readonly afterMs: number }
+  | { readonly kind: "failed"; readonly reason: string };
+
+/** The connections that start on the machine where tailmox runs. */
+interface Connections {
+  ssh(login: SshLogin): Transport;
+  tryTcp(address: string, port: number, timeoutMs: number): Promise<TcpAnswer>;
+}
+
+/** Everything that tailmox can do on one machine. The simulated cluster in test/sim implements it too. */
+export interface Transport extends Writer {
+  /** Missing where the transport cannot stream, such as through a guest agent. */
+  spawn?(argv: Argv, signal?: AbortSignal): StreamingProcess;
+  /** Only the machine where tailmox runs has these. */
+  readonly connections?: Connections;
+}
+
 /** One change in words: for the journal, and for whoever has to take it back by hand. */
 interface Change {
   readonly what: string;
@@ -53,14 +101,25 @@ interface Change {
 /** A host as the rest of tailmox sees it. Everything that changes it goes through `change`. */
 export interface Host extends Reader {
   change<T>(change: Change, apply: (writer: Writer) => Promise<T>): Promise<T>;
+  /** Starts a program for streaming. A caller that changes something with it does so inside `change`. */
+  spawn(argv: Argv, signal?: AbortSignal): StreamingProcess;
+  /** Another host over SSH, behind the same gate and in the same journal. It connects with its first command. */
+  ssh(login: SshLogin): Host;
+  /** Connects from the machine where tailmox runs, and hangs up at once. It never throws. */
+  tryTcp(address: string, port: number, timeoutMs: number): Promise<TcpAnswer>;
   /** Another host behind the same gate, in the same journal. */
-  other(transport: Writer): Host;
+  other(transport: Transport): Host;
   /** A host that is reached through this one. */
   beyond(reach: (outer: Writer) => Writer): Host;
 }
 
 /** A host over a transport (this machine, or ssh): reading is free, changing passes the gate, all is journalled. */
-export function openHost(transport: Writer, gate: Gate, journal: Journal): Host {
+export function openHost(
+  transport: Transport,
+  gate: Gate,
+  journal: Journal,
+  connections = transport.connections,
+): Host {
   let last = "";
   const run = async (argv: Argv, options?: RunOptions) => {
     const result = await transport.run(argv, options);
@@ -92,12 +151,24 @@ export function openHost(transport: Writer, gate: Gate, journal: Journal): Host 
       return transport.remove(path);
     },
   };
+  const other = (another: Transport) => openHost(another, gate, journal, connections);
   return {
     ...reader,
     change: (change, apply) => gate.pass(transport.name, change, () => apply(writer)),
-    other: (another) => openHost(another, gate, journal),
-    beyond: (reach) => openHost(reach(transport), gate, journal),
+    spawn: (argv, signal) => transport.spawn?.(argv, signal) ?? unsupported(transport.name, "stream"),
+    ssh: (login) => other(connections?.ssh(login) ?? unsupported(transport.name, "open SSH connections")),
+    tryTcp: (address, port, timeoutMs) =>
+      connections?.tryTcp(address, port, timeoutMs) ?? unsupported(transport.name, "open TCP connections"),
+    other,
+    beyond: (reach) => other(reach(transport)),
   };
+}
+
+function unsupported(name: string, ability: string): never {
+  throw new UserError("E_INTERNAL", `the connection to ${name} cannot ${ability}`, {
+    likely: "this is a bug in tailmox",
+    fix: "please report this bug, and include the log",
+  });
 }
 
 /** What a command said is kept only when it failed: answers can be long, and most are of no interest. */
@@ -140,10 +211,10 @@ export function openGate(journal: Journal): Gate {
       return passed;
     },
     async pass(host, change, apply) {
-      const started = performance.now();
+      const started = clock.monotonic();
       journal.write({ event: "change", host, what: change.what, undo: change.undo });
       const ended = (how: object) => {
-        const ms = Math.round(performance.now() - started);
+        const ms = Math.round(clock.monotonic() - started);
         journal.write({ event: "changed", host, what: change.what, ms, ...how });
       };
       try {

@@ -8,7 +8,7 @@ export interface HomeLan {
 }
 
 /** A member, as far as its house is concerned. */
-export interface Housed {
+export interface LanFallback {
   readonly name: string;
   /** In the tailnet. */
   readonly address: string;
@@ -17,7 +17,7 @@ export interface Housed {
 }
 
 /** On each member that shares its LAN with another: a line "TAILNET-ADDRESS LAN-ADDRESS NAME" for each of them. */
-export const HOUSE_FILE = "/etc/tailmox/house";
+export const LAN_FALLBACK_FILE = "/etc/tailmox/house";
 
 /** The first line of a member's own corosync.conf while it uses the LAN. */
 export const ON_LAN_MARK = "# tailmox: link 1 is the LAN, until the tailnet is back";
@@ -26,7 +26,7 @@ export const ON_LAN_MARK = "# tailmox: link 1 is the LAN, until the tailnet is b
  * What that file should say on `own`; "" where no other member is in its house. Of a member that could not be asked
  * it says what it said before.
  */
-export function houseText(own: Housed, members: readonly Housed[], before: string): string {
+export function formatLanFallback(own: LanFallback, members: readonly LanFallback[], before: string): string {
   const home = own.lan;
   if (home === "unknown") return before;
   const lines = members.flatMap(({ name, address, lan }) => {

@@ -2,13 +2,18 @@ import { mkdir, open, readdir, readFile, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { UserError } from "../errors.ts";
 import { bytesOf, textOf } from "./bytes.ts";
-import type { Writer } from "./host.ts";
+import type { Transport } from "./host.ts";
+import { tryTcp } from "./network.ts";
 import { run, withDeadline } from "./run.ts";
+import { spawn } from "./spawn.ts";
+import { sshTransport } from "./ssh.ts";
 
 /** This machine. `root` lets tests use a folder instead of /. */
-export function localTransport(name: string, root = "/"): Writer {
+export function localTransport(name: string, root = "/"): Transport {
   return {
     name,
+    spawn,
+    connections: { ssh: sshTransport, tryTcp },
     // In the language that the parsers know: a German ping writes "21,0 ms".
     run: (argv, options) => run(argv, { ...options, env: { LC_ALL: "C", ...options?.env } }),
     text: async (path) => {

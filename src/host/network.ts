@@ -1,7 +1,8 @@
 import { connect, isIPv4 } from "node:net";
 import { z } from "zod";
 import { networkOf } from "../ip.ts";
-import type { Reader } from "./host.ts";
+import { clock } from "./clock.ts";
+import type { Reader, TcpAnswer } from "./host.ts";
 import { parseJson } from "./json.ts";
 import type { HomeLan } from "./lan-fallback-file.ts";
 
@@ -165,16 +166,9 @@ export function homeLanOf(addresses: string, routes: string, neighbours: string)
   return lan && { address: lan.address, network: lan.network, router: router.lladdr.toLowerCase() };
 }
 
-/** What came of one TCP connect: open, refused at once, or silence. */
-export type TcpAnswer =
-  | { readonly kind: "open"; readonly ms: number }
-  | { readonly kind: "refused" }
-  | { readonly kind: "silent"; readonly afterMs: number }
-  | { readonly kind: "failed"; readonly reason: string };
-
 /** Connects and hangs up at once; never throws. Bounded by `timeoutMs`. */
 export function tryTcp(address: string, port: number, timeoutMs = 5_000): Promise<TcpAnswer> {
-  const started = performance.now();
+  const started = clock.monotonic();
   return new Promise((resolve) => {
     const socket = connect({ host: address, port });
     const end = (answer: TcpAnswer) => {
@@ -183,7 +177,7 @@ export function tryTcp(address: string, port: number, timeoutMs = 5_000): Promis
       resolve(answer);
     };
     const timer = setTimeout(() => end({ kind: "silent", afterMs: timeoutMs }), timeoutMs);
-    socket.once("connect", () => end({ kind: "open", ms: performance.now() - started }));
+    socket.once("connect", () => end({ kind: "open", ms: clock.monotonic() - started }));
     socket.once("error", (error: NodeJS.ErrnoException) => {
       end(error.code === "ECONNREFUSED" ? { kind: "refused" } : { kind: "failed", reason: error.message });
     });

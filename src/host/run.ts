@@ -3,6 +3,7 @@ import { execa } from "execa";
 import { UserError } from "../errors.ts";
 import { lastLines, timeSpan } from "../format.ts";
 import { bytesOf, textOf } from "./bytes.ts";
+import { clock } from "./clock.ts";
 import { outlivesTerminal } from "./interrupt.ts";
 import { plain } from "./log.ts";
 
@@ -162,14 +163,12 @@ export function orFail(failed: (command: string, likely: string) => Error, timeo
 
 /** Waits for the promise, but no longer than `ms`: then throws what `late` makes. */
 export async function withDeadline<T>(promise: Promise<T>, ms: number, late: () => Error): Promise<T> {
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  const deadline = new Promise<never>((_, reject) => {
-    timer = setTimeout(() => reject(late()), ms);
-  });
+  const { promise: deadline, reject } = Promise.withResolvers<never>();
+  const cancel = clock.after(ms, () => reject(late()));
   try {
     return await Promise.race([promise, deadline]);
   } finally {
-    clearTimeout(timer);
+    cancel();
   }
 }
 
@@ -179,11 +178,11 @@ export async function poll<T>(
   everyMs: number,
   ask: () => Promise<T | undefined>,
 ): Promise<T | undefined> {
-  const deadline = performance.now() + ms;
+  const deadline = clock.monotonic() + ms;
   for (;;) {
     const answer = await ask();
-    if (answer !== undefined || performance.now() >= deadline) return answer;
-    await Bun.sleep(everyMs);
+    if (answer !== undefined || clock.monotonic() >= deadline) return answer;
+    await clock.sleep(everyMs);
   }
 }
 

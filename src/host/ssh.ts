@@ -2,26 +2,16 @@ import { createHash } from "node:crypto";
 import { mkdir, readdir } from "node:fs/promises";
 import { UserError } from "../errors.ts";
 import { bytesOf } from "./bytes.ts";
-import type { Argv, Host, Reader, Writer } from "./host.ts";
+import type { Argv, Host, HostKey, Reader, SshLogin, Transport, Writer } from "./host.ts";
 import { type RunResult, run } from "./run.ts";
-
-/** A host key as known_hosts writes it. */
-export interface HostKey {
-  readonly type: string;
-  readonly key: string;
-}
+import { spawn } from "./spawn.ts";
 
 /**
  * Another host, as root, by the system's OpenSSH and never with a question: keys, or the password that `askpass`
  * (src/host/askpass.ts) offers. Only the given host key is accepted; root's own known_hosts is neither read nor
  * written.
  */
-export function sshTransport(
-  name: string,
-  address: string,
-  hostKey: HostKey,
-  askpass?: Readonly<Record<string, string>>,
-): Writer {
+export function sshTransport({ name, address, key: hostKey, askpass }: SshLogin): Transport {
   const login = [...(askpass ? BY_KEY_OR_PASSWORD : ["BatchMode=yes"]), CONTROL_PATH];
   const remote: Writer["run"] = async (argv, options) => {
     await mkdir(CONTROL_DIR, { recursive: true, mode: 0o700 });
@@ -36,14 +26,19 @@ export function sshTransport(
     ];
     return run(argvHere, askpass ? { ...options, env: { ...options?.env, ...askpass } } : options);
   };
-  return { name, run: remote, ...filesByCommand(name, remote, `ssh root@${address}`) };
+  return {
+    name,
+    run: remote,
+    spawn: (argv, signal) => spawn(streamingSsh(address, hostKey, argv), signal),
+    ...filesByCommand(name, remote, `ssh root@${address}`),
+  };
 }
 
 /**
  * The ssh that runs a command with hours of input. On a connection of its own, so that short questions do not wait behind
  * the data, and with patience for 30 s of silence. Of an option that is given twice ssh takes the first.
  */
-export function streamingSsh(address: string, hostKey: HostKey, argv: Argv): Argv {
+function streamingSsh(address: string, hostKey: HostKey, argv: Argv): Argv {
   const own = ["BatchMode=yes", "ControlPath=none", "ServerAliveCountMax=6"].flatMap((option) => [
     "-o",
     option,

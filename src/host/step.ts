@@ -50,7 +50,7 @@ export async function applySteps(
     }
     try {
       // Whole, with all changes that it is made of: a Ctrl-C ends the run between two steps.
-      shown.ok(await uninterrupted(() => step.do(host, shown.doing)));
+      shown.ok(await uninterrupted(() => step.do(host, shown.update)));
     } catch (error) {
       if (optional === "" || !(error instanceof UserError)) throw error;
       failed.set(optional, error);

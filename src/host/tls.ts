@@ -1,5 +1,6 @@
 import { readFile } from "node:fs/promises";
 import { connect } from "node:tls";
+import { clock } from "./clock.ts";
 
 /** `fetch`, which by itself knows only the authorities that were built into this program. */
 export async function trustedFetch(url: string | URL, options: BunFetchRequestInit): Promise<Response> {
@@ -55,7 +56,7 @@ export async function untilSteady(
   ask: () => Promise<TlsAnswer>,
   { ms, everyMs = 500 }: { ms: number; everyMs?: number },
 ): Promise<TlsAnswer> {
-  const deadline = performance.now() + ms;
+  const deadline = clock.monotonic() + ms;
   let inARow = 0;
   let refused: TlsAnswer | undefined;
   for (;;) {
@@ -63,7 +64,7 @@ export async function untilSteady(
     inARow = answer.kind === "verified" ? inARow + 1 : 0;
     if (inARow >= 4) return answer;
     if (answer.kind !== "verified") refused = answer;
-    if (performance.now() >= deadline) return refused ?? answer;
-    await Bun.sleep(everyMs);
+    if (clock.monotonic() >= deadline) return refused ?? answer;
+    await clock.sleep(everyMs);
   }
 }

@@ -4,6 +4,7 @@ import { readFile } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
+import { clock } from "./clock.ts";
 import type { Argv, Writer } from "./host.ts";
 import { poll, run } from "./run.ts";
 
@@ -43,7 +44,7 @@ interface UnitOptions {
 export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions): Promise<UnitResult> {
   const { unit, timeoutMs } = options;
   const file = (kind: UnitFile) => unitFile(unit, kind);
-  const started = performance.now();
+  const started = clock.monotonic();
   try {
     // What an earlier run of the same name printed is not this one's.
     await removeUnitFiles(writer, unit);
@@ -57,7 +58,7 @@ export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions
       stdout: (await writer.text(file("out"))) ?? "",
       stderr: (await writer.text(file("err"))) ?? "",
       timedOut,
-      durationMs: performance.now() - started,
+      durationMs: clock.monotonic() - started,
     };
   } finally {
     await removeUnitFiles(writer, unit);
@@ -66,8 +67,8 @@ export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions
 
   async function ended(reader: Writer, { onOutput, moreMs }: UnitOptions, out: string): Promise<boolean> {
     let endsMs = timeoutMs;
-    for (let pauseMs = 50; performance.now() - started < endsMs; pauseMs = Math.min(400, 2 * pauseMs)) {
-      await Bun.sleep(pauseMs);
+    for (let pauseMs = 50; clock.monotonic() - started < endsMs; pauseMs = Math.min(400, 2 * pauseMs)) {
+      await clock.sleep(pauseMs);
       const stdout = (await reader.text(out)) ?? "";
       onOutput?.(stdout);
       endsMs = timeoutMs + (moreMs?.(stdout) ?? 0);
@@ -81,7 +82,7 @@ export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions
  * A word as it stands in a unit file. Throws E_INTERNAL for what systemd would take for more: after a line break a setting
  * of its own, after a blank a further argument, behind % and $ something else (systemd.unit(5)).
  */
-export function unitWord(word: string): string {
+export function unitArgument(word: string): string {
   if (/^[\w./:@+=-]*$/.test(word)) return word;
   throw new UserError("E_INTERNAL", `${JSON.stringify(word)} cannot be used in a systemd unit`, {
     likely: "another host or the control server reported a name with unexpected characters",

@@ -1,14 +1,18 @@
 import { UserError } from "../errors.ts";
-import { closedGate, type Host } from "../host/host.ts";
-import { must, replacePveFile } from "../pve/config-files.ts";
-import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../pve/fencing.ts";
-import { noCluster, readPlace } from "../pve/membership.ts";
+import { type Host } from "../host/host.ts";
+import { must, replacePveFile } from "../pve/files/config-files.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../pve/ha/fencing.ts";
+import { noCluster, readMembership } from "../pve/membership.ts";
 import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
-import { parseSpareHosts, SPARE_HOSTS_FILE, spareHostsText } from "../pve/planned-absence-file.ts";
+import {
+  formatPlannedAbsenceFile,
+  PLANNED_ABSENCE_FILE,
+  parsePlannedAbsence,
+} from "../pve/planned-absence-file.ts";
 import { reachHost } from "../pve/ssh.ts";
-import { type Cluster, type Member, sameName } from "../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../pve/types.ts";
 import { agreed, type Ui } from "../ui.ts";
-import { seatsNow, seatWords, votesOfSeats } from "./remove/plan.ts";
+import { currentVoters, formatVoters, votesOfVoters } from "./remove/plan.ts";
 import { fetchesAtBoot } from "./steps/corosync-order.ts";
 
 interface SpareOptions {
@@ -20,7 +24,7 @@ interface SpareOptions {
 }
 
 /** The `result` of `tailmox away --json`. */
-export interface SpareResult {
+export interface PlannedAbsenceResult {
   readonly outcome: "changed" | "nothing to do" | "dry run";
   readonly cluster: string;
   /** All that may be off, afterwards. */
@@ -28,13 +32,17 @@ export interface SpareResult {
 }
 
 /** Notes in /etc/pve which members may be off: their absence is no fault then, as long as the others have a quorum. */
-export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): Promise<SpareResult> {
+export async function setPlannedAbsence(
+  here: Host,
+  options: SpareOptions,
+  ui: Ui,
+): Promise<PlannedAbsenceResult> {
   const { undo } = options;
-  const place = await readPlace(here);
+  const place = await readMembership(here);
   if (place.kind !== "member") throw noCluster(here.name);
   const { cluster } = place;
   const named = options.nodes.map((node) => memberOf(cluster, node));
-  const known = parseSpareHosts((await here.text(SPARE_HOSTS_FILE)) ?? "");
+  const known = parsePlannedAbsence((await here.text(PLANNED_ABSENCE_FILE)) ?? "");
   const before = cluster.members.flatMap(
     ({ name, link0 }) => known.filter((one) => one.link0 === link0).map((one) => ({ ...one, name }))[0] ?? [],
   );
@@ -48,7 +56,7 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
       return {
         name,
         link0,
-        catchesUp: (await lookAtBoot(here, own, member, ui)) ?? noted?.catchesUp ?? false,
+        catchesUp: (await lookAtBoot(here, own, member)) ?? noted?.catchesUp ?? false,
       };
     }),
   ).then((all) => all.flat());
@@ -58,13 +66,14 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
       `!! Joins, tune and remove will be refused while ${name} is offline: ${STAYS_BEHIND}. Fix: ${catchUpFix(name)}`,
     );
   }
-  if (spareHostsText(after) === spareHostsText(before)) return { outcome: "nothing to do", ...result };
+  if (formatPlannedAbsenceFile(after) === formatPlannedAbsenceFile(before))
+    return { outcome: "nothing to do", ...result };
   const names = named.map(({ name }) => name).join(" and ");
-  const seats = seatsNow(cluster).map((seat) => ({
+  const seats = currentVoters(cluster).map((seat) => ({
     ...seat,
     online: seat.online && !after.some(({ name }) => name === seat.name),
   }));
-  const { present, quorum } = votesOfSeats(seats);
+  const { present, quorum } = votesOfVoters(seats);
   const usesHa = !undo && hasHaResources(await here.text(HA_RESOURCES));
   const title = undo
     ? `expect ${names} to be online again, and raise an alert otherwise`
@@ -76,7 +85,7 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
     forecast:
       after.length === 0
         ? undefined
-        : `Votes while all nodes marked as away are offline: ${seatWords(seats)}.`,
+        : `Votes while all nodes marked as away are offline: ${formatVoters(seats)}.`,
     losses:
       present < quorum
         ? [
@@ -87,9 +96,9 @@ export async function setSpareHosts(here: Host, options: SpareOptions, ui: Ui): 
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   const back = `tailmox ${undo ? "away" : "back"} ${named.map(({ name }) => name).join(" ")}`;
-  await here.change({ what: `write ${SPARE_HOSTS_FILE}`, undo: back }, async (writer) => {
-    if (after.length > 0) await replacePveFile(writer, SPARE_HOSTS_FILE, spareHostsText(after));
-    else await must(writer, ["rm", "-f", "--", SPARE_HOSTS_FILE]);
+  await here.change({ what: `write ${PLANNED_ABSENCE_FILE}`, undo: back }, async (writer) => {
+    if (after.length > 0) await replacePveFile(writer, PLANNED_ABSENCE_FILE, formatPlannedAbsenceFile(after));
+    else await must(writer, ["rm", "-f", "--", PLANNED_ABSENCE_FILE]);
   });
   return { outcome: "changed", ...result };
 }
@@ -98,19 +107,14 @@ const FENCED =
   "!! HA is in use: about a minute after quorum is lost, it fences (reboots) the remaining nodes that run HA resources.";
 
 /** Whether it fetches the newest corosync.conf when it boots; undefined where it cannot be asked. */
-async function lookAtBoot(
-  here: Host,
-  own: string,
-  member: Member,
-  { journal }: Ui,
-): Promise<boolean | undefined> {
+async function lookAtBoot(here: Host, own: string, member: ClusterNode): Promise<boolean | undefined> {
   if (!member.online) return undefined;
   const host = { name: member.name, address: member.link0, here: sameName(member.name, own) };
-  const reached = await reachHost(here, host, { gate: closedGate, journal });
+  const reached = await reachHost(here, host);
   return reached.kind === "host" ? fetchesAtBoot(reached.host) : undefined;
 }
 
-function memberOf({ name, members }: Cluster, wanted: string): Member {
+function memberOf({ name, members }: ClusterStatus, wanted: string): ClusterNode {
   const found = members.find((member) => sameName(member.name, wanted) || member.link0 === wanted);
   if (found) return found;
   throw new UserError("E_NO_SUCH_NODE", `"${name}" has no node named ${wanted}`, {

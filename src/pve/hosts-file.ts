@@ -1,5 +1,5 @@
 import { UserError } from "../errors.ts";
-import { type Member, sameName } from "./types.ts";
+import { type ClusterNode, sameName } from "./types.ts";
 
 /** A name and the address it must resolve to. */
 export interface HostsEntry {
@@ -181,7 +181,7 @@ function linesOf(text: string): string[] {
 /** The names of a host and of all members: the host itself first, then by node id, as `tailmox up` there writes them. */
 export function namesOfAll(
   self: HostsEntry,
-  members: readonly Pick<Member, "name" | "link0">[],
+  members: readonly Pick<ClusterNode, "name" | "link0">[],
 ): HostsEntry[] {
   const others = members.filter(({ name, link0 }) => !sameName(name, self.name) && IPV4.test(link0));
   return [self, ...others.map(({ name, link0 }) => ({ address: link0, name, dnsName: "" }))];
@@ -191,7 +191,11 @@ export function namesOfAll(
  * The same for another member, by its own /etc/hosts. Where tailmox has no lines there, the member's own name stays
  * as it is: what it publishes of itself is changed only by `tailmox up` there.
  */
-export function namesForMember(hostsText: string, member: Member, members: readonly Member[]): HostsEntry[] {
+export function namesForNode(
+  hostsText: string,
+  member: ClusterNode,
+  members: readonly ClusterNode[],
+): HostsEntry[] {
   const [self, ...others] = namesOfAll({ address: member.link0, name: member.name, dnsName: "" }, members);
   const own = readBlock(hostsText)?.some(({ name }) => sameName(name, member.name));
   return self && own ? [self, ...others] : others;

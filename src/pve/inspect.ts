@@ -1,24 +1,22 @@
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import { gather, type Probe } from "../host/gather.ts";
-import { type Gate, type Host, openHost, type Reader } from "../host/host.ts";
-import type { Journal } from "../host/log.ts";
-import { tryTcp } from "../host/network.ts";
-import { type HostKey, presentedHostKey, sshTransport } from "../host/ssh.ts";
+import type { HostKey } from "../host/host.ts";
+import { type Host, type Reader } from "../host/host.ts";
+import { presentedHostKey } from "../host/ssh.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
-import { parseCorosyncConf } from "./corosync-conf.ts";
-import { type ClusterFacts, factsOf, file, type MemberFacts, type OtherHost, probesFor } from "./probes.ts";
+import { parseCorosyncConf } from "./corosync/conf.ts";
+import { type ClusterFacts, factsOf, file, type NodeFacts, type OtherHost, probesFor } from "./probes.ts";
 import { parseKnownHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
 
 /** The facts, and root's shell on each member that was reached. */
-export interface Seen {
+export interface Inspection {
   readonly facts: ClusterFacts;
   readonly shells: ReadonlyMap<string, Host>;
 }
 
 interface LookOptions {
-  readonly gate: Gate;
-  readonly journal: Journal;
   /** For all of it; what has not answered by then is unknown. */
   readonly withinMs: number;
   /** Tries ports, too, looks for loss, and around: some 3 s, and not for every few seconds. */
@@ -28,8 +26,8 @@ interface LookOptions {
 const CONF = "/etc/corosync/corosync.conf";
 
 /** Asks all members at once, each by one command. Undefined when this host is in no cluster. Changes nothing. */
-export async function lookAtCluster(here: Host, options: LookOptions): Promise<Seen | undefined> {
-  const started = performance.now();
+export async function inspectCluster(here: Host, options: LookOptions): Promise<Inspection | undefined> {
+  const started = clock.monotonic();
   // Of the disk, and never of /etc/pve, which may hang.
   const [text, uname] = await Promise.all([here.text(CONF), here.run(["uname", "-n"])]);
   const node = uname.stdout.trim().split(".")[0] ?? "";
@@ -40,14 +38,14 @@ export async function lookAtCluster(here: Host, options: LookOptions): Promise<S
     here,
     nodes.map(({ name }) => name),
   );
-  const leftMs = () => Math.round(Math.max(LEAST_MS, options.withinMs - (performance.now() - started)));
+  const leftMs = () => Math.round(Math.max(LEAST_MS, options.withinMs - (clock.monotonic() - started)));
   const around = options.isThorough
-    ? lookAround(here, new Set(nodes.flatMap(({ links }) => [...links.values()])), options, leftMs)
+    ? lookAround(here, new Set(nodes.flatMap(({ links }) => [...links.values()])), leftMs)
     : undefined;
   const seen = await Promise.all(
     nodes.map(async ({ name, id, links }) => {
       const member = { name, id, address: links.get(0) ?? "", here: sameName(name, node) };
-      const shell = member.here ? here : await openShell(here, member, (await keys).get(name), options);
+      const shell = member.here ? here : await openShell(here, member, (await keys).get(name));
       const others = nodes.filter((node) => node.id !== id);
       const probes = morePatient(probesFor(name, others, options.isThorough === true), options.withinMs);
       let isShutOut = false;
@@ -65,7 +63,7 @@ export async function lookAtCluster(here: Host, options: LookOptions): Promise<S
       const isBusy = member.here && first?.answers.get("conf") === undefined;
       const answers = (isBusy ? await ask(BUSY_MS) : undefined) ?? first;
       const why = isShutOut ? "shut out" : leftMs() > LEAST_MS ? "refused" : "late";
-      const silent: MemberFacts["silent"] = answers ? undefined : why;
+      const silent: NodeFacts["silent"] = answers ? undefined : why;
       return { shell: answers && shell, facts: { ...factsOf(member, answers), silent } };
     }),
   );
@@ -84,7 +82,7 @@ export async function lookAtCluster(here: Host, options: LookOptions): Promise<S
 }
 
 /** The same of a host in no cluster, which is known by its address in the tailnet. Changes nothing. */
-export async function lookAtHost(here: Host, withinMs: number): Promise<ClusterFacts> {
+export async function inspectHost(here: Host, withinMs: number): Promise<ClusterFacts> {
   const name = (await here.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
   const gathered = await gather(here, morePatient(probesFor(name, [], false), withinMs), withinMs);
   const facts = factsOf({ name, id: 0, address: "", here: true }, gathered);
@@ -99,7 +97,6 @@ export async function lookAtHost(here: Host, withinMs: number): Promise<ClusterF
 export async function lookAround(
   here: Host,
   listed: ReadonlySet<string>,
-  options: LookOptions,
   leftMs: () => number,
 ): Promise<OtherHost[]> {
   const { stdout } = await here.run(["tailscale", "status", "--json"], { timeoutMs: 3_000 });
@@ -111,8 +108,8 @@ export async function lookAround(
   const found = await Promise.all(
     near.map(async ({ name, address = "" }): Promise<OtherHost[]> => {
       if (address === "" || listed.has(address)) return [];
-      if ((await tryTcp(address, WEB_PORT, 2_000)).kind !== "open") return [];
-      const shell = await openShell(here, { name, address }, undefined, options);
+      if ((await here.tryTcp(address, WEB_PORT, 2_000)).kind !== "open") return [];
+      const shell = await openShell(here, { name, address }, undefined);
       const read = shell && (await gather(shell, { conf: file(CONF) }, leftMs()));
       return read ? [{ name, address, conf: read.answers.get("conf")?.stdout }] : [];
     }),
@@ -154,8 +151,7 @@ async function openShell(
   here: Host,
   { name, address }: { readonly name: string; readonly address: string },
   pinned: HostKey | undefined,
-  { gate, journal }: LookOptions,
 ): Promise<Host | undefined> {
   const key = pinned ?? (await presentedHostKey(here, address));
-  return key && openHost(sshTransport(name, address, key), gate, journal);
+  return key && here.ssh({ name, address, key });
 }

@@ -1,4 +1,5 @@
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
@@ -30,7 +31,7 @@ interface LockTimeouts {
  * ends 20 s after its holder has stopped renewing it, so a holder that died blocks nobody. Throws E_JOIN_LOCKED with
  * the holder's name when it is not free in time.
  */
-export async function takeJoinLock(
+export async function takeClusterLock(
   member: Host,
   { name, address, work }: LockHolder,
   { waitMs, doing }: LockTimeouts,
@@ -56,14 +57,13 @@ export async function takeJoinLock(
   });
   if (!writer) throw locked(other ?? "another host", waitMs);
   let renewed: Promise<unknown> = Promise.resolve();
-  const renewal = setInterval(() => {
+  const stopRenewing = clock.every(RENEW_MS, () => {
     // Part of the same change. A single failure does not matter.
     renewed = writer.run(["systemctl", "restart", LOCK_UNIT], { timeoutMs: 10_000 }).catch(() => undefined);
-  }, RENEW_MS);
-  renewal.unref();
+  });
   return {
     release: async () => {
-      clearInterval(renewal);
+      stopRenewing();
       await renewed;
       await member.change(what, async (writer) => {
         // After 20 s without a connection to the member another host may have it.
@@ -75,13 +75,13 @@ export async function takeJoinLock(
 }
 
 /** Does something under the lock, and always releases it. */
-export async function underJoinLock<T>(
+export async function withClusterLock<T>(
   member: Host,
   holder: LockHolder,
   timeouts: LockTimeouts,
   work: () => Promise<T>,
 ): Promise<T> {
-  const lock = await takeJoinLock(member, holder, timeouts);
+  const lock = await takeClusterLock(member, holder, timeouts);
   try {
     return await work();
   } finally {

@@ -1,15 +1,16 @@
 import { basename } from "node:path";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import { type Reader, TRY_PORTS, type Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { parseState, readState, type StateFile, stateError } from "../host/state-file.ts";
 import { ask } from "./ask.ts";
-import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync-conf.ts";
-import { parseSpareHosts, SPARE_HOSTS_FILE } from "./planned-absence-file.ts";
+import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./planned-absence-file.ts";
 import { majorityOf } from "./quorum.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
-import type { Cluster, Member, Place } from "./types.ts";
+import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
 
 /**
  * Which cluster a host is in, from its own files and corosync, or that it is standalone. Throws E_PVE_DOWN when
@@ -17,7 +18,7 @@ import type { Cluster, Member, Place } from "./types.ts";
  * and E_COMMAND_TIMEOUT, since a status that is late is no lost quorum.
  * With `isMember`, when that is known already, corosync is asked at the same time.
  */
-export async function readPlace(reader: Reader, { isMember = false } = {}): Promise<Place> {
+export async function readMembership(reader: Reader, { isMember = false } = {}): Promise<Membership> {
   const readStatus = () => ask(reader, ["pvecm", "status"]);
   const [membersText, conf, names, early] = await Promise.all([
     reader.text("/etc/pve/.members"),
@@ -50,9 +51,9 @@ export async function readPlace(reader: Reader, { isMember = false } = {}): Prom
  * read it, or the lock was another's, a host may have joined; even one of a removed host's name. Throws
  * E_CLUSTER_CHANGED.
  */
-export async function assertSameMembers(reader: Reader, planned: readonly Member[]): Promise<void> {
-  const place = await readPlace(reader);
-  const listOf = (members: readonly Member[]) =>
+export async function assertSameNodes(reader: Reader, planned: readonly ClusterNode[]): Promise<void> {
+  const place = await readMembership(reader);
+  const listOf = (members: readonly ClusterNode[]) =>
     members.map(({ name, link0 }) => `${name} (${link0})`).sort();
   const [before, now] = [planned, place.kind === "member" ? place.cluster.members : []].map(listOf);
   if (before?.join() === now?.join()) return;
@@ -63,8 +64,8 @@ export async function assertSameMembers(reader: Reader, planned: readonly Member
 }
 
 /** A place as another host gave it, checked: its names go into /etc/hosts, and onto the terminal. */
-function asPlace(host: string, answer: unknown): Place {
-  const read = placeJson.safeParse(answer);
+function asPlace(host: string, answer: unknown): Membership {
+  const read = membershipJson.safeParse(answer);
   if (read.success) return read.data;
   const [issue] = read.error.issues;
   throw new UserError("E_COROSYNC_CONF", `the cluster configuration of ${host} is not valid`, {
@@ -74,7 +75,7 @@ function asPlace(host: string, answer: unknown): Place {
 }
 
 /** What is shown on a terminal: no control characters, no page of text. */
-export const words = z.string().regex(/^[\x20-\x7e]{0,64}$/);
+export const printable = z.string().regex(/^[\x20-\x7e]{0,64}$/);
 /** Source: docs/facts/proxmox.md#name-and-address. */
 export const nodeName = z.string().regex(/^[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/);
 const count = z
@@ -96,12 +97,12 @@ const member = z
   })
   .transform((read) => ({ ...read, published: read.published }));
 
-export const placeJson = z.discriminatedUnion("kind", [
+export const membershipJson = z.discriminatedUnion("kind", [
   z.object({ kind: z.literal("standalone"), guests: count, running: count.exactOptional() }),
   z.object({
     kind: z.literal("member"),
     cluster: z.object({
-      name: words,
+      name: printable,
       quorate: z.boolean(),
       expectedVotes: count,
       presentVotes: count,
@@ -126,9 +127,9 @@ export const placeJson = z.discriminatedUnion("kind", [
  * Where the others have no quorum without it, nobody is off on purpose. Nor is a host whose sshd answers: it would not
  * boot, and so not catch up.
  */
-async function withAway(reader: Reader, cluster: Cluster): Promise<Cluster> {
+async function withAway(reader: Reader, cluster: ClusterStatus): Promise<ClusterStatus> {
   if (!cluster.quorate || cluster.members.every(({ online }) => online)) return cluster;
-  const spare = parseSpareHosts((await reader.text(SPARE_HOSTS_FILE)) ?? "");
+  const spare = parsePlannedAbsence((await reader.text(PLANNED_ABSENCE_FILE)) ?? "");
   const members = cluster.members.map(async (member) => {
     const noted = spare.find(({ link0 }) => link0 === member.link0);
     if (!noted || member.online) return member;
@@ -140,7 +141,7 @@ async function withAway(reader: Reader, cluster: Cluster): Promise<Cluster> {
   return { ...cluster, members: await Promise.all(members) };
 }
 
-async function isProvisional(reader: Reader, { name, members }: Cluster): Promise<boolean> {
+async function isProvisional(reader: Reader, { name, members }: ClusterStatus): Promise<boolean> {
   return members.length === 1 && (await isYoung(reader, name)) && (await countGuests(reader)) === 0;
 }
 
@@ -149,11 +150,11 @@ export function describeCluster(
   confText: string,
   members: Members,
   status: PvecmStatus | undefined,
-): Cluster {
+): ClusterStatus {
   const conf = parseCorosyncConf(confText);
   const nodes = [...(conf?.nodes ?? [])].sort((a, b) => a.id - b.id);
   const present = new Set(status?.presentIds ?? []);
-  const listed = nodes.map((node): Member => asMember(node, members, present));
+  const listed = nodes.map((node): ClusterNode => asMember(node, members, present));
   return {
     name: conf?.clusterName ?? members.cluster?.name ?? "",
     quorate: status?.quorate ?? false,
@@ -165,7 +166,7 @@ export function describeCluster(
   };
 }
 
-function asMember(node: ConfNode, members: Members, present: ReadonlySet<number>): Member {
+function asMember(node: ConfNode, members: Members, present: ReadonlySet<number>): ClusterNode {
   return {
     name: node.name,
     id: node.id,
@@ -360,7 +361,7 @@ export async function forgetCreated(writer: Writer): Promise<void> {
 export async function isYoung(
   reader: Pick<Reader, "text">,
   cluster: string,
-  now = Date.now(),
+  now = clock.now(),
 ): Promise<boolean> {
   // Only a young cluster may be dissolved, so "no" is the safe answer if the record is unreadable.
   const text = await reader.text(CREATED_FILE);

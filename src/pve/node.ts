@@ -79,7 +79,7 @@ export function isNodeName(name: string): boolean {
  * The version of Proxmox VE on another member, asked through Proxmox here; undefined when it does not answer. Bounded
  * to 10 s, unless said otherwise.
  */
-export async function readMemberVersion(
+export async function readNodeVersion(
   reader: Reader,
   node: string,
   timeoutMs = 10_000,

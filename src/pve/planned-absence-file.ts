@@ -1,5 +1,5 @@
 /** In /etc/pve, so that every member knows it: the hosts that may be off (`tailmox away`). */
-export const SPARE_HOSTS_FILE = "/etc/pve/tailmox-spare-hosts";
+export const PLANNED_ABSENCE_FILE = "/etc/pve/tailmox-spare-hosts";
 
 interface SpareHost {
   /** By this and not by its name: a host that is installed anew is another one, and missed again. */
@@ -12,14 +12,14 @@ interface SpareHost {
 
 const CATCHES_UP = "catches-up";
 
-export function parseSpareHosts(text: string): SpareHost[] {
+export function parsePlannedAbsence(text: string): SpareHost[] {
   return text.split("\n").flatMap((line) => {
     const [link0, name = "", word] = line.trim().split(/\s+/);
     return link0 ? { link0, name, catchesUp: word === CATCHES_UP } : [];
   });
 }
 
-export function spareHostsText(hosts: readonly SpareHost[]): string {
+export function formatPlannedAbsenceFile(hosts: readonly SpareHost[]): string {
   return hosts
     .map(({ link0, name, catchesUp }) => `${link0} ${name}${catchesUp ? ` ${CATCHES_UP}` : ""}\n`)
     .join("");

@@ -1,34 +1,34 @@
 import { UserError } from "../errors.ts";
 import { majorityOf } from "./quorum.ts";
-import type { Cluster, Member } from "./types.ts";
+import type { ClusterNode, ClusterStatus } from "./types.ts";
 
 /** The members that are off on purpose right now (`tailmox away`). */
-export function awayIn({ members }: Pick<Cluster, "members">): Member[] {
+export function awayIn({ members }: Pick<ClusterStatus, "members">): ClusterNode[] {
   return members.filter(({ away }) => away !== undefined);
 }
 
 /** The cluster with those members that should be there. */
-export function withoutAway(cluster: Cluster): Cluster {
+export function withoutAway(cluster: ClusterStatus): ClusterStatus {
   return { ...cluster, members: cluster.members.filter(({ away }) => away === undefined) };
 }
 
 /** Votes that should be there, and are not. */
-export function missingVotes(cluster: Cluster): number {
+export function missingVotes(cluster: ClusterStatus): number {
   const excused = awayIn(cluster).reduce((sum, { votes }) => sum + votes, 0);
   return cluster.expectedVotes - excused - cluster.presentVotes;
 }
 
 /** It has a quorum, and nobody is missed. */
-export function isWhole(cluster: Cluster): boolean {
+export function isWhole(cluster: ClusterStatus): boolean {
   return cluster.quorate && missingVotes(cluster) <= 0;
 }
 
 /** Why corosync.conf cannot be changed like that while these members are away; undefined where it can. */
-export function cannotDoWithout(cluster: Cluster, work: "join" | "tune"): UserError | undefined {
+export function cannotDoWithout(cluster: ClusterStatus, work: "join" | "tune"): UserError | undefined {
   const away = awayIn(cluster);
   const [first] = away;
   if (!first) return undefined;
-  const refusal = ({ name }: Member, likely: string, more = "") =>
+  const refusal = ({ name }: ClusterNode, likely: string, more = "") =>
     new UserError(
       "E_CLUSTER_NOT_WHOLE",
       `${name} is marked as away and is offline, but this change needs it`,
@@ -58,7 +58,7 @@ export function catchUpFix(name: string): string {
 }
 
 /** Below the plan of whatever changes corosync.conf without them. */
-export function awayWords(away: readonly { readonly name: string }[]): string[] {
+export function formatAway(away: readonly { readonly name: string }[]): string[] {
   return away.map(
     ({ name }) =>
       `${name} is marked as away, and will fetch this change when it boots. If it is only suspended, or boots without internet access, ` +

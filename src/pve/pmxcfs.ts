@@ -32,12 +32,12 @@ export async function readGivenUp(
 }
 
 export function gaveUp(code: ErrorCode, name: string): UserError {
-  const { what, why, fix } = gaveUpWords(name);
+  const { what, why, fix } = describeGivenUp(name);
   return new UserError(code, what, { likely: why, fix: `${fix}; then run the same command again` });
 }
 
 /** Of a pmxcfs that takes no changes any more. */
-export function gaveUpWords(name: string) {
+export function describeGivenUp(name: string) {
   return {
     what: `/etc/pve no longer accepts changes on ${name}`,
     why: "The disk was briefly full, or it failed. After that, pmxcfs writes nothing until it is restarted.",

@@ -1,54 +1,54 @@
-import { movesIn, type UnfinishedMove } from "../health/checks/migrations.ts";
+import { migrationsIn, type UnfinishedMigration } from "../health/checks/migrations.ts";
 import { type UnreadableFile, unreadableIn } from "../health/checks/state-files.ts";
 import type { ClockSkew } from "../host/clock-skew.ts";
 import type { Answer, Gathered, Probe } from "../host/gather.ts";
 import { TRY_PORTS } from "../host/host.ts";
-import { HOUSE_FILE, type HomeLan } from "../host/lan-fallback-file.ts";
+import { type HomeLan, LAN_FALLBACK_FILE } from "../host/lan-fallback-file.ts";
 import { homeLanOf, lansOf, parseAddresses } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
 import { FIND_LOST_LOG } from "../host/pve-database.ts";
 import { parseRouter } from "../links/bandwidth/measure.ts";
-import { boundNetworks, unfitWords } from "../links/bandwidth/migration.ts";
+import { boundNetworks, describeUnfitMigration } from "../links/bandwidth/migration.ts";
 import { SHAPER } from "../links/bandwidth/shaper.ts";
 import { TUNE_RECORD } from "../links/tune/tune-guard.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
-import { type BootNeeds, bootNeedsProbes, parseBootNeeds } from "./boot-needs.ts";
-import { type KnetStats, knetStats, parseCmap } from "./corosync.ts";
-import type { ConfNode } from "./corosync-conf.ts";
+import { type KnetStats, knetStats, parseCmap } from "./corosync/cmap.ts";
+import type { ConfNode } from "./corosync/conf.ts";
+import { parseGuestNumbers } from "./files/pve-files.ts";
+import { parseSections } from "./files/section-file.ts";
 import { type FirewallFile, parseFirewall } from "./firewall.ts";
-import { HA_NOTE } from "./ha.ts";
-import { GUEST_LIST, HA_MEMORY, stuckServices } from "./ha-stuck.ts";
+import { type BootNeeds, bootNeedsProbes, parseBootNeeds } from "./guests/boot-needs.ts";
+import { HA_NOTE } from "./ha/ha.ts";
+import { GUEST_LIST, HA_MEMORY, stuckServices } from "./ha/stuck.ts";
 import { resolveIn } from "./hosts-file.ts";
 import { type PvecmStatus, parseMembers, parsePvecmStatus } from "./membership.ts";
-import { parseSpareHosts, SPARE_HOSTS_FILE } from "./planned-absence-file.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./planned-absence-file.ts";
 import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "./pmxcfs.ts";
-import { parseGuestNumbers } from "./pve-files.ts";
 import {
   type FailedCopy,
   failedCopies,
   type LateCopy,
   lateCopies,
   REPLICATION_STATE,
-} from "./replication-state.ts";
-import { parseSections } from "./section-file.ts";
-import { LINES_FILE, parseShaping, type Shaping } from "./state/bandwidth.ts";
+} from "./replication/state.ts";
+import { BANDWIDTH_FILE, parseShaping, type Shaping } from "./state/bandwidth.ts";
 import {
-  parseTakeovers,
-  TAKEOVER_UNIT,
-  TAKEOVERS_FILE,
-  type TakeoverRecords,
+  FAILOVER_UNIT,
+  FAILOVERS_FILE,
+  type FailoverRecords,
+  parseFailovers,
   type UntriedJob,
   untriedJobs,
 } from "./state/failovers.ts";
 import { PROTECTION_PROBES, type Protection, protectionOf } from "./state/holds.ts";
-import { type CopyProgress, firstCopies, QUEUE_FILE } from "./state/initial-syncs.ts";
+import { initialSyncs, QUEUE_FILE, type SyncProgress } from "./state/initial-syncs.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
-import { PRINT_MOVE_RECORDS } from "./state/migration.ts";
-import { readableTurn, type Turn, UPGRADE_RECORD } from "./state/upgrade.ts";
+import { PRINT_MIGRATION_RECORDS } from "./state/migration.ts";
+import { readableCheckpoint, UPGRADE_RECORD, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { daysLeft } from "./web-certificate.ts";
 
 /** What was seen on one member. Whatever is undefined is unknown: it did not answer, or not in time. */
-export interface MemberFacts {
+export interface NodeFacts {
   readonly name: string;
   readonly id: number;
   /** On link 0. */
@@ -115,7 +115,7 @@ export interface MemberFacts {
   readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
   /** Where the cluster is being moved, as far as this member knows. */
   readonly movingTo?: ReturnType<typeof movingTo>;
-  readonly unfinishedMoves?: readonly UnfinishedMove[];
+  readonly unfinishedMoves?: readonly UnfinishedMigration[];
   readonly unreadableFiles?: readonly UnreadableFile[];
   /** TCP ports of the other members as seen from here, by node id; only after a thorough look. */
   readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
@@ -125,9 +125,9 @@ export interface MemberFacts {
   readonly certificateDays: number | undefined;
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
-  readonly firstCopies?: readonly CopyProgress[];
+  readonly firstCopies?: readonly SyncProgress[];
   readonly untriedJobs?: readonly UntriedJob[];
-  readonly takeovers?: TakeoverRecords | undefined;
+  readonly takeovers?: FailoverRecords | undefined;
   readonly protection?: Protection | undefined;
   /** The service of `tailmox takeover` runs there. */
   readonly awaitsLostHosts?: boolean | undefined;
@@ -146,7 +146,7 @@ export interface MemberFacts {
     readonly router: string | null;
   };
   /** The record of an unfinished `tailmox upgrade`. */
-  readonly upgrade?: Turn | undefined;
+  readonly upgrade?: UpgradeCheckpoint | undefined;
   readonly bootNeeds?: BootNeeds;
   /** What it knows of members that may be off, by their addresses. */
   readonly spareHosts: readonly string[];
@@ -179,7 +179,7 @@ type PortAnswer = "open" | "refused" | "silent";
 /** Everything that the checks judge. */
 export interface ClusterFacts {
   readonly name: string;
-  readonly members: readonly MemberFacts[];
+  readonly members: readonly NodeFacts[];
   /** Hosts with the members' tag that this cluster does not list, as far as root's key gets in there. */
   readonly others?: readonly OtherHost[];
 }
@@ -243,8 +243,8 @@ const PROBES = {
   datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
   copies: file(REPLICATION_STATE),
   firstCopies: file(QUEUE_FILE),
-  takeovers: file(TAKEOVERS_FILE),
-  takeoverUnit: { argv: ["systemctl", "is-active", TAKEOVER_UNIT], seconds: 6 },
+  takeovers: file(FAILOVERS_FILE),
+  takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
   ...PROTECTION_PROBES,
   copyJobs: file("/etc/pve/replication.cfg"),
   rootKey: file("/root/.ssh/id_rsa.pub"),
@@ -252,14 +252,14 @@ const PROBES = {
   ha: file("/etc/pve/ha/resources.cfg"),
   haNote: file(HA_NOTE),
   haMemory: file(HA_MEMORY),
-  spareHosts: file(SPARE_HOSTS_FILE),
-  house: file(HOUSE_FILE),
+  spareHosts: file(PLANNED_ABSENCE_FILE),
+  house: file(LAN_FALLBACK_FILE),
   lanRecord: file(LAN_RECORD),
-  moves: { argv: PRINT_MOVE_RECORDS, seconds: 5 },
+  moves: { argv: PRINT_MIGRATION_RECORDS, seconds: 5 },
   tuneRecord: file(TUNE_RECORD),
   guestList: file(GUEST_LIST),
   firewall: file("/etc/pve/firewall/cluster.fw"),
-  lines: file(LINES_FILE),
+  lines: file(BANDWIDTH_FILE),
   shaper: file(SHAPER),
   upgrade: file(UPGRADE_RECORD),
   shaping: { argv: ["tc", "-json", "qdisc", "show", "dev", "tailscale0"], seconds: 6 },
@@ -312,9 +312,9 @@ export function file(path: string, seconds = 5): Probe {
 
 /** Reads what it answered; all is unknown where nothing came. */
 export function factsOf(
-  member: Pick<MemberFacts, "name" | "id" | "address" | "here">,
+  member: Pick<NodeFacts, "name" | "id" | "address" | "here">,
   gathered: Gathered | undefined,
-): Omit<MemberFacts, "silent"> {
+): Omit<NodeFacts, "silent"> {
   const answer = (name: ProbeName) => gathered?.answers.get(name);
   const text = (name: ProbeName) => okText(answer(name));
   const members = parseMembers(text("members") ?? "");
@@ -325,7 +325,7 @@ export function factsOf(
   const hosts = text("hosts");
   const upMs = readUpMs(text("uptime"), text("init"));
   const homes = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
-  const moves = movesIn(text("moves") ?? "", homes ?? new Map(), gathered?.clockMs ?? 0);
+  const moves = migrationsIn(text("moves") ?? "", homes ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = text("shaping");
   const prefs = parsePrefs(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
@@ -368,7 +368,7 @@ export function factsOf(
       addresses.length === 0
         ? []
         : boundNetworks(text("datacenter") ?? "").flatMap(
-            (network) => unfitWords("it", network, addresses) ?? [],
+            (network) => describeUnfitMigration("it", network, addresses) ?? [],
           ),
     lans: lansOf(addresses).map(({ network }) => network),
     house: answer("house") && {
@@ -380,7 +380,7 @@ export function factsOf(
     unreadableFiles: [...unreadableIn(member.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
-    firstCopies: firstCopies(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
+    firstCopies: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     untriedJobs: untriedJobs(
       member.name,
@@ -388,7 +388,7 @@ export function factsOf(
       parseSections(text("copyJobs") ?? ""),
       text("copies") ?? "",
     ),
-    takeovers: parseTakeovers(text("takeovers") ?? ""),
+    takeovers: parseFailovers(text("takeovers") ?? ""),
     protection: protectionOf(member.name, homes ?? new Map(), text),
     awaitsLostHosts: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     usesHa: (text("ha") ?? "").trim() !== "",
@@ -400,9 +400,9 @@ export function factsOf(
       shaper: text("shaper"),
       router: parseRouter(text("routes") ?? "", text("neighbours") ?? ""),
     },
-    upgrade: readableTurn(text("upgrade")),
+    upgrade: readableCheckpoint(text("upgrade")),
     bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
-    spareHosts: parseSpareHosts(text("spareHosts") ?? "").map(({ link0 }) => link0),
+    spareHosts: parsePlannedAbsence(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {
       cluster: parseFirewall(text("firewall") ?? ""),
       host: parseFirewall(text("hostFirewall") ?? ""),

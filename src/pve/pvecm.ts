@@ -3,7 +3,7 @@ import { lastLines } from "../format.ts";
 import type { Host, Writer } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 import { ask, PROXMOX_MS } from "./ask.ts";
-import { parseCorosyncConf } from "./corosync-conf.ts";
+import { parseCorosyncConf } from "./corosync/conf.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./membership.ts";
 import { sameName } from "./types.ts";
 

@@ -30,12 +30,12 @@ export function majorityOf(votes: number): number {
 }
 
 /** Behind a count of votes: "1 may fail". */
-export function mayFailWords({ count, needed }: Spare): string {
+export function formatMayFail({ count, needed }: Spare): string {
   return needed.length > 0 ? neededWords(needed) : `${count || "none"} may fail`;
 }
 
 /** By itself: "one more host may fail". */
-export function spareWords({ count, needed }: Spare): string {
+export function formatSpare({ count, needed }: Spare): string {
   if (needed.length > 0) return neededWords(needed);
   if (count === 0) return "no further node may fail";
   return count === 1 ? "one more node may fail" : `${count} more nodes may fail`;
@@ -43,7 +43,7 @@ export function spareWords({ count, needed }: Spare): string {
 
 /** The same as a sentence; a host's name stays as it is written. */
 export function spareSentence(spare: Spare): string {
-  const words = spareWords(spare);
+  const words = formatSpare(spare);
   return `${spare.needed.length > 0 ? words : words.charAt(0).toUpperCase() + words.slice(1)}.`;
 }
 

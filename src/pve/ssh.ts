@@ -1,8 +1,8 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import { type Gate, type Host, openHost } from "../host/host.ts";
-import type { Journal } from "../host/log.ts";
-import { type HostKey, presentedHostKey, sshTransport } from "../host/ssh.ts";
+import type { HostKey } from "../host/host.ts";
+import { type Host } from "../host/host.ts";
+import { presentedHostKey } from "../host/ssh.ts";
 
 /** A host that can be asked, or why not. */
 export type Reached =
@@ -21,12 +21,11 @@ export async function reachHost(
     address,
     here: isHere,
   }: { readonly name: string; readonly address: string; readonly here: boolean },
-  { gate, journal }: { gate: Gate; journal: Journal },
 ): Promise<Reached> {
   if (isHere) return { kind: "host", host: here };
   const key = await memberKey(here, name, address);
   if (!key) return { kind: "not reached", why: "its SSH server does not respond" };
-  const host = openHost(sshTransport(name, address, key), gate, journal);
+  const host = here.ssh({ name, address, key });
   const hello = await host.run(["true"], { timeoutMs: 15_000 });
   if (hello.exitCode === 0) return { kind: "host", host };
   const words = lastLines(hello.stderr);

@@ -17,7 +17,7 @@ export interface Obstacle extends Finding {
 }
 
 /** One node of a cluster's node list. */
-export interface Member {
+export interface ClusterNode {
   readonly name: string;
   readonly id: number;
   /** Its address on link 0. */
@@ -30,13 +30,13 @@ export interface Member {
   readonly away?: { readonly catchesUp: boolean };
 }
 
-export interface Cluster {
+export interface ClusterStatus {
   readonly name: string;
   readonly quorate: boolean;
   readonly expectedVotes: number;
   readonly presentVotes: number;
   /** The whole node list, in the order of node ids. */
-  readonly members: readonly Member[];
+  readonly members: readonly ClusterNode[];
   readonly qdevice: boolean;
   /** How many links its members have; 1 where nobody told. */
   readonly links?: number;
@@ -50,8 +50,8 @@ export interface Cluster {
 }
 
 /** A host's place: in a cluster or on its own. */
-export type Place =
-  | { readonly kind: "member"; readonly cluster: Cluster }
+export type Membership =
+  | { readonly kind: "member"; readonly cluster: ClusterStatus }
   | {
       readonly kind: "standalone";
       readonly guests: number;
@@ -60,8 +60,8 @@ export type Place =
     };
 
 /** A peer's answer to "where do you stand?". Unknown is an answer of its own, never "standalone". */
-export type Membership =
-  | Place
+export type PeerMembership =
+  | Membership
   | {
       readonly kind: "unknown";
       readonly tried: readonly string[];
@@ -75,7 +75,7 @@ export interface Peer {
   /** All of that name, where it has one. */
   readonly dnsName?: string | undefined;
   readonly address: string;
-  readonly verdict: Membership;
+  readonly verdict: PeerMembership;
   /** What stops: it was seen to fail, or could not be proven and that risk was not taken. */
   readonly obstacles: readonly Obstacle[];
   /** What could not be proven, whether its risk was taken or not. */
@@ -106,13 +106,13 @@ export interface LocalHost {
   readonly node: string;
   /** Its tailnet address. */
   readonly address: string;
-  readonly place: Place;
+  readonly place: Membership;
   /** Ceph is configured here: a join would replace its configuration. */
   readonly ceph?: boolean;
 }
 
 /** Where a joiner goes in the ring. */
-export interface RingPlace {
+export interface RingPosition {
   readonly nodeid: number;
   /** Why there, in words, where it makes a difference. */
   readonly why?: string;

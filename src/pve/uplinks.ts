@@ -22,16 +22,16 @@ const way = z.object({ from: nodeName, to: nodeName, mbit: rate });
 export type Way = z.output<typeof way>;
 
 /** All that is known, in one file of /etc/pve, which every member sees. */
-export const linesJson = z.object({
+export const uplinksJson = z.object({
   schemaVersion: z.literal(1),
   lines: z.record(nodeName, line),
   ways: z.array(way).max(4096),
   /** Proxmox's `migration` before `apply` changed it, "" for none; absent: it was not changed. */
   migration: z.string().max(200).optional(),
 });
-export type Lines = z.output<typeof linesJson>;
+export type Uplinks = z.output<typeof uplinksJson>;
 
-export const NO_LINES: Lines = { schemaVersion: 1, lines: {}, ways: [] };
+export const NO_UPLINKS: Uplinks = { schemaVersion: 1, lines: {}, ways: [] };
 
 /**
  * Share of the line that is used: the rest keeps the queue in the router empty (docs/evidence/README.md). htb
@@ -48,7 +48,7 @@ export interface Shape {
 }
 
 /** Undefined for a host of which nothing is known. */
-export function shapeOf(host: string, known: Lines): Shape | undefined {
+export function shapeOf(host: string, known: Uplinks): Shape | undefined {
   const { lines } = known;
   const own = lines[host];
   if (!own) return undefined;
@@ -63,7 +63,7 @@ export function shapeOf(host: string, known: Lines): Shape | undefined {
 }
 
 /** What gets from one host to another, Mbit/s: no more than either line carries. Undefined where that is not known. */
-export function between(from: string, to: string, { lines, ways }: Lines): number | undefined {
+export function between(from: string, to: string, { lines, ways }: Uplinks): number | undefined {
   const [up, down] = [lines[from]?.up, lines[to]?.down];
   if (up === undefined || down === undefined) return undefined;
   const measured = ways.find((way) => way.from === from && way.to === to)?.mbit;
@@ -75,10 +75,10 @@ export function between(from: string, to: string, { lines, ways }: Lines): numbe
  * both ends could be the narrow one, neither is called wider than what was seen.
  */
 export function withMeasured(
-  old: Lines,
+  old: Uplinks,
   measured: readonly Way[],
   { time, routers }: { time: string; routers: ReadonlyMap<string, string | null> },
-): Lines {
+): Uplinks {
   const isNew = ({ from, to }: Way) => measured.some((one) => one.from === from && one.to === to);
   const ways = [...old.ways.filter((one) => !isNew(one)), ...measured];
   const best = (of: readonly Way[]) => Math.max(...of.map(({ mbit }) => mbit));
@@ -95,13 +95,13 @@ export function withMeasured(
 }
 
 /** The owner's word replaces what was measured from and to this host. */
-export function withGiven(old: Lines, host: string, given: Omit<Line, "how">): Lines {
+export function withGiven(old: Uplinks, host: string, given: Omit<Line, "how">): Uplinks {
   const ways = old.ways.filter(({ from, to }) => from !== host && to !== host);
   return { ...old, lines: { ...old.lines, [host]: { ...given, how: "given" } }, ways };
 }
 
 /** Without hosts that are no members any more. */
-export function onlyOf(members: readonly string[], { lines, ways, ...rest }: Lines): Lines {
+export function onlyOf(members: readonly string[], { lines, ways, ...rest }: Uplinks): Uplinks {
   const isMember = (name: string) => members.includes(name);
   return {
     ...rest,
@@ -111,10 +111,10 @@ export function onlyOf(members: readonly string[], { lines, ways, ...rest }: Lin
 }
 
 /** One backup fills a line below this for minutes, and every change in /etc/pve waits behind it. */
-export const THIN_MBIT = 100;
+export const SLOW_MBIT = 100;
 
 /** "36 Mbit/s", "1.5 Mbit/s", "1.2 Gbit/s". */
-export function rateWords(mbit: number): string {
+export function formatRate(mbit: number): string {
   if (mbit >= 1000) return `${Number((mbit / 1000).toFixed(1))} Gbit/s`;
   return `${Number(mbit.toFixed(mbit < 10 ? 1 : 0))} Mbit/s`;
 }

@@ -1,4 +1,5 @@
 import { X509Certificate } from "node:crypto";
+import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 
 /** What pveproxy shows: the certificate of its own authority, one that tailmox set, or another. */
@@ -35,7 +36,7 @@ export async function hasAcme(reader: Pick<Reader, "text">, node: string): Promi
 }
 
 /** How many days a certificate (PEM) is still valid; undefined when it is none. */
-export function daysLeft(pem: string, now = Date.now()): number | undefined {
+export function daysLeft(pem: string, now = clock.now()): number | undefined {
   try {
     return daysUntil(new Date(new X509Certificate(pem).validTo), now);
   } catch {
@@ -59,6 +60,6 @@ export async function isCertifiedFor(
   }
 }
 
-export function daysUntil(date: Date, now = Date.now()): number {
+export function daysUntil(date: Date, now = clock.now()): number {
   return Math.floor((date.getTime() - now) / 86_400_000);
 }

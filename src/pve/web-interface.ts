@@ -3,7 +3,7 @@ import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { poll, type RunResult } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import { tryTls } from "../host/tls.ts";
-import { unitWord } from "../host/unit.ts";
+import { unitArgument } from "../host/unit.ts";
 import { type Port443, readPort443, WEB_TARGET } from "../tailnet/cli/serve.ts";
 import { PROXMOX_MS } from "./ask.ts";
 import {
@@ -289,8 +289,8 @@ const TIMER = "tailmox-certificate.timer";
 /** Path and text of each unit. */
 function renewalUnits(spec: { node: string; dnsName: string }): (readonly [string, string])[] {
   const { cert, key, set } = CERTIFICATE;
-  const node = unitWord(spec.node);
-  const dnsName = unitWord(spec.dnsName);
+  const node = unitArgument(spec.node);
+  const dnsName = unitArgument(spec.dnsName);
   return [
     [
       `/etc/systemd/system/${TIMER}`,

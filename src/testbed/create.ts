@@ -2,7 +2,7 @@ import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { readPlace } from "../pve/membership.ts";
+import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
@@ -185,7 +185,7 @@ async function lookInside(
     // Proxmox's services come up after the agent.
     const place = await poll(bootMs, 2_000, async () => {
       await readLocalNode(inside);
-      return readPlace(inside).catch(() => undefined);
+      return readMembership(inside).catch(() => undefined);
     });
     if (place?.kind !== "standalone")
       throw notHosts([`${vm.name} ${place ? "is not standalone" : "has no /etc/pve"}`]);

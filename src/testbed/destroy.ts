@@ -1,8 +1,8 @@
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { qm } from "../pve/qm.ts";
-import { listVms } from "../pve/vms.ts";
+import { qm } from "../pve/guests/qm.ts";
+import { listVms } from "../pve/guests/vms.ts";
 import type { ControlPlane, Device } from "../tailnet/api/server.ts";
 import { readTailnet, withTag } from "../tailnet/cli/tailnet.ts";
 import { agreed, type Ui } from "../ui.ts";

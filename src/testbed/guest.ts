@@ -1,10 +1,10 @@
 import { z } from "zod";
 import { UserError } from "../errors.ts";
-import type { Host, Reader, Writer } from "../host/host.ts";
+import type { Host, HostKey, Reader, Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { parseAddresses, parseNeighbours } from "../host/network.ts";
 import { poll } from "../host/run.ts";
-import { filesByCommand, type HostKey, presentedHostKey } from "../host/ssh.ts";
+import { filesByCommand, presentedHostKey } from "../host/ssh.ts";
 import type { TestbedHost, TestVm } from "./vms.ts";
 
 /** A way into a running VM. */
@@ -27,7 +27,7 @@ export async function tryGuest(hypervisor: TestbedHost, vm: TestVm): Promise<Gue
     return { vm, by: "agent", inside: agent };
   const endpoint = await endpointByNeighbours(hypervisor, vm);
   if (!endpoint) return undefined;
-  const inside = hypervisor.host.other(hypervisor.ssh(vm.name, endpoint.address, endpoint.key));
+  const inside = hypervisor.host.ssh({ ...endpoint, name: vm.name });
   const hello = await inside.run(["true"], { timeoutMs: 10_000 });
   return hello.exitCode === 0 ? { vm, by: "ssh", inside } : undefined;
 }

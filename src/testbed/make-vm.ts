@@ -1,5 +1,5 @@
-import { qm } from "../pve/qm.ts";
-import { readVm } from "../pve/vms.ts";
+import { qm } from "../pve/guests/qm.ts";
+import { readVm } from "../pve/guests/vms.ts";
 import { destroyVm } from "./destroy.ts";
 import type { CreateOptions, CreatePlan, NodePlan } from "./plan.ts";
 import { awaitTasks, freeVm } from "./power.ts";

@@ -1,8 +1,8 @@
 import { z } from "zod";
 import { UserError } from "../errors.ts";
 import { pveshGet } from "../pve/ask.ts";
+import { listVms, readVm, type VmConfig, type VmRow } from "../pve/guests/vms.ts";
 import { isNodeName } from "../pve/node.ts";
-import { listVms, readVm, type VmConfig, type VmRow } from "../pve/vms.ts";
 import { readTestbed, type Testbed, type TestbedHost, type TestVm, vmCount } from "./vms.ts";
 
 export interface CreateOptions {

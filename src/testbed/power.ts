@@ -1,8 +1,8 @@
 import { UserError } from "../errors.ts";
 import { poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { qm, runningTasks } from "../pve/qm.ts";
-import { readPower, readVm } from "../pve/vms.ts";
+import { qm, runningTasks } from "../pve/guests/qm.ts";
+import { readPower, readVm } from "../pve/guests/vms.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { awaitGuest } from "./guest.ts";
 import { noteDevice } from "./identity.ts";

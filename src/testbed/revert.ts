@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { listVms, readSnapshots, readVm } from "../pve/vms.ts";
+import { listVms, readSnapshots, readVm } from "../pve/guests/vms.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { agreed, type Ui } from "../ui.ts";
 import { type DeviceHistory, forgetDevices } from "./destroy.ts";

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
-import { qm } from "../pve/qm.ts";
-import { readSnapshots, readVm, type Snapshot } from "../pve/vms.ts";
+import { qm } from "../pve/guests/qm.ts";
+import { readSnapshots, readVm, type Snapshot } from "../pve/guests/vms.ts";
 import { freeVm } from "./power.ts";
 import type { TestbedHost, TestVm, VmState } from "./vms.ts";
 import { type RecordedDevice, readSnapshotMark, snapshotText } from "./vms.ts";

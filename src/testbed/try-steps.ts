@@ -6,7 +6,7 @@ import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
 import { copyFile } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
-import { readPlace } from "../pve/membership.ts";
+import { readMembership } from "../pve/membership.ts";
 import { PUBLISHES_HOSTNAME } from "../pve/web-interface.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
@@ -128,14 +128,14 @@ async function enterVm(hypervisor: TestbedHost, vm: TestVm, bootMs: number): Pro
   return {
     guest,
     endpoint,
-    shell: hypervisor.host.other(hypervisor.ssh(vm.name, endpoint.address, endpoint.key)),
+    shell: hypervisor.host.ssh({ ...endpoint, name: vm.name }),
   };
 }
 
 /** Each host has to see the whole cluster, and a second `up` must have nothing to do. */
 async function verifyHost(host: TrialHost, vms: readonly TestVm[], options: TryOptions): Promise<string> {
   const { name } = host.guest.vm;
-  const place = await readPlace(host.shell);
+  const place = await readMembership(host.shell);
   const cluster = place.kind === "member" ? place.cluster : undefined;
   const present = cluster?.members.filter(({ online }) => online).map((member) => member.name) ?? [];
   const missing = vms.filter((vm) => !present.includes(vm.name)).map((vm) => vm.name);

@@ -1,4 +1,5 @@
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
@@ -43,7 +44,7 @@ export async function tryTestbed(hypervisor: TestbedHost, options: TryOptions, u
     return { report: undefined, failure: undefined };
   }
   const phases: TrialPhase[] = [];
-  const began = new Date();
+  const began = new Date(clock.now());
   const failure = await applySteps(
     hypervisor.host,
     steps.map((step) => timed(step, phases)),
@@ -58,7 +59,7 @@ export async function tryTestbed(hypervisor: TestbedHost, options: TryOptions, u
   const report = {
     tailmox: `${options.version} (sha256 ${options.executable.sha256.slice(0, 12)})`,
     began: began.toISOString(),
-    seconds: (Date.now() - began.getTime()) / 1000,
+    seconds: (clock.now() - began.getTime()) / 1000,
     succeeded: failure === undefined,
     host: { pve: hypervisor.pve, kernel, storages },
     nodes,
@@ -82,9 +83,9 @@ function timed(step: Step, phases: TrialPhase[]): Step {
   return {
     ...step,
     do: async (host, doing) => {
-      const since = performance.now();
+      const since = clock.monotonic();
       const note = (ok: boolean, words: string) =>
-        phases.push({ name: step.name, seconds: (performance.now() - since) / 1000, ok, words });
+        phases.push({ name: step.name, seconds: (clock.monotonic() - since) / 1000, ok, words });
       try {
         const words = await step.do(host, doing);
         note(true, words);

@@ -1,6 +1,6 @@
 import { messageOf } from "../errors.ts";
 import type { Argv } from "../host/host.ts";
-import { readPower, readSnapshots } from "../pve/vms.ts";
+import { readPower, readSnapshots } from "../pve/guests/vms.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { findSshEndpoint, type Guest, tryGuest } from "./guest.ts";
 import { atOnce } from "./power.ts";
@@ -115,6 +115,6 @@ async function runIn(hypervisor: TestbedHost, vm: TestVm, argv: Argv, timeoutMs:
 async function bySsh(hypervisor: TestbedHost, guest: Guest) {
   const endpoint = await findSshEndpoint(hypervisor, guest).catch(() => undefined);
   if (!endpoint) return undefined;
-  const inside = hypervisor.host.other(hypervisor.ssh(guest.vm.name, endpoint.address, endpoint.key));
+  const inside = hypervisor.host.ssh({ ...endpoint, name: guest.vm.name });
   return (await inside.run(["true"], { timeoutMs: 10_000 })).exitCode === 0 ? inside : undefined;
 }

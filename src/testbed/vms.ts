@@ -2,9 +2,15 @@ import { z } from "zod";
 import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
-import { type HostKey, sshTransport } from "../host/ssh.ts";
+import {
+  type Power,
+  readPower,
+  readSnapshots,
+  readVm,
+  type Snapshot,
+  type VmConfig,
+} from "../pve/guests/vms.ts";
 import { readLocalNode } from "../pve/node.ts";
-import { type Power, readPower, readSnapshots, readVm, type Snapshot, type VmConfig } from "../pve/vms.ts";
 
 /** A VM of the testbed: the mark has its number and its UUID. */
 export interface TestVm {
@@ -260,11 +266,10 @@ export interface TestbedHost {
   readonly pve: string;
   /** Runs commands on this host; for VMs they pass `host.other` first. */
   readonly carrier: Writer;
-  readonly ssh: (name: string, address: string, key: HostKey) => Writer;
 }
 
 /** Throws E_NOT_PVE where there are no VMs of Proxmox to be had. */
 export async function openTestbedHost(host: Host, carrier: Writer): Promise<TestbedHost> {
   const node = await readLocalNode(host);
-  return { host, node: node.name, pve: node.pve.version, carrier, ssh: sshTransport };
+  return { host, node: node.name, pve: node.pve.version, carrier };
 }

@@ -1,13 +1,20 @@
 import { UserError } from "../errors.ts";
-import { guestWords } from "../format.ts";
-import { reach, readClusterFiles } from "../guests/replication/facts.ts";
+import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import { byBootOrder, type GuestSetup, isRunning, order, readSetup, startupOf } from "../pve/guests.ts";
-import { readHaStatus } from "../pve/ha-status.ts";
+import {
+  byBootOrder,
+  type GuestSetup,
+  isRunning,
+  order,
+  readSetup,
+  startupOf,
+} from "../pve/guests/guests.ts";
+import { endedWell, listTasks } from "../pve/guests/qm.ts";
+import { readHaStatus } from "../pve/ha/status.ts";
 import { listRunning } from "../pve/membership.ts";
-import { endedWell, listTasks } from "../pve/qm.ts";
+import { reach, readClusterConfig } from "../pve/nodes.ts";
 import type { Work } from "./context.ts";
 import { requestStart, serviceId } from "./ha.ts";
 
@@ -20,7 +27,7 @@ export async function readRunning(here: Host, host: Host): Promise<GuestSetup[]>
 
 /** Those of `ids` that are on this node, in the order in which they start. */
 export async function readGuests(here: Host, host: Host, ids: readonly string[]): Promise<GuestSetup[]> {
-  const cluster = await readClusterFiles(here);
+  const cluster = await readClusterConfig(here);
   const own = ids.filter((id) => cluster.homes.get(id) === host.name);
   return (await Promise.all(own.map((id) => readSetup(cluster, id)))).sort(byBootOrder);
 }
@@ -39,7 +46,7 @@ export async function shutDown(work: Work, host: Host, guests: readonly GuestSet
     for (let first = 0; first < group.length; first += AT_ONCE) {
       assertNotStopped();
       const batch = group.slice(first, first + AT_ONCE);
-      work.onProgress(`shutting down ${guestWords(batch.map(({ id }) => id))}`);
+      work.onProgress(`shutting down ${formatGuests(batch.map(({ id }) => id))}`);
       // All of them must have ended before a failure makes the caller start the guests again.
       const results = await Promise.allSettled(batch.map((guest) => shutDownOne(host, guest)));
       for (const result of results) if (result.status === "rejected") throw result.reason;
@@ -69,7 +76,7 @@ export async function start({ here, onProgress }: Work, host: Host, guest: Guest
   onProgress(`starting ${guest.title}`);
   if (guest.ha === undefined) return order(host, [guest.tool, "start", guest.id]);
   const hasStarted = await poll(HA_MS, 3_000, async () => {
-    const cluster = await readClusterFiles(here);
+    const cluster = await readClusterConfig(here);
     const home = await reach(cluster, cluster.homes.get(guest.id) ?? guest.home);
     if (await isRunning(home, guest).catch(() => false)) return true;
     const service = (await readHaStatus(here)).services.find(({ sid }) => sid === serviceId(guest));

@@ -7,8 +7,8 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { orFail, poll } from "../host/run.ts";
-import type { GuestSetup } from "../pve/guests.ts";
-import { leftToHa, readHaStatus } from "../pve/ha-status.ts";
+import type { GuestSetup } from "../pve/guests/guests.ts";
+import { leftToHa, readHaStatus } from "../pve/ha/status.ts";
 
 const LRM = "pve-ha-lrm.service";
 const FREEZE_MS = 300_000;

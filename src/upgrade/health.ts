@@ -1,13 +1,13 @@
 import { UserError } from "../errors.ts";
-import { offOnPurpose, votesOf } from "../health/checks/votes.ts";
+import { plannedOffline, votesOf } from "../health/checks/votes.ts";
 import { diagnose } from "../health/diagnose.ts";
 import type { Finding } from "../health/finding.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import { lookAtCluster } from "../pve/inspect.ts";
+import { inspectCluster } from "../pve/inspect.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
-import type { UpgradeUi, Work } from "./context.ts";
+import type { Work } from "./context.ts";
 
 /** What a restart does not make worse; some of it a restart causes, or an update mends. */
 const BEARABLE = [
@@ -24,7 +24,7 @@ const BEARABLE = [
 /** The findings of `tailmox doctor` with which no host is updated; without those about the member `besides` alone. */
 export function inTheWay(facts: ClusterFacts, besides?: string): Finding[] {
   // Replication to a node that is off on purpose is expected to fail.
-  const away = offOnPurpose(facts).map(({ name }) => name);
+  const away = plannedOffline(facts).map(({ name }) => name);
   const members = facts.members.map((member) => ({
     ...member,
     failedCopies: member.failedCopies?.filter(({ target }) => !away.includes(target)),
@@ -59,8 +59,8 @@ export async function untilWell(
 }
 
 /** Throws E_NO_CLUSTER. */
-export async function readClusterFacts(here: Host, ui: UpgradeUi): Promise<ClusterFacts> {
-  const seen = await lookAtCluster(here, { ...ui, withinMs: 45_000 });
+export async function readClusterFacts(here: Host): Promise<ClusterFacts> {
+  const seen = await inspectCluster(here, { withinMs: 45_000 });
   if (seen) return seen.facts;
   throw new UserError("E_NO_CLUSTER", `${here.name} is not in a cluster`, {
     likely: "tailmox upgrade is only for the nodes of a cluster",

@@ -1,4 +1,5 @@
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { poll } from "../host/run.ts";
@@ -27,14 +28,14 @@ export async function installUpdates(
       },
     );
   }
-  let heardMs = performance.now();
+  let heardMs = clock.monotonic();
   const state = await poll(INSTALL_MS, 3_000, async () => {
     const now = await unitState(host);
     if (now === undefined) {
       doing("the node is unreachable; Tailscale may be restarting");
-      return performance.now() - heardMs > SILENT_MS ? "silent" : undefined;
+      return clock.monotonic() - heardMs > SILENT_MS ? "silent" : undefined;
     }
-    heardMs = performance.now();
+    heardMs = clock.monotonic();
     if (now !== "activating") return now;
     doing((await journal(host, 1)).slice(0, 60) || "installing");
     return undefined;

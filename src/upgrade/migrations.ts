@@ -1,9 +1,9 @@
 import { reasonOf, UserError } from "../errors.ts";
-import { planMoves } from "../guests/migrate/migrate.ts";
-import { findMoves, type Move, type MoveRequest } from "../guests/migrate/plan.ts";
-import { readClusterFiles } from "../guests/replication/facts.ts";
-import { offOnPurpose } from "../health/checks/votes.ts";
+import { planMigrations } from "../guests/migrate/migrate.ts";
+import { findMigrations, type Migration, type MigrationRequest } from "../guests/migrate/plan.ts";
+import { plannedOffline } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
+import { readClusterConfig } from "../pve/nodes.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 import type { Work } from "./context.ts";
 import { readRunning } from "./guests.ts";
@@ -15,11 +15,11 @@ export async function planShelters(
   host: Host,
   facts: ClusterFacts,
   ids: readonly string[],
-): Promise<Move[]> {
+): Promise<Migration[]> {
   if (ids.length === 0) return [];
   const running = await readRunning(here, host);
   const needed = await findNeededGuests(host, facts, running);
-  const away = offOnPurpose(facts).map(({ name }) => name);
+  const away = plannedOffline(facts).map(({ name }) => name);
   const others = facts.members
     .map(({ name }) => name)
     .filter((name) => name !== host.name && !away.includes(name));
@@ -48,12 +48,12 @@ async function findShelter(
   id: string,
   targets: readonly string[],
   isRouter: boolean,
-): Promise<Move> {
-  const cluster = await readClusterFiles(here);
+): Promise<Migration> {
+  const cluster = await readClusterConfig(here);
   const reasons: string[] = [];
   for (const target of targets) {
     try {
-      const [move] = (await findMoves(cluster, requestFor(id, target))).moves;
+      const [move] = (await findMigrations(cluster, requestFor(id, target))).moves;
       if (!move || move.firstCopies?.length) reasons.push(`${target} has no replica of it`);
       else if (isRouter && move.way !== "live")
         reasons.push(`it is a router, and cannot migrate live to ${target}`);
@@ -71,7 +71,7 @@ async function findShelter(
   });
 }
 
-function requestFor(id: string, target: string): MoveRequest {
+function requestFor(id: string, target: string): MigrationRequest {
   return { guests: [id], target, from: undefined, limitMbit: undefined, restart: false, overcommit: false };
 }
 
@@ -89,14 +89,14 @@ export async function moveAway(
 }
 
 export async function moveBack(work: Work, node: string, id: string): Promise<void> {
-  const cluster = await readClusterFiles(work.here);
+  const cluster = await readClusterConfig(work.here);
   if (!cluster.homes.has(id)) return;
-  for (const move of (await findMoves(cluster, requestFor(id, node))).moves) await doMove(work, move);
+  for (const move of (await findMigrations(cluster, requestFor(id, node))).moves) await doMove(work, move);
 }
 
-async function doMove({ here, onProgress }: Work, move: Move): Promise<void> {
+async function doMove({ here, onProgress }: Work, move: Migration): Promise<void> {
   const { guest, target } = move;
-  for (const step of (await planMoves([move], requestFor(guest.id, target.name))).steps) {
+  for (const step of (await planMigrations([move], requestFor(guest.id, target.name))).steps) {
     await step.do(here, (message) => onProgress(`${guest.title} to ${target.name}: ${message}`));
   }
 }

@@ -5,10 +5,15 @@ import { needsTailnetForQuorum } from "../health/checks/reboot.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/control-server.ts";
 import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
-import { type NeededGuest, neededGuests, parseControlAddresses, selfHosted } from "../pve/boot-needs.ts";
-import { type GuestSetup, isSet } from "../pve/guests.ts";
+import {
+  type NeededGuest,
+  neededGuests,
+  parseControlAddresses,
+  selfHosted,
+} from "../pve/guests/boot-needs.ts";
+import { type GuestSetup, isSet } from "../pve/guests/guests.ts";
+import { parseGuest } from "../pve/guests/vms.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
-import { parseGuest } from "../pve/vms.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";

@@ -1,13 +1,13 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
-import { reach, readClusterFiles } from "../guests/replication/facts.ts";
 import { votesOf } from "../health/checks/votes.ts";
 import { isInstalled } from "../health/monitor/install.ts";
 import { type Host, PROGRAM } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { copyProgram, programFor } from "../host/program.ts";
 import { poll } from "../host/run.ts";
-import type { Turn } from "../pve/state/upgrade.ts";
+import { reach, readClusterConfig } from "../pve/nodes.ts";
+import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
@@ -33,7 +33,7 @@ interface Booted {
  * Takes one node through its turn, from wherever that stands: packages, reboot, guests. An error leaves the turn open
  * for the next run, except for what `finish` reports.
  */
-export async function updateHost(work: Work, begun: Turn): Promise<HostEnd> {
+export async function updateHost(work: Work, begun: UpgradeCheckpoint): Promise<HostEnd> {
   const { node } = begun;
   let turn = begun;
   let booted = await untilBack(work, node, undefined);
@@ -53,7 +53,7 @@ export async function updateHost(work: Work, begun: Turn): Promise<HostEnd> {
   return turn.reboot ? "rebooted" : "updated";
 }
 
-async function install(work: Work, host: Host, { node, moving }: Turn): Promise<void> {
+async function install(work: Work, host: Host, { node, moving }: UpgradeCheckpoint): Promise<void> {
   const { onProgress } = work;
   if (await isInstalling(host)) await installUpdates(host, false, onProgress);
   // Hours may have passed since the plan, and a repository may lead elsewhere now.
@@ -86,7 +86,7 @@ async function renewTailmox(host: Host, onProgress: Work["onProgress"]): Promise
  * Brings back the guests, their replicas and the boot loader, and closes the turn. One failure keeps nothing else from
  * being tried. Failures end this run, because the update may be their cause, but they do not block the next one.
  */
-async function finish(work: Work, { host, bootId }: Booted, turn: Turn): Promise<void> {
+async function finish(work: Work, { host, bootId }: Booted, turn: UpgradeCheckpoint): Promise<void> {
   const { here } = work;
   const { node } = turn;
   const failures: UserError[] = [];
@@ -113,7 +113,7 @@ async function finish(work: Work, { host, bootId }: Booted, turn: Turn): Promise
   const present = votesOf(facts)?.presentIds ?? [];
   const offline = facts.members.filter(({ id }) => !present.includes(id)).map(({ name }) => name);
   // A job that failed while the node was down would otherwise pause for up to 30 min.
-  for (const job of jobsOfNode(await readClusterFiles(here), node, offline))
+  for (const job of jobsOfNode(await readClusterConfig(here), node, offline))
     await attempt(() => replicate(work, job));
   for (const id of turn.moving)
     await attempt(() => moveBack(work, node, id), `tailmox migrate ${id} ${node}`);
@@ -162,7 +162,7 @@ async function untilBack(
 
 /** In words what is missing. */
 async function lookAt(here: Host, node: string, ended: string | undefined): Promise<Booted | string> {
-  const host = await reach(await readClusterFiles(here), node);
+  const host = await reach(await readClusterConfig(here), node);
   const [bootId = "", system, ordered, jobs, quorum] = await Promise.all([
     host.text("/proc/sys/kernel/random/boot_id").then((text) => text?.trim()),
     host.run(["systemctl", "show", "--property=SystemState"], { timeoutMs: 20_000 }),

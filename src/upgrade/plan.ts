@@ -1,9 +1,9 @@
 import type { UserError } from "../errors.ts";
-import { guestWords } from "../format.ts";
-import { reach, readClusterFiles } from "../guests/replication/facts.ts";
+import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
+import { reach, readClusterConfig } from "../pve/nodes.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
-import type { Turn } from "../pve/state/upgrade.ts";
+import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { cephObjection } from "./ceph.ts";
 import type { RiskName } from "./context.ts";
@@ -32,7 +32,7 @@ export async function planNode(
   name: string,
   move: readonly string[],
 ): Promise<NodePlan> {
-  const host = await reach(await readClusterFiles(here), name);
+  const host = await reach(await readClusterConfig(here), name);
   const updates = await readUpdates(host);
   const { packages, unfinished, oldTailmox, reboots, kernels } = updates;
   const isDue =
@@ -62,7 +62,7 @@ export async function planNode(
         `; guest ${guest.id} migrates to ${target.name} and back, ${way === "live" ? "live" : "with a restart"}`,
     ),
     ...(staying.length > 0
-      ? [`; ${guestWords(staying.map(({ id }) => id))} will be shut down and started again`]
+      ? [`; ${formatGuests(staying.map(({ id }) => id))} will be shut down and started again`]
       : []),
   ];
   return {
@@ -117,12 +117,12 @@ export function dueWords({ packages, unfinished, oldTailmox, reboots }: Updates)
 
 const NAMED = ["pve-manager", "corosync", "tailscale", "tailmox"];
 
-export function resumeWords({ reboot, moving }: Turn): string {
+export function resumeWords({ reboot, moving }: UpgradeCheckpoint): string {
   if (reboot) {
     const guests = [...reboot.running, ...moving];
-    const back = `, and bring back ${guestWords(guests)}, unless you have stopped ${guests.length === 1 ? "it" : "them"} since`;
+    const back = `, and bring back ${formatGuests(guests)}, unless you have stopped ${guests.length === 1 ? "it" : "them"} since`;
     return `complete its reboot${guests.length === 0 ? "" : back}`;
   }
-  const moved = moving.length === 0 ? "" : `, after migrating ${guestWords(moving)} to another node`;
+  const moved = moving.length === 0 ? "" : `, after migrating ${formatGuests(moving)} to another node`;
   return `finish its updates, and reboot it if necessary${moved}`;
 }

@@ -5,16 +5,16 @@
  */
 
 import { reasonOf, UserError } from "../errors.ts";
-import { guestWords, lastLines } from "../format.ts";
-import { readClusterFiles } from "../guests/replication/facts.ts";
-import { offOnPurpose } from "../health/checks/votes.ts";
+import { formatGuests, lastLines } from "../format.ts";
+import { plannedOffline } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import type { NeededGuest } from "../pve/boot-needs.ts";
-import type { GuestSetup } from "../pve/guests.ts";
+import type { NeededGuest } from "../pve/guests/boot-needs.ts";
+import type { GuestSetup } from "../pve/guests/guests.ts";
+import { readClusterConfig } from "../pve/nodes.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
-import type { Turn } from "../pve/state/upgrade.ts";
+import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
 import { readGuests, readRunning, shutDown, start } from "./guests.ts";
@@ -33,7 +33,12 @@ export const REBOOT_UNIT = "tailmox-reboot";
 const LAST_CHECK_MS = 60_000;
 
 /** Returns the turn as it is recorded when the reboot has been ordered. */
-export async function rebootNode(work: Work, host: Host, begun: Turn, bootId: string): Promise<Turn> {
+export async function rebootNode(
+  work: Work,
+  host: Host,
+  begun: UpgradeCheckpoint,
+  bootId: string,
+): Promise<UpgradeCheckpoint> {
   const { here, onProgress } = work;
   let turn = begun;
   try {
@@ -97,8 +102,8 @@ export async function assertControlServer(work: Work, host: Host, facts: Cluster
 }
 
 async function replicateGuests(work: Work, host: Host, facts: ClusterFacts): Promise<void> {
-  const away = offOnPurpose(facts).map(({ name }) => name);
-  for (const job of jobsOfNode(await readClusterFiles(work.here), host.name, away)) {
+  const away = plannedOffline(facts).map(({ name }) => name);
+  for (const job of jobsOfNode(await readClusterConfig(work.here), host.name, away)) {
     assertNotStopped();
     if (job.source === host.name) await replicate(work, job);
   }
@@ -119,7 +124,7 @@ function assertUnlocked({ name }: Host, running: readonly GuestSetup[]): void {
 
 function assertAllStopped({ name }: Host, running: readonly GuestSetup[]): void {
   if (running.length === 0) return;
-  const guests = guestWords(running.map(({ id }) => id));
+  const guests = formatGuests(running.map(({ id }) => id));
   throw new UserError(
     "E_UPGRADE",
     `${name} was not rebooted, because ${guests} started there in the meantime`,
@@ -148,7 +153,7 @@ async function orderReboot(host: Host, isHere: boolean): Promise<void> {
 }
 
 /** Brings back the guests of a node that does not reboot after all. Returns the error to report. */
-async function rollBack(work: Work, host: Host, turn: Turn, cause: unknown): Promise<unknown> {
+async function rollBack(work: Work, host: Host, turn: UpgradeCheckpoint, cause: unknown): Promise<unknown> {
   const { reboot, ...before } = turn;
   if (!reboot) return cause;
   const failures: string[] = [];

@@ -1,12 +1,12 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { readState } from "../host/state-file.ts";
-import { LOCKS, must, replacePveFile, takePveLock } from "../pve/config-files.ts";
+import { LOCKS, must, replacePveFile, takePveLock } from "../pve/files/config-files.ts";
 import { syncDisk } from "../pve/publish-address.ts";
-import { type Turn, UPGRADE_RECORD, UPGRADE_STATE } from "../pve/state/upgrade.ts";
+import { UPGRADE_RECORD, UPGRADE_STATE, type UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 
 /** Throws E_STATE_FILE if the record is damaged or from a newer version. */
-export function readTurn(reader: Pick<Reader, "text">): Promise<Turn | undefined> {
+export function readTurn(reader: Pick<Reader, "text">): Promise<UpgradeCheckpoint | undefined> {
   return readState(reader, UPGRADE_STATE);
 }
 
@@ -15,7 +15,11 @@ export function readTurn(reader: Pick<Reader, "text">): Promise<Turn | undefined
  * nodes down at once, or overwrite each other's list of guests. The lock is one of pmxcfs, which works whichever node
  * is down. Throws E_UPGRADE or E_PVE_WRITE.
  */
-export function replaceTurn(here: Host, expected: Turn | undefined, next: Turn | undefined): Promise<void> {
+export function replaceTurn(
+  here: Host,
+  expected: UpgradeCheckpoint | undefined,
+  next: UpgradeCheckpoint | undefined,
+): Promise<void> {
   return here.change({ what: `write ${UPGRADE_RECORD}`, undo: `rm ${UPGRADE_RECORD}` }, async (writer) => {
     const unlock = await takePveLock(writer, LOCK, LOCK_MS);
     if (!unlock) {
@@ -40,12 +44,15 @@ const LOCK = "tailmox-upgrade";
 const LOCK_MS = 140_000;
 
 /** Throws E_UPGRADE if another run has changed the record. */
-export async function assertTurn(reader: Pick<Reader, "text">, expected: Turn | undefined): Promise<void> {
+export async function assertTurn(
+  reader: Pick<Reader, "text">,
+  expected: UpgradeCheckpoint | undefined,
+): Promise<void> {
   const stored = await readTurn(reader);
   if (!Bun.deepEquals(stored, expected)) throw anotherRun(stored);
 }
 
-export function anotherRun(turn: Turn | undefined): UserError {
+export function anotherRun(turn: UpgradeCheckpoint | undefined): UserError {
   return new UserError("E_UPGRADE", `another run ${turn ? `is upgrading ${turn.node}` : "has taken over"}`, {
     likely: "tailmox upgrade was started twice",
     fix: "let the other run finish; tailmox status shows whether the upgrade is complete",

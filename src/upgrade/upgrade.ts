@@ -3,14 +3,15 @@
  * reboot if one is needed (reboot.ts), and the way back. The open turn is recorded in /etc/pve (record.ts), so that any
  * node can resume it.
  */
+
 import { randomUUID } from "node:crypto";
 import { afterChanges } from "../errors.ts";
-import { homeOf, reach, readClusterFiles } from "../guests/replication/facts.ts";
-import { offOnPurpose } from "../health/checks/votes.ts";
+import { plannedOffline } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { underJoinLock } from "../pve/lock.ts";
-import type { Turn } from "../pve/state/upgrade.ts";
+import { withClusterLock } from "../pve/lock.ts";
+import { ownerOf, reach, readClusterConfig } from "../pve/nodes.ts";
+import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { agreed } from "../ui.ts";
 import type { RiskName, Run, UpgradeUi, Work } from "./context.ts";
 import { readClusterFacts, SETTLE_MS, untilSafe, untilWell } from "./health.ts";
@@ -51,7 +52,7 @@ export async function upgradeCluster(
   here: Host,
   options: UpgradeOptions,
   ui: UpgradeUi,
-  readFacts = () => readClusterFacts(here, ui),
+  readFacts = () => readClusterFacts(here),
 ): Promise<UpgradeResult> {
   try {
     return await upgradeAll({ id: randomUUID(), here, readFacts, waitMs: options.waitMs }, options, ui);
@@ -65,7 +66,7 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
   const { here } = run;
   const hosts: UpgradeResult["hosts"][number][] = [];
   const isRebooting = () => hosts.at(-1)?.outcome === "rebooting";
-  const take = async (work: Work, turn: Turn, packages: readonly Update[]) => {
+  const take = async (work: Work, turn: UpgradeCheckpoint, packages: readonly Update[]) => {
     const outcome = await updateHost(work, turn);
     hosts.push({ name: turn.node, outcome, packages });
     if (outcome === "rebooting") return "rebooting in 10 s";
@@ -75,8 +76,8 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
       : "updated; no reboot needed";
   };
 
-  const files = await readClusterFiles(here);
-  for (const id of options.move) homeOf(files, id);
+  const files = await readClusterConfig(here);
+  for (const id of options.move) ownerOf(files, id);
   const open = await readTurn(here);
   // One that was removed since has no turn any more.
   if (open && files.members.has(open.node)) {
@@ -159,7 +160,7 @@ function hostStep(
 async function planCluster(run: Run, { move }: UpgradeOptions, { progress }: UpgradeUi) {
   const looking = progress.phase("Cluster", "checking all nodes");
   const facts = await untilWell({ ...run, onProgress: () => undefined }, 0);
-  const away = offOnPurpose(facts).map(({ name }) => name);
+  const away = plannedOffline(facts).map(({ name }) => name);
   looking.ok(
     `"${facts.name}" is healthy${away.map((name) => `; ${name} is offline on purpose and is skipped`).join("")}`,
   );
@@ -179,17 +180,17 @@ async function planCluster(run: Run, { move }: UpgradeOptions, { progress }: Upg
  * Notes that it is this member's turn, unless the cluster has changed for the worse since the plan, or another run has a
  * member down: two at once could cost the quorum. The join lock makes it wait for a join or for new timeouts.
  */
-async function beginTurn(work: Work, { name, moving }: NodePlan): Promise<Turn> {
+async function beginTurn(work: Work, { name, moving }: NodePlan): Promise<UpgradeCheckpoint> {
   const { here, onProgress } = work;
   const facts = await untilSafe(work, name, SETTLE_MS);
-  const files = await readClusterFiles(here);
+  const files = await readClusterConfig(here);
   const first = facts.members.find(({ silent }) => silent === undefined)?.name ?? here.name;
   const holder = {
     name: here.name,
     address: files.members.get(here.name) ?? "",
     work: "is upgrading the nodes",
   };
-  return underJoinLock(
+  return withClusterLock(
     await reach(files, first),
     holder,
     { waitMs: SETTLE_MS, doing: onProgress },

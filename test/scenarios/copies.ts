@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { poll } from "../../src/host/run.ts";
-import { type FirstCopy, parseQueue, QUEUE_FILE } from "../../src/pve/state/initial-syncs.ts";
+import { type InitialSync, parseQueue, QUEUE_FILE } from "../../src/pve/state/initial-syncs.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 import { checksumOf, fillVolume } from "./volumes.ts";
 
@@ -48,7 +48,7 @@ export async function copy(fixture: Fixture, words: string, host = "pve1"): Prom
 /** Until the queue of a host is as wanted. */
 export async function untilQueue(
   { sh }: Fixture,
-  isSo: (copies: readonly FirstCopy[]) => unknown,
+  isSo: (copies: readonly InitialSync[]) => unknown,
   host = "pve1",
 ): Promise<void> {
   const read = () => sh(host, `cat ${QUEUE_FILE} 2>/dev/null || true`);

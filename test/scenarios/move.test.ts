@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { poll } from "../../src/host/run.ts";
-import { MOVES_DIR } from "../../src/pve/state/migration.ts";
+import { MIGRATIONS_DIR } from "../../src/pve/state/migration.ts";
 import { describeLab } from "../lab-only.ts";
 import { twoHouses } from "./copies.ts";
 import type { Fixture } from "./fixture.ts";
@@ -56,7 +56,7 @@ describeLab("a move that goes wrong ends with the guest running", () => {
     console.log(text);
     expect(text).toContain("has not shut down");
     await lab.sh("pve1", "qm stop 100");
-    const isDone = async () => (await lab.holds("pve1", `test ! -e ${MOVES_DIR}/100.json`)) || undefined;
+    const isDone = async () => (await lab.holds("pve1", `test ! -e ${MIGRATIONS_DIR}/100.json`)) || undefined;
     expect(await poll(120_000, 1_000, isDone)).toBe(true);
     expect(await running()).toEqual([[100], []]);
   });

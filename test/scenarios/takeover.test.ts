@@ -3,7 +3,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { TAKEOVERS_FILE } from "../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate, untilSent } from "./copies.ts";
 import { findingsOn } from "./findings.ts";
@@ -154,8 +154,8 @@ describeLab("a house is lost, and comes back", () => {
 
   test("when the host is back after a day, all that it acknowledged is kept, and no guest runs twice", async () => {
     const older = (_: string, key: string, ms: string) => `"${key}":${Number(ms) - 86_400_000}`;
-    const records = (await lab.sh("pve2", `cat ${TAKEOVERS_FILE}`)).replace(/"(takenMs)":(\d+)/g, older);
-    await lab.sh("pve2", `cat >${TAKEOVERS_FILE} <<'END'\n${records.trim()}\nEND`);
+    const records = (await lab.sh("pve2", `cat ${FAILOVERS_FILE}`)).replace(/"(takenMs)":(\d+)/g, older);
+    await lab.sh("pve2", `cat >${FAILOVERS_FILE} <<'END'\n${records.trim()}\nEND`);
     await bootHost(lab.plan, lab.host("pve1"));
     await untilQuorate(lab);
     const kept = await untilSaved(lab);

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { hostLines } from "../../lab/machines/lines.ts";
 import { poll } from "../../src/host/run.ts";
-import { isOpen, parseTakeovers, TAKEOVERS_FILE, type Takeover } from "../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE, type Failover, isOpen, parseFailovers } from "../../src/pve/state/failovers.ts";
 import { DATA } from "./copies.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 
@@ -59,20 +59,20 @@ export async function succeeds(lab: Fixture, host: string, words: string): Promi
   return text.replace(/ +/g, " ");
 }
 
-export async function takeoversOn({ sh }: Fixture, host: string): Promise<Takeover[]> {
-  const script = `test -e /etc/pve/.vmlist && { cat ${TAKEOVERS_FILE} 2>/dev/null || true; }`;
-  return parseTakeovers(await sh(host, script))?.takeovers ?? [];
+export async function takeoversOn({ sh }: Fixture, host: string): Promise<Failover[]> {
+  const script = `test -e /etc/pve/.vmlist && { cat ${FAILOVERS_FILE} 2>/dev/null || true; }`;
+  return parseFailovers(await sh(host, script))?.takeovers ?? [];
 }
 
 /** Until the service on `host` has done all, and is gone. Gives what is kept. */
-export async function untilSaved(lab: Fixture, host = "pve2"): Promise<Takeover[]> {
+export async function untilSaved(lab: Fixture, host = "pve2"): Promise<Failover[]> {
   const kept = await poll(600_000, 1_000, async () => {
     if (await lab.holds(host, "test -e /etc/systemd/system/tailmox-takeover.service")) return undefined;
     const takeovers = await takeoversOn(lab, host);
     return takeovers.some(isOpen) ? undefined : takeovers;
   });
   if (kept) return kept;
-  throw new Error(await lab.sh(host, `cat ${TAKEOVERS_FILE}; journalctl -u tailmox-takeover -n 40`));
+  throw new Error(await lab.sh(host, `cat ${FAILOVERS_FILE}; journalctl -u tailmox-takeover -n 40`));
 }
 
 /** Numbers of the VMs that have a process on a host, whatever /etc/pve says. */

@@ -4,7 +4,7 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { projectDir } from "../../lab/paths.ts";
-import { TAKEOVERS_FILE } from "../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE } from "../../src/pve/state/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import { BOTH, DATA, twoHouses, untilQuorate } from "./copies.ts";
 import { findingsOn } from "./findings.ts";
@@ -127,11 +127,11 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
   });
 
   test("a damaged record stops leave, and its fix lists the saved data again", async () => {
-    await lab.sh("pve2", `echo '{"takeo' >${TAKEOVERS_FILE}`);
+    await lab.sh("pve2", `echo '{"takeo' >${FAILOVERS_FILE}`);
     expect((await lab.tailmox("pve1", "leave", "--yes")).text).toContain("is damaged");
     expect(await findingsOn(lab, "pve2")).toContain("state-file");
 
-    await lab.sh("pve2", `mv ${TAKEOVERS_FILE} /root/`);
+    await lab.sh("pve2", `mv ${FAILOVERS_FILE} /root/`);
     for (const node of BOTH) await lab.sh(node, "systemctl restart tailmox-protect");
 
     await until(lab, "pve2", "[ $(tailmox takeover | grep -c ' saved: ') = 3 ]");

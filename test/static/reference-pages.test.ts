@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { type Features, type Need, needsOf, needWords } from "../../src/tailnet/policy/needs.ts";
+import { type Features, formatNeed, type Need, needsOf } from "../../src/tailnet/policy/needs.ts";
 
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
 
@@ -18,7 +18,7 @@ describe("docs/ports.md", async () => {
     service: "svc:tailmox",
   };
   const sides = { members: "nodes", admins: "administrators", qdevice: "QDevice host", service: "Service" };
-  const nameOf = (need: Need) => `${needWords(need).toUpperCase()}, ${sides[need.from]}, ${sides[need.to]}`;
+  const nameOf = (need: Need) => `${formatNeed(need).toUpperCase()}, ${sides[need.from]}, ${sides[need.to]}`;
   const rows = tableRows(page, "Inside the tailnet");
   const listed = (purpose: string) =>
     rows.flatMap((row) => (row[3]?.includes(purpose) ? [row.slice(0, 3).join(", ")] : [])).sort();

@@ -7,7 +7,7 @@ import { readRecord } from "../../src/links/tune/tune.ts";
 import { hasDropIn } from "../../src/membership/steps/corosync-order.ts";
 import { planRestoredHosts } from "../../src/membership/steps/hosts-file.ts";
 import { readCreated } from "../../src/pve/membership.ts";
-import { readLines } from "../../src/pve/state/bandwidth.ts";
+import { readUplinks } from "../../src/pve/state/bandwidth.ts";
 import { readRecords } from "../../src/pve/state/imports.ts";
 import { isJoining, readArmed } from "../../src/pve/state/join-guard.ts";
 import { readLeaving } from "../../src/pve/state/leave.ts";
@@ -79,7 +79,7 @@ describe("what c7967ee wrote is read", () => {
   });
 
   test("the lines of the members", async () => {
-    const { lines, ways } = await readLines(host);
+    const { lines, ways } = await readUplinks(host);
     expect(lines.pve1).toMatchObject({ up: 382.4, down: 491.8, how: "measured" });
     expect(ways).toHaveLength(6);
   });

@@ -4,20 +4,21 @@ import type { Gate, Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { readSides, type Side, sideName } from "../../membership/recover/facts.ts";
 import {
-  absenceWords,
   assertOff,
   assertSilent,
-  giveQuorum,
-  houseWords,
-  lookForMissing,
+  forceQuorum,
+  formatAbsence,
+  lanFallbackWarnings,
+  probeMissingNodes,
 } from "../../membership/recover/force-quorum.ts";
-import { lookAtCluster, type Seen } from "../../pve/inspect.ts";
+import { type Inspection, inspectCluster } from "../../pve/inspect.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { addressOf, readClusterConfig } from "../../pve/nodes.ts";
 import { agreed, type Progress, type Ui } from "../../ui.ts";
-import { addressOf, type ClusterFiles, readClusterFiles } from "../replication/facts.ts";
 import { type Choice, type Found, findGuests, foundLines } from "./find.ts";
 import { takeoverSteps } from "./steps.ts";
 
-export interface TakeoverOptions extends Choice {
+export interface FailoverOptions extends Choice {
   /** As it was typed, without "tailmox". */
   readonly command: string;
   readonly yes: boolean;
@@ -25,7 +26,7 @@ export interface TakeoverOptions extends Choice {
 }
 
 /** The `result` of `tailmox takeover NODE --json`. Times are seconds since 1970. */
-export interface TakeoverResult {
+export interface FailoverResult {
   readonly outcome: "taken over" | "nothing to do" | "dry run";
   readonly node: string;
   /** The living members have a quorum only by this command. */
@@ -36,15 +37,15 @@ export interface TakeoverResult {
 }
 
 /** Starts the guests of a lost member from their copies. Run again it goes on where it stopped. */
-export async function takeOver(
+export async function failOver(
   here: Host,
-  options: TakeoverOptions,
+  options: FailoverOptions,
   ui: Ui & { readonly gate: Gate },
-): Promise<TakeoverResult> {
+): Promise<FailoverResult> {
   const { node } = options;
-  assertOther(await readClusterFiles(here), node);
+  assertOther(await readClusterConfig(here), node);
   const { seen, side } = await lookAtSides(here, node, ui);
-  const cluster = await readClusterFiles(here);
+  const cluster = await readClusterConfig(here);
   const living = side.members.map(({ shell }) => shell).filter(({ name }) => name !== node);
   const isBack = side.names.includes(node);
 
@@ -70,7 +71,7 @@ export async function takeOver(
 
   if (placed.length > 0 || !side.quorate) await makeSureItIsOff(here, seen, side, found, options, ui);
   const steps = [
-    ...(side.quorate ? [] : [giveQuorum(side)]),
+    ...(side.quorate ? [] : [forceQuorum(side)]),
     ...(await takeoverSteps(cluster, living, node, found)),
   ];
   const losses =
@@ -81,7 +82,7 @@ export async function takeOver(
             `Those changes stay on ${node}, and tailmox saves them when it returns.`,
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
-          ...houseWords(
+          ...lanFallbackWarnings(
             side.quorate ? [] : seen.facts.members.filter(({ name }) => !side.names.includes(name)),
           ),
         ];
@@ -105,14 +106,10 @@ export async function applyFailover(
 }
 
 /** Throws E_NODE_ALIVE where it is this host that is cut off. */
-async function lookAtSides(
-  here: Host,
-  node: string,
-  { progress, gate, journal }: Ui & { readonly gate: Gate },
-) {
+async function lookAtSides(here: Host, node: string, { progress }: Ui) {
   const phase = progress.phase("Cluster", "checking all nodes");
   // A member that is only slow must not be taken for one that is off.
-  const seen = await lookAtCluster(here, { gate, journal, withinMs: 45_000 });
+  const seen = await inspectCluster(here, { withinMs: 45_000 });
   const [side, ...others] = seen ? await readSides(seen) : [];
   if (!seen || !side || side.votes === 0) {
     throw new UserError("E_TAKEOVER", `corosync is not running on ${here.name}`, {
@@ -141,17 +138,17 @@ async function lookAtSides(
 /** A guest that runs twice on copies loses nothing. On a shared disk it destroys it, so somebody has to have looked. */
 async function makeSureItIsOff(
   here: Host,
-  { facts }: Seen,
+  { facts }: Inspection,
   side: Side,
   { placed }: Found,
-  options: TakeoverOptions,
+  options: FailoverOptions,
   ui: Ui,
 ): Promise<void> {
   const phase = ui.progress.phase("Failed node", `checking whether ${options.node} is still running`);
-  const missing = (await lookForMissing(here, facts, side)).filter(
+  const missing = (await probeMissingNodes(here, facts, side)).filter(
     ({ name }) => name === options.node || !side.quorate,
   );
-  phase.warn(missing.map(absenceWords).join("; "));
+  phase.warn(missing.map(formatAbsence).join("; "));
   const shared = placed.filter(({ guest }) => guest.disks.some(({ isShared }) => isShared));
   ui.progress.note(
     ...shared.map(
@@ -165,7 +162,7 @@ async function makeSureItIsOff(
   else await assertOff(side, missing, options, ui, options.command);
 }
 
-function assertOther(cluster: ClusterFiles, node: string): void {
+function assertOther(cluster: ClusterConfig, node: string): void {
   addressOf(cluster, node);
   if (node !== cluster.here.name) return;
   throw new UserError("E_OWN_NODE", `${node} is the node that you are logged in to`, {

@@ -1,14 +1,16 @@
 import { UserError } from "../../errors.ts";
-import { guestWords, longTime } from "../../format.ts";
+import { formatGuests, longTime } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import { type GuestSetup, isSet, readSetup } from "../../pve/guests.ts";
-import { HA_MEMORY, parseHaMemory } from "../../pve/ha-stuck.ts";
-import { type Left, type Placed, placeGuests, readRoom } from "../../pve/placement.ts";
-import { REPLICATION_STATE } from "../../pve/replication-state.ts";
-import { isOpen, type Takeover, untriedJobs } from "../../pve/state/failovers.ts";
-import { readDatasets } from "../../pve/zfs.ts";
-import { copiedMs } from "../replication/compare.ts";
-import { type ClusterFiles, homeOf } from "../replication/facts.ts";
+import { type GuestSetup, isSet, readSetup } from "../../pve/guests/guests.ts";
+import { type Left, type Placed, placeGuests, readCapacity } from "../../pve/guests/placement.ts";
+import { HA_MEMORY, parseHaMemory } from "../../pve/ha/stuck.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { ownerOf } from "../../pve/nodes.ts";
+import { REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { type Failover, isOpen, untriedJobs } from "../../pve/state/failovers.ts";
+import { readDatasets } from "../../pve/zfs/zfs.ts";
+import { lastSyncMs } from "../replication/compare.ts";
 import { haObstacle, isFrozen } from "./frozen.ts";
 import { readRecords } from "./records.ts";
 
@@ -29,11 +31,11 @@ export interface Found {
   /** HA has moved them, or is going to: only their data is ours to look after. */
   readonly byHa: readonly Pick<Placed, "guest" | "copiedMs">[];
   /** Of earlier runs. */
-  readonly earlier: readonly Takeover[];
+  readonly earlier: readonly Failover[];
 }
 
 /** The guests of a member but its templates, which never run. */
-export async function guestsOn(cluster: ClusterFiles, node: string): Promise<GuestSetup[]> {
+export async function guestsOn(cluster: ClusterConfig, node: string): Promise<GuestSetup[]> {
   const ids = [...cluster.homes].filter(([, home]) => home === node).map(([id]) => id);
   const guests = await Promise.all(ids.map((id) => readSetup(cluster, id)));
   return guests.filter((guest) => !isSet(guest, "template"));
@@ -52,10 +54,14 @@ export function leftOut(choice: Choice, guests: readonly GuestSetup[]): GuestSet
 }
 
 /** Throws E_COPY_GUEST for a guest that was named, and is none of these. */
-export function assertAmong(cluster: ClusterFiles, { node, guests }: Choice, known: readonly string[]): void {
+export function assertAmong(
+  cluster: ClusterConfig,
+  { node, guests }: Choice,
+  known: readonly string[],
+): void {
   const stray = guests.find((id) => !known.includes(id));
   if (stray === undefined) return;
-  const home = homeOf(cluster, stray);
+  const home = ownerOf(cluster, stray);
   throw new UserError(
     "E_COPY_GUEST",
     `guest ${stray} is ${home === node ? "a template" : `on ${home}, not on ${node}`}`,
@@ -68,7 +74,7 @@ export function assertAmong(cluster: ClusterFiles, { node, guests }: Choice, kno
 
 /** Changes nothing. A member that `isBack` keeps the guests that it still has. */
 export async function findGuests(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   living: readonly Host[],
   choice: Choice,
   isBack: boolean,
@@ -99,7 +105,7 @@ export async function findGuests(
     earlier.some((one) => one.guest === guest.id && one.haState !== undefined);
   const ofHa = stranded.filter((guest) => !isOurs(guest));
   const wanted = stranded.filter((guest) => isOurs(guest) && isChosen(choice, guest));
-  const rooms = await Promise.all(living.map((host) => readRoom(host, [...wanted, ...ofHa])));
+  const rooms = await Promise.all(living.map((host) => readCapacity(host, [...wanted, ...ofHa])));
   const overcommit = choice.acceptRisks.includes("memory");
   const blocked = wanted.flatMap((guest) => {
     const why = haObstacle(guest, ha);
@@ -128,7 +134,7 @@ export async function findGuests(
 }
 
 /** Guests that run from a copy on `host`, and whose job has not rolled `node` back yet. */
-async function takenAlready(cluster: ClusterFiles, host: Host, node: string): Promise<Found["byHa"]> {
+async function takenAlready(cluster: ClusterConfig, host: Host, node: string): Promise<Found["byHa"]> {
   const untried = untriedJobs(
     host.name,
     cluster.homes,
@@ -143,14 +149,14 @@ async function takenAlready(cluster: ClusterFiles, host: Host, node: string): Pr
   return guests
     .map((guest) => ({
       guest,
-      copiedMs: Math.max(0, ...namesOf(guest).map((name) => copiedMs(datasets.get(name)))),
+      copiedMs: Math.max(0, ...namesOf(guest).map((name) => lastSyncMs(datasets.get(name)))),
     }))
     .filter((one) => one.copiedMs > 0);
 }
 
 /** A line for each guest. */
 export function foundLines({ placed, left, unchosen, byHa }: Omit<Found, "earlier">, node: string): string[] {
-  const age = (ms: number) => `a replica that is ${longTime(Date.now() - ms)} old`;
+  const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
   return [
     ...placed.flatMap(({ guest, room, copiedMs: ms, remarks }) => [
       `${guest.title}: starts on ${room.name}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}`,
@@ -168,7 +174,7 @@ export function foundLines({ placed, left, unchosen, byHa }: Omit<Found, "earlie
     ...(unchosen.length === 0
       ? []
       : [
-          `Skipped because "Start at boot" is off: ${guestWords(unchosen.map(({ id }) => id))}. ` +
+          `Skipped because "Start at boot" is off: ${formatGuests(unchosen.map(({ id }) => id))}. ` +
             "Add --all, or name the guests that you need.",
         ]),
   ];

@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
-import { guestWords } from "../../format.ts";
+import { formatGuests } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import type { GuestSetup } from "../../pve/guests.ts";
-import { HA_MEMORY, type HaMemory, parseHaMemory, setHaStates } from "../../pve/ha-stuck.ts";
-import type { Takeover } from "../../pve/state/failovers.ts";
+import type { GuestSetup } from "../../pve/guests/guests.ts";
+import { HA_MEMORY, type HaMemory, parseHaMemory, setHaStates } from "../../pve/ha/stuck.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
 
 /*
  * HA freezes the guests of a node that reboots, and never recovers them if the node does not return
@@ -38,7 +38,7 @@ export async function takeFromHa(here: Host, guests: readonly HaGuest[]): Promis
   const ids = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
   if (ids.length === 0) return;
   await here.change(
-    { what: `let HA ignore ${guestWords(ids)}`, undo: "ha-manager set --state started" },
+    { what: `let HA ignore ${formatGuests(ids)}`, undo: "ha-manager set --state started" },
     (writer) => setHaStates(writer, new Map(ids.map((id) => [id, "ignored"]))),
   );
   const isForgotten = await poll(FORGET_MS, 1_000, async () => {
@@ -46,19 +46,19 @@ export async function takeFromHa(here: Host, guests: readonly HaGuest[]): Promis
     return (memory !== undefined && !ids.some((id) => memory.states.has(id))) || undefined;
   });
   if (isForgotten) return;
-  throw new UserError("E_GUEST_FAILED", `HA keeps ${guestWords(ids)} frozen`, {
+  throw new UserError("E_GUEST_FAILED", `HA keeps ${formatGuests(ids)} frozen`, {
     likely: "HA has no active master, so the request to ignore these guests was not processed",
     fix: `on ${here.name}: systemctl restart pve-ha-crm; then run the same command again`,
   });
 }
 
 /** Gives the guests of these records back to HA, in `state` or else in the one that they had. */
-export async function restoreHa(here: Host, takeovers: readonly Takeover[], state?: string): Promise<void> {
+export async function restoreHa(here: Host, takeovers: readonly Failover[], state?: string): Promise<void> {
   const states = new Map(
     takeovers.flatMap(({ guest, haState }) => (haState ? [[guest, state ?? haState] as const] : [])),
   );
   if (states.size === 0) return;
-  const what = `give ${guestWords([...states.keys()])} back to HA`;
+  const what = `give ${formatGuests([...states.keys()])} back to HA`;
   await here.change({ what, undo: "ha-manager set --state ignored" }, (writer) =>
     setHaStates(writer, states, "ignored"),
   );

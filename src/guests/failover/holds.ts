@@ -1,13 +1,15 @@
 import { basename, dirname } from "node:path/posix";
 import { reasonOf } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseMembers } from "../../pve/membership.ts";
-import { REPLICATED_FILE } from "../../pve/protection.ts";
-import { isOpen, nameOf, TAKEOVERS_FILE, type Takeover } from "../../pve/state/failovers.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { readClusterConfig } from "../../pve/nodes.ts";
+import { FAILOVERS_FILE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { type HeldGuest, HOLDS_FILE } from "../../pve/state/holds.ts";
-import { readDatasets } from "../../pve/zfs.ts";
+import { REPLICATED_FILE } from "../../pve/zfs/protection.ts";
+import { readDatasets } from "../../pve/zfs/zfs.ts";
 import { runTime } from "../replication/compare.ts";
-import { type ClusterFiles, readClusterFiles } from "../replication/facts.ts";
 import { startService } from "../replication/unit.ts";
 import { deletePins, isPin, VOLUME } from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
@@ -18,7 +20,7 @@ import { SERVICE } from "./service.ts";
 /*
  * ZFS on each node is the truth about unreplicated data; the records in /etc/pve can be replaced by another node's.
  *
- * 1. src/pve/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
+ * 1. src/pve/zfs/protect.sh takes a snapshot with a hold (a "pin") of the replicated volumes at boot, on loss of quorum,
  *    and when a guest changes its node without a migration. No replication run can roll a volume back past a pin.
  * 2. It then starts this loop, which hands each pinned guest to `reconcile` until no pin is left.
  * 3. `reconcile` releases the pins, or opens a record.
@@ -35,9 +37,9 @@ export async function compareHolds(here: Host): Promise<void> {
     const held = await comparePass(here);
     await report(here, held ?? []);
     if (held === undefined) return;
-    const until = performance.now() + pauseMs;
-    do await Bun.sleep(1_500);
-    while (performance.now() < until && (await clusterDigest(here)) === before);
+    const until = clock.monotonic() + pauseMs;
+    do await clock.sleep(1_500);
+    while (clock.monotonic() < until && (await clusterDigest(here)) === before);
     if ((await clusterDigest(here)) !== before) pauseMs = FIRST_PAUSE_MS / 2;
   }
 }
@@ -47,7 +49,7 @@ const LONGEST_PAUSE_MS = 60_000;
 
 /** Changes when something happens that a waiting hold may be waiting for. */
 async function clusterDigest(here: Reader): Promise<string> {
-  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", TAKEOVERS_FILE];
+  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE];
   return (await Promise.all(paths.map((path) => here.text(path).catch(() => "")))).join("\n");
 }
 
@@ -78,7 +80,7 @@ export async function comparePass(here: Host): Promise<HeldGuest[] | undefined> 
     for (let next = queue.shift(); next; next = queue.shift()) {
       const [guest, own] = next;
       try {
-        const cluster = await readClusterFiles(here);
+        const cluster = await readClusterConfig(here);
         const pending = await reconcile(cluster, here, guest, own);
         if (pending) held.push({ guest, isOwn: cluster.homes.get(guest) === here.name, ...pending });
       } catch (error) {
@@ -88,7 +90,7 @@ export async function comparePass(here: Host): Promise<HeldGuest[] | undefined> 
     }
   };
   await Promise.all(Array.from({ length: AT_ONCE }, work));
-  await adoptKept(await readClusterFiles(here), pools);
+  await adoptKept(await readClusterConfig(here), pools);
   await startSaving(here);
   return held.length > 0 ? held : undefined;
 }
@@ -126,8 +128,8 @@ async function hasKept(here: Reader, pools: readonly string[]): Promise<boolean>
 }
 
 /** Lists saved datasets again whose record has been lost. */
-async function adoptKept({ here }: ClusterFiles, pools: readonly string[]): Promise<void> {
-  const isListed = (takeovers: readonly Takeover[], name: string, dataset: string) =>
+async function adoptKept({ here }: ClusterConfig, pools: readonly string[]): Promise<void> {
+  const isListed = (takeovers: readonly Failover[], name: string, dataset: string) =>
     takeovers.some(
       (one) =>
         nameOf(one) === name &&
@@ -147,7 +149,7 @@ async function adoptKept({ here }: ClusterFiles, pools: readonly string[]): Prom
     const copiedMs = 1000 * runTime({ name: origin }) || takenMs;
     await editRecords(here, `list ${dataset} again`, ({ takeovers }) => {
       if (isListed(takeovers, name, dataset)) return {};
-      const record: Takeover = takeovers.find((one) => nameOf(one) === name) ?? {
+      const record: Failover = takeovers.find((one) => nameOf(one) === name) ?? {
         ...{ ...scope, copiedMs, lost: here.name, keeper: here.name, jobs: [] },
         ...{ mustStart: false, stage: "kept", kept: [], detected: true },
       };

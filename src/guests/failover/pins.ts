@@ -1,8 +1,16 @@
 import { basename } from "node:path/posix";
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { nameOf, type Takeover } from "../../pve/state/failovers.ts";
-import { change, type Dataset, type Datasets, failure, readDatasets, type Snapshot } from "../../pve/zfs.ts";
+import { type Failover, nameOf } from "../../pve/state/failovers.ts";
+import {
+  change,
+  type Dataset,
+  type Datasets,
+  failure,
+  readDatasets,
+  type Snapshot,
+} from "../../pve/zfs/zfs.ts";
 import { writtenSince } from "../replication/compare.ts";
 import { release } from "../replication/snapshots.ts";
 
@@ -32,7 +40,7 @@ export async function endImports(host: Host, guests: readonly string[]): Promise
 }
 
 /** One guest's volumes. `pools` must be imported; `otherPools` are searched where a node has them. */
-export type Scope = Pick<Takeover, "guest" | "pools" | "otherPools">;
+export type Scope = Pick<Failover, "guest" | "pools" | "otherPools">;
 
 /** How the name of a guest's volume begins. A guest may be converted to a template while it has a pin. */
 export const VOLUME = "(?:vm|subvol|base|basevol)";
@@ -42,7 +50,7 @@ export function readVolumes(host: Reader, scope: Scope): Promise<Datasets> {
   return readNamed(host, scope, new RegExp(`^${VOLUME}-${scope.guest}-`));
 }
 
-export function readKept(host: Reader, takeover: Scope & Pick<Takeover, "takenMs">): Promise<Datasets> {
+export function readKept(host: Reader, takeover: Scope & Pick<Failover, "takenMs">): Promise<Datasets> {
   return readNamed(host, takeover, new RegExp(`^kept-${nameOf(takeover)}-`));
 }
 
@@ -103,7 +111,7 @@ export async function readFlushed(host: Host, scope: Scope): Promise<Datasets> {
 export async function pin(host: Host, scope: Scope, read = readFlushed): Promise<void> {
   const snapshots = [...(await read(host, scope)).values()]
     .filter((volume) => volume.snapshots.length > 0 && !isPinned(volume))
-    .map(({ name }) => `${name}@${PIN}${Date.now()}`);
+    .map(({ name }) => `${name}@${PIN}${clock.now()}`);
   // One `zfs snapshot` cannot span pools.
   for (const some of Map.groupBy(snapshots, (name) => name.split("/")[0]).values()) {
     await change(host, ["zfs", "snapshot", ...some]);
@@ -118,7 +126,7 @@ export function isPinned(volume: Dataset): boolean {
 }
 
 /** The snapshots stay. */
-export async function unpin(lost: Host, takeover: Takeover): Promise<void> {
+export async function unpin(lost: Host, takeover: Failover): Promise<void> {
   for (const read of [readVolumes, readKept]) {
     for (const { name, snapshots } of (await read(lost, takeover)).values())
       for (const snapshot of snapshots.filter(isPin)) await release(lost, name, snapshot);
@@ -139,7 +147,7 @@ export async function deletePins(host: Host, scope: Scope): Promise<void> {
  * A job fails at a copy that has a clone, unless its source has the clone's origin, too
  * (docs/facts/zfs.md#a-lost-host). So whoever may get the guest holds that snapshot while something is kept.
  */
-export async function setOrigins(host: Host, takeover: Takeover, to: "hold" | "release"): Promise<void> {
+export async function setOrigins(host: Host, takeover: Failover, to: "hold" | "release"): Promise<void> {
   for (const { name, snapshots } of (await readVolumes(host, takeover)).values()) {
     for (const { name: snapshot, guid, isHeld } of snapshots) {
       if (takeover.kept.some(({ origin }) => origin === guid) && isHeld === (to === "release"))

@@ -1,15 +1,18 @@
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests.ts";
-import { HA_MEMORY, isFencing } from "../../pve/ha-stuck.ts";
-import { parseSpareHosts, SPARE_HOSTS_FILE } from "../../pve/planned-absence-file.ts";
-import { readGuestNumbers } from "../../pve/pve-files.ts";
-import { copiesIn, REPLICATION_STATE } from "../../pve/replication-state.ts";
-import { isOn, type Section } from "../../pve/section-file.ts";
-import { isOpen, nameOf, type Takeover, targetOf } from "../../pve/state/failovers.ts";
+import { readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { isOn, type Section } from "../../pve/files/section-file.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guests.ts";
+import { HA_MEMORY, isFencing } from "../../pve/ha/stuck.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { reach } from "../../pve/nodes.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/planned-absence-file.ts";
+import { parseReplicationState, REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { type Failover, isOpen, nameOf, targetOf } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
-import { change, type Dataset, type Datasets } from "../../pve/zfs.ts";
-import { commonSnapshot, copiedMs, runTime, writtenSince } from "../replication/compare.ts";
-import { type ClusterFiles, isSame, reach } from "../replication/facts.ts";
+import { change, type Dataset, type Datasets } from "../../pve/zfs/zfs.ts";
+import { commonSnapshot, lastSyncMs, runTime, writtenSince } from "../replication/compare.ts";
+import { isSame } from "../replication/facts.ts";
 import { deletePins, endImports, isPin, pin, readVolumes, type Scope, stopStray } from "./pins.ts";
 import { editRecords, isOnline, jobsOf, otherPoolsOf, readRecords, switchJobs } from "./records.ts";
 import { lastSignOfLife, readAttached } from "./save.ts";
@@ -28,11 +31,11 @@ type Pending = Pick<HeldGuest, "state" | "reason">;
  * - That cannot be decided yet, so the holds stay.
  */
 export async function reconcile(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   node: Host,
   guest: string,
   pools: readonly string[],
-  ending?: Takeover,
+  ending?: Failover,
 ): Promise<Pending | undefined> {
   const open = (await readRecords(cluster.here)).takeovers.filter(
     (one) => one.guest === guest && isOpen(one),
@@ -59,7 +62,7 @@ export async function reconcile(
  * of its own. So each of them has to agree first, unless it is expected to be off.
  */
 async function releaseOwn(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   node: Host,
   { id, ha }: GuestSetup,
   scope: Scope,
@@ -67,7 +70,9 @@ async function releaseOwn(
   const { here, members } = cluster;
   if (ha !== undefined && isFencing((await here.text(HA_MEMORY)) ?? "", node.name))
     return waiting("HA is about to recover the guest on another node");
-  const mayBeOff = parseSpareHosts((await here.text(SPARE_HOSTS_FILE)) ?? "").map(({ link0 }) => link0);
+  const mayBeOff = parsePlannedAbsence((await here.text(PLANNED_ABSENCE_FILE)) ?? "").map(
+    ({ link0 }) => link0,
+  );
   const targets = jobsOf(cluster, id).map((job) => targetOf(job, node.name));
   for (const name of targets.filter((one) => members.has(one) && one !== node.name)) {
     if (!(await isOnline(here, name))) {
@@ -85,11 +90,11 @@ async function releaseOwn(
 
 /** `setup` is undefined for a guest that has been deleted. */
 async function compare(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   node: Host,
   setup: GuestSetup | undefined,
   scope: Scope,
-  open: readonly Takeover[],
+  open: readonly Failover[],
 ): Promise<Pending | undefined> {
   const { guest } = scope;
   if (setup && !(await isOnline(cluster.here, setup.home)))
@@ -146,7 +151,7 @@ interface Compared {
 
 const TASK_LISTS = ["index.1", "index", "active"].map((name) => `/var/log/pve/tasks/${name}`);
 
-async function readEvidence(cluster: ClusterFiles, compared: Compared): Promise<Evidence> {
+async function readEvidence(cluster: ClusterConfig, compared: Compared): Promise<Evidence> {
   const { guest, node, home, job, volumes, live } = compared;
   const [state, tasks, attached] = await Promise.all([
     home && job && jobState(home, guest, node.name),
@@ -162,7 +167,9 @@ async function readEvidence(cluster: ClusterFiles, compared: Compared): Promise<
 }
 
 async function jobState(home: Reader, guest: string, target: string) {
-  return copiesIn((await home.text(REPLICATION_STATE)) ?? "").find((one) => isSame(one, { guest, target }));
+  return parseReplicationState((await home.text(REPLICATION_STATE)) ?? "").find((one) =>
+    isSame(one, { guest, target }),
+  );
 }
 
 /**
@@ -186,7 +193,7 @@ async function hasChangedFiles(node: Reader, volume: Dataset, live: Datasets): P
 
 /** Estimates the period in which the data was written. */
 async function timesOf(node: Reader, differing: readonly Dataset[], live: Datasets, ranTwice: boolean) {
-  const takenMs = Date.now();
+  const takenMs = clock.now();
   const shared = differing.map((volume) => {
     const guids = live.get(volume.name)?.snapshots.map(({ guid }) => guid) ?? [];
     return 1000 * Math.max(0, ...volume.snapshots.filter(({ guid }) => guids.includes(guid)).map(runTime));
@@ -195,12 +202,12 @@ async function timesOf(node: Reader, differing: readonly Dataset[], live: Datase
   if (ranTwice) return { ...times, endedMs: takenMs };
   const isReplica = differing.every((one) => writtenSince(one, one.snapshots.findLast(isOfJob)) === 0);
   const endedMs = isReplica
-    ? Math.max(times.copiedMs, ...differing.map(copiedMs))
+    ? Math.max(times.copiedMs, ...differing.map(lastSyncMs))
     : await lastSignOfLife(node, times);
   return { ...times, endedMs };
 }
 
-async function openRecord(here: Host, record: Takeover): Promise<void> {
+async function openRecord(here: Host, record: Failover): Promise<void> {
   await editRecords(
     here,
     `note unreplicated data of guest ${record.guest} on ${record.lost}`,

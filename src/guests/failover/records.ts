@@ -1,38 +1,39 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { poll } from "../../host/run.ts";
 import { isShared } from "../../membership/remove/stranded-guests.ts";
+import { changePve, readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { editSections, type Section, type SectionEdit, setting } from "../../pve/files/section-file.ts";
 import { parseMembers } from "../../pve/membership.ts";
-import { changePve, readGuestNumbers } from "../../pve/pve-files.ts";
-import { REPLICATION_STATE } from "../../pve/replication-state.ts";
-import { editSections, type Section, type SectionEdit, setting } from "../../pve/section-file.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import {
+  FAILOVERS_FILE,
+  type Failover,
+  type FailoverRecords,
+  failoversIn,
   nameOf,
-  TAKEOVERS_FILE,
-  type Takeover,
-  type TakeoverRecords,
-  takeoversIn,
   targetOf,
 } from "../../pve/state/failovers.ts";
-import { change } from "../../pve/zfs.ts";
-import type { ClusterFiles } from "../replication/facts.ts";
+import { change } from "../../pve/zfs/zfs.ts";
 
 /** Throws E_TAKEOVER where the file is damaged, and E_COMMAND_FAILED where /etc/pve is not there. */
-export async function readRecords(here: Reader): Promise<TakeoverRecords> {
-  return takeoversIn(await readFile(here, TAKEOVERS_FILE));
+export async function readRecords(here: Reader): Promise<FailoverRecords> {
+  return failoversIn(await readFile(here, FAILOVERS_FILE));
 }
 
 /** Throws E_PVE_WRITE, as do all that write here. */
 export async function editRecords(
   here: Host,
   what: string,
-  edit: (records: TakeoverRecords) => Partial<TakeoverRecords>,
+  edit: (records: FailoverRecords) => Partial<FailoverRecords>,
 ): Promise<void> {
-  await editFile(here, TAKEOVERS_FILE, what, (text) => {
-    const records = { ...takeoversIn(text), ...edit(takeoversIn(text)) };
+  await editFile(here, FAILOVERS_FILE, what, (text) => {
+    const records = { ...failoversIn(text), ...edit(failoversIn(text)) };
     return records.takeovers.length + records.rehearsals.length === 0
       ? undefined
       : `${JSON.stringify(records)}\n`;
@@ -42,8 +43,8 @@ export async function editRecords(
 /** Without changes they are forgotten. */
 export async function note(
   here: Host,
-  some: readonly Takeover[],
-  changes?: Partial<Takeover>,
+  some: readonly Failover[],
+  changes?: Partial<Failover>,
 ): Promise<void> {
   const names = some.map(nameOf);
   const what = `record the state of failover ${names.join(", ")}: ${changes ? JSON.stringify(changes) : "ended"}`;
@@ -65,7 +66,7 @@ export async function hasCurrentFiles(here: Host): Promise<boolean> {
     { what: "write the time of a directory", undo: "nothing" },
     (writer) => writer.run(["touch", "-c", `/etc/pve/nodes/${here.name}`], { timeoutMs: 60_000 }),
   );
-  await Bun.sleep(1_500);
+  await clock.sleep(1_500);
   return exitCode === 0;
 }
 
@@ -75,7 +76,7 @@ export async function isOnline(here: Reader, node: string): Promise<boolean> {
 
 /** The datasets of all ZFS storages except `pools`: a disk that was removed from the guest may be on any of them. */
 export function otherPoolsOf(
-  { storages }: Pick<ClusterFiles, "storages">,
+  { storages }: Pick<ClusterConfig, "storages">,
   pools: readonly string[],
 ): string[] {
   const all = storages.flatMap(
@@ -84,12 +85,12 @@ export function otherPoolsOf(
   return [...new Set(all)].filter((pool) => !pools.includes(pool));
 }
 
-export function jobsOf({ jobs }: Pick<ClusterFiles, "jobs">, guest: string): Section[] {
+export function jobsOf({ jobs }: Pick<ClusterConfig, "jobs">, guest: string): Section[] {
   return jobs.filter(({ id }) => id.startsWith(`${guest}-`));
 }
 
 /** The members that have a guest or a copy of it. */
-export function holdersOf(cluster: ClusterFiles, { guest, keeper, lost }: Takeover): string[] {
+export function holdersOf(cluster: ClusterConfig, { guest, keeper, lost }: Failover): string[] {
   const home = cluster.homes.get(guest);
   const targets = jobsOf(cluster, guest).map((job) => targetOf(job, home));
   const names = home === undefined ? [keeper, lost] : [home, ...targets];
@@ -109,8 +110,8 @@ export async function switchJobs(
  * Turns a guest's jobs round, and tells Proxmox on its new home when the copy on `target` was made, as a migration
  * does. Else the job would go back to the guest's last own snapshot, and send all since then a second time.
  */
-export async function turnJobs(
-  cluster: ClusterFiles,
+export async function reverseJobs(
+  cluster: ClusterConfig,
   guest: string,
   home: Host,
   target: string,

@@ -1,7 +1,8 @@
 import { basename, dirname } from "node:path/posix";
 import type { Host, Reader } from "../../host/host.ts";
-import { type Section, setting } from "../../pve/section-file.ts";
-import { nameOf, type Takeover } from "../../pve/state/failovers.ts";
+import { type Section, setting } from "../../pve/files/section-file.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { type Failover, nameOf } from "../../pve/state/failovers.ts";
 import {
   change,
   type Dataset,
@@ -12,7 +13,7 @@ import {
   receiver,
   type Snapshot,
   streamSize,
-} from "../../pve/zfs.ts";
+} from "../../pve/zfs/zfs.ts";
 import {
   commonSnapshot,
   extraSnapshots,
@@ -20,9 +21,8 @@ import {
   runTime,
   writtenSince,
 } from "../replication/compare.ts";
-import type { ClusterFiles, Member } from "../replication/facts.ts";
 import { feed, outputOf, paced } from "../replication/pipe.ts";
-import { assertRoom } from "../replication/refusals.ts";
+import { assertCapacity } from "../replication/refusals.ts";
 import { dropPart } from "../replication/snapshots.ts";
 import { isPin, isPinned, readFlushed, readKept, readVolumes, type Scope } from "./pins.ts";
 import { isCloudInit, isOfJob, mustSetAside } from "./unreplicated.ts";
@@ -30,7 +30,7 @@ import { isCloudInit, isOfJob, mustSetAside } from "./unreplicated.ts";
 /** The end of its journal before this boot; else the time of the takeover. */
 export async function lastSignOfLife(
   lost: Reader,
-  { copiedMs, takenMs }: Pick<Takeover, "copiedMs" | "takenMs">,
+  { copiedMs, takenMs }: Pick<Failover, "copiedMs" | "takenMs">,
 ): Promise<number> {
   const { stdout } = await lost.run([
     "journalctl",
@@ -48,7 +48,7 @@ export async function lastSignOfLife(
 }
 
 /** Beside the volume, so that it is encrypted like it, under a name that Proxmox does not see. */
-function keptName(takeover: Takeover, dataset: string): string {
+function keptName(takeover: Failover, dataset: string): string {
   return `${dirname(dataset)}/kept-${nameOf(takeover)}-${basename(dataset)}`;
 }
 
@@ -57,7 +57,7 @@ function keptName(takeover: Takeover, dataset: string): string {
  * so it is done only where some volume has no counterpart in `live`.
  */
 export async function readAttached(
-  { here, storages }: ClusterFiles,
+  { here, storages }: ClusterConfig,
   guest: string,
   volumes: Datasets,
   live: Datasets,
@@ -77,10 +77,10 @@ export async function readAttached(
 
 /** Takes one step towards having all that the guest's home lacks out of the jobs' way. False where none is left. */
 export async function saveMore(
-  cluster: ClusterFiles,
-  lost: Member,
-  home: Member | undefined,
-  takeover: Takeover,
+  cluster: ClusterConfig,
+  lost: PveNode,
+  home: PveNode | undefined,
+  takeover: Failover,
   jobs: readonly Section[],
 ): Promise<boolean> {
   const [old, live, kept] = await Promise.all([
@@ -118,8 +118,8 @@ export function nextStream(volume: Dataset, arrived: Dataset) {
 }
 
 interface Transfer {
-  readonly lost: Member;
-  readonly home: Member;
+  readonly lost: PveNode;
+  readonly home: PveNode;
   readonly name: string;
   /** For `zfs recv` and for `zfs send`. */
   readonly origin: readonly string[];
@@ -138,15 +138,15 @@ async function send({ lost, home, name, origin, words: whole, jobs }: Transfer):
   const words = token === undefined ? whole : ["-t", token];
   const bytes = await streamSize(lost, words);
   if (bytes === undefined) return dropPart(home, there.get(name));
-  assertRoom(home.name, there, [{ dataset: name, bytes }]);
+  assertCapacity(home.name, there, [{ dataset: name, bytes }]);
   const rates = jobs.flatMap((job) => Number(setting(job, "rate")) * 8 || []);
   const signal = AbortSignal.timeout(STREAM_MS);
-  const output = outputOf({ host: lost.name, piped: lost.piped, signal, argv: ["zfs", "send", ...words] });
+  const output = outputOf({ host: lost, signal, argv: ["zfs", "send", ...words] });
   const input = paced(output, rates.length > 0 ? Math.min(...rates) : undefined, () => undefined);
   const argv = receiver(name, [...(token === undefined ? origin : []), "-o", "readonly=on"]);
   await home
     .change({ what: `receive ${name}`, undo: "tailmox failover --unreplicated" }, () =>
-      feed({ host: home.name, piped: home.piped, signal, argv }, input),
+      feed({ host: home, signal, argv }, input),
     )
     .catch((error: unknown) => {
       if (!signal.aborted) throw error;
@@ -155,8 +155,8 @@ async function send({ lost, home, name, origin, words: whole, jobs }: Transfer):
 
 export async function keptVolumes(
   hosts: readonly Reader[],
-  takeover: Scope & Pick<Takeover, "takenMs">,
-): Promise<Takeover["kept"]> {
+  takeover: Scope & Pick<Failover, "takenMs">,
+): Promise<Failover["kept"]> {
   const found = hosts.map(async (host) => {
     const [kept, volumes] = await Promise.all([readKept(host, takeover), readVolumes(host, takeover)]);
     return [...kept.values()].map(({ name, used, origin = "" }) => {
@@ -172,7 +172,7 @@ export async function keptVolumes(
  * Asks ZFS, not the record: an older /etc/pve may have brought back a record that says "saved" about a volume that has
  * been written since.
  */
-export async function isAllSaved(lost: Host, home: Reader | undefined, takeover: Takeover): Promise<boolean> {
+export async function isAllSaved(lost: Host, home: Reader | undefined, takeover: Failover): Promise<boolean> {
   const [old, live, kept] = await Promise.all([
     readFlushed(lost, takeover),
     home && readVolumes(home, takeover),
@@ -194,7 +194,7 @@ export async function isAllSaved(lost: Host, home: Reader | undefined, takeover:
 export async function makeCopyAgain(
   lost: Host,
   home: Host,
-  takeover: Takeover,
+  takeover: Failover,
   job: string | undefined,
 ): Promise<number> {
   const [old, live] = await Promise.all([readVolumes(lost, takeover), readVolumes(home, takeover)]);

@@ -2,25 +2,26 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size, wrap } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { reach } from "../../pve/nodes.ts";
 import {
+  type Failover,
+  formatSavedData,
   isOpen,
   isWholeDisk,
-  keptWords,
   nameOf,
   shortName,
-  type Takeover,
 } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
-import { change, failure, readDatasets } from "../../pve/zfs.ts";
-import { type ClusterFiles, reach } from "../replication/facts.ts";
+import { change, failure, readDatasets } from "../../pve/zfs/zfs.ts";
 import { release } from "../replication/snapshots.ts";
 import { setOrigins } from "./pins.ts";
 import { holdersOf, note, readRecords } from "./records.ts";
 
 /** What `tailmox takeover` alone prints. */
 export function listLines(
-  takeovers: readonly Takeover[],
-  { homes }: Pick<ClusterFiles, "homes">,
+  takeovers: readonly Failover[],
+  { homes }: Pick<ClusterConfig, "homes">,
   held: readonly HeldGuest[],
 ): string[] {
   const holds = held
@@ -30,13 +31,13 @@ export function listLines(
     );
   if (takeovers.length + holds.length === 0)
     return ["No failover is in progress, and no unreplicated changes are saved."];
-  const stateOf = (one: Takeover) => {
+  const stateOf = (one: Failover) => {
     if (one.trouble) return `stalled: ${one.trouble}`;
     if (isOpen(one))
       return one.stage === "away"
         ? `waiting for ${one.lost} to return`
         : `saving unreplicated changes from ${one.lost}`;
-    return `saved: ${keptWords(one)} (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
+    return `saved: ${formatSavedData(one)} (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
   };
   const done = takeovers.filter((one) => !isOpen(one));
   const abroad = Map.groupBy(
@@ -60,7 +61,7 @@ export function listLines(
 }
 
 /** By its name, or by its guest where that has only one. Throws E_NOT_KEPT. */
-export function findKept(takeovers: readonly Takeover[], word: string): Takeover {
+export function findKept(takeovers: readonly Failover[], word: string): Failover {
   const named = takeovers.filter((one) => one.guest === word || nameOf(one) === word);
   const [first, ...more] = named.filter((one) => !isOpen(one));
   if (first && more.length === 0) return first;
@@ -128,7 +129,7 @@ export interface Shown {
 }
 
 /** Its step fills `shown`. */
-export function planShow(cluster: ClusterFiles, takeover: Takeover, shown: Shown[]): Plan {
+export function planShow(cluster: ClusterConfig, takeover: Failover, shown: Shown[]): Plan {
   const step: Step = {
     name: "mount",
     title: `mount read-only and list the changed files: ${volumeWords(takeover)}`,
@@ -159,7 +160,7 @@ export function planShow(cluster: ClusterFiles, takeover: Takeover, shown: Shown
   const losses = [
     "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.",
   ];
-  return { title: `Plan: show ${keptWords(takeover)}`, steps: [step], losses };
+  return { title: `Plan: show ${formatSavedData(takeover)}`, steps: [step], losses };
 }
 
 const MOST_FILES = 30;
@@ -186,7 +187,7 @@ export function shownLines(shown: readonly Shown[]): string[] {
 }
 
 /** How to attach the whole disks to a guest again. It includes undoing what `SHOW` did to them. */
-export function wholeDiskLines({ guest, kept }: Takeover, shown: readonly Shown[]): string[] {
+export function wholeDiskLines({ guest, kept }: Failover, shown: readonly Shown[]): string[] {
   return kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
     const isContainer = dataset.includes("-subvol-");
     const name = `${dirname(dataset)}/${isContainer ? "subvol" : "vm"}-${guest}-disk-N`;
@@ -208,7 +209,7 @@ export function wholeDiskLines({ guest, kept }: Takeover, shown: readonly Shown[
 }
 
 /** Drops from a record the datasets that somebody has renamed or destroyed, and those of nodes that were removed. */
-export async function stillKept(cluster: ClusterFiles, takeover: Takeover): Promise<Takeover["kept"]> {
+export async function stillKept(cluster: ClusterConfig, takeover: Failover): Promise<Failover["kept"]> {
   const found = takeover.kept.map(async (one) => {
     if (!cluster.members.has(one.node)) return [];
     return (await readDatasets(await reach(cluster, one.node), [one.dataset])).has(one.dataset) ? [one] : [];
@@ -221,9 +222,9 @@ export async function stillKept(cluster: ClusterFiles, takeover: Takeover): Prom
  * left to delete.
  */
 export function planDelete(
-  cluster: ClusterFiles,
-  takeover: Takeover,
-  existing: Takeover["kept"],
+  cluster: ClusterConfig,
+  takeover: Failover,
+  existing: Failover["kept"],
   withDisks: boolean,
 ): Plan {
   const disks = existing.filter(isWholeDisk);
@@ -269,7 +270,7 @@ export function planDelete(
   const losses = [
     ...(changes.kept.length > 0
       ? [
-          `!! This permanently destroys unreplicated data: ${keptWords(changes)}. The guest itself is not affected.`,
+          `!! This permanently destroys unreplicated data: ${formatSavedData(changes)}. The guest itself is not affected.`,
         ]
       : []),
     ...(disks.length === 0
@@ -281,6 +282,6 @@ export function planDelete(
   return { title: `Plan: delete ${nameOf(takeover)}`, steps: [step], losses };
 }
 
-function volumeWords({ kept }: Takeover): string {
+function volumeWords({ kept }: Failover): string {
   return kept.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`).join(", ");
 }

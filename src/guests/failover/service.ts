@@ -1,14 +1,16 @@
 import { reasonOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import { readSetup } from "../../pve/guests.ts";
-import { GUEST_LIST, HA_MEMORY, isFencing } from "../../pve/ha-stuck.ts";
+import { parseGuestNumbers, readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { isOn } from "../../pve/files/section-file.ts";
+import { readSetup } from "../../pve/guests/guests.ts";
+import { GUEST_LIST, HA_MEMORY, isFencing } from "../../pve/ha/stuck.ts";
 import { parseMembers } from "../../pve/membership.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { reach, readClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { parseGuestNumbers, readGuestNumbers } from "../../pve/pve-files.ts";
-import { isOn } from "../../pve/section-file.ts";
-import { isOpen, nameOf, TAKEOVER_UNIT, type Takeover, targetOf } from "../../pve/state/failovers.ts";
-import { isOnlyCopy } from "../replication/compare.ts";
-import { type ClusterFiles, type Member, reach, readClusterFiles } from "../replication/facts.ts";
+import { FAILOVER_UNIT, type Failover, isOpen, nameOf, targetOf } from "../../pve/state/failovers.ts";
+import { isUnchangedReplica } from "../replication/compare.ts";
 import { removeService, type Service } from "../replication/unit.ts";
 import { restoreHa } from "./frozen.ts";
 import { deletePins, isPin, pin, readFlushed, readVolumes, setOrigins, stopStray, unpin } from "./pins.ts";
@@ -20,13 +22,13 @@ import {
   jobsOf,
   note,
   readRecords,
+  reverseJobs,
   switchJobs,
-  turnJobs,
 } from "./records.ts";
 import { isAllSaved, keptVolumes, lastSignOfLife, makeCopyAgain, saveMore } from "./save.ts";
 
 export const SERVICE: Service = {
-  unit: TAKEOVER_UNIT,
+  unit: FAILOVER_UNIT,
   command: "takeover",
   description: "Saves what guests last wrote on a lost member",
 };
@@ -41,15 +43,15 @@ export async function serve(here: Host): Promise<void> {
   const watch = async (node: string) => {
     const triedMs = new Map<string, number>();
     const isDue = (key: string) => {
-      if (performance.now() < (triedMs.get(key) ?? -RETRY_MS) + RETRY_MS) return false;
-      triedMs.set(key, performance.now());
+      if (clock.monotonic() < (triedMs.get(key) ?? -RETRY_MS) + RETRY_MS) return false;
+      triedMs.set(key, clock.monotonic());
       return true;
     };
     for (;;) {
       if (!(await hasCurrentFiles(here))) continue;
       const own = (await open()).filter(({ lost }) => lost === node);
       if (own.length === 0) return;
-      const cluster = await readClusterFiles(here);
+      const cluster = await readClusterConfig(here);
       const lost = await reach(cluster, node).catch(() => undefined);
       if (!cluster.members.has(node)) for (const one of own) await end(here, one);
       else if (lost)
@@ -76,7 +78,7 @@ export async function serve(here: Host): Promise<void> {
           watch(lost).then(() => watching.delete(lost)),
         );
     if (watching.size === 0) break;
-    await Promise.race([Bun.sleep(3_000), ...watching.values()]);
+    await Promise.race([clock.sleep(3_000), ...watching.values()]);
   }
   await removeService(here, SERVICE);
 }
@@ -84,7 +86,11 @@ export async function serve(here: Host): Promise<void> {
 const RETRY_MS = 60_000;
 
 /** First all guests are pinned, at once: HA soon migrates its own home, and a migration runs a disabled job, too. */
-async function welcome({ here }: ClusterFiles, lost: Member, takeovers: readonly Takeover[]): Promise<void> {
+async function welcome(
+  { here }: ClusterConfig,
+  lost: PveNode,
+  takeovers: readonly Failover[],
+): Promise<void> {
   const secured = await Promise.allSettled(takeovers.map((one) => secure(here, lost, one)));
   for (const [place, takeover] of takeovers.entries()) {
     let trouble: string | undefined;
@@ -104,8 +110,8 @@ async function welcome({ here }: ClusterFiles, lost: Member, takeovers: readonly
 }
 
 /** Gives whether the guest was still running on the lost host. */
-async function secure(here: Host, lost: Host, takeover: Takeover): Promise<boolean> {
-  const cluster = await readClusterFiles(here);
+async function secure(here: Host, lost: Host, takeover: Failover): Promise<boolean> {
+  const cluster = await readClusterConfig(here);
   const guest = cluster.homes.has(takeover.guest) ? await readSetup(cluster, takeover.guest) : undefined;
   if (guest?.home === lost.name || takeover.stage === "saved") return false;
   // During a migration, what runs there is its other end.
@@ -133,20 +139,20 @@ async function claimsGuest(node: Host, guest: string): Promise<boolean> {
 /** The command that wrote it down may still be about to move the guest. */
 const UNDECIDED_MS = 60_000;
 
-async function advance(here: Host, lost: Member, takeover: Takeover, wasRunning: boolean): Promise<void> {
+async function advance(here: Host, lost: PveNode, takeover: Failover, wasRunning: boolean): Promise<void> {
   const { guest, stage, takenMs } = takeover;
-  const cluster = await readClusterFiles(here);
+  const cluster = await readClusterConfig(here);
   const name = cluster.homes.get(guest);
   if (name === lost.name) {
-    if (Math.abs(Date.now() - takenMs) < UNDECIDED_MS || !(await isOnline(here, name))) return;
+    if (Math.abs(clock.now() - takenMs) < UNDECIDED_MS || !(await isOnline(here, name))) return;
     // Once HA has begun, it takes the guests even of a host that is back.
     if (isFencing((await here.text(HA_MEMORY)) ?? "", name)) return;
     // The list of guests is up to a second behind HA's own file.
-    await Bun.sleep(1_500);
+    await clock.sleep(1_500);
     if ((await readGuestNumbers(here)).get(guest) !== name) return;
     return end(here, takeover);
   }
-  if (wasRunning) return note(here, [takeover], { ranTwice: true, endedMs: Date.now() });
+  if (wasRunning) return note(here, [takeover], { ranTwice: true, endedMs: clock.now() });
   if (stage === "away") {
     const endedMs = takeover.endedMs ?? (await lastSignOfLife(lost, takeover));
     return note(here, [takeover], { stage: "saving", endedMs });
@@ -171,19 +177,19 @@ async function advance(here: Host, lost: Member, takeover: Takeover, wasRunning:
   if (!(await isAllSaved(lost, home, takeover))) return end(here, takeover);
   const lastSync = home ? await makeCopyAgain(lost, home, takeover, job?.id) : 0;
   await unpin(lost, takeover);
-  if (home && job && isOn(job, "disable")) await turnJobs(cluster, guest, home, lost.name, lastSync);
+  if (home && job && isOn(job, "disable")) await reverseJobs(cluster, guest, home, lost.name, lastSync);
   // The record alone knows that a guest is still to be started.
-  if (takeover.mustStart && takeover.kept.length === 0 && Math.abs(Date.now() - takenMs) < UNDECIDED_MS)
+  if (takeover.mustStart && takeover.kept.length === 0 && Math.abs(clock.now() - takenMs) < UNDECIDED_MS)
     return;
   await end(here, takeover);
 }
 
 /** Closes a record, and enables the jobs that it held back. */
-async function end(here: Host, takeover: Takeover): Promise<void> {
+async function end(here: Host, takeover: Failover): Promise<void> {
   const { guest, pools } = takeover;
   const readOthers = async () =>
     (await readRecords(here)).takeovers.filter((one) => nameOf(one) !== nameOf(takeover));
-  const cluster = await readClusterFiles(here);
+  const cluster = await readClusterConfig(here);
   const freed = freeJobs(cluster, takeover, await readOthers()).map(({ target }) => target);
   const holders = await reachHolders(cluster, takeover);
   const home = holders.find(({ name }) => name === cluster.homes.get(guest));
@@ -197,7 +203,7 @@ async function end(here: Host, takeover: Takeover): Promise<void> {
   const others = await readOthers();
   if (home && !others.some((one) => one.guest === guest && isOpen(one))) await deletePins(home, takeover);
   await restoreHa(here, [takeover]);
-  const jobs = freeJobs(await readClusterFiles(here), takeover, others);
+  const jobs = freeJobs(await readClusterConfig(here), takeover, others);
   await switchJobs(
     here,
     jobs.map(({ id }) => id),
@@ -206,13 +212,13 @@ async function end(here: Host, takeover: Takeover): Promise<void> {
   await note(here, [takeover], takeover.kept.length > 0 ? { stage: "kept" } : undefined);
 }
 
-async function hasHeldPin(node: Host, takeover: Takeover): Promise<boolean> {
+async function hasHeldPin(node: Host, takeover: Failover): Promise<boolean> {
   const volumes = [...(await readVolumes(node, takeover)).values()];
   return volumes.some(({ snapshots }) => snapshots.some((one) => isPin(one) && one.isHeld));
 }
 
 /** One that is off is left as it is. */
-async function reachHolders(cluster: ClusterFiles, takeover: Takeover): Promise<Member[]> {
+async function reachHolders(cluster: ClusterConfig, takeover: Failover): Promise<PveNode[]> {
   const found = holdersOf(cluster, takeover).map(async (name) =>
     (await isOnline(cluster.here, name)) ? [await reach(cluster, name)] : [],
   );
@@ -221,9 +227,9 @@ async function reachHolders(cluster: ClusterFiles, takeover: Takeover): Promise<
 
 /** The held jobs of a guest that lead to none of the hosts that these takeovers wait for. */
 export function freeJobs(
-  cluster: Pick<ClusterFiles, "jobs" | "homes">,
-  { guest, jobs }: Takeover,
-  takeovers: readonly Takeover[],
+  cluster: Pick<ClusterConfig, "jobs" | "homes">,
+  { guest, jobs }: Failover,
+  takeovers: readonly Failover[],
 ) {
   const awaited = takeovers.filter((one) => one.guest === guest && isOpen(one)).map(({ lost }) => lost);
   const home = cluster.homes.get(guest) ?? "";
@@ -234,7 +240,7 @@ export function freeJobs(
 }
 
 /** Copies on third members go on meanwhile, unless one is newer than the copy that the guest started from. */
-async function resumeOtherJobs(cluster: ClusterFiles, takeover: Takeover | undefined): Promise<void> {
+async function resumeOtherJobs(cluster: ClusterConfig, takeover: Failover | undefined): Promise<void> {
   if (!takeover || takeover.mustStart) return;
   const { here, homes } = cluster;
   const read = async (name = "") => readVolumes(await reach(cluster, name), takeover);
@@ -245,7 +251,7 @@ async function resumeOtherJobs(cluster: ClusterFiles, takeover: Takeover | undef
       const replicas = [...copies.values()].filter(
         ({ name, snapshots }) => live.has(name) && snapshots.length > 0,
       );
-      if (replicas.every((copy) => isOnlyCopy(live.get(copy.name), copy, () => false)))
+      if (replicas.every((copy) => isUnchangedReplica(live.get(copy.name), copy, () => false)))
         await switchJobs(here, [id], "enable");
     } catch (error) {
       console.error(`job ${id}: ${reasonOf(error)}`);

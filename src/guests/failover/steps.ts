@@ -1,7 +1,9 @@
 import { reasonOf, UserError } from "../../errors.ts";
-import { guestWords } from "../../format.ts";
+import { formatGuests } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
+import { isOn } from "../../pve/files/section-file.ts";
 import {
   byBootOrder,
   type GuestSetup,
@@ -11,13 +13,13 @@ import {
   order,
   readSetup,
   startupOf,
-} from "../../pve/guests.ts";
-import { missingCds, type Placed, readRoom } from "../../pve/placement.ts";
-import { protectionSteps } from "../../pve/protection.ts";
+} from "../../pve/guests/guests.ts";
+import { missingCds, type Placed, readCapacity } from "../../pve/guests/placement.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { reach, readClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { isOn } from "../../pve/section-file.ts";
-import { isOpen, type Takeover } from "../../pve/state/failovers.ts";
-import { type ClusterFiles, reach, readClusterFiles } from "../replication/facts.ts";
+import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { programSteps } from "../replication/plan.ts";
 import { startService, stopService } from "../replication/unit.ts";
 import type { Found } from "./find.ts";
@@ -28,7 +30,7 @@ import { SERVICE } from "./service.ts";
 
 /** In this order nothing is lost wherever the run ends: no guest moves before its jobs are held and the service waits. */
 export async function takeoverSteps(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   living: readonly Host[],
   node: string,
   found: Found,
@@ -61,7 +63,7 @@ function holdJobs(living: readonly Host[], node: string, found: Found): Step {
     usually: "usually 5 s",
     check: always,
     do: async (here) => {
-      const cluster = await readClusterFiles(here);
+      const cluster = await readClusterConfig(here);
       await stopService(here, SERVICE);
       try {
         await editRecords(here, `record the failover from ${node}`, ({ takeovers }) => ({
@@ -83,19 +85,19 @@ function holdJobs(living: readonly Host[], node: string, found: Found): Step {
 
 /** This host's service also takes on what another member's has begun. */
 export function withTakeovers(
-  known: readonly Takeover[],
-  cluster: Pick<ClusterFiles, "jobs" | "storages"> & { readonly here: { readonly name: string } },
+  known: readonly Failover[],
+  cluster: Pick<ClusterConfig, "jobs" | "storages"> & { readonly here: { readonly name: string } },
   lost: string,
   { placed, byHa }: Pick<Found, "placed" | "byHa">,
-): Takeover[] {
+): Failover[] {
   const keeper = cluster.here.name;
-  const takenMs = Date.now();
-  const isOurs = (one: Takeover) => one.lost === lost && isOpen(one);
+  const takenMs = clock.now();
+  const isOurs = (one: Failover) => one.lost === lost && isOpen(one);
   const held = known.filter(isOpen).flatMap(({ jobs }) => jobs);
   const fresh = [...placed, ...byHa]
     .filter(({ guest }) => guest.home === lost || !known.some((one) => isOurs(one) && one.guest === guest.id))
     .map(
-      ({ guest, copiedMs = takenMs }): Takeover => ({
+      ({ guest, copiedMs = takenMs }): Failover => ({
         guest: guest.id,
         lost,
         keeper,
@@ -116,11 +118,11 @@ export function withTakeovers(
   return [...others.map((one) => (isOurs(one) ? { ...one, keeper } : one)), ...fresh];
 }
 
-function moveGuests(cluster: ClusterFiles, node: string, placed: readonly Placed[]): Step {
+function moveGuests(cluster: ClusterConfig, node: string, placed: readonly Placed[]): Step {
   const byHost = [...Map.groupBy(placed, ({ room }) => room.name)];
   return {
     name: "reassign",
-    title: `reassign ${byHost.map(([name, own]) => `${guestWords(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
+    title: `reassign ${byHost.map(([name, own]) => `${formatGuests(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
     usually: "usually 2 s",
     check: always,
     do: async (here) => {
@@ -175,11 +177,11 @@ const AT_ONCE = 3;
 function startGuests(ids: readonly string[]): Step {
   return {
     name: "start",
-    title: `start ${guestWords(ids)}${ids.length > 1 ? ", in boot order" : ""}`,
+    title: `start ${formatGuests(ids)}${ids.length > 1 ? ", in boot order" : ""}`,
     usually: "usually 5 s each",
     check: always,
     do: async (here, doing) => {
-      const cluster = await readClusterFiles(here);
+      const cluster = await readClusterConfig(here);
       const guests = (await Promise.all(ids.map((id) => readSetup(cluster, id)))).sort(byBootOrder);
       const failed = new Map<string, string>();
       for (const waiting of Map.groupBy(guests, (guest) => startupOf(guest).order).values()) {
@@ -188,7 +190,7 @@ function startGuests(ids: readonly string[]): Step {
             doing(guest.title);
             try {
               await start(await reach(cluster, guest.home), guest);
-              if (guest !== guests.at(-1)) await Bun.sleep(startupOf(guest).upMs);
+              if (guest !== guests.at(-1)) await clock.sleep(startupOf(guest).upMs);
             } catch (error) {
               failed.set(guest.id, reasonOf(error));
             }
@@ -207,7 +209,7 @@ function startGuests(ids: readonly string[]): Step {
       if (failed.size === 0) return `${ids.length} running`;
       throw new UserError(
         "E_GUEST_FAILED",
-        `${guestWords([...failed.keys()])} did not start${failed.size < ids.length ? "; the others are running" : ""}`,
+        `${formatGuests([...failed.keys()])} did not start${failed.size < ids.length ? "; the others are running" : ""}`,
         {
           likely: [...new Set(failed.values())].join("\n"),
           fix: "correct the cause, then run the same command again",
@@ -226,7 +228,7 @@ async function start(host: Host, guest: GuestSetup): Promise<void> {
   if (takeover) await pin(host, takeover);
   // The locks that HA breaks, too: whoever held them has died with the host.
   if (["backup", "mounted"].includes(settings.get("lock") ?? "")) await order(host, [tool, "unlock", id]);
-  for (const slot of missingCds(guest, await readRoom(host, [guest])))
+  for (const slot of missingCds(guest, await readCapacity(host, [guest])))
     await order(host, [tool, "set", id, `--${slot}`, "none,media=cdrom"]);
   const failure = await order(host, [tool, "start", id]).catch((error: unknown) => error);
   if (await isRunning(host, guest)) return;

@@ -2,30 +2,32 @@ import { dirname } from "node:path/posix";
 import { z } from "zod";
 import { reasonOf, UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host } from "../../host/host.ts";
 import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { pveshGet } from "../../pve/ask.ts";
-import { configPath, type GuestSetup, isRunning, isSet, order, readSetup } from "../../pve/guests.ts";
-import { type Placed, placeGuests, readRoom } from "../../pve/placement.ts";
-import type { Rehearsal } from "../../pve/state/failovers.ts";
-import { change, readDatasets } from "../../pve/zfs.ts";
+import { configPath, type GuestSetup, isRunning, isSet, order, readSetup } from "../../pve/guests/guests.ts";
+import { type Placed, placeGuests, readCapacity } from "../../pve/guests/placement.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { addressOf, reach, readClusterConfig } from "../../pve/nodes.ts";
+import type { TestFailover } from "../../pve/state/failovers.ts";
+import { change, readDatasets } from "../../pve/zfs/zfs.ts";
 import { agreed, type Ui } from "../../ui.ts";
 import { runTime } from "../replication/compare.ts";
-import { addressOf, type ClusterFiles, reach, readClusterFiles } from "../replication/facts.ts";
-import type { TakeoverOptions } from "./failover.ts";
+import type { FailoverOptions } from "./failover.ts";
 import { assertAmong, foundLines, guestsOn, isChosen, leftOut } from "./find.ts";
 import { editFile, editRecords } from "./records.ts";
 
-type Tried = Rehearsal["guests"][number];
+type Tried = TestFailover["guests"][number];
 
 /** Starts clones of the copies where a takeover would, one at a time, and deletes them. Undefined for a dry run. */
-export async function rehearse(
-  cluster: ClusterFiles,
-  options: TakeoverOptions & { readonly waitMs: number },
+export async function testFailover(
+  cluster: ClusterConfig,
+  options: FailoverOptions & { readonly waitMs: number },
   ui: Ui,
-): Promise<Rehearsal | undefined> {
+): Promise<TestFailover | undefined> {
   const { node } = options;
   addressOf(cluster, node);
   const own = await guestsOn(cluster, node);
@@ -38,7 +40,7 @@ export async function rehearse(
   const chosen = own.filter((guest) => isChosen(options, guest) && !isClone(guest));
   const others = [...cluster.members.keys()].filter((name) => name !== node);
   const living = (await Promise.all(others.map((name) => reach(cluster, name).catch(() => [])))).flat();
-  const rooms = await Promise.all(living.map((host) => readRoom(host, chosen)));
+  const rooms = await Promise.all(living.map((host) => readCapacity(host, chosen)));
   const { placed, left } = placeGuests(cluster, chosen, rooms, options.acceptRisks.includes("memory"));
   const fit = placed.filter(
     ({ guest: { disks } }) => disks.length > 0 && disks.every(({ dataset }) => dataset),
@@ -53,7 +55,7 @@ export async function rehearse(
   const guests = left.map(
     ({ guest, why }): Tried => ({ guest: guest.id, on: null, ok: false, words: why, startMs: 0, ageMs: 0 }),
   );
-  const rehearsal = { node, atMs: Date.now(), guests };
+  const rehearsal = { node, atMs: clock.now(), guests };
   const leftovers = (await Promise.all(living.map(({ name }) => guestsOn(cluster, name))))
     .flat()
     .filter(isClone);
@@ -124,7 +126,7 @@ function tryGuest({ guest, room }: Placed, waitMs: number, results: Tried[]): St
     optional: guest.id,
     check: async () => false,
     do: async (here, doing) => {
-      const cluster = await readClusterFiles(here);
+      const cluster = await readClusterConfig(here);
       const result: Tried = { guest: guest.id, on: room.name, ok: false, words: "", startMs: 0, ageMs: 0 };
       results.push(result);
       let number = FIRST_ID;
@@ -140,14 +142,14 @@ function tryGuest({ guest, room }: Placed, waitMs: number, results: Tried[]): St
           (text) => text ?? cloneConfig(guest, clone.id),
         );
         try {
-          const beganMs = Date.now();
+          const beganMs = clock.now();
           result.ageMs = beganMs - (await cloneDisks(host, guest, clone.id));
           await order(host, [guest.tool, "start", clone.id]);
           doing("waiting for it to boot");
           result.words = await untilAlive(host, clone, waitMs);
-          Object.assign(result, { ok: true, startMs: Date.now() - beganMs });
+          Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
         } finally {
-          await deleteClone(host, await readSetup(await readClusterFiles(host), clone.id));
+          await deleteClone(host, await readSetup(await readClusterConfig(host), clone.id));
         }
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
@@ -213,7 +215,7 @@ const statusJson = z.object({
   blockstat: z.record(z.string(), z.object({ wr_bytes: z.coerce.number().default(0) })).default({}),
 });
 
-function cleanUp(cluster: ClusterFiles, clone: GuestSetup): Step {
+function cleanUp(cluster: ClusterConfig, clone: GuestSetup): Step {
   return {
     name: "old clone",
     title: `delete ${clone.title} on ${clone.home}, left over from an earlier test`,

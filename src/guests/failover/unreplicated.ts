@@ -1,4 +1,4 @@
-import type { Dataset, Snapshot } from "../../pve/zfs.ts";
+import type { Dataset, Snapshot } from "../../pve/zfs/zfs.ts";
 import { commonSnapshot, extraSnapshots, runTime, writtenSince } from "../replication/compare.ts";
 
 /** What a node's volume has that the guest's current node lacks. */

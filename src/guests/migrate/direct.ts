@@ -1,12 +1,21 @@
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { configPath, type GuestSetup, handTo, hasArrived, isRunning, order } from "../../pve/guests.ts";
+import {
+  configPath,
+  type GuestSetup,
+  handTo,
+  hasArrived,
+  isRunning,
+  order,
+} from "../../pve/guests/guests.ts";
+import { readClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { turnJobs } from "../failover/records.ts";
-import { jobOf, readClusterFiles, readCopyFacts } from "../replication/facts.ts";
+import { reverseJobs } from "../failover/records.ts";
+import { jobOf, readReplicaFacts } from "../replication/facts.ts";
 import { runJob } from "../replication/hand-over.ts";
-import { isLinkedClone, type Move } from "./plan.ts";
+import { isLinkedClone, type Migration } from "./plan.ts";
 import { outlastShutdown, shutDown } from "./shutdown.ts";
 
 export const MIGRATION_MS = 12 * 3_600_000;
@@ -24,13 +33,13 @@ export interface Outcome {
  */
 export async function moveDirectly(
   here: Host,
-  move: Move,
+  move: Migration,
   limitMbit: number | undefined,
   doing: (words: string) => void,
 ): Promise<Outcome> {
   const { guest, source, target, way } = move;
   const failures: unknown[] = [];
-  const migrateAndStart = async (leg: Move, migrate: () => Promise<void>) => {
+  const migrateAndStart = async (leg: Migration, migrate: () => Promise<void>) => {
     doing(`migrating to ${leg.target.name}`);
     await migrate().catch(async (error: unknown) => {
       failures.push(error);
@@ -90,7 +99,7 @@ async function start(
 /** If only the ssh connection failed, the migration is still running, and the guest cannot start until it ends. */
 async function untilUnlocked(
   here: Host,
-  { guest, source, target }: Move,
+  { guest, source, target }: Migration,
   doing: (words: string) => void,
 ): Promise<void> {
   await poll(600_000, 3_000, async () => {
@@ -101,7 +110,10 @@ async function untilUnlocked(
   });
 }
 
-async function migrateLive({ guest, source, target }: Move, limitMbit: number | undefined): Promise<void> {
+async function migrateLive(
+  { guest, source, target }: Migration,
+  limitMbit: number | undefined,
+): Promise<void> {
   const limit =
     limitMbit === undefined ? [] : ["--bwlimit", String(Math.round((limitMbit * 125_000) / 1024))];
   await order(
@@ -112,7 +124,7 @@ async function migrateLive({ guest, source, target }: Move, limitMbit: number | 
 }
 
 /** Migrates a guest that is off. */
-export async function migrateOffline(here: Host, move: Move): Promise<void> {
+export async function migrateOffline(here: Host, move: Migration): Promise<void> {
   const { guest, source, target } = move;
   if (isLinkedClone(guest)) await moveLinkedClone(here, move);
   else await order(source, [guest.tool, "migrate", guest.id, target.name], MIGRATION_MS);
@@ -120,11 +132,11 @@ export async function migrateOffline(here: Host, move: Move): Promise<void> {
 }
 
 /** What `migrate` does with other guests. */
-async function moveLinkedClone(here: Host, move: Move): Promise<void> {
+async function moveLinkedClone(here: Host, move: Migration): Promise<void> {
   const { guest, source, target } = move;
   await catchUp(here, move);
-  const cluster = await readClusterFiles(here);
-  const { disks, onSource, lastSync } = await readCopyFacts(cluster, {
+  const cluster = await readClusterConfig(here);
+  const { disks, onSource, lastSync } = await readReplicaFacts(cluster, {
     guest: guest.id,
     target: target.name,
   });
@@ -140,15 +152,15 @@ async function moveLinkedClone(here: Host, move: Move): Promise<void> {
     );
   }
   await handTo(target, guest);
-  await turnJobs(cluster, guest.id, target, source.name, lastSync);
+  await reverseJobs(cluster, guest.id, target, source.name, lastSync);
 }
 
 /** While a long run sends, the guest writes more. */
-export async function catchUp(here: Host, { guest, source, target }: Move): Promise<void> {
-  const job = jobOf(await readClusterFiles(here), { guest: guest.id, target: target.name });
+export async function catchUp(here: Host, { guest, source, target }: Migration): Promise<void> {
+  const job = jobOf(await readClusterConfig(here), { guest: guest.id, target: target.name });
   for (let round = 0; job && round < 3; round++) {
-    const beganMs = performance.now();
+    const beganMs = clock.monotonic();
     await runJob(source, job.id);
-    if (performance.now() - beganMs < 60_000) return;
+    if (clock.monotonic() - beganMs < 60_000) return;
   }
 }

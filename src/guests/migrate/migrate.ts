@@ -6,28 +6,29 @@
 
 import { reasonOf, UserError } from "../../errors.ts";
 import { size, timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { isRunning } from "../../pve/guests.ts";
+import { isRunning } from "../../pve/guests/guests.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
-import { moveState, removeMoveRecord, writeMoveRecord } from "../../pve/state/migration.ts";
+import { migrationState, removeMigrationRecord, writeMigrationRecord } from "../../pve/state/migration.ts";
 import { isSame } from "../replication/facts.ts";
 import { type Planned, planCopies } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
 import { catchUp, migrateOffline, moveDirectly, type Outcome } from "./direct.ts";
-import type { Move, MoveRequest } from "./plan.ts";
+import type { Migration, MigrationRequest } from "./plan.ts";
 import { moveByHa } from "./through-ha.ts";
 
 /** Nobody wants a guest to restart at some hour days later. */
 const LONGEST_WAIT_MS = 15 * 60_000;
 
 /** `later` are those that only get their first copy now. */
-export async function planMoves(
-  moves: readonly Move[],
-  request: MoveRequest,
-): Promise<Plan & { readonly later: readonly Move[] }> {
+export async function planMigrations(
+  moves: readonly Migration[],
+  request: MigrationRequest,
+): Promise<Plan & { readonly later: readonly Migration[] }> {
   const all = moves.flatMap(({ firstCopies = [] }) => firstCopies);
   const planned = all.filter((one, place) => all.findIndex(({ copy }) => isSame(copy, one.copy)) === place);
   const copies = await planCopies({ planned, whole: [], skipped: [] }, request);
@@ -56,11 +57,11 @@ export async function planMoves(
 }
 
 /** Source: docs/facts/proxmox.md#shutting-down-and-migrating-a-guest. */
-function mayBeForcedOff({ guest, target, way }: Move): boolean {
+function mayBeForcedOff({ guest, target, way }: Migration): boolean {
   return guest.ha !== undefined && guest.tool === "qm" && way === "restart" && guest.home !== target.name;
 }
 
-function moveStep(move: Move, { limitMbit }: MoveRequest): Step {
+function moveStep(move: Migration, { limitMbit }: MigrationRequest): Step {
   const { guest, source, target, way, firstCopies, unfinished } = move;
   return {
     name: `guest ${guest.id}`,
@@ -78,15 +79,15 @@ function moveStep(move: Move, { limitMbit }: MoveRequest): Step {
       }
       assertNotStopped();
       if (!isOnTarget) {
-        const record = { from: source.name, to: target.name, way, startedMs: Date.now() };
-        await writeMoveRecord(here, guest.id, { schemaVersion: 1, ...record });
+        const record = { from: source.name, to: target.name, way, startedMs: clock.now() };
+        await writeMigrationRecord(here, guest.id, { schemaVersion: 1, ...record });
       }
-      const beganMs = performance.now();
+      const beganMs = clock.monotonic();
       const outcome = await (guest.ha === undefined
         ? moveDirectly(here, move, limitMbit, doing)
         : moveByHa(here, move, doing));
-      const tookMs = performance.now() - beganMs;
-      if (outcome.state === "running") await removeMoveRecord(here, guest.id);
+      const tookMs = clock.monotonic() - beganMs;
+      if (outcome.state === "running") await removeMigrationRecord(here, guest.id);
       if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
         throw notMoved(move, outcome);
       return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
@@ -113,7 +114,7 @@ async function untilCopied(
 }
 
 /** Moves a guest that is meant to stay off. */
-async function moveStopped(here: Host, move: Move, doing: (words: string) => void): Promise<string> {
+async function moveStopped(here: Host, move: Migration, doing: (words: string) => void): Promise<string> {
   const { guest, target } = move;
   assertNotStopped();
   doing("migrating");
@@ -126,7 +127,7 @@ async function moveStopped(here: Host, move: Move, doing: (words: string) => voi
 }
 
 /** Says first where the guest is and whether it runs, because that is what the reader needs to know. */
-function notMoved({ guest, target, way }: Move, { node, state, failures }: Outcome): UserError {
+function notMoved({ guest, target, way }: Migration, { node, state, failures }: Outcome): UserError {
   const { id, title } = guest;
   const likely = failures.map(reasonOf).join("\n") || "the guest's task history says why";
   const error = (what: string, fix: string) => new UserError("E_GUEST_FAILED", what, { likely, fix });
@@ -148,6 +149,6 @@ function notMoved({ guest, target, way }: Move, { node, state, failures }: Outco
   }
   return error(
     `${title} is OFF on ${node}, and could not be started`,
-    `${retry}. If it should stay off, delete the record that it was running: rm ${moveState(id).path}`,
+    `${retry}. If it should stay off, delete the record that it was running: rm ${migrationState(id).path}`,
   );
 }

@@ -2,20 +2,21 @@ import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { isShared } from "../../membership/remove/stranded-guests.ts";
-import { byBootOrder, type GuestSetup, isRunning, isSet, readSetup } from "../../pve/guests.ts";
-import { type Left, obstacle, type Room, readRoom } from "../../pve/placement.ts";
-import { isOn } from "../../pve/section-file.ts";
-import { readLines } from "../../pve/state/bandwidth.ts";
+import { isOn } from "../../pve/files/section-file.ts";
+import { byBootOrder, type GuestSetup, isRunning, isSet, readSetup } from "../../pve/guests/guests.ts";
+import { type Capacity, type Left, obstacle, readCapacity } from "../../pve/guests/placement.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { addressOf, reach } from "../../pve/nodes.ts";
+import { readUplinks } from "../../pve/state/bandwidth.ts";
 import { isOpen, nameOf, targetOf } from "../../pve/state/failovers.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
-import { type MoveRecord, readMoveRecords } from "../../pve/state/migration.ts";
-import { between, rateWords } from "../../pve/uplinks.ts";
+import { type MigrationRecord, readMigrationRecords } from "../../pve/state/migration.ts";
+import { between, formatRate } from "../../pve/uplinks.ts";
 import { jobsOf, readRecords } from "../failover/records.ts";
 import { commonSnapshot, writtenSince } from "../replication/compare.ts";
-import { addressOf, type ClusterFiles, reach } from "../replication/facts.ts";
 import { findCopies, type Planned } from "../replication/plan.ts";
 
-export interface MoveRequest {
+export interface MigrationRequest {
   readonly guests: readonly string[] | "all";
   /** With "all": only the guests of this member. */
   readonly from: string | undefined;
@@ -25,7 +26,7 @@ export interface MoveRequest {
   readonly overcommit: boolean;
 }
 
-export interface Move {
+export interface Migration {
   readonly guest: GuestSetup;
   /** For a guest that is on the target already: where it may return to, or the target itself if nowhere. */
   readonly source: Host;
@@ -36,23 +37,23 @@ export interface Move {
   /** What has to be sent first; undefined where it has no disk of its host's own. */
   readonly firstCopies: readonly Planned[] | undefined;
   /** Left by an earlier move that did not see the guest running again. It must run in the end, even if it is off now. */
-  readonly unfinished?: MoveRecord | undefined;
+  readonly unfinished?: MigrationRecord | undefined;
 }
 
 /**
  * Changes nothing. Includes a guest that is on the target already if its move is unfinished. Throws E_MOVE and the
  * E_COPY_ errors; with "all" such guests are left.
  */
-export async function findMoves(
-  cluster: ClusterFiles,
-  request: MoveRequest,
-): Promise<{ moves: Move[]; left: Left[] }> {
+export async function findMigrations(
+  cluster: ClusterConfig,
+  request: MigrationRequest,
+): Promise<{ moves: Migration[]; left: Left[] }> {
   const { guests, from } = request;
   for (const name of [request.target, from ?? request.target]) addressOf(cluster, name);
   const named = await Promise.all(
     [...new Set(guests === "all" ? cluster.homes.keys() : guests)].map((id) => readSetup(cluster, id)),
   );
-  const records = await readMoveRecords(
+  const records = await readMigrationRecords(
     cluster.here,
     named.map(({ id }) => id),
   );
@@ -64,8 +65,8 @@ export async function findMoves(
     .filter((guest) => guests !== "all" || !isSet(guest, "template"))
     .sort(byBootOrder);
   const target = await reach(cluster, request.target);
-  const room = { ...(await readRoom(target, wanted)) };
-  const moves: Move[] = [];
+  const room = { ...(await readCapacity(target, wanted)) };
+  const moves: Migration[] = [];
   const left: Left[] = [];
   for (const guest of wanted) {
     const unfinished = records.get(guest.id);
@@ -93,15 +94,15 @@ function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix }: User
 
 /** Time has passed since the guest left its old node, so the way back must pass the checks of any other move. */
 async function findRestart(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   guest: GuestSetup,
   target: Host,
-  unfinished: MoveRecord,
-): Promise<Move> {
+  unfinished: MigrationRecord,
+): Promise<Migration> {
   const findWayBack = async () => {
     const old = await reach(cluster, unfinished.from);
     const options = { limitMbit: undefined, restart: true, overcommit: true };
-    const back = await findMove(cluster, guest, old, await readRoom(old, [guest]), options, unfinished);
+    const back = await findMove(cluster, guest, old, await readCapacity(old, [guest]), options, unfinished);
     return back.firstCopies?.length ? target : old;
   };
   const source = unfinished.from === target.name ? target : await findWayBack().catch(() => target);
@@ -111,18 +112,18 @@ async function findRestart(
 }
 
 async function findMove(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   guest: GuestSetup,
   target: Host,
-  room: Room,
-  { limitMbit, restart, overcommit }: Pick<MoveRequest, "limitMbit" | "restart" | "overcommit">,
-  unfinished: MoveRecord | undefined,
-): Promise<Move> {
+  room: Capacity,
+  { limitMbit, restart, overcommit }: Pick<MigrationRequest, "limitMbit" | "restart" | "overcommit">,
+  unfinished: MigrationRecord | undefined,
+): Promise<Migration> {
   await assertMayMove(cluster, guest, target.name);
   const source = await reach(cluster, guest.home);
   const [runs, lines, from, to] = await Promise.all([
     isRunning(source, guest),
-    readLines(source),
+    readUplinks(source),
     readMachine(source),
     readMachine(target),
   ]);
@@ -183,7 +184,7 @@ async function findMove(
 }
 
 /** What would overwrite data, or fail only once the guest is off. */
-async function assertMayMove(cluster: ClusterFiles, guest: GuestSetup, target: string): Promise<void> {
+async function assertMayMove(cluster: ClusterConfig, guest: GuestSetup, target: string): Promise<void> {
   const { id, tool, settings, home, ha } = guest;
   const open = (await readRecords(cluster.here)).takeovers.find((one) => one.guest === id && isOpen(one));
   if (open && (open.lost === target || open.stage !== "away"))
@@ -222,7 +223,7 @@ async function assertMayMove(cluster: ClusterFiles, guest: GuestSetup, target: s
 }
 
 /** Else replication from there to the member with what is kept would fail. */
-async function assertHasOrigins({ here }: ClusterFiles, guest: GuestSetup, room: Room): Promise<void> {
+async function assertHasOrigins({ here }: ClusterConfig, guest: GuestSetup, room: Capacity): Promise<void> {
   const guids = [...room.datasets.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   const needy = (await readRecords(here)).takeovers.find(
     (one) => one.guest === guest.id && one.kept.some(({ origin }) => origin && !guids.includes(origin)),
@@ -276,7 +277,7 @@ export function whyNotLive(
   if (mbit === undefined) return "the link speed is unknown (set it with --rate)";
   const ms = sendingMs(memoryBytes, mbit);
   return ms > LONGEST_LIVE_MS
-    ? `sending its memory would take ${longTime(ms)} at ${rateWords(mbit)}`
+    ? `sending its memory would take ${longTime(ms)} at ${formatRate(mbit)}`
     : undefined;
 }
 

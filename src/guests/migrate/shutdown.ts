@@ -2,14 +2,16 @@
  * A shutdown request cannot be withdrawn. When Proxmox stops waiting for it, the guest may still power off at any later
  * time, for example after it has installed updates (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest).
  */
+
 import { reasonOf, UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
-import { type GuestSetup, isRunning, order } from "../../pve/guests.ts";
-import { moveState, removeMoveRecord } from "../../pve/state/migration.ts";
-import type { Move } from "./plan.ts";
+import { type GuestSetup, isRunning, order } from "../../pve/guests/guests.ts";
+import { migrationState, removeMigrationRecord } from "../../pve/state/migration.ts";
+import type { Migration } from "./plan.ts";
 
 /** How long `move` itself waits. Proxmox's task gets less, because it locks the guest against `qm stop` meanwhile. */
 const SHUTDOWN_MS = 10 * 60_000;
@@ -21,22 +23,22 @@ const WATCH_MS = 6 * 3_600_000;
  * Returns when the guest is off, and never forces it off. If it still runs in the end, this leaves a unit on its node
  * that starts it again should it power off later, and throws E_GUEST_FAILED.
  */
-export async function shutDown(here: Host, move: Move, doing: (words: string) => void): Promise<void> {
+export async function shutDown(here: Host, move: Migration, doing: (words: string) => void): Promise<void> {
   const { guest, source, target, unfinished } = move;
   const { id, tool, title } = guest;
   if (unfinished) await stopWatcher(source, guest);
   doing("shutting it down");
-  const beganMs = performance.now();
+  const beganMs = clock.monotonic();
   const failure = await order(source, [tool, "shutdown", id, "--timeout", String(TASK_S)]).then(
     () => undefined,
     (error: unknown) => error,
   );
   // Proxmox refuses in these cases before it sends anything to the guest.
   if (!unfinished && /\bis (?:paused|locked)\b/.test(reasonOf(failure))) {
-    await removeMoveRecord(here, id);
+    await removeMigrationRecord(here, id);
     throw failure;
   }
-  if (await untilOff(source, guest, SHUTDOWN_MS - (performance.now() - beganMs), doing)) return;
+  if (await untilOff(source, guest, SHUTDOWN_MS - (clock.monotonic() - beganMs), doing)) return;
   const isWatched = await startWatcher(source, guest).then(
     () => true,
     () => false,
@@ -54,11 +56,11 @@ export async function shutDown(here: Host, move: Move, doing: (words: string) =>
 
 /** For a guest that is to stay where an interrupted run has asked it to shut down: it may be doing so right now. */
 export async function outlastShutdown(
-  { guest, target, unfinished }: Move,
+  { guest, target, unfinished }: Migration,
   doing: (words: string) => void,
 ): Promise<void> {
   if (unfinished?.way !== "restart" || unfinished.from !== target.name) return;
-  const leftMs = Math.min(SHUTDOWN_MS, unfinished.startedMs + SHUTDOWN_MS - Date.now());
+  const leftMs = Math.min(SHUTDOWN_MS, unfinished.startedMs + SHUTDOWN_MS - clock.now());
   if (!(await untilOff(target, guest, leftMs, doing))) assertNotStopped();
 }
 
@@ -89,7 +91,7 @@ async function startWatcher(host: Host, { id, tool }: GuestSetup): Promise<void>
     "systemd-run",
     ...["--quiet", "--collect", `--unit=${unitOf(id)}`, "--property=KillMode=process"],
     `--description=tailmox: starts guest ${id} again after a late shutdown`,
-    ...["sh", "-c", WATCHER, "tailmox", tool, id, moveState(id).path, String(WATCH_MS / 10_000)],
+    ...["sh", "-c", WATCHER, "tailmox", tool, id, migrationState(id).path, String(WATCH_MS / 10_000)],
   ]);
 }
 

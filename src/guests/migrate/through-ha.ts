@@ -1,15 +1,20 @@
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { isRunning, order } from "../../pve/guests.ts";
-import { readHaStatus } from "../../pve/ha-status.ts";
+import { isRunning, order } from "../../pve/guests/guests.ts";
+import { readHaStatus } from "../../pve/ha/status.ts";
 import { MIGRATION_MS, type Outcome } from "./direct.ts";
-import type { Move } from "./plan.ts";
+import type { Migration } from "./plan.ts";
 
 /**
  * Moves a guest that HA manages. HA itself starts it elsewhere if it fails on the target. Only if HA gives up does this
  * clear the error and have it started on its old node (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest).
  */
-export async function moveByHa(here: Host, move: Move, doing: (words: string) => void): Promise<Outcome> {
+export async function moveByHa(
+  here: Host,
+  move: Migration,
+  doing: (words: string) => void,
+): Promise<Outcome> {
   const { guest, source, target, way, unfinished } = move;
   const sid = sidOf(move);
   const mustRun = way !== "off";
@@ -51,7 +56,7 @@ export async function moveByHa(here: Host, move: Move, doing: (words: string) =>
   return { node, state: runs === undefined ? "unknown" : runs ? "running" : "off", failures };
 }
 
-function sidOf({ guest }: Move): string {
+function sidOf({ guest }: Migration): string {
   return `${guest.tool === "qm" ? "vm" : "ct"}:${guest.id}`;
 }
 
@@ -64,11 +69,11 @@ interface Seen {
 }
 
 /** Waits until `isDone`, or until HA has stopped working on the guest: HA answers an order only by what it does. */
-async function settle(here: Host, move: Move, isDone: (seen: Seen) => boolean): Promise<Seen> {
+async function settle(here: Host, move: Migration, isDone: (seen: Seen) => boolean): Promise<Seen> {
   let seen = await observe(here, move);
-  let [migratedMs, busyMs] = [performance.now(), performance.now()];
+  let [migratedMs, busyMs] = [clock.monotonic(), clock.monotonic()];
   await poll(MIGRATION_MS, 3_000, async () => {
-    const nowMs = performance.now();
+    const nowMs = clock.monotonic();
     if (MIGRATING.includes(seen.state)) migratedMs = busyMs = nowMs;
     else if (isDone(seen)) return true;
     else if (STARTING.includes(seen.state) && nowMs - migratedMs < START_MS) busyMs = nowMs;
@@ -85,7 +90,7 @@ const START_MS = 600_000;
 /** HA takes an order within 10 s. */
 const IDLE_MS = 90_000;
 
-async function observe(here: Host, move: Move): Promise<Seen> {
+async function observe(here: Host, move: Migration): Promise<Seen> {
   const { guest, source, target } = move;
   const { services } = await readHaStatus(here);
   const { node = guest.home, state = "unknown" } = services.find(({ sid }) => sid === sidOf(move)) ?? {};

@@ -1,4 +1,4 @@
-import type { Dataset, Snapshot } from "../../pve/zfs.ts";
+import type { Dataset, Snapshot } from "../../pve/zfs/zfs.ts";
 
 /** One snapshot on its way. Each is a stream of its own, since only such a stream resumes as a whole. */
 export interface Stream {
@@ -25,7 +25,7 @@ export function extraSnapshots(here: Dataset | undefined, there: Dataset): reado
  * Whether all in it came from the volume. If not, it may hold the last writes of a guest that once ran there, and
  * Proxmox's job would roll them back without a word.
  */
-export function isOnlyCopy(
+export function isUnchangedReplica(
   here: Dataset | undefined,
   there: Dataset,
   wasSent: (snapshot: Snapshot) => boolean,
@@ -80,6 +80,6 @@ export function runTime({ name }: { readonly name: string }): number {
 }
 
 /** 0 where no run of a job has arrived, as in the middle of a first copy. */
-export function copiedMs(copy: Dataset | undefined): number {
+export function lastSyncMs(copy: Dataset | undefined): number {
   return 1000 * Math.max(0, ...(copy?.snapshots.map(runTime) ?? []));
 }

@@ -1,17 +1,21 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { isOn } from "../../pve/section-file.ts";
-import type { FirstCopy } from "../../pve/state/initial-syncs.ts";
-import { change, isChangedByMount } from "../../pve/zfs.ts";
+import { isOn } from "../../pve/files/section-file.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import type { InitialSync } from "../../pve/state/initial-syncs.ts";
+import { change, isChangedByMount } from "../../pve/zfs/zfs.ts";
 import { commonSnapshot } from "./compare.ts";
-import { type ClusterFiles, type CopyFacts, readCopyFacts } from "./facts.ts";
+import { type CopyFacts, readReplicaFacts } from "./facts.ts";
 import { baseName, dropSnapshots, ownPrefix, ownSnapshots, release } from "./snapshots.ts";
 
 /** It carries only what was written since our last snapshot. */
 const RUN_MS = 12 * 3_600_000;
 
 /** Disabled, so that it does not run before its base has the right name. */
-export async function createJob({ jobs }: ClusterFiles, { source, target, guest }: CopyFacts): Promise<void> {
+export async function createJob(
+  { jobs }: ClusterConfig,
+  { source, target, guest }: CopyFacts,
+): Promise<void> {
   let number = 0;
   while (jobs.some(({ id }) => id === `${guest.id}-${number}`)) number += 1;
   await change(source, ["pvesr", "create-local-job", `${guest.id}-${number}`, target.name, "--disable", "1"]);
@@ -51,7 +55,7 @@ export function hasBases({ disks }: CopyFacts): boolean {
 }
 
 /** For `pvesr update`. Proxmox counts in MB/s, and takes no less than 1. */
-export function jobSettings({ schedule, limitMbit }: Pick<FirstCopy, "schedule" | "limitMbit">): string[] {
+export function jobSettings({ schedule, limitMbit }: Pick<InitialSync, "schedule" | "limitMbit">): string[] {
   return [
     ...(schedule === undefined ? [] : ["--schedule", schedule]),
     ...(limitMbit === undefined ? [] : ["--rate", String(Math.max(1, limitMbit / 8))]),
@@ -68,15 +72,15 @@ export async function runJob(source: Host, job: string): Promise<void> {
 
 /** Runs the job, checks what it did, and only then deletes our snapshots. Throws E_COPY_FAILED. */
 export async function handOver(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   facts: CopyFacts,
   job: string,
-  copy: FirstCopy,
+  copy: InitialSync,
 ): Promise<void> {
   const { source, target, onSource, onTarget } = facts;
   await change(source, ["pvesr", "update", job, "--delete", "disable", ...jobSettings(copy)]);
   await runJob(source, job);
-  const [wrong] = (await readCopyFacts(cluster, copy)).disks;
+  const [wrong] = (await readReplicaFacts(cluster, copy)).disks;
   if (wrong) {
     throw new UserError(
       "E_COPY_FAILED",

@@ -1,15 +1,17 @@
 import { UserError } from "../../errors.ts";
 import { longTime, wrap } from "../../format.ts";
-import { copiesOf, guestsProbe } from "../../health/monitor/guests.ts";
+import { guestsProbe, replicasOf } from "../../health/monitor/guests.ts";
 import { type Gathered, gather } from "../../host/gather.ts";
+import { isOn } from "../../pve/files/section-file.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { reach } from "../../pve/nodes.ts";
 import { file } from "../../pve/probes.ts";
-import { REPLICATION_STATE } from "../../pve/replication-state.ts";
-import { isOn } from "../../pve/section-file.ts";
+import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import { targetOf } from "../../pve/state/failovers.ts";
-import { type CopyProgress, firstCopies, QUEUE_FILE } from "../../pve/state/initial-syncs.ts";
-import { readDatasets } from "../../pve/zfs.ts";
-import { copiedMs } from "./compare.ts";
-import { type ClusterFiles, reach, readGuest } from "./facts.ts";
+import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";
+import { readDatasets } from "../../pve/zfs/zfs.ts";
+import { lastSyncMs } from "./compare.ts";
+import { readGuest } from "./facts.ts";
 
 /** A guest as `tailmox copy --json` has it. Times are seconds since 1970, of the last good one; null for none known. */
 interface GuestRow {
@@ -18,7 +20,7 @@ interface GuestRow {
   readonly node: string;
   /** False where its host does not answer: then only the jobs are known. */
   readonly answered: boolean;
-  readonly firstCopies: readonly CopyProgress[];
+  readonly firstCopies: readonly SyncProgress[];
   readonly replicas: readonly Replica[];
   readonly backup: Kept | null;
 }
@@ -37,7 +39,7 @@ interface Kept {
   readonly failed: boolean;
 }
 
-export async function listCopies(cluster: ClusterFiles): Promise<GuestRow[]> {
+export async function listCopies(cluster: ClusterConfig): Promise<GuestRow[]> {
   const asked = [...new Set([cluster.here.name, ...cluster.members.keys()])].map(async (name) => {
     const host = await reach(cluster, name).catch(() => undefined);
     const probes = {
@@ -53,7 +55,7 @@ export async function listCopies(cluster: ClusterFiles): Promise<GuestRow[]> {
 }
 
 /** After a failover the guest's new node knows nothing of its replicas, but their snapshots tell how old they are. */
-async function withTimesFromZfs(cluster: ClusterFiles, row: GuestRow): Promise<GuestRow> {
+async function withTimesFromZfs(cluster: ClusterConfig, row: GuestRow): Promise<GuestRow> {
   const replicas = row.replicas.map(async (replica) => {
     if (replica.time !== null || row.firstCopies.some(({ target }) => target === replica.place))
       return replica;
@@ -61,7 +63,10 @@ async function withTimesFromZfs(cluster: ClusterFiles, row: GuestRow): Promise<G
       const { volumes } = await readGuest(cluster, { guest: row.guest, target: replica.place });
       const names = volumes.map(({ dataset }) => dataset);
       const found = await readDatasets(await reach(cluster, replica.place), names);
-      return { ...replica, time: Math.max(...names.map((name) => copiedMs(found.get(name)))) / 1000 || null };
+      return {
+        ...replica,
+        time: Math.max(...names.map((name) => lastSyncMs(found.get(name)))) / 1000 || null,
+      };
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
       return error.code === "E_MEMBER_UNREACHED" ? { ...replica, answered: false as const } : replica;
@@ -71,12 +76,12 @@ async function withTimesFromZfs(cluster: ClusterFiles, row: GuestRow): Promise<G
 }
 
 export function rowsOf(
-  { homes, jobs }: Pick<ClusterFiles, "homes" | "jobs">,
+  { homes, jobs }: Pick<ClusterConfig, "homes" | "jobs">,
   members: ReadonlyMap<string, Pick<Gathered, "answers" | "clockMs">>,
 ): GuestRow[] {
-  const { copies, notSaved } = copiesOf(members);
+  const { copies, notSaved } = replicasOf(members);
   const queued = [...members].flatMap(([node, { answers, clockMs }]) =>
-    firstCopies(answers.get("firstCopies")?.stdout ?? "", clockMs).map((copy) => ({ node, copy })),
+    initialSyncs(answers.get("firstCopies")?.stdout ?? "", clockMs).map((copy) => ({ node, copy })),
   );
   // A guest that was deleted keeps its row for as long as it is queued.
   const guests = new Map([...queued.map(({ node, copy }) => [copy.guest, node] as const), ...homes]);

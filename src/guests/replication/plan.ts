@@ -1,23 +1,26 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import { type Host, PROGRAM } from "../../host/host.ts";
 import { copyProgram, programFor } from "../../host/program.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { hasCurrentProgram, protectionSteps } from "../../pve/protection.ts";
-import { longestPauseMs } from "../../pve/replication-state.ts";
-import { setting } from "../../pve/section-file.ts";
-import { readLines, readMemberLine } from "../../pve/state/bandwidth.ts";
-import { durationWords, type FirstCopy, sendingMs } from "../../pve/state/initial-syncs.ts";
-import { between, rateWords } from "../../pve/uplinks.ts";
-import { change } from "../../pve/zfs.ts";
+import { setting } from "../../pve/files/section-file.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { addressOf, reach } from "../../pve/nodes.ts";
+import { longestPauseMs } from "../../pve/replication/state.ts";
+import { readNodeUplink, readUplinks } from "../../pve/state/bandwidth.ts";
+import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
+import { between, formatRate } from "../../pve/uplinks.ts";
+import { hasCurrentProgram, protectionSteps } from "../../pve/zfs/protection.ts";
+import { change } from "../../pve/zfs/zfs.ts";
 import { VERSION } from "../../version.ts";
-import { addressOf, type ClusterFiles, type CopyFacts, isSame, reach, readCopyFacts } from "./facts.ts";
+import { type CopyFacts, isSame, readReplicaFacts } from "./facts.ts";
 import { jobSettings } from "./hand-over.ts";
 import { enqueue, readQueue } from "./queue.ts";
 import {
+  assertCapacity,
   assertOnlyCopies,
-  assertRoom,
   assertStaysEncrypted,
   missingTemplates,
   needsOf,
@@ -25,13 +28,13 @@ import {
 } from "./refusals.ts";
 import { missingBytes } from "./snapshots.ts";
 
-export interface Request extends Pick<FirstCopy, "target" | "only" | "limitMbit" | "schedule"> {
+export interface Request extends Pick<InitialSync, "target" | "only" | "limitMbit" | "schedule"> {
   readonly guests: readonly string[] | "all";
 }
 
 export interface Planned {
   readonly facts: CopyFacts;
-  readonly copy: FirstCopy;
+  readonly copy: InitialSync;
 }
 
 export interface Found {
@@ -47,7 +50,7 @@ export interface Found {
 const SHARE = 0.83;
 
 /** Changes nothing. Throws the E_COPY_ errors, E_BANDWIDTH_UNKNOWN, and what `reach` throws. */
-export async function findCopies(cluster: ClusterFiles, request: Request): Promise<Found> {
+export async function findCopies(cluster: ClusterConfig, request: Request): Promise<Found> {
   const { guests, target } = request;
   addressOf(cluster, target);
   await reach(cluster, target);
@@ -56,7 +59,7 @@ export async function findCopies(cluster: ClusterFiles, request: Request): Promi
   const skipped: Found["skipped"][number][] = [];
   const add = async (guest: string): Promise<void> => {
     if ([...planned.map(({ facts }) => facts), ...whole].some((one) => one.guest.id === guest)) return;
-    const facts = await readCopyFacts(cluster, { guest, target });
+    const facts = await readReplicaFacts(cluster, { guest, target });
     const queued = (await readQueue(facts.source)).find((one) => isSame(one, { guest, target }));
     if (facts.disks.length === 0 && !queued) {
       whole.push(facts);
@@ -65,7 +68,7 @@ export async function findCopies(cluster: ClusterFiles, request: Request): Promi
     const copy = await firstCopyOf(facts, request, queued);
     assertOnlyCopies(facts, copy);
     await assertStaysEncrypted(facts);
-    assertRoom(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
+    assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
     for (const template of missingTemplates(facts)) await add(template);
     planned.push({ facts, copy });
   };
@@ -78,7 +81,7 @@ export async function findCopies(cluster: ClusterFiles, request: Request): Promi
     });
   }
   const onTarget = new Map(planned.flatMap(({ facts }) => [...facts.onTarget]));
-  assertRoom(
+  assertCapacity(
     target,
     onTarget,
     planned.flatMap(({ facts }) => needsOf(facts)),
@@ -90,8 +93,8 @@ export async function findCopies(cluster: ClusterFiles, request: Request): Promi
 async function firstCopyOf(
   facts: CopyFacts,
   request: Request,
-  queued: FirstCopy | undefined,
-): Promise<FirstCopy> {
+  queued: InitialSync | undefined,
+): Promise<InitialSync> {
   const { target, only, limitMbit, schedule } = request;
   const leftBytes = facts.disks.reduce((sum, disk) => sum + missingBytes(disk), 0);
   return {
@@ -100,7 +103,7 @@ async function firstCopyOf(
     only,
     limitMbit,
     schedule,
-    askedMs: queued?.askedMs ?? Date.now(),
+    askedMs: queued?.askedMs ?? clock.now(),
     stage: "queued",
     datasets: facts.disks.map(({ dataset }) => dataset),
     sent: queued?.sent ?? [],
@@ -111,7 +114,7 @@ async function firstCopyOf(
 }
 
 async function expectedMbit(source: Host, { target, limitMbit }: Request): Promise<number> {
-  const [lines, { shaping }] = await Promise.all([readLines(source), readMemberLine(source, "")]);
+  const [lines, { shaping }] = await Promise.all([readUplinks(source), readNodeUplink(source, "")]);
   const line = between(source.name, target, lines);
   if (limitMbit !== undefined) return Math.min(limitMbit, SHARE * (line ?? Number.POSITIVE_INFINITY));
   if (line !== undefined && shaping === "ours") return SHARE * line;
@@ -170,10 +173,10 @@ function queueStep(source: Host, own: readonly Planned[], { target, only }: Requ
   const copies = own.map(({ copy }) => copy);
   const bytes = copies.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
   const mbit = Math.min(...copies.map((copy) => copy.mbit));
-  const time = durationWords(sendingMs(bytes, mbit), only);
+  const time = formatDuration(sendingMs(bytes, mbit), only);
   return {
     name: "initial sync",
-    title: `send ${size(bytes)} from ${source.name} to ${target} at ${rateWords(mbit)}: ${time}`,
+    title: `send ${size(bytes)} from ${source.name} to ${target} at ${formatRate(mbit)}: ${time}`,
     usually: "usually 2 s",
     check: async () => false,
     do: async () => {
@@ -210,7 +213,7 @@ export function foundLines({ planned, whole, skipped }: Found): string[] {
     ...planned.map(({ facts }) => `${facts.guest.title}: ${diskWords(facts) || "all data has been sent"}`),
     ...whole.map(
       ({ guest, job, lastSync }) =>
-        `${guest.title}: already replicated by job ${job?.id}, last sync ${longTime(Date.now() - lastSync * 1000)} ago`,
+        `${guest.title}: already replicated by job ${job?.id}, last sync ${longTime(clock.now() - lastSync * 1000)} ago`,
     ),
     ...new Map(room).values(),
     ...skipped.map(({ guest, why }) => `!! guest ${guest} is skipped: ${why}`),
@@ -221,7 +224,7 @@ export function foundLines({ planned, whole, skipped }: Found): string[] {
 function rateRemarks(limitMbit: number | undefined): string[] {
   if (limitMbit === undefined || limitMbit >= 8) return [];
   return [
-    `!! Scheduled replication runs will use up to 8 Mbit/s, not ${rateWords(limitMbit)}: Proxmox has no lower limit. ` +
+    `!! Scheduled replication runs will use up to 8 Mbit/s, not ${formatRate(limitMbit)}: Proxmox has no lower limit. ` +
       "On a slower link, run tailmox bandwidth apply, so that they do not delay corosync.",
   ];
 }

@@ -1,7 +1,8 @@
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
 import { readState } from "../../host/state-file.ts";
-import { type FirstCopy, QUEUE_FILE, QUEUE_STATE, type Queue } from "../../pve/state/initial-syncs.ts";
+import { type InitialSync, QUEUE_FILE, QUEUE_STATE, type Queue } from "../../pve/state/initial-syncs.ts";
 import { isSame } from "./facts.ts";
 import { removeService, type Service, startService, stopService } from "./unit.ts";
 
@@ -12,13 +13,13 @@ const SERVICE: Service = {
 };
 
 /** Throws E_COPY_FAILED where the file is damaged. */
-export async function readQueue(host: Reader): Promise<FirstCopy[]> {
+export async function readQueue(host: Reader): Promise<InitialSync[]> {
   return (await readState(host, QUEUE_STATE))?.copies ?? [];
 }
 
 /** For the service; all others use `editQueue`. */
-export async function writeQueue(host: Host, copies: FirstCopy[]): Promise<void> {
-  const queue: Queue = { schemaVersion: 1, writtenMs: Date.now(), copies };
+export async function writeQueue(host: Host, copies: InitialSync[]): Promise<void> {
+  const queue: Queue = { schemaVersion: 1, writtenMs: clock.now(), copies };
   await host.change(
     { what: `write ${QUEUE_FILE}`, undo: "tailmox replicate --remove (deletes the replica)" },
     (writer) => writer.write(QUEUE_FILE, `${JSON.stringify(queue)}\n`, 0o600),
@@ -28,7 +29,7 @@ export async function writeQueue(host: Host, copies: FirstCopy[]): Promise<void>
 /** With the service stopped, so that the file has one writer. What it was sending resumes afterwards. */
 export async function editQueue(
   host: Host,
-  edit: (copies: FirstCopy[]) => Promise<FirstCopy[]>,
+  edit: (copies: InitialSync[]) => Promise<InitialSync[]>,
 ): Promise<void> {
   await uninterrupted(async () => {
     await stopService(host, SERVICE);
@@ -41,7 +42,7 @@ export async function editQueue(
 }
 
 /** Those that are queued already keep their place, and what they have done. */
-export async function enqueue(host: Host, asked: readonly FirstCopy[]): Promise<void> {
+export async function enqueue(host: Host, asked: readonly InitialSync[]): Promise<void> {
   await editQueue(host, async (copies) => [
     ...copies.map((old) => {
       const copy = asked.find((one) => isSame(one, old));

@@ -1,15 +1,15 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import { setting } from "../../pve/section-file.ts";
-import type { FirstCopy } from "../../pve/state/initial-syncs.ts";
-import type { Datasets } from "../../pve/zfs.ts";
-import { commonSnapshot, isOnlyCopy } from "./compare.ts";
+import { setting } from "../../pve/files/section-file.ts";
+import type { InitialSync } from "../../pve/state/initial-syncs.ts";
+import type { Datasets } from "../../pve/zfs/zfs.ts";
+import { commonSnapshot, isUnchangedReplica } from "./compare.ts";
 import { type CopyFacts, type Disk, isOnBoth } from "./facts.ts";
 import { missingBytes, wasSent } from "./snapshots.ts";
 
 /** Throws E_COPY_IN_THE_WAY where the target has data that Proxmox's job would overwrite or delete. */
-export function assertOnlyCopies(facts: CopyFacts, copy: FirstCopy): void {
+export function assertOnlyCopies(facts: CopyFacts, copy: InitialSync): void {
   const { guest, target, job, disks } = facts;
   if (job && setting(job, "remove_job") !== undefined) {
     throw new UserError("E_COPY_IN_THE_WAY", `Proxmox is removing replication job ${job.id}`, {
@@ -18,7 +18,8 @@ export function assertOnlyCopies(facts: CopyFacts, copy: FirstCopy): void {
     });
   }
   for (const { dataset, here, there } of disks) {
-    if (!there || (isOnlyCopy(here, there, wasSent(facts, copy)) && here.origin === there.origin)) continue;
+    if (!there || (isUnchangedReplica(here, there, wasSent(facts, copy)) && here.origin === there.origin))
+      continue;
     // Reading a container's files there changes their access times.
     const common = commonSnapshot(there, here);
     const orRollBack =
@@ -95,7 +96,7 @@ export function snapshotNeeds(disks: readonly Disk[]): Need[] {
 }
 
 /** Throws E_COPY_ROOM unless 5 % or 10 GB stay free: a full pool stops the guests of its host. */
-export function assertRoom(host: string, datasets: Datasets, needs: readonly Need[]): void {
+export function assertCapacity(host: string, datasets: Datasets, needs: readonly Need[]): void {
   const sum = (prefix: string) =>
     needs
       .filter(({ dataset }) => dataset.startsWith(`${prefix}/`))

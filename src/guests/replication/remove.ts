@@ -2,7 +2,9 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { FirstCopy } from "../../pve/state/initial-syncs.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { addressOf, ownerOf, reach, readClusterConfig } from "../../pve/nodes.ts";
+import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import {
   change,
   type Dataset,
@@ -10,33 +12,23 @@ import {
   endReceiver,
   readDatasets,
   type Snapshot,
-} from "../../pve/zfs.ts";
-import { commonSnapshot, isOnlyCopy } from "./compare.ts";
-import {
-  addressOf,
-  type ClusterFiles,
-  homeOf,
-  isSame,
-  jobOf,
-  type Pair,
-  reach,
-  readClusterFiles,
-  readGuest,
-} from "./facts.ts";
+} from "../../pve/zfs/zfs.ts";
+import { commonSnapshot, isUnchangedReplica } from "./compare.ts";
+import { isSame, jobOf, type Pair, readGuest } from "./facts.ts";
 import { editQueue, readQueue, union } from "./queue.ts";
 import { dropPart, dropSnapshots, ownPrefix, release } from "./snapshots.ts";
 
 /** All that there is of one copy. */
 interface Ending extends Pair {
   readonly source: Host;
-  readonly queued: FirstCopy | undefined;
+  readonly queued: InitialSync | undefined;
   readonly job: string | undefined;
   readonly datasets: readonly string[];
 }
 
 /** Ends first copies and jobs, and deletes the copies unless `keep`, which does not need the target. Changes nothing. */
 export async function planStop(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   guests: readonly string[] | "all",
   target: string,
   keep: boolean,
@@ -84,7 +76,7 @@ export async function planStop(
 }
 
 async function findEndings(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   guests: readonly string[] | "all",
   target: string,
 ): Promise<Ending[]> {
@@ -105,7 +97,7 @@ async function findEndings(
       )
     : new Set(guests)) {
     const pair = { guest, target };
-    const { queued, source = await reach(cluster, homeOf(cluster, guest)) } =
+    const { queued, source = await reach(cluster, ownerOf(cluster, guest)) } =
       queue.find((one) => isSame(one.queued, pair)) ?? {};
     const job = jobOf(cluster, pair)?.id;
     const volumes = queued && !job ? [] : (await readGuest(cluster, pair)).volumes;
@@ -119,7 +111,7 @@ async function findEndings(
 }
 
 /** Which datasets on the target may be deleted. */
-async function sortOut({ homes }: ClusterFiles, { guest, source, queued, datasets }: Ending, target: Host) {
+async function sortOut({ homes }: ClusterConfig, { guest, source, queued, datasets }: Ending, target: Host) {
   const [onSource, onTarget] = await Promise.all([
     readDatasets(source, datasets),
     readDatasets(target, datasets),
@@ -128,7 +120,7 @@ async function sortOut({ homes }: ClusterFiles, { guest, source, queued, dataset
   const isCopy = (there: Dataset) =>
     // Of a guest that is there now, whatever can be opened may be its disk.
     (homes.get(guest) !== target.name || there.snapshots.length === 0) &&
-    isOnlyCopy(onSource.get(there.name), there, wasSent);
+    isUnchangedReplica(onSource.get(there.name), there, wasSent);
   const found = datasets.flatMap((name) => onTarget.get(name) ?? []);
   return { copies: found.filter(isCopy), others: found.filter((one) => !isCopy(one)), onSource, onTarget };
 }
@@ -159,7 +151,7 @@ function stopStep(ending: Ending, words: string, cleanUp: () => Promise<string>)
   const { guest, target, source, queued, job } = ending;
   const end = async () => {
     // Read anew: the service may have made one since the plan.
-    const now = jobOf(await readClusterFiles(source), ending);
+    const now = jobOf(await readClusterConfig(source), ending);
     if (now) {
       // The entry alone: Proxmox's own removal deletes whatever has the disks' names, and later.
       await change(source, ["pvesr", "delete", now.id, "--force", "1"]);
@@ -200,7 +192,7 @@ async function releaseAll({ source, target, datasets }: Ending): Promise<string>
 async function deleteCopy(here: Host, ending: Ending, target: Host): Promise<string> {
   const { source, datasets } = ending;
   for (const dataset of datasets) await endReceiver(target, dataset);
-  const cluster = await readClusterFiles(here);
+  const cluster = await readClusterConfig(here);
   const { copies, others, onSource } = await sortOut(cluster, ending, target);
   const prefixes = [ownPrefix(target.name), ...(ending.job ? [`__replicate_${ending.job}_`] : [])];
   for (const there of copies) {

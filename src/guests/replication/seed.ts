@@ -5,22 +5,24 @@ import { size } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { protectionSteps } from "../../pve/protection.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { reach } from "../../pve/nodes.ts";
 import { commandOf } from "../../pve/state/initial-syncs.ts";
-import { endReceiver, receiver } from "../../pve/zfs.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { endReceiver, receiver } from "../../pve/zfs/zfs.ts";
 import type { Stream } from "./compare.ts";
-import { type ClusterFiles, type CopyFacts, type Pair, reach, readCopyFacts } from "./facts.ts";
+import { type CopyFacts, type Pair, readReplicaFacts } from "./facts.ts";
 import { pauseJob } from "./hand-over.ts";
 import { isWhole, readParts, writeParts } from "./parts.ts";
 import { feed, outputOf, paced } from "./pipe.ts";
 import { type Found, type Planned, type Request, remarks, sourcesOf } from "./plan.ts";
 import { enqueue, readQueue } from "./queue.ts";
-import { assertOnlyCopies, assertRoom, needsOf } from "./refusals.ts";
+import { assertCapacity, assertOnlyCopies, needsOf } from "./refusals.ts";
 import { dropPart, missingBytes, ownSnapshots, streamsOf, takeSnapshot } from "./snapshots.ts";
 
 /** On the guests' host: writes their first copies to a disk. Changes nothing. Throws E_COPY_DISK. */
 export async function planByDisk(
-  cluster: ClusterFiles,
+  cluster: ClusterConfig,
   { planned }: Found,
   request: Request,
   disk: string,
@@ -73,7 +75,7 @@ function assertCanBeCarried(here: Host, { guest, source, disks }: CopyFacts): vo
   }
 }
 
-function writeStep(cluster: ClusterFiles, { facts: before, copy }: Planned, disk: string): Step {
+function writeStep(cluster: ClusterConfig, { facts: before, copy }: Planned, disk: string): Step {
   const { here } = cluster;
   return {
     name: `guest ${copy.guest}`,
@@ -85,14 +87,14 @@ function writeStep(cluster: ClusterFiles, { facts: before, copy }: Planned, disk
       await pauseJob(before);
       for (const one of before.disks)
         if (ownSnapshots(before, one).length === 0) await takeSnapshot(before, one);
-      const facts = await readCopyFacts(cluster, copy);
+      const facts = await readReplicaFacts(cluster, copy);
       const streams = facts.disks.flatMap((one) => streamsOf(facts, one));
       await enqueue(here, [{ ...copy, stage: "by disk", sent: streams.map(({ guid }) => guid) }]);
       const [written, checked] = [counter("written", streams, doing), counter("verified", streams, doing)];
       for (const stream of streams) {
         const folder = folderOf(disk, copy, stream);
         await here.change({ what: `write ${folder}`, undo: `rm -r ${folder}` }, async (writer) => {
-          const output = outputOf({ host: here.name, argv: ["zfs", "send", ...stream.words] });
+          const output = outputOf({ host: here, argv: ["zfs", "send", ...stream.words] });
           await writeParts(writer, folder, paced(output, undefined, written));
           const damaged = async (path: string) => {
             await writer.remove(path);
@@ -110,7 +112,7 @@ function writeStep(cluster: ClusterFiles, { facts: before, copy }: Planned, disk
  * On the target: reads in what other members have written for it. Names come from their queues and pools, never from the
  * disk. Changes nothing. Throws E_COPY_DISK.
  */
-export async function planFromDisk(cluster: ClusterFiles, disk: string): Promise<Plan> {
+export async function planFromDisk(cluster: ClusterConfig, disk: string): Promise<Plan> {
   const { here } = cluster;
   const planned: Planned[] = [];
   const folders = await here.list(join(disk, FOLDER));
@@ -123,7 +125,7 @@ export async function planFromDisk(cluster: ClusterFiles, disk: string): Promise
         !homes.some(([guest]) => guest === copy.guest)
       )
         continue;
-      const facts = await readCopyFacts(cluster, copy);
+      const facts = await readReplicaFacts(cluster, copy);
       assertOnlyCopies(facts, copy);
       planned.push({ facts, copy });
     }
@@ -138,7 +140,7 @@ export async function planFromDisk(cluster: ClusterFiles, disk: string): Promise
     );
   }
   const onTarget = new Map(planned.flatMap(({ facts }) => [...facts.onTarget]));
-  assertRoom(
+  assertCapacity(
     here.name,
     onTarget,
     planned.flatMap(({ facts }) => needsOf(facts)),
@@ -187,7 +189,7 @@ async function readStep(here: Host, { facts, copy }: Planned, disk: string): Pro
             what: `receive ${stream.words.at(-1)}`,
             undo: "tailmox replicate --remove (deletes the replica)",
           },
-          () => feed({ host: here.name, argv: receiver(stream.dataset) }, parts),
+          () => feed({ host: here, argv: receiver(stream.dataset) }, parts),
         );
       }
       await enqueue(facts.source, [{ ...copy, stage: "queued", leftBytes: Math.min(rest, copy.totalBytes) }]);

@@ -1,14 +1,16 @@
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import { type FirstCopy, isWithin } from "../../pve/state/initial-syncs.ts";
-import { endReceiver } from "../../pve/zfs.ts";
+import { reach, readClusterConfig } from "../../pve/nodes.ts";
+import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
+import { endReceiver } from "../../pve/zfs/zfs.ts";
 import { writtenSince } from "./compare.ts";
-import { type CopyFacts, type Disk, reach, readClusterFiles, readCopyFacts } from "./facts.ts";
+import { type CopyFacts, type Disk, readReplicaFacts } from "./facts.ts";
 import { createJob, handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
 import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
 import {
+  assertCapacity,
   assertOnlyCopies,
-  assertRoom,
   assertStaysEncrypted,
   missingTemplates,
   snapshotNeeds,
@@ -38,26 +40,25 @@ export async function serve(here: Host): Promise<void> {
     saving = saving.then(write, write);
     return saving;
   };
-  const heartbeat = setInterval(
-    () => save().catch((error: unknown) => console.error(messageOf(error))),
-    5_000,
+  const stopHeartbeat = clock.every(5_000, () =>
+    save().catch((error: unknown) => console.error(messageOf(error))),
   );
   try {
     while (copies.length > 0) {
       if (await advanceFirst(here, copies, save)) continue;
       // The longer something has lasted, the less often it is tried.
       const newestMs = Math.max(...copies.map(({ trouble }) => trouble?.sinceMs ?? 0));
-      await Bun.sleep(Math.min(60_000, 1_000 + (Date.now() - newestMs) / 5));
+      await clock.sleep(Math.min(60_000, 1_000 + (clock.now() - newestMs) / 5));
     }
   } finally {
-    clearInterval(heartbeat);
+    stopHeartbeat();
   }
   await save();
   await removeQueue(here);
 }
 
 /** Does the next thing for the first copy that can go on. Gives whether there was one. */
-async function advanceFirst(here: Host, copies: FirstCopy[], save: Save): Promise<boolean> {
+async function advanceFirst(here: Host, copies: InitialSync[], save: Save): Promise<boolean> {
   const unreached = new Set<string>();
   for (const copy of copies) {
     if (unreached.has(copy.target)) continue;
@@ -77,16 +78,16 @@ async function advanceFirst(here: Host, copies: FirstCopy[], save: Save): Promis
   return false;
 }
 
-function noteTrouble(copy: FirstCopy, error: unknown): void {
+function noteTrouble(copy: InitialSync, error: unknown): void {
   const known = error instanceof UserError ? error : undefined;
   const what = known?.code === "E_COPY_FAILED" ? reasonOf(error) : messageOf(error);
   if (what !== copy.trouble?.what) console.error(`guest ${copy.guest}: ${reasonOf(error)}`);
   const fix = known?.code === "E_MEMBER_UNREACHED" ? undefined : (known?.fix ?? "journalctl -u tailmox-copy");
-  copy.trouble = { sinceMs: copy.trouble?.sinceMs ?? Date.now(), what, fix };
+  copy.trouble = { sinceMs: copy.trouble?.sinceMs ?? clock.now(), what, fix };
 }
 
-async function advance(here: Host, copy: FirstCopy, save: Save): Promise<"ended" | "waits" | undefined> {
-  const cluster = await readClusterFiles(here);
+async function advance(here: Host, copy: InitialSync, save: Save): Promise<"ended" | "waits" | undefined> {
+  const cluster = await readClusterConfig(here);
   if (!cluster.members.has(copy.target)) {
     await dropSnapshots(here, copy.datasets, [ownPrefix(copy.target)]);
     console.log(
@@ -95,10 +96,10 @@ async function advance(here: Host, copy: FirstCopy, save: Save): Promise<"ended"
     return "ended";
   }
   if (cluster.homes.get(copy.guest) !== here.name) throw guestIsGone(here, copy);
-  if (copy.stage === "by disk" || !isWithin(copy.only, new Date())) return "waits";
+  if (copy.stage === "by disk" || !isWithin(copy.only, new Date(clock.now()))) return "waits";
   const target = await reach(cluster, copy.target);
   for (const dataset of copy.datasets) await endReceiver(target, dataset);
-  const facts = await readCopyFacts(cluster, copy);
+  const facts = await readReplicaFacts(cluster, copy);
   const { job } = facts;
   assertOnlyCopies(facts, copy);
   if (job && copy.stage === "handing over" && hasBases(facts)) {
@@ -112,14 +113,14 @@ async function advance(here: Host, copy: FirstCopy, save: Save): Promise<"ended"
   if (await sendMore(facts, copy, save)) return;
   if (job) {
     await nameBase(facts, job.id);
-    Object.assign(copy, { stage: "handing over", leftBytes: 0 } satisfies Partial<FirstCopy>);
+    Object.assign(copy, { stage: "handing over", leftBytes: 0 } satisfies Partial<InitialSync>);
   } else {
     await createJob(cluster, facts);
   }
 }
 
 /** Takes one step towards a whole copy. False where none is left. */
-async function sendMore(facts: CopyFacts, copy: FirstCopy, save: Save): Promise<boolean> {
+async function sendMore(facts: CopyFacts, copy: InitialSync, save: Save): Promise<boolean> {
   const { source, target, disks, onSource } = facts;
   const [template] = missingTemplates(facts);
   if (template !== undefined) throw noTemplate(template, copy);
@@ -139,7 +140,7 @@ async function sendMore(facts: CopyFacts, copy: FirstCopy, save: Save): Promise<
   copy.sent = union(copy.sent, stream ? [stream.guid] : []);
   await save();
   if (due.length > 0) {
-    assertRoom(source.name, onSource, snapshotNeeds(due));
+    assertCapacity(source.name, onSource, snapshotNeeds(due));
     for (const disk of due) await takeSnapshot(facts, disk);
     return true;
   }
@@ -165,14 +166,14 @@ function isFarAhead(facts: CopyFacts, disk: Disk): boolean {
 const MOST_ROUNDS = 6;
 const SMALL_BYTES = 20e6;
 
-function guestIsGone(here: Host, { guest, target }: FirstCopy): UserError {
+function guestIsGone(here: Host, { guest, target }: InitialSync): UserError {
   return new UserError("E_COPY_GUEST", `guest ${guest} is no longer on ${here.name}`, {
     likely: "it was migrated or deleted",
     fix: `tailmox replicate --remove ${guest} ${target}, which deletes the replica on ${target} unless you add --keep`,
   });
 }
 
-function noTemplate(template: string, { target }: FirstCopy): UserError {
+function noTemplate(template: string, { target }: InitialSync): UserError {
   return new UserError("E_COPY_GUEST", `its template ${template} has no replica on ${target} yet`, {
     likely: "the template's initial sync was cancelled or has stalled",
     fix: `tailmox replicate ${template} ${target}`,

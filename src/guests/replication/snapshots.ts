@@ -1,6 +1,7 @@
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import type { FirstCopy } from "../../pve/state/initial-syncs.ts";
-import { change, type Dataset, readDatasets, type Snapshot } from "../../pve/zfs.ts";
+import type { InitialSync } from "../../pve/state/initial-syncs.ts";
+import { change, type Dataset, readDatasets, type Snapshot } from "../../pve/zfs/zfs.ts";
 import { commonSnapshot, extraSnapshots, missingStreams, type Stream, writtenSince } from "./compare.ts";
 import type { CopyFacts, Disk } from "./facts.ts";
 
@@ -41,7 +42,7 @@ export function missingBytes({ here, there }: Disk): number {
 
 /** Held, so that nobody deletes by mistake what days of sending stand on. */
 export async function takeSnapshot({ source, target }: CopyFacts, { dataset }: Disk): Promise<void> {
-  const snapshot = `${dataset}@${ownPrefix(target.name)}${Date.now()}__`;
+  const snapshot = `${dataset}@${ownPrefix(target.name)}${clock.now()}__`;
   await change(source, ["zfs", "snapshot", snapshot]);
   await change(source, ["zfs", "hold", "tailmox", snapshot]);
 }
@@ -67,7 +68,7 @@ export async function dropSnapshots(
 }
 
 /** By this first copy, or by a run of its job since then, which leaves its snapshot on the target when it fails. */
-export function wasSent({ job }: Pick<CopyFacts, "job">, copy: FirstCopy): (snapshot: Snapshot) => boolean {
+export function wasSent({ job }: Pick<CopyFacts, "job">, copy: InitialSync): (snapshot: Snapshot) => boolean {
   return ({ guid, name }) => {
     const [, id, time] = /^__replicate_(\d+-\d+)_(\d+)__$/.exec(name) ?? [];
     return copy.sent.includes(guid) || (id === job?.id && Number(time) * 1000 >= copy.askedMs);
@@ -81,7 +82,7 @@ export function wasSent({ job }: Pick<CopyFacts, "job">, copy: FirstCopy): (snap
 export async function rewind(
   facts: CopyFacts,
   { dataset, here, there }: Disk,
-  copy: FirstCopy,
+  copy: InitialSync,
 ): Promise<boolean> {
   if (!there || !extraSnapshots(here, there).some(wasSent(facts, copy))) return false;
   const common = commonSnapshot(there, here);

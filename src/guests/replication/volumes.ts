@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { isFor, isShared } from "../../membership/remove/stranded-guests.ts";
-import { type Section, setting } from "../../pve/section-file.ts";
+import { type Section, setting } from "../../pve/files/section-file.ts";
 
 /** What Proxmox replicates of a guest. */
 export interface Guest {

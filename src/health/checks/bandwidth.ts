@@ -2,8 +2,8 @@ import { reasonOf } from "../../errors.ts";
 import { milliseconds } from "../../format.ts";
 import { rttFigures } from "../../host/ping.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
-import { isShared, parseLines } from "../../pve/state/bandwidth.ts";
-import { type Lines, NO_LINES } from "../../pve/uplinks.ts";
+import { isShared, parseUplinks } from "../../pve/state/bandwidth.ts";
+import { NO_UPLINKS, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** What no longer fits the members' lines: nothing but full ones on a cluster that never used `tailmox bandwidth`. */
@@ -15,7 +15,7 @@ const QUEUE_MS = 200;
 /** Lines that are full right now. Only direct paths: by a relay the way itself is another one. */
 function fullLines(facts: ClusterFacts): Finding[] {
   const own = facts.members.find(({ here }) => here);
-  const isUsed = knownLines(facts) !== NO_LINES;
+  const isUsed = knownLines(facts) !== NO_UPLINKS;
   return facts.members.flatMap(({ id, name, address }) => {
     const path = own?.tailnet?.peers.find((peer) => peer.address === address)?.path;
     const rttMs = rttFigures(own?.echoes.get(id)?.rttMs ?? [])?.median;
@@ -51,7 +51,7 @@ function unshared(facts: ClusterFacts): Finding[] {
     shaping === undefined ? [] : [{ name, line: { shaping, shaper } }],
   );
   // Without the figures nobody can tell.
-  if (typeof lines === "string" || lines === NO_LINES) return [];
+  if (typeof lines === "string" || lines === NO_UPLINKS) return [];
   if (!asked.some(({ line }) => line.shaping === "ours")) return [];
   const others = asked.filter(({ name, line }) => !isShared(name, line, lines)).map(({ name }) => name);
   if (others.length === 0) return [];
@@ -65,9 +65,9 @@ function unshared(facts: ClusterFacts): Finding[] {
 }
 
 /** What is wrong with the file, where it is damaged. */
-function knownLines({ members }: ClusterFacts): Lines | string {
+function knownLines({ members }: ClusterFacts): Uplinks | string {
   try {
-    return parseLines(members.map(({ line }) => line.known).find((text) => text !== undefined));
+    return parseUplinks(members.map(({ line }) => line.known).find((text) => text !== undefined));
   } catch (error) {
     return reasonOf(error);
   }

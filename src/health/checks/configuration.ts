@@ -1,9 +1,10 @@
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Host, readBytes } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { parseSettingsFile, type TotemSettings } from "../../links/forecast/timers.ts";
-import { parseCorosyncConf, sharedIds } from "../../pve/corosync-conf.ts";
-import { gaveUpWords } from "../../pve/pmxcfs.ts";
-import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
+import { describeGivenUp } from "../../pve/pmxcfs.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 import { removed } from "./names.ts";
 
@@ -84,7 +85,7 @@ function hangs({ members }: ClusterFacts): Finding[] {
 export function givenUp({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ hasGivenUp }) => hasGivenUp)
-    .map(({ name }) => ({ id: "pve-gave-up", level: "broken", members: [name], ...gaveUpWords(name) }));
+    .map(({ name }) => ({ id: "pve-gave-up", level: "broken", members: [name], ...describeGivenUp(name) }));
 }
 
 /** The longest exchange of states that was seen took some seconds. */
@@ -96,7 +97,7 @@ function removedHosts(facts: ClusterFacts): Finding[] {
     .map(({ name }) => removed(name));
 }
 
-function isListed({ name, id }: MemberFacts, facts: ClusterFacts): boolean {
+function isListed({ name, id }: NodeFacts, facts: ClusterFacts): boolean {
   const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes ?? [];
   return nodes.some((node) => node.id === id && node.name === name);
 }
@@ -216,7 +217,7 @@ export function settingsOf(members: ClusterFacts["members"]): TotemSettings | un
   }
 }
 
-function isOlder({ conf }: MemberFacts, facts: ClusterFacts): boolean {
+function isOlder({ conf }: NodeFacts, facts: ClusterFacts): boolean {
   return conf !== undefined && versionOf(conf) < versionOf(newestConf(facts));
 }
 
@@ -225,7 +226,7 @@ function versionOf(text: string | undefined): number {
 }
 
 /** Others hear it. */
-function isInRing({ name, id }: MemberFacts, { members }: ClusterFacts): boolean {
+function isInRing({ name, id }: NodeFacts, { members }: ClusterFacts): boolean {
   return members.some((other) => other.name !== name && other.quorum?.presentIds.includes(id));
 }
 
@@ -233,7 +234,7 @@ function isInRing({ name, id }: MemberFacts, { members }: ClusterFacts): boolean
  * Brings the cluster's corosync.conf to a member. Not where that is quorate on its own: then there are two sides that
  * both wrote, and a person has to choose.
  */
-function giveConf(member: MemberFacts, facts: ClusterFacts): Repair | undefined {
+function giveConf(member: NodeFacts, facts: ClusterFacts): Repair | undefined {
   const newest = newestConf(facts);
   const isThere = isInRing(member, facts);
   const source = facts.members.find(({ name, conf }) => name !== member.name && conf === newest);
@@ -278,7 +279,7 @@ async function takeKey(host: Host, from: Host, isThere: boolean): Promise<string
 }
 
 function backupOf(file: string): string {
-  return `${BACKUPS}/${file}-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+  return `${BACKUPS}/${file}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
 }
 
 /** A unit that failed too often is not started before it is told so. */
@@ -296,7 +297,7 @@ async function untilQuorate(host: Host): Promise<string> {
 }
 
 /** Nothing is lost by it: its database is on the disk, and what it missed comes from the others. */
-export function restartPmxcfs({ name }: Pick<MemberFacts, "name">): Repair {
+export function restartPmxcfs({ name }: Pick<NodeFacts, "name">): Repair {
   return {
     title: `${name}: restart pve-cluster`,
     usually: "usually 15 s",
@@ -318,7 +319,7 @@ export function restartPmxcfs({ name }: Pick<MemberFacts, "name">): Repair {
 }
 
 /** Starts corosync where it does not run. */
-export function corosyncRepair(member: MemberFacts): Repair {
+export function corosyncRepair(member: NodeFacts): Repair {
   return {
     title: `${member.name}: start corosync`,
     usually: "usually 10 s",

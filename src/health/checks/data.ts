@@ -1,10 +1,11 @@
 import { seconds } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Reader } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/forecast/timers.ts";
 import { archivePve } from "../../membership/rollback/backups.ts";
-import { armHaAgain } from "../../pve/ha.ts";
-import { freeHa } from "../../pve/ha-stuck.ts";
+import { armHaAgain } from "../../pve/ha/ha.ts";
+import { freeHa } from "../../pve/ha/stuck.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
@@ -42,7 +43,7 @@ function lostLog(name: string): Finding {
       usually: restart.usually,
       // A pmxcfs that takes too long to stop is killed, and what it had not written is nowhere else.
       do: async (shellOf) => {
-        const archive = `${BACKUPS}/etc-pve-${new Date().toISOString().replace(/[:.]/g, "-")}.tar`;
+        const archive = `${BACKUPS}/etc-pve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}.tar`;
         await shellOf(name).change(
           { what: `back up /etc/pve to ${archive}`, undo: `rm ${archive}` },
           (writer) => archivePve(writer, archive),

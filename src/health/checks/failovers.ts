@@ -1,6 +1,6 @@
-import { guestWords } from "../../format.ts";
-import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
-import { isOpen, keptSentence, shortName, type Takeover } from "../../pve/state/failovers.ts";
+import { formatGuests } from "../../format.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import { describeSavedData, type Failover, isOpen, shortName } from "../../pve/state/failovers.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -93,7 +93,7 @@ function keptWrites({ members }: ClusterFacts): Finding[] {
     // Somebody has to be told once.
     level: stage === "kept" ? "danger" : "advice",
     members: [],
-    what: keptSentence(kept),
+    what: describeSavedData(kept),
     why: "This data was never replicated to the guest's current node, so the running guest does not have it.",
     fix:
       `${stage === "kept" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
@@ -101,19 +101,19 @@ function keptWrites({ members }: ClusterFacts): Finding[] {
   }));
 }
 
-function firstName([first]: readonly Takeover[], members: readonly MemberFacts[]): string {
+function firstName([first]: readonly Failover[], members: readonly NodeFacts[]): string {
   return first ? shortName(first, takeoversOf(members)) : "";
 }
 
-function takeoversOf(members: readonly MemberFacts[]): Takeover[] {
+function takeoversOf(members: readonly NodeFacts[]): Failover[] {
   return members.find(({ here }) => here)?.takeovers?.takeovers ?? [];
 }
 
-function isAway(members: readonly MemberFacts[], name: string): boolean {
+function isAway(members: readonly NodeFacts[], name: string): boolean {
   const present = members.find(({ here }) => here)?.quorum?.presentIds;
   return members.some((member) => member.name === name && present?.includes(member.id) === false);
 }
 
 function numbers(some: readonly { readonly guest: string }[]): string {
-  return guestWords(some.map(({ guest }) => guest));
+  return formatGuests(some.map(({ guest }) => guest));
 }

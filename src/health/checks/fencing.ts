@@ -1,13 +1,13 @@
-import { FENCING_REASON, fencingDanger, fencingFix } from "../../pve/fencing.ts";
+import { FENCING_REASON, fencingDanger, fencingFix } from "../../pve/ha/fencing.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Finding } from "../finding.ts";
-import { offOnPurpose, thirdVoteHost, votesOf } from "./votes.ts";
+import { plannedOffline, qdeviceHost, votesOf } from "./votes.ts";
 
 /** HA is in use, and the cluster has no vote to spare. While a node has failed, that failure is the finding instead. */
 export function haWithoutSpareVote(facts: ClusterFacts): Finding[] {
   const votes = votesOf(facts);
   if (!votes?.quorate || !facts.members.some(({ usesHa }) => usesHa)) return [];
-  const excused = offOnPurpose(facts);
+  const excused = plannedOffline(facts);
   const isOnline = (id: number) => votes.presentIds.includes(id);
   if (facts.members.some((member) => !isOnline(member.id) && !excused.includes(member))) return [];
   // corosync lists the QDevice under the id 0.
@@ -18,7 +18,7 @@ export function haWithoutSpareVote(facts: ClusterFacts): Finding[] {
   };
   const voters = [
     ...facts.members.map(({ id, name }) => ({ name, votes: votes.votes.get(id) ?? 1, online: isOnline(id) })),
-    ...(thirdVoteHost(facts) === undefined ? [] : [qdevice]),
+    ...(qdeviceHost(facts) === undefined ? [] : [qdevice]),
   ];
   const danger = fencingDanger(voters, votes.neededVotes);
   if (danger === undefined) return [];

@@ -1,4 +1,4 @@
-import { type Housed, houseText, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
+import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -43,11 +43,11 @@ function onLan({ members }: ClusterFacts): Finding[] {
 /** They joined with an older tailmox, or their addresses have changed since. */
 function unknownHouse({ members }: ClusterFacts): Finding[] {
   if (!members.every(({ address }) => inTailnetRange(address))) return [];
-  const housed = members.map(({ name, address, house }): Housed & { readonly noted: string } => {
+  const housed = members.map(({ name, address, house }): LanFallback & { readonly noted: string } => {
     return { name, address, lan: house ? house.lan : "unknown", noted: house?.noted ?? "" };
   });
   const names = housed.flatMap((member) => {
-    const wanted = houseText(member, housed, member.noted).split("\n").filter(Boolean);
+    const wanted = formatLanFallback(member, housed, member.noted).split("\n").filter(Boolean);
     const hasMajority = wanted.length * 2 > members.length;
     return hasMajority && wanted.some((line) => !member.noted.includes(`${line}\n`)) ? [member.name] : [];
   });

@@ -5,7 +5,7 @@ import type { Mesh } from "../../links/forecast/mesh.ts";
 import { ringOrder } from "../../links/forecast/ring.ts";
 import { FOUNDERS_SETTINGS, type TotemSettings } from "../../links/forecast/timers.ts";
 import { GREEN_BELOW, perTime, roughChanges } from "../../links/forecast/verdict.ts";
-import type { ClusterFacts, MemberFacts, PingCount } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts, PingCount } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";
 
@@ -33,7 +33,7 @@ function blockedUdp(facts: ClusterFacts): Finding[] {
   return blocked(bad, "UDP 5405", "corosync needs this port to form a cluster.");
 }
 
-function runsCorosync({ units }: MemberFacts): boolean {
+function runsCorosync({ units }: NodeFacts): boolean {
   return units.get("corosync") === "active";
 }
 
@@ -49,7 +49,7 @@ function blockedTcp(facts: ClusterFacts): Finding[] {
   ];
 }
 
-function arePingsFine(from: MemberFacts, to: MemberFacts): boolean {
+function arePingsFine(from: NodeFacts, to: NodeFacts): boolean {
   const { sent, rttMs } = from.echoes.get(to.id) ?? { sent: 0, rttMs: [] };
   return rttMs.length > sent / 2;
 }
@@ -94,7 +94,7 @@ function linkDown(facts: ClusterFacts): Finding[] {
     }));
 }
 
-function isThere({ quorum, id }: MemberFacts): boolean {
+function isThere({ quorum, id }: NodeFacts): boolean {
   return quorum?.presentIds.includes(id) ?? false;
 }
 
@@ -176,7 +176,7 @@ function lineWords([a, b]: Pair): string {
 }
 
 /** What each end has counted: corosync's pings where a monitor did, else the echoes of this look. */
-function endsOf(a: MemberFacts, b: MemberFacts): PingCount[] {
+function endsOf(a: NodeFacts, b: NodeFacts): PingCount[] {
   return [[a, b] as const, [b, a] as const].flatMap(([from, to]) => {
     const { sent = 0, rttMs = [] } = from.echoes.get(to.id) ?? {};
     const seen = from.pings.get(to.id) ?? { sent, lost: sent - rttMs.length };
@@ -184,7 +184,7 @@ function endsOf(a: MemberFacts, b: MemberFacts): PingCount[] {
   });
 }
 
-function lossBetween(a: MemberFacts, b: MemberFacts): { sent: number; lost: number; loss: number } {
+function lossBetween(a: NodeFacts, b: NodeFacts): { sent: number; lost: number; loss: number } {
   const ends = endsOf(a, b);
   const sent = ends.reduce((sum, end) => sum + end.sent, 0);
   const lost = ends.reduce((sum, end) => sum + end.lost, 0);
@@ -192,7 +192,7 @@ function lossBetween(a: MemberFacts, b: MemberFacts): { sent: number; lost: numb
 }
 
 /** Undefined where some pair is not known, or does not hear each other at all. */
-function meshOf(members: readonly MemberFacts[]): Mesh | undefined {
+function meshOf(members: readonly NodeFacts[]): Mesh | undefined {
   const links = members.map((from) =>
     members.map((to): Link | undefined => {
       const rttMs = rttFigures(
@@ -282,11 +282,11 @@ function relayed(facts: ClusterFacts): Finding[] {
   ];
 }
 
-function isByRelay({ tailnet }: MemberFacts, { address }: MemberFacts): boolean {
+function isByRelay({ tailnet }: NodeFacts, { address }: NodeFacts): boolean {
   return tailnet?.peers.find((peer) => peer.address === address)?.path.kind === "DERP";
 }
 
-type Pair = readonly [MemberFacts, MemberFacts];
+type Pair = readonly [NodeFacts, NodeFacts];
 
 /** Each ordered pair: the two ends of a link may see it differently. */
 function pairsOf({ members }: ClusterFacts): Pair[] {

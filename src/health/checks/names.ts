@@ -1,6 +1,6 @@
 import { inTailnetRange } from "../../ip.ts";
 import { ownNameBack } from "../../membership/steps/own-name.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 

@@ -1,6 +1,6 @@
-import { guestWords } from "../../format.ts";
+import { formatGuests } from "../../format.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
-import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/protection.ts";
+import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/zfs/protection.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -59,7 +59,7 @@ function remainingHolds({ members }: ClusterFacts): Finding[] {
     if (isStarting(member)) return [];
     const open = protection.held.filter(({ state }) => state !== "saving");
     return [...Map.groupBy(open, ({ reason }) => reason)].map(([reason, held]): Finding => {
-      const what = `${name} has a ZFS hold on the volumes of ${guestWords(held.map(({ guest }) => guest))}: ${reason}`;
+      const what = `${name} has a ZFS hold on the volumes of ${formatGuests(held.map(({ guest }) => guest))}: ${reason}`;
       if (held.some(({ state }) => state === "failed")) return { ...stalled, what };
       return {
         id: "hold-waiting",

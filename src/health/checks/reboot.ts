@@ -1,7 +1,7 @@
-import { guestWords } from "../../format.ts";
+import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { neededGuests } from "../../pve/boot-needs.ts";
-import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import { neededGuests } from "../../pve/guests/boot-needs.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 import { votesOf } from "./votes.ts";
@@ -16,8 +16,8 @@ function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
   if (!turn || !members.some(({ name }) => name === turn.node)) return [];
   const stopped = turn.reboot?.running ?? [];
   const left = [
-    ...(stopped.length > 0 ? [`${guestWords(stopped)} may still be stopped`] : []),
-    ...(turn.moving.length > 0 ? [`${guestWords(turn.moving)} may still run on another node`] : []),
+    ...(stopped.length > 0 ? [`${formatGuests(stopped)} may still be stopped`] : []),
+    ...(turn.moving.length > 0 ? [`${formatGuests(turn.moving)} may still run on another node`] : []),
   ];
   return [
     {
@@ -74,7 +74,7 @@ function controlServer(facts: ClusterFacts): Finding[] {
 }
 
 /** False for a cluster that runs over a LAN, and for a node whose own votes are a quorum. */
-export function needsTailnetForQuorum(facts: ClusterFacts, { id, address }: MemberFacts): boolean {
+export function needsTailnetForQuorum(facts: ClusterFacts, { id, address }: NodeFacts): boolean {
   const votes = votesOf(facts);
   return inTailnetRange(address) && (!votes || (votes.votes.get(id) ?? 1) < votes.neededVotes);
 }

@@ -1,8 +1,8 @@
 import type { UserError } from "../../errors.ts";
 import { type StateFile, stateError } from "../../host/state-file.ts";
 import { TUNE_STATE } from "../../links/tune/tune.ts";
-import { LINES_STATE } from "../../pve/state/bandwidth.ts";
-import { TAKEOVERS_STATE } from "../../pve/state/failovers.ts";
+import { BANDWIDTH_STATE } from "../../pve/state/bandwidth.ts";
+import { FAILOVERS_STATE } from "../../pve/state/failovers.ts";
 import { HOLDS_STATE } from "../../pve/state/holds.ts";
 import { QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
 import { LAN_STATE } from "../../pve/state/lan-move.ts";
@@ -11,11 +11,11 @@ import { UPGRADE_STATE } from "../../pve/state/upgrade.ts";
 /** The state files that every node is asked for, by the name of their probe in facts.ts. */
 const PROBED = {
   lanRecord: LAN_STATE,
-  lines: LINES_STATE,
+  lines: BANDWIDTH_STATE,
   tuneRecord: TUNE_STATE,
   firstCopies: QUEUE_STATE,
   upgrade: UPGRADE_STATE,
-  takeovers: TAKEOVERS_STATE,
+  takeovers: FAILOVERS_STATE,
   holds: HOLDS_STATE,
 };
 

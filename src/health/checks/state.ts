@@ -1,11 +1,11 @@
 import type { Reader } from "../../host/host.ts";
 import { CREATED_STATE } from "../../pve/membership.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
-import { broughtStates } from "../../pve/state/imports.ts";
+import { importStates } from "../../pve/state/imports.ts";
 import { ARMED_STATE } from "../../pve/state/join-guard.ts";
 import { LEAVE_STATE } from "../../pve/state/leave.ts";
 import { LEFT_CLUSTER_STATE } from "../../pve/state/left-cluster.ts";
-import { moveState } from "../../pve/state/migration.ts";
+import { migrationState } from "../../pve/state/migration.ts";
 import type { Finding } from "../finding.ts";
 import { type UnreadableFile, unreadable } from "./state-files.ts";
 
@@ -22,7 +22,7 @@ export function unreadableFiles({ members }: ClusterFacts): Finding[] {
  * the monitor passes the answers to probes on to other nodes.
  */
 export async function readLocalStateFindings(here: Reader): Promise<Finding[]> {
-  const files = [ARMED_STATE, CREATED_STATE, LEAVE_STATE, LEFT_CLUSTER_STATE, ...(await broughtStates(here))];
+  const files = [ARMED_STATE, CREATED_STATE, LEAVE_STATE, LEFT_CLUSTER_STATE, ...(await importStates(here))];
   const found = await Promise.all(files.map(async (file) => unreadable(file, await here.text(file.path))));
   return found.flat().map((file) => findingOf(file, []));
 }
@@ -33,7 +33,7 @@ function findingOf({ message, likely, fix }: UnreadableFile, members: readonly s
 }
 
 /** A move that is still running looks the same, so this is only advice during the first hour. */
-export function unfinishedMoves({ members }: ClusterFacts): Finding[] {
+export function unfinishedMigrations({ members }: ClusterFacts): Finding[] {
   const moves = members.find(({ here }) => here)?.unfinishedMoves ?? [];
   return moves.map(({ guest, node, target, ageMs }) => ({
     id: "move-unfinished",
@@ -41,6 +41,6 @@ export function unfinishedMoves({ members }: ClusterFacts): Finding[] {
     members: [node],
     what: `the migration of guest ${guest} to ${target} has not finished, and the guest may be off`,
     why: "It was running before the migration, and tailmox has not seen it running since.",
-    fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: rm ${moveState(guest).path}`,
+    fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}. If the guest should stay as it is, delete the record that it was running: rm ${migrationState(guest).path}`,
   }));
 }

@@ -1,6 +1,6 @@
 import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
-import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -20,7 +20,7 @@ export const tailnetChecks: readonly Check[] = [
   outdated,
 ];
 
-function membersOnTailnet({ members }: ClusterFacts): MemberFacts[] {
+function membersOnTailnet({ members }: ClusterFacts): NodeFacts[] {
   return members.filter(({ address }) => inTailnetRange(address));
 }
 

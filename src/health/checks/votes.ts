@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
-import { parseCorosyncConf, voteHost } from "../../pve/corosync-conf.ts";
+import { parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
 import type { PvecmStatus } from "../../pve/membership.ts";
-import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import { type Spare, spareOf, spareSentence } from "../../pve/quorum.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -88,7 +88,7 @@ function corosyncDown({ members }: ClusterFacts): Finding[] {
   });
 }
 
-function isWithoutCorosync(member: MemberFacts): boolean {
+function isWithoutCorosync(member: NodeFacts): boolean {
   const state = member.units.get("corosync") ?? "";
   const isDown = ["failed", "masked"].includes(state) || (state === "inactive" && !isStarting(member));
   return member.conf !== undefined && isDown;
@@ -164,7 +164,7 @@ function away(facts: ClusterFacts): Finding[] {
   const votes = votesOf(facts);
   if (votes === undefined) return [];
   const others = spareSentence(whoMayFail(facts, votes));
-  const spare = offOnPurpose(facts);
+  const spare = plannedOffline(facts);
   return facts.members
     .filter(({ id }) => !votes.presentIds.includes(id))
     .map((member) => ({
@@ -178,25 +178,25 @@ function away(facts: ClusterFacts): Finding[] {
 }
 
 /** Members that are off, and may be (`tailmox away`); nobody where the others have no quorum without them. */
-export function offOnPurpose(facts: ClusterFacts): MemberFacts[] {
+export function plannedOffline(facts: ClusterFacts): NodeFacts[] {
   const votes = votesOf(facts);
   if (!votes?.quorate) return [];
-  const isThere = ({ id }: MemberFacts) => votes.presentIds.includes(id);
+  const isThere = ({ id }: NodeFacts) => votes.presentIds.includes(id);
   const spare = new Set(facts.members.filter(isThere).flatMap(({ spareHosts }) => spareHosts));
   // As for joins (src/pve/membership.ts): a host whose sshd answers is not off.
-  const isOff = ({ silent }: MemberFacts) => silent !== undefined && silent !== "shut out";
+  const isOff = ({ silent }: NodeFacts) => silent !== undefined && silent !== "shut out";
   return facts.members.filter((member) => !isThere(member) && isOff(member) && spare.has(member.address));
 }
 
 /** Behind the votes; "" where nobody is. */
-export function purposeWords(facts: ClusterFacts): string {
-  const names = offOnPurpose(facts).map(({ name }) => name);
+export function formatPlannedAbsence(facts: ClusterFacts): string {
+  const names = plannedOffline(facts).map(({ name }) => name);
   return names.length === 0
     ? ""
     : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} offline on purpose`;
 }
 
-function awayWords(member: MemberFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
+function awayWords(member: NodeFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
   const { name, silent } = member;
   if (silent !== undefined) {
     return {
@@ -245,7 +245,7 @@ function noShell({ members }: ClusterFacts): Finding[] {
 
 /** A vote host that is off takes the vote with it, and nobody notices until a member fails, too. */
 function thirdVote(facts: ClusterFacts): Finding[] {
-  const host = thirdVoteHost(facts);
+  const host = qdeviceHost(facts);
   if (host === undefined) return [];
   const votes = votesOf(facts);
   // Each knows it best itself. Of one that does not answer the others know it as well.
@@ -288,8 +288,8 @@ function thirdVote(facts: ClusterFacts): Finding[] {
 }
 
 /** Whose corosync-qnetd has a vote; undefined where there is none. */
-export function thirdVoteHost(facts: ClusterFacts): string | undefined {
-  return voteHost(newestConf(facts) ?? "");
+export function qdeviceHost(facts: ClusterFacts): string | undefined {
+  return qdeviceAddress(newestConf(facts) ?? "");
 }
 
 /**
@@ -347,7 +347,7 @@ export function spareVotes({ quorate, totalVotes, neededVotes }: PvecmStatus): n
 /** Which hosts can. */
 export function whoMayFail(facts: ClusterFacts, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
   const names = new Map(facts.members.map(({ id, name }) => [id, name]));
-  const third = thirdVoteHost(facts) ?? "the QDevice";
+  const third = qdeviceHost(facts) ?? "the QDevice";
   const present = [...presentIds, ...(votes.get(0) ? [0] : [])];
   return spareOf(
     present.map((id) => ({ name: names.get(id) ?? third, votes: votes.get(id) ?? 1 })),

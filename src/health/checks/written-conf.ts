@@ -1,4 +1,4 @@
-import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync-conf.ts";
+import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import type { Check, Finding } from "../finding.ts";

@@ -2,7 +2,7 @@ import { z } from "zod";
 import type { Gathered, Probe } from "../../host/gather.ts";
 import { line } from "../../host/json.ts";
 import { READ_GUESTS } from "../../host/read-guests.ts";
-import { copiesIn } from "../../pve/replication-state.ts";
+import { parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
@@ -51,12 +51,12 @@ function placeOf(kind: string, archive: string): string {
 }
 
 /** Replicas and the last backup of each guest; and the guests of which no backup is known. */
-export function copiesOf(
+export function replicasOf(
   answers: ReadonlyMap<string, Pick<Gathered, "answers">>,
 ): Pick<ClusterView, "copies" | "notSaved"> {
   const members = [...answers].map(([node, { answers: own }]) => ({
     node,
-    replicas: copiesIn(own.get("copies")?.stdout ?? ""),
+    replicas: parseReplicationState(own.get("copies")?.stdout ?? ""),
     guests: parseGuests(own.get("guests")?.stdout ?? ""),
   }));
   // A guest that has moved was saved by another member before.

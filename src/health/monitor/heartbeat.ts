@@ -23,7 +23,7 @@ export function openHeartbeat(address: string): Heartbeat {
       if (!isWanted) isBeating = false;
       if (address === "" || !isWanted || nowMs < dueMs) return [];
       dueMs = nowMs + LEAST_MS;
-      const trouble = await troubleWith(address);
+      const trouble = await heartbeatProblem(address);
       const wasBroken = isBroken;
       isBroken = trouble !== undefined;
       isBeating = !isBroken;
@@ -40,7 +40,7 @@ export function openHeartbeat(address: string): Heartbeat {
 const LEAST_MS = 30_000;
 
 /** Calls it once. Gives why that did not count, in words without the address; undefined where it did. */
-export async function troubleWith(address: string): Promise<string | undefined> {
+export async function heartbeatProblem(address: string): Promise<string | undefined> {
   try {
     // By GET, the only way that Uptime Kuma 1 takes. healthchecks.io answers a wrong address with HTTP 200, too.
     const answer = await call(new URL(address), { method: "GET" });

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import { type Host, PROGRAM, type Reader, type Writer } from "../../host/host.ts";
 import { orFail, poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { unitWord } from "../../host/unit.ts";
+import { unitArgument } from "../../host/unit.ts";
 import { VERSION } from "../../version.ts";
 import { MONITOR_PORT } from "./peers.ts";
 import { FACTS_DIR, readerProgram } from "./reader.ts";
@@ -32,7 +32,7 @@ const MONITOR_HTTPS_PORT = 8017;
 
 /** A unit that reads as root and hears nobody, and one that is heard and may do nothing. */
 export function monitorUnits({ program, afterS, dnsName }: MonitorSettings): ReadonlyMap<string, string> {
-  const command = program.map(unitWord).join(" ");
+  const command = program.map(unitArgument).join(" ");
   const reader = `# Written by tailmox monitor on.
 [Unit]
 Description=Reads the figures of this cluster member for tailmox-monitor

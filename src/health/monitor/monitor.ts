@@ -2,10 +2,11 @@ import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { messageOf as messageOfError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
-import { knetStats, parseCmap } from "../../pve/corosync.ts";
-import type { ConfNode } from "../../pve/corosync-conf.ts";
+import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import type { ConfNode } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, isTold, openAges } from "../age.ts";
@@ -70,9 +71,9 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
       .round()
       .catch((error: unknown) => console.error(`a monitoring cycle failed: ${messageOfError(error)}`));
     // The others' news are asked for: they come at the same time, and after a change soon.
-    const dueMs = performance.now() + 1_000 * (monitor.isMoving ? MOVING_S : ROUND_S + 5);
-    do await Bun.sleep(2_000);
-    while (performance.now() < dueMs && writtenMs(factsDir) === seenMs);
+    const dueMs = clock.monotonic() + 1_000 * (monitor.isMoving ? MOVING_S : ROUND_S + 5);
+    do await clock.sleep(2_000);
+    while (clock.monotonic() < dueMs && writtenMs(factsDir) === seenMs);
   }
 }
 
@@ -107,7 +108,7 @@ export function startMonitor(place: MonitorPlace): Monitor {
 
   const note = (level: Event["level"], text: string) => {
     console.log(plain(text));
-    history.addEvent({ time: Date.now() / 1000, level, text });
+    history.addEvent({ time: clock.now() / 1000, level, text });
   };
 
   async function round(): Promise<void> {
@@ -132,16 +133,16 @@ export function startMonitor(place: MonitorPlace): Monitor {
       nodes.filter(({ name }) => name !== here),
       own,
     );
-    const nowMs = Date.now();
+    const nowMs = clock.now();
     const isFresh = Math.abs(nowMs - own.clockMs) < STALE_MS;
     const self = isFresh ? [[here, { ...own, nowMs, clock: { aheadMs: 0, accuracyMs: 0 } }] as const] : [];
     const answers = new Map([...told, ...self].map(([name, one]) => [name, withIds(one, nodes)]));
     for (const [name, one] of answers)
-      loss.add(name, one.answers.get("stats")?.stdout ?? "", performance.now());
+      loss.add(name, one.answers.get("stats")?.stdout ?? "", clock.monotonic());
     const facts = factsOfAll({ ...members, here, answers }, loss);
     const state = stateOf(facts);
-    if (state !== moved.state) moved = { state, ms: performance.now() };
-    const findings = diagnose(facts, undefined, ages(facts, performance.now()));
+    if (state !== moved.state) moved = { state, ms: clock.monotonic() };
+    const findings = diagnose(facts, undefined, ages(facts, clock.monotonic()));
     const view = viewOf(facts, findings, answers);
     const nowS = Math.floor(nowMs / 1000);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
@@ -165,7 +166,7 @@ export function startMonitor(place: MonitorPlace): Monitor {
     const isBeating = (name: string) => (name === here ? heartbeat : told.get(name))?.isBeating === true;
     const sent = await Promise.all([
       outbox.flush(),
-      heartbeat.beat(isToBeat(view.members, quorate ?? false, isBeating), performance.now()),
+      heartbeat.beat(isToBeat(view.members, quorate ?? false, isBeating), clock.monotonic()),
     ]);
     for (const { ok, words } of [...news.splice(0), ...sent.flat()]) note(ok ? "good" : "danger", words);
 
@@ -191,7 +192,7 @@ export function startMonitor(place: MonitorPlace): Monitor {
       view: { text: JSON.stringify(full) },
       metrics: { text: metricsOf(facts, full) },
       facts: ownReport(),
-      history: kept((span) => JSON.stringify(history.read(span, Math.floor(Date.now() / 1000)))),
+      history: kept((span) => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000)))),
       members: addresses,
       names: [...names],
     };
@@ -203,7 +204,7 @@ export function startMonitor(place: MonitorPlace): Monitor {
       return served;
     },
     get isMoving() {
-      return performance.now() - moved.ms < MOVED_S * 1_000;
+      return clock.monotonic() - moved.ms < MOVED_S * 1_000;
     },
     close() {
       ears.close();
@@ -257,10 +258,10 @@ function kept(read: (span: Span) => string): Served["history"] {
 
 /** Time as it passes, whatever the clock says; and a word when the clock jumps. */
 function clockWatch(say: (ok: boolean, words: string) => void) {
-  let last = { ms: performance.now(), wallMs: Date.now() };
+  let last = { ms: clock.monotonic(), wallMs: clock.now() };
   return {
     passedS(): number {
-      const now = { ms: performance.now(), wallMs: Date.now() };
+      const now = { ms: clock.monotonic(), wallMs: clock.now() };
       const passedMs = now.ms - last.ms;
       const jumpS = Math.round((now.wallMs - last.wallMs - passedMs) / 1000);
       if (Math.abs(jumpS) >= 30) {

@@ -1,4 +1,5 @@
 import { connect } from "node:net";
+import { clock } from "../../host/clock.ts";
 import { line } from "../../host/json.ts";
 import { trustedFetch } from "../../host/tls.ts";
 
@@ -32,7 +33,7 @@ export function mailToRoot(node: string, port = 25): Channel {
           `From: tailmox on ${node} <root@localhost>`,
           "To: root@localhost",
           `Subject: =?utf-8?B?${Buffer.from(title).toString("base64")}?=`,
-          `Date: ${new Date().toUTCString().replace("GMT", "+0000")}`,
+          `Date: ${new Date(clock.now()).toUTCString().replace("GMT", "+0000")}`,
           "MIME-Version: 1.0",
           "Content-Type: text/plain; charset=utf-8",
           "Content-Transfer-Encoding: base64",

@@ -1,7 +1,8 @@
 import { z } from "zod";
+import { clock } from "../../host/clock.ts";
 import type { Gathered } from "../../host/gather.ts";
 import { line, parseJson } from "../../host/json.ts";
-import type { ConfNode } from "../../pve/corosync-conf.ts";
+import type { ConfNode } from "../../pve/corosync/conf.ts";
 import type { OwnAnswers } from "./reader.ts";
 import { type ClusterView, clusterView } from "./view.ts";
 
@@ -79,7 +80,7 @@ export async function askMonitor(
   port = MONITOR_PORT,
   withinMs = 5_000,
 ): Promise<PeerReport | undefined> {
-  const sentMs = Date.now();
+  const sentMs = clock.now();
   try {
     const response = await fetch(`http://${address}:${port}/api/facts`, {
       signal: AbortSignal.timeout(withinMs),
@@ -89,10 +90,10 @@ export async function askMonitor(
       await response.body?.cancel();
       return undefined;
     }
-    const gotMs = Date.now();
+    const gotMs = clock.now();
     const nowMs = Number(response.headers.get(CLOCK_HEADER) ?? Number.NaN);
-    const clock = { aheadMs: nowMs - (sentMs + gotMs) / 2, accuracyMs: (gotMs - sentMs) / 2 };
-    return readReport(await boundedText(response, LARGEST_BYTES), nowMs, clock);
+    const skew = { aheadMs: nowMs - (sentMs + gotMs) / 2, accuracyMs: (gotMs - sentMs) / 2 };
+    return readReport(await boundedText(response, LARGEST_BYTES), nowMs, skew);
   } catch {
     return undefined;
   }

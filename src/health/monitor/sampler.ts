@@ -1,16 +1,16 @@
 import { rttFigures } from "../../host/ping.ts";
 import { workedRotationMs } from "../../links/forecast/delays.ts";
-import { parseCmap } from "../../pve/corosync.ts";
-import type { ConfNode } from "../../pve/corosync-conf.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
-import { type ClusterFacts, factsOf, type MemberFacts, type PingCount } from "../../pve/probes.ts";
+import { parseCmap } from "../../pve/corosync/cmap.ts";
+import type { ConfNode } from "../../pve/corosync/conf.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { type ClusterFacts, factsOf, type NodeFacts, type PingCount } from "../../pve/probes.ts";
 import { spareSentence } from "../../pve/quorum.ts";
-import { rehearsalWords } from "../../pve/state/failovers.ts";
+import { formatTestFailover } from "../../pve/state/failovers.ts";
 import { sameName } from "../../pve/types.ts";
-import { offOnPurpose, purposeWords, votesOf, whoMayFail } from "../checks/votes.ts";
+import { formatPlannedAbsence, plannedOffline, votesOf, whoMayFail } from "../checks/votes.ts";
 import type { Finding, FindingReport } from "../finding.ts";
 import { reportOf } from "../finding.ts";
-import { copiesOf } from "./guests.ts";
+import { replicasOf } from "./guests.ts";
 import type { Report } from "./peers.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -32,7 +32,7 @@ export function readNodes(conf: string): Pick<Heard, "cluster" | "nodes"> | unde
 
 /** For the checks of `doctor`: each member as it describes itself. */
 export function factsOfAll({ cluster, nodes, here, answers }: Heard, loss: LossMeter): ClusterFacts {
-  const members = nodes.map(({ name, id, links }): MemberFacts => {
+  const members = nodes.map(({ name, id, links }): NodeFacts => {
     const member = { name, id, address: links.get(0) ?? "", here: sameName(name, here) };
     const answered = answers.get(name);
     if (!answered) return { ...factsOf(member, undefined), silent: "no monitor" };
@@ -124,7 +124,7 @@ export function viewOf(
     : null;
   const spare = votes?.quorate ? whoMayFail(facts, votes) : undefined;
   const [worst] = findings;
-  const onPurpose = offOnPurpose(facts);
+  const onPurpose = plannedOffline(facts);
   return {
     asked: facts.members.find(({ here }) => here)?.name ?? "",
     cluster: facts.name,
@@ -133,7 +133,7 @@ export function viewOf(
       text: worst
         ? sentence(worst.what, facts)
         : votes
-          ? `${votes.totalVotes} of ${votes.expectedVotes} votes are present${purposeWords(facts)}.`
+          ? `${votes.totalVotes} of ${votes.expectedVotes} votes are present${formatPlannedAbsence(facts)}.`
           : "The quorum status is unknown.",
       mayFail: spare?.count ?? null,
       ...(spare && { spare: spareSentence(spare) }),
@@ -154,11 +154,11 @@ export function viewOf(
     findings: findings
       .map((finding): FindingReport => reportOf(finding))
       .map((finding) => ({ ...finding, members: [...finding.members] })),
-    ...copiesOf(answers),
+    ...replicasOf(answers),
     rehearsals: (facts.members.find(({ here }) => here)?.takeovers?.rehearsals ?? []).map((one) => ({
       node: one.node,
       time: Math.round(one.atMs / 1000),
-      words: rehearsalWords(one),
+      words: formatTestFailover(one),
       ok: one.guests.every(({ ok }) => ok),
     })),
     firstCopies: facts.members.flatMap(({ name: node, firstCopies = [] }) =>

@@ -1,5 +1,6 @@
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { isIP, type Socket } from "node:net";
+import { clock } from "../../host/clock.ts";
 import { CLOCK_HEADER, MONITOR_PORT } from "./peers.ts";
 import { SPANS, type Span } from "./view.ts";
 
@@ -130,7 +131,7 @@ async function answer(
     if (pathname === "/api/facts") {
       // Within the tailnet nobody can take another one's address.
       return served.members.includes(request.socket.remoteAddress ?? "")
-        ? give(request, response, served.facts, JSON_TYPE, { [CLOCK_HEADER]: String(Date.now()) })
+        ? give(request, response, served.facts, JSON_TYPE, { [CLOCK_HEADER]: String(clock.now()) })
         : say(response, 403, "Only cluster nodes can use this endpoint.");
     }
   }

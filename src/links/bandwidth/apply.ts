@@ -1,9 +1,10 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
-import { type MemberLine, readMemberLine } from "../../pve/state/bandwidth.ts";
+import { type NodeUplink, readNodeUplink } from "../../pve/state/bandwidth.ts";
 import type { StepDisplay } from "../../ui.ts";
-import { readMember } from "../tune/nodes.ts";
+import { readCorosyncState } from "../tune/nodes.ts";
 import { SHAPER, SHAPER_FILES, SHAPER_PATH_UNIT, SHAPER_UNIT } from "./shaper.ts";
 
 /** Takes the settings of a host back unless this run comes to its end: its ssh goes through the very same tunnel. */
@@ -17,11 +18,11 @@ const WATCH_MS = 10_000;
  * each host could not do, in words. Throws E_BANDWIDTH_TAKEN_BACK.
  */
 export async function shapeMembers(
-  wanted: readonly { readonly member: MemberLine; readonly shaper: string }[],
+  wanted: readonly { readonly member: NodeUplink; readonly shaper: string }[],
   display: StepDisplay,
 ): Promise<string[]> {
   const hosts = wanted.map(({ member }) => member.host);
-  const before = await Promise.all(hosts.map(readMember));
+  const before = await Promise.all(hosts.map(readCorosyncState));
   const shaping = display.step(
     "1 of 2",
     `shaping traffic on ${hosts.length} ${hosts.length === 1 ? "node" : "nodes"}`,
@@ -35,10 +36,10 @@ export async function shapeMembers(
       "checking that the cluster is stable",
       `usually ${WATCH_MS / 1000} s`,
     );
-    await Bun.sleep(WATCH_MS);
+    await clock.sleep(WATCH_MS);
     const [after, lines] = await Promise.all([
-      Promise.all(hosts.map(readMember)),
-      Promise.all(wanted.map(({ member: { host, address } }) => readMemberLine(host, address))),
+      Promise.all(hosts.map(readCorosyncState)),
+      Promise.all(wanted.map(({ member: { host, address } }) => readNodeUplink(host, address))),
     ]);
     const worse = after.flatMap(({ name, quorate, ringsFormed, linksDown }, place) => [
       ...(quorate ? [] : [`${name} has no quorum`]),

@@ -1,8 +1,8 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseGateways, parseNeighbours } from "../../host/network.ts";
-import { between, hardwareAddress, type Lines, type Way } from "../../pve/uplinks.ts";
-import { type MemberState, readMember } from "../tune/nodes.ts";
+import { between, hardwareAddress, type Uplinks, type Way } from "../../pve/uplinks.ts";
+import { type CorosyncState, readCorosyncState } from "../tune/nodes.ts";
 import { type StreamEnd, type StreamLimits, stream, WIRE_SHARE } from "./stream.ts";
 
 /** Long enough for a far line to come to its full speed; a line of 500 Mbit/s and more ends by the amount. */
@@ -20,7 +20,7 @@ export function waysAmong(
 }
 
 /** No more than this is sent from one to the other: twice what the line is known to carry in that time. */
-export function limitsFor(from: string, to: string, lines: Lines): StreamLimits {
+export function limitsFor(from: string, to: string, lines: Uplinks): StreamLimits {
   const known = between(from, to, lines);
   const megabytes = known === undefined ? LIMITS.megabytes : Math.ceil((2 * known * LIMITS.seconds) / 8);
   return { ...LIMITS, megabytes: Math.min(LIMITS.megabytes, megabytes) };
@@ -38,12 +38,12 @@ export async function measureWays(
 ): Promise<{ ways: Way[]; sentMegabytes: number }> {
   const found: Way[] = [];
   let sentMegabytes = 0;
-  const before = await readMember(here);
+  const before = await readCorosyncState(here);
   for (const [from, to] of ways) {
     doing(`${from.host.name} to ${to.host.name}`);
     const { mbit, ...sent } = await stream(from, to, limitsOf(from.host.name, to.host.name));
     sentMegabytes += sent.sentMegabytes;
-    assertRing(before, await readMember(here), from, to);
+    assertRing(before, await readCorosyncState(here), from, to);
     // What is too slow to be told in this time is the slowest that can be written down.
     const wire = Math.max(1, (mbit ?? 0) * WIRE_SHARE);
     found.push({ from: from.host.name, to: to.host.name, mbit: Number(wire.toFixed(1)) });
@@ -51,7 +51,7 @@ export async function measureWays(
   return { ways: found, sentMegabytes };
 }
 
-function assertRing(before: MemberState, now: MemberState, from: StreamEnd, to: StreamEnd): void {
+function assertRing(before: CorosyncState, now: CorosyncState, from: StreamEnd, to: StreamEnd): void {
   if (now.ringsFormed === before.ringsFormed && now.quorate) return;
   const way = `${from.host.name} to ${to.host.name}`;
   throw new UserError("E_BANDWIDTH_RING", `the cluster membership changed while measuring from ${way}`, {

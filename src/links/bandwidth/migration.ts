@@ -4,7 +4,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { parseAddresses, tryTcp } from "../../host/network.ts";
 import { covers, parsePrefix } from "../../ip.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
-import type { MemberLine } from "../../pve/state/bandwidth.ts";
+import type { NodeUplink } from "../../pve/state/bandwidth.ts";
 import { PROBE_PORT } from "./stream.ts";
 
 /**
@@ -20,7 +20,7 @@ export type MigrationPlan =
   | { readonly kind: "left"; readonly why: string };
 
 /** Changes nothing. The setting of somebody who chose a network is left alone. */
-export async function planMigration(here: Host, members: readonly MemberLine[]): Promise<MigrationPlan> {
+export async function planMigration(here: Host, members: readonly NodeUplink[]): Promise<MigrationPlan> {
   const from = await readMigration(here);
   if (goesThroughTunnel(from)) return { kind: "is set" };
   if (from.includes("network=")) return { kind: "left", why: `it already specifies a network (${from})` };
@@ -50,18 +50,18 @@ function isSame(one: string, other: string): boolean {
   return Bun.deepEquals(parts(one), parts(other));
 }
 
-async function addressTrouble({ host }: MemberLine): Promise<string | undefined> {
+async function addressTrouble({ host }: NodeUplink): Promise<string | undefined> {
   const { stdout } = await host.run(["ip", "-json", "address", "show", "to", "100.64.0.0/10"], {
     timeoutMs: 10_000,
   });
-  return unfitWords(host.name, "100.64.0.0/10", parseAddresses(stdout));
+  return describeUnfitMigration(host.name, "100.64.0.0/10", parseAddresses(stdout));
 }
 
 /**
  * Proxmox wants exactly one address in the network on each node, and refuses all migrations to one with two
  * (docs/facts/proxmox.md#migration-and-replication). undefined where that is so.
  */
-export function unfitWords(
+export function describeUnfitMigration(
   name: string,
   network: string,
   addresses: readonly { readonly address: string }[],
@@ -84,7 +84,7 @@ export function boundNetworks(datacenter: string): string[] {
   return [...new Set([...lines].flatMap(([, network]) => network ?? []))];
 }
 
-async function portTrouble(here: Host, members: readonly MemberLine[]): Promise<string | undefined> {
+async function portTrouble(here: Host, members: readonly NodeUplink[]): Promise<string | undefined> {
   const others = members.filter(({ host }) => host.name !== here.name);
   const answers = await Promise.all(others.map(({ address }) => getsThrough(address)));
   const closed = others.filter((_, place) => !answers[place]).map(({ host }) => host.name);

@@ -5,8 +5,8 @@ import { alignColumns } from "../../format.ts";
 import type { Gate, Host } from "../../host/host.ts";
 import type { Journal } from "../../host/log.ts";
 import { allReached, type Reached, reachHost } from "../../pve/ssh.ts";
-import { isShared, type MemberLine, readLines, readMemberLine } from "../../pve/state/bandwidth.ts";
-import { type Lines, NO_LINES, onlyOf, rateWords } from "../../pve/uplinks.ts";
+import { isShared, type NodeUplink, readNodeUplink, readUplinks } from "../../pve/state/bandwidth.ts";
+import { formatRate, NO_UPLINKS, onlyOf, type Uplinks } from "../../pve/uplinks.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";
 import { ownHost } from "../tune/plan.ts";
 
@@ -21,7 +21,7 @@ export async function reachMembers({ gate, journal }: { gate: Gate; journal: Jou
     });
   }
   const reached = await Promise.all(
-    roster.hosts.map(async (host) => [host.name, await reachHost(here, host, { gate, journal })] as const),
+    roster.hosts.map(async (host) => [host.name, await reachHost(here, host)] as const),
   );
   return { here, roster, reached: new Map(reached) };
 }
@@ -29,10 +29,10 @@ export async function reachMembers({ gate, journal }: { gate: Gate; journal: Jou
 export async function readMembers(
   { hosts }: Roster,
   reached: ReadonlyMap<string, Reached>,
-): Promise<ReadonlyMap<string, MemberLine>> {
+): Promise<ReadonlyMap<string, NodeUplink>> {
   const read = hosts.map(async ({ name, address }) => {
     const one = reached.get(name);
-    return one?.kind === "host" ? [[name, await readMemberLine(one.host, address)] as const] : [];
+    return one?.kind === "host" ? [[name, await readNodeUplink(one.host, address)] as const] : [];
   });
   return new Map((await Promise.all(read)).flat());
 }
@@ -41,8 +41,8 @@ export async function readMembers(
 export interface Found {
   readonly here: Host;
   readonly roster: Roster;
-  readonly members: readonly MemberLine[];
-  readonly lines: Lines;
+  readonly members: readonly NodeUplink[];
+  readonly lines: Uplinks;
 }
 
 /** All members, of which none may be missing. Throws E_MEMBER_UNREACHED, and E_USAGE where `wanted` is none. */
@@ -57,7 +57,7 @@ export async function lookAtMembers(place: CommandContext, wanted?: string): Pro
   }
   allReached(reached);
   const members = [...(await readMembers(roster, reached)).values()];
-  return { here, roster, members, lines: onlyOf(names, await readLines(here)) };
+  return { here, roster, members, lines: onlyOf(names, await readUplinks(here)) };
 }
 
 export type ChangeFlags = Given<typeof changeFlags>;
@@ -84,8 +84,8 @@ export interface MemberRow {
 
 export function memberRows(
   { hosts }: Roster,
-  members: ReadonlyMap<string, MemberLine>,
-  lines: Lines = NO_LINES,
+  members: ReadonlyMap<string, NodeUplink>,
+  lines: Uplinks = NO_UPLINKS,
 ): MemberRow[] {
   return hosts.map(({ name }) => {
     const { up = null, down = null, how = null, time = null } = lines.lines[name] ?? {};
@@ -93,7 +93,7 @@ export function memberRows(
   });
 }
 
-function setWord(member: MemberLine | undefined, lines: Lines): MemberRow["set"] {
+function setWord(member: NodeUplink | undefined, lines: Uplinks): MemberRow["set"] {
   if (!member) return "not reached";
   const { shaping } = member;
   if (typeof shaping === "object") return `${shaping.foreign}, not by tailmox`;
@@ -102,7 +102,7 @@ function setWord(member: MemberLine | undefined, lines: Lines): MemberRow["set"]
 }
 
 export function tableOf(rows: readonly MemberRow[]): string[] {
-  const rate = (mbit: number | null) => (mbit === null ? "?" : rateWords(mbit));
+  const rate = (mbit: number | null) => (mbit === null ? "?" : formatRate(mbit));
   return alignColumns([
     ["node", "upload", "download", "source", "traffic shaping"],
     ...rows.map(({ name, up, down, how, time, set }) => {

@@ -2,9 +2,9 @@ import type { CommandContext, Done } from "../../cli/run.ts";
 import { UserError } from "../../errors.ts";
 import { wrap } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { isShared, type MemberLine, wantedShaper, writeLines } from "../../pve/state/bandwidth.ts";
-import { type Lines, rateWords } from "../../pve/uplinks.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { isShared, type NodeUplink, wantedShaper, writeUplinks } from "../../pve/state/bandwidth.ts";
+import { formatRate, type Uplinks } from "../../pve/uplinks.ts";
 import { agreed } from "../../ui.ts";
 import { isKept, shapeMembers, unshapeMembers } from "./apply.ts";
 import {
@@ -26,7 +26,7 @@ export async function applyLines(
   assertKnown(wanted.flatMap(({ member, shaper }) => (shaper === undefined ? [member.host.name] : [])));
   const foreign = foreignQdiscs(members, flags.acceptRisk[0]);
   const kept = await Promise.all(members.map(async ({ host }) => ((await isKept(host)) ? host.name : "")));
-  const isDone = (member: MemberLine) =>
+  const isDone = (member: NodeUplink) =>
     isShared(member.host.name, member, lines) && kept.includes(member.host.name);
   const todo = known.filter(({ member }) => !isDone(member));
   const migration = await planMigration(here, members);
@@ -58,7 +58,7 @@ export async function applyLines(
     const words = todo.length === 0 ? [] : await shapeMembers(todo, place.screen);
     if (migration.kind === "set") {
       // First, so that undo knows it, should this be cut off in between.
-      await writeLines(here, { migration: migration.from, ...lines });
+      await writeUplinks(here, { migration: migration.from, ...lines });
       await setMigration(here, migration.to, "tailmox bandwidth undo");
     }
     return words;
@@ -71,10 +71,10 @@ export async function applyLines(
 
 function planSteps(
   hosts: readonly string[],
-  { lines }: Lines,
+  { lines }: Uplinks,
   migration: MigrationPlan,
 ): { title: string; why?: string }[] {
-  const rates = hosts.map((name) => `${name} ${rateWords(lines[name]?.up ?? 0)}`);
+  const rates = hosts.map((name) => `${name} ${formatRate(lines[name]?.up ?? 0)}`);
   const shaping = [
     {
       title: `give corosync priority, and limit tailnet traffic to slightly below the upload rate: ${rates.join(", ")}`,
@@ -101,7 +101,7 @@ function assertKnown(unknown: readonly string[]): void {
 }
 
 /** What others have set, where that may be replaced. Throws E_BANDWIDTH_QDISC and E_TOOL_MISSING. */
-function foreignQdiscs(members: readonly MemberLine[], accepted: "qdisc" | undefined) {
+function foreignQdiscs(members: readonly NodeUplink[], accepted: "qdisc" | undefined) {
   const bare = members.filter(({ shaping }) => shaping === "no tc").map(({ host }) => host.name);
   if (bare.length > 0) {
     throw new UserError("E_TOOL_MISSING", `the tc command is missing on ${bare.join(", ")}`, {
@@ -155,7 +155,7 @@ export async function undoLines(
       if (goesThroughTunnel(await readMigration(here))) {
         await setMigration(here, migration, "tailmox bandwidth apply");
       }
-      await writeLines(here, kept);
+      await writeUplinks(here, kept);
     }
     return unshapeMembers(hosts);
   });
@@ -186,7 +186,7 @@ function underLock<T>(
   const address = roster.hosts.find((host) => host.here)?.address ?? "";
   const holder = { name: here.name, address, work: "is changing the traffic shaping" };
   const doing = (words: string) => screen.note(words);
-  return underJoinLock(keeper, holder, { waitMs: JOINS_MS, doing }, work);
+  return withClusterLock(keeper, holder, { waitMs: JOINS_MS, doing }, work);
 }
 
 /** How long to wait for hosts that are joining. */

@@ -1,4 +1,4 @@
-import { unitWord } from "../../host/unit.ts";
+import { unitArgument } from "../../host/unit.ts";
 import type { Shape } from "../../pve/uplinks.ts";
 import { PROBE_PORT } from "./stream.ts";
 
@@ -48,7 +48,7 @@ export const SHAPER_FILES = [
 
 /** `buffer` is what one TCP stream may need, in bytes. */
 export function shaperScript({ total, members, received }: Shape, buffer: number): string {
-  const rates = [...members].map(([name, kbit]) => `${unitWord(name)} ${kbit}`);
+  const rates = [...members].map(([name, kbit]) => `${unitArgument(name)} ${kbit}`);
   return `#!/bin/sh
 # Written by tailmox bandwidth. start: corosync first, the rest of the line shared; stop: as before.
 # kbit/s: what this host sends in all, and to each other member; what it receives, 0 where the others cannot send more.

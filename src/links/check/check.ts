@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { readLans } from "../../host/network.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { findPeer } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
@@ -12,14 +12,14 @@ import { startBeacon } from "../discovery/beacon.ts";
 import { awaitPeers, PEER_WAIT_MS, type VisiblePeer, visiblePeers } from "../discovery/find.ts";
 import type { Passwords } from "../discovery/passwords.ts";
 import { routeWarnings } from "./checks.ts";
-import { type LocalEnd, lookByShell, preflight } from "./probe.ts";
+import { type LocalEnd, preflight, probeBySsh } from "./probe.ts";
 import {
   type CheckReport,
   describeCheck,
-  findingWords,
+  formatFinding,
   outcomeOf,
   preflightTable,
-  tellOutcome,
+  showOutcome,
 } from "./report.ts";
 
 interface CheckOptions {
@@ -43,7 +43,7 @@ export async function checkPeers(
 ): Promise<CheckReport> {
   // First, so that a host without Proxmox gets that error, and not one about /etc/pve.
   const node = await readLocalNode(host);
-  const [place, facts] = await Promise.all([readPlace(host), readTailnet(host)]);
+  const [place, facts] = await Promise.all([readMembership(host), readTailnet(host)]);
   const { status, prefs, address } = assertFit(facts, { tag: options.tag, loginServer: undefined });
   const own: LocalEnd = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
   const peers = chosen(await findPeers(host, visiblePeers(status, options.tag), options, progress), options);
@@ -57,13 +57,13 @@ export async function checkPeers(
     );
     const reached = await preflight(host, own, peers, beacon, async (peer) => {
       const contact = asked.find((one) => one.address === peer)?.contact;
-      return contact && lookByShell(contact, { own: address, peer }, beacon.answering);
+      return contact && probeBySsh(contact, { own: address, peer }, beacon.answering);
     });
-    tellOutcome(phase, outcomeOf(reached));
+    showOutcome(phase, outcomeOf(reached));
     const routes = routeWarnings(prefs, status, await readLans(host));
     progress.note(
       ...preflightTable(reached),
-      ...routes.flatMap((finding) => findingWords("this host", finding)),
+      ...routes.flatMap((finding) => formatFinding("this host", finding)),
     );
     return describeCheck(own, reached, routes);
   } finally {

@@ -1,5 +1,6 @@
 import type { ClockSkew } from "../../host/clock-skew.ts";
-import type { Lan, TcpAnswer } from "../../host/network.ts";
+import type { TcpAnswer } from "../../host/host.ts";
+import type { Lan } from "../../host/network.ts";
 import type { Echoes, PacketSizes } from "../../host/ping.ts";
 import { covers, parsePrefix } from "../../ip.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";

@@ -1,10 +1,10 @@
 import { askWebClock, type ClockSkew } from "../../host/clock-skew.ts";
-import type { Host } from "../../host/host.ts";
-import { type TcpAnswer, tryTcp } from "../../host/network.ts";
+import type { Host, TcpAnswer } from "../../host/host.ts";
+import { tryTcp } from "../../host/network.ts";
 import { type Echoes, type PacketSizes, pingHost, tryPacketSizes } from "../../host/ping.ts";
-import { type KnetStats, knetStats, parseCmap } from "../../pve/corosync.ts";
-import { parsePveVersion, readMemberVersion } from "../../pve/node.ts";
-import type { Finding, Obstacle, Place } from "../../pve/types.ts";
+import { type KnetStats, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import { parsePveVersion, readNodeVersion } from "../../pve/node.ts";
+import type { Finding, Membership, Obstacle } from "../../pve/types.ts";
 import { wakePath, wakeTunnel } from "../../tailnet/cli/ping.ts";
 import { type Path, parseStatus } from "../../tailnet/cli/tailnet.ts";
 import type { Beacon } from "../discovery/beacon.ts";
@@ -53,7 +53,7 @@ export interface LocalEnd {
   readonly node: string;
   readonly pve: string;
   readonly address: string;
-  readonly place: Place;
+  readonly place: Membership;
   readonly tag: string;
 }
 
@@ -150,7 +150,7 @@ export async function tryPeer(prober: Prober, peer: VisiblePeer): Promise<ProbeR
     tryPacketSizes(host, address, LADDER),
     tryUdp(prober, address, knet),
     ports.get(8006)?.then(({ kind }) => (kind === "open" ? askWebClock(address, 8006) : undefined)),
-    fellow && readMemberVersion(host, fellow.node, 5_000),
+    fellow && readNodeVersion(host, fellow.node, 5_000),
   ]);
   const { facts } = beacon;
   return {
@@ -260,7 +260,7 @@ interface ShellProbe {
 }
 
 /** Looks at a peer through root's shell there, 10 s at most; undefined where there is none. Changes nothing. */
-export async function lookByShell(
+export async function probeBySsh(
   { shell, verdict }: Pick<Contact, "shell" | "verdict">,
   ends: Ends,
   answering: Responder | undefined,

@@ -1,9 +1,9 @@
 import type { ErrorCode } from "../../errors.ts";
 import { alignColumns, milliseconds } from "../../format.ts";
-import type { TcpAnswer } from "../../host/network.ts";
+import type { TcpAnswer } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { commonCode, type Finding, type Obstacle } from "../../pve/types.ts";
-import { type Path, pathWords } from "../../tailnet/cli/tailnet.ts";
+import { formatPath, type Path } from "../../tailnet/cli/tailnet.ts";
 import type { Phase } from "../../ui.ts";
 import type { LocalEnd, ReachedPeer } from "./probe.ts";
 import type { UdpResult } from "./udp.ts";
@@ -78,7 +78,7 @@ export function outcomeOf(peers: readonly ReachedPeer[]): Outcome {
 }
 
 /** Ends a phase with it. Not tested is not wrong. */
-export function tellOutcome(phase: Pick<Phase, "ok" | "absent" | "warn">, { verdict, words }: Outcome): void {
+export function showOutcome(phase: Pick<Phase, "ok" | "absent" | "warn">, { verdict, words }: Outcome): void {
   if (verdict === "ok") phase.ok(words);
   else if (verdict === "unproven") phase.absent(words);
   else phase.warn(words);
@@ -107,7 +107,7 @@ function describePeer({ node, reach }: ReachedPeer): PeerReport {
 }
 
 /** For `up`, where one line is enough while all is well: the table only with what stops a cluster or is not tested. */
-export function preflightTrouble(peers: readonly ReachedPeer[]): string[] {
+export function preflightError(peers: readonly ReachedPeer[]): string[] {
   const isWell = outcomeOf(peers).verdict === "ok";
   return isWell ? peers.flatMap(findingLines) : preflightTable(peers);
 }
@@ -134,13 +134,13 @@ export function preflightTable(peers: readonly ReachedPeer[]): string[] {
 
 function findingLines({ node, reach }: ReachedPeer): string[] {
   return [
-    ...reach.obstacles.flatMap((one) => findingWords(node.name, one)),
-    ...reach.unproven.flatMap((one) => findingWords(node.name, one, "--")),
-    ...reach.warnings.flatMap((one) => findingWords(node.name, one)),
+    ...reach.obstacles.flatMap((one) => formatFinding(node.name, one)),
+    ...reach.unproven.flatMap((one) => formatFinding(node.name, one, "--")),
+    ...reach.warnings.flatMap((one) => formatFinding(node.name, one)),
   ];
 }
 
-export function findingWords(name: string, { what, likely, fix }: Finding, mark = "!!"): string[] {
+export function formatFinding(name: string, { what, likely, fix }: Finding, mark = "!!"): string[] {
   return [`${mark} ${name}  ${what}`, `   Likely: ${likely}`, `   Fix: ${fix}`];
 }
 
@@ -151,7 +151,7 @@ function row(name: string, reach: ReachedPeer["reach"], served: boolean): string
   const lost = 1 - echoes.rttMs.length / echoes.sent;
   return [
     name,
-    pathWords(path),
+    formatPath(path),
     milliseconds(rtt?.median),
     milliseconds(rtt?.jitter),
     `${Math.round(lost * 100)} %`,

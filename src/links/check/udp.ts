@@ -1,4 +1,4 @@
-import type { KnetStats } from "../../pve/corosync.ts";
+import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
 import { REJECTS } from "./checks.ts";

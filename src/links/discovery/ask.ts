@@ -4,7 +4,7 @@ import { type Called, findPeer, type Peer } from "../../pve/types.ts";
 import type { Ask, Phase, Ui } from "../../ui.ts";
 import type { Beacon } from "./beacon.ts";
 import { askFacts } from "./beacon-client.ts";
-import { completeMemberships, membershipWords } from "./claims.ts";
+import { completeMemberships, formatMembership } from "./claims.ts";
 import {
   type Asking,
   type Contact,
@@ -60,7 +60,7 @@ export async function askPeers(
   }
   const claims = completeMemberships(known.map(claimOf));
   const unknown = claims.filter(({ verdict }) => verdict.kind === "unknown");
-  const byWords = Map.groupBy(claims, ({ verdict }) => membershipWords(verdict));
+  const byWords = Map.groupBy(claims, ({ verdict }) => formatMembership(verdict));
   const words = [...byWords].map(([is, of]) => `${of.map(({ name }) => name).join(", ")} ${is}`).join("; ");
   if (unknown.length > 0) phase.warn(words);
   else phase.ok(words);

@@ -1,4 +1,5 @@
 import { createSocket } from "node:dgram";
+import { clock } from "../../host/clock.ts";
 import { type Argv, type Reader, UDP_ECHO } from "../../host/host.ts";
 import {
   BEACON_PORTS,
@@ -44,8 +45,8 @@ export async function askBeacon(
   { timeoutMs = 3_000, from }: AskOptions = {},
 ): Promise<BeaconAnswer> {
   const ends = { own: ownAddress, peer: peerAddress };
-  const deadline = performance.now() + timeoutMs;
-  return ask(ends, from, () => performance.now() >= deadline);
+  const deadline = clock.monotonic() + timeoutMs;
+  return ask(ends, from, () => clock.monotonic() >= deadline);
 }
 
 /** Reads a peer's facts, and ends when they are there. Ports that have not answered by then count as silent. */
@@ -55,12 +56,12 @@ export async function askFacts(
   timeoutMs = 3_000,
 ): Promise<BeaconAnswer> {
   const ends = { own: ownAddress, peer: peerAddress };
-  const deadline = performance.now() + timeoutMs;
+  const deadline = clock.monotonic() + timeoutMs;
   let isRead = false;
   return ask(
     ends,
     undefined,
-    () => isRead || performance.now() >= deadline,
+    () => isRead || clock.monotonic() >= deadline,
     () => {
       isRead = true;
     },
@@ -75,11 +76,11 @@ async function ask(
 ): Promise<BeaconAnswer> {
   let reading: Promise<FactsAnswer> | undefined;
   let lastWordBy = Number.POSITIVE_INFINITY;
-  const isLate = () => isOver() || (!reading && performance.now() >= lastWordBy);
+  const isLate = () => isOver() || (!reading && clock.monotonic() >= lastWordBy);
   // A tailmox uses all ports that corosync leaves free, so none runs where one of those is refused. The others may stay
   // silent: a kernel sends a few refusals at once, and then one a second (icmp(7), icmp_ratelimit).
   const noneRuns = () => {
-    if (!reading) lastWordBy = Math.min(lastWordBy, performance.now() + LAST_WORD_MS);
+    if (!reading) lastWordBy = Math.min(lastWordBy, clock.monotonic() + LAST_WORD_MS);
   };
   const tries = BEACON_PORTS.map(async (port): Promise<[number, Echo]> => {
     // The first port that answers is enough.
@@ -193,8 +194,8 @@ async function tryPort(
 
 /** Waits until it is time to send again, or there is nothing left to send. */
 async function beforeNext(isSettled: () => boolean): Promise<void> {
-  const next = performance.now() + AGAIN_MS;
-  while (performance.now() < next && !isSettled()) await Bun.sleep(10);
+  const next = clock.monotonic() + AGAIN_MS;
+  while (clock.monotonic() < next && !isSettled()) await clock.sleep(10);
 }
 
 /** A connected socket: only those get an error when the peer refuses. Without the own address nothing is sent. */
@@ -244,7 +245,7 @@ export async function echoByShell(
   ends: Ends,
   { timeoutMs = 5_000, from, ports = BEACON_PORTS }: ShellEchoOptions = {},
 ): Promise<ReadonlyMap<number, Echo>> {
-  let deadline = performance.now() + timeoutMs;
+  let deadline = clock.monotonic() + timeoutMs;
   let ended = false;
   const seconds = String(Math.ceil(timeoutMs / 1000) + 1);
   const argv: Argv = [...UDP_ECHO, ends.peer, ends.own, seconds];
@@ -255,13 +256,13 @@ export async function echoByShell(
     .finally(() => {
       ended = true;
     });
-  const isOver = () => ended || performance.now() >= deadline;
+  const isOver = () => ended || clock.monotonic() >= deadline;
   const tried = new Map(
     await Promise.all(
       ports.map(async (port): Promise<[number, Echo]> => {
         const echo = await tryPort(ends, port, { isOver, from, isStarting: true });
         // It answers on all of its ports from the same moment on.
-        if (echo === "echoed") deadline = Math.min(deadline, performance.now() + OTHERS_MS);
+        if (echo === "echoed") deadline = Math.min(deadline, clock.monotonic() + OTHERS_MS);
         return [port, echo];
       }),
     ),

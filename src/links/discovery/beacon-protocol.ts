@@ -1,8 +1,8 @@
 import { createHash, randomBytes } from "node:crypto";
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
-import { nodeName, placeJson, words } from "../../pve/membership.ts";
-import type { Place } from "../../pve/types.ts";
+import { membershipJson, nodeName, printable } from "../../pve/membership.ts";
+import type { Membership } from "../../pve/types.ts";
 
 /**
  * The ports that a cluster's policy opens anyway: corosync's links 0 to 7 (docs/facts/proxmox.md#ports-and-services).
@@ -125,7 +125,7 @@ export interface BeaconFacts {
   readonly tailmox: string;
   readonly pve: string;
   /** Absent while it changes: in the middle of a create or a join. */
-  readonly place?: Place;
+  readonly place?: Membership;
   /** The tailnet address of the founder that it elects; absent before it has decided. */
   readonly elects?: string;
   /** A member on which `tailmox admit` runs. */
@@ -143,9 +143,9 @@ export function parseFacts(json: unknown): BeaconFacts | undefined {
 
 const factsJson = z.object({
   node: nodeName,
-  tailmox: words,
-  pve: words,
-  place: placeJson.exactOptional(),
+  tailmox: printable,
+  pve: printable,
+  place: membershipJson.exactOptional(),
   elects: z.ipv4().exactOptional(),
   admits: z.boolean().exactOptional(),
   admitted: z.ipv4().exactOptional(),

@@ -1,4 +1,5 @@
 import { createSocket, type RemoteInfo, type Socket } from "node:dgram";
+import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseStatus, withTag } from "../../tailnet/cli/tailnet.ts";
 import {
@@ -166,11 +167,11 @@ function taggedPeers(reader: Reader, tag: string) {
       .catch(() => undefined);
     const status = answer?.exitCode === 0 ? parseStatus(answer.stdout) : undefined;
     if (status) addresses = new Set(withTag(status.peers, tag).map(({ address }) => address));
-    notBefore = performance.now() + 2_000;
-    goodUntil = performance.now() + 60_000;
+    notBefore = clock.monotonic() + 2_000;
+    goodUntil = clock.monotonic() + 60_000;
   };
   const has = (address: string) => {
-    const now = performance.now();
+    const now = clock.monotonic();
     if (now >= notBefore && (now >= goodUntil || !addresses.has(address))) look().catch(() => undefined);
     return addresses.has(address);
   };
@@ -184,7 +185,7 @@ function rateLimit(): (address: string) => boolean {
   const counts = new Map<string, number>();
   let second = 0;
   return (address) => {
-    const now = Math.floor(performance.now() / 1000);
+    const now = Math.floor(clock.monotonic() / 1000);
     if (now !== second) counts.clear();
     second = now;
     const count = (counts.get(address) ?? 0) + 1;

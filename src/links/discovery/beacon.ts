@@ -2,7 +2,7 @@ import { createSocket } from "node:dgram";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { askBeacon, askFacts, type BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";
 import { type Responder, startResponder } from "./beacon-responder.ts";
@@ -39,7 +39,7 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
   let news: Parameters<Beacon["tell"]>[0] = {};
   const facts = async (): Promise<BeaconFacts> => {
     // In the middle of a create or a join there is no /etc/pve.
-    const place = await readPlace(host).catch(() => undefined);
+    const place = await readMembership(host).catch(() => undefined);
     const { elects, admits, admitted, rootKey } = news;
     return {
       node,

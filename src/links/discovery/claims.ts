@@ -1,4 +1,4 @@
-import type { Cluster, Membership, Peer } from "../../pve/types.ts";
+import type { ClusterStatus, Peer, PeerMembership } from "../../pve/types.ts";
 
 /** What a host says about itself, and what confirms it. */
 type Claim = Pick<Peer, "address" | "verdict" | "answered" | "named">;
@@ -23,30 +23,30 @@ export function completeMemberships<One extends Claim>(peers: readonly One[]): O
   });
 }
 
-function lists(verdict: Membership, address: string): boolean {
+function lists(verdict: PeerMembership, address: string): boolean {
   return verdict.kind === "member" && verdict.cluster.members.some((member) => member.link0 === address);
 }
 
 /** Such as `in "tailmox", quorate, 2 of 2 votes`. */
-export function membershipWords(verdict: Membership): string {
+export function formatMembership(verdict: PeerMembership): string {
   switch (verdict.kind) {
     case "member": {
       const { name, presentVotes, expectedVotes, quorate } = verdict.cluster;
       return `in "${name}", ${quorate ? "" : "not "}quorate, ${presentVotes} of ${expectedVotes} votes`;
     }
     case "standalone":
-      return verdict.guests === 0 ? "standalone" : `standalone, ${guestWords(verdict.guests)}`;
+      return verdict.guests === 0 ? "standalone" : `standalone, ${formatGuestCount(verdict.guests)}`;
     case "unknown":
       return "unknown";
   }
 }
 
-export function guestWords(guests: number): string {
+export function formatGuestCount(guests: number): string {
   if (guests === 0) return "no guests";
   return guests === 1 ? "1 guest" : `${guests} guests`;
 }
 
 /** Such as "quorate, 2 of 2 votes". */
-export function votesOf({ quorate, presentVotes, expectedVotes }: Cluster): string {
+export function votesOf({ quorate, presentVotes, expectedVotes }: ClusterStatus): string {
   return `${quorate ? "quorate" : "not quorate"}, ${presentVotes} of ${expectedVotes} votes`;
 }

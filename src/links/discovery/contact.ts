@@ -2,10 +2,11 @@ import { ZodError } from "zod";
 import { messageOf } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { offerPassword } from "../../host/askpass.ts";
-import type { Host } from "../../host/host.ts";
-import { type HostKey, presentedHostKey, sshFromMember, sshTransport } from "../../host/ssh.ts";
-import { readPlace } from "../../pve/membership.ts";
-import { type Called, type Cluster, isCalled, type Membership } from "../../pve/types.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host, HostKey } from "../../host/host.ts";
+import { presentedHostKey, sshFromMember } from "../../host/ssh.ts";
+import { readMembership } from "../../pve/membership.ts";
+import { type Called, type ClusterStatus, isCalled, type PeerMembership } from "../../pve/types.ts";
 import { wakePath } from "../../tailnet/cli/ping.ts";
 import type { BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";
@@ -14,7 +15,7 @@ import type { Passwords } from "./passwords.ts";
 
 /** What a peer said about itself, and how it can be asked again. */
 export interface Contact {
-  readonly verdict: Membership;
+  readonly verdict: PeerMembership;
   /** It said so itself, at its own address in the tailnet. */
   readonly answered: boolean;
   /** The user named this very host: by --join, or by giving its password. */
@@ -32,7 +33,7 @@ export interface Contact {
   /** The password that was given for it: refused, or not tried to the end. */
   readonly password?: "refused" | "may open";
   /** Asks again which cluster it is in; undefined when it does not answer. */
-  readonly ask: () => Promise<Cluster | undefined>;
+  readonly ask: () => Promise<ClusterStatus | undefined>;
 }
 
 export interface Asking {
@@ -69,7 +70,7 @@ export async function contactPeer(asking: Asking, peer: Called, before?: Contact
     const { shell, hostKey } = opened;
     const common = said(first, named);
     try {
-      const verdict = await readPlace(shell, { isMember: first.facts?.place?.kind === "member" });
+      const verdict = await readMembership(shell, { isMember: first.facts?.place?.kind === "member" });
       return { verdict, answered: true, ...common, shell, hostKey, ask: () => askThrough(shell) };
     } catch (error) {
       return { ...unanswered(`ssh as root: ${words(error)}`), ...common };
@@ -144,11 +145,11 @@ export async function openShell(
       hostKey,
     };
   }
-  const shell = host.other(sshTransport(name, address, hostKey, askpass));
+  const shell = host.ssh({ name, address, key: hostKey, askpass });
   const logIn = () => shell.run(["true"], { timeoutMs: 20_000 });
   let hello = await logIn();
   if (askpass && hello.exitCode !== 0 && !isRefusal(hello.stderr)) {
-    await Bun.sleep(PENALTY_MS);
+    await clock.sleep(PENALTY_MS);
     hello = await logIn();
   }
   if (hello.exitCode === 0) return { kind: "open", shell, hostKey };
@@ -206,14 +207,14 @@ async function askAgain(before: Contact): Promise<Contact | undefined> {
   const { shell, verdict } = before;
   if (!shell) return undefined;
   try {
-    return { ...before, verdict: await readPlace(shell, { isMember: verdict.kind === "member" }) };
+    return { ...before, verdict: await readMembership(shell, { isMember: verdict.kind === "member" }) };
   } catch {
     return undefined;
   }
 }
 
-async function askThrough(shell: Host): Promise<Cluster | undefined> {
-  return clusterIn(await readPlace(shell));
+async function askThrough(shell: Host): Promise<ClusterStatus | undefined> {
+  return clusterIn(await readMembership(shell));
 }
 
 /** The answer of a peer that gave none, with what was tried. */
@@ -221,11 +222,11 @@ export function unanswered(...tried: readonly string[]): Contact {
   return { verdict: unknown(tried), answered: false, named: false, ask: async () => undefined };
 }
 
-function unknown(tried: readonly string[], lasting = false): Membership {
+function unknown(tried: readonly string[], lasting = false): PeerMembership {
   return { kind: "unknown", tried, ...(lasting && { lasting }) };
 }
 
-function clusterIn(verdict: Membership | undefined): Cluster | undefined {
+function clusterIn(verdict: PeerMembership | undefined): ClusterStatus | undefined {
   return verdict?.kind === "member" ? verdict.cluster : undefined;
 }
 

@@ -1,5 +1,5 @@
 import { UserError } from "../../errors.ts";
-import type { Member, RingPlace } from "../../pve/types.ts";
+import type { ClusterNode, RingPosition } from "../../pve/types.ts";
 import type { LatencyMatrix, Link } from "./matrix.ts";
 import { fullMesh, linkOf, type Mesh, nameOf } from "./mesh.ts";
 import { EXACT_PLACES, exactTour, searchTour, tourLength } from "./shortest-ring.ts";
@@ -79,7 +79,11 @@ type RttBetween = (a: string, b: string) => number | undefined;
  * The node id at which the joiner makes the ring least longer; at its end where the round trips are not all known.
  * Never below the lowest id, whose host keeps the join lock: two hosts must not take two different ones for it.
  */
-export function ringPlace(members: readonly Member[], joiner: string, rttMs: RttBetween): RingPlace {
+export function ringPosition(
+  members: readonly ClusterNode[],
+  joiner: string,
+  rttMs: RttBetween,
+): RingPosition {
   const end = idAtTheEnd(members);
   // Up to three hosts are the same ring in any order.
   if (members.length < 3) return { nodeid: end };
@@ -101,7 +105,7 @@ export function ringPlace(members: readonly Member[], joiner: string, rttMs: Rtt
 }
 
 /** The first free id after all members, with room before it for later ones. */
-export function idAtTheEnd(members: readonly Member[]): number {
+export function idAtTheEnd(members: readonly ClusterNode[]): number {
   const ids = members.map(({ id }) => id);
   return beyond(Math.min(...ids), Math.max(...ids)) ?? Math.max(...ids) + 1;
 }

@@ -8,7 +8,7 @@ import {
   parseSections,
   presentValues,
   sharedIds,
-} from "../../pve/corosync-conf.ts";
+} from "../../pve/corosync/conf.ts";
 import { linksOf, type Mesh } from "./mesh.ts";
 import { rotationMs } from "./ring.ts";
 

@@ -1,7 +1,6 @@
-import { closedGate, type Host } from "../../host/host.ts";
-import { noJournal } from "../../host/log.ts";
+import { type Host } from "../../host/host.ts";
 import { type RttFigures, rttFigures } from "../../host/ping.ts";
-import type { KnetStats } from "../../pve/corosync.ts";
+import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { reachHost } from "../../pve/ssh.ts";
 import { gentlePace, type HostProbe, probeFrom, wakePaths } from "./probe-host.ts";
 import type { Roster, RosterHost } from "./roster.ts";
@@ -49,7 +48,7 @@ export async function measure(
   const rows = await Promise.all(
     hosts.map(async (host): Promise<HostProbe | string> => {
       const others = hosts.filter((other) => other !== host).map(({ address }) => address);
-      const reached = await reachHost(here, host, { gate: closedGate, journal: noJournal });
+      const reached = await reachHost(here, host);
       if (reached.kind === "not reached") return reached.why;
       const probe = await probeFrom(reached.host, others, pace);
       onDone?.(host.name);

@@ -1,7 +1,7 @@
 import type { Argv, Reader } from "../../host/host.ts";
 import { assertPresent, isMissing } from "../../host/run.ts";
-import { type Cmap, type KnetStats, knetStats, parseCmap } from "../../pve/corosync.ts";
-import { parseStatus, pathWords } from "../../tailnet/cli/tailnet.ts";
+import { type Cmap, type KnetStats, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import { formatPath, parseStatus } from "../../tailnet/cli/tailnet.ts";
 
 /** What one host measured to another. */
 export interface PathProbe {
@@ -50,7 +50,7 @@ export async function probeFrom(
     addresses.map((address): [string, PathProbe] => {
       const path = paths.get(address);
       const seen = echoes.get(address) ?? { sent: 0, rttMs: [] };
-      return [address, { ...seen, mtu: mtu.get(address), path: path && pathWords(path) }];
+      return [address, { ...seen, mtu: mtu.get(address), path: path && formatPath(path) }];
     }),
   );
   const cmap: Cmap = parseCmap(isMissing(stats) ? "" : stats.stdout);

@@ -3,8 +3,8 @@ import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { ask } from "../../pve/ask.ts";
-import { readPlace } from "../../pve/membership.ts";
-import type { Cluster } from "../../pve/types.ts";
+import { readMembership } from "../../pve/membership.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 
 /** A host whose links are measured. */
@@ -34,12 +34,16 @@ export async function readRoster(reader: Reader, tag: string): Promise<Roster> {
   const { stdout } = await reader.run(["uname", "-n"]);
   const own = stdout.trim().split(".")[0] ?? "";
   const isProxmox = !isMissing(await ask(reader, ["pveversion"]));
-  const place = isProxmox ? await readPlace(reader) : undefined;
-  return place?.kind === "member" ? memberRoster(reader, place.cluster, own) : tagged(reader, tag);
+  const place = isProxmox ? await readMembership(reader) : undefined;
+  return place?.kind === "member" ? nodeRoster(reader, place.cluster, own) : tagged(reader, tag);
 }
 
 /** The members of a cluster, with `own` as this host. Throws E_NOTHING_TO_MEASURE where it is the only one. */
-export async function memberRoster(reader: Reader, { name, members }: Cluster, own: string): Promise<Roster> {
+export async function nodeRoster(
+  reader: Reader,
+  { name, members }: ClusterStatus,
+  own: string,
+): Promise<Roster> {
   if (members.length < 2) throw nobodyElse(`"${name}" has only one node`, "run tailmox up on the next host");
   const hosts = members.map(async (member) => ({
     name: member.name,

@@ -1,14 +1,14 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { type Cmap, knetStats, parseCmap } from "../../pve/corosync.ts";
-import { type ConfNode, parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { type Cmap, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import { type ConfNode, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { sameName } from "../../pve/types.ts";
 import { type TotemSettings, totemTimers } from "../forecast/timers.ts";
 import { isGuarded, LOCAL_CONF, MASTER_CONF } from "./tune-guard.ts";
 
 /** What one member's corosync has in force, and what it counted. */
-export interface MemberState {
+export interface CorosyncState {
   readonly name: string;
   /** The file that corosync reads there. */
   readonly conf: string | undefined;
@@ -22,7 +22,7 @@ export interface MemberState {
 }
 
 /** Looks at one member; a member that does not answer is not quorate. About three round trips. */
-export async function readMember(reader: Reader): Promise<MemberState> {
+export async function readCorosyncState(reader: Reader): Promise<CorosyncState> {
   const [conf, quorum, runtime, stats] = await Promise.all([
     reader.text(LOCAL_CONF).catch(() => undefined),
     reader.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 }),
@@ -44,7 +44,7 @@ export async function readMember(reader: Reader): Promise<MemberState> {
 
 /** Why these members are not one healthy ring with this file and these timers; empty when they are. */
 export function faults(
-  members: readonly MemberState[],
+  members: readonly CorosyncState[],
   wanted: { readonly conf: string; readonly settings: TotemSettings },
 ): string[] {
   const nodes = parseCorosyncConf(wanted.conf)?.nodes ?? [];
@@ -68,7 +68,7 @@ export function faults(
 }
 
 /** Without their links to nodes that were not asked: those are off on purpose. */
-function amongThem(members: readonly MemberState[], nodes: readonly ConfNode[]): MemberState[] {
+function amongThem(members: readonly CorosyncState[], nodes: readonly ConfNode[]): CorosyncState[] {
   const off = nodes
     .filter((node) => !members.some(({ name }) => sameName(name, node.name)))
     .map(({ id }) => id);
@@ -96,11 +96,11 @@ function expectedRuntime(settings: TotemSettings, hosts: number): Map<string, nu
 export async function commonConf(here: Host, hosts: ReadonlyMap<string, Host>, off: number): Promise<string> {
   const master = await here.text(MASTER_CONF);
   const listed = master === undefined ? undefined : parseCorosyncConf(master);
-  const isAway = ({ quorate, linksDown }: MemberState) => !quorate || linksDown.length > 0;
-  let members: MemberState[] = [];
+  const isAway = ({ quorate, linksDown }: CorosyncState) => !quorate || linksDown.length > 0;
+  let members: CorosyncState[] = [];
   // Untuned links are called down now and then and come back within seconds.
   await poll(15_000, 1_000, async () => {
-    members = amongThem(await Promise.all([...hosts.values()].map(readMember)), listed?.nodes ?? []);
+    members = amongThem(await Promise.all([...hosts.values()].map(readCorosyncState)), listed?.nodes ?? []);
     return members.some(isAway) ? undefined : true;
   });
   const away = members.filter(isAway);

@@ -6,8 +6,8 @@ import { usesHa } from "../../health/checks/data.ts";
 import { closedGate, type Gate, type Host, openHost } from "../../host/host.ts";
 import { localTransport } from "../../host/local.ts";
 import { type Journal, noJournal } from "../../host/log.ts";
-import { type ConfEdit, presentValues } from "../../pve/corosync-conf.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { type ConfEdit, presentValues } from "../../pve/corosync/conf.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { cannotDoWithout } from "../../pve/planned-absence.ts";
 import { allReached, reachHost } from "../../pve/ssh.ts";
 import {
@@ -84,13 +84,13 @@ export async function planTune(
 ): Promise<TunePlan> {
   const here = await ownHost(gate, journal);
   const away = roster.hosts.filter(({ isAway }) => isAway);
-  const place = away.length > 0 ? await readPlace(here) : undefined;
+  const place = away.length > 0 ? await readMembership(here) : undefined;
   const refusal = place?.kind === "member" && cannotDoWithout(place.cluster, "tune");
   if (refusal) throw refusal;
   const reached = await Promise.all(
     roster.hosts
       .filter(({ isAway }) => !isAway)
-      .map(async (host) => [host.name, await reachHost(here, host, { gate, journal })] as const),
+      .map(async (host) => [host.name, await reachHost(here, host)] as const),
   );
   const hosts = allReached(new Map(reached));
   const oldText = await commonConf(here, hosts, away.length);

@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { LOCKS, takePveLock } from "../../pve/config-files.ts";
+import { LOCKS, takePveLock } from "../../pve/files/config-files.ts";
 import { LOCAL_CONF, MASTER_CONF } from "./tune-guard.ts";
 
 /** Proxmox takes it, too, whenever it changes corosync.conf (docs/facts/proxmox.md#corosync-conf). */

@@ -1,14 +1,15 @@
 import { z } from "zod";
 import { messageOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import { type ConfEdit, parseCorosyncConf } from "../../pve/corosync-conf.ts";
-import { withHaDisarmed } from "../../pve/ha.ts";
-import { underJoinLock } from "../../pve/lock.ts";
+import { type ConfEdit, parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { withHaDisarmed } from "../../pve/ha/ha.ts";
+import { withClusterLock } from "../../pve/lock.ts";
 import type { ShownStep, StepDisplay } from "../../ui.ts";
 import type { TotemSettings } from "../forecast/timers.ts";
-import { faults, readMember } from "./nodes.ts";
+import { faults, readCorosyncState } from "./nodes.ts";
 import { assertConf, publishConf, putFile, reloadAll, untilConfUnlocked } from "./publish.ts";
 import {
   armTuneGuard,
@@ -50,7 +51,7 @@ const JOINS_MS = 300_000;
  * lock: the guards know the present node list, and do not restore a longer one. Throws E_JOIN_LOCKED, E_TUNE_GUARD and
  * the like (nothing was changed) or E_TUNE_TAKEN_BACK.
  */
-export async function tuneMembers(
+export async function tuneNodes(
   here: Host,
   hosts: ReadonlyMap<string, Host>,
   tuning: Tuning,
@@ -67,10 +68,10 @@ export async function tuneMembers(
     });
   }
   const holder = { name: here.name, address, work: "is changing corosync's timeouts" };
-  return underJoinLock(keeper, holder, { waitMs: JOINS_MS, doing: arming.doing }, async () => {
-    await untilConfUnlocked(here, arming.doing);
+  return withClusterLock(keeper, holder, { waitMs: JOINS_MS, doing: arming.update }, async () => {
+    await untilConfUnlocked(here, arming.update);
     await assertConf(here, tuning.texts.old);
-    return withHaDisarmed(here, arming.doing, () =>
+    return withHaDisarmed(here, arming.update, () =>
       tuneUnderLock(here, [...hosts.values()], tuning, ui, arming),
     );
   });
@@ -84,8 +85,8 @@ async function tuneUnderLock(
   arming: ShownStep,
 ): Promise<Watched> {
   const { texts, settings, edits, id } = tuning;
-  const before = countsOf(await Promise.all(all.map(readMember)));
-  const started = performance.now();
+  const before = countsOf(await Promise.all(all.map(readCorosyncState)));
+  const started = clock.monotonic();
   const deadline = started + tuning.confirmWithinMs - MARGIN_MS;
   await armAll(here, all, tuning);
   arming.ok("armed; the old settings return unless you confirm");
@@ -99,17 +100,20 @@ async function tuneUnderLock(
     const watching = display.step("3 of 4", "checking that the cluster is stable", "usually 25 s");
     const spec = { conf: texts.new, settings: settings.new, before, deadline, back: texts.back };
     const stuck = () => reloadAll(here);
-    const watched = await watchRing(all, spec, { doing: watching.doing, stuck });
+    const watched = await watchRing(all, spec, { doing: watching.update, stuck });
     if (watched.kind === "bad") throw new Worse(watched.why);
     watching.ok("stable for 20 s");
-    if (!(await keep(watched, deadline - performance.now()))) throw new Worse("you did not confirm them");
+    if (!(await keep(watched, deadline - clock.monotonic()))) throw new Worse("you did not confirm them");
 
     const confirming = display.step("4 of 4", "confirming", "usually 5 s");
-    const last = faults(await Promise.all(all.map(readMember)), { conf: texts.new, settings: settings.new });
+    const last = faults(await Promise.all(all.map(readCorosyncState)), {
+      conf: texts.new,
+      settings: settings.new,
+    });
     if (last[0] !== undefined) throw new Worse(last[0]);
     if ((await here.text(MASTER_CONF)) !== texts.new)
       throw new Worse(`${MASTER_CONF} no longer contains them`);
-    if (performance.now() > deadline + MARGIN_MS / 2) throw new Worse("they were not confirmed in time");
+    if (clock.monotonic() > deadline + MARGIN_MS / 2) throw new Worse("they were not confirmed in time");
     await confirm(here, { id, by: here.name, old: edits.old, new: edits.new });
     const left = await guardsLeft(all, 40_000);
     confirming.ok(
@@ -142,7 +146,7 @@ async function armAll(here: Host, all: readonly Host[], tuning: Tuning): Promise
 }
 
 async function confirm(here: Host, record: Omit<TuneRecord, "schemaVersion" | "time">): Promise<void> {
-  const time = new Date().toISOString();
+  const time = new Date(clock.now()).toISOString();
   await here.change({ what: `confirm tune ${record.id}`, undo: "tailmox tune --undo" }, (writer) =>
     writeRecord(writer, { schemaVersion: 1, time, ...record }),
   );
@@ -182,19 +186,19 @@ async function takeBack(
       const what = `the old settings, tune ${id} was not confirmed`;
       await publishConf(here, isOld ? texts.old : texts.new, texts.back, { what, undo: "tailmox tune" });
       // Timers that follow from the token lag one reload up to corosync 3.1.10.
-      await Bun.sleep(3_000);
+      await clock.sleep(3_000);
       await reloadAll(here);
     }
   } catch (error) {
-    shown.doing(`waiting for the automatic rollback: ${messageOf(error)}`);
+    shown.update(`waiting for the automatic rollback: ${messageOf(error)}`);
   }
   const wanted = { conf: isUnchanged ? texts.old : texts.back, settings: settings.old };
   let left = ["no node responds"];
   await poll(confirmWithinMs + 150_000, 2_000, async () => {
-    left = faults(await Promise.all(all.map(readMember)), wanted);
+    left = faults(await Promise.all(all.map(readCorosyncState)), wanted);
     // Timers that followed from an older token may differ from these settings: that was so before.
     left = left.filter((fault) => !fault.includes("runtime."));
-    if (left[0] !== undefined) shown.doing(left[0]);
+    if (left[0] !== undefined) shown.update(left[0]);
     return left.length === 0 ? true : undefined;
   });
   const guards = left.length === 0 ? await guardsLeft(all, 40_000) : [];

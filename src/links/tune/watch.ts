@@ -1,6 +1,7 @@
+import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
-import { faults, type MemberState, readMember } from "./nodes.ts";
+import { type CorosyncState, faults, readCorosyncState } from "./nodes.ts";
 
 /** How long nothing may happen until settings count as good. */
 const QUIET_MS = 20_000;
@@ -15,7 +16,7 @@ interface WatchSpec {
   readonly settings: Parameters<typeof faults>[1]["settings"];
   /** Counted before the change. */
   readonly before: Counts;
-  /** By performance.now(). */
+  /** By clock.monotonic(). */
   readonly deadline: number;
   /** Where a member has this text, its guard has restored the old settings: no need to wait. */
   readonly back: string;
@@ -36,14 +37,14 @@ export async function watchRing(
   spec: WatchSpec,
   { doing, stuck }: { doing: (words: string) => void; stuck: () => Promise<void> },
 ): Promise<Watched> {
-  let [quietSince, counted] = [performance.now(), spec.before];
+  let [quietSince, counted] = [clock.monotonic(), spec.before];
   let onlyTimersSince: number | undefined;
   let reloaded = false;
   for (;;) {
-    const members = await Promise.all(readers.map(readMember));
+    const members = await Promise.all(readers.map(readCorosyncState));
     const wrong = faults(members, spec);
     const counts = countsOf(members);
-    const now = performance.now();
+    const now = clock.monotonic();
     if (
       wrong.length > 0 ||
       counts.ringsFormed !== counted.ringsFormed ||
@@ -78,11 +79,11 @@ export async function watchRing(
     }
     const seconds = Math.ceil((QUIET_MS - (now - quietSince)) / 1000);
     doing(wrong[0] ?? `stable so far; ${seconds} s left`);
-    await Bun.sleep(2_000);
+    await clock.sleep(2_000);
   }
 }
 
-export function countsOf(members: readonly MemberState[]): Counts {
+export function countsOf(members: readonly CorosyncState[]): Counts {
   return {
     ringsFormed: members.reduce((sum, member) => sum + member.ringsFormed, 0),
     linkDowns: members.reduce((sum, member) => sum + member.linkDowns, 0),

@@ -1,15 +1,16 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { pveshGet } from "../../pve/ask.ts";
-import { changePve, readGuestNumbers, readPve } from "../../pve/pve-files.ts";
+import { changePve, readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
 import {
-  type BroughtRecord,
   forgetRecord,
+  formatOwed,
+  IMPORT_RECORD,
+  type ImportRecord,
   memberFor,
-  owedWords,
-  RECORD,
   readRecord,
   readRecords,
   setAside,
@@ -76,7 +77,7 @@ export async function planMerge(
     const on = numbers.get(guest.id);
     return on === undefined || on === node ? [] : [{ ...guest, on }];
   });
-  const owed = records.filter((_, index) => homes[index] === undefined).map(owedWords);
+  const owed = records.filter((_, index) => homes[index] === undefined).map(formatOwed);
   return { merge, clashes, numbers: new Set(numbers.keys()), owed };
 }
 
@@ -85,14 +86,14 @@ export async function planMerge(
  * on. Gives the guests. Throws E_GUESTS and E_JOIN_FAILED; then nothing of it is left there.
  * Source: docs/facts/proxmox.md#joining-with-guests.
  */
-export async function bringAlong(
+export async function importIntoCluster(
   host: Host,
   member: Host,
   spec: BringSpec,
   doing: (words: string) => void,
 ): Promise<readonly Guest[]> {
   const { node, cluster } = spec;
-  await takeBack(host, [member, ...(spec.others ?? [])]);
+  await revertImport(host, [member, ...(spec.others ?? [])]);
   await setAside(host);
   const { merge, clashes } = await planMerge(host, member, spec);
   assertNoClash(clashes, cluster.name);
@@ -106,7 +107,7 @@ export async function bringAlong(
     node,
     changes: merge.changes.map((group) => [...group]),
     storages: [...merge.storages],
-    at: Math.floor(Date.now() / 1000),
+    at: Math.floor(clock.now() / 1000),
   });
   const change = {
     what: `put the guests and settings of ${node} into "${cluster.name}"`,
@@ -114,7 +115,7 @@ export async function bringAlong(
   };
   const trouble = await member.change(change, (writer) => changePve(writer, merge.changes));
   if (trouble.length === 0) return merge.guests;
-  const left = await takeBack(host, [member]);
+  const left = await revertImport(host, [member]);
   throw new UserError(
     "E_JOIN_FAILED",
     `the guests and settings of ${node} could not be imported into "${cluster.name}"${left === undefined ? "" : `\n${left}`}`,
@@ -127,7 +128,7 @@ export async function bringAlong(
  * that are in it. Gives in words what stays. Does nothing where nothing was put; what could not be done is left to the
  * next run.
  */
-export async function takeBack(host: Host, members: readonly Host[]): Promise<string | undefined> {
+export async function revertImport(host: Host, members: readonly Host[]): Promise<string | undefined> {
   const left: string[] = [];
   for (const record of await readRecords(host)) {
     const member = await memberFor(record, members);
@@ -136,7 +137,7 @@ export async function takeBack(host: Host, members: readonly Host[]): Promise<st
   return left.length === 0 ? undefined : left.join("\n");
 }
 
-async function takeOut(host: Host, member: Host, record: BroughtRecord): Promise<string[]> {
+async function takeOut(host: Host, member: Host, record: ImportRecord): Promise<string[]> {
   const { node, cluster } = record;
   const there = await readPve(member, node);
   const clean = withoutChanges(there, record.changes.flat());
@@ -162,7 +163,7 @@ async function takeOut(host: Host, member: Host, record: BroughtRecord): Promise
  * On the new member: what somebody changed in a guest between the copy and the join is in Proxmox's dump of this host's
  * own database, and is brought after it. Gives in words what came, undefined where nothing was brought.
  */
-export async function finishBringing(host: Host): Promise<string | undefined> {
+export async function finishImport(host: Host): Promise<string | undefined> {
   const record = await readRecord(host);
   // It may be a member of another cluster now: then the record tells what the first one still has.
   if (!record || !(await memberFor(record, [host]))) return undefined;
@@ -194,7 +195,7 @@ export async function finishBringing(host: Host): Promise<string | undefined> {
   if (missing.length > 0 || trouble.length > 0) {
     throw new UserError("E_GUESTS", `not every guest of ${node} was imported completely`, {
       likely: [...missing.map((id) => `${id} is missing`), ...trouble].join("; "),
-      fix: `check pvecm status, then run tailmox up again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${RECORD}`,
+      fix: `check pvecm status, then run tailmox up again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${IMPORT_RECORD}`,
     });
   }
   await renameInDefaults(host, storages);

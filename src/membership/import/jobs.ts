@@ -7,7 +7,7 @@ import {
   type Section,
   setting,
   withSetting,
-} from "../../pve/section-file.ts";
+} from "../../pve/files/section-file.ts";
 import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "./storage-names.ts";
 import { freeId } from "./storages.ts";
 

@@ -1,4 +1,4 @@
-import { parseSections, putSections, type Section } from "../../pve/section-file.ts";
+import { parseSections, putSections, type Section } from "../../pve/files/section-file.ts";
 
 interface MergedMappings {
   /** The cluster's file. */

@@ -1,5 +1,5 @@
 import { applyPatch, structuredPatch } from "diff";
-import { isSameSection, parseSections, putSections } from "../../pve/section-file.ts";
+import { isSameSection, parseSections, putSections } from "../../pve/files/section-file.ts";
 import { isFirewallOn, mergeFirewall, withFirewallNames, withHostRules } from "./firewall-settings.ts";
 import { counted, named, pairs } from "./format.ts";
 import { mergeJobs } from "./jobs.ts";

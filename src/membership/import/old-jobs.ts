@@ -1,4 +1,4 @@
-import type { Section } from "../../pve/section-file.ts";
+import type { Section } from "../../pve/files/section-file.ts";
 
 const DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 

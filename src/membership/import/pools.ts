@@ -1,4 +1,4 @@
-import { listOf } from "../../pve/section-file.ts";
+import { listOf } from "../../pve/files/section-file.ts";
 import type { People } from "./people.ts";
 import { freeId } from "./storages.ts";
 import { type Entry, parseUserConfig, rightOf, singleRights } from "./user-config.ts";

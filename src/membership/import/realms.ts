@@ -6,7 +6,7 @@ import {
   type Section,
   setting,
   withSetting,
-} from "../../pve/section-file.ts";
+} from "../../pve/files/section-file.ts";
 import { isOneForAll } from "./same-storage.ts";
 
 interface MergedRealms {

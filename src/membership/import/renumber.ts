@@ -2,9 +2,9 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Reader, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { editPveFile } from "../../pve/config-files.ts";
+import { editPveFile } from "../../pve/files/config-files.ts";
+import { readPower } from "../../pve/guests/vms.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { readPower } from "../../pve/vms.ts";
 import { renumberConfig, renumberJobs, renumberUsers, renumberVolume, volumesOf } from "./renumber-config.ts";
 
 /** Another number for a guest of this host. */

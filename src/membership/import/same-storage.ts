@@ -1,6 +1,6 @@
 import { isIP, isIPv4 } from "node:net";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
-import { isOn, listOf, type Section, setting } from "../../pve/section-file.ts";
+import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 
 /** What was seen of the servers that storages are on. */
 export interface SeenServers {

@@ -1,4 +1,4 @@
-import { isSameSection, parseSections, putSections, type Section } from "../../pve/section-file.ts";
+import { isSameSection, parseSections, putSections, type Section } from "../../pve/files/section-file.ts";
 import { named } from "./format.ts";
 
 interface AddedSections {

@@ -1,4 +1,4 @@
-import type { Section } from "../../pve/section-file.ts";
+import type { Section } from "../../pve/files/section-file.ts";
 
 /** The id that a storage has in the cluster, by the one that it had on the joiner. */
 export type StorageIds = ReadonlyMap<string, string>;

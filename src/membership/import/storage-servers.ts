@@ -3,7 +3,7 @@ import { z } from "zod";
 import { type Reader, TRY_PORTS } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { parseNeighbours } from "../../host/network.ts";
-import { parseSections, setting } from "../../pve/section-file.ts";
+import { parseSections, setting } from "../../pve/files/section-file.ts";
 import { isOneForAll, type SeenServers, serversOf } from "./same-storage.ts";
 
 /**

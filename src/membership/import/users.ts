@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
-import { listOf } from "../../pve/section-file.ts";
+import { listOf } from "../../pve/files/section-file.ts";
 import { type Joiner, type People, type UserFiles, whoIsWho } from "./people.ts";
 import { type PoolNames, poolNames } from "./pools.ts";
 import {

@@ -5,11 +5,11 @@ import type { Step } from "../../host/step.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { reachHost } from "../../pve/ssh.ts";
 import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../pve/state/lan-move.ts";
-import type { Cluster } from "../../pve/types.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { agreed } from "../../ui.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
 import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
-import { forgetHouse, knowsHouse } from "../steps/lan-fallback.ts";
+import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import {
   applyMove,
   type LanMember,
@@ -44,8 +44,8 @@ export async function moveBackToLan(
   }
   const cluster = await readMovable(here, Boolean(record?.moving));
   if (!record) throw neverOnLan(cluster);
-  const known = await withLaterMembers(here, cluster, record, ui);
-  const members = await reachOnLan(here, known, ui);
+  const known = await withLaterMembers(here, cluster, record);
+  const members = await reachOnLan(here, known);
   await Promise.all(members.map(assertStillThere));
   phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
   const steps = [linksToLan(cluster, members, record), namesToLan(members)];
@@ -65,16 +65,15 @@ export async function moveBackToLan(
 /** A host that has joined since needs addresses in the networks that this one has its own in. Throws E_LAN_CLUSTER. */
 async function withLaterMembers(
   here: Host,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   { members }: LanRecord,
-  ui: LanUi,
 ): Promise<LanRecord["members"]> {
   const lans = await readLans(here);
   const own = members[here.name];
   const all = cluster.members.map(async ({ name, link0: address }) => {
     const noted = members[name];
     if (noted) return [name, noted] as const;
-    const reached = await reachHost(here, { name, address, here: name === here.name }, ui);
+    const reached = await reachHost(here, { name, address, here: name === here.name });
     const theirs = reached.kind === "host" ? await readLans(reached.host) : [];
     const [link0, published] = [own?.link0, own?.published].map((mine) => {
       const network = lans.find((lan) => lan.address === mine)?.network;
@@ -97,7 +96,7 @@ async function assertStillThere({ name, host, lan }: LanMember): Promise<void> {
   });
 }
 
-function linksToLan(cluster: Cluster, members: readonly LanMember[], record: LanRecord): Step {
+function linksToLan(cluster: ClusterStatus, members: readonly LanMember[], record: LanRecord): Step {
   return {
     name: "links",
     title: "move corosync to the LAN addresses, in four edits of corosync.conf",
@@ -137,7 +136,7 @@ function namesToLan(members: readonly LanMember[]): Step {
         const address = hosts?.address ?? lan.published;
         const publish = publishAddress({ node: name, address, renewCertificate: true });
         if (!(await publish.check(host))) await publish.do(host, there);
-        if (await knowsHouse(host)) await forgetHouse(host);
+        if (await hasLanFallback(host)) await removeLanFallback(host);
         if (await hasDropIn(host)) await removeDropIn(host);
       }
       await writeLanRecord(here, undefined);
@@ -146,7 +145,7 @@ function namesToLan(members: readonly LanMember[]): Step {
   };
 }
 
-function neverOnLan({ name }: Cluster): UserError {
+function neverOnLan({ name }: ClusterStatus): UserError {
   return new UserError("E_LAN_CLUSTER", `"${name}" has no LAN to go back to`, {
     likely: "the cluster was created on the tailnet",
     fix: "to take a node out of the cluster, run tailmox leave on that node",

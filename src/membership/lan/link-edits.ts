@@ -1,4 +1,4 @@
-import { type ConfLine, corosyncLines, parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { type ConfLine, corosyncLines, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 
 /** An address for each node, by its name. */
 export type Addresses = ReadonlyMap<string, string>;

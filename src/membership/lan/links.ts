@@ -3,8 +3,8 @@ import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { publishConf, reloadAll, untilConfUnlocked } from "../../links/tune/publish.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { type Cmap, parseCmap } from "../../pve/corosync.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { type Cmap, parseCmap } from "../../pve/corosync/cmap.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type Addresses, nextLinkEdit } from "./link-edits.ts";
 

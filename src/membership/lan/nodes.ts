@@ -3,20 +3,20 @@ import { UserError } from "../../errors.ts";
 import type { Gate, Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { parseCorosyncConf, parseSections } from "../../pve/corosync-conf.ts";
+import { parseCorosyncConf, parseSections } from "../../pve/corosync/conf.ts";
 import {
   FENCING_REASON,
   fencingDanger,
   HA_RESOURCES,
   hasHaResources,
   WITHOUT_HA,
-} from "../../pve/fencing.ts";
-import { withHaDisarmed } from "../../pve/ha.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { noCluster, readPlace } from "../../pve/membership.ts";
+} from "../../pve/ha/fencing.ts";
+import { withHaDisarmed } from "../../pve/ha/ha.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { noCluster, readMembership } from "../../pve/membership.ts";
 import { allReached, reachHost } from "../../pve/ssh.ts";
 import { addressOfLink, type LanRecord } from "../../pve/state/lan-move.ts";
-import { type Cluster, type Member, sameName } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { Ui } from "../../ui.ts";
 import type { Addresses } from "./link-edits.ts";
 import { moveLinks } from "./links.ts";
@@ -31,8 +31,8 @@ export interface LanMember {
 }
 
 /** Throws unless all members are there, and corosync.conf is one whose links can be moved. Changes nothing. */
-export async function readMovable(here: Host, isMoving: boolean): Promise<Cluster> {
-  const place = await readPlace(here);
+export async function readMovable(here: Host, isMoving: boolean): Promise<ClusterStatus> {
+  const place = await readMembership(here);
   if (place.kind !== "member") throw noCluster(here.name);
   const { cluster } = place;
   const missing = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
@@ -92,7 +92,7 @@ export function objectionTo(
 }
 
 /** Where a member of a cluster on a LAN is now. Throws E_LAN_CLUSTER. */
-export async function lanAddressesOf(here: Host, member: Member): Promise<LanMember["lan"]> {
+export async function lanAddressesOf(here: Host, member: ClusterNode): Promise<LanMember["lan"]> {
   // A name will mean the tailnet afterwards.
   const link0 = await addressOfLink(here, member.link0);
   if (isIP(link0) !== 0) return { link0, published: member.published ?? link0 };
@@ -107,11 +107,11 @@ export async function lanAddressesOf(here: Host, member: Member): Promise<LanMem
 }
 
 /** Throws E_MEMBER_UNREACHED. */
-export async function reachOnLan(here: Host, known: LanRecord["members"], ui: LanUi): Promise<LanMember[]> {
+export async function reachOnLan(here: Host, known: LanRecord["members"]): Promise<LanMember[]> {
   const reached = await Promise.all(
     Object.entries(known).map(async ([name, { published }]) => {
       const member = { name, address: published, here: sameName(name, here.name) };
-      return [name, await reachHost(here, member, ui)] as const;
+      return [name, await reachHost(here, member)] as const;
     }),
   );
   return [...allReached(new Map(reached))].flatMap(([name, host]) => {
@@ -131,7 +131,7 @@ export function lanLinks(members: readonly LanMember[]): Addresses {
 /** Under the lock of joins: two moves at once, or a join in the middle of one, would leave members without a link. */
 export async function applyMove(
   here: Host,
-  { members: [first] }: Cluster,
+  { members: [first] }: ClusterStatus,
   members: readonly LanMember[],
   steps: readonly Step[],
   { progress }: Ui,
@@ -140,7 +140,7 @@ export async function applyMove(
   const address = members.find(({ host }) => host === here)?.lan.published ?? "";
   const holder = { name: here.name, address, work: "is moving the cluster's links" };
   // As long as the lock of a run that died lasts.
-  await underJoinLock(keeper, holder, { waitMs: 25_000, doing: () => undefined }, () =>
+  await withClusterLock(keeper, holder, { waitMs: 25_000, doing: () => undefined }, () =>
     applySteps(here, steps, progress),
   );
 }

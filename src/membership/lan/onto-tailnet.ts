@@ -8,14 +8,14 @@ import { boundNetworks } from "../../links/bandwidth/migration.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
-import type { Cluster } from "../../pve/types.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { PUBLISHES_HOSTNAME } from "../../pve/web-interface.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { agreed, type Progress } from "../../ui.ts";
 import { upThere } from "../remote/remote-up.ts";
 import { corosyncOrder } from "../steps/corosync-order.ts";
-import { planHouses } from "../steps/lan-fallback.ts";
-import { bringNames } from "../steps/names-everywhere.ts";
+import { planLanFallbacks } from "../steps/lan-fallback.ts";
+import { distributeNames } from "../steps/names-everywhere.ts";
 import { assertNotLockedOut } from "../up/access.ts";
 import type { LocalFacts, UpOptions } from "../up/context.ts";
 import { localRisks, readLocalHost } from "../up/host.ts";
@@ -63,7 +63,7 @@ export async function moveOntoTailnet(
   );
   const known = Object.fromEntries(addresses);
   const members = await Promise.all(
-    (await reachOnLan(here, known, ui)).map(async (member): Promise<Mover> => {
+    (await reachOnLan(here, known)).map(async (member): Promise<Mover> => {
       const { host } = member;
       return { ...member, own: host === here ? own : await readLocalHost(host, within(progress, still)) };
     }),
@@ -95,7 +95,7 @@ export async function moveOntoTailnet(
   return { own, isDone: true };
 }
 
-async function lossesOf(here: Host, { name }: Cluster): Promise<string[]> {
+async function lossesOf(here: Host, { name }: ClusterStatus): Promise<string[]> {
   const networks = boundNetworks((await here.text("/etc/pve/datacenter.cfg")) ?? "");
   return [
     `Guests keep running, and "${name}" keeps its quorum. Tailscale traffic between these nodes still uses the LAN.`,
@@ -249,7 +249,7 @@ function prepareBoot(members: readonly Mover[]): Step {
     do: async (here, doing) => {
       const all = await inTheTailnet(members);
       await allEnded(all.map(({ host }) => doMissing(corosyncOrder(), host, doing)));
-      const houses = await planHouses(all.map((member) => ({ ...member, shell: member.host })));
+      const houses = await planLanFallbacks(all.map((member) => ({ ...member, shell: member.host })));
       await houses?.do(here, doing);
       return "prepared";
     },
@@ -288,7 +288,7 @@ function namesToTailnet(members: readonly Mover[]): Step {
       const all = await inTheTailnet(members);
       const listed = all.map(({ name, address }) => ({ name, link0: address }));
       for (const { name, address, dnsName, host } of all) {
-        await bringNames(host, () => namesOfAll({ name, address, dnsName }, listed));
+        await distributeNames(host, () => namesOfAll({ name, address, dnsName }, listed));
         const step = publishAddress({ node: name, address, renewCertificate: true });
         await doMissing(step, host, (words) => doing(`${name}: ${words}`));
       }
@@ -335,6 +335,6 @@ const still = () => undefined;
 
 /** A command within one line of another: of its own report only what goes on now is shown. */
 function within(progress: Progress, doing: (words: string) => void): Progress {
-  const line = { doing, ok: still, absent: still, warn: still, pause: still };
+  const line = { update: doing, ok: still, absent: still, warn: still, pause: still };
   return { ...progress, phase: () => line, step: () => line, plan: still, note: still };
 }

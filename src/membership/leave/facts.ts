@@ -1,22 +1,22 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { presentedHostKey, sshTransport } from "../../host/ssh.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { presentedHostKey } from "../../host/ssh.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import { parseKnownHost } from "../../pve/ssh.ts";
 import { type Leaving, readLeaving } from "../../pve/state/leave.ts";
-import { type Cluster, type Member, sameName } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readRootKeys } from "../remove/forget-node.ts";
-import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { ReachNode } from "../steps/names-everywhere.ts";
 
 /**
  * This host as a member, else what an earlier run has noted: it has stopped /etc/pve, or replaced it. Throws
  * E_NO_CLUSTER.
  */
-export async function readMembership(here: Host, copies: string): Promise<Leaving> {
+export async function readLeaveFacts(here: Host, copies: string): Promise<Leaving> {
   const noted = await readLeaving(here);
-  const place = await readPlace(here).catch((error: unknown) => {
+  const place = await readMembership(here).catch((error: unknown) => {
     if (!noted) throw error;
     return undefined;
   });
@@ -33,7 +33,7 @@ export async function readMembership(here: Host, copies: string): Promise<Leavin
   const files = (await Promise.all(folders)).flat();
   const hostKeys = await readHostKeys(here, place.cluster, name);
   const others = place.cluster.members.filter((member) => !sameName(member.name, name));
-  const reach: ReachMember = async (member) => reachNoted(here, hostKeys, member);
+  const reach: ReachNode = async (member) => reachNoted(here, hostKeys, member);
   const rootKeys = await readRootKeys(others, reach);
   return {
     node: own?.name ?? name,
@@ -52,13 +52,17 @@ export async function readMembership(here: Host, copies: string): Promise<Leavin
 export function reachNoted(
   here: Host,
   hostKeys: Leaving["hostKeys"],
-  { name, link0 }: Pick<Member, "name" | "link0">,
+  { name, link0 }: Pick<ClusterNode, "name" | "link0">,
 ): Host | string {
   const key = hostKeys[name];
-  return key ? here.other(sshTransport(name, link0, key)) : "its SSH server did not respond";
+  return key ? here.ssh({ name, address: link0, key }) : "its SSH server did not respond";
 }
 
-async function readHostKeys(here: Host, { members }: Cluster, node: string): Promise<Leaving["hostKeys"]> {
+async function readHostKeys(
+  here: Host,
+  { members }: ClusterStatus,
+  node: string,
+): Promise<Leaving["hostKeys"]> {
   const others = members.filter((member) => !sameName(member.name, node) && member.link0 !== "");
   const keys = others.map(async ({ name, link0, online }) => {
     const pinned = await here.text(`/etc/pve/nodes/${name}/ssh_known_hosts`);
@@ -71,7 +75,7 @@ async function readHostKeys(here: Host, { members }: Cluster, node: string): Pro
 /** A member that stays, with root's shell and what it says of its cluster. */
 export interface Keeper {
   readonly host: Host;
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
 }
 
 /** Why no member can be asked; `refused`: one took this host's key no longer, so it was removed there. */
@@ -91,10 +95,10 @@ export async function findKeeper(here: Host, { node, place, hostKeys }: Leaving)
       words.push(`${name}: its SSH server does not respond`);
       continue;
     }
-    const host = here.other(sshTransport(name, link0, key));
+    const host = here.ssh({ name, address: link0, key });
     const hello = await host.run(["true"], { timeoutMs: 15_000 });
     refused ||= /Permission denied/.test(hello.stderr);
-    const seen = hello.exitCode === 0 ? await readPlace(host).catch(reasonOf) : hello.stderr.trim();
+    const seen = hello.exitCode === 0 ? await readMembership(host).catch(reasonOf) : hello.stderr.trim();
     if (typeof seen === "string") words.push(`${name}: ${seen}`);
     else if (seen.kind === "member" && canGoOn(seen.cluster, node)) return { host, cluster: seen.cluster };
     else words.push(`${name}: it has no quorum without this node`);
@@ -103,7 +107,7 @@ export async function findKeeper(here: Host, { node, place, hostKeys }: Leaving)
 }
 
 /** Whether the others can take this host out: by their own majority, or as the last one of two. */
-export function canGoOn({ members, expectedVotes }: Cluster, node: string): boolean {
+export function canGoOn({ members, expectedVotes }: ClusterStatus, node: string): boolean {
   const staying = members.filter(({ name }) => !sameName(name, node));
   const present = staying.reduce((sum, { online, votes }) => sum + (online ? votes : 0), 0);
   return present >= majorityOf(expectedVotes) || (members.length === 2 && expectedVotes === 2);

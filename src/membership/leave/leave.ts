@@ -1,15 +1,16 @@
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Host } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { assertSameMembers } from "../../pve/membership.ts";
-import { isOpen, nameOf, type Takeover, takeoversWith } from "../../pve/state/failovers.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { assertSameNodes } from "../../pve/membership.ts";
+import { type Failover, failoversWith, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { readHolds } from "../../pve/state/holds.ts";
 import { forgetLeaving, type Leaving } from "../../pve/state/leave.ts";
-import { type Cluster, sameName } from "../../pve/types.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { agreed, type Ui } from "../../ui.ts";
 import { isListed } from "../remove/forget-node.ts";
-import { findKeeper, type Keeper, readMembership } from "./facts.ts";
+import { findKeeper, type Keeper, readLeaveFacts } from "./facts.ts";
 import { planLeaving, sharedStorages } from "./plan.ts";
 import { isStandalone } from "./standalone.ts";
 
@@ -41,8 +42,8 @@ export interface LeaveResult {
  */
 export async function leaveCluster(here: Host, options: LeaveOptions, ui: Ui): Promise<LeaveResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const copies = `${BACKUPS}/leave-${new Date().toISOString().replace(/[:.]/g, "-")}`;
-  const leaving = await readMembership(here, copies);
+  const copies = `${BACKUPS}/leave-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
+  const leaving = await readLeaveFacts(here, copies);
   const { node, place, guests } = leaving;
   const cluster = place.kind === "member" ? place.cluster : undefined;
   if (!cluster) throw new Error("the record of an unfinished leave describes no cluster");
@@ -64,9 +65,9 @@ export async function leaveCluster(here: Host, options: LeaveOptions, ui: Ui): P
   if (keeper) {
     const holder = { name: node, address: leaving.address, work: "is leaving" };
     const waiting = ui.progress.phase("Lock", "acquiring the cluster's join lock");
-    await underJoinLock(keeper.host, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
+    await withClusterLock(keeper.host, holder, { waitMs: 120_000, doing: waiting.update }, async () => {
       waiting.ok(`acquired on ${keeper.host.name}; joins are blocked until this is done`);
-      await assertSameMembers(keeper.host, keeper.cluster.members);
+      await assertSameNodes(keeper.host, keeper.cluster.members);
       await apply();
     });
   } else await apply();
@@ -79,7 +80,7 @@ export async function leaveCluster(here: Host, options: LeaveOptions, ui: Ui): P
 async function keeperFor(
   here: Host,
   leaving: Leaving,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   { acceptRisks }: LeaveOptions,
 ): Promise<Keeper | undefined> {
   if ((await here.text("/etc/pve/ceph.conf")) !== undefined) throw hasCeph(leaving.node);
@@ -100,7 +101,7 @@ async function keeperFor(
     );
   }
   if (found.cluster.qdevice) throw hasQdevice(cluster.name);
-  const [takeover] = await takeoversWith(found.host, leaving.node);
+  const [takeover] = await failoversWith(found.host, leaving.node);
   if (takeover) throw hasTakeover(takeover);
   const held = (await readHolds(here)).find(({ isOwn }) => !isOwn);
   if (held) {
@@ -144,7 +145,7 @@ async function verify(here: Host, node: string, keeper: Keeper | undefined): Pro
   });
 }
 
-function hasTakeover(takeover: Takeover): UserError {
+function hasTakeover(takeover: Failover): UserError {
   return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${takeover.guest} is not finished`, {
     likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${takeover.lost}`,
     fix: isOpen(takeover)

@@ -5,7 +5,7 @@ import {
   putSections,
   type SectionEdit,
   setting,
-} from "../../pve/section-file.ts";
+} from "../../pve/files/section-file.ts";
 import { oldJobs } from "../import/old-jobs.ts";
 import { storagesNamedIn } from "../import/storage-names.ts";
 import { isFor, storageOfSecret } from "../import/storages.ts";

@@ -1,17 +1,17 @@
-import { guestWords } from "../../format.ts";
+import { formatGuests } from "../../format.ts";
 import { isInstalled, switchOff } from "../../health/monitor/install.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
-import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/fencing.ts";
-import { armHaAgain, HA_NOTE, withHaDisarmed } from "../../pve/ha.ts";
+import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
+import { armHaAgain, HA_NOTE, withHaDisarmed } from "../../pve/ha/ha.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { removeNode } from "../../pve/pvecm.ts";
-import { listOf, parseSections, setting } from "../../pve/section-file.ts";
 import { type Leaving, noteLeaving, readLeaving } from "../../pve/state/leave.ts";
 import { noteCluster } from "../../pve/state/left-cluster.ts";
-import { type Cluster, type Member, sameName } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { forgetHa } from "../remove/forget-ha.ts";
 import {
   editEntries,
@@ -21,22 +21,22 @@ import {
   forgetName,
   isListed,
   namedEntries,
-  syncMembers,
+  syncNodes,
   whoKnows,
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
 import { isShared } from "../remove/stranded-guests.ts";
-import { makeCopies } from "../rollback/backups.ts";
+import { makeBackups } from "../rollback/backups.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { writeHosts } from "../steps/hosts-file.ts";
-import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { ReachNode } from "../steps/names-everywhere.ts";
 import { type Keeper, reachNoted } from "./facts.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 
 interface LeaveFacts {
   readonly leaving: Leaving;
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
   readonly keeper: Keeper | undefined;
   /** Storages that this host and the members will both write to. */
   readonly shared: readonly string[];
@@ -51,7 +51,7 @@ export async function planLeaving(
   const gone = new Set(guests);
   const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone };
   const staying = (keeper?.cluster.members ?? []).filter(({ name }) => !sameName(name, node));
-  const reach: ReachMember = async (member) => reachNoted(here, leaving.hostKeys, member);
+  const reach: ReachNode = async (member) => reachNoted(here, leaving.hostKeys, member);
   const isLeft = await isStandalone(here);
   const there = keeper
     ? await planForgetting(keeper, {
@@ -65,14 +65,14 @@ export async function planLeaving(
     : { before: [], after: [] };
   const isForgotten = keeper !== undefined || cluster.members.length === 1 || isLeft;
   const usesHa = hasHaResources(await keeper?.host.text(HA_RESOURCES), gone);
-  const owned = guests.length === 0 ? "" : `; its ${guestWords(guests)} will not be interrupted`;
+  const owned = guests.length === 0 ? "" : `; its ${formatGuests(guests)} will not be interrupted`;
   return {
     command: "leave",
     title: `Plan for ${node} to leave "${cluster.name}"`,
     steps: [
       copyState(leaving),
       ...there.before,
-      standalone(leaving, keeper && { ...keeper, sync: () => syncMembers(staying, reach) }, owned),
+      standalone(leaving, keeper && { ...keeper, sync: () => syncNodes(staying, reach) }, owned),
       ownKeys(node),
       ...there.after,
       ...(await ownName(here, node, leaving.address)),
@@ -111,8 +111,8 @@ async function planForgetting(
     ownKey: string | undefined;
     leaving: Leaving;
     parting: Parting;
-    staying: readonly Member[];
-    reach: ReachMember;
+    staying: readonly ClusterNode[];
+    reach: ReachNode;
     /** How long Proxmox has for the copies that replication made: none where this host is gone already. */
     copiesMs: number;
   },
@@ -176,7 +176,7 @@ function copyState(leaving: Leaving): Step {
       const change = { what: `back up /etc/pve to ${leaving.copies}`, undo: `rm -r ${leaving.copies}` };
       await host.change(change, async (writer) => {
         await noteCluster(writer, leaving.node);
-        await noteLeaving(writer, { ...leaving, ...(await makeCopies(writer, leaving.copies)) });
+        await noteLeaving(writer, { ...leaving, ...(await makeBackups(writer, leaving.copies)) });
       });
       return "saved";
     },

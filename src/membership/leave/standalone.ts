@@ -3,7 +3,7 @@ import type { Host, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import { orFail, poll } from "../../host/run.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
-import { forgetCreated, readPlace } from "../../pve/membership.ts";
+import { forgetCreated, readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import type { Leaving } from "../../pve/state/leave.ts";
 import { endUnits, isOff, putBack } from "../rollback/restore.ts";
@@ -43,7 +43,7 @@ export async function leaveHere(host: Host, leaving: Leaving, doing: (words: str
 
 /** Whether nothing binds it to a cluster any more. */
 export async function isStandalone(host: Host): Promise<boolean> {
-  const place = await readPlace(host).catch(() => undefined);
+  const place = await readMembership(host).catch(() => undefined);
   const names = await host.list("/etc/corosync");
   return place?.kind === "standalone" && !names.includes("authkey") && !names.includes("corosync.conf");
 }
@@ -100,7 +100,7 @@ async function restore(writer: Writer, leaving: Leaving): Promise<string | undef
   await must(writer, ["systemctl", "start", "corosync", "pve-cluster"]);
   await writer.run(["systemctl", "start", ...HA_UNITS], { timeoutMs: 60_000 });
   const member = await poll(60_000, 500, async () => {
-    const place = await readPlace(writer).catch(() => undefined);
+    const place = await readMembership(writer).catch(() => undefined);
     return place?.kind === "member" ? true : undefined;
   });
   return member ? undefined : "it had not rejoined the cluster after 60 s";

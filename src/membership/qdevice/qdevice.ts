@@ -1,23 +1,31 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Gate, type Host } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { RECEIVE_STREAM } from "../../host/stream-programs.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { voteHost, withVote } from "../../pve/corosync-conf.ts";
-import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/fencing.ts";
-import { armHaAgain } from "../../pve/ha.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { assertSameMembers, noCluster, readPlace } from "../../pve/membership.ts";
+import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
+import { armHaAgain } from "../../pve/ha/ha.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { assertSameNodes, noCluster, readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
-import { majorityOf, mayFailWords, spareOf } from "../../pve/quorum.ts";
+import { formatMayFail, majorityOf, spareOf } from "../../pve/quorum.ts";
 import { allReached, reachHost } from "../../pve/ssh.ts";
-import { type Cluster, type Member, sameName } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { agreed, type Ui } from "../../ui.ts";
 import { counted } from "../import/format.ts";
-import { type Seat, seatWords, type Votes, votesNow, votesOfSeats, votesWords } from "../remove/plan.ts";
+import {
+  formatVoters,
+  formatVotes,
+  type Voter,
+  type Votes,
+  votesNow,
+  votesOfVoters,
+} from "../remove/plan.ts";
 import {
   assertPortOpen,
   CONNECT_S,
@@ -25,7 +33,7 @@ import {
   giveVote,
   installPackages,
   makeCertificates,
-  removeVote,
+  removeQdevice,
   untilVoting,
   VOTE_PORT,
   type Witness,
@@ -48,7 +56,7 @@ interface AddOptions extends VoteOptions {
 type VoteUi = Ui & { readonly gate: Gate };
 
 /** The `result` of `tailmox vote add --json` and `tailmox vote remove --json`. */
-export interface VoteResult {
+export interface QdeviceResult {
   readonly outcome: "added" | "removed" | "nothing to do" | "dry run";
   readonly cluster: string;
   /** Whose vote it is; null where there is none. */
@@ -64,24 +72,29 @@ export interface VoteResult {
  * Gives an even number of members one more vote, of a host outside of the cluster. Run again it begins anew, unless
  * every member gets the vote already. Source: docs/facts/proxmox.md#third-vote.
  */
-export async function addVote(here: Host, there: Host, options: AddOptions, ui: VoteUi): Promise<VoteResult> {
+export async function addQdevice(
+  here: Host,
+  there: Host,
+  options: AddOptions,
+  ui: VoteUi,
+): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
   const known = await readCluster(here);
   const { cluster, conf } = known;
   if (cluster.members.length % 2 === 1) throw isOdd(cluster);
-  phase.ok(`"${cluster.name}", ${votesWords(votesNow(cluster))}`);
+  phase.ok(`"${cluster.name}", ${formatVotes(votesNow(cluster))}`);
   const looking = ui.progress.phase("QDevice", `checking ${there.name}`);
   const witness = { host: there, address: await assertFit(here, there, cluster, options) };
-  const present = voteHost(conf);
+  const present = qdeviceAddress(conf);
   if (present !== undefined && present !== witness.address) throw hasAnother(present);
   // Throws where it cannot be edited.
-  withVote(conf, witness.address);
-  const members = await reachAll(here, known, ui);
+  withQdevice(conf, witness.address);
+  const members = await reachAll(here, known);
   const seats = [...seatsOf(cluster), { name: there.name, votes: 1, online: true }];
   const result = {
     cluster: cluster.name,
     address: witness.address,
-    votes: { before: votesNow(cluster), after: votesOfSeats(seats) },
+    votes: { before: votesNow(cluster), after: votesOfVoters(seats) },
     sides: sidesOf(cluster, there.name),
     copies: null,
   };
@@ -89,7 +102,7 @@ export async function addVote(here: Host, there: Host, options: AddOptions, ui: 
     looking.ok(`${there.name} is already the QDevice, and its vote reaches every node`);
     return { outcome: "nothing to do", ...result };
   }
-  looking.doing(`testing TCP ${VOTE_PORT} from each node (usually 8 s)`);
+  looking.update(`testing TCP ${VOTE_PORT} from each node (usually 8 s)`);
   const missing = await missingPackages(witness, members);
   await assertWayOpen(witness, members);
   looking.ok(`${there.name}, ${witness.address}; every node can reach TCP ${VOTE_PORT}`);
@@ -103,7 +116,7 @@ export async function addVote(here: Host, there: Host, options: AddOptions, ui: 
       makeCertificates(witness, members, cluster.name),
       giveVote(witness, members),
     ],
-    forecast: `Votes afterwards: ${seatWords(seats)}.`,
+    forecast: `Votes afterwards: ${formatVoters(seats)}.`,
     losses: result.sides,
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
@@ -114,37 +127,41 @@ export async function addVote(here: Host, there: Host, options: AddOptions, ui: 
 }
 
 /** Takes the third vote away, whoever gave it. What a broken attempt has left goes, too. */
-export async function removeVoteHere(here: Host, options: VoteOptions, ui: VoteUi): Promise<VoteResult> {
+export async function removeQdeviceHere(
+  here: Host,
+  options: VoteOptions,
+  ui: VoteUi,
+): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
   const known = await readCluster(here);
   const { cluster, conf } = known;
-  const address = voteHost(conf);
-  withVote(conf, undefined);
-  const members = await reachAll(here, known, ui);
+  const address = qdeviceAddress(conf);
+  withQdevice(conf, undefined);
+  const members = await reachAll(here, known);
   const before = votesNow(cluster);
   const seats = seatsOf(cluster);
-  const after = votesOfSeats(seats);
+  const after = votesOfVoters(seats);
   const result = { cluster: cluster.name, address: address ?? null, votes: { before, after }, copies: null };
   const isClean = address === undefined && (await leftOvers(members)).length === 0;
-  phase.ok(`"${cluster.name}", ${votesWords(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
+  phase.ok(`"${cluster.name}", ${formatVotes(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
   if (isClean) return { outcome: "nothing to do", ...result, sides: [] };
   const copies = copiesOf("vote-remove");
   const plan = {
     command: "qdevice remove",
     title: `Plan to remove the QDevice from "${cluster.name}"`,
-    steps: [copyState(copies), removeVote(members)],
-    forecast: `Votes afterwards: ${seatWords(seats)}.`,
+    steps: [copyState(copies), removeQdevice(members)],
+    forecast: `Votes afterwards: ${formatVoters(seats)}.`,
     losses: fencingWarnings(address !== undefined && hasHaResources(await here.text(HA_RESOURCES)), seats),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result, sides: [] };
   await underLock(here, { ...known, members }, plan.steps, ui);
-  if (voteHost((await here.text(MASTER_CONF)) ?? "") !== undefined) throw stillThere();
+  if (qdeviceAddress((await here.text(MASTER_CONF)) ?? "") !== undefined) throw stillThere();
   return { outcome: "removed", ...result, sides: [], copies };
 }
 
 interface Known {
-  readonly own: Member;
-  readonly cluster: Cluster;
+  readonly own: ClusterNode;
+  readonly cluster: ClusterStatus;
   /** The cluster's corosync.conf. */
   readonly conf: string;
 }
@@ -152,7 +169,7 @@ interface Known {
 /** Throws where not all members are there: one that is away would come back with an old corosync.conf. */
 async function readCluster(here: Host): Promise<Known> {
   const local = await readLocalNode(here);
-  const place = await readPlace(here);
+  const place = await readMembership(here);
   const cluster = place.kind === "member" ? place.cluster : undefined;
   const own = cluster?.members.find(({ name }) => sameName(name, local.name));
   if (!cluster || !own) throw noCluster(local.name);
@@ -162,14 +179,10 @@ async function readCluster(here: Host): Promise<Known> {
 }
 
 /** All members, this host among them. Throws E_MEMBER_UNREACHED. */
-async function reachAll(
-  here: Host,
-  { own, cluster }: Known,
-  { gate, journal }: VoteUi,
-): Promise<readonly Host[]> {
+async function reachAll(here: Host, { own, cluster }: Known): Promise<readonly Host[]> {
   const reached = cluster.members.map(async ({ name, link0 }) => {
     const host = { name, address: link0, here: name === own.name };
-    return [name, await reachHost(here, host, { gate, journal })] as const;
+    return [name, await reachHost(here, host)] as const;
   });
   return [...allReached(new Map(await Promise.all(reached))).values()];
 }
@@ -178,7 +191,7 @@ async function reachAll(
 async function assertFit(
   here: Host,
   there: Host,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   { address, acceptRisks }: AddOptions,
 ): Promise<string> {
   const [links, tailnet, apt, nested] = await Promise.all([
@@ -278,9 +291,9 @@ async function underLock(
   const [keeper = here] = members;
   const holder = { name: own.name, address: own.link0, work: "is changing the QDevice" };
   const waiting = progress.phase("Lock", "acquiring the cluster's join lock");
-  await underJoinLock(keeper, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
+  await withClusterLock(keeper, holder, { waitMs: 120_000, doing: waiting.update }, async () => {
     waiting.ok(`acquired on ${keeper.name}; joins to "${cluster.name}" are blocked until this is done`);
-    await assertSameMembers(here, cluster.members);
+    await assertSameNodes(here, cluster.members);
     await applySteps(here, steps, progress);
     // A run that was killed may have left HA disarmed.
     await armHaAgain(here, () => undefined);
@@ -296,16 +309,16 @@ async function leftOvers(members: readonly Host[]): Promise<string[]> {
 }
 
 function copiesOf(what: string): string {
-  return `${BACKUPS}/${what}-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+  return `${BACKUPS}/${what}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
 }
 
 /** Of the members alone, all of them present. */
-function seatsOf({ members }: Cluster): readonly Seat[] {
+function seatsOf({ members }: ClusterStatus): readonly Voter[] {
   return members.map((member) => ({ ...member, online: true }));
 }
 
 /** Measured: docs/facts/proxmox.md#third-vote. */
-function sidesOf({ members }: Cluster, witness: string): string[] {
+function sidesOf({ members }: ClusterStatus, witness: string): string[] {
   const [first, second] = members;
   const isPair = members.length === 2;
   const [one, other] = isPair
@@ -317,7 +330,7 @@ function sidesOf({ members }: Cluster, witness: string): string[] {
   ];
 }
 
-function notWhole({ name, presentVotes, expectedVotes }: Cluster, away: readonly string[]): UserError {
+function notWhole({ name, presentVotes, expectedVotes }: ClusterStatus, away: readonly string[]): UserError {
   const who =
     away.length > 0
       ? `${away.join(", ")} ${away.length === 1 ? "is" : "are"} offline`
@@ -328,11 +341,11 @@ function notWhole({ name, presentVotes, expectedVotes }: Cluster, away: readonly
   });
 }
 
-function isOdd({ name, members }: Cluster): UserError {
+function isOdd({ name, members }: ClusterStatus): UserError {
   const { length } = members;
   const votes = members.reduce((sum, member) => sum + member.votes, 0);
   const why =
-    length === 1 ? "a single node always has quorum" : mayFailWords(spareOf(members, majorityOf(votes)));
+    length === 1 ? "a single node always has quorum" : formatMayFail(spareOf(members, majorityOf(votes)));
   return new UserError(
     "E_VOTE_ODD",
     `"${name}" has ${counted(length, "node")} and does not need a QDevice: ${why}`,

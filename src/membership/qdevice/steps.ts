@@ -6,12 +6,12 @@ import type { Step } from "../../host/step.ts";
 import { SEND_STREAM } from "../../host/stream-programs.ts";
 import { publishConf, untilConfUnlocked } from "../../links/tune/publish.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { voteHost, withVote } from "../../pve/corosync-conf.ts";
-import { withHaDisarmed } from "../../pve/ha.ts";
+import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
+import { withHaDisarmed } from "../../pve/ha/ha.ts";
 import { parsePvecmStatus } from "../../pve/membership.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { counted } from "../import/format.ts";
-import { makeCopies } from "../rollback/backups.ts";
+import { makeBackups } from "../rollback/backups.ts";
 
 /** corosync-qnetd's port. */
 export const VOTE_PORT = 5403;
@@ -30,7 +30,7 @@ export function copyState(copies: string): Step {
     check: async () => false,
     do: async (host) => {
       const change = { what: `back up /etc/pve and /etc/corosync to ${copies}`, undo: `rm -r ${copies}` };
-      await host.change(change, (writer) => makeCopies(writer, copies));
+      await host.change(change, (writer) => makeBackups(writer, copies));
       return "saved";
     },
   };
@@ -249,7 +249,7 @@ async function getsVote(member: Reader): Promise<boolean> {
 }
 
 /** Takes the third vote away from the cluster, and all that belongs to it from the members. */
-export function removeVote(members: readonly Host[]): Step {
+export function removeQdevice(members: readonly Host[]): Step {
   return {
     name: "QDevice",
     title: "remove the QDevice from corosync.conf, and its service and certificates from the nodes",
@@ -281,11 +281,11 @@ async function takeVote(here: Host, members: readonly Host[]): Promise<void> {
 /** Waits until every member's corosync has taken it over. */
 async function setVoteHost(here: Host, members: readonly Host[], address: string | undefined): Promise<void> {
   const old = (await here.text(MASTER_CONF)) ?? "";
-  if (voteHost(old) !== address) {
+  if (qdeviceAddress(old) !== address) {
     const words = address
       ? { what: `add the QDevice ${address}`, undo: "tailmox qdevice remove" }
       : { what: "remove the QDevice", undo: "tailmox qdevice add HOST" };
-    await publishConf(here, old, withVote(old, address), words);
+    await publishConf(here, old, withQdevice(old, address), words);
   }
   const isTaken = async (member: Reader) => {
     const { stdout } = await member.run(["corosync-cmapctl", "quorum.device."], { timeoutMs: 10_000 });

@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
-import type { Seen } from "../../pve/inspect.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import type { Inspection } from "../../pve/inspect.ts";
 import { type PvecmStatus, parsePvecmStatus } from "../../pve/membership.ts";
-import type { MemberFacts } from "../../pve/probes.ts";
+import type { NodeFacts } from "../../pve/probes.ts";
 import { sameName } from "../../pve/types.ts";
 import { guestOf, readSideFiles, type SideFiles } from "./compare-sides.ts";
 
@@ -20,7 +20,7 @@ export interface Side {
 }
 
 export interface SideMember {
-  readonly facts: MemberFacts;
+  readonly facts: NodeFacts;
   readonly shell: Host;
   /** undefined where its corosync does not run. */
   readonly quorum: PvecmStatus | undefined;
@@ -34,7 +34,7 @@ export interface SideMember {
 export const YIELDS_TO = "/var/lib/tailmox/yields-to";
 
 /** The sides of a cluster, this host's first. Throws E_COMMAND_FAILED where a database cannot be read. */
-export async function readSides({ facts, shells }: Seen): Promise<Side[]> {
+export async function readSides({ facts, shells }: Inspection): Promise<Side[]> {
   const reached = facts.members.flatMap((member) => {
     const shell = shells.get(member.name);
     return shell ? [{ member, shell }] : [];
@@ -59,7 +59,7 @@ export async function readSides({ facts, shells }: Seen): Promise<Side[]> {
   return Promise.all([...groups.values()].map((group) => readSide(group, facts.members)));
 }
 
-async function readSide(members: readonly SideMember[], all: readonly MemberFacts[]): Promise<Side> {
+async function readSide(members: readonly SideMember[], all: readonly NodeFacts[]): Promise<Side> {
   const [first] = members;
   if (!first) throw new Error("a side without members");
   const ids = idsOf(first);

@@ -1,15 +1,16 @@
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { poll } from "../../host/run.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
-import { fencingDanger } from "../../pve/fencing.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { fencingDanger } from "../../pve/ha/fencing.ts";
 import { parsePvecmStatus } from "../../pve/membership.ts";
-import type { ClusterFacts, MemberFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import type { Ui } from "../../ui.ts";
 import { copyState } from "../remove/plan.ts";
 import { type Side, sideName, speaker } from "./facts.ts";
@@ -24,13 +25,13 @@ interface Absence {
 }
 
 /** Looks for the members that are missing in every way that there is. */
-export function lookForMissing(here: Reader, facts: ClusterFacts, side: Side): Promise<Absence[]> {
+export function probeMissingNodes(here: Reader, facts: ClusterFacts, side: Side): Promise<Absence[]> {
   const { facts: own } = speaker(side);
   const missing = facts.members.filter(({ name }) => !side.names.includes(name));
   return Promise.all(missing.map((member) => lookFor(here, member, own)));
 }
 
-async function lookFor(here: Reader, { name, address }: MemberFacts, own: MemberFacts): Promise<Absence> {
+async function lookFor(here: Reader, { name, address }: NodeFacts, own: NodeFacts): Promise<Absence> {
   const links = parseCorosyncConf(own.conf ?? "")?.nodes.find((node) => node.name === name)?.links;
   const known = [address, ...(links?.values() ?? []), own.published?.get(name) ?? ""];
   const addresses = [...new Set(known)].filter((one) => one !== "");
@@ -41,7 +42,7 @@ async function lookFor(here: Reader, { name, address }: MemberFacts, own: Member
   });
   const peer = own.tailnet?.peers.find((one) => one.address !== undefined && addresses.includes(one.address));
   const online = peer?.online ? ["the tailnet still lists it as online"] : [];
-  const ago = peer?.lastSeen === undefined ? undefined : Date.now() - Date.parse(peer.lastSeen);
+  const ago = peer?.lastSeen === undefined ? undefined : clock.now() - Date.parse(peer.lastSeen);
   const seen =
     ago === undefined || Number.isNaN(ago) ? "" : `; last seen in the tailnet ${agoWords(ago)} ago`;
   return {
@@ -55,7 +56,7 @@ function agoWords(ms: number): string {
   return ms < 7_200_000 ? timeSpan(Math.max(0, ms)) : `${Math.round(ms / 3_600_000)} h`;
 }
 
-export function absenceWords({ name, silence, signs }: Absence): string {
+export function formatAbsence({ name, silence, signs }: Absence): string {
   return signs.length === 0 ? silence : `${name} appears to be running: ${signs.join(", ")}`;
 }
 
@@ -63,7 +64,7 @@ export function absenceWords({ name, silence, signs }: Absence): string {
 export function assertSilent(missing: readonly Absence[], acceptRisks: readonly string[]): void {
   const alive = missing.filter(({ signs }) => signs.length > 0);
   if (alive.length > 0 && !acceptRisks.includes("alive")) {
-    throw new UserError("E_NODE_ALIVE", alive.map(absenceWords).join("; "), {
+    throw new UserError("E_NODE_ALIVE", alive.map(formatAbsence).join("; "), {
       likely:
         "the node is running but has lost contact with the cluster, or it went down only a few minutes ago",
       fix: `test the network from this node with tailmox check ${alive[0]?.name}. Or power ${alive[0]?.name} off, wait 5 min and try again. If you are sure that it can do no harm, add --accept-risk alive`,
@@ -101,12 +102,12 @@ export function planAlone(side: Side, missing: readonly Absence[], copies: strin
   return {
     command: "recover",
     title: `Plan: restore quorum on ${sideName(side)} without ${names}`,
-    steps: [copyState(copies), giveQuorum(side)],
+    steps: [copyState(copies), forceQuorum(side)],
     losses: [
       `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
       "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +
         "Use tailmox remove NODE only if the node will never return, because removal is permanent.",
-      ...houseWords(missing),
+      ...lanFallbackWarnings(missing),
       ...(usesHa
         ? [`After about 3 min, HA restarts the HA-managed guests of ${names} on the remaining nodes.`]
         : []),
@@ -116,7 +117,7 @@ export function planAlone(side: Side, missing: readonly Absence[], copies: strin
 }
 
 /** Of the members that are missing on a side without quorum: they may have the majority (src/membership/steps/lan-fallback.ts). */
-export function houseWords(missing: readonly { readonly name: string }[]): string[] {
+export function lanFallbackWarnings(missing: readonly { readonly name: string }[]): string[] {
   if (missing.length < 2) return [];
   const names = missing.map(({ name }) => name).join(" and ");
   return [
@@ -125,7 +126,7 @@ export function houseWords(missing: readonly { readonly name: string }[]): strin
 }
 
 /** Lets a side decide with the votes that it has. */
-export function giveQuorum(side: Side): Step {
+export function forceQuorum(side: Side): Step {
   const { shell, facts } = speaker(side);
   // Source: docs/facts/corosync.md#votes.
   const needsQDevice = side.votes === 1 && parseCorosyncConf(facts.conf ?? "")?.qdevice === true;

@@ -1,15 +1,16 @@
 import { UserError } from "../../errors.ts";
 import { alignColumns } from "../../format.ts";
 import { assertNotShutOut } from "../../health/checks/votes.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Gate, type Host } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
-import { lookAtCluster, type Seen } from "../../pve/inspect.ts";
+import { type Inspection, inspectCluster } from "../../pve/inspect.ts";
 import { noCluster } from "../../pve/membership.ts";
 import { sameName } from "../../pve/types.ts";
 import { agreed, type Ui } from "../../ui.ts";
 import { changesOf, type SideChange, salvage, wins } from "./compare-sides.ts";
 import { hasRemoved, ownGuests, readSides, runningTwice, type Side, sideName, speaker } from "./facts.ts";
-import { absenceWords, assertOff, lookForMissing, planAlone } from "./force-quorum.ts";
+import { assertOff, formatAbsence, planAlone, probeMissingNodes } from "./force-quorum.ts";
 import { hears, planSplit, unfinished } from "./split-brain.ts";
 
 /** What --yes does not cover. */
@@ -53,7 +54,7 @@ export async function recoverCluster(
 ): Promise<RecoverResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
   // A member that is only slow must not be taken for one that is off; ssh gives those up after 5 s.
-  const seen = await lookAtCluster(here, { gate: ui.gate, journal: ui.journal, withinMs: 45_000 });
+  const seen = await inspectCluster(here, { withinMs: 45_000 });
   if (!seen) throw noCluster(here.name);
   const { facts } = seen;
   const sides = await readSides(seen);
@@ -77,14 +78,14 @@ export async function recoverCluster(
 
 async function goOnAlone(
   here: Host,
-  { facts }: Seen,
+  { facts }: Inspection,
   own: Side,
   options: RecoverOptions,
   ui: RecoverUi,
 ): Promise<RecoverResult> {
   const phase = ui.progress.phase("Missing", "checking whether the missing nodes are running");
-  const missing = await lookForMissing(here, facts, own);
-  phase.warn(missing.map(absenceWords).join("; "));
+  const missing = await probeMissingNodes(here, facts, own);
+  phase.warn(missing.map(formatAbsence).join("; "));
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
   const copies = newFolder();
@@ -222,7 +223,7 @@ async function assertCanYield(living: Side, yielding: readonly Side[]): Promise<
 }
 
 /** The member that was named, as the cluster writes it. */
-function keptMember(wanted: string | undefined, { facts, shells }: Seen): string | undefined {
+function keptMember(wanted: string | undefined, { facts, shells }: Inspection): string | undefined {
   if (wanted === undefined) return undefined;
   const member = facts.members.find(({ name, address }) => sameName(name, wanted) || address === wanted);
   if (!member) {
@@ -236,7 +237,7 @@ function keptMember(wanted: string | undefined, { facts, shells }: Seen): string
 }
 
 function newFolder(): string {
-  return `${BACKUPS}/recover-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+  return `${BACKUPS}/recover-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
 }
 
 function notReached(name: string): UserError {

@@ -1,18 +1,19 @@
 import { dirname } from "node:path";
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Host, type Writer } from "../../host/host.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
 import { orFail, poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { must as mustWrite, replacePveFile } from "../../pve/config-files.ts";
+import { must as mustWrite, replacePveFile } from "../../pve/files/config-files.ts";
 import { parseMembers, parsePvecmStatus } from "../../pve/membership.ts";
 import { counted } from "../import/format.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
-import { makeCopies } from "../rollback/backups.ts";
+import { makeBackups } from "../rollback/backups.ts";
 import { endUnits } from "../rollback/restore.ts";
 import { readSideFiles, type Salvage, salvage } from "./compare-sides.ts";
 import { type Side, type SideMember, sideName, speaker, YIELDS_TO } from "./facts.ts";
-import { giveQuorum } from "./force-quorum.ts";
+import { forceQuorum } from "./force-quorum.ts";
 
 const CONF = "/etc/corosync/corosync.conf";
 
@@ -42,7 +43,7 @@ export function planSplit({ living, yielding, saved, copies }: Choice): Plan {
       copyOf(living.members.slice(0, 1), copies),
       stopCorosync(members, living, copies),
       copyOf(members, copies),
-      ...(living.quorate ? [] : [giveQuorum(living)]),
+      ...(living.quorate ? [] : [forceQuorum(living)]),
       putBack(yielding, living, copies, back),
       takeOver(members, living, copies),
       startCorosync(members, living),
@@ -104,7 +105,7 @@ function copyOf(members: readonly SideMember[], copies: string): Step {
         members.map(({ shell }) =>
           shell.change({ what: `back up /etc/pve to ${copies}`, undo: `rm -r ${copies}` }, async (writer) => {
             // The last file of a copy that is whole.
-            if (!(await writer.list(copies)).includes("digests")) await makeCopies(writer, copies);
+            if (!(await writer.list(copies)).includes("digests")) await makeBackups(writer, copies);
           }),
         ),
       );
@@ -289,7 +290,7 @@ export function unfinished(members: readonly SideMember[]): { keep: string; copi
       /^([\w-]+) (\S+\/recover-(\d{4}-\d\d-\d\d)T[\w-]+)$/.exec(yieldsTo ?? "") ?? [];
     if (keep === undefined || folder === undefined || day === undefined) continue;
     // An old note is of another split: with its folder there would be no copy of this one.
-    const isRecent = Date.now() - Date.parse(day) < 2 * 86_400_000;
+    const isRecent = clock.now() - Date.parse(day) < 2 * 86_400_000;
     const isOwn = dirname(folder) === BACKUPS;
     if (isRecent && isOwn && facts.units.get("corosync") !== "active") return { keep, copies: folder };
   }

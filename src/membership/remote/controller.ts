@@ -1,14 +1,16 @@
 import { UserError } from "../../errors.ts";
 import { type Host, PROGRAM } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
-import { membershipWords } from "../../links/discovery/claims.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { formatMembership } from "../../links/discovery/claims.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { agreed, type Phase, type ShownPlan } from "../../ui.ts";
 import { isSameCluster } from "../up/decide.ts";
 import { formCluster } from "./form.ts";
 import {
+  type ControllerOptions,
+  type ControllerResult,
   type InTailnet,
   makeSeat,
   namesOf,
@@ -17,8 +19,6 @@ import {
   runOn,
   type Seat,
   type Seated,
-  type SeatOptions,
-  type SeatResult,
   type SeatUi,
 } from "./hosts.ts";
 import { upThere } from "./remote-up.ts";
@@ -28,12 +28,12 @@ import { type Connections, needsPerson, type Target } from "./ssh.ts";
  * `tailmox up` on all these hosts, from wherever this runs: each does its own part, by its own tailmox. A host that fails
  * is left where it stands, and the others go on.
  */
-export async function upFromSeat(
+export async function upFromController(
   here: Host,
   connections: Connections,
-  options: SeatOptions,
+  options: ControllerOptions,
   ui: SeatUi,
-): Promise<SeatResult> {
+): Promise<ControllerResult> {
   const seat = makeSeat(options, ui);
   const hosts = await reachAll(seat, here, connections);
   ui.progress.note(...(await Promise.all(hosts.map(({ host }) => otherCopies(host)))).flat());
@@ -43,7 +43,7 @@ export async function upFromSeat(
   if (!options.staging) await formCluster(seat, inTailnet);
   else if (!options.dryRun) for (const { name } of inTailnet) seat.end(name, "staged");
   const members = hosts.filter(({ name }) => !["failed", "dry run"].includes(seat.endOf(name).outcome));
-  const places = await Promise.all(members.map(({ host }) => readPlace(host).catch(() => undefined)));
+  const places = await Promise.all(members.map(({ host }) => readMembership(host).catch(() => undefined)));
   const cluster = places.flatMap((place) => (place?.kind === "member" ? [place.cluster] : []))[0];
   return { hosts: seat.ends(), cluster };
 }
@@ -55,14 +55,14 @@ async function reachAll(seat: Seat, here: Host, connections: Connections): Promi
   const look = async (target: Target, line: Phase): Promise<readonly [Seated, string]> => {
     const host = here.other(await connections.open(target));
     // What an earlier run of this has left under way there goes first: in the middle of a join nothing is certain.
-    line.doing("waiting for any running tailmox command");
+    line.update("waiting for any running tailmox command");
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: options.upMs });
-    line.doing("checking this host");
+    line.update("checking this host");
     const node = await readLocalNode(host);
-    const [place, address] = [await readPlace(host), await tailnetAddress(host, options.tag)];
+    const [place, address] = [await readMembership(host), await tailnetAddress(host, options.tag)];
     const program = await programFor(host);
     const isReady = await hasProgram(host, program);
-    const is = place.kind === "member" ? `in "${place.cluster.name}"` : membershipWords(place);
+    const is = place.kind === "member" ? `in "${place.cluster.name}"` : formatMembership(place);
     const words = `${node.name}, Proxmox VE ${node.pve.version}, ${is}`;
     return [{ name: target.name, host, node, place, address, program, isReady }, words];
   };

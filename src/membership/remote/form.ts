@@ -2,7 +2,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { agreed } from "../../ui.ts";
 import { acceptKey, readRootKey, withdrawKey } from "../steps/authorize.ts";
@@ -72,7 +72,7 @@ async function found(seat: Seat, hosts: readonly InTailnet[]): Promise<InTailnet
 
 /** Somebody may have clustered one of them while the plan was read. */
 async function assertAlone(hosts: readonly Seated[]): Promise<void> {
-  const places = await Promise.all(hosts.map(({ host }) => readPlace(host)));
+  const places = await Promise.all(hosts.map(({ host }) => readMembership(host)));
   const member = hosts[places.findIndex(({ kind }) => kind === "member")];
   if (!member) return;
   throw new UserError("E_CLUSTER_CHANGED", `${member.name} has joined a cluster in the meantime`, {

@@ -3,12 +3,12 @@ import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Program } from "../../host/program.ts";
 import type { LocalNode } from "../../pve/node.ts";
-import type { Cluster, Place } from "../../pve/types.ts";
+import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import type { Phase, ShownPlan, Together, Ui } from "../../ui.ts";
 import { planThere, type RemoteEnd, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 
-export interface SeatOptions {
+export interface ControllerOptions {
   readonly targets: readonly Target[];
   /** Flags of `tailmox up` that go on to each host. */
   readonly flags: readonly string[];
@@ -30,10 +30,10 @@ interface HostEnd {
   readonly error?: UserError;
 }
 
-export interface SeatResult {
+export interface ControllerResult {
   readonly hosts: readonly HostEnd[];
   /** Undefined where none of them is a member. */
-  readonly cluster: Cluster | undefined;
+  readonly cluster: ClusterStatus | undefined;
 }
 
 export type SeatUi = Ui & Together;
@@ -43,7 +43,7 @@ export interface Seated {
   readonly name: string;
   readonly host: Host;
   readonly node: LocalNode;
-  readonly place: Place;
+  readonly place: Membership;
   readonly program: Program;
   /** It has this very tailmox. */
   readonly isReady: boolean;
@@ -54,7 +54,7 @@ export interface Seated {
 export type InTailnet = Seated & { readonly address: string };
 
 export interface Seat {
-  readonly options: SeatOptions;
+  readonly options: ControllerOptions;
   readonly ui: SeatUi;
   end(name: string, outcome: HostEnd["outcome"]): void;
   fail(name: string, error: unknown): void;
@@ -70,7 +70,7 @@ export interface Seat {
   ): Promise<T[]>;
 }
 
-export function makeSeat(options: SeatOptions, ui: SeatUi): Seat {
+export function makeSeat(options: ControllerOptions, ui: SeatUi): Seat {
   const ends = new Map<string, HostEnd>();
   const endOf = (host: string): HostEnd => ends.get(host) ?? { host, outcome: "nothing to do" };
   const fail = (host: string, cause: unknown) => {
@@ -120,7 +120,7 @@ export function makeSeat(options: SeatOptions, ui: SeatUi): Seat {
 }
 
 const still = () => undefined;
-const NO_LINE: Phase = { doing: still, ok: still, absent: still, warn: still, pause: still };
+const NO_LINE: Phase = { update: still, ok: still, absent: still, warn: still, pause: still };
 
 /** What `tailmox up` would do there; each warning once. */
 export async function planOf(
@@ -138,7 +138,7 @@ export async function planOf(
 export function runOn(seat: Seat, { name }: Seated, line: Phase, flags: readonly string[]): RemoteRun {
   const { authKey, upMs } = seat.options;
   const visit: RemoteRun["visit"] = (words, url) => seat.ui.progress.visit(`${name}: ${words}`, url);
-  return { flags, authKey, timeoutMs: upMs, doing: line.doing, visit };
+  return { flags, authKey, timeoutMs: upMs, doing: line.update, visit };
 }
 
 interface Planned {

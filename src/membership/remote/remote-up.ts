@@ -1,6 +1,7 @@
 import { z } from "zod";
 import { ERROR_CODES, type ErrorCode, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import { type Argv, type Host, PROGRAM } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { parseJson } from "../../host/json.ts";
@@ -50,8 +51,8 @@ function argvOf(how: "--dry-run" | "--yes", { flags, authKey }: RemoteRun): Argv
 type Attempt = (options: Parameters<Host["run"]>[1]) => Promise<RunResult>;
 
 async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<RemoteEnd> {
-  const deadline = performance.now() + run.timeoutMs;
-  const leftMs = () => Math.max(1_000, Math.ceil(deadline - performance.now()));
+  const deadline = clock.monotonic() + run.timeoutMs;
+  const leftMs = () => Math.max(1_000, Math.ceil(deadline - clock.monotonic()));
   for (let lost = 0; ; ) {
     assertNotStopped();
     const input = run.authKey === undefined ? {} : { input: run.authKey };
@@ -69,9 +70,9 @@ async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<
     if (result.timedOut || (!said && !isLost) || lost > MOST_LOST) {
       throw unheard(host.name, result);
     }
-    if (said && performance.now() >= deadline) throw asError(said.error);
+    if (said && clock.monotonic() >= deadline) throw asError(said.error);
     run.doing(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
-    await Bun.sleep(AGAIN_MS);
+    await clock.sleep(AGAIN_MS);
     // Ends with the run that it shows.
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: leftMs() });
   }

@@ -1,7 +1,7 @@
 import type { Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { leftToHa, readHaStatus, untilHaIsLed } from "../../pve/ha-status.ts";
+import { leftToHa, readHaStatus, untilHaIsLed } from "../../pve/ha/status.ts";
 import { forgetEntries } from "./forget-node.ts";
 import { HA_FILES, type Parting } from "./references.ts";
 import { absentDisks } from "./stranded-guests.ts";

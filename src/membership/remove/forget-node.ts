@@ -3,14 +3,14 @@ import { messageOf } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
-import { editPveFile, must } from "../../pve/config-files.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { editPveFile, must } from "../../pve/files/config-files.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { type Member, sameName } from "../../pve/types.ts";
+import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { type GoingRoot, keyIn, keysOfNobody, keysOfNode, sharesKey } from "../root-keys.ts";
 import { forgetRootKey, readClusterKeys, readRootKey } from "../steps/authorize.ts";
-import { bringMemberNames, type ReachMember } from "../steps/names-everywhere.ts";
+import { distributeNodeNames, type ReachNode } from "../steps/names-everywhere.ts";
 import { type ConfigFile, changedEntries, type Parting, withoutNode } from "./references.ts";
 
 /** True as well where nobody can tell. */
@@ -67,7 +67,7 @@ export async function editEntries(
  * Brings the new node list to the members' disks: one that lost its power now would start with the old one
  * (docs/facts/proxmox.md#after-a-split).
  */
-export async function syncMembers(members: readonly Member[], reach: ReachMember): Promise<void> {
+export async function syncNodes(members: readonly ClusterNode[], reach: ReachNode): Promise<void> {
   await Promise.all(
     members
       .filter(({ online }) => online)
@@ -99,7 +99,7 @@ export function forgetKey(going: GoingRoot): Step {
 }
 
 /** Root keys of members, by which a line is theirs whatever name stands behind it. */
-export async function readRootKeys(members: readonly Member[], reach: ReachMember): Promise<string[]> {
+export async function readRootKeys(members: readonly ClusterNode[], reach: ReachNode): Promise<string[]> {
   const keys = members
     .filter(({ online }) => online)
     .map(async (member) => {
@@ -158,9 +158,9 @@ async function removeFolder(writer: Writer, folder: string, copy: string): Promi
 /** The names that tailmox wrote into /etc/hosts on the members; what others wrote there stays. */
 export function forgetName(
   node: string,
-  members: readonly Member[],
+  members: readonly ClusterNode[],
   knownBy: readonly string[],
-  reach: ReachMember,
+  reach: ReachNode,
 ): Step {
   return {
     name: "hosts file",
@@ -177,7 +177,7 @@ export function forgetName(
         const missed = wanted.map(async (member) => {
           const shell = await reach(member);
           if (typeof shell === "string") return [`${member.name} (${shell})`];
-          const trouble = await bringMemberNames(shell, member, members).then(() => undefined, messageOf);
+          const trouble = await distributeNodeNames(shell, member, members).then(() => undefined, messageOf);
           return trouble === undefined ? [] : [`${member.name} (${trouble})`];
         });
         const left = (await Promise.all(missed)).flat();
@@ -192,8 +192,8 @@ export function forgetName(
 /** The members on which tailmox's own lines have the name; those that cannot be asked are not among them. */
 export async function whoKnows(
   node: string,
-  members: readonly Member[],
-  reach: ReachMember,
+  members: readonly ClusterNode[],
+  reach: ReachNode,
 ): Promise<string[]> {
   const found = members.map(async (member) => {
     const shell = await reach(member);

@@ -1,7 +1,7 @@
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { editPveFile, must } from "../../pve/config-files.ts";
-import { listOf, parseSections, setting } from "../../pve/section-file.ts";
+import { editPveFile, must } from "../../pve/files/config-files.ts";
+import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
 import { storageOfSecret } from "../import/storages.ts";
 import { parseUserConfig, rightOf, withoutGone } from "../import/user-config.ts";
 import type { Parting } from "./references.ts";

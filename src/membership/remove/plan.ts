@@ -1,16 +1,16 @@
 import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { must } from "../../pve/config-files.ts";
-import { withHaDisarmed } from "../../pve/ha.ts";
+import { must } from "../../pve/files/config-files.ts";
+import { withHaDisarmed } from "../../pve/ha/ha.ts";
 import { removeNode } from "../../pve/pvecm.ts";
-import { majorityOf, spareOf, spareWords } from "../../pve/quorum.ts";
-import type { Cluster, Member } from "../../pve/types.ts";
+import { formatSpare, majorityOf, spareOf } from "../../pve/quorum.ts";
+import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import { counted } from "../import/format.ts";
-import { removeVote } from "../qdevice/steps.ts";
-import { makeCopies } from "../rollback/backups.ts";
+import { removeQdevice } from "../qdevice/steps.ts";
+import { makeBackups } from "../rollback/backups.ts";
 import type { GoingRoot } from "../root-keys.ts";
-import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { ReachNode } from "../steps/names-everywhere.ts";
 import { forgetHa } from "./forget-ha.ts";
 import {
   forgetEntries,
@@ -19,21 +19,21 @@ import {
   forgetName,
   isListed,
   keyWarnings,
-  syncMembers,
+  syncNodes,
 } from "./forget-node.ts";
 import { JOB_FILES, type Parting } from "./references.ts";
 import type { StrandedGuest } from "./stranded-guests.ts";
 
 /** All that is known before anything is changed. */
 export interface RemovalFacts {
-  readonly own: Member;
-  readonly cluster: Cluster;
+  readonly own: ClusterNode;
+  readonly cluster: ClusterStatus;
   /** As the cluster writes it. */
   readonly node: string;
   /** Its entry in the node list; undefined where only its traces are left. */
-  readonly listed: Member | undefined;
-  readonly staying: readonly Member[];
-  readonly reach: ReachMember;
+  readonly listed: ClusterNode | undefined;
+  readonly staying: readonly ClusterNode[];
+  readonly reach: ReachNode;
   /** Shells of those that stay and are there. */
   readonly shells: readonly Host[];
   readonly guests: readonly StrandedGuest[];
@@ -96,7 +96,7 @@ export function planRemoval(facts: RemovalFacts, { copies, votes, plane }: PlanC
       copyState(copies),
       ...(listed ? [leaveNodeList(listed, staying, reach)] : []),
       // After that, as Proxmox wants all members there for it.
-      ...(losesVote(cluster, listed) ? [removeVote(facts.shells)] : []),
+      ...(losesVote(cluster, listed) ? [removeQdevice(facts.shells)] : []),
       // Before the guests move: HA would start them by itself.
       ...(ha.length > 0 ? [forgetHa(parting, ha, node)] : []),
       // Before their replication jobs go, which tell a second run where the copies are.
@@ -109,7 +109,7 @@ export function planRemoval(facts: RemovalFacts, { copies, votes, plane }: PlanC
       // Last: by it a second run knows that something is left.
       forgetFolder(node, copies),
     ],
-    forecast: `Votes now: ${votesWords(votes.before)}. Afterwards: ${seatWords(seatsWithout(cluster, listed))}.`,
+    forecast: `Votes now: ${formatVotes(votes.before)}. Afterwards: ${formatVoters(seatsWithout(cluster, listed))}.`,
     losses: [
       ...(listed
         ? [
@@ -161,13 +161,17 @@ export function copyState(copies: string): Step {
     check: async () => false,
     do: async (host) => {
       const change = { what: `back up /etc/pve to ${copies}`, undo: `rm -r ${copies}` };
-      await host.change(change, (writer) => makeCopies(writer, copies));
+      await host.change(change, (writer) => makeBackups(writer, copies));
       return "saved";
     },
   };
 }
 
-function leaveNodeList({ name, link0 }: Member, staying: readonly Member[], reach: ReachMember): Step {
+function leaveNodeList(
+  { name, link0 }: ClusterNode,
+  staying: readonly ClusterNode[],
+  reach: ReachNode,
+): Step {
   return {
     name: "node list",
     title: `remove ${name} from the cluster's node list`,
@@ -177,7 +181,7 @@ function leaveNodeList({ name, link0 }: Member, staying: readonly Member[], reac
       await withHaDisarmed(host, doing, async () => {
         doing("pvecm delnode");
         await removeNode(host, { name, address: link0 });
-        await syncMembers(staying, reach);
+        await syncNodes(staying, reach);
       });
       return `the cluster now has ${counted(staying.length, "node")}`;
     },
@@ -232,7 +236,7 @@ function guestName({ id, kind, name }: StrandedGuest): string {
   return `${kind === "lxc" ? "container" : "VM"} ${id}${name === "" ? "" : ` (${name})`}`;
 }
 
-export function votesNow({ expectedVotes, presentVotes }: Cluster): Votes {
+export function votesNow({ expectedVotes, presentVotes }: ClusterStatus): Votes {
   return votes(expectedVotes, presentVotes);
 }
 
@@ -240,13 +244,13 @@ export function votesNow({ expectedVotes, presentVotes }: Cluster): Votes {
  * By the members that stay, as corosync counts again after `pvecm delnode`: until then it may expect fewer votes, because
  * somebody told it to (`pvecm expected`, `tailmox recover`).
  */
-export function seatsWithout(cluster: Cluster, listed: Member | undefined): readonly Seat[] {
-  const seats = losesVote(cluster, listed) ? cluster.members : seatsNow(cluster);
+export function seatsWithout(cluster: ClusterStatus, listed: ClusterNode | undefined): readonly Voter[] {
+  const seats = losesVote(cluster, listed) ? cluster.members : currentVoters(cluster);
   return seats.filter((seat) => seat !== listed);
 }
 
 /** All that have votes: the members, and the host of a third vote. */
-export function seatsNow({ members, qdevice, presentVotes }: Cluster): readonly Seat[] {
+export function currentVoters({ members, qdevice, presentVotes }: ClusterStatus): readonly Voter[] {
   if (!qdevice) return members;
   const present = members.reduce((sum, { online, votes }) => sum + (online ? votes : 0), 0);
   // With an even number of members the third vote is one.
@@ -254,7 +258,7 @@ export function seatsNow({ members, qdevice, presentVotes }: Cluster): readonly 
 }
 
 /** A third vote is worth nothing where an odd number stays, and stops a last member once the vote host is off. */
-function losesVote({ qdevice, members }: Cluster, listed: Member | undefined): boolean {
+function losesVote({ qdevice, members }: ClusterStatus, listed: ClusterNode | undefined): boolean {
   return qdevice && members.filter((member) => member !== listed).length % 2 === 1;
 }
 
@@ -262,21 +266,21 @@ function votes(expected: number, present: number): Votes {
   return { expected, present, quorum: majorityOf(expected) };
 }
 
-export function votesWords({ expected, present, quorum }: Votes): string {
+export function formatVotes({ expected, present, quorum }: Votes): string {
   return `${present} of ${expected} votes, ${quorum} needed`;
 }
 
 /** A host with votes, present or not. */
-export type Seat = Pick<Member, "name" | "votes" | "online">;
+export type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
 
-export function votesOfSeats(seats: readonly Seat[]): Votes {
-  const sum = (voters: readonly Seat[]) => voters.reduce((all, seat) => all + seat.votes, 0);
+export function votesOfVoters(seats: readonly Voter[]): Votes {
+  const sum = (voters: readonly Voter[]) => voters.reduce((all, seat) => all + seat.votes, 0);
   return votes(sum(seats), sum(seats.filter(({ online }) => online)));
 }
 
 /** The votes, and who may fail then. */
-export function seatWords(seats: readonly Seat[]): string {
-  const votes = votesOfSeats(seats);
+export function formatVoters(seats: readonly Voter[]): string {
+  const votes = votesOfVoters(seats);
   const present = seats.filter(({ online }) => online);
-  return `${votesWords(votes)}; ${spareWords(spareOf(present, votes.quorum))}`;
+  return `${formatVotes(votes)}; ${formatSpare(spareOf(present, votes.quorum))}`;
 }

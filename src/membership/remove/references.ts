@@ -5,7 +5,7 @@ import {
   type Section,
   type SectionEdit,
   setting,
-} from "../../pve/section-file.ts";
+} from "../../pve/files/section-file.ts";
 
 /** A node that is in the cluster no longer, and what became of the guests. */
 export interface Parting {

@@ -1,33 +1,34 @@
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Gate, type Host, type Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
 import { applySteps } from "../../host/step.ts";
-import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/fencing.ts";
-import { armHaAgain } from "../../pve/ha.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
+import { armHaAgain } from "../../pve/ha/ha.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { assertSameMembers, noCluster, readPlace } from "../../pve/membership.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { assertSameNodes, noCluster, readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
-import { awayWords, STAYS_BEHIND } from "../../pve/planned-absence.ts";
+import { formatAway, STAYS_BEHIND } from "../../pve/planned-absence.ts";
 import { reachHost } from "../../pve/ssh.ts";
-import { isOpen, takeoversWith } from "../../pve/state/failovers.ts";
-import { type Cluster, type Member, sameName } from "../../pve/types.ts";
+import { failoversWith, isOpen } from "../../pve/state/failovers.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import { agreed, type Ui } from "../../ui.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
-import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { ReachNode } from "../steps/names-everywhere.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
 import {
+  formatVotes,
   planRemoval,
   type RemovalFacts,
   seatsWithout,
   type Votes,
   votesNow,
-  votesOfSeats,
-  votesWords,
+  votesOfVoters,
 } from "./plan.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "./references.ts";
 import { type StrandedGuest, strandedGuests } from "./stranded-guests.ts";
@@ -61,19 +62,19 @@ export interface RemoveResult {
  * Takes a host that is off out of this member's cluster, with all that it leaves behind; its guests go to a member that
  * has their disks. Run again it goes on where it stopped. Source: docs/facts/proxmox.md#removing-a-node.
  */
-export async function removeMember(
+export async function removeFromCluster(
   here: Host,
   options: RemoveOptions,
   ui: Ui & { readonly gate: Gate },
 ): Promise<RemoveResult> {
   const phase = ui.progress.phase("Cluster", `checking ${options.node} and the remaining nodes`);
-  const facts = await readFacts(here, options, ui, phase.doing);
+  const facts = await readFacts(here, options, ui);
   const { cluster, node, guests, own, staying } = facts;
-  const votes = { before: votesNow(cluster), after: votesOfSeats(seatsWithout(cluster, facts.listed)) };
-  phase.ok(`"${cluster.name}", ${votesWords(votes.before)}; ${node} is offline`);
-  const copies = `${BACKUPS}/remove-${node}-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+  const votes = { before: votesNow(cluster), after: votesOfVoters(seatsWithout(cluster, facts.listed)) };
+  phase.ok(`"${cluster.name}", ${formatVotes(votes.before)}; ${node} is offline`);
+  const copies = `${BACKUPS}/remove-${node}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
   const plan = planRemoval(facts, { copies, votes, plane: options.plane });
-  const unsaved = (await takeoversWith(here, node))
+  const unsaved = (await failoversWith(here, node))
     .filter((one) => isOpen(one) && one.lost === node)
     .map(({ guest }) => `The unreplicated changes of guest ${guest} on ${node} will not be saved.`);
   const result = {
@@ -84,7 +85,7 @@ export async function removeMember(
     copies,
     device: facts.device?.name ?? null,
   };
-  const away = awayWords(facts.listed ? staying.filter((member) => member.away?.catchesUp) : []);
+  const away = formatAway(facts.listed ? staying.filter((member) => member.away?.catchesUp) : []);
   const usesHa = hasHaResources(await here.text(HA_RESOURCES), facts.parting.outOfHa);
   const fencing = fencingWarnings(usesHa, seatsWithout(cluster, facts.listed));
   if (!(await agreed({ ...plan, losses: [...plan.losses, ...unsaved, ...away, ...fencing] }, options, ui)))
@@ -92,9 +93,9 @@ export async function removeMember(
   const keeper = await keeperOf(staying, facts.reach);
   const holder = { name: own.name, address: own.link0, work: `is removing ${node}` };
   const waiting = ui.progress.phase("Lock", "acquiring the cluster's join lock");
-  await underJoinLock(keeper, holder, { waitMs: 120_000, doing: waiting.doing }, async () => {
+  await withClusterLock(keeper, holder, { waitMs: 120_000, doing: waiting.update }, async () => {
     waiting.ok(`acquired on ${keeper.name}; joins are blocked until this is done`);
-    await assertSameMembers(here, cluster.members);
+    await assertSameNodes(here, cluster.members);
     await assertStillOff(here, node);
     await applySteps(here, plan.steps, ui.progress);
     // A run that was killed may have left HA disarmed.
@@ -107,11 +108,10 @@ export async function removeMember(
 async function readFacts(
   here: Host,
   { node: wanted, acceptRisks, plane, dryRun }: RemoveOptions,
-  ui: Ui & { readonly gate: Gate },
   doing: (words: string) => void,
 ): Promise<RemovalFacts> {
   const local = await readLocalNode(here);
-  const place = await readPlace(here);
+  const place = await readMembership(here);
   if (place.kind !== "member") throw noCluster(local.name);
   const { cluster } = place;
   const own = cluster.members.find(({ name }) => sameName(name, local.name));
@@ -126,7 +126,7 @@ async function readFacts(
   // Without quorum HA does nothing yet; it begins when this host has been let decide alone.
   if (cluster.quorate && !dryRun) await letHaFinish(here, node, doing);
   const takenByHa = cluster.quorate && dryRun ? await waitingForHa(here, node) : [];
-  const reach = reacher(here, own, ui);
+  const reach = reacher(here, own);
   const shells = await Promise.all(
     [own, ...staying.filter((member) => member !== own && member.online)].map(
       async ({ name, ...member }) => [name, await reach({ name, ...member })] as const,
@@ -152,13 +152,13 @@ async function readFacts(
 }
 
 /** One connection to each member, asked for once. */
-function reacher(here: Host, own: Member, { gate, journal }: Ui & { readonly gate: Gate }): ReachMember {
-  const asked = new Map<string, ReturnType<ReachMember>>();
+function reacher(here: Host, own: ClusterNode): ReachNode {
+  const asked = new Map<string, ReturnType<ReachNode>>();
   return (member) => {
     const known = asked.get(member.name);
     if (known) return known;
     const host = { name: member.name, address: member.link0, here: member.name === own.name };
-    const reaching = reachHost(here, host, { gate, journal }).then((reached) =>
+    const reaching = reachHost(here, host).then((reached) =>
       reached.kind === "host" ? reached.host : reached.why,
     );
     asked.set(member.name, reaching);
@@ -206,7 +206,7 @@ async function assertRemovable(
 
 /** Between the plan and somebody's yes it may have been switched on. */
 async function assertStillOff(here: Reader, node: string): Promise<void> {
-  const place = await readPlace(here);
+  const place = await readMembership(here);
   const members = place.kind === "member" ? place.cluster.members : [];
   if (members.some(({ name, online }) => name === node && online)) {
     throw alive(node, "it has come online since the plan was made", false);
@@ -248,7 +248,7 @@ async function findDevice(plane: ControlPlane, address: string | undefined): Pro
   return devices.find(({ addresses }) => address !== undefined && addresses.includes(address));
 }
 
-async function keeperOf(staying: readonly Member[], reach: ReachMember): Promise<Host> {
+async function keeperOf(staying: readonly ClusterNode[], reach: ReachNode): Promise<Host> {
   const keeper = staying.find(({ online }) => online) ?? staying[0];
   const shell = keeper && (await reach(keeper));
   if (typeof shell === "object") return shell;
@@ -260,7 +260,7 @@ async function keeperOf(staying: readonly Member[], reach: ReachMember): Promise
 
 /** The facts once more: an exit status alone proves nothing. */
 async function verify(here: Host, node: string): Promise<void> {
-  const place = await readPlace(here);
+  const place = await readMembership(here);
   const isListed = place.kind !== "member" || place.cluster.members.some(({ name }) => name === node);
   const hasFolder = (await here.list("/etc/pve/nodes")).includes(node);
   if (!isListed && !hasFolder && place.cluster.quorate) return;
@@ -275,7 +275,7 @@ async function verify(here: Host, node: string): Promise<void> {
   });
 }
 
-function ownNode(node: string, { members }: Cluster): UserError {
+function ownNode(node: string, { members }: ClusterStatus): UserError {
   const last = members.length === 1 ? ", and the only one in the cluster" : "";
   return new UserError("E_OWN_NODE", `${node} is this node${last}; tailmox remove only removes other nodes`, {
     likely: "you gave the wrong name, or ran the command on the wrong node",
@@ -283,14 +283,17 @@ function ownNode(node: string, { members }: Cluster): UserError {
   });
 }
 
-function noSuchNode(wanted: string, { name, members }: Cluster): UserError {
+function noSuchNode(wanted: string, { name, members }: ClusterStatus): UserError {
   return new UserError("E_NO_SUCH_NODE", `"${name}" has no node named ${wanted}, and no leftovers of one`, {
     likely: `its nodes are ${members.map((member) => member.name).join(", ")}`,
     fix: "use one of these names",
   });
 }
 
-function noQuorum({ name, presentVotes, expectedVotes }: Cluster, listed: Member | undefined): UserError {
+function noQuorum(
+  { name, presentVotes, expectedVotes }: ClusterStatus,
+  listed: ClusterNode | undefined,
+): UserError {
   return new UserError(
     "E_CLUSTER_NOT_WHOLE",
     `"${name}" has ${presentVotes} of ${expectedVotes} votes, and no quorum`,

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { PROXMOX_MS, pveshGet } from "../../pve/ask.ts";
-import { isOn, listOf, parseSections, type Section, setting } from "../../pve/section-file.ts";
+import { isOn, listOf, parseSections, type Section, setting } from "../../pve/files/section-file.ts";
 
 type GuestKind = "qemu-server" | "lxc";
 

@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { type Argv, BACKUPS, PROGRAM, type Writer } from "../../host/host.ts";
 import { orFail, SYNC_MS } from "../../host/run.ts";
 import { APPLY_UNIT } from "../../host/unit.ts";
@@ -17,7 +18,7 @@ import {
   RUN_FILE,
   UNIT_DIR,
 } from "../../pve/state/join-guard.ts";
-import { makeCopies, READY_DATABASE, readyDatabase } from "./backups.ts";
+import { makeBackups, READY_DATABASE, readyDatabase } from "./backups.ts";
 
 export interface GuardSpec {
   readonly node: string;
@@ -34,9 +35,9 @@ export interface GuardSpec {
  * then. That needs neither the network, nor this process, nor the program's present file. Throws E_GUARD, and then
  * nothing is armed.
  */
-export async function armGuard(writer: Writer, spec: GuardSpec, now = new Date()): Promise<Armed> {
+export async function armGuard(writer: Writer, spec: GuardSpec, now = new Date(clock.now())): Promise<Armed> {
   const folder = `${BACKUPS}/join-${now.toISOString().replace(/[:.]/g, "-")}`;
-  const copies = await makeCopies(writer, folder);
+  const copies = await makeBackups(writer, folder);
   try {
     return await arm(writer, spec, { copies: folder, ...copies }, now);
   } catch (error) {

@@ -34,7 +34,7 @@ interface Copies {
  * Copies into `folder` (0700, files 0600) all that a join replaces: the database behind /etc/pve, /etc/pve as a
  * readable archive, and the files outside. On the disk when it returns. Throws E_GUARD: nothing else was changed then.
  */
-export async function makeCopies(writer: Writer, folder: string): Promise<Copies> {
+export async function makeBackups(writer: Writer, folder: string): Promise<Copies> {
   await must(writer, ["install", "-d", "-m", "0700", folder, `${folder}/files`]);
   await copyDatabase(writer, folder);
   const copies: Copies = { saved: [], absent: [] };
@@ -43,7 +43,7 @@ export async function makeCopies(writer: Writer, folder: string): Promise<Copies
       copies.absent.push(path);
       continue;
     }
-    const copy = copyOf(folder, path);
+    const copy = backupOf(folder, path);
     await must(writer, ["install", "-d", dirname(copy)]);
     await must(writer, ["cp", "-a", "-T", "--", path, copy]);
     if (!(await isSame(writer, copy, path)))
@@ -64,7 +64,7 @@ export async function isThere(reader: Reader, path: string): Promise<boolean> {
   return (await reader.list(dirname(path))).includes(basename(path));
 }
 
-export function copyOf(folder: string, path: string): string {
+export function backupOf(folder: string, path: string): string {
   return `${folder}/files${path}`;
 }
 

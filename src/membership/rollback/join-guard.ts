@@ -1,4 +1,5 @@
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/unit.ts";
@@ -44,7 +45,7 @@ type Done = Pick<GuardReport, "outcome" | "files" | "differing" | "trouble">;
 
 async function keepOrRestore(writer: Writer, armed: Armed): Promise<Done> {
   // A missing quorum does not mean that the join failed: the other member may just be rebooting.
-  if (!(await isJoining(writer)) || (await isQuorateMember(writer))) {
+  if (!(await isJoining(writer)) || (await isQuorateNode(writer))) {
     await finishJoin(writer, armed);
     return { outcome: "kept", files: 0, differing: [] };
   }
@@ -58,7 +59,7 @@ async function keepOrRestore(writer: Writer, armed: Armed): Promise<Done> {
 
 /** On a full disk only the service's line in the journal is left. */
 async function report(writer: Writer, { node, cluster, copies }: Armed, done: Done): Promise<GuardReport> {
-  const text: GuardReport = { node, cluster, copies, at: new Date().toISOString(), ...done };
+  const text: GuardReport = { node, cluster, copies, at: new Date(clock.now()).toISOString(), ...done };
   try {
     // An older one would be taken for it.
     await writer.remove(REPORT_FILE);
@@ -89,7 +90,7 @@ export function keepIfTakenIn(outputOfPvecm: string): readonly Argv[] {
 }
 
 /** Whether this host is in a cluster and quorate, by corosync and by pmxcfs. */
-export async function isQuorateMember(reader: Reader): Promise<boolean> {
+export async function isQuorateNode(reader: Reader): Promise<boolean> {
   const { stdout } = await reader.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 });
   if (parsePvecmStatus(stdout)?.quorate !== true) return false;
   const text = await reader.text("/etc/pve/.members").catch(() => undefined);

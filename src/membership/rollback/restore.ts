@@ -6,7 +6,7 @@ import { orFail, poll, SYNC_MS } from "../../host/run.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import { type Armed, BOOT_ID } from "../../pve/state/join-guard.ts";
-import { copyOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SYNC } from "./backups.ts";
+import { backupOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SYNC } from "./backups.ts";
 
 type Copies = Pick<Armed, "copies" | "saved" | "absent">;
 
@@ -61,7 +61,7 @@ export async function restoreOutside(writer: Writer, copies: Copies): Promise<Om
 /** Files outside of /etc/pve that are not as they were. */
 export async function differingOutside(writer: Writer, { copies, saved, absent }: Copies): Promise<string[]> {
   const differing: string[] = [];
-  for (const path of saved) if (!(await isSame(writer, copyOf(copies, path), path))) differing.push(path);
+  for (const path of saved) if (!(await isSame(writer, backupOf(copies, path), path))) differing.push(path);
   for (const path of absent) if (await isThere(writer, path)) differing.push(path);
   return differing;
 }
@@ -110,7 +110,7 @@ export async function putBack(writer: Writer, copies: Copies): Promise<void> {
 
 async function putBackOutside(writer: Writer, { copies, saved, absent }: Copies): Promise<void> {
   for (const path of saved) {
-    const copy = copyOf(copies, path);
+    const copy = backupOf(copies, path);
     if (await isSame(writer, copy, path)) continue;
     const ready = `${path}.tailmox`;
     await must(writer, ["rm", "-rf", "--", ready]);

@@ -2,7 +2,7 @@ import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/discovery/claims.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import {
   GUARD_SERVICE,
   type GuardReport,
@@ -12,7 +12,7 @@ import {
   readArmed,
   readReport,
 } from "../../pve/state/join-guard.ts";
-import { type Cluster, sameName } from "../../pve/types.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { disarmGuard } from "./arm.ts";
 import { endUnits, restoreOutside } from "./restore.ts";
 
@@ -23,7 +23,7 @@ export interface UndoSpec {
   readonly through: { readonly name: string };
   /** The unit that pvecm ran in. */
   readonly unit: string;
-  readonly askMember: () => Promise<Cluster | undefined>;
+  readonly askMember: () => Promise<ClusterStatus | undefined>;
   /** Takes this host out of the cluster's node list, by way of the member. */
   readonly takeOut: () => Promise<void>;
   /** Takes the root key out of the cluster that pvecm put there. */
@@ -82,7 +82,7 @@ async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side
         messageOf,
       )
     : undefined;
-  let cluster: Cluster | undefined;
+  let cluster: ClusterStatus | undefined;
   const whole = await poll(20_000, 1_000, async () => {
     cluster = await spec.askMember().catch(() => undefined);
     return cluster?.quorate && !isListed(cluster, spec) ? true : undefined;
@@ -187,7 +187,7 @@ async function readJoinState(
     node: string;
     address: string;
     through: { name: string };
-    askMember: () => Promise<Cluster | undefined>;
+    askMember: () => Promise<ClusterStatus | undefined>;
   },
 ): Promise<JoinState> {
   const [here, member] = await Promise.all([
@@ -204,7 +204,7 @@ async function readJoinState(
 
 /** Whether a cluster's node list has this very host, and not another of its name. */
 export function isListed(
-  { members }: Cluster,
+  { members }: ClusterStatus,
   { node, address }: { node: string; address: string },
 ): boolean {
   return members.some(({ name, link0 }) => sameName(name, node) && link0 === address);
@@ -212,7 +212,7 @@ export function isListed(
 
 async function describeHere(host: Host, node: string): Promise<{ words: string; touched: boolean }> {
   const [place, conf] = await Promise.all([
-    readPlace(host).catch(() => undefined),
+    readMembership(host).catch(() => undefined),
     host.list("/etc/corosync"),
   ]);
   const leftovers = conf.includes("authkey") || conf.includes("corosync.conf");

@@ -1,5 +1,6 @@
 import { messageOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
@@ -8,11 +9,11 @@ import { FIRST_ID } from "../../links/forecast/ring.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../../links/forecast/timers.ts";
 import { publishConf } from "../../links/tune/publish.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { forgetCreated, noteCreated, readCreated, readPlace } from "../../pve/membership.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { forgetCreated, noteCreated, readCreated, readMembership } from "../../pve/membership.ts";
 import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
-import type { Cluster, Place } from "../../pve/types.ts";
+import type { ClusterStatus, Membership } from "../../pve/types.ts";
 
 const WHY_TIMEOUTS =
   "the default timeouts assume a LAN; over the internet, even slight packet loss makes nodes drop out";
@@ -37,10 +38,10 @@ export function createCluster(spec: CreateSpec): Step {
     title: `create the cluster "${clusterName}" (link0 ${address}, node ID ${FIRST_ID}) with corosync timeouts for a WAN`,
     why: WHY_TIMEOUTS,
     usually: "usually 5 s",
-    check: async (host) => isQuorateIn(await readPlace(host), clusterName),
+    check: async (host) => isQuorateIn(await readMembership(host), clusterName),
     do: (host, doing) => {
       const holder = { name: node, address, work: "is creating this cluster" };
-      return underJoinLock(host, holder, { waitMs: 30_000, doing }, () => create(host, spec, doing));
+      return withClusterLock(host, holder, { waitMs: 30_000, doing }, () => create(host, spec, doing));
     },
   };
 }
@@ -56,7 +57,11 @@ async function create(
     { what: `pvecm create ${clusterName}`, undo: "tailmox help recovery" },
     async (writer) => {
       // Before, so that a run cut off here knows its own work again.
-      await noteCreated(writer, { cluster: clusterName, by: "tailmox up", at: new Date().toISOString() });
+      await noteCreated(writer, {
+        cluster: clusterName,
+        by: "tailmox up",
+        at: new Date(clock.now()).toISOString(),
+      });
       const output = await runInUnit(writer, pvecmCreate(clusterName, address), {
         unit: `tailmox-create-${process.pid}`,
         timeoutMs: 60_000,
@@ -87,13 +92,13 @@ function pvecmCreate(clusterName: string, address: string): Argv {
 }
 
 /** Standalone as before, or quorate in the new cluster; undefined while it is neither. */
-async function placeAfterCreate(host: Host, clusterName: string): Promise<Place | undefined> {
+async function placeAfterCreate(host: Host, clusterName: string): Promise<Membership | undefined> {
   // While pmxcfs restarts /etc/pve is away: that is no answer yet.
-  const place = await readPlace(host).catch(() => undefined);
+  const place = await readMembership(host).catch(() => undefined);
   return place && (place.kind === "standalone" || isQuorateIn(place, clusterName)) ? place : undefined;
 }
 
-function isQuorateIn(place: Place, clusterName: string): boolean {
+function isQuorateIn(place: Membership, clusterName: string): boolean {
   return place.kind === "member" && place.cluster.name === clusterName && place.cluster.quorate;
 }
 
@@ -109,7 +114,7 @@ function failed(clusterName: string, output: string): UserError {
  * A new key for a cluster of one whose own was lost: `pvecm create` does not bring it to the disk, and after a power
  * cut the file is empty and corosync does not start (seen in the lab). Nobody else has the old one.
  */
-export function foundersKey(cluster: Cluster): Step {
+export function foundersKey(cluster: ClusterStatus): Step {
   return {
     name: "corosync key",
     title: "generate a new corosync key, because a power failure left the key file empty",
@@ -125,7 +130,7 @@ export function foundersKey(cluster: Cluster): Step {
       });
       doing("waiting for quorum");
       const quorate = await poll(30_000, 500, async () => {
-        const place = await readPlace(host).catch(() => undefined);
+        const place = await readMembership(host).catch(() => undefined);
         return place?.kind === "member" && place.cluster.quorate ? true : undefined;
       });
       if (quorate) return "generated; the cluster is quorate";
@@ -142,13 +147,13 @@ export function foundersKey(cluster: Cluster): Step {
 }
 
 /** Whether `up` made this cluster of one, and its key did not reach the disk. */
-async function lacksKey(reader: Reader, cluster: Cluster): Promise<boolean> {
+async function lacksKey(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
   if (!(await isOwnFoundation(reader, cluster))) return false;
   const { stdout } = await reader.run(["stat", "--dereference", "--format=%s", AUTHKEY]);
   return stdout.trim() === "0";
 }
 
-async function isOwnFoundation(reader: Reader, { name, members }: Cluster): Promise<boolean> {
+async function isOwnFoundation(reader: Reader, { name, members }: ClusterStatus): Promise<boolean> {
   return members.length === 1 && (await readCreated(reader))?.cluster === name;
 }
 
@@ -169,7 +174,7 @@ interface FoundersTimersSpec {
   readonly name: string;
   readonly address: string;
   readonly waitMs: number;
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
 }
 
 /** What a run that was cut off after `pvecm create` left to do. */
@@ -185,7 +190,7 @@ export function foundersTimers(
     check: async (host) => !(await lacksTimers(host, cluster)),
     do: (host, doing) => {
       const holder = { name, address, work: "is setting the corosync timeouts" };
-      return underJoinLock(host, holder, { waitMs, doing }, async () => {
+      return withClusterLock(host, holder, { waitMs, doing }, async () => {
         const trouble = await publishPatiently(host, patience, doing);
         if (trouble !== undefined) throw trouble;
         return "set";
@@ -195,7 +200,7 @@ export function foundersTimers(
 }
 
 /** Whether `up` made this cluster of one and was cut off before it gave it timers. */
-async function lacksTimers(reader: Reader, cluster: Cluster): Promise<boolean> {
+async function lacksTimers(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
   return (await isOwnFoundation(reader, cluster)) && (await hasProxmoxTimers(reader));
 }
 
@@ -212,16 +217,16 @@ async function publishPatiently(
   { lockMs, restMs }: CreateTimeouts,
   doing: (words: string) => void,
 ): Promise<unknown> {
-  const begun = performance.now();
+  const begun = clock.monotonic();
   for (;;) {
     const trouble = await publishFoundersTimers(host).then(
       () => undefined,
       (error: unknown) => error,
     );
     const isLock = trouble instanceof UserError && trouble.code === "E_TUNE_UNDERWAY";
-    if (trouble === undefined || performance.now() - begun >= (isLock ? lockMs : restMs)) return trouble;
+    if (trouble === undefined || clock.monotonic() - begun >= (isLock ? lockMs : restMs)) return trouble;
     if (isLock) doing("waiting for the lock on corosync.conf; a stale lock expires after 2 min");
-    await Bun.sleep(1_000);
+    await clock.sleep(1_000);
   }
 }
 

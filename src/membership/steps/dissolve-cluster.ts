@@ -1,21 +1,22 @@
 import { reasonOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Host, type Writer } from "../../host/host.ts";
 import { orFail, poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { forgetCreated, noteCreated, readCreated, readPlace } from "../../pve/membership.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { forgetCreated, noteCreated, readCreated, readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import type { Armed } from "../../pve/state/join-guard.ts";
-import type { Cluster } from "../../pve/types.ts";
-import { digestPve, makeCopies } from "../rollback/backups.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
+import { digestPve, makeBackups } from "../rollback/backups.ts";
 import { compare, endUnits, putBack } from "../rollback/restore.ts";
 
 interface DissolveSpec {
   readonly node: string;
   /** Of this host, in the tailnet. */
   readonly address: string;
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
   /** How long another host's join to this cluster is waited for. */
   readonly waitMs: number;
 }
@@ -31,16 +32,16 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
     title: `dissolve this host's own cluster "${cluster.name}", which has no other nodes and no guests`,
     why: "tailmox up created it within the last hour, and another cluster exists; the rest of /etc/pve is kept",
     usually: "usually 10-20 s",
-    check: async (host) => (await readPlace(host)).kind === "standalone",
+    check: async (host) => (await readMembership(host)).kind === "standalone",
     do: async (host, doing) => {
       const holder = { name: node, address, work: "is dissolving this cluster" };
-      return underJoinLock(host, holder, { waitMs, doing }, async () => {
+      return withClusterLock(host, holder, { waitMs, doing }, async () => {
         await assertAlone(host, cluster);
         const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help recovery" };
         return await host.change(change, async (writer) => {
           doing("backing up the configuration");
-          const folder = `${BACKUPS}/dissolve-${new Date().toISOString().replace(/[:.]/g, "-")}`;
-          const copies = { copies: folder, ...(await makeCopies(writer, folder)) };
+          const folder = `${BACKUPS}/dissolve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
+          const copies = { copies: folder, ...(await makeBackups(writer, folder)) };
           const created = await readCreated(writer);
           if (created) await noteCreated(writer, { ...created, dissolving: folder });
           return becomeStandalone(writer, copies, doing);
@@ -73,7 +74,7 @@ export function finishDissolving(folder: string): Step {
 export async function unfinishedDissolving(host: Host): Promise<string | undefined> {
   const created = await readCreated(host);
   if (created?.dissolving === undefined) return undefined;
-  const place = await readPlace(host).catch(() => undefined);
+  const place = await readMembership(host).catch(() => undefined);
   if (place?.kind === "member" && place.cluster.quorate) return undefined;
   return (await hasOthers(host)) ? undefined : created.dissolving;
 }
@@ -84,8 +85,8 @@ async function hasOthers(host: Host): Promise<boolean> {
   return (conf?.nodes.length ?? 0) > 1;
 }
 
-async function assertAlone(host: Host, { name }: Cluster): Promise<void> {
-  const place = await readPlace(host);
+async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
+  const place = await readMembership(host);
   if (place.kind === "member" && place.cluster.name === name && place.cluster.provisional) return;
   const now =
     place.kind === "standalone"
@@ -165,7 +166,7 @@ export async function ringState(writer: Writer): Promise<string[]> {
 
 export async function untilStandalone(writer: Writer): Promise<void> {
   const done = await poll(30_000, 300, async () => {
-    const place = await readPlace(writer).catch(() => undefined);
+    const place = await readMembership(writer).catch(() => undefined);
     return place?.kind === "standalone" ? true : undefined;
   });
   if (!done) throw new Error("the host is still not standalone after 30 s");
@@ -196,7 +197,7 @@ async function restore(writer: Writer, copies: Copies): Promise<string | undefin
   await putBack(writer, copies);
   await must(writer, ["systemctl", "start", "corosync", "pve-cluster"]);
   const member = await poll(30_000, 500, async () => {
-    const place = await readPlace(writer).catch(() => undefined);
+    const place = await readMembership(writer).catch(() => undefined);
     return place?.kind === "member" && place.cluster.quorate ? true : undefined;
   });
   if (!member) return "it has no quorum after 30 s";

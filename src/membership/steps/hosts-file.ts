@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { HOSTS_TEMPLATE } from "../../host/cloud-init.ts";
 import { BACKUPS, type Host, type Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
@@ -42,7 +43,7 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
 
 /** Edits /etc/hosts, whose text is `before`, after a copy of it was made. */
 export async function writeHosts(host: Host, before: string, entries: readonly HostsEntry[]): Promise<void> {
-  const backup = `${BACKUPS}/hosts-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+  const backup = `${BACKUPS}/hosts-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
   await host.change({ what: `edit ${HOSTS}`, undo: `cp ${backup} ${HOSTS}` }, async (writer) => {
     await writer.write(backup, before, 0o600);
     await writer.write(HOSTS, editHosts(before, entries), 0o644);
@@ -64,7 +65,7 @@ export function hostsTemplate({ entries }: { readonly entries: readonly HostsEnt
     },
     do: async (host) => {
       const text = (await host.text(HOSTS_TEMPLATE)) ?? "";
-      const backup = `${BACKUPS}/template-${new Date().toISOString().replace(/[:.]/g, "-")}`;
+      const backup = `${BACKUPS}/template-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
       const change = { what: `edit ${HOSTS_TEMPLATE}`, undo: `cp ${backup} ${HOSTS_TEMPLATE}` };
       await host.change(change, async (writer) => {
         await writer.write(backup, text, 0o600);

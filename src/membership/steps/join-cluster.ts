@@ -1,26 +1,25 @@
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
-import type { Argv, Host, Writer } from "../../host/host.ts";
+import type { Argv, Host, HostKey, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import type { HostKey } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/unit.ts";
 import { votesOf } from "../../links/discovery/claims.ts";
 import { idAtTheEnd } from "../../links/forecast/ring.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { type JoinOutput, readJoinOutput } from "../../pve/pvecm.ts";
 import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../pve/state/join-guard.ts";
-import type { Cluster, Member, RingPlace } from "../../pve/types.ts";
-import { bringAlong, takeBack } from "../import/import.ts";
+import type { ClusterNode, ClusterStatus, RingPosition } from "../../pve/types.ts";
+import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
-import { AFTER_QUORUM_MS, finishJoin, isQuorateMember, keepIfTakenIn } from "../rollback/join-guard.ts";
+import { AFTER_QUORUM_MS, finishJoin, isQuorateNode, keepIfTakenIn } from "../rollback/join-guard.ts";
 import { isListed, type UndoSpec, undoJoin } from "../rollback/undo-join.ts";
 import { isSameCluster } from "../up/decide.ts";
 import { acceptKey, keyForgetter, readRootKey, withdrawKey } from "./authorize.ts";
 
 export interface JoinSpec {
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
   readonly through: { readonly name: string; readonly address: string };
   readonly node: string;
   readonly address: string;
@@ -31,13 +30,13 @@ export interface JoinSpec {
   readonly others?: readonly Host[];
   readonly timeoutMs: number;
   /** Asks the member where it stands: what the cluster says when the join has failed. */
-  readonly askMember: () => Promise<Cluster | undefined>;
+  readonly askMember: () => Promise<ClusterStatus | undefined>;
   /** Takes this host out of the cluster's node list again, by way of the member. */
   readonly takeOut: () => Promise<void>;
   /** It is this host's turn to join; let go when the join has failed. */
   readonly turn: Pick<JoinLock, "release" | "members">;
   /** The node id that makes the ring shortest; absent: Proxmox chooses. */
-  readonly ringPlace?: RingPlace;
+  readonly ringPlace?: RingPosition;
   /** Such as "guests 100, 101": what comes along, in the plan's own line. */
   readonly brings?: string | undefined;
 }
@@ -55,7 +54,7 @@ export function joinCluster(spec: JoinSpec): Step {
     ...(ringPlace?.why !== undefined && { why: ringPlace.why }),
     usually: "usually 10-20 s",
     check: async (host) => {
-      const place = await readPlace(host);
+      const place = await readMembership(host);
       // Its own cluster of one, which it leaves first, may bear the same name.
       return place.kind === "member" && isSameCluster(place.cluster, cluster) && place.cluster.quorate;
     },
@@ -83,7 +82,7 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
   const grant = await member.change(letIn, (there) => acceptKey(there, { address, key, forMs }));
   let joined: { readonly node: string } | false = false;
   try {
-    const guests = await bringAlong(host, member, spec, doing);
+    const guests = await importIntoCluster(host, member, spec, doing);
     const result = await host.change(
       { what: `pvecm add ${through.address}`, undo: "systemctl start tailmox-guard" },
       async (writer) => {
@@ -99,7 +98,7 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
     const output = readJoinOutput(result.stdout, result.stderr);
     // pvecm exits 0 on failure too; its last line is what counts (docs/facts/proxmox.md#join).
     // A quorate member that lacks only its certificate gets it, and is not thrown out again.
-    if (!output.added && !(await isQuorateMember(host))) {
+    if (!output.added && !(await isQuorateNode(host))) {
       throw await explain(host, { ...spec, forgetKey }, result, output, doing);
     }
     joined = { node };
@@ -159,7 +158,7 @@ async function add(
  * can bring the whole cluster down (docs/facts/proxmox.md#never-do-this). The members are those seen under the join
  * lock.
  */
-function idNow(planned: number, members: readonly Member[]): number | undefined {
+function idNow(planned: number, members: readonly ClusterNode[]): number | undefined {
   return members.some(({ id }) => id === planned) ? idAtTheEnd(members) : planned;
 }
 
@@ -195,7 +194,7 @@ async function explain(
   doing(`stopped at "${output.stage}"; rolling back`);
   const undone = await undoJoin(host, { ...spec, unit: JOIN_UNIT });
   // A host that may still be a member needs its guests there.
-  const inCluster = undone.left === undefined ? await takeBack(host, [spec.member]) : undefined;
+  const inCluster = undone.left === undefined ? await revertImport(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;
   const now = `${undone.left === undefined ? "Rolled back: " : ""}${undone.words}${there}`;
   const fix = undone.left ?? "fix the cause, then run tailmox up again";
@@ -224,7 +223,7 @@ export interface JoinLock {
   /** Waits until it is this host's turn, and the cluster is whole then; throws when either does not come. */
   take(doing: (words: string) => void): Promise<void>;
   /** The members as they were under the lock; none before it is this host's turn. */
-  members(): readonly Member[];
+  members(): readonly ClusterNode[];
   /** Lets the next one in. Does nothing when it is not this host's turn. */
   release(): Promise<void>;
 }
@@ -259,9 +258,9 @@ interface OwnEntrySpec {
   readonly node: string;
   /** Of this host, on link 0. */
   readonly address: string;
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
   readonly through: { readonly name: string };
-  readonly askMember: () => Promise<Cluster | undefined>;
+  readonly askMember: () => Promise<ClusterStatus | undefined>;
   readonly takeOut: () => Promise<void>;
   /** Ends what the key may do that the earlier join has left there. */
   readonly forgetKey: () => Promise<void>;
@@ -285,7 +284,7 @@ export function removeOwnEntry(spec: OwnEntrySpec): Step {
     do: async (_, doing) => {
       await takeOut();
       doing("waiting for the cluster");
-      let now: Cluster | undefined;
+      let now: ClusterStatus | undefined;
       const done = await poll(20_000, 500, async () => {
         now = await askMember().catch(() => undefined);
         return now?.quorate && !isListed(now, spec) ? true : undefined;

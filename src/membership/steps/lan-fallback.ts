@@ -1,6 +1,11 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { HOUSE_FILE, type Housed, houseText, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
+import {
+  formatLanFallback,
+  LAN_FALLBACK_FILE,
+  type LanFallback,
+  ON_LAN_MARK,
+} from "../../host/lan-fallback-file.ts";
 import { readHomeLan } from "../../host/network.ts";
 import { orFail } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
@@ -16,9 +21,9 @@ interface HouseMember {
  * Members on one LAN learn each other's addresses there, and get the service that uses them while the tailnet is gone.
  * Undefined where all know what they have to; so it is with hosts that are each in a place of its own.
  */
-export async function planHouses(members: readonly HouseMember[]): Promise<Step | undefined> {
+export async function planLanFallbacks(members: readonly HouseMember[]): Promise<Step | undefined> {
   const housed = await Promise.all(
-    members.map(async (member): Promise<HouseMember & Housed> => {
+    members.map(async (member): Promise<HouseMember & LanFallback> => {
       const lan = member.shell ? await readHomeLan(member.shell).catch(() => "unknown" as const) : "unknown";
       return { ...member, lan };
     }),
@@ -27,8 +32,8 @@ export async function planHouses(members: readonly HouseMember[]): Promise<Step 
     housed.map(async (member) => {
       const { shell, name, lan } = member;
       if (!shell || lan === "unknown") return [];
-      const before = (await shell.text(HOUSE_FILE)) ?? "";
-      const text = houseText(member, housed, before);
+      const before = (await shell.text(LAN_FALLBACK_FILE)) ?? "";
+      const text = formatLanFallback(member, housed, before);
       return text === before && (text === "" || (await isInstalled(shell))) ? [] : [{ shell, name, text }];
     }),
   );
@@ -47,7 +52,9 @@ export async function planHouses(members: readonly HouseMember[]): Promise<Step 
     optional: "house",
     check: async () => false,
     do: async () => {
-      await Promise.all(changes.map(({ shell, text }) => (text ? install(shell, text) : forgetHouse(shell))));
+      await Promise.all(
+        changes.map(({ shell, text }) => (text ? install(shell, text) : removeLanFallback(shell))),
+      );
       return sharing.length > 0 ? `${UNIT} is running` : "removed";
     },
   };
@@ -65,7 +72,7 @@ async function isInstalled(host: Reader): Promise<boolean> {
 function install(host: Host, text: string): Promise<void> {
   const change = { what: `start ${UNIT}`, undo: `systemctl disable --now ${UNIT}` };
   return host.change(change, async (writer) => {
-    await writer.write(HOUSE_FILE, text, 0o644);
+    await writer.write(LAN_FALLBACK_FILE, text, 0o644);
     await writer.write(SCRIPT_PATH, HOUSE_SCRIPT, 0o644);
     await writer.write(UNIT_PATH, SERVICE, 0o644);
     await must(writer, ["systemctl", "daemon-reload"]);
@@ -77,16 +84,16 @@ function install(host: Host, text: string): Promise<void> {
 }
 
 /** The unit counts as well: purging an earlier package deleted the file, and left the unit behind. */
-export async function knowsHouse(host: Pick<Reader, "text">): Promise<boolean> {
-  const texts = await Promise.all([HOUSE_FILE, UNIT_PATH, SCRIPT_PATH].map((path) => host.text(path)));
+export async function hasLanFallback(host: Pick<Reader, "text">): Promise<boolean> {
+  const texts = await Promise.all([LAN_FALLBACK_FILE, UNIT_PATH, SCRIPT_PATH].map((path) => host.text(path)));
   return texts.some((text) => text !== undefined);
 }
 
-export function forgetHouse(host: Host): Promise<void> {
+export function removeLanFallback(host: Host): Promise<void> {
   return host.change({ what: `remove ${UNIT}`, undo: "tailmox up" }, async (writer) => {
     await writer.run(["systemctl", "disable", "--quiet", "--now", UNIT], { timeoutMs: 30_000 });
     // The file last: while it is there, this can be done again.
-    for (const path of [UNIT_PATH, SCRIPT_PATH, HOUSE_FILE]) await writer.remove(path);
+    for (const path of [UNIT_PATH, SCRIPT_PATH, LAN_FALLBACK_FILE]) await writer.remove(path);
     await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 30_000 });
   });
 }
@@ -130,7 +137,7 @@ WantedBy=multi-user.target
  */
 export const HOUSE_SCRIPT = `# Written by tailmox. Gives corosync the LAN while the tailnet is gone.
 own=/etc/corosync/corosync.conf
-house=${HOUSE_FILE}
+house=${LAN_FALLBACK_FILE}
 mark='${ON_LAN_MARK}'
 me=$(uname -n | cut -d. -f1)
 seconds() { cut -d. -f1 /proc/uptime; }

@@ -2,6 +2,7 @@ import { randomUUID } from "node:crypto";
 import { open, unlink } from "node:fs/promises";
 import { UserError } from "../../errors.ts";
 import { lastLines, timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { poll, type RunResult } from "../../host/run.ts";
@@ -207,7 +208,7 @@ interface LoginTimeouts {
 export async function tailscaleUp(...attempt: Parameters<typeof attemptOnce>): Promise<LoginAnswer> {
   const answer = await attemptOnce(...attempt);
   if (answer.kind !== "key refused" && answer.kind !== "tags refused") return answer;
-  await Bun.sleep(STALE_MS);
+  await clock.sleep(STALE_MS);
   return attemptOnce(...attempt);
 }
 
@@ -244,20 +245,20 @@ async function bounded(
   const ended = new AbortController();
   const ending = writer.run(argv, { timeoutMs: longestMs + 5_000, signal: ended.signal });
   let waitingFor: WaitingFor = "control server";
-  let since = performance.now();
+  let since = clock.monotonic();
   let shown = "";
   for (;;) {
-    const result = await Promise.race([ending, Bun.sleep(500).then(() => undefined)]);
+    const result = await Promise.race([ending, clock.sleep(500).then(() => undefined)]);
     if (result) return result;
     const now = await whatFor(writer, byLink, loginServer);
-    if (now.waitingFor !== waitingFor) since = performance.now();
+    if (now.waitingFor !== waitingFor) since = clock.monotonic();
     waitingFor = now.waitingFor;
     if (now.url !== shown && now.url !== "") {
       shown = now.url;
       visit(`${WORDS[waitingFor]} (within ${timeSpan(personMs)})`, now.url);
     }
     if (waitingFor !== "control server") doing(DOING[waitingFor]);
-    const late = performance.now() - since > (waitingFor === "control server" ? SERVER_MS : personMs);
+    const late = clock.monotonic() - since > (waitingFor === "control server" ? SERVER_MS : personMs);
     if (!late && !stopAsked()) continue;
     ended.abort();
     await ending;
@@ -272,12 +273,12 @@ async function untilApproved(
   loginServer: string | undefined,
   { personMs, visit }: LoginTimeouts,
 ): Promise<boolean> {
-  const deadline = performance.now() + personMs;
+  const deadline = clock.monotonic() + personMs;
   visit(`${WORDS.approval} (within ${timeSpan(personMs)})`, adminPage(loginServer));
-  while (performance.now() < deadline) {
+  while (clock.monotonic() < deadline) {
     if (stopAsked()) throw stopped();
     if ((await whatFor(reader, false, loginServer)).waitingFor !== "approval") return true;
-    await Bun.sleep(500);
+    await clock.sleep(500);
   }
   return false;
 }

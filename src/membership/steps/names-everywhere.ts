@@ -3,10 +3,10 @@ import { readHostsManager } from "../../host/cloud-init.ts";
 import { BACKUPS, type Host, type Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { editHosts, type HostsEntry, namesForMember, namesOfAll } from "../../pve/hosts-file.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { editHosts, type HostsEntry, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { type Member, sameName } from "../../pve/types.ts";
+import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { counted } from "../import/format.ts";
 import { hostsTemplate, writeHosts } from "./hosts-file.ts";
 import type { JoinLock } from "./join-cluster.ts";
@@ -17,13 +17,13 @@ interface NamesEverywhereSpec {
   readonly address: string;
   /** The members that were seen to lack them; absent in a join, where all do. */
   readonly lackedBy?: readonly string[] | undefined;
-  readonly reach: ReachMember;
+  readonly reach: ReachNode;
   /** After a join still this host's: two joiners must not edit one file at the same moment. */
   readonly turn: Pick<JoinLock, "release">;
 }
 
 /** Root's shell on a member, or in words why there is none. */
-export type ReachMember = (member: Member) => Promise<Host | string>;
+export type ReachNode = (member: ClusterNode) => Promise<Host | string>;
 
 /** After a join: every member knows the name of this host, and this host the names of all that are members now. */
 export function namesEverywhere(spec: NamesEverywhereSpec): Step {
@@ -48,7 +48,7 @@ export function namesEverywhere(spec: NamesEverywhereSpec): Step {
 
 async function spread(host: Host, { node, dnsName, address, reach }: NamesEverywhereSpec): Promise<string> {
   const members = await membersOf(host);
-  await bringNames(host, () => namesOfAll({ name: node, address, dnsName }, members));
+  await distributeNames(host, () => namesOfAll({ name: node, address, dnsName }, members));
   const others = members.filter(({ name }) => !sameName(name, node));
   const missed = await Promise.all(
     others.map(async (member) => {
@@ -61,10 +61,10 @@ async function spread(host: Host, { node, dnsName, address, reach }: NamesEveryw
   return left.length === 0 ? done : `${done}; run tailmox up later on ${left.join(", ")}`;
 }
 
-async function membersOf(host: Host): Promise<readonly Member[]> {
+async function membersOf(host: Host): Promise<readonly ClusterNode[]> {
   // pmxcfs has just been replaced: it may need a moment.
   const members = await poll(10_000, 500, async () => {
-    const place = await readPlace(host).catch(() => undefined);
+    const place = await readMembership(host).catch(() => undefined);
     return place?.kind === "member" ? place.cluster.members : undefined;
   });
   return members ?? [];
@@ -72,15 +72,15 @@ async function membersOf(host: Host): Promise<readonly Member[]> {
 
 /** undefined when the member knows all names now; else why not. */
 async function nameOn(
-  member: Member,
-  members: readonly Member[],
-  reach: ReachMember,
+  member: ClusterNode,
+  members: readonly ClusterNode[],
+  reach: ReachNode,
 ): Promise<string | undefined> {
   if (member.away) return "offline on purpose";
   try {
     const shell = await reach(member);
     if (typeof shell === "string") return shell;
-    await bringMemberNames(shell, member, members);
+    await distributeNodeNames(shell, member, members);
     // With the new host's ssh key, by which this member asks it after a power cut (src/membership/steps/corosync-order.ts).
     await shell.change({ what: "sync", undo: "nothing" }, syncDisk);
     return undefined;
@@ -95,8 +95,8 @@ async function nameOn(
  */
 export async function whoLacksNames(
   node: string,
-  members: readonly Member[],
-  reach: ReachMember,
+  members: readonly ClusterNode[],
+  reach: ReachNode,
 ): Promise<string[]> {
   const others = members.filter(({ name, online }) => online && !sameName(name, node));
   const lacking = await Promise.all(
@@ -105,19 +105,27 @@ export async function whoLacksNames(
   return lacking.flat();
 }
 
-async function lacksNames(member: Member, members: readonly Member[], reach: ReachMember): Promise<boolean> {
+async function lacksNames(
+  member: ClusterNode,
+  members: readonly ClusterNode[],
+  reach: ReachNode,
+): Promise<boolean> {
   const shell = await reach(member);
   const text = typeof shell === "string" ? undefined : await hostsOf(shell).catch(() => undefined);
-  return text !== undefined && editHosts(text, namesForMember(text, member, members)) !== text;
+  return text !== undefined && editHosts(text, namesForNode(text, member, members)) !== text;
 }
 
 /** A member knows the names of these members afterwards, and of no others by tailmox's own lines. */
-export function bringMemberNames(shell: Host, member: Member, members: readonly Member[]): Promise<void> {
-  return bringNames(shell, (text) => namesForMember(text, member, members));
+export function distributeNodeNames(
+  shell: Host,
+  member: ClusterNode,
+  members: readonly ClusterNode[],
+): Promise<void> {
+  return distributeNames(shell, (text) => namesForNode(text, member, members));
 }
 
 /** /etc/hosts, and the template that cloud-init writes it from at each boot. */
-export async function bringNames(
+export async function distributeNames(
   host: Host,
   namesFor: (text: string) => readonly HostsEntry[],
 ): Promise<void> {

@@ -2,12 +2,12 @@ import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { parseCorosyncConf } from "../../pve/corosync-conf.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { type HostsEntry, namesOfAll, resolveIn } from "../../pve/hosts-file.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { bringNames } from "./names-everywhere.ts";
+import { distributeNames } from "./names-everywhere.ts";
 
 /** A host's own name and address, and those of the members of its cluster. */
 interface OwnName {
@@ -29,7 +29,7 @@ export function ownNameBack({ self, members, runs }: OwnName): Step {
     usually: "usually 5-10 s",
     check: async (host) => (await hasOwnName(host, name)) && (await isMounted(host)),
     do: async (host, doing) => {
-      await bringNames(host, () => namesOfAll(self, members));
+      await distributeNames(host, () => namesOfAll(self, members));
       if (await isMounted(host)) return `${name} resolves to ${address}`;
       const published = await publishAddress({ node: name, address, renewCertificate: false }).do(
         host,

@@ -1,15 +1,16 @@
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { interrupted, stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import { type Beacon, startBeacon } from "../../links/discovery/beacon.ts";
 import type { BeaconAnswer } from "../../links/discovery/beacon-client.ts";
-import { guestWords, membershipWords } from "../../links/discovery/claims.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { formatGuestCount, formatMembership } from "../../links/discovery/claims.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { isWhole } from "../../pve/planned-absence.ts";
-import type { Cluster } from "../../pve/types.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { agreed, type Ui } from "../../ui.ts";
@@ -34,7 +35,7 @@ export interface AdmitResult {
   readonly node: string;
   readonly outcome: "joined" | "dry run";
   readonly admitted: Pick<Applicant, "name" | "address" | "node" | "fingerprint">;
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
 }
 
 /**
@@ -44,10 +45,10 @@ export interface AdmitResult {
 export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<AdmitResult> {
   const phase = ui.progress.phase("Host", "checking this node");
   const own = await readLocalNode(host);
-  const [place, tailnet] = await Promise.all([readPlace(host), readTailnet(host)]);
+  const [place, tailnet] = await Promise.all([readMembership(host), readTailnet(host)]);
   const { address } = assertFit(tailnet, { tag: options.tag, loginServer: undefined });
   if (place.kind !== "member" || !place.cluster.quorate) throw noMember(own.name);
-  phase.ok(`${own.name}, ${membershipWords(place)}`);
+  phase.ok(`${own.name}, ${formatMembership(place)}`);
   const { tag, version } = options;
   const beacon = await startBeacon(host, { node: own.name, pve: own.pve.version, version, address, tag });
   beacon.tell({ admits: true });
@@ -75,7 +76,7 @@ export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<
  */
 export async function findApplicant(
   look: () => Promise<Seen>,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   options: AdmitOptions,
   ui: Ui,
 ): Promise<Applicant> {
@@ -83,7 +84,7 @@ export async function findApplicant(
   const wanted = options.peer ?? "a host";
   const time = timeSpan(options.waitMs);
   let phase = progress.phase("Peers", `waiting up to ${time} for ${wanted}; run tailmox up on that host`);
-  const deadline = performance.now() + options.waitMs;
+  const deadline = clock.monotonic() + options.waitMs;
   const refused = new Set<string>();
   for (;;) {
     const seen = await look();
@@ -104,20 +105,20 @@ export async function findApplicant(
         "Peers",
         `${applicant.name} was refused; waiting for other hosts (Ctrl-C to stop)`,
       );
-    } else if (performance.now() >= deadline) {
+    } else if (clock.monotonic() >= deadline) {
       phase.warn(refused.size === 0 ? "no host asked to join" : "no other host asked to join");
       throw nobody(refused.size === 0 ? wanted : "another host", { ...seen, applicants: asking }, options);
     } else {
-      await Bun.sleep(1_000);
+      await clock.sleep(1_000);
     }
   }
 }
 
 function describe({ pve, guests }: Applicant): string {
-  return `Proxmox VE ${pve}${guests === undefined ? "" : `, ${guestWords(guests)}`}`;
+  return `Proxmox VE ${pve}${guests === undefined ? "" : `, ${formatGuestCount(guests)}`}`;
 }
 
-function planFor(applicant: Applicant, cluster: Cluster, { waitMs }: AdmitOptions) {
+function planFor(applicant: Applicant, cluster: ClusterStatus, { waitMs }: AdmitOptions) {
   const { name, address, node } = applicant;
   return {
     command: `admit --peer ${address}`,
@@ -139,7 +140,7 @@ function letIn(
   beacon: Beacon,
   { waitMs }: AdmitOptions,
   { progress }: Ui,
-): Promise<Cluster> {
+): Promise<ClusterStatus> {
   const { node, name, address, key } = applicant;
   const change = {
     what: `accept the root key of ${name} (${applicant.fingerprint})`,
@@ -154,12 +155,12 @@ function letIn(
       end = await watchJoin(applicant, {
         untilMs: waitMs,
         look: async () => {
-          const place = await readPlace(host).catch(() => undefined);
+          const place = await readMembership(host).catch(() => undefined);
           return place?.kind === "member" ? place.cluster : undefined;
         },
         keyIsKept: () => keyIsKept(host, key),
         ask: beacon.askFacts,
-        doing: phase.doing,
+        doing: phase.update,
       });
     } finally {
       beacon.tell({ admitted: undefined });
@@ -241,7 +242,7 @@ interface Seen {
 /** Which tagged hosts ask to join. The tunnel proves who answers at an address. */
 async function readApplicants(
   host: Host,
-  { tag, cluster }: { tag: string; cluster: Cluster },
+  { tag, cluster }: { tag: string; cluster: ClusterStatus },
   ask: (address: string) => Promise<BeaconAnswer>,
 ): Promise<Seen> {
   const facts = await readTailnet(host);
@@ -272,7 +273,7 @@ function applicantOf(
 
 /** How a join that was let in ended. */
 export type JoinEnd =
-  | { readonly kind: "joined"; readonly cluster: Cluster }
+  | { readonly kind: "joined"; readonly cluster: ClusterStatus }
   /** tailmox there has ended, and the host is no member. */
   | { readonly kind: "given up"; readonly listed: boolean }
   | { readonly kind: "time over"; readonly listed: boolean }
@@ -281,7 +282,7 @@ export type JoinEnd =
 interface Watch {
   readonly untilMs: number;
   /** The cluster as this member sees it; undefined while it cannot tell. */
-  readonly look: () => Promise<Cluster | undefined>;
+  readonly look: () => Promise<ClusterStatus | undefined>;
   /** Whether pvecm has written the joiner's key into the cluster's list, which it does last. */
   readonly keyIsKept: () => Promise<boolean>;
   readonly ask: (address: string) => Promise<BeaconAnswer>;
@@ -291,7 +292,7 @@ interface Watch {
 
 /** Watches a join until it has ended, for a bounded time. */
 export async function watchJoin({ node, address }: Applicant, watch: Watch): Promise<JoinEnd> {
-  const deadline = performance.now() + watch.untilMs;
+  const deadline = clock.monotonic() + watch.untilMs;
   let refusals = 0;
   let listed = false;
   for (;;) {
@@ -306,9 +307,9 @@ export async function watchJoin({ node, address }: Applicant, watch: Watch): Pro
     }
     if (isOver) return { kind: "given up", listed };
     if (stopAsked()) return { kind: "stopped", listed };
-    if (performance.now() >= deadline) return { kind: "time over", listed };
+    if (clock.monotonic() >= deadline) return { kind: "time over", listed };
     watch.doing(words(node, cluster, listed));
-    await Bun.sleep(watch.everyMs ?? 2_000);
+    await clock.sleep(watch.everyMs ?? 2_000);
   }
 }
 
@@ -320,7 +321,7 @@ function isRefused({ echoes }: BeaconAnswer): boolean {
   return all.includes("refused") && !all.includes("echoed");
 }
 
-function words(node: string, cluster: Cluster | undefined, listed: boolean): string {
+function words(node: string, cluster: ClusterStatus | undefined, listed: boolean): string {
   if (!cluster) return "waiting for the cluster to respond";
   if (!listed) return `waiting for ${node} to join`;
   return `${node} was added, ${cluster.presentVotes} of ${cluster.expectedVotes} votes`;

@@ -1,4 +1,4 @@
-import type { ClockKept } from "../../host/clock-skew.ts";
+import type { ClockSync } from "../../host/clock-skew.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { Reach } from "../../links/check/probe.ts";
@@ -9,7 +9,7 @@ import type { Mesh } from "../../links/forecast/mesh.ts";
 import type { HostProbe } from "../../links/latency/probe-host.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
 import type { LocalNode } from "../../pve/node.ts";
-import type { Peer, Place } from "../../pve/types.ts";
+import type { Membership, Peer } from "../../pve/types.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import type { Ui } from "../../ui.ts";
 
@@ -71,7 +71,7 @@ export function selfIn({ own, tailnet }: Pick<UpContext, "own" | "tailnet">): Ho
 /** What this host is, before anything is changed. */
 export interface LocalFacts {
   readonly node: LocalNode;
-  readonly place: Place;
+  readonly place: Membership;
   readonly facts: HostFacts;
 }
 
@@ -86,7 +86,7 @@ export interface HostFacts {
   readonly ceph: boolean;
   /** The datacenter's firewall is switched on. */
   readonly firewall: boolean;
-  readonly clock: ClockKept;
+  readonly clock: ClockSync;
   /** Where copies of /etc/pve go; undefined when df does not say. */
   readonly freeBytes: number | undefined;
   /** What of its own network lies in 100.64.0.0/10 and would be cut off by tailscaled's firewall, in words. */

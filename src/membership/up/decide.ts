@@ -3,12 +3,12 @@ import { compareAddresses, inTailnetRange } from "../../ip.ts";
 import { isConfirmed } from "../../links/discovery/claims.ts";
 import { cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
 import {
-  type Cluster,
+  type ClusterNode,
+  type ClusterStatus,
   findPeer,
   type LocalHost,
-  type Member,
+  type Membership,
   type Peer,
-  type Place,
   sameName,
 } from "../../pve/types.ts";
 
@@ -25,7 +25,7 @@ interface DecideOptions {
 
 /** What this host should do, or the reason why it must do nothing. */
 export type Decision =
-  | { readonly kind: "already member"; readonly cluster: Cluster }
+  | { readonly kind: "already member"; readonly cluster: ClusterStatus }
   | {
       readonly kind: "create";
       readonly why: string;
@@ -35,15 +35,15 @@ export type Decision =
     }
   | {
       readonly kind: "join";
-      readonly cluster: Cluster;
+      readonly cluster: ClusterStatus;
       readonly through: Peer;
       /** Not only that host itself says that it is a member. */
       readonly confirmed: boolean;
       /** The provisional cluster of this host alone, which is dissolved before. */
-      readonly leaves?: Cluster;
+      readonly leaves?: ClusterStatus;
     }
   /** The cluster lists this very host, which is standalone: an earlier join was undone here alone. */
-  | { readonly kind: "own entry"; readonly cluster: Cluster; readonly through: Peer }
+  | { readonly kind: "own entry"; readonly cluster: ClusterStatus; readonly through: Peer }
   | {
       readonly kind: "not founder";
       readonly founder: Founder;
@@ -59,30 +59,30 @@ interface Founder {
 }
 
 export type Refusal =
-  | { readonly why: "other cluster"; readonly own: Cluster; readonly other: Cluster }
+  | { readonly why: "other cluster"; readonly own: ClusterStatus; readonly other: ClusterStatus }
   | {
       readonly why: "address changed";
-      readonly cluster: Cluster;
+      readonly cluster: ClusterStatus;
       readonly listed: string;
       readonly now: string;
     }
-  | { readonly why: "own lan cluster"; readonly cluster: Cluster; readonly listed: string }
+  | { readonly why: "own lan cluster"; readonly cluster: ClusterStatus; readonly listed: string }
   | { readonly why: "peer not found"; readonly wanted: string }
   | { readonly why: "peer standalone"; readonly peer: Peer }
   | { readonly why: "peers unknown"; readonly peers: readonly Peer[] }
-  | { readonly why: "several clusters"; readonly clusters: readonly Cluster[] }
+  | { readonly why: "several clusters"; readonly clusters: readonly ClusterStatus[] }
   | { readonly why: "other founder"; readonly founder: Founder; readonly dissent: readonly Peer[] }
-  | { readonly why: "ceph"; readonly cluster: Cluster }
-  | { readonly why: "name taken"; readonly cluster: Cluster; readonly listed: Member }
-  | { readonly why: "qdevice"; readonly cluster: Cluster }
-  | { readonly why: "cluster not whole"; readonly cluster: Cluster }
+  | { readonly why: "ceph"; readonly cluster: ClusterStatus }
+  | { readonly why: "name taken"; readonly cluster: ClusterStatus; readonly listed: ClusterNode }
+  | { readonly why: "qdevice"; readonly cluster: ClusterStatus }
+  | { readonly why: "cluster not whole"; readonly cluster: ClusterStatus }
   | { readonly why: "member away"; readonly error: UserError }
-  | { readonly why: "half moved"; readonly cluster: Cluster }
-  | { readonly why: "more links"; readonly cluster: Cluster; readonly links: number }
-  | { readonly why: "lan cluster"; readonly cluster: Cluster; readonly links: readonly string[] }
-  | { readonly why: "link0 elsewhere"; readonly cluster: Cluster; readonly links: readonly string[] }
+  | { readonly why: "half moved"; readonly cluster: ClusterStatus }
+  | { readonly why: "more links"; readonly cluster: ClusterStatus; readonly links: number }
+  | { readonly why: "lan cluster"; readonly cluster: ClusterStatus; readonly links: readonly string[] }
+  | { readonly why: "link0 elsewhere"; readonly cluster: ClusterStatus; readonly links: readonly string[] }
   | { readonly why: "no shell"; readonly peer: Peer }
-  | { readonly why: "unconfirmed"; readonly peer: Peer; readonly cluster: Cluster }
+  | { readonly why: "unconfirmed"; readonly peer: Peer; readonly cluster: ClusterStatus }
   | { readonly why: "peers unreachable"; readonly peers: readonly Peer[] };
 
 /** Decides from facts alone. A peer that did not answer is never taken for a standalone one. */
@@ -103,7 +103,12 @@ export function electedBy(own: Pick<LocalHost, "address">, decision: Decision): 
   return decision.kind === "not founder" ? decision.founder.address : undefined;
 }
 
-function asMember(own: LocalHost, cluster: Cluster, peers: readonly Peer[], wishes: DecideOptions): Decision {
+function asMember(
+  own: LocalHost,
+  cluster: ClusterStatus,
+  peers: readonly Peer[],
+  wishes: DecideOptions,
+): Decision {
   const elsewhere = linkElsewhere(own, cluster);
   if (elsewhere) return refuse(elsewhere);
   const settled = { kind: "already member", cluster } as const;
@@ -125,7 +130,7 @@ function asMember(own: LocalHost, cluster: Cluster, peers: readonly Peer[], wish
   return leaving(cluster, joinOrRefuse(own, peers, other));
 }
 
-function leaving(leaves: Cluster, decision: Decision): Decision {
+function leaving(leaves: ClusterStatus, decision: Decision): Decision {
   return decision.kind === "join" ? { ...decision, leaves } : decision;
 }
 
@@ -204,13 +209,13 @@ function candidate({ name, address, verdict }: Peer) {
   return { name, address, place };
 }
 
-type Standalone = Extract<Place, { kind: "standalone" }>;
+type Standalone = Extract<Membership, { kind: "standalone" }>;
 
 /** Joins this cluster, through the named peer or the nearest that lets this host in; or says why not. */
 function joinOrRefuse(
   own: LocalHost,
   peers: readonly Peer[],
-  cluster: Cluster,
+  cluster: ClusterStatus,
   { named, unattended = false }: { readonly named?: Peer; readonly unattended?: boolean } = {},
 ): Decision {
   const there = withoutAway(cluster);
@@ -234,7 +239,7 @@ function joinOrRefuse(
 }
 
 /** What of the cluster or of this host speaks against it. */
-function objection(own: LocalHost, cluster: Cluster): Refusal | undefined {
+function objection(own: LocalHost, cluster: ClusterStatus): Refusal | undefined {
   const { links = 1 } = cluster;
   if (cluster.qdevice) return { why: "qdevice", cluster };
   if (own.ceph) return { why: "ceph", cluster };
@@ -249,7 +254,7 @@ function objection(own: LocalHost, cluster: Cluster): Refusal | undefined {
 function unconfirmed(
   members: readonly Peer[],
   peers: readonly Peer[],
-  cluster: Cluster,
+  cluster: ClusterStatus,
 ): Refusal | undefined {
   const [peer] = members;
   if (!peer || members.some((member) => isConfirmed(member, peers))) return undefined;
@@ -257,7 +262,7 @@ function unconfirmed(
 }
 
 /** What is not seen, or does not answer. */
-function wayBarred(members: readonly Peer[], cluster: Cluster): Refusal | undefined {
+function wayBarred(members: readonly Peer[], cluster: ClusterStatus): Refusal | undefined {
   const foreign = cluster.members.filter(({ link0 }) => !members.some(({ address }) => address === link0));
   const links = foreign.map(({ link0 }) => link0);
   // The peer that told of this cluster is a member, and visible: its link 0 is elsewhere, too.
@@ -281,7 +286,10 @@ function nearest(peers: readonly Peer[]): Peer | undefined {
 }
 
 /** A member whose link 0 is not its tailnet address: enrolled anew, or of a cluster that is not on the tailnet. */
-function linkElsewhere(own: Pick<LocalHost, "node" | "address">, cluster: Cluster): Refusal | undefined {
+function linkElsewhere(
+  own: Pick<LocalHost, "node" | "address">,
+  cluster: ClusterStatus,
+): Refusal | undefined {
   const listed = cluster.members.find((member) => sameName(member.name, own.node))?.link0;
   if (listed === undefined || listed === own.address) return undefined;
   return inTailnetRange(listed) === inTailnetRange(own.address)
@@ -290,8 +298,8 @@ function linkElsewhere(own: Pick<LocalHost, "node" | "address">, cluster: Cluste
 }
 
 /** Peers of one cluster report the same one: one entry each, the report of the quorate part first. */
-export function clustersOf(peers: readonly Peer[]): Cluster[] {
-  const clusters: Cluster[] = [];
+export function clustersOf(peers: readonly Peer[]): ClusterStatus[] {
+  const clusters: ClusterStatus[] = [];
   const reports = peers.flatMap(({ verdict }) => (verdict.kind === "member" ? [verdict.cluster] : []));
   for (const cluster of reports.sort(byWorth)) {
     if (!clusters.some((other) => isSameCluster(cluster, other))) clusters.push(cluster);
@@ -300,7 +308,7 @@ export function clustersOf(peers: readonly Peer[]): Cluster[] {
 }
 
 /** Two clusters may bear one name: they are one only when they share a member. */
-export function isSameCluster(a: Cluster, b: Cluster): boolean {
+export function isSameCluster(a: ClusterStatus, b: ClusterStatus): boolean {
   return (
     a.name === b.name &&
     a.members.some((one) => b.members.some((two) => one.name === two.name && one.link0 === two.link0))
@@ -311,16 +319,16 @@ export function isSameCluster(a: Cluster, b: Cluster): boolean {
  * Those of several clusters that stay. A provisional one gives way to any other, and of nothing but such the one
  * with the lowest address stays: hosts that see the same agree.
  */
-function staying(clusters: readonly Cluster[]): Cluster[] {
+function staying(clusters: readonly ClusterStatus[]): ClusterStatus[] {
   const firm = clusters.filter(({ provisional }) => !provisional);
   if (firm.length > 0) return firm;
-  const address = ({ members }: Cluster) => members[0]?.link0 ?? "";
+  const address = ({ members }: ClusterStatus) => members[0]?.link0 ?? "";
   return [...clusters].sort((a, b) => compareAddresses(address(a), address(b))).slice(0, 1);
 }
 
 /** The quorate part knows better; a report that tells whether the cluster is provisional knows more. */
-function byWorth(a: Cluster, b: Cluster): number {
-  const worth = ({ quorate, provisional }: Cluster) =>
+function byWorth(a: ClusterStatus, b: ClusterStatus): number {
+  const worth = ({ quorate, provisional }: ClusterStatus) =>
     (quorate ? 2 : 0) + (provisional === undefined ? 0 : 1);
   return worth(b) - worth(a);
 }

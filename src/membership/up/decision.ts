@@ -2,11 +2,11 @@ import { UserError } from "../../errors.ts";
 import { poll } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { compareAddresses } from "../../ip.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { removeNode } from "../../pve/pvecm.ts";
-import type { Cluster, Peer } from "../../pve/types.ts";
+import type { ClusterStatus, Peer } from "../../pve/types.ts";
 import { agreed } from "../../ui.ts";
-import { takeBack } from "../import/import.ts";
+import { revertImport } from "../import/import.ts";
 import { limitRootKey } from "../steps/authorize.ts";
 import { removeOwnEntry } from "../steps/join-cluster.ts";
 import { assertWayIn } from "./access.ts";
@@ -88,7 +88,7 @@ export async function clearOwnEntry(
     ...{ node, address, cluster, through, askMember },
     takeOut: async () => {
       await removeNode(shell, { name: node, address });
-      await takeBack(host, [shell]);
+      await revertImport(host, [shell]);
     },
     forgetKey: () => limitRootKey(host, shell, { node, address }),
   });
@@ -117,7 +117,7 @@ export async function lookForOtherCluster(
   before: UpContext,
   met: readonly KnownPeer[],
 ): Promise<readonly KnownPeer[] | undefined> {
-  const place = await readPlace(before.host);
+  const place = await readMembership(before.host);
   const context = { ...before, own: { ...before.own, place } };
   const rule = await decider(context);
   const phase = before.ui.progress.phase("Duplicates", "checking that no other host has created a cluster");
@@ -139,7 +139,7 @@ export async function lookForOtherCluster(
     );
     return known;
   }
-  const isOwn = (one: Cluster) => place.kind === "member" && isSameCluster(one, place.cluster);
+  const isOwn = (one: ClusterStatus) => place.kind === "member" && isSameCluster(one, place.cluster);
   const other = clustersOf(known.map(({ peer }) => peer)).find((one) => !isOwn(one));
   // Only its one member says so: not enough to give up this host's own cluster.
   if (other)

@@ -1,15 +1,15 @@
 import { UserError } from "../../errors.ts";
-import { readClockKept } from "../../host/clock-skew.ts";
+import { readClockSync } from "../../host/clock-skew.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../../host/network.ts";
-import { guestWords } from "../../links/discovery/claims.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { formatGuestCount } from "../../links/discovery/claims.ts";
+import { parseSections } from "../../pve/files/section-file.ts";
+import { readGuestMacs } from "../../pve/guests/vms.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { readLeftovers, readLocalNode } from "../../pve/node.ts";
 import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
-import { parseSections } from "../../pve/section-file.ts";
-import { type Place, sameName } from "../../pve/types.ts";
+import { type Membership, sameName } from "../../pve/types.ts";
 import { guestsOnTheWay, inProvidersNat } from "../../pve/underlay.ts";
-import { readGuestMacs } from "../../pve/vms.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import type { Progress } from "../../ui.ts";
 import { isFirewallOn } from "../import/firewall-settings.ts";
@@ -34,7 +34,7 @@ export async function checkHost(
 export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
   const phase = progress.phase("Host", "checking this host");
   const node = await readLocalNode(host);
-  const place = await readPlace(host);
+  const place = await readMembership(host);
   const members = place.kind === "member" ? place.cluster.members : [];
   const [facts, leftovers, hasGivenUp] = await Promise.all([
     readHostFacts(host, node.name, place),
@@ -45,7 +45,9 @@ export async function readLocalHost(host: Host, progress: Progress): Promise<Loc
   if (place.kind === "standalone") assertRoom(facts.freeBytes);
   if (hasGivenUp) throw gaveUp("E_PVE_DOWN", node.name);
   const membership =
-    place.kind === "member" ? `in "${place.cluster.name}"` : `${guestWords(place.guests)}, not in a cluster`;
+    place.kind === "member"
+      ? `in "${place.cluster.name}"`
+      : `${formatGuestCount(place.guests)}, not in a cluster`;
   phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${membership}`);
   if (facts.clock === "not synchronised") progress.note(CLOCK_DRIFTS);
   return { node, place, facts };
@@ -145,7 +147,7 @@ const ROUTER_GUEST = {
 } as const;
 
 /** Looks at all of it at once; changes nothing. */
-async function readHostFacts(reader: Reader, node: string, place: Place): Promise<HostFacts> {
+async function readHostFacts(reader: Reader, node: string, place: Membership): Promise<HostFacts> {
   const pve = async (path: string) => (await reader.text(`/etc/pve/${path}`)) ?? "";
   const [resolvesTo, storages, resources, ceph, firewall, clock, freeBytes, network, macs, tailnet] =
     await Promise.all([
@@ -154,7 +156,7 @@ async function readHostFacts(reader: Reader, node: string, place: Place): Promis
       pve("ha/resources.cfg"),
       reader.text("/etc/pve/ceph.conf"),
       pve("firewall/cluster.fw"),
-      readClockKept(reader),
+      readClockSync(reader),
       readFreeBytes(reader, "/var/lib"),
       readNetwork(reader),
       readGuestMacs(reader, node),

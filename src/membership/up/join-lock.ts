@@ -2,9 +2,9 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { votesOf } from "../../links/discovery/claims.ts";
-import { type HeldLock, type LockHolder, takeJoinLock } from "../../pve/lock.ts";
+import { type HeldLock, type LockHolder, takeClusterLock } from "../../pve/lock.ts";
 import { cannotDoWithout, isWhole } from "../../pve/planned-absence.ts";
-import { type Cluster, sameName } from "../../pve/types.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";
 import { isSameCluster } from "./decide.ts";
 import { joinRefusal, noShell } from "./refusal-messages.ts";
@@ -15,7 +15,7 @@ interface KnownMember {
   readonly name: string;
   readonly address: string;
   readonly shell?: Host;
-  readonly ask: () => Promise<Cluster | undefined>;
+  readonly ask: () => Promise<ClusterStatus | undefined>;
 }
 
 /**
@@ -25,18 +25,18 @@ interface KnownMember {
  */
 export function joinLockOn(
   self: Self,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   known: readonly KnownMember[],
   { waitMs, settleMs = SETTLE_MS }: { waitMs: number; settleMs?: number },
 ): JoinLock {
   const [first] = cluster.members;
   const keeper = known.find(({ address }) => address === first?.link0);
   let lock: HeldLock | undefined;
-  let members: Cluster["members"] = [];
+  let members: ClusterStatus["members"] = [];
   const joinLock: JoinLock = {
     take: async (doing) => {
       if (!keeper?.shell) throw noShell(keeper ?? { name: first?.name ?? "?", address: first?.link0 ?? "?" });
-      lock = await takeJoinLock(keeper.shell, { ...self, work: "is joining" }, { waitMs, doing });
+      lock = await takeClusterLock(keeper.shell, { ...self, work: "is joining" }, { waitMs, doing });
       try {
         const now = await completeCluster(cluster, keeper, settleMs);
         const refusal = cannotDoWithout(now, "join");
@@ -61,8 +61,12 @@ export function joinLockOn(
 /** A host that has just joined takes a moment to be counted by all. */
 const SETTLE_MS = 15_000;
 
-async function completeCluster(cluster: Cluster, keeper: KnownMember, settleMs: number): Promise<Cluster> {
-  let now: Cluster | undefined;
+async function completeCluster(
+  cluster: ClusterStatus,
+  keeper: KnownMember,
+  settleMs: number,
+): Promise<ClusterStatus> {
+  let now: ClusterStatus | undefined;
   const isComplete = await poll(settleMs, 1_000, async () => {
     now = await keeper.ask().catch(() => undefined);
     return now && isWhole(now) ? true : undefined;
@@ -81,7 +85,7 @@ async function completeCluster(cluster: Cluster, keeper: KnownMember, settleMs: 
   });
 }
 
-function assertNameFree(cluster: Cluster, self: Self): void {
+function assertNameFree(cluster: ClusterStatus, self: Self): void {
   const listed = cluster.members.find(({ name }) => sameName(name, self.name));
   if (!listed) return;
   if (listed.link0 !== self.address) throw joinRefusal({ why: "name taken", cluster, listed }, "");

@@ -5,25 +5,25 @@ import type { Step } from "../../host/step.ts";
 import { publishConf, untilConfUnlocked } from "../../links/tune/publish.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../links/tune/tune-guard.ts";
 import { ask } from "../../pve/ask.ts";
-import { parseCmap } from "../../pve/corosync.ts";
-import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync-conf.ts";
-import { withHaDisarmed } from "../../pve/ha.ts";
-import { underJoinLock } from "../../pve/lock.ts";
-import { parsePvecmStatus, readPlace } from "../../pve/membership.ts";
-import { type Cluster, type Member, sameName } from "../../pve/types.ts";
-import type { ReachMember } from "../steps/names-everywhere.ts";
+import { parseCmap } from "../../pve/corosync/cmap.ts";
+import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync/conf.ts";
+import { withHaDisarmed } from "../../pve/ha/ha.ts";
+import { withClusterLock } from "../../pve/lock.ts";
+import { parsePvecmStatus, readMembership } from "../../pve/membership.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
+import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { Refusal } from "./decide.ts";
 
 interface Move {
   readonly step: Step;
   /** As it will be: the list of the members that stayed, with this host at its new address. */
-  readonly cluster: Cluster;
+  readonly cluster: ClusterStatus;
 }
 
 interface MoveSpec {
   readonly node: string;
   readonly refusal: Extract<Refusal, { why: "address changed" }>;
-  readonly reach: ReachMember;
+  readonly reach: ReachNode;
 }
 
 /**
@@ -34,10 +34,10 @@ interface MoveSpec {
  */
 export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move> {
   const { cluster: own, listed, now } = refusal;
-  const isOther = ({ name }: Member) => !sameName(name, node);
+  const isOther = ({ name }: ClusterNode) => !sameName(name, node);
   if ((own.links ?? 1) > 1) throw notNow(refusal, "the cluster has more than one corosync link");
   const first = (await Promise.all(own.members.filter(isOther).map(reach))).find(isHost);
-  const place = first && (await readPlace(first));
+  const place = first && (await readMembership(first));
   if (place?.kind !== "member") throw notNow(refusal, "no other node is reachable over SSH");
   // Since this host was cut off, members may have come and gone.
   const seen = place.cluster;
@@ -56,7 +56,7 @@ export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move
   }
   const before = own.members.find(({ name }) => sameName(name, node));
   if (!before) throw notNow(refusal, `${node} is missing from its own corosync.conf`);
-  const moved: Member = { ...before, link0: now, published: listed };
+  const moved: ClusterNode = { ...before, link0: now, published: listed };
   const members = [...staying, moved];
   return {
     cluster: { ...seen, members },
@@ -87,7 +87,7 @@ function moveStep(parts: MoveParts): Step {
     check: async () => false,
     do: async (here, doing) => {
       const holder = { name: node, address: now, work: "is changing its address" };
-      await underJoinLock(keeper, holder, { waitMs: 120_000, doing }, () =>
+      await withClusterLock(keeper, holder, { waitMs: 120_000, doing }, () =>
         withHaDisarmed(keeper, doing, async () => {
           // It cannot be reached where the others look for it; so its vote counts nowhere while they decide.
           await here.change({ what: "stop corosync", undo: "systemctl start corosync" }, (writer) =>

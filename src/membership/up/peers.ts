@@ -4,8 +4,8 @@ import { readLans } from "../../host/network.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import { routeWarnings } from "../../links/check/checks.ts";
-import { lookByShell, preflight, type Reach } from "../../links/check/probe.ts";
-import { findingWords, outcomeOf, preflightTrouble, tellOutcome } from "../../links/check/report.ts";
+import { preflight, probeBySsh, type Reach } from "../../links/check/probe.ts";
+import { formatFinding, outcomeOf, preflightError, showOutcome } from "../../links/check/report.ts";
 import { type AskedPeer, askingFrom, askPeers, claimOf } from "../../links/discovery/ask.ts";
 import { type Beacon, startBeacon } from "../../links/discovery/beacon.ts";
 import { completeMemberships } from "../../links/discovery/claims.ts";
@@ -16,7 +16,7 @@ import type { Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { Progress } from "../../ui.ts";
 import { counted } from "../import/format.ts";
-import type { ReachMember } from "../steps/names-everywhere.ts";
+import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";
 import { startMemberProbe } from "./ring.ts";
 
@@ -68,10 +68,10 @@ async function lookAround(
   );
   const reached = await preflight(host, own, there, beacon, async (peer) => {
     const contact = asked.find((one) => one.address === peer)?.contact;
-    return contact && lookByShell(contact, { own: address, peer }, beacon?.answering);
+    return contact && probeBySsh(contact, { own: address, peer }, beacon?.answering);
   });
-  tellOutcome(phase, outcomeOf(reached));
-  progress.note(...preflightTrouble(reached), ...(await ownRouteLines(host, tailnet)));
+  showOutcome(phase, outcomeOf(reached));
+  progress.note(...preflightError(reached), ...(await ownRouteLines(host, tailnet)));
   const known = describePeers(
     asked.map((one, index) => ({ ...one, reach: reached[index]?.reach })),
     options,
@@ -91,7 +91,7 @@ function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
 /** Problems with this host's own routes belong to no peer, and stop nothing. */
 async function ownRouteLines(host: Host, { status, prefs }: LocalTailnet): Promise<string[]> {
   const found = routeWarnings(prefs, status, await readLans(host));
-  return found.flatMap((finding) => findingWords("this host", finding));
+  return found.flatMap((finding) => formatFinding("this host", finding));
 }
 
 async function findPeers(
@@ -103,7 +103,7 @@ async function findPeers(
   const phase = progress.phase("Peers", `looking for hosts with ${tag}`);
   const first = visiblePeers(tailnet.status, tag);
   const isThere = (peers: readonly VisiblePeer[]) => peers.length > 0;
-  if (!isThere(first)) phase.doing(`none found yet; waiting up to ${peerWaitMs / 1000} s`);
+  if (!isThere(first)) phase.update(`none found yet; waiting up to ${peerWaitMs / 1000} s`);
   const peers = await awaitPeers(host, { tag, first, waitMs: peerWaitMs }, isThere);
   if (peers.length === 0) phase.warn(`no other host with ${tag} is visible`);
   else phase.ok(`${peers.map(({ name }) => name).join(", ")} (${tag})`);
@@ -192,7 +192,7 @@ export async function lookAgain(
 
 function quiet(progress: Progress): Progress {
   const still = () => undefined;
-  const phase = { doing: still, ok: still, absent: still, warn: still, pause: still };
+  const phase = { update: still, ok: still, absent: still, warn: still, pause: still };
   return { ...progress, phase: () => phase, note: still };
 }
 
@@ -212,7 +212,7 @@ export function shellsBeside(through: Host, known: readonly KnownPeer[]): Host[]
 }
 
 /** A shell that was open before the join; else by root's key, which the members take since. */
-export function shellOn(host: Host, known: readonly KnownPeer[]): ReachMember {
+export function shellOn(host: Host, known: readonly KnownPeer[]): ReachNode {
   return async ({ name, link0: address }) => {
     const before = known.find(({ peer }) => peer.address === address)?.contact.shell;
     if (before) return before;

@@ -2,12 +2,18 @@ import type { Host } from "../../host/host.ts";
 import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
-import { awayIn, awayWords } from "../../pve/planned-absence.ts";
-import { protectionSteps } from "../../pve/protection.ts";
+import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { removeNode } from "../../pve/pvecm.ts";
-import { owedWords, readRecords } from "../../pve/state/imports.ts";
-import { type Cluster, type Member, type Peer, type RingPlace, sameName } from "../../pve/types.ts";
+import { formatOwed, readRecords } from "../../pve/state/imports.ts";
+import {
+  type ClusterNode,
+  type ClusterStatus,
+  type Peer,
+  type RingPosition,
+  sameName,
+} from "../../pve/types.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import { type Renumbering, renumberGuests } from "../import/renumber.ts";
 import { corosyncOrder } from "../steps/corosync-order.ts";
@@ -15,7 +21,7 @@ import { createCluster, foundersKey, foundersTimers } from "../steps/create-clus
 import { dissolveCluster } from "../steps/dissolve-cluster.ts";
 import { type HostsFileSpec, hostsFile, hostsTemplate } from "../steps/hosts-file.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
-import { planHouses } from "../steps/lan-fallback.ts";
+import { planLanFallbacks } from "../steps/lan-fallback.ts";
 import { namesEverywhere, whoLacksNames } from "../steps/names-everywhere.ts";
 import { offerService } from "../steps/offer-service.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./context.ts";
@@ -107,7 +113,7 @@ async function planMembership(
   ];
   const isAccepted = ({ name }: (typeof named)[number]) => options.acceptRisks.includes(name);
   const isMeant = decision.kind !== "create" || !decision.alone || options.create;
-  const owed = brings?.owed ?? (decision.kind === "create" ? (await readRecords(host)).map(owedWords) : []);
+  const owed = brings?.owed ?? (decision.kind === "create" ? (await readRecords(host)).map(formatOwed) : []);
   return {
     title,
     steps,
@@ -115,7 +121,7 @@ async function planMembership(
     losses: [
       ...(decision.kind === "join" && !decision.confirmed ? [claimWords(decision.through)] : []),
       ...(await lossesOf(host, decision, brings?.merge, bringsWords(need))),
-      ...awayWords(awayIn({ members })),
+      ...formatAway(awayIn({ members })),
       ...owed,
       ...(decision.kind === "join"
         ? await joinFencingWarnings(
@@ -137,7 +143,7 @@ async function planMembership(
 /** Members that share a LAN, this host among them or not, learn of each other. */
 async function planHouse(
   context: UpContext,
-  { members }: Cluster,
+  { members }: ClusterStatus,
   known: readonly KnownPeer[],
 ): Promise<Step | undefined> {
   const { host } = context;
@@ -152,7 +158,7 @@ async function planHouse(
         shell: typeof shell === "string" ? undefined : shell,
       };
     });
-  return planHouses([{ ...self, shell: host }, ...(await Promise.all(others))]);
+  return planLanFallbacks([{ ...self, shell: host }, ...(await Promise.all(others))]);
 }
 
 /** The tailnet gives a host that logs in anew another name while its old device is there. */
@@ -182,7 +188,7 @@ interface PlanNeed {
   readonly known: readonly KnownPeer[];
   readonly options: Pick<UpOptions, "clusterName" | "waitMs" | "joinTimeoutMs">;
   /** Where a joiner belongs in the ring. */
-  readonly ringPlace?: RingPlace | undefined;
+  readonly ringPlace?: RingPosition | undefined;
   /** Of a join: what comes along, and the guests that get another number before. */
   readonly merge?: Merge | undefined;
   readonly renumberings?: readonly Renumbering[] | undefined;
@@ -268,7 +274,7 @@ function bringsWords({
 }
 
 /** The names of all in /etc/hosts, and in the template that it is written from. */
-async function ownName(host: Host, self: HostsEntry, members: readonly Member[]): Promise<Step[]> {
+async function ownName(host: Host, self: HostsEntry, members: readonly ClusterNode[]): Promise<Step[]> {
   const spec = await hostsSpec(host, self, members);
   if (!(await hasHostsTemplate(host))) return [hostsFile(spec)];
   const entries = readBlock(editHosts(spec.text, spec.entries)) ?? spec.entries;
@@ -278,7 +284,7 @@ async function ownName(host: Host, self: HostsEntry, members: readonly Member[])
 async function hostsSpec(
   host: Host,
   self: HostsEntry,
-  members: readonly Member[],
+  members: readonly ClusterNode[],
 ): Promise<HostsFileSpec & { readonly text: string }> {
   const text = (await host.text("/etc/hosts")) ?? "";
   const { name: node, address } = self;

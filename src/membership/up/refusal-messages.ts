@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { votesOf } from "../../links/discovery/claims.ts";
-import { type Cluster, commonCode, type Peer } from "../../pve/types.ts";
+import { type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./decide.ts";
 
 /** A refusal as an error: what was seen, what it probably means, what to do. */
@@ -257,7 +257,7 @@ export function noShell({ name, address, noShell }: Pick<Peer, "name" | "address
 }
 
 /** No other host confirms that member, and with --yes nobody can be asked: so the user has to name it. */
-function unconfirmed({ name, address, hostKey }: Peer, cluster: Cluster): UserError {
+function unconfirmed({ name, address, hostKey }: Peer, cluster: ClusterStatus): UserError {
   return new UserError(
     "E_PEER_UNCONFIRMED",
     `no other host confirms that ${name} is a node of "${cluster.name}"`,
@@ -270,12 +270,12 @@ function unconfirmed({ name, address, hostKey }: Peer, cluster: Cluster): UserEr
 }
 
 /** Such as "tailmox" (pve1, pve2). */
-export function describe(cluster: Cluster): string {
+export function describe(cluster: ClusterStatus): string {
   return `"${cluster.name}" (${cluster.members.map(({ name }) => name).join(", ")})`;
 }
 
 /** Such as "pve2; not quorate, 1 of 2 votes". */
-function missing(cluster: Cluster): string {
+function missing(cluster: ClusterStatus): string {
   const names = cluster.members
     .flatMap(({ name, online, away }) => (online || away ? [] : [name]))
     .join(", ");

@@ -1,6 +1,6 @@
 import { isIPv4 } from "node:net";
 import type { Reader } from "../../host/host.ts";
-import { listOf, parseSections } from "../../pve/section-file.ts";
+import { listOf, parseSections } from "../../pve/files/section-file.ts";
 
 /** A server that something of this host needs: a storage, a mount, name resolution. */
 export interface RemoteServer {

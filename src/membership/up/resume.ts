@@ -16,7 +16,7 @@ import {
 import { agreed, type Progress } from "../../ui.ts";
 import { finishRenumbering, unfinishedRenumbering } from "../import/renumber.ts";
 import { disarmGuard } from "../rollback/arm.ts";
-import { finishJoin, isQuorateMember, isUntouched } from "../rollback/join-guard.ts";
+import { finishJoin, isQuorateNode, isUntouched } from "../rollback/join-guard.ts";
 import { isOff } from "../rollback/restore.ts";
 import { finishDissolving, unfinishedDissolving } from "../steps/dissolve-cluster.ts";
 import { ownNameBack, readLostName } from "../steps/own-name.ts";
@@ -70,7 +70,7 @@ export async function releaseGuard(host: Host, { dryRun }: Options, progress: Pr
 
 /** A quorate member stays one. Its pvecm, which goes on without tailmox, writes keys and certificates last. */
 async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Progress): Promise<boolean> {
-  if (!(await isQuorateMember(host))) return false;
+  if (!(await isQuorateNode(host))) return false;
   if (dryRun) return true;
   const phase = (await isOff(host, armed.unit))
     ? undefined

@@ -5,20 +5,20 @@ import { rttFigures } from "../../host/ping.ts";
 import { type JoinForecast, joinForecast } from "../../links/forecast/forecast.ts";
 import { type LatencyMatrix, parseLatencyMatrix } from "../../links/forecast/matrix.ts";
 import { fullMesh, type Mesh } from "../../links/forecast/mesh.ts";
-import { ringPlace } from "../../links/forecast/ring.ts";
+import { ringPosition } from "../../links/forecast/ring.ts";
 import { parseSettingsFile } from "../../links/forecast/timers.ts";
 import { matrixFile } from "../../links/latency/matrix-file.ts";
 import type { MeasuredLink } from "../../links/latency/measure.ts";
 import { gentlePace, type HostProbe, type PathProbe, probeFrom } from "../../links/latency/probe-host.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
 import { awayIn, withoutAway } from "../../pve/planned-absence.ts";
-import { majorityOf, mayFailWords, type Spare, spareOf } from "../../pve/quorum.ts";
-import type { Cluster, RingPlace } from "../../pve/types.ts";
+import { formatMayFail, majorityOf, type Spare, spareOf } from "../../pve/quorum.ts";
+import type { ClusterStatus, RingPosition } from "../../pve/types.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./context.ts";
 
 /** What is known before a join: the place in the ring, and the forecast. */
 export interface JoinPreview {
-  readonly ringPlace: RingPlace;
+  readonly ringPlace: RingPosition;
   /** Who may fail then, while all others are there. */
   readonly spare: Spare;
   /** Undefined: some link is not known. */
@@ -30,7 +30,7 @@ export interface JoinPreview {
 /** Phase 6, of a join: what the cluster would be like. Throws E_RISK where that is bad. Changes nothing. */
 export async function forecastJoin(
   context: UpContext,
-  cluster: Cluster,
+  cluster: ClusterStatus,
   known: readonly KnownPeer[],
 ): Promise<JoinPreview> {
   const preview = await previewJoin(cluster, selfIn(context), known, context.ui);
@@ -43,7 +43,7 @@ export async function forecastJoin(
  * be like with the timers that the cluster has. Throws E_DEAD_PAIR: less than a full mesh never settles.
  */
 export async function previewJoin(
-  cluster: Cluster,
+  cluster: ClusterStatus,
   self: Joiner,
   known: readonly KnownPeer[],
   ui: Pick<UpUi, "progress" | "journal">,
@@ -53,7 +53,7 @@ export async function previewJoin(
     readTimers(memberShell(cluster, known)),
   ]);
   const measured = meshOrWhy(matrix);
-  const place = ringPlace(cluster.members, self.name, rttIn(matrix));
+  const place = ringPosition(cluster.members, self.name, rttIn(matrix));
   const spare = spareWith(cluster, self);
   if (typeof measured === "string") {
     return { ringPlace: place, spare, mesh: undefined, forecast: measured };
@@ -76,7 +76,7 @@ export async function previewJoin(
 }
 
 /** Proxmox gives a joiner one vote; members may have been given more. */
-function spareWith({ members }: Cluster, { name }: Joiner): Spare {
+function spareWith({ members }: ClusterStatus, { name }: Joiner): Spare {
   const voters = [...members, { name, votes: 1 }];
   return spareOf(voters, majorityOf(voters.reduce((sum, { votes }) => sum + votes, 0)));
 }
@@ -99,7 +99,7 @@ function rttIn({ hosts, links }: LatencyMatrix) {
   return (a: string, b: string) => links[place(a)]?.[place(b)]?.rttMs;
 }
 
-function memberShell({ members }: Cluster, known: readonly KnownPeer[]): Reader | undefined {
+function memberShell({ members }: ClusterStatus, known: readonly KnownPeer[]): Reader | undefined {
   const isMember = (address: string) => members.some(({ link0 }) => link0 === address);
   return known.find(({ peer, contact }) => contact.shell && isMember(peer.address))?.contact.shell;
 }
@@ -144,7 +144,7 @@ interface Joiner {
  * has begun it; changes nothing.
  */
 async function measureJoinLinks(
-  cluster: Cluster,
+  cluster: ClusterStatus,
   self: Joiner,
   known: readonly KnownPeer[],
   { progress }: Pick<UpUi, "progress">,
@@ -176,7 +176,7 @@ function mtuBothWays({ hosts, links }: LatencyMatrix): LatencyMatrix {
   return { hosts, links: sized };
 }
 
-function ownLinks({ members }: Cluster, self: Joiner, known: readonly KnownPeer[]): MeasuredLink[] {
+function ownLinks({ members }: ClusterStatus, self: Joiner, known: readonly KnownPeer[]): MeasuredLink[] {
   return members.flatMap(({ name, link0 }) => {
     const reach = known.find(({ peer }) => peer.address === link0)?.reach;
     if (!reach) return [];
@@ -187,7 +187,10 @@ function ownLinks({ members }: Cluster, self: Joiner, known: readonly KnownPeer[
   });
 }
 
-async function membersLinks({ members }: Cluster, known: readonly KnownPeer[]): Promise<MeasuredLink[]> {
+async function membersLinks(
+  { members }: ClusterStatus,
+  known: readonly KnownPeer[],
+): Promise<MeasuredLink[]> {
   const rows = await Promise.all(
     members.map(async (from): Promise<MeasuredLink[]> => {
       const one = known.find(({ peer }) => peer.address === from.link0);
@@ -212,7 +215,7 @@ export function startMemberProbe(one: KnownPeer): KnownPeer {
 /** Undefined for a member that cannot be asked. That stops no join: the other ends of its links may know. */
 async function probeMembers(
   { contact: { shell } }: KnownPeer,
-  others: Cluster["members"],
+  others: ClusterStatus["members"],
 ): Promise<HostProbe | undefined> {
   const addresses = others.map(({ link0 }) => link0);
   const pace = gentlePace(others.length + 1, PROBE_MS);
@@ -265,7 +268,7 @@ function lossWords(hosts: number, spare: Spare): string {
   if (hosts === 2 && spare.needed.length === 0) {
     return "With 2 nodes, the cluster loses quorum while either is offline (see tailmox help qdevice).";
   }
-  return `With ${hosts} nodes, ${mayFailWords(spare).replace(/^1 /, "one ")}.`;
+  return `With ${hosts} nodes, ${formatMayFail(spare).replace(/^1 /, "one ")}.`;
 }
 
 /** Throws E_RISK where the forecast is red and that risk is not accepted. A dry run only shows it. */

@@ -6,9 +6,8 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { unshape } from "../../links/bandwidth/apply.ts";
 import { SHAPER } from "../../links/bandwidth/shaper.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
-import { readPlace } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
-import { hasProtection, removeProtection } from "../../pve/protection.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
@@ -20,13 +19,14 @@ import {
   stopServing,
   unsetCertificate,
 } from "../../pve/web-interface.ts";
+import { hasProtection, removeProtection } from "../../pve/zfs/protection.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
 import { agreed } from "../../ui.ts";
 import { counted } from "../import/format.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
 import { cleanTemplate, hasTemplateLines, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
-import { forgetHouse, knowsHouse } from "../steps/lan-fallback.ts";
+import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
 import { removePackage } from "../steps/tailscale.ts";
 import type { Risk, UpUi } from "./context.ts";
@@ -54,7 +54,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
   const { progress } = ui;
   const phase = progress.phase("Host", "looking for changes made by tailmox");
   const node = await readLocalNode(host);
-  const place = await readPlace(host);
+  const place = await readMembership(host);
   if (place.kind === "member" && (await readLanState(host, node.name)) !== "on lan") {
     throw isMember(node.name, place.cluster.name, (await readLanRecord(host)) !== undefined);
   }
@@ -91,7 +91,7 @@ async function planUndo(
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
     ...((await hasTemplateLines(host)) ? [undoing(TEMPLATE, cleanTemplate)] : []),
     ...(publish && (hosts || isCut) ? [publish] : []),
-    ...((await knowsHouse(host)) ? [undoing(HOUSE, forgetHouse)] : []),
+    ...((await hasLanFallback(host)) ? [undoing(HOUSE, removeLanFallback)] : []),
     ...(hasOrder ? [undoing(DROP_IN, removeDropIn)] : []),
     ...(await undoTailscale(host, node, tailnet, options)),
   ];

@@ -3,7 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import type { Beacon } from "../../links/discovery/beacon.ts";
 import type { Mesh } from "../../links/forecast/mesh.ts";
-import type { Cluster, Finding, Place } from "../../pve/types.ts";
+import type { ClusterStatus, Finding, Membership } from "../../pve/types.ts";
 import { agreed } from "../../ui.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
 import { clearOwnEntry, decideWhatToDo, lookForOtherCluster } from "./decision.ts";
@@ -38,7 +38,7 @@ export interface UpResult {
   }[];
   /** Of a join. */
   readonly forecast?: ReturnType<typeof forecastResult>;
-  readonly cluster?: Cluster;
+  readonly cluster?: ClusterStatus;
 }
 
 /** With the links of the cluster that this host has joined, which `tune` can use. */
@@ -95,7 +95,7 @@ interface Met {
   known: readonly KnownPeer[];
   beacon: Beacon | undefined;
   /** Where this host stood at first. */
-  before: Place | undefined;
+  before: Membership | undefined;
 }
 
 /** Facts, plan, consent, steps, verify. Two plans at most in a usual run: into the tailnet, and all the rest. */

@@ -2,11 +2,11 @@ import { randomUUID } from "node:crypto";
 import { messageOf, UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { countRunning, readPlace } from "../../pve/membership.ts";
+import { countRunning, readMembership } from "../../pve/membership.ts";
 import { missingVotes, withoutAway } from "../../pve/planned-absence.ts";
-import type { Cluster, Place } from "../../pve/types.ts";
+import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import type { Phase, Progress } from "../../ui.ts";
-import { finishBringing } from "../import/import.ts";
+import { finishImport } from "../import/import.ts";
 import { type KnownPeer, selfIn, type UpContext } from "./context.ts";
 import { releaseGuard } from "./resume.ts";
 
@@ -21,8 +21,8 @@ interface Verified {
 /** Phase 8: this host is a healthy member with its guests, and needs no guard any more. `before` is where it stood. */
 export async function verify(
   context: UpContext,
-  { before, ...found }: Omit<Verified, "self"> & { readonly before: Place },
-): Promise<Cluster> {
+  { before, ...found }: Omit<Verified, "self"> & { readonly before: Membership },
+): Promise<ClusterStatus> {
   const { host, options, ui } = context;
   const cluster = await verifyMember(host, { ...found, self: selfIn(context) }, ui.progress);
   if (!options.dryRun) await finishGuests(host, before, ui.progress);
@@ -31,8 +31,8 @@ export async function verify(
 }
 
 /** This host's guests are in the cluster, as they were left. */
-async function finishGuests(host: Host, before: Place, progress: Progress): Promise<void> {
-  const brought = await finishBringing(host);
+async function finishGuests(host: Host, before: Membership, progress: Progress): Promise<void> {
+  const brought = await finishImport(host);
   if (brought === undefined) return;
   const phase = progress.phase("Guests", "checking the import");
   const ran = before.kind === "standalone" ? (before.running ?? 0) : 0;
@@ -47,12 +47,12 @@ export async function verifyMember(
   host: Host,
   { self: { name: node, address }, known, changed }: Verified,
   progress: Progress,
-): Promise<Cluster> {
+): Promise<ClusterStatus> {
   const waitMs = changed ? 40_000 : 5_000;
   const phase = progress.phase("Verify", "checking the cluster (usually 1-5 s)");
-  let cluster: Cluster | undefined;
+  let cluster: ClusterStatus | undefined;
   const isHealthy = await poll(waitMs, 500, async () => {
-    const place = await readPlace(host).catch(() => undefined);
+    const place = await readMembership(host).catch(() => undefined);
     cluster = place?.kind === "member" ? place.cluster : undefined;
     return cluster && problemsOf(cluster, node, address).length === 0 ? true : undefined;
   });
@@ -70,7 +70,7 @@ export async function verifyMember(
 /** A file written here has to be readable on every member that root's shell reaches. */
 async function readElsewhere(
   host: Host,
-  { members }: Cluster,
+  { members }: ClusterStatus,
   node: string,
   known: readonly KnownPeer[],
   phase: Phase,
@@ -80,7 +80,7 @@ async function readElsewhere(
     contact.shell && isMember(peer.address) ? [contact.shell] : [],
   );
   if (readers.length === 0) return [];
-  phase.doing("writing a test file to /etc/pve and reading it on the other nodes");
+  phase.update("writing a test file to /etc/pve and reading it on the other nodes");
   const { readOn, missingOn, unknown } = await writtenEverywhere(host, node, readers).catch(
     (error: unknown) => {
       const likely = messageOf(error);
@@ -102,7 +102,7 @@ function failed(what: string, likely: string, fix = "run tailmox doctor on this 
   return new UserError("E_VERIFY_FAILED", `the cluster is not healthy: ${what}`, { likely, fix });
 }
 
-function problemsOf(cluster: Cluster, node: string, address: string): string[] {
+function problemsOf(cluster: ClusterStatus, node: string, address: string): string[] {
   const own = cluster.members.find(({ name }) => name === node);
   return [
     ...(cluster.quorate ? [] : ["not quorate"]),
@@ -122,7 +122,7 @@ function problemsOf(cluster: Cluster, node: string, address: string): string[] {
 }
 
 /** Members that publish another address than their link 0: the web page of the others uses it. */
-function otherAddresses({ members }: Cluster, node: string): string[] {
+function otherAddresses({ members }: ClusterStatus, node: string): string[] {
   return members
     .filter((member) => member.name !== node && member.published !== member.link0)
     .map(

@@ -1,4 +1,4 @@
-import type { Member, Peer } from "../../pve/types.ts";
+import type { ClusterNode, Peer } from "../../pve/types.ts";
 import type { Decision } from "./decide.ts";
 
 /** What a decision could become without anybody's doing here. */
@@ -75,7 +75,7 @@ function isUnheard({ obstacles }: Pick<Peer, "obstacles">): boolean {
   return obstacles.some(({ check }) => check === "online");
 }
 
-function asPeer({ name, link0 }: Member): Named {
+function asPeer({ name, link0 }: ClusterNode): Named {
   return { name, address: link0 };
 }
 

@@ -1,4 +1,5 @@
 import { timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Beacon } from "../../links/discovery/beacon.ts";
@@ -24,13 +25,13 @@ export async function decideWithOthers(
   decide: (known: readonly KnownPeer[]) => Decision,
 ): Promise<Decided> {
   const { waitMs, dryRun } = context.options;
-  const deadline = performance.now() + (dryRun ? 0 : waitMs);
+  const deadline = clock.monotonic() + (dryRun ? 0 : waitMs);
   let known = first;
   for (;;) {
     const decision = decide(known);
     const awaited = withoutLock(awaitedBy(decision), known);
     if (!awaited) return { decision, known };
-    const leftMs = () => deadline - performance.now();
+    const leftMs = () => deadline - clock.monotonic();
     if (leftMs() <= 0 || (awaited.kind === "join" && (await joiner(awaited, known)) === undefined)) {
       return { decision, known };
     }
@@ -60,7 +61,7 @@ async function waitFor(
   ms: number,
   differs: (known: readonly KnownPeer[]) => boolean,
 ): Promise<readonly KnownPeer[] | undefined> {
-  const since = performance.now();
+  const since = clock.monotonic();
   const [windowMs, leastLooks] = timeFor(awaited, ms);
   const phase = context.ui.progress.phase("Waiting", words(awaited, windowMs));
   let now = known;
@@ -74,12 +75,12 @@ async function waitFor(
       phase.ok(done(awaited, now));
       return now;
     }
-    if (other !== undefined) phase.doing(`${other}, waiting for it`);
-    const waitedMs = performance.now() - since;
+    if (other !== undefined) phase.update(`${other}, waiting for it`);
+    const waitedMs = clock.monotonic() - since;
     if (waitedMs >= ms || (waitedMs >= windowMs && looks >= leastLooks)) break;
-    await Bun.sleep(ASK_EVERY_MS);
+    await clock.sleep(ASK_EVERY_MS);
   }
-  const seconds = Math.round((performance.now() - since) / 1000);
+  const seconds = Math.round((clock.monotonic() - since) / 1000);
   phase.warn(`gave up after ${seconds} s: ${stillMissing(awaited)}`);
   return undefined;
 }
@@ -172,23 +173,23 @@ export async function awaitAdmission(
   const phase = progress.phase("Admission", `waiting to be authorized, for up to ${timeSpan(ms)}`);
   beacon.tell({ rootKey });
   try {
-    const deadline = performance.now() + ms;
-    while (performance.now() < deadline && !stopAsked()) {
+    const deadline = clock.monotonic() + ms;
+    while (clock.monotonic() < deadline && !stopAsked()) {
       const news = await readNews(beacon, known, tailnet.address);
       if (news === "answered") {
         phase.ok("other hosts have responded");
         return lookAgain(context, known, { retry: true });
       }
       if (news === "admitted") {
-        phase.doing("authorized; logging in");
+        phase.update("authorized; logging in");
         const now = await lookAgain(context, known, { retry: true });
         if (now.some(({ contact }) => contact.shell)) {
           phase.ok("authorized");
           return now;
         }
-        await Bun.sleep(LOG_IN_EVERY_MS);
+        await clock.sleep(LOG_IN_EVERY_MS);
       }
-      await Bun.sleep(LOOK_EVERY_MS);
+      await clock.sleep(LOOK_EVERY_MS);
     }
     phase.warn("this host was not authorized in time");
     return undefined;

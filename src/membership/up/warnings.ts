@@ -2,9 +2,9 @@ import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/fencing.ts";
+import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
-import { type Cluster, type Peer, sameName } from "../../pve/types.ts";
+import { type ClusterStatus, type Peer, sameName } from "../../pve/types.ts";
 import type { Merge } from "../import/merge.ts";
 import { missingKeys } from "../rollback/join-guard.ts";
 import type { Risk } from "./context.ts";
@@ -37,7 +37,7 @@ export async function lossesOf(
 /** A single node with HA is safe, because it always has quorum. A second node ends that. */
 export async function joinFencingWarnings(
   member: Reader | undefined,
-  { members }: Cluster,
+  { members }: ClusterStatus,
   joiner: string,
 ): Promise<string[]> {
   const usesHa = hasHaResources(await member?.text(HA_RESOURCES));

@@ -4,33 +4,33 @@ import { parseJson } from "../../host/json.ts";
 import { isMissing } from "../../host/run.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { SHAPER, shaperScript } from "../../links/bandwidth/shaper.ts";
-import { type Lines, linesJson, NO_LINES, type Shape, shapeOf } from "../uplinks.ts";
+import { NO_UPLINKS, type Shape, shapeOf, type Uplinks, uplinksJson } from "../uplinks.ts";
 
 /** In /etc/pve, so that every member knows the lines of all. */
-export const LINES_FILE = "/etc/pve/tailmox-bandwidth.json";
+export const BANDWIDTH_FILE = "/etc/pve/tailmox-bandwidth.json";
 
-export const LINES_STATE: StateFile<Lines> = {
-  path: LINES_FILE,
-  schema: linesJson,
+export const BANDWIDTH_STATE: StateFile<Uplinks> = {
+  path: BANDWIDTH_FILE,
+  schema: uplinksJson,
   records: "the bandwidth of each node's internet connection",
-  fix: `delete the measured and entered rates, and measure again: rm ${LINES_FILE}; tailmox bandwidth measure`,
+  fix: `delete the measured and entered rates, and measure again: rm ${BANDWIDTH_FILE}; tailmox bandwidth measure`,
   code: "E_BANDWIDTH_FILE",
 };
 
 /** What is known of the lines. Throws E_BANDWIDTH_FILE where the file is damaged. */
-export async function readLines(reader: Reader): Promise<Lines> {
-  return parseLines(await reader.text(LINES_FILE));
+export async function readUplinks(reader: Reader): Promise<Uplinks> {
+  return parseUplinks(await reader.text(BANDWIDTH_FILE));
 }
 
 /** Throws E_BANDWIDTH_FILE. */
-export function parseLines(text: string | undefined): Lines {
-  return parseState(LINES_STATE, text) ?? NO_LINES;
+export function parseUplinks(text: string | undefined): Uplinks {
+  return parseState(BANDWIDTH_STATE, text) ?? NO_UPLINKS;
 }
 
-export async function writeLines(host: Host, lines: Lines): Promise<void> {
-  const change = { what: `write ${LINES_FILE}`, undo: `rm ${LINES_FILE}` };
+export async function writeUplinks(host: Host, lines: Uplinks): Promise<void> {
+  const change = { what: `write ${BANDWIDTH_FILE}`, undo: `rm ${BANDWIDTH_FILE}` };
   await host.change(change, (writer) =>
-    writer.write(LINES_FILE, `${JSON.stringify(lines, null, 2)}\n`, 0o640),
+    writer.write(BANDWIDTH_FILE, `${JSON.stringify(lines, null, 2)}\n`, 0o640),
   );
 }
 
@@ -38,7 +38,7 @@ export async function writeLines(host: Host, lines: Lines): Promise<void> {
 export type Shaping = "ours" | "nothing" | "no tc" | { readonly foreign: string };
 
 /** One member as far as its line matters. */
-export interface MemberLine {
+export interface NodeUplink {
   readonly host: Host;
   readonly address: string;
   readonly shaping: Shaping;
@@ -46,7 +46,7 @@ export interface MemberLine {
   readonly shaper: string | undefined;
 }
 
-export async function readMemberLine(host: Host, address: string): Promise<MemberLine> {
+export async function readNodeUplink(host: Host, address: string): Promise<NodeUplink> {
   const [shaping, shaper] = await Promise.all([readShaping(host), host.text(SHAPER)]);
   return { host, address, shaping, shaper };
 }
@@ -75,7 +75,7 @@ const qdiscs = z.array(
 );
 
 /** The shaper that fits what is known now; undefined where nothing is known of this host's line. */
-export function wantedShaper(name: string, lines: Lines): string | undefined {
+export function wantedShaper(name: string, lines: Uplinks): string | undefined {
   const shape = shapeOf(name, lines);
   return shape && shaperScript(shape, bufferFor(shape));
 }
@@ -94,8 +94,8 @@ const MOST_BUFFER = 64_000_000;
 /** Whether a member shares its line by what is known now. */
 export function isShared(
   name: string,
-  { shaping, shaper }: Pick<MemberLine, "shaping" | "shaper">,
-  lines: Lines,
+  { shaping, shaper }: Pick<NodeUplink, "shaping" | "shaper">,
+  lines: Uplinks,
 ): boolean {
   return shaping === "ours" && shaper === wantedShaper(name, lines);
 }

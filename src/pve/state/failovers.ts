@@ -3,13 +3,13 @@ import { longTime } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile, stateError } from "../../host/state-file.ts";
+import { isOn, type Section, setting } from "../files/section-file.ts";
 import { nodeName } from "../membership.ts";
-import { copiesIn } from "../replication-state.ts";
-import { isOn, type Section, setting } from "../section-file.ts";
+import { parseReplicationState } from "../replication/state.ts";
 
 /** What `tailmox takeover` has done, and still has to do. In /etc/pve, so that any member can go on with it. */
-export const TAKEOVERS_FILE = "/etc/pve/tailmox-takeovers.json";
-export const TAKEOVER_UNIT = "tailmox-takeover.service";
+export const FAILOVERS_FILE = "/etc/pve/tailmox-takeovers.json";
+export const FAILOVER_UNIT = "tailmox-takeover.service";
 
 const guest = z.string().regex(/^\d{1,9}$/);
 
@@ -49,7 +49,7 @@ const takeover = z.object({
   /** HA had frozen the guest, so tailmox lets HA ignore it until it has started. This is the state to restore. */
   haState: z.string().regex(/^\w+$/).optional(),
 });
-export type Takeover = z.output<typeof takeover>;
+export type Failover = z.output<typeof takeover>;
 
 const rehearsal = z.object({
   node: nodeName,
@@ -65,7 +65,7 @@ const rehearsal = z.object({
     }),
   ),
 });
-export type Rehearsal = z.output<typeof rehearsal>;
+export type TestFailover = z.output<typeof rehearsal>;
 
 const records = z.object({
   schemaVersion: z.literal(1),
@@ -73,60 +73,60 @@ const records = z.object({
   /** The last one of each member. */
   rehearsals: z.array(rehearsal),
 });
-export type TakeoverRecords = z.output<typeof records>;
+export type FailoverRecords = z.output<typeof records>;
 
 /** For `status` and `doctor`, which report a damaged file as a finding: returns undefined for one. */
-export function parseTakeovers(text: string): TakeoverRecords | undefined {
-  return stateError(TAKEOVERS_STATE, text || undefined) ? undefined : takeoversIn(text);
+export function parseFailovers(text: string): FailoverRecords | undefined {
+  return stateError(FAILOVERS_STATE, text || undefined) ? undefined : failoversIn(text);
 }
 
-export const TAKEOVERS_STATE: StateFile<TakeoverRecords> = {
-  path: TAKEOVERS_FILE,
+export const FAILOVERS_STATE: StateFile<FailoverRecords> = {
+  path: FAILOVERS_FILE,
   schema: records,
   records: "unfinished failovers, and the unreplicated data that was saved",
   fix:
-    `run mv ${TAKEOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, ` +
+    `run mv ${FAILOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, ` +
     "which finds the unreplicated data again in ZFS. Enable disabled replication jobs only after that has run on their targets",
   code: "E_TAKEOVER",
 };
 
 /** Throws E_TAKEOVER for a damaged or newer file. An empty one is left by a power failure while it was created. */
-export function takeoversIn(text: string | undefined): TakeoverRecords {
+export function failoversIn(text: string | undefined): FailoverRecords {
   return (
-    parseState(TAKEOVERS_STATE, text || undefined) ?? { schemaVersion: 1, takeovers: [], rehearsals: [] }
+    parseState(FAILOVERS_STATE, text || undefined) ?? { schemaVersion: 1, takeovers: [], rehearsals: [] }
   );
 }
 
 /** The service still has work with it. */
-export function isOpen({ stage }: Takeover): boolean {
+export function isOpen({ stage }: Failover): boolean {
   return stage !== "kept" && stage !== "shown";
 }
 
 /** Those that a member has a part in; throws E_TAKEOVER for a damaged or newer file. */
-export async function takeoversWith(reader: Reader, node: string): Promise<Takeover[]> {
-  const { takeovers } = takeoversIn(await reader.text(TAKEOVERS_FILE));
+export async function failoversWith(reader: Reader, node: string): Promise<Failover[]> {
+  const { takeovers } = failoversIn(await reader.text(FAILOVERS_FILE));
   return takeovers.filter(
     ({ lost, keeper, kept }) => lost === node || keeper === node || kept.some((one) => one.node === node),
   );
 }
 
 /** "104-20261225-171203", in UTC: a guest may be taken over more than once. */
-export function nameOf({ guest, takenMs }: Pick<Takeover, "guest" | "takenMs">): string {
+export function nameOf({ guest, takenMs }: Pick<Failover, "guest" | "takenMs">): string {
   return `${guest}-${new Date(takenMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
 }
 
 /** What to give to --kept: the VMID, unless the guest has several records. */
-export function shortName(takeover: Takeover, all: readonly Takeover[]): string {
+export function shortName(takeover: Failover, all: readonly Failover[]): string {
   return all.filter(({ guest }) => guest === takeover.guest).length > 1 ? nameOf(takeover) : takeover.guest;
 }
 
 /** A kept dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. */
-export function isWholeDisk({ origin }: Takeover["kept"][number]): boolean {
+export function isWholeDisk({ origin }: Failover["kept"][number]): boolean {
   return origin === undefined;
 }
 
 /** For example "12 min of changes from guest 104", or "1 whole disk from guest 104". */
-export function keptWords({ guest, copiedMs, takenMs, endedMs = takenMs, kept }: Takeover): string {
+export function formatSavedData({ guest, copiedMs, takenMs, endedMs = takenMs, kept }: Failover): string {
   const disks = kept.filter(isWholeDisk).length;
   const parts = [
     ...(disks === 0 || disks < kept.length ? [`${longTime(endedMs - copiedMs)} of changes`] : []),
@@ -136,12 +136,12 @@ export function keptWords({ guest, copiedMs, takenMs, endedMs = takenMs, kept }:
 }
 
 /** For example "unreplicated data has been saved: 12 min of changes from guest 104". */
-export function keptSentence(takeovers: readonly Takeover[]): string {
-  const list = takeovers.map(keptWords).join(", ");
+export function describeSavedData(takeovers: readonly Failover[]): string {
+  const list = takeovers.map(formatSavedData).join(", ");
   return `unreplicated data has been saved: ${list}`;
 }
 
-export function rehearsalWords({ guests }: Rehearsal): string {
+export function formatTestFailover({ guests }: TestFailover): string {
   const good = guests.filter(({ ok }) => ok);
   const count = `${good.length} of ${guests.length} ${guests.length === 1 ? "guest" : "guests"} started`;
   if (good.length === 0) return count;
@@ -168,7 +168,7 @@ export function untriedJobs(
   jobs: readonly Section[],
   state: string,
 ): UntriedJob[] {
-  const done = copiesIn(state).filter(({ last_sync: last }) => last > 0);
+  const done = parseReplicationState(state).filter(({ last_sync: last }) => last > 0);
   return jobs
     .filter((job) => !isOn(job, "disable"))
     .map((job) => ({ guest: job.id.split("-")[0] ?? "", target: targetOf(job, home) }))

@@ -5,8 +5,8 @@ import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { plain } from "../../host/log.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import { COMPARE_UNIT, HOLD_ERRORS_FILE, LIST_POOLS, PROTECT_UNIT } from "../protection.ts";
-import { parseSections } from "../section-file.ts";
+import { parseSections } from "../files/section-file.ts";
+import { COMPARE_UNIT, HOLD_ERRORS_FILE, LIST_POOLS, PROTECT_UNIT } from "../zfs/protection.ts";
 import { targetOf } from "./failovers.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */

@@ -3,12 +3,12 @@ import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
 import type { PveChange } from "../../membership/import/merge.ts";
 import { storageOfSecret } from "../../membership/import/storages.ts";
-import { parseCorosyncConf } from "../corosync-conf.ts";
+import { parseCorosyncConf } from "../corosync/conf.ts";
 import { AUTHORITY } from "./left-cluster.ts";
 
 const FOLDER = "/var/lib/tailmox";
 /** What was put into a cluster for this host, until it is a member or all of it was taken back. */
-export const RECORD = `${FOLDER}/brought-along.json`;
+export const IMPORT_RECORD = `${FOLDER}/brought-along.json`;
 
 const recordJson = z.object({
   cluster: z.string(),
@@ -30,25 +30,23 @@ const recordJson = z.object({
 
 type Brought = z.output<typeof recordJson>;
 
-export interface BroughtRecord extends Brought {
+export interface ImportRecord extends Brought {
   readonly file: string;
 }
 
 /** Throws E_STATE_FILE. */
-export async function readRecord(reader: Reader, file = RECORD): Promise<BroughtRecord | undefined> {
+export async function readRecord(reader: Reader, file = IMPORT_RECORD): Promise<ImportRecord | undefined> {
   const record = await readState(reader, broughtState(file));
   return record && { ...record, file };
 }
 
 /** Of the join that is under way, and of earlier ones into clusters that could not be reached since. */
-export async function readRecords(reader: Reader): Promise<BroughtRecord[]> {
-  const records = await Promise.all(
-    (await broughtStates(reader)).map(({ path }) => readRecord(reader, path)),
-  );
+export async function readRecords(reader: Reader): Promise<ImportRecord[]> {
+  const records = await Promise.all((await importStates(reader)).map(({ path }) => readRecord(reader, path)));
   return records.flatMap((record) => record ?? []);
 }
 
-export async function broughtStates(reader: Reader): Promise<StateFile<Brought>[]> {
+export async function importStates(reader: Reader): Promise<StateFile<Brought>[]> {
   const files = (await reader.list(FOLDER)).filter((name) => /^brought-along(-\d+)?\.json$/.test(name));
   return files.map((name) => broughtState(`${FOLDER}/${name}`));
 }
@@ -67,7 +65,7 @@ function broughtState(path: string): StateFile<Brought> {
 export async function writeRecord(host: Host, record: Brought): Promise<void> {
   await setAside(host);
   await host.change({ what: "record what is imported into the cluster", undo: "nothing" }, (writer) =>
-    writer.write(RECORD, JSON.stringify(record), 0o600),
+    writer.write(IMPORT_RECORD, JSON.stringify(record), 0o600),
   );
 }
 
@@ -87,13 +85,13 @@ function besides({ at }: Pick<Brought, "at">): string {
   return `${FOLDER}/brought-along-${at}.json`;
 }
 
-export async function forgetRecord(host: Host, { file }: Pick<BroughtRecord, "file">): Promise<void> {
+export async function forgetRecord(host: Host, { file }: Pick<ImportRecord, "file">): Promise<void> {
   await host.change({ what: `remove ${file}`, undo: "nothing" }, (writer) => writer.remove(file));
 }
 
 /** The first of these hosts that is in the cluster to which a record belongs. */
 export async function memberFor<Member extends Reader>(
-  { cluster, authority }: BroughtRecord,
+  { cluster, authority }: ImportRecord,
   members: readonly Member[],
 ): Promise<Member | undefined> {
   for (const member of members) {
@@ -107,7 +105,7 @@ export async function memberFor<Member extends Reader>(
 }
 
 /** What a cluster still has of this host, for somebody who cannot have it taken out from here. */
-export function owedWords(record: BroughtRecord): string {
+export function formatOwed(record: ImportRecord): string {
   const storages = record.storages.map(([, id]) => id);
   const secrets = [...new Set(record.changes.flat().flatMap((change) => secretsIn(change, storages)))];
   const change = secrets.length === 0 ? "" : ` Change the secrets that they contain: ${secrets.join(", ")}.`;

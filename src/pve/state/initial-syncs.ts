@@ -37,7 +37,7 @@ const firstCopy = z.object({
   /** Without a fix it is the line, or a host that is off: that passes by itself. */
   trouble: z.object({ sinceMs: z.number(), what: line, fix: line.optional() }).optional(),
 });
-export type FirstCopy = z.output<typeof firstCopy>;
+export type InitialSync = z.output<typeof firstCopy>;
 
 const queueJson = z.object({
   schemaVersion: z.literal(1),
@@ -60,8 +60,8 @@ export function parseQueue(text: string): Queue | undefined {
 }
 
 /** How a first copy stands, for the list, the page and `doctor`. */
-export interface CopyProgress
-  extends Pick<FirstCopy, "guest" | "target" | "stage" | "totalBytes" | "leftBytes"> {
+export interface SyncProgress
+  extends Pick<InitialSync, "guest" | "target" | "stage" | "totalBytes" | "leftBytes"> {
   readonly words: string;
   /** What somebody has to do before it can go on; null where nothing. */
   readonly fix: string | null;
@@ -72,10 +72,10 @@ const SILENT_MS = 5 * 60_000;
 const NIGHT_MS = 12 * 3_600_000;
 
 /** From the text of QUEUE_FILE; `nowMs` by the clock of its host, which has been up for `upMs`. */
-export function firstCopies(text: string, nowMs: number, upMs = nowMs): CopyProgress[] {
+export function initialSyncs(text: string, nowMs: number, upMs = nowMs): SyncProgress[] {
   const { copies = [], writtenMs = nowMs } = parseQueue(text) ?? {};
   let aheadMs = 0;
-  const stateOf = (copy: FirstCopy): readonly [words: string, fix?: string | undefined] => {
+  const stateOf = (copy: InitialSync): readonly [words: string, fix?: string | undefined] => {
     const { target, stage, trouble, only } = copy;
     if (stage === "by disk" && !trouble) return ["waiting for the seed disk"];
     if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service is not running", commandOf(copy)];
@@ -86,7 +86,7 @@ export function firstCopies(text: string, nowMs: number, upMs = nowMs): CopyProg
     }
     if (stage === "handing over") return ["handing over to Proxmox"];
     aheadMs += sendingMs(copy.leftBytes, copy.mbit);
-    return [`${stage === "queued" ? "queued, " : ""}needs ${durationWords(aheadMs, only)}`];
+    return [`${stage === "queued" ? "queued, " : ""}needs ${formatDuration(aheadMs, only)}`];
   };
   return copies.map((copy) => {
     const { guest, target, stage, totalBytes, leftBytes } = copy;
@@ -98,7 +98,7 @@ export function firstCopies(text: string, nowMs: number, upMs = nowMs): CopyProg
 }
 
 /** What asks for it again, with the same settings. */
-export function commandOf({ guest, target, only, limitMbit, schedule }: FirstCopy): string {
+export function commandOf({ guest, target, only, limitMbit, schedule }: InitialSync): string {
   const given = Object.entries({ window: only, rate: limitMbit && `${limitMbit}mbit`, schedule });
   const flags = given.flatMap(([flag, value]) => (value ? [`--${flag}`, quote(value)] : []));
   return ["tailmox replicate", guest, target, ...flags].join(" ");
@@ -109,7 +109,7 @@ export function sendingMs(bytes: number, mbit: number): number {
 }
 
 /** "about 1 day 3 h", or "about 4 days, sending only during 23:00-07:00". */
-export function durationWords(ms: number, only: string | undefined): string {
+export function formatDuration(ms: number, only: string | undefined): string {
   if (only === undefined) return `about ${longTime(ms)}`;
   const days = Math.ceil(ms / 60_000 / lengthOf(only));
   return `about ${days > 1 ? `${days} days` : longTime(ms)}, sending only during ${only}`;

@@ -1,9 +1,10 @@
 import { basename } from "node:path";
 import { z } from "zod";
+import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readState, type StateFile, stateError } from "../../host/state-file.ts";
-import { copyOf, isThere } from "../../membership/rollback/backups.ts";
+import { backupOf, isThere } from "../../membership/rollback/backups.ts";
 
 /** What the guard has to know to restore this host on its own. */
 const armedJson = z.object({
@@ -48,7 +49,7 @@ function isOfFirstRelease({ boot }: Armed): boolean {
 /** Release 0.1 noted files as absent that it had copied, on Debian 12; a restore would delete them. */
 async function withAllCopies(reader: Reader, armed: Armed): Promise<Armed> {
   const { copies, saved, absent } = armed;
-  const copied = await Promise.all(absent.map((path) => isThere(reader, copyOf(copies, path))));
+  const copied = await Promise.all(absent.map((path) => isThere(reader, backupOf(copies, path))));
   return {
     ...armed,
     saved: [...saved, ...absent.filter((_, index) => copied[index])],
@@ -57,13 +58,13 @@ async function withAllCopies(reader: Reader, armed: Armed): Promise<Armed> {
 }
 
 /** When an armed guard acts. After a reboot the timer of the boot counts. */
-export function whenItFires({ firesAt }: Armed, now = new Date()): string {
+export function whenItFires({ firesAt }: Armed, now = new Date(clock.now())): string {
   const time = new Date(firesAt);
   return time > now ? `at ${time.toTimeString().slice(0, 8)}` : `${AFTER_BOOT_S} s after boot`;
 }
 
 /** What an armed guard means for this host, and what to do; undefined when none is armed. */
-export async function guardWords(reader: Reader): Promise<string | undefined> {
+export async function formatGuard(reader: Reader): Promise<string | undefined> {
   if (stateError(ARMED_STATE, await reader.text(ARMED_FILE)))
     return "A join of this host may be unfinished, and its automatic rollback cannot run.";
   const armed = await readArmed(reader);

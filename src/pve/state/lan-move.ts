@@ -3,8 +3,8 @@ import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readAddresses } from "../../host/network.ts";
 import { parseState, readState, type StateFile, stateError } from "../../host/state-file.ts";
-import { must, replacePveFile } from "../config-files.ts";
-import { parseCorosyncConf } from "../corosync-conf.ts";
+import { parseCorosyncConf } from "../corosync/conf.ts";
+import { must, replacePveFile } from "../files/config-files.ts";
 import { sameName } from "../types.ts";
 
 /** In /etc/pve, so that any member can go on with a move, or lead back. */

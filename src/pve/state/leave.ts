@@ -1,8 +1,8 @@
 import { z } from "zod";
 import type { Reader, Writer } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import { nodeName, placeJson } from "../membership.ts";
-import type { Place } from "../types.ts";
+import { membershipJson, nodeName } from "../membership.ts";
+import type { Membership } from "../types.ts";
 
 /** What is known before anything is changed; kept on the disk while this host leaves, since /etc/pve forgets it. */
 const leavingJson = z.object({
@@ -10,7 +10,7 @@ const leavingJson = z.object({
   /** Of this host, on link 0. */
   address: z.string(),
   /** As it was, with this host. */
-  place: placeJson,
+  place: membershipJson,
   /** The numbers of its guests. */
   guests: z.array(z.string()),
   /** The sshd keys of the members, by name: after the change nothing else tells them. */
@@ -23,7 +23,7 @@ const leavingJson = z.object({
   absent: z.array(z.string()),
 });
 
-export type Leaving = Readonly<Omit<z.infer<typeof leavingJson>, "place">> & { readonly place: Place };
+export type Leaving = Readonly<Omit<z.infer<typeof leavingJson>, "place">> & { readonly place: Membership };
 
 const NOTE = "/var/lib/tailmox/leaving.json";
 

@@ -1,7 +1,7 @@
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import { must, replacePveFile } from "../config-files.ts";
+import { must, replacePveFile } from "../files/config-files.ts";
 import { nodeName } from "../membership.ts";
 
 /**
@@ -9,7 +9,7 @@ import { nodeName } from "../membership.ts";
  * Without it, a guest that an interrupted move left off would look like one that is meant to be off. It is in /etc/pve
  * so that the next run can be on any node.
  */
-export const MOVES_DIR = "/etc/pve/tailmox-moves";
+export const MIGRATIONS_DIR = "/etc/pve/tailmox-moves";
 
 const recordJson = z.object({
   schemaVersion: z.literal(1),
@@ -19,10 +19,10 @@ const recordJson = z.object({
   startedMs: z.number(),
 });
 
-export type MoveRecord = z.output<typeof recordJson>;
+export type MigrationRecord = z.output<typeof recordJson>;
 
-export function moveState(guest: string): StateFile<MoveRecord> {
-  const path = `${MOVES_DIR}/${guest}.json`;
+export function migrationState(guest: string): StateFile<MigrationRecord> {
+  const path = `${MIGRATIONS_DIR}/${guest}.json`;
   return {
     path,
     schema: recordJson,
@@ -32,14 +32,16 @@ export function moveState(guest: string): StateFile<MoveRecord> {
 }
 
 /** The records of these guests, by VMID. Throws E_STATE_FILE. */
-export async function readMoveRecords(
+export async function readMigrationRecords(
   here: Reader,
   guests: readonly string[],
-): Promise<ReadonlyMap<string, MoveRecord>> {
-  const names = await here.list(MOVES_DIR);
+): Promise<ReadonlyMap<string, MigrationRecord>> {
+  const names = await here.list(MIGRATIONS_DIR);
   const found = await Promise.all(
     guests.map(async (guest) => {
-      const record = names.includes(`${guest}.json`) ? await readState(here, moveState(guest)) : undefined;
+      const record = names.includes(`${guest}.json`)
+        ? await readState(here, migrationState(guest))
+        : undefined;
       return record ? [[guest, record] as const] : [];
     }),
   );
@@ -47,27 +49,31 @@ export async function readMoveRecords(
 }
 
 /** Throws E_PVE_WRITE. */
-export async function writeMoveRecord(here: Host, guest: string, record: MoveRecord): Promise<void> {
-  const { path } = moveState(guest);
+export async function writeMigrationRecord(
+  here: Host,
+  guest: string,
+  record: MigrationRecord,
+): Promise<void> {
+  const { path } = migrationState(guest);
   await here.change({ what: `write ${path}`, undo: `rm ${path}` }, async (writer) => {
-    await must(writer, ["mkdir", "-p", MOVES_DIR]);
+    await must(writer, ["mkdir", "-p", MIGRATIONS_DIR]);
     await replacePveFile(writer, path, `${JSON.stringify(record)}\n`);
   });
 }
 
 /** Throws E_PVE_WRITE. */
-export async function removeMoveRecord(here: Host, guest: string): Promise<void> {
-  const { path } = moveState(guest);
+export async function removeMigrationRecord(here: Host, guest: string): Promise<void> {
+  const { path } = migrationState(guest);
   await here.change({ what: `remove ${path}`, undo: "nothing" }, (writer) =>
     must(writer, ["rm", "-f", "--", path]),
   );
 }
 
 /** Prints all records, each line after its file's path. */
-export const PRINT_MOVE_RECORDS = ["grep", "-E", "-r", "--include=*.json", "^", MOVES_DIR] as const;
+export const PRINT_MIGRATION_RECORDS = ["grep", "-E", "-r", "--include=*.json", "^", MIGRATIONS_DIR] as const;
 
 /** Splits what PRINT_MOVE_RECORDS printed into each guest's text. */
-export function splitMoveRecords(output: string): Map<string, string> {
+export function splitMigrationRecords(output: string): Map<string, string> {
   const texts = new Map<string, string>();
   for (const [, guest = "", text = ""] of output.matchAll(/^[^:\n]*\/(\d+)\.json:(.*)$/gm))
     texts.set(guest, (texts.get(guest) ?? "") + text);

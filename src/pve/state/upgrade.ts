@@ -21,9 +21,9 @@ const recordJson = z.object({
 });
 
 /** The one node that is being upgraded, and how far that has come. */
-export type Turn = z.output<typeof recordJson>;
+export type UpgradeCheckpoint = z.output<typeof recordJson>;
 
-export const UPGRADE_STATE: StateFile<Turn> = {
+export const UPGRADE_STATE: StateFile<UpgradeCheckpoint> = {
   path: UPGRADE_RECORD,
   schema: recordJson,
   records: "an unfinished upgrade, which may have stopped or migrated guests",
@@ -33,6 +33,6 @@ export const UPGRADE_STATE: StateFile<Turn> = {
 };
 
 /** For the health checks, which report a record that cannot be read separately (state-files.ts). */
-export function readableTurn(text: string | undefined): Turn | undefined {
+export function readableCheckpoint(text: string | undefined): UpgradeCheckpoint | undefined {
   return recordJson.safeParse(parseJson(text ?? "")).data;
 }

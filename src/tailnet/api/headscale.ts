@@ -1,6 +1,6 @@
 import { z } from "zod";
-
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { type Api, refusalWords } from "./http.ts";
 import type { ControlPlane, Device } from "./server.ts";
@@ -51,7 +51,7 @@ export function headscaleControl(api: Api): ControlPlane {
       return true;
     },
     async createKey({ tag, seconds, reusable }) {
-      const expiration = new Date(Date.now() + seconds * 1_000).toISOString();
+      const expiration = new Date(clock.now() + seconds * 1_000).toISOString();
       const body = { reusable, ephemeral: false, expiration, aclTags: [tag] };
       const path = "/api/v1/preauthkey";
       const { preAuthKey } = await api.json(keyJson, { ...json("POST", body), path, scope });

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { type ErrorCode, messageOf, UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { keyLines } from "../../host/given-file.ts";
 import { parseJson } from "../../host/json.ts";
 import { type Journal, keepSecret, noJournal } from "../../host/log.ts";
@@ -56,7 +57,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
   let token = credential.kind === "token" ? credential.token : undefined;
 
   const send = async ({ method, path, headers, body }: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
-    const started = performance.now();
+    const started = clock.monotonic();
     try {
       const answer = await trustedFetch(`${base}${path}`, {
         method,
@@ -67,7 +68,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
       });
       // Bytes, not text(): the policy's byte order mark is a part of it.
       const bytes = await answer.arrayBuffer();
-      const ms = Math.round(performance.now() - started);
+      const ms = Math.round(clock.monotonic() - started);
       journal.write({ event: "request", method, path, status: answer.status, ms });
       return { status: answer.status, headers: answer.headers, text: DECODER.decode(bytes) };
     } catch (cause) {
@@ -88,7 +89,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
       const waitMs = waitOf(answer, attempt);
       if (answer?.status === 429 && (attempt >= 2 || waitMs > maxWaitMs)) throw busy(base, waitMs, maxWaitMs);
       tell(`Retrying the request to ${new URL(base).host} in ${(waitMs / 1000).toFixed(1)} s`);
-      await Bun.sleep(waitMs);
+      await clock.sleep(waitMs);
     }
   };
 
@@ -153,7 +154,7 @@ function waitOf(answer: ApiAnswer | undefined, attempt: number): number {
   const asked = answer?.headers.get("Retry-After") ?? "";
   if (/^\d+$/.test(asked)) return Number(asked) * 1_000;
   const date = Date.parse(asked);
-  if (!Number.isNaN(date)) return Math.max(0, date - Date.now());
+  if (!Number.isNaN(date)) return Math.max(0, date - clock.now());
   return 1_000 * 2 ** attempt * (0.75 + Math.random() / 2);
 }
 

@@ -161,7 +161,7 @@ function path(raw: z.infer<typeof peerStatus>): Path {
 }
 
 /** A path as people name it. */
-export function pathWords(path: Path): string {
+export function formatPath(path: Path): string {
   switch (path.kind) {
     case "DERP":
       return path.region === "" ? "DERP" : `DERP ${path.region}`;

@@ -1,7 +1,7 @@
 import { createScanner } from "jsonc-parser";
 import { UserError } from "../../errors.ts";
 import { accessOf } from "./access.ts";
-import { type Features, needsOf, needWords } from "./needs.ts";
+import { type Features, formatNeed, needsOf } from "./needs.ts";
 import { type Entry, outsiderOf, partsFor, rulesFor, type Style, testsFor } from "./print.ts";
 import { type Policy, readPolicy } from "./read-policy.ts";
 import { adminDevice, reportOn } from "./report.ts";
@@ -64,7 +64,7 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
     text: putIn(source, places),
     added: [
       ...owners.map(([tag]) => `owner of ${tag}`),
-      ...lacking.map((need) => `${need.from} -> ${need.to}: ${needWords(need)}`),
+      ...lacking.map((need) => `${need.from} -> ${need.to}: ${formatNeed(need)}`),
       ...(parts.approver && !isApproved(policy, features)
         ? [`${features.service} approved for ${features.tag}`]
         : []),

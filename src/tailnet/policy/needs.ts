@@ -59,7 +59,7 @@ export function needsOf({ admins, migration, console, qdevice, service }: Featur
 }
 
 /** "tcp 22", "udp 5405-5412", "icmp". */
-export function needWords({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
+export function formatNeed({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
   return protocol === "icmp" ? "icmp" : `${protocol} ${rangeWords(ports)}`;
 }
 

@@ -1,6 +1,6 @@
 import { parsePrefix } from "../../ip.ts";
 import { type Answer, accessBy, type Device, type Match, matchesOf } from "./access.ts";
-import { type Features, grantWords, type Need, needsOf, needWords } from "./needs.ts";
+import { type Features, formatNeed, grantWords, type Need, needsOf } from "./needs.ts";
 import type { Policy } from "./read-policy.ts";
 import { type Grant, type PolicyTerm, type PortRange, type Rule, rangeWords } from "./rules.ts";
 import type { Problem } from "./text.ts";
@@ -155,7 +155,7 @@ function nothingWords(need: Need, from: Device, to: Device, matches: readonly Ma
   const near = new Set(
     matches.slice(0, 20).map(({ grant }) => `line ${grant.line} allows ${grantWords(grant)}`),
   );
-  return `no rule allows ${needWords(need)}; for ${sides}, ${[...near].slice(0, 3).join(", ")}`;
+  return `no rule allows ${formatNeed(need)}; for ${sides}, ${[...near].slice(0, 3).join(", ")}`;
 }
 
 function addPort(ranges: PortRange[], port: number): void {
@@ -166,7 +166,7 @@ function addPort(ranges: PortRange[], port: number): void {
 }
 
 /** "5409-5412" of the ports that are missing, empty when all are. */
-export function missingWords({ need, missing }: NeedReport): string {
+export function formatMissing({ need, missing }: NeedReport): string {
   const [only] = missing;
   const all = missing.length === 1 && only?.first === need.ports.first && only.last === need.ports.last;
   return all || need.protocol === "icmp" ? "" : missing.map(rangeWords).join(", ");

@@ -5,7 +5,7 @@ import { type HostPlan, type LabPlan, planLab } from "../../../lab/plan.ts";
 import { loadScenario } from "../../../lab/scenarios/load.ts";
 import { labUp } from "../../../lab/up.ts";
 import type { RunResult } from "../../../src/host/run.ts";
-import { parseCmap } from "../../../src/pve/corosync.ts";
+import { parseCmap } from "../../../src/pve/corosync/cmap.ts";
 
 /** The timers that `tailmox tune` finds for the demo's distances, as corosync tells them. */
 export const TUNED = {

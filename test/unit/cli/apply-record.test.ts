@@ -32,8 +32,8 @@ test("a run is shown from its first line on, as soon as it changes something", a
   screen.phase("Host", "looking").ok("pve3, no guests");
   const step = screen.step("1 of 1", "log in", "usually 3 s");
   kept.begin();
-  step.doing("waiting for approval");
-  step.doing("waiting for approval");
+  step.update("waiting for approval");
+  step.update("waiting for approval");
   const record = readApply(file);
   if (!record) throw new Error("there is no record");
   expect(isRunning(record)).toBe(true);

@@ -31,7 +31,7 @@ describe("the report", () => {
 
   test("ends what was under way with !! when it fails", () => {
     const text = shown((screen) => {
-      screen.step("4 of 4", "join through pve1", "usually 10-20 s").doing("waiting for quorum");
+      screen.step("4 of 4", "join through pve1", "usually 10-20 s").update("waiting for quorum");
       screen.fail();
     });
     expect(text).toMatch(/^ {2}4 of 4 {2}join through pve1: waiting for quorum \(usually 10-20 s\) +!!\n$/);

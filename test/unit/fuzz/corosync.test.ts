@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { parseSettingsFile } from "../../../src/links/forecast/timers.ts";
-import { knetStats, parseCmap } from "../../../src/pve/corosync.ts";
-import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync-conf.ts";
+import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
+import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { anyText, survives } from "./texts.ts";
 
 const CONF = `nodelist {

@@ -18,20 +18,20 @@ import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/ste
 import { parseSs, parseWho } from "../../../src/membership/up/access.ts";
 import { parseFreeBytes } from "../../../src/membership/up/host.ts";
 import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
-import { knetStats, parseCmap } from "../../../src/pve/corosync.ts";
-import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync-conf.ts";
+import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
+import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
+import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
+import { parseGuest } from "../../../src/pve/guests/vms.ts";
 import { editHosts, editTemplate, readBlock, resolveIn } from "../../../src/pve/hosts-file.ts";
 import { parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { countUnrest, parseUnits } from "../../../src/pve/probes.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
-import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication-state.ts";
-import { parseSections } from "../../../src/pve/section-file.ts";
+import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication/state.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
-import { parseLines, parseShaping } from "../../../src/pve/state/bandwidth.ts";
-import { parseGuest } from "../../../src/pve/vms.ts";
+import { parseShaping, parseUplinks } from "../../../src/pve/state/bandwidth.ts";
 import { refusalWords } from "../../../src/tailnet/api/http.ts";
 import { saysManagedElsewhere } from "../../../src/tailnet/api/tailscale.ts";
 import { readLoginAnswer, unmentionedFlags } from "../../../src/tailnet/cli/login.ts";
@@ -172,7 +172,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
   ],
   "tc, and the members' lines": [
     '[{"kind":"htb","handle":"7a11:","root":true}]',
-    (text) => [parseShaping(text), parseRouter(text, text), survives(() => parseLines(text))],
+    (text) => [parseShaping(text), parseRouter(text, text), survives(() => parseUplinks(text))],
   ],
   "logs that support packs": [
     'authURL=https://login.example.com/a/1 x\n{"AuthURL": "https://x/a/1"}\n\tkey: x\n',

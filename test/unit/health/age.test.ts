@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { ageOfVerdict, openAges } from "../../../src/health/age.ts";
 import { votesOf } from "../../../src/health/checks/votes.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import type { MemberFacts } from "../../../src/pve/probes.ts";
+import type { NodeFacts } from "../../../src/pve/probes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 
@@ -16,7 +16,7 @@ function rounds(...each: readonly Parameters<typeof clusterOf>[0][]): string[][]
 }
 
 const newer = { conf: confOf(6), masterConf: confOf(6) };
-const old = (ageMs: number): Partial<MemberFacts> => ({ ageMs });
+const old = (ageMs: number): Partial<NodeFacts> => ({ ageMs });
 
 describe("a verdict is no newer than its oldest fact", () => {
   test("a member whose answer is older than a change of corosync.conf has no older corosync.conf", () => {
@@ -46,7 +46,7 @@ describe("a verdict is no newer than its oldest fact", () => {
 
 describe("a host that has just booted", () => {
   const starting = parseStatus(JSON.stringify({ Version: "1", BackendState: "Starting", Self: {} }));
-  const booting = (upMs: number): Partial<MemberFacts> => ({
+  const booting = (upMs: number): Partial<NodeFacts> => ({
     upMs,
     tailnet: starting,
     quorum: undefined,
@@ -57,7 +57,7 @@ describe("a host that has just booted", () => {
     ]),
   });
   const without3 = { quorum: votes([1, 2]), group: [1, 2] };
-  const find = (member: Partial<MemberFacts>) =>
+  const find = (member: Partial<NodeFacts>) =>
     diagnose(clusterOf({ pve1: without3, pve2: without3, pve3: member }));
 
   test("is not told that its services are broken", () => {

@@ -1,5 +1,5 @@
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import type { ClusterFacts, MemberFacts } from "../../../src/pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../../src/pve/probes.ts";
 
 /** The corosync.conf of three members. */
 export function confOf(version: number, name = "tailmox"): string {
@@ -10,15 +10,15 @@ export function confOf(version: number, name = "tailmox"): string {
 }
 
 /** Three healthy members, and what is different about some of them. */
-export function clusterOf(different: Readonly<Record<string, Partial<MemberFacts>>> = {}): ClusterFacts {
-  const members = [1, 2, 3].map((id): MemberFacts => {
+export function clusterOf(different: Readonly<Record<string, Partial<NodeFacts>>> = {}): ClusterFacts {
+  const members = [1, 2, 3].map((id): NodeFacts => {
     const name = `pve${id}`;
     return { ...healthy(name, id), ...different[name] };
   });
   return { name: "tailmox", members };
 }
 
-function healthy(name: string, id: number): MemberFacts {
+function healthy(name: string, id: number): NodeFacts {
   return {
     name,
     id,
@@ -67,7 +67,7 @@ function healthy(name: string, id: number): MemberFacts {
 }
 
 /** What corosync says on a member that sees these. */
-export function votes(presentIds: readonly number[], ringId = "1.5"): MemberFacts["quorum"] {
+export function votes(presentIds: readonly number[], ringId = "1.5"): NodeFacts["quorum"] {
   return {
     clusterName: "",
     quorate: presentIds.length >= 2,
@@ -83,7 +83,7 @@ export function votes(presentIds: readonly number[], ringId = "1.5"): MemberFact
 }
 
 /** A member that does not answer by ssh. */
-export const OFF: Partial<MemberFacts> = {
+export const OFF: Partial<NodeFacts> = {
   silent: "refused",
   conf: undefined,
   masterConf: undefined,

@@ -1,19 +1,18 @@
-import { afterEach, describe, expect, mock, spyOn, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { closedGate, type Host, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import * as ssh from "../../../src/host/ssh.ts";
 import { readMovable } from "../../../src/membership/lan/nodes.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
-import { setSpareHosts } from "../../../src/membership/planned-absence.ts";
-import { removeVoteHere } from "../../../src/membership/qdevice/qdevice.ts";
+import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
+import { removeQdeviceHere } from "../../../src/membership/qdevice/qdevice.ts";
 import type { Side } from "../../../src/membership/recover/facts.ts";
 import { planAlone } from "../../../src/membership/recover/force-quorum.ts";
-import { removeMember } from "../../../src/membership/remove/remove.ts";
+import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { joinFencingWarnings } from "../../../src/membership/up/warnings.ts";
-import { HA_RESOURCES } from "../../../src/pve/fencing.ts";
-import { readPlace } from "../../../src/pve/membership.ts";
-import type { MemberFacts } from "../../../src/pve/probes.ts";
+import { HA_RESOURCES } from "../../../src/pve/ha/fencing.ts";
+import { readMembership } from "../../../src/pve/membership.ts";
+import type { NodeFacts } from "../../../src/pve/probes.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
 import { silentProgress } from "./up/options.ts";
@@ -56,11 +55,11 @@ function member({ nodes, resources, offline, qdevice = false }: Setup): Host {
       "pvecm status": `Quorate:          Yes\nExpected votes:   ${nodes + extra}\nTotal votes:      ${online.length + extra}\n${rows.join("")}`,
     },
   );
-  spyOn(ssh, "sshTransport").mockImplementation((name) => ({ ...transport, name }));
-  return openHost(transport, closedGate, noJournal);
+  return openHost(transport, closedGate, noJournal, {
+    ssh: ({ name }) => ({ ...transport, name }),
+    tryTcp: async () => ({ kind: "refused" }),
+  });
 }
-
-afterEach(() => mock.restore());
 
 const DRY = { yes: true, dryRun: true, acceptRisks: [] } as const;
 
@@ -81,7 +80,7 @@ const about = (nodes: string) => [expect.stringContaining(`losing ${nodes} reboo
 describe("a plan warns before HA is left without a spare vote", () => {
   test("vote remove", async () => {
     const remove = (setup: Setup) =>
-      warningsOf((ui) => removeVoteHere(member({ ...setup, qdevice: true }), DRY, ui));
+      warningsOf((ui) => removeQdeviceHere(member({ ...setup, qdevice: true }), DRY, ui));
     expect(await remove({ nodes: 2, resources: HA })).toEqual(about("pve1 or pve2"));
     expect(await remove({ nodes: 2, resources: "" })).toEqual([]);
     expect(await remove({ nodes: 4, resources: HA })).toEqual([]);
@@ -98,7 +97,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
   test("remove", async () => {
     const remove = (setup: Setup) =>
       warningsOf((ui) =>
-        removeMember(member({ ...setup, offline: 3 }), { ...DRY, node: "pve3", plane: undefined }, ui),
+        removeFromCluster(member({ ...setup, offline: 3 }), { ...DRY, node: "pve3", plane: undefined }, ui),
       );
     expect(await remove({ nodes: 3, resources: HA })).toEqual(about("pve1 or pve2"));
     expect(await remove({ nodes: 3, resources: "" })).toEqual([]);
@@ -108,7 +107,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
   test("away", async () => {
     const away = (nodes: number) =>
       warningsOf((ui) =>
-        setSpareHosts(
+        setPlannedAbsence(
           member({ nodes, resources: HA, offline: 2 }),
           { ...DRY, nodes: ["pve2"], undo: false },
           ui,
@@ -134,7 +133,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
 
   test("a join", async () => {
     const join = async (setup: Setup) => {
-      const place = await readPlace(member(setup));
+      const place = await readMembership(member(setup));
       return place.kind === "member" ? joinFencingWarnings(member(setup), place.cluster, "new") : undefined;
     };
     expect(await join({ nodes: 1, resources: HA })).toEqual(about("pve1 or new"));
@@ -160,7 +159,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
 describe("doctor and status", () => {
   const idsOf = (facts: Parameters<typeof diagnose>[0]) => diagnose(facts).map(({ id }) => id);
 
-  function pair(quorum: Partial<NonNullable<MemberFacts["quorum"]>>, more: Partial<MemberFacts> = {}) {
+  function pair(quorum: Partial<NonNullable<NodeFacts["quorum"]>>, more: Partial<NodeFacts> = {}) {
     const usual = votes([1, 2]);
     const each = { usesHa: true, quorum: usual && { ...usual, expectedVotes: 2, ...quorum }, ...more };
     const { name, members } = clusterOf({ pve1: each, pve2: each });

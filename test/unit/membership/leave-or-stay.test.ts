@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { canGoOn } from "../../../src/membership/leave/facts.ts";
-import { seatsWithout, seatWords, votesNow } from "../../../src/membership/remove/plan.ts";
-import type { Cluster } from "../../../src/pve/types.ts";
+import { formatVoters, seatsWithout, votesNow } from "../../../src/membership/remove/plan.ts";
+import type { ClusterStatus } from "../../../src/pve/types.ts";
 
 test("a host may leave only where the others have a majority without it, or are the last one of two", () => {
   expect(canGoOn(cluster("pve1", "pve2", "pve3"), "pve3")).toBe(true);
@@ -15,7 +15,7 @@ test("the votes after a removal say how many more hosts may fail", () => {
   const words = (...names: string[]) => {
     const { members, ...rest } = cluster(...names);
     const after = seatsWithout({ members, ...rest }, members.at(-1));
-    return [votesNow({ members, ...rest }).quorum, seatWords(after)];
+    return [votesNow({ members, ...rest }).quorum, formatVoters(after)];
   };
   expect(words("a", "b", "c", "-d", "-e")).toEqual([3, "3 of 4 votes, 3 needed; no further node may fail"]);
   expect(words("a", "b", "c", "-d")).toEqual([3, "3 of 3 votes, 2 needed; one more node may fail"]);
@@ -23,7 +23,7 @@ test("the votes after a removal say how many more hosts may fail", () => {
 });
 
 /** Members by name; one with a hyphen before it is off. */
-function cluster(...names: string[]): Cluster {
+function cluster(...names: string[]): ClusterStatus {
   const members = names.map((name, index) => ({
     name: name.replace("-", ""),
     id: index + 1,

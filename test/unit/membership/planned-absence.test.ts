@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { setSpareHosts } from "../../../src/membership/planned-absence.ts";
+import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-order.ts";
-import { SPARE_HOSTS_FILE } from "../../../src/pve/planned-absence-file.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/pve/planned-absence-file.ts";
 import { fakeHost } from "../fake-host.ts";
 import { silentProgress } from "./up/options.ts";
 
@@ -17,7 +17,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
       "/etc/pve/.members":
         '{"nodename": "pve1", "version": 3, "cluster": {"name": "farm", "version": 1, "nodes": 5, "quorate": 1}}',
       "/etc/pve/corosync.conf": `totem {\n cluster_name: farm\n}\nnodelist {\n${nodes.join("")}}\n`,
-      ...(noted !== undefined && { [SPARE_HOSTS_FILE]: noted }),
+      ...(noted !== undefined && { [PLANNED_ABSENCE_FILE]: noted }),
       ...files,
     },
     {
@@ -25,7 +25,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
       "uname -n": "pve1",
     },
     (line, files) => {
-      if (line.startsWith("rm -f")) files.delete(SPARE_HOSTS_FILE);
+      if (line.startsWith("rm -f")) files.delete(PLANNED_ABSENCE_FILE);
       return undefined;
     },
   );
@@ -36,12 +36,12 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
   };
   const here = openHost(fake.transport, openGate(noJournal), noJournal);
   const set = (nodes: readonly string[], undo = false) =>
-    setSpareHosts(
+    setPlannedAbsence(
       here,
       { nodes, undo, yes: true, dryRun: false },
       { progress, journal: noJournal, ask: undefined },
     );
-  return { set, shown, noted: () => fake.transport.text(SPARE_HOSTS_FILE) };
+  return { set, shown, noted: () => fake.transport.text(PLANNED_ABSENCE_FILE) };
 }
 
 test("spare hosts are noted for all members, added to those before, and taken out again", async () => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { openGate, openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { removeMember } from "../../../src/membership/remove/remove.ts";
+import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { fakeHost } from "../fake-host.ts";
 import { endedAfter } from "./ended-after.ts";
 import { silentProgress } from "./up/options.ts";
@@ -76,7 +76,7 @@ async function remove(transport: Writer): Promise<unknown> {
     acceptRisks: ["alone"],
     plane: undefined,
   } as const;
-  return removeMember(openHost(transport, gate, noJournal), options, ui);
+  return removeFromCluster(openHost(transport, gate, noJournal), options, ui);
 }
 
 async function stateOf(transport: Writer): Promise<Record<string, string | undefined>> {

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Echo } from "../../../src/links/discovery/beacon-client.ts";
 import { type Applicant, type JoinEnd, watchJoin } from "../../../src/membership/up/admit.ts";
-import type { Cluster } from "../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../src/pve/types.ts";
 import { clusterOf, ROOT_KEY } from "../links/discovery/facts.ts";
 
 const APPLICANT: Applicant = {
@@ -16,7 +16,7 @@ const APPLICANT: Applicant = {
 };
 
 interface Moment {
-  readonly cluster?: Cluster;
+  readonly cluster?: ClusterStatus;
   readonly echo: Echo;
   readonly keyIsKept?: boolean;
 }

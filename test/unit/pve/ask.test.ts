@@ -6,7 +6,7 @@ import { z } from "zod";
 import { projectDir } from "../../../lab/paths.ts";
 import { reasonOf } from "../../../src/errors.ts";
 import { pveshGet } from "../../../src/pve/ask.ts";
-import { readPlace } from "../../../src/pve/membership.ts";
+import { readMembership } from "../../../src/pve/membership.ts";
 import { readLocalNode } from "../../../src/pve/node.ts";
 import { fakeHost } from "../fake-host.ts";
 
@@ -27,7 +27,7 @@ test("a status that is late is no lost quorum, and a version that is late no oth
     },
     { "pvecm status": LATE, pveversion: LATE, "uname -n": "pve1\n" },
   );
-  expect(readPlace(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
+  expect(readMembership(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
   expect(readLocalNode(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
 });
 

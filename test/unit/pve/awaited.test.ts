@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import type { Refusal } from "../../../src/membership/up/decide.ts";
 import { awaitedBy } from "../../../src/membership/up/wait-for.ts";
-import type { Cluster, Membership, Peer } from "../../../src/pve/types.ts";
+import type { ClusterStatus, Peer, PeerMembership } from "../../../src/pve/types.ts";
 
-const peer = (verdict: Membership): Peer => ({
+const peer = (verdict: PeerMembership): Peer => ({
   ...{ name: "pve1", address: "100.64.0.1", verdict, rttMs: 20, answered: true, named: false, shell: false },
   ...{ obstacles: [], unproven: [], warnings: [] },
 });
@@ -13,7 +13,7 @@ const wrong = peer({
   tried: ["ssh as root, by password: Permission denied"],
   lasting: true,
 });
-const cluster: Cluster = {
+const cluster: ClusterStatus = {
   ...{ name: "tailmox", quorate: false, expectedVotes: 2, presentVotes: 1, qdevice: false },
   members: [{ name: "pve1", id: 1, link0: "100.64.0.1", votes: 1, published: undefined, online: true }],
 };

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Argv, Writer } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
-import { editPveFile } from "../../../src/pve/config-files.ts";
+import { editPveFile } from "../../../src/pve/files/config-files.ts";
 
 let root: string;
 beforeEach(async () => {

@@ -11,8 +11,8 @@ import {
   presentValues,
   withNode,
   withoutNode,
-  withVote,
-} from "../../../src/pve/corosync-conf.ts";
+  withQdevice,
+} from "../../../src/pve/corosync/conf.ts";
 
 /** As pvecm writes it (docs/facts/proxmox.md#create), and then somebody was at it. */
 const byHand = `# my cluster
@@ -76,7 +76,7 @@ describe("an edit of corosync.conf", () => {
     const edits = [
       () => editCorosyncConf(same, tuning),
       () => withoutNode(same, "pve2"),
-      () => withVote(same, "192.0.2.1"),
+      () => withQdevice(same, "192.0.2.1"),
     ];
     for (const edit of edits) expect(edit).toThrow("pve1 and pve2 have the same nodeid 10");
     expect(() => parseSettingsFile(same, "corosync.conf")).toThrow("pve1 and pve2 have the same nodeid 10");

@@ -1,4 +1,4 @@
-import type { Cluster, LocalHost, Membership, Obstacle, Peer } from "../../../src/pve/types.ts";
+import type { ClusterStatus, LocalHost, Obstacle, Peer, PeerMembership } from "../../../src/pve/types.ts";
 
 /** A host without a cluster. */
 export function own(node: string, address: string, guests = 0): LocalHost {
@@ -8,7 +8,7 @@ export function own(node: string, address: string, guests = 0): LocalHost {
 export const here = own("pve3", "100.64.0.3");
 
 /** A peer that nothing keeps from this host. */
-export function peer(name: string, address: string, verdict: Membership, more: Partial<Peer> = {}): Peer {
+export function peer(name: string, address: string, verdict: PeerMembership, more: Partial<Peer> = {}): Peer {
   return {
     ...{ name, address, verdict, rttMs: 50, answered: true, named: false, shell: true, hostKey: "SHA256:k" },
     ...{ obstacles: [], unproven: [], warnings: [] },
@@ -16,15 +16,15 @@ export function peer(name: string, address: string, verdict: Membership, more: P
   };
 }
 
-export function standalone(guests = 0): Extract<Membership, { kind: "standalone" }> {
+export function standalone(guests = 0): Extract<PeerMembership, { kind: "standalone" }> {
   return { kind: "standalone", guests };
 }
 
-export function member(of: Cluster): Membership {
+export function member(of: ClusterStatus): PeerMembership {
   return { kind: "member", cluster: of };
 }
 
-export const unknown: Membership = { kind: "unknown", tried: ["ssh as root: permission denied"] };
+export const unknown: PeerMembership = { kind: "unknown", tried: ["ssh as root: permission denied"] };
 
 export const SILENT: Obstacle = {
   check: "tcp 22",
@@ -38,8 +38,8 @@ export const SILENT: Obstacle = {
 export function cluster(
   name: string,
   members: readonly [string, string][],
-  more: Partial<Cluster> = {},
-): Cluster {
+  more: Partial<ClusterStatus> = {},
+): ClusterStatus {
   return {
     ...{ name, quorate: true, qdevice: false },
     ...{ expectedVotes: members.length, presentVotes: members.length },

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { closedGate, openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { withHaDisarmed } from "../../../src/pve/ha.ts";
-import { parseHaStatus } from "../../../src/pve/ha-status.ts";
-import { freeHa, HA_MEMORY } from "../../../src/pve/ha-stuck.ts";
+import { withHaDisarmed } from "../../../src/pve/ha/ha.ts";
+import { parseHaStatus } from "../../../src/pve/ha/status.ts";
+import { freeHa, HA_MEMORY } from "../../../src/pve/ha/stuck.ts";
 import { type Failure, fakeHost } from "../fake-host.ts";
 import { confOf } from "../health/cluster-of.ts";
 

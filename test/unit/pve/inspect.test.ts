@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { doctorLines, keeperOfHa } from "../../../src/commands/doctor.ts";
 import { closedGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { lookAround, lookAtCluster } from "../../../src/pve/inspect.ts";
+import { inspectCluster, lookAround } from "../../../src/pve/inspect.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf } from "../health/cluster-of.ts";
 
@@ -18,11 +18,12 @@ test("root logs in to no host beside the cluster but to those with Proxmox's web
     if (argv[0] === "ssh-keyscan") asked.add(argv.at(-1) ?? "");
     return transport.run(argv, options);
   };
-  const page = Bun.listen({ hostname: "127.66.0.2", port: 8006, socket: { data: () => undefined } });
-  const options = { gate: closedGate, journal: noJournal, withinMs: 1_000 };
-  const here = openHost({ ...transport, run }, closedGate, noJournal);
-  expect(await lookAround(here, new Set(["127.66.0.1"]), options, () => 1_000)).toEqual([]);
-  page.stop(true);
+  const here = openHost({ ...transport, run }, closedGate, noJournal, {
+    ssh: () => transport,
+    tryTcp: async (address, port) =>
+      address === "127.66.0.2" && port === 8006 ? { kind: "open", ms: 1 } : { kind: "refused" },
+  });
+  expect(await lookAround(here, new Set(["127.66.0.1"]), () => 1_000)).toEqual([]);
   expect([...asked]).toEqual(["127.66.0.2"]);
 });
 
@@ -51,8 +52,12 @@ totem {
     const stdout = answers(mark)[asked++] ?? "";
     return { argv, exitCode: 0, signal: null, timedOut: false, durationMs: 1, stdout, stderr: "" };
   };
-  const here = openHost({ ...transport, run }, closedGate, noJournal);
-  const seen = await lookAtCluster(here, { gate: closedGate, journal: noJournal, withinMs: 500 });
+  const here = openHost({ ...transport, run }, closedGate, noJournal, {
+    ssh: () => transport,
+    tryTcp: async (address, port) =>
+      address === "127.66.0.2" && port === 8006 ? { kind: "open", ms: 1 } : { kind: "refused" },
+  });
+  const seen = await inspectCluster(here, { withinMs: 500 });
   expect(asked).toBe(2);
   expect(seen?.facts.members[0]?.conf).toBe(conf);
   // Its key, its services and its packages are still unknown: that nothing was found there proves nothing.

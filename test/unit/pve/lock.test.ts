@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { lockHolder, takeJoinLock, underJoinLock } from "../../../src/pve/lock.ts";
+import { lockHolder, takeClusterLock, withClusterLock } from "../../../src/pve/lock.ts";
 import { fakeSystemd } from "./fake-systemd.ts";
 
 const pve3 = { name: "pve3", address: "100.64.0.3", work: "is joining" };
@@ -27,9 +27,9 @@ afterEach(async () => {
 });
 
 test("one host at a time holds it; the others see which one they wait for", async () => {
-  const lock = await takeJoinLock(member(), pve3, still);
+  const lock = await takeClusterLock(member(), pve3, still);
   const said: string[] = [];
-  const waits = takeJoinLock(member(), first, { waitMs: 0, doing: (words) => said.push(words) });
+  const waits = takeClusterLock(member(), first, { waitMs: 0, doing: (words) => said.push(words) });
   await expect(waits).rejects.toMatchObject({
     code: "E_JOIN_LOCKED",
     message: "pve3 (100.64.0.3) is joining; gave up after 0 s",
@@ -37,13 +37,13 @@ test("one host at a time holds it; the others see which one they wait for", asyn
   expect(said).toEqual(["pve3 (100.64.0.3) is joining; waiting for the lock"]);
   await lock.release();
   expect(await lockHolder(member())).toBeUndefined();
-  await (await takeJoinLock(member(), first, still)).release();
+  await (await takeClusterLock(member(), first, still)).release();
 });
 
 test("two hosts with the same name block each other; a run that died on this host does not block it", async () => {
-  const died = await takeJoinLock(member(), first, still);
-  await expect(takeJoinLock(member(), second, still)).rejects.toMatchObject({ code: "E_JOIN_LOCKED" });
-  const next = await takeJoinLock(member(), { ...first, work: "is tuning" }, still);
+  const died = await takeClusterLock(member(), first, still);
+  await expect(takeClusterLock(member(), second, still)).rejects.toMatchObject({ code: "E_JOIN_LOCKED" });
+  const next = await takeClusterLock(member(), { ...first, work: "is tuning" }, still);
   expect(await lockHolder(member())).toBe("pve (100.64.0.1) is tuning");
   await Promise.all([died.release(), next.release()]);
 });
@@ -51,16 +51,16 @@ test("two hosts with the same name block each other; a run that died on this hos
 test("setting the clock does not free it", async () => {
   await writeFile(join(dir, "date"), "#!/bin/sh\necho $(($(/bin/date +%s) + 3600))\n");
   await chmod(join(dir, "date"), 0o755);
-  const lock = await takeJoinLock(member(), pve3, still);
+  const lock = await takeClusterLock(member(), pve3, still);
   await Bun.sleep(300);
   expect(await lockHolder(member())).toBe("pve3 (100.64.0.3) is joining");
   await lock.release();
 });
 
 test("a host that lost it to another one does not release it", async () => {
-  const lost = await takeJoinLock(member(), first, still);
+  const lost = await takeClusterLock(member(), first, still);
   await systemd.transport.run(["systemctl", "stop", "tailmox-join-lock.service"]);
-  const lock = await takeJoinLock(member(), second, still);
+  const lock = await takeClusterLock(member(), second, still);
   await lost.release();
   expect(await lockHolder(member())).toBe("pve (100.64.0.2) is joining");
   await lock.release();
@@ -68,15 +68,15 @@ test("a host that lost it to another one does not release it", async () => {
 
 test("no host joins while the guard of a tuning is active, even if that run has died", async () => {
   systemd.enabled.add("tailmox-tune.service");
-  await expect(takeJoinLock(member(), pve3, still)).rejects.toThrow(
+  await expect(takeClusterLock(member(), pve3, still)).rejects.toThrow(
     "new corosync timeouts have not been confirmed yet",
   );
   systemd.enabled.clear();
-  await (await takeJoinLock(member(), pve3, still)).release();
+  await (await takeClusterLock(member(), pve3, still)).release();
 });
 
 test("it is released when the work under it fails", async () => {
-  const fails = underJoinLock(member(), pve3, still, () => Promise.reject(new Error("no")));
+  const fails = withClusterLock(member(), pve3, still, () => Promise.reject(new Error("no")));
   await expect(fails).rejects.toThrow("no");
   expect(await lockHolder(member())).toBeUndefined();
 });

@@ -1,8 +1,13 @@
 import { describe, expect, test } from "bun:test";
-import { parseCorosyncConf } from "../../../src/pve/corosync-conf.ts";
-import { describeCluster, parseMembers, parsePvecmStatus, readPlace } from "../../../src/pve/membership.ts";
+import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
+import {
+  describeCluster,
+  parseMembers,
+  parsePvecmStatus,
+  readMembership,
+} from "../../../src/pve/membership.ts";
 import { awayIn } from "../../../src/pve/planned-absence.ts";
-import { SPARE_HOSTS_FILE } from "../../../src/pve/planned-absence-file.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/pve/planned-absence-file.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
 const pve = (number: number, more: object = {}) => ({
@@ -17,7 +22,7 @@ const pve = (number: number, more: object = {}) => ({
 const away = { online: false };
 
 describe.each(RELEASES)("the place of a host with %s", (release) => {
-  const place = (state: string) => readPlace(recordedHost(`${release}/${state}`));
+  const place = (state: string) => readMembership(recordedHost(`${release}/${state}`));
 
   test("standalone, with what it has and what runs", async () => {
     expect(await place("standalone")).toEqual({ kind: "standalone", guests: 0, running: 0 });
@@ -64,9 +69,10 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     const awayWith = async (port: string) => {
       const status = recorded(`${release}/three-members`, "pvecm status");
       const stdout = status.stdout.replace(/^0x.* 100\.64\.0\.3\b.*$/m, "");
-      const found = await readPlace({
+      const found = await readMembership({
         ...host,
-        text: async (path) => (path === SPARE_HOSTS_FILE ? "100.64.0.3 pve3 catches-up\n" : host.text(path)),
+        text: async (path) =>
+          path === PLANNED_ABSENCE_FILE ? "100.64.0.3 pve3 catches-up\n" : host.text(path),
         run: async (argv) => ({
           ...status,
           durationMs: 1,
@@ -102,14 +108,14 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
       ...restarting,
       text: async (path: string) => (path.endsWith(".conf") ? undefined : text(path)),
     };
-    expect(readPlace(early)).rejects.toMatchObject({ code: "E_PVE_DOWN" });
+    expect(readMembership(early)).rejects.toMatchObject({ code: "E_PVE_DOWN" });
   });
 
   test("a node list with anything but names and addresses is refused", async () => {
     const host = recordedHost(`${release}/three-members`);
     const conf = (await host.text("/etc/pve/corosync.conf")) ?? "";
     const read = (other: string) =>
-      readPlace({
+      readMembership({
         ...host,
         text: async (path) => (path.endsWith("corosync.conf") ? other : host.text(path)),
       });

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { cloneConfig } from "../../../src/guests/failover/test-failover.ts";
 import { whyNotLive } from "../../../src/guests/migrate/plan.ts";
-import { type GuestSetup, setupOf } from "../../../src/pve/guests.ts";
-import { freeMemory, placeGuests, type Room } from "../../../src/pve/placement.ts";
-import { parseSections } from "../../../src/pve/section-file.ts";
-import type { Dataset } from "../../../src/pve/zfs.ts";
+import { parseSections } from "../../../src/pve/files/section-file.ts";
+import { type GuestSetup, setupOf } from "../../../src/pve/guests/guests.ts";
+import { type Capacity, freeMemory, placeGuests } from "../../../src/pve/guests/placement.ts";
+import type { Dataset } from "../../../src/pve/zfs/zfs.ts";
 
 const STORAGES = parseSections(
   "zfspool: zfs\n\tpool p\n\nnfs: nas\n\tserver nas\n\nlvmthin: lvm\n\tvgname pve\n",
@@ -17,7 +17,7 @@ function vm(id: string, more = "", tool: GuestSetup["tool"] = "qm"): GuestSetup 
 }
 
 /** `runs`: when the copy of each guest's disk was made; 0 for half a first copy. */
-function room(name: string, runs: Readonly<Record<string, number>>, more: Partial<Room> = {}): Room {
+function room(name: string, runs: Readonly<Record<string, number>>, more: Partial<Capacity> = {}): Capacity {
   const datasets = Object.entries(runs).map(([id, time]): Dataset => {
     const snapshot = {
       name: `__replicate_${id}-0_${time}__`,
@@ -36,7 +36,7 @@ function room(name: string, runs: Readonly<Record<string, number>>, more: Partia
 }
 
 /** Each guest has jobs to b and c. */
-function place(guests: readonly GuestSetup[], rooms: readonly Room[], overcommit = false): string[] {
+function place(guests: readonly GuestSetup[], rooms: readonly Capacity[], overcommit = false): string[] {
   const jobs = guests.map(({ id }) => `local: ${id}-0\n\ttarget b\n\nlocal: ${id}-1\n\ttarget c\n\n`);
   const { placed, left } = placeGuests({ jobs: parseSections(jobs.join("")) }, guests, rooms, overcommit);
   return [

@@ -3,11 +3,11 @@ import { parseLatencyMatrix } from "../../../src/links/forecast/matrix.ts";
 import { fullMesh, linkOf, withUnmeasured } from "../../../src/links/forecast/mesh.ts";
 import { decide } from "../../../src/membership/up/decide.ts";
 import { cannotDoWithout } from "../../../src/pve/planned-absence.ts";
-import type { Cluster, Member } from "../../../src/pve/types.ts";
+import type { ClusterNode, ClusterStatus } from "../../../src/pve/types.ts";
 import { cluster, member, own, peer, SILENT, unknown } from "./facts.ts";
 
 /** pve1 and so on; those that are named by their ids are off. */
-function farm(count: number, off: Readonly<Record<number, Member["away"]>>): Cluster {
+function farm(count: number, off: Readonly<Record<number, ClusterNode["away"]>>): ClusterStatus {
   const ids = Array.from({ length: count }, (_, index) => index + 1);
   const whole = cluster(
     "farm",
@@ -20,7 +20,7 @@ function farm(count: number, off: Readonly<Record<number, Member["away"]>>): Clu
   return { ...whole, members, presentVotes: count - Object.keys(off).length };
 }
 
-function joining(of: Cluster) {
+function joining(of: ClusterStatus) {
   const peers = of.members.map(({ name, link0, online }) =>
     online
       ? peer(name, link0, member(of))

@@ -3,7 +3,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { localTransport } from "../../../src/host/local.ts";
-import { changePve, readPve } from "../../../src/pve/pve-files.ts";
+import { changePve, readPve } from "../../../src/pve/files/pve-files.ts";
 
 // The programs in perl as they run on a member, on a folder of real files.
 const host = localTransport("pve1");

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { majorityOf, mayFailWords, spareOf, spareSentence, spareWords } from "../../../src/pve/quorum.ts";
+import { formatMayFail, formatSpare, majorityOf, spareOf, spareSentence } from "../../../src/pve/quorum.ts";
 
 /** Hosts a, b, c ... with these votes, all of them present. */
 function spare(...votes: readonly number[]) {
@@ -16,8 +16,8 @@ test("of hosts with one vote each so many may fail, whichever they are", () => {
 });
 
 test("a host with more votes is named, and not counted as one of many", () => {
-  expect(spareWords(spare(3, 1, 1))).toBe("a must stay online, any other node may fail");
-  expect(mayFailWords(spare(3, 1, 1))).toBe("a must stay online, any other node may fail");
+  expect(formatSpare(spare(3, 1, 1))).toBe("a must stay online, any other node may fail");
+  expect(formatMayFail(spare(3, 1, 1))).toBe("a must stay online, any other node may fail");
   expect(spareSentence(spare(2, 2, 1, 0))).toBe("One more node may fail.");
   expect(spareSentence(spare(1, 1, 0))).toBe("a and b must stay online, any other node may fail.");
   // Three votes more than are needed, and still of two hosts one may be too many.

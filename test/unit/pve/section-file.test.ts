@@ -1,6 +1,11 @@
 import { expect, test } from "bun:test";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
-import { editSections, parseSections, putSections, withSetting } from "../../../src/pve/section-file.ts";
+import {
+  editSections,
+  parseSections,
+  putSections,
+  withSetting,
+} from "../../../src/pve/files/section-file.ts";
 
 const TEXT = `# Storages of both houses
 dir: local

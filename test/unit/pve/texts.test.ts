@@ -1,13 +1,13 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { parseCorosyncConf } from "../../../src/pve/corosync-conf.ts";
+import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
 import {
   isNodeName,
   parsePublishedAddress,
   parsePveVersion,
   readLeftovers,
-  readMemberVersion,
+  readNodeVersion,
   readPublishedAddress,
 } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
@@ -22,8 +22,8 @@ describe.each(RELEASES)("%s says", (release) => {
     // Without /etc/pve, too.
     expect(parsePveVersion(recorded(`${release}/not-mounted`, "pveversion").stdout)).toBeDefined();
     const member = recordedHost(`${release}/three-members`);
-    expect(await readMemberVersion(member, "pve1")).toBe(VERSIONS[release]);
-    expect(await readMemberVersion(recordedHost(`${release}/not-mounted`), "pve2")).toBeUndefined();
+    expect(await readNodeVersion(member, "pve1")).toBe(VERSIONS[release]);
+    expect(await readNodeVersion(recordedHost(`${release}/not-mounted`), "pve2")).toBeUndefined();
   });
 
   test("which address it publishes: the last one counts", async () => {

@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { limitsFor } from "../../../src/links/bandwidth/measure.ts";
 import {
-  type Lines,
-  NO_LINES,
+  formatRate,
+  NO_UPLINKS,
   onlyOf,
   rateFlag,
-  rateWords,
   shapeOf,
+  type Uplinks,
   withGiven,
   withMeasured,
 } from "../../../src/pve/uplinks.ts";
@@ -15,7 +15,7 @@ const now = { time: "2026-12-17T12:00:00.000Z", routers: new Map([["home", "02:0
 
 /** home has 40 up and 200 down; the two others have more than anybody can see. */
 const measured = withMeasured(
-  NO_LINES,
+  NO_UPLINKS,
   [
     { from: "home", to: "vps", mbit: 40 },
     { from: "home", to: "far", mbit: 38 },
@@ -80,7 +80,7 @@ test("a host of which nothing is known has no shape", () => {
 });
 
 test("hosts that are no members any more are forgotten", () => {
-  const left: Lines = onlyOf(["home", "vps"], measured);
+  const left: Uplinks = onlyOf(["home", "vps"], measured);
   expect(Object.keys(left.lines)).toEqual(["home", "vps"]);
   expect(left.ways).toHaveLength(2);
 });
@@ -103,7 +103,7 @@ describe("a rate that somebody types", () => {
 });
 
 test("rates are said as people say them", () => {
-  expect([1, 9.44, 36.4, 940, 1200].map(rateWords)).toEqual([
+  expect([1, 9.44, 36.4, 940, 1200].map(formatRate)).toEqual([
     "1 Mbit/s",
     "9.4 Mbit/s",
     "36 Mbit/s",

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { closedGate, openHost, type Reader } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { runningTasks } from "../../../src/pve/qm.ts";
-import { listVms, readGuestMacs, readPower, readSnapshots, readVm } from "../../../src/pve/vms.ts";
+import { runningTasks } from "../../../src/pve/guests/qm.ts";
+import { listVms, readGuestMacs, readPower, readSnapshots, readVm } from "../../../src/pve/guests/vms.ts";
 import { readCreateFacts } from "../../../src/testbed/plan.ts";
 import { RELEASES, recordedHost } from "../../recordings/recorded.ts";
 

@@ -13,8 +13,8 @@ import {
 } from "../../../src/host/host.ts";
 import * as interrupt from "../../../src/host/interrupt.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import type { MemberFacts } from "../../../src/pve/probes.ts";
-import { readableTurn, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
+import type { NodeFacts } from "../../../src/pve/probes.ts";
+import { readableCheckpoint, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import type { Progress } from "../../../src/ui.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { clusterOf, confOf } from "../health/cluster-of.ts";
@@ -87,7 +87,7 @@ export class FakeCluster {
   readonly log: string[] = [];
   /** The lines of the plans that were shown. */
   readonly shown: string[] = [];
-  facts: Record<string, Partial<MemberFacts>> = {};
+  facts: Record<string, Partial<NodeFacts>> = {};
   private readonly hooks: [RegExp, (line: string) => Reply | undefined][] = [];
 
   /** Calls `hook` for each command that matches "NODE COMMAND". If it returns a reply, the command is not run. */
@@ -112,7 +112,7 @@ export class FakeCluster {
   }
 
   get record() {
-    return readableTurn(this.shared.get(UPGRADE_RECORD));
+    return readableCheckpoint(this.shared.get(UPGRADE_RECORD));
   }
 
   commands(pattern: RegExp): string[] {
@@ -124,9 +124,9 @@ export class FakeCluster {
     // `other` is the only way to another node, so no test can reach the real ssh.
     const open = (name: string): Host => ({
       ...openHost(this.transport(name), gate, noJournal),
-      other: (transport) => open(transport.name),
+      ssh: (login) => open(login.name),
     });
-    const shown = { doing() {}, ok() {}, absent() {}, warn() {}, pause() {} };
+    const shown = { update() {}, ok() {}, absent() {}, warn() {}, pause() {} };
     const plan: Progress["plan"] = (_, steps, losses) =>
       this.shown.push(...steps.map(({ title }) => title), ...losses);
     const progress: Progress = { phase: () => shown, step: () => shown, note() {}, visit() {}, plan };

@@ -1,7 +1,7 @@
 import { beforeEach, describe, expect, spyOn, test } from "bun:test";
 import * as movePlan from "../../../src/guests/migrate/plan.ts";
-import { reach } from "../../../src/guests/replication/facts.ts";
-import { readSetup } from "../../../src/pve/guests.ts";
+import { readSetup } from "../../../src/pve/guests/guests.ts";
+import { reach } from "../../../src/pve/nodes.ts";
 import { UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import { OFF, votes } from "../health/cluster-of.ts";
 import {
@@ -463,8 +463,8 @@ describe("a guest that the node needs", () => {
     const line = { known: undefined, shaping: undefined, shaper: undefined, router: "bc:24:11:00:02:50" };
     cluster.facts = { pve2: { line }, pve3: { line } };
     const tried: string[] = [];
-    let way: movePlan.Move["way"] = "restart";
-    spyOn(movePlan, "findMoves").mockImplementation(async (files, { target }) => {
+    let way: movePlan.Migration["way"] = "restart";
+    spyOn(movePlan, "findMigrations").mockImplementation(async (files, { target }) => {
       tried.push(target);
       const [guest, host] = await Promise.all([readSetup(files, "250"), reach(files, target)]);
       return { moves: [{ guest, source: host, target: host, way, words: "", firstCopies: [] }], left: [] };

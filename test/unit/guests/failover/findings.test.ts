@@ -1,16 +1,16 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { MemberFacts } from "../../../../src/pve/probes.ts";
-import type { Takeover } from "../../../../src/pve/state/failovers.ts";
+import type { NodeFacts } from "../../../../src/pve/probes.ts";
+import type { Failover } from "../../../../src/pve/state/failovers.ts";
 import { clusterOf, OFF, votes } from "../../health/cluster-of.ts";
 
-const TAKEOVER: Takeover = {
+const TAKEOVER: Failover = {
   ...{ guest: "104", lost: "pve3", keeper: "pve2", takenMs: 9e6, copiedMs: 0, endedMs: 720_000, pools: [] },
   ...{ jobs: [], mustStart: false, stage: "away", kept: [] },
 };
 
 /** On pve1, while pve3 is off. */
-function said(more: Partial<Takeover> | undefined, keeper: Partial<MemberFacts> = {}): string[] {
+function said(more: Partial<Failover> | undefined, keeper: Partial<NodeFacts> = {}): string[] {
   const rest = { quorum: votes([1, 2]), group: [1, 2] };
   const takeovers = {
     schemaVersion: 1 as const,

@@ -2,14 +2,14 @@ import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { planDelete, stillKept } from "../../../../src/guests/failover/saved-data.ts";
 import { serve } from "../../../../src/guests/failover/service.ts";
-import { readClusterFiles } from "../../../../src/guests/replication/facts.ts";
 import { listCopies } from "../../../../src/guests/replication/list.ts";
-import { REPLICATION_STATE } from "../../../../src/pve/replication-state.ts";
+import { readClusterConfig } from "../../../../src/pve/nodes.ts";
+import { REPLICATION_STATE } from "../../../../src/pve/replication/state.ts";
 import {
-  keptWords,
-  TAKEOVERS_FILE,
-  type Takeover,
-  takeoversWith,
+  FAILOVERS_FILE,
+  type Failover,
+  failoversWith,
+  formatSavedData,
 } from "../../../../src/pve/state/failovers.ts";
 import { POOL, synced, ZfsCluster } from "./zfs-cluster.ts";
 
@@ -231,7 +231,7 @@ describe("the guest's own node", () => {
   });
 });
 
-const RECORD: Takeover = {
+const RECORD: Failover = {
   ...{
     guest: "100",
     lost: "pve1",
@@ -303,7 +303,9 @@ describe("the service that saves", () => {
 
     await serve(cluster.host("pve2"));
 
-    expect(cluster.records.map(keptWords)).toEqual(Array(wholeDisks).fill("1 whole disk from guest 100"));
+    expect(cluster.records.map(formatSavedData)).toEqual(
+      Array(wholeDisks).fill("1 whole disk from guest 100"),
+    );
     expect(cluster.volumes.has("pve1:vm-100-disk-1")).toBe(wholeDisks === 0);
     expect(cluster.hasHold("pve1")).toBe(false);
   });
@@ -342,7 +344,7 @@ describe("the service that saves", () => {
       });
     while (!isDone() && !hasEnded) await Bun.sleep(1);
     const { records } = cluster;
-    cluster.files.set(TAKEOVERS_FILE, "damaged");
+    cluster.files.set(FAILOVERS_FILE, "damaged");
     await serving;
     cluster.records = records;
     errors.mockRestore();
@@ -365,7 +367,7 @@ describe("what is kept", () => {
   }
 
   async function deletion(cluster: ZfsCluster, withDisks: boolean) {
-    const files = await readClusterFiles(cluster.host("pve1"));
+    const files = await readClusterConfig(cluster.host("pve1"));
     const [record = RECORD] = cluster.records;
     const plan = planDelete(files, record, await stillKept(files, record), withDisks);
     await plan.steps[0]?.do(files.here, () => undefined);
@@ -373,7 +375,7 @@ describe("what is kept", () => {
   }
 
   test("is listed again when its record has been lost", async () => {
-    expect((await adopted()).records.map(keptWords)).toEqual([
+    expect((await adopted()).records.map(formatSavedData)).toEqual([
       "10 min of changes and 1 whole disk from guest 100",
     ]);
   });
@@ -417,13 +419,13 @@ test.each(['{"takeo', '{"schemaVersion":2}'])(
   "the guard of leave does not read %s as no failover",
   async (text) => {
     const cluster = new ZfsCluster();
-    cluster.files.set(TAKEOVERS_FILE, text);
-    await expect(takeoversWith(cluster.host("pve1"), "pve1")).rejects.toMatchObject({ code: "E_TAKEOVER" });
+    cluster.files.set(FAILOVERS_FILE, text);
+    await expect(failoversWith(cluster.host("pve1"), "pve1")).rejects.toMatchObject({ code: "E_TAKEOVER" });
   },
 );
 
 test("copy reads a replica's age from ZFS where the guest's new node has never run the job", async () => {
   const cluster = booted({ [synced(1600)]: 9 });
-  const [row] = await listCopies(await readClusterFiles(cluster.host("pve2")));
+  const [row] = await listCopies(await readClusterConfig(cluster.host("pve2")));
   expect(row?.replicas).toMatchObject([{ place: "pve1", time: 1600 }]);
 });

@@ -3,12 +3,12 @@ import { nextStream } from "../../../../src/guests/failover/save.ts";
 import { findKept } from "../../../../src/guests/failover/saved-data.ts";
 import { freeJobs } from "../../../../src/guests/failover/service.ts";
 import { withTakeovers } from "../../../../src/guests/failover/steps.ts";
-import { isFencing } from "../../../../src/pve/ha-stuck.ts";
-import { parseSections } from "../../../../src/pve/section-file.ts";
-import { nameOf, parseTakeovers, type Takeover, untriedJobs } from "../../../../src/pve/state/failovers.ts";
-import type { Dataset } from "../../../../src/pve/zfs.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { isFencing } from "../../../../src/pve/ha/stuck.ts";
+import { type Failover, nameOf, parseFailovers, untriedJobs } from "../../../../src/pve/state/failovers.ts";
+import type { Dataset } from "../../../../src/pve/zfs/zfs.ts";
 
-const TAKEOVER: Takeover = {
+const TAKEOVER: Failover = {
   ...{ guest: "100", lost: "a", keeper: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },
   ...{ jobs: ["100-0", "100-1"], mustStart: false, stage: "away", kept: [] },
 };
@@ -20,7 +20,7 @@ const JOBS = ["b", "c", "d"]
 
 test("a job is enabled only if tailmox disabled it, and it leads to no host that is awaited", () => {
   const cluster = { jobs: parseSections(JOBS), homes: new Map([["100", "b"]]) };
-  const free = (...open: Takeover[]) =>
+  const free = (...open: Failover[]) =>
     freeJobs(cluster, TAKEOVER, open).map(({ id, target }) => `${id} to ${target}`);
   expect(free(TAKEOVER)).toEqual(["100-1 to c"]);
   expect(free()).toEqual(["100-0 to a", "100-1 to c"]);
@@ -28,7 +28,7 @@ test("a job is enabled only if tailmox disabled it, and it leads to no host that
 });
 
 test("a member takes on the open takeovers of this lost host, and leaves all others as they are", () => {
-  const others: Takeover[] = [
+  const others: Failover[] = [
     { ...TAKEOVER, stage: "kept" },
     { ...TAKEOVER, guest: "200", lost: "d" },
   ];
@@ -81,7 +81,7 @@ test("the guest's own snapshots after the copy are saved, but none of a job; wit
 });
 
 test("what is kept of a guest that was taken over twice goes only by its whole name", () => {
-  const first: Takeover = { ...TAKEOVER, stage: "kept" };
+  const first: Failover = { ...TAKEOVER, stage: "kept" };
   const second = { ...first, takenMs: first.takenMs + 1_000 };
   expect(findKept([first], "100")).toBe(first);
   expect(() => findKept([first, second], "100")).toThrow("has 2 saved sets of unreplicated changes");
@@ -92,7 +92,7 @@ test("what is kept of a guest that was taken over twice goes only by its whole n
 test("a record cannot have --delete destroy a guest's disk", () => {
   const parse = (dataset: string) => {
     const takeovers = [{ ...TAKEOVER, kept: [{ node: "b", dataset, bytes: 1 }] }];
-    return parseTakeovers(JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
+    return parseFailovers(JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
   };
   expect(parse("p/kept-100-vm-100-disk-0")).toBeDefined();
   expect(parse("p/vm-100-disk-0")).toBeUndefined();

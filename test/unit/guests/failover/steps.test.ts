@@ -2,8 +2,8 @@ import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { applyFailover } from "../../../../src/guests/failover/failover.ts";
 import { findGuests } from "../../../../src/guests/failover/find.ts";
 import { takeoverSteps } from "../../../../src/guests/failover/steps.ts";
-import { readClusterFiles } from "../../../../src/guests/replication/facts.ts";
-import { HA_MEMORY } from "../../../../src/pve/ha-stuck.ts";
+import { HA_MEMORY } from "../../../../src/pve/ha/stuck.ts";
+import { readClusterConfig } from "../../../../src/pve/nodes.ts";
 import { VERSION } from "../../../../src/version.ts";
 import { synced, ZfsCluster } from "./zfs-cluster.ts";
 
@@ -33,7 +33,7 @@ function failed(ha?: string, more: object = {}): ZfsCluster {
 }
 
 async function plan(cluster: ZfsCluster, guests: readonly string[] = []) {
-  const files = await readClusterFiles(cluster.host("pve2"));
+  const files = await readClusterConfig(cluster.host("pve2"));
   const found = await findGuests(
     files,
     [files.here],
@@ -42,7 +42,7 @@ async function plan(cluster: ZfsCluster, guests: readonly string[] = []) {
   );
   const steps = await takeoverSteps(files, [files.here], "pve1", found);
   const nothing = () => undefined;
-  const progress = { step: () => ({ doing: nothing, ok: nothing, warn: nothing }), note: nothing };
+  const progress = { step: () => ({ update: nothing, ok: nothing, warn: nothing }), note: nothing };
   return { found, apply: () => applyFailover(files.here, steps, progress) };
 }
 

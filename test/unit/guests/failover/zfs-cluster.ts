@@ -1,7 +1,7 @@
 import { basename, dirname } from "node:path/posix";
 import { type Argv, type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { TAKEOVERS_FILE, type Takeover, takeoversIn } from "../../../../src/pve/state/failovers.ts";
+import { FAILOVERS_FILE, type Failover, failoversIn } from "../../../../src/pve/state/failovers.ts";
 import { confOf } from "../../health/cluster-of.ts";
 
 export const POOL = "rpool/data";
@@ -76,17 +76,17 @@ export class ZfsCluster {
     );
   }
 
-  get records(): Takeover[] {
-    return takeoversIn(this.files.get(TAKEOVERS_FILE)).takeovers;
+  get records(): Failover[] {
+    return failoversIn(this.files.get(FAILOVERS_FILE)).takeovers;
   }
 
-  set records(takeovers: readonly Takeover[]) {
-    this.files.set(TAKEOVERS_FILE, JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
+  set records(takeovers: readonly Failover[]) {
+    this.files.set(FAILOVERS_FILE, JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
   }
 
   host(name: string): Host {
     const host = openHost(this.transport(name), openGate(noJournal), noJournal);
-    return { ...host, other: (ssh) => this.host(ssh.name) };
+    return { ...host, ssh: (login) => this.host(login.name) };
   }
 
   private transport(node: string): Writer {

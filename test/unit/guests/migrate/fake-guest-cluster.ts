@@ -1,9 +1,9 @@
-import { planMoves } from "../../../../src/guests/migrate/migrate.ts";
-import { findMoves, type MoveRequest } from "../../../../src/guests/migrate/plan.ts";
-import { readClusterFiles } from "../../../../src/guests/replication/facts.ts";
+import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
+import { findMigrations, type MigrationRequest } from "../../../../src/guests/migrate/plan.ts";
 import { type Argv, type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { MOVES_DIR } from "../../../../src/pve/state/migration.ts";
+import { readClusterConfig } from "../../../../src/pve/nodes.ts";
+import { MIGRATIONS_DIR } from "../../../../src/pve/state/migration.ts";
 import { confOf } from "../../health/cluster-of.ts";
 import { endedAfter } from "../../membership/ended-after.ts";
 
@@ -48,7 +48,7 @@ export class FakeGuestCluster {
   }
 
   get records(): string[] {
-    return [...this.files.keys()].filter((path) => path.startsWith(MOVES_DIR) && path.endsWith(".json"));
+    return [...this.files.keys()].filter((path) => path.startsWith(MIGRATIONS_DIR) && path.endsWith(".json"));
   }
 
   after(ms: number, happen: () => void): void {
@@ -63,7 +63,7 @@ export class FakeGuestCluster {
   }
 
   /** Runs `tailmox move` on pve3, and returns the result of each step, or "killed" after that many changes. */
-  async move(request: Partial<MoveRequest> = {}, killAfter = Infinity): Promise<string[] | "killed"> {
+  async move(request: Partial<MigrationRequest> = {}, killAfter = Infinity): Promise<string[] | "killed"> {
     const { promise: killed, resolve } = Promise.withResolvers<"killed">();
     const limit = this.changes.length + killAfter;
     const open = (name: string): Host => ({
@@ -72,15 +72,15 @@ export class FakeGuestCluster {
         openGate(noJournal),
         noJournal,
       ),
-      other: (transport) => open(transport.name),
+      ssh: (login) => open(login.name),
     });
     const usual = { guests: ["100"], target: "pve2", from: undefined, limitMbit: undefined };
     const whole = { ...usual, restart: false, overcommit: false, ...request };
     const run = async () => {
       const here = open("pve3");
-      const { moves } = await findMoves(await readClusterFiles(here), whole);
+      const { moves } = await findMigrations(await readClusterConfig(here), whole);
       const results: string[] = [];
-      for (const step of (await planMoves(moves, whole)).steps)
+      for (const step of (await planMigrations(moves, whole)).steps)
         results.push(await step.do(here, () => undefined));
       return results;
     };

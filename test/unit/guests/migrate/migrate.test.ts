@@ -2,10 +2,10 @@ import { afterEach, describe, expect, mock, spyOn, test } from "bun:test";
 import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { movesIn } from "../../../../src/health/checks/migrations.ts";
+import { migrationsIn } from "../../../../src/health/checks/migrations.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { run } from "../../../../src/host/run.ts";
-import { MOVES_DIR, PRINT_MOVE_RECORDS } from "../../../../src/pve/state/migration.ts";
+import { MIGRATIONS_DIR, PRINT_MIGRATION_RECORDS } from "../../../../src/pve/state/migration.ts";
 import { clusterOf } from "../../health/cluster-of.ts";
 import { FakeGuestCluster } from "./fake-guest-cluster.ts";
 
@@ -21,7 +21,7 @@ function clusterWith(tool: "qm" | "pct", settings: Partial<FakeGuestCluster> = {
 }
 
 const saying = (text: string) => ({ code: "E_GUEST_FAILED", message: expect.stringContaining(text) });
-const RECORD = `${MOVES_DIR}/100.json`;
+const RECORD = `${MIGRATIONS_DIR}/100.json`;
 
 describe.each(["qm", "pct"] as const)("a guest of %s", (tool) => {
   test("is restarted on the target, and no record is left", async () => {
@@ -280,10 +280,10 @@ test.each([
   mock.restore();
   const folder = await mkdtemp(join(tmpdir(), "tailmox-move-"));
   await writeFile(join(folder, "100.json"), cluster.files.get(RECORD) ?? "");
-  const [program, ...args] = PRINT_MOVE_RECORDS;
+  const [program, ...args] = PRINT_MIGRATION_RECORDS;
   const { stdout } = await run([program, ...args.slice(0, -1), folder]);
   await rm(folder, { recursive: true });
-  const { unfinished } = movesIn(stdout, new Map([["100", "pve2"]]), cluster.nowMs + ageMs);
+  const { unfinished } = migrationsIn(stdout, new Map([["100", "pve2"]]), cluster.nowMs + ageMs);
   expect(diagnose(clusterOf({ pve1: { unfinishedMoves: unfinished } }))).toMatchObject([
     { id: "move-unfinished", level, fix: expect.stringContaining("tailmox migrate 100 pve2") },
   ]);

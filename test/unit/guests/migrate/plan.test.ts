@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { findMoves } from "../../../../src/guests/migrate/plan.ts";
-import { readClusterFiles } from "../../../../src/guests/replication/facts.ts";
+import { findMigrations } from "../../../../src/guests/migrate/plan.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { TAKEOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
+import { readClusterConfig } from "../../../../src/pve/nodes.ts";
+import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { confOf } from "../../health/cluster-of.ts";
 
@@ -18,7 +18,11 @@ async function whyNot(config: string, more: Readonly<Record<string, string>> = {
   };
   const here = openHost(fakeHost(files, { "pvesh get": "[]" }).transport, closedGate, noJournal);
   const usual = { from: undefined, limitMbit: undefined, restart: false, overcommit: false };
-  const { left } = await findMoves(await readClusterFiles(here), { ...usual, guests: "all", target: "pve1" });
+  const { left } = await findMigrations(await readClusterConfig(here), {
+    ...usual,
+    guests: "all",
+    target: "pve1",
+  });
   return left.map(({ why }) => why);
 }
 
@@ -35,7 +39,7 @@ test("a guest does not go home over what it last wrote there", async () => {
     ...{ takenMs: 2, copiedMs: 1, pools: [], jobs: [], kept: [] },
   };
   const records = JSON.stringify({ schemaVersion: 1, takeovers: [takeover], rehearsals: [] });
-  expect(await whyNot("", { [TAKEOVERS_FILE]: records })).toEqual([
+  expect(await whyNot("", { [FAILOVERS_FILE]: records })).toEqual([
     "its unreplicated changes on pve1 have not been saved yet",
   ]);
 });

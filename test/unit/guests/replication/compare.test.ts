@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { isOnlyCopy, missingStreams } from "../../../../src/guests/replication/compare.ts";
-import { assertRoom } from "../../../../src/guests/replication/refusals.ts";
-import { type Dataset, readDatasets } from "../../../../src/pve/zfs.ts";
+import { isUnchangedReplica, missingStreams } from "../../../../src/guests/replication/compare.ts";
+import { assertCapacity } from "../../../../src/guests/replication/refusals.ts";
+import { type Dataset, readDatasets } from "../../../../src/pve/zfs/zfs.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 /** Snapshots by what was written before each; a name is its guid. */
@@ -33,7 +33,7 @@ test.each([
   ["written to, with a stream on top", dataset({ a: 50 }, { written: 1, token: "1-a" }), false],
   ["written to before a snapshot", dataset({ a: 50, x: 1 }), false],
 ])("only a copy? %s", (_, there, expected) => {
-  expect(isOnlyCopy(HERE, there, ({ guid }) => guid === "sent")).toBe(expected);
+  expect(isUnchangedReplica(HERE, there, ({ guid }) => guid === "sent")).toBe(expected);
 });
 
 test("streams lead from what is there over the wanted snapshots; a clone begins at its origin", () => {
@@ -54,7 +54,7 @@ test("storages of one pool share its room, and some of it stays free", () => {
   const need =
     (...names: string[]) =>
     () =>
-      assertRoom(
+      assertCapacity(
         "pve2",
         pools,
         names.map((name) => ({ dataset: name, bytes: 49e9 })),

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { listLines, rowsOf } from "../../../../src/guests/replication/list.ts";
-import { parseSections } from "../../../../src/pve/section-file.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import {
-  type FirstCopy,
-  firstCopies,
+  type InitialSync,
+  initialSyncs,
   isWithin,
   timeWindow,
 } from "../../../../src/pve/state/initial-syncs.ts";
@@ -11,7 +11,7 @@ import {
 const NOW = 1_800_000_000_000;
 const HOUR = 3_600_000;
 
-function queue(...copies: Partial<FirstCopy>[]): string {
+function queue(...copies: Partial<InitialSync>[]): string {
   const one = { guest: "101", target: "pve2", askedMs: 0, stage: "sending", datasets: [], sent: [] };
   const figures = { totalBytes: 200e9, leftBytes: 120e9, mbit: 10 };
   return JSON.stringify({
@@ -50,14 +50,14 @@ test("the list says what each guest has, and what is not known", () => {
 
 test("a copy's time includes those before it, and its hours", () => {
   const only = "23:00-07:00";
-  expect(firstCopies(queue({ only }, { only, stage: "queued" }), NOW).map(({ words }) => words)).toEqual([
+  expect(initialSyncs(queue({ only }, { only, stage: "queued" }), NOW).map(({ words }) => words)).toEqual([
     "40 % of 200 GB, needs about 4 days, sending only during 23:00-07:00",
     "40 % of 200 GB, queued, needs about 7 days, sending only during 23:00-07:00",
   ]);
 });
 
 test("a night without the line alarms nobody; a day, a full pool and a dead service do", () => {
-  const fixOf = (copy: Partial<FirstCopy>, nowMs = NOW) => firstCopies(queue(copy), nowMs)[0]?.fix;
+  const fixOf = (copy: Partial<InitialSync>, nowMs = NOW) => initialSyncs(queue(copy), nowMs)[0]?.fix;
   expect(fixOf({ trouble: { sinceMs: NOW - 9 * HOUR, what: "off" } })).toBeNull();
   expect(fixOf({ trouble: { sinceMs: NOW - 24 * HOUR, what: "off" } })).toBe("tailmox check pve2");
   expect(fixOf({ trouble: { sinceMs: NOW, what: "full", fix: "make room" } })).toBe("make room");
@@ -67,7 +67,7 @@ test("a night without the line alarms nobody; a day, a full pool and a dead serv
 });
 
 test("a host that was off for a day has time to start its service", () => {
-  expect(firstCopies(queue({}), NOW + 24 * HOUR, 60_000)[0]?.fix).toBeNull();
+  expect(initialSyncs(queue({}), NOW + 24 * HOUR, 60_000)[0]?.fix).toBeNull();
 });
 
 test("hours may cross midnight, and end at their last minute", () => {

@@ -3,7 +3,8 @@ import type { CopyFacts } from "../../../../src/guests/replication/facts.ts";
 import { planCopies } from "../../../../src/guests/replication/plan.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { parseSections } from "../../../../src/pve/section-file.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { openZfs } from "../../../../src/pve/zfs/zfs.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 /** The plan for a new rate on the existing job of guest 100. */
@@ -12,7 +13,7 @@ async function planFor(limitMbit: number) {
   const facts: CopyFacts = {
     guest: { id: "100", title: "guest 100", volumes: [], leftOut: [], snapshots: [] },
     source,
-    target: { ...source, name: "pve2", piped: () => ["ssh"] },
+    target: { ...source, name: "pve2", zfs: openZfs(source) },
     job: parseSections("local: 100-0\n\ttarget pve2\n")[0],
     lastSync: 1,
     disks: [],

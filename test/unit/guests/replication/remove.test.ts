@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { planStop } from "../../../../src/guests/replication/remove.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { parseSections } from "../../../../src/pve/section-file.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { QUEUE_FILE } from "../../../../src/pve/state/initial-syncs.ts";
 import { fakeHost } from "../../fake-host.ts";
 

@@ -6,12 +6,17 @@ import { join } from "node:path";
 import { UserError } from "../../../../src/errors.ts";
 import { isWhole, readParts, writeParts } from "../../../../src/guests/replication/parts.ts";
 import { feed, outputOf, paced } from "../../../../src/guests/replication/pipe.ts";
+import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
+import { noJournal } from "../../../../src/host/log.ts";
 
 const folder = await mkdtemp(join(tmpdir(), "tailmox-parts-"));
 afterAll(() => rm(folder, { recursive: true }));
 
-const sh = (script: string) => ({ host: "pve2", argv: ["sh", "-c", script] as const });
+const sh = (script: string) => ({
+  host: openHost(localTransport("pve2"), closedGate, noJournal),
+  argv: ["sh", "-c", script] as const,
+});
 
 test("a receiver that takes nothing holds the sender back, and its own words say why it ended", async () => {
   const mark = join(folder, "all-read");

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { guestOf } from "../../../../src/guests/replication/volumes.ts";
-import { parseSections } from "../../../../src/pve/section-file.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
 
 const STORAGES = parseSections(
   "zfspool: tank\n\tpool tank/vms\n\nzfspool: own\n\tpool own\n\tnodes pve1\n\nzfspool: off\n\tdisable\n\tpool off\n\n" +

@@ -2,9 +2,9 @@ import { describe, expect, test } from "bun:test";
 import { lineChecks } from "../../../../src/health/checks/bandwidth.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { parseRouter } from "../../../../src/links/bandwidth/measure.ts";
-import type { MemberFacts } from "../../../../src/pve/probes.ts";
+import type { NodeFacts } from "../../../../src/pve/probes.ts";
 import { wantedShaper } from "../../../../src/pve/state/bandwidth.ts";
-import { NO_LINES, withMeasured } from "../../../../src/pve/uplinks.ts";
+import { NO_UPLINKS, withMeasured } from "../../../../src/pve/uplinks.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 
@@ -16,9 +16,9 @@ const ways = [
   { from: "pve1", to: "pve3", mbit: 40 },
 ];
 const when = { time: "2026-12-17T12:00:00.000Z", routers: new Map([["pve1", ROUTER]]) };
-const lines = withMeasured(NO_LINES, ways, when);
+const lines = withMeasured(NO_UPLINKS, ways, when);
 
-type Line = MemberFacts["line"];
+type Line = NodeFacts["line"];
 
 /** Three members that share their lines, and what is different about some. */
 function shared(different: Readonly<Record<string, Partial<Line>>>, known = lines) {

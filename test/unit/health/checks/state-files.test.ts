@@ -6,12 +6,12 @@ import { readStatus } from "../../../../src/health/overview.ts";
 import { type Host, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { readRecord } from "../../../../src/links/tune/tune.ts";
-import { readMembership } from "../../../../src/membership/leave/facts.ts";
+import { readLeaveFacts } from "../../../../src/membership/leave/facts.ts";
 import { runGuard } from "../../../../src/membership/rollback/join-guard.ts";
 import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-cluster.ts";
-import { readPlace } from "../../../../src/pve/membership.ts";
+import { readMembership } from "../../../../src/pve/membership.ts";
 import { factsOf, probesFor } from "../../../../src/pve/probes.ts";
-import { readLines } from "../../../../src/pve/state/bandwidth.ts";
+import { readUplinks } from "../../../../src/pve/state/bandwidth.ts";
 import { readRecords } from "../../../../src/pve/state/imports.ts";
 import { LAN_RECORD, LAN_STATE, readLanRecord, readLanState } from "../../../../src/pve/state/lan-move.ts";
 import { readLeftCluster } from "../../../../src/pve/state/left-cluster.ts";
@@ -37,14 +37,14 @@ type Reading = readonly [path: string, read: (host: Host) => Promise<unknown>];
 const PROBED: readonly Reading[] = [
   [LAN_RECORD, readLanRecord],
   ["/etc/pve/tailmox-tune.json", readRecord],
-  ["/etc/pve/tailmox-bandwidth.json", readLines],
+  ["/etc/pve/tailmox-bandwidth.json", readUplinks],
   ["/var/lib/tailmox/copies.json", readQueue],
   ["/etc/pve/tailmox-upgrade.json", readTurn],
 ];
 const LOCAL: readonly Reading[] = [
   ["/var/lib/tailmox/guard/armed.json", runGuard],
   ["/var/lib/tailmox/created.json", unfinishedDissolving],
-  ["/var/lib/tailmox/leaving.json", (host) => readMembership(host, "/backup")],
+  ["/var/lib/tailmox/leaving.json", (host) => readLeaveFacts(host, "/backup")],
   ["/var/lib/tailmox/left-cluster.json", (host) => readLeftCluster(host, host)],
   ["/var/lib/tailmox/brought-along.json", readRecords],
   ["/var/lib/tailmox/brought-along-17.json", readRecords],
@@ -103,7 +103,7 @@ describe("the LAN record", () => {
 
   test("blocks joins if it is damaged, but the cluster can still be read for recover and remove", async () => {
     const member = recordedHost("pve9/three-members");
-    const place = await readPlace({
+    const place = await readMembership({
       ...member,
       text: async (path) => (path === LAN_RECORD ? "{" : member.text(path)),
       list: async (path) => [

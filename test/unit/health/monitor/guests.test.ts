@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { mkdir, mkdtemp, rm, utimes, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { copiesOf, guestsProbe } from "../../../../src/health/monitor/guests.ts";
+import { guestsProbe, replicasOf } from "../../../../src/health/monitor/guests.ts";
 import type { Answer } from "../../../../src/host/gather.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
@@ -62,7 +62,7 @@ test("the last backup of each guest is told with its place, and who has none", a
     1000,
   );
   const guest = { node: "pve1", kind: "backup" } as const;
-  const { copies, notSaved } = copiesOf(new Map([["pve1", pve1]]));
+  const { copies, notSaved } = replicasOf(new Map([["pve1", pve1]]));
   expect(copies.toSorted((a, b) => Number(a.guest) - Number(b.guest))).toEqual([
     { ...guest, guest: "100", name: "web", place: "nas", time: 1000, ok: true },
     { ...guest, guest: "101", name: "mail", place: "nas", time: null, ok: false },
@@ -77,7 +77,7 @@ test.each(RELEASES)("backups as vzdump of %s logs them", (release) => {
   const argv = guestsProbe("pve3").argv.map((word) => word.replace(/^\/(etc|var)\//, `${root}/$1/`));
   const { exitCode, stdout } = Bun.spawnSync(argv);
   const answers = new Map([["guests", { exitCode, stdout: stdout.toString() }]]);
-  const { copies, notSaved } = copiesOf(new Map([["pve3", { answers }]]));
+  const { copies, notSaved } = replicasOf(new Map([["pve3", { answers }]]));
   const place = "/var/lib/vz";
   expect(copies.toSorted((a, b) => Number(a.guest) - Number(b.guest))).toMatchObject([
     { guest: "100", name: "web", place, time: null, ok: false },
@@ -92,7 +92,7 @@ test("a guest that has moved keeps its backup, and the newest counts", async () 
   const log = "var/log/vzdump/qemu-100.log";
   const before = await asked({ [log]: `${toServer}${FINISHED}` }, 2000);
   const older = await asked({ [`${own}/qemu-server/100.conf`]: "name: web\n", [log]: onNas("100") }, 1000);
-  const told = copiesOf(
+  const told = replicasOf(
     new Map([
       ["pve2", before],
       ["pve1", older],
@@ -110,5 +110,5 @@ test("a guest that has moved keeps its backup, and the newest counts", async () 
 });
 
 test("a member that says nothing of its guests has none", () => {
-  expect(copiesOf(new Map([["pve1", { answers: new Map() }]]))).toEqual({ copies: [], notSaved: [] });
+  expect(replicasOf(new Map([["pve1", { answers: new Map() }]]))).toEqual({ copies: [], notSaved: [] });
 });

@@ -1,6 +1,6 @@
 import { afterAll, beforeEach, describe, expect, test } from "bun:test";
 import { checkedHeartbeat } from "../../../../src/commands/monitor.ts";
-import { isToBeat, openHeartbeat, troubleWith } from "../../../../src/health/monitor/heartbeat.ts";
+import { heartbeatProblem, isToBeat, openHeartbeat } from "../../../../src/health/monitor/heartbeat.ts";
 
 let answer: () => Response;
 let calls: string[];
@@ -53,7 +53,7 @@ describe("the heartbeat", () => {
     ["the server returned HTTP 302", () => Response.redirect(`${service.url}login`)],
   ])("does not count a call where %s", async (words, response) => {
     answer = response;
-    expect(await troubleWith(address)).toBe(words);
+    expect(await heartbeatProblem(address)).toBe(words);
     expect(calls).toHaveLength(1);
   });
 });

@@ -4,8 +4,8 @@ import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { goesThroughTunnel, planMigration } from "../../../../src/links/bandwidth/migration.ts";
 import { applyLines } from "../../../../src/links/bandwidth/plan.ts";
-import { LINES_FILE } from "../../../../src/pve/state/bandwidth.ts";
-import { NO_LINES } from "../../../../src/pve/uplinks.ts";
+import { BANDWIDTH_FILE } from "../../../../src/pve/state/bandwidth.ts";
+import { NO_UPLINKS } from "../../../../src/pve/uplinks.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 test.each([
@@ -59,13 +59,13 @@ describe("Proxmox's migration setting", () => {
       logFile: "",
       acceptRisk: [],
     };
-    await applyLines({ here, roster, members: [], lines: NO_LINES }, flags, place);
+    await applyLines({ here, roster, members: [], lines: NO_UPLINKS }, flags, place);
     const order = fake.changes.filter((change) => /tailmox-bandwidth.json|--migration/.test(change));
     expect(order).toEqual([
-      `write ${LINES_FILE}`,
+      `write ${BANDWIDTH_FILE}`,
       "run pvesh set /cluster/options --migration type=insecure,network=100.64.0.0/10",
     ]);
-    expect(await fake.transport.text(LINES_FILE)).toContain('"migration": "secure"');
+    expect(await fake.transport.text(BANDWIDTH_FILE)).toContain('"migration": "secure"');
   });
 
   test("is left where somebody has chosen a network", async () => {

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import type { TcpAnswer } from "../../../../src/host/network.ts";
+import type { TcpAnswer } from "../../../../src/host/host.ts";
 import {
   clockWarnings,
   icmpObstacles,

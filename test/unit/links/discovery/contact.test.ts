@@ -12,18 +12,18 @@ import {
   unanswered,
 } from "../../../../src/links/discovery/contact.ts";
 import { parsePasswords } from "../../../../src/links/discovery/passwords.ts";
-import type { Cluster, Place } from "../../../../src/pve/types.ts";
+import type { ClusterStatus, Membership } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "../../membership/up/options.ts";
 
 const HOST_KEY = { type: "ssh-ed25519", key: "AAAA" };
 const NOBODY: BeaconAnswer = { echoes: new Map() };
-const told = (place: Place): BeaconAnswer => ({
+const told = (place: Membership): BeaconAnswer => ({
   ...NOBODY,
   facts: { node: "pve2", tailmox: "0.1.0", pve: "9.1.2", place },
 });
 
-function clusterOf(...names: string[]): Cluster {
+function clusterOf(...names: string[]): ClusterStatus {
   const members = names.map((name, index) => {
     const link0 = `100.64.0.${name.slice(3)}`;
     return { name, id: index + 1, link0, votes: 1, published: link0, online: true };
@@ -40,7 +40,7 @@ function clusterOf(...names: string[]): Cluster {
 }
 
 /** A member as its own files show it; notes what runs there. */
-function shellOn(name: string, cluster: Cluster, ran: string[] = []): Host {
+function shellOn(name: string, cluster: ClusterStatus, ran: string[] = []): Host {
   const nodes = cluster.members.map(
     (member) =>
       `  node {\n    name: ${member.name}\n    nodeid: ${member.id}\n    quorum_votes: 1\n    ring0_addr: ${member.link0}\n  }\n`,
@@ -66,7 +66,7 @@ function shellOn(name: string, cluster: Cluster, ran: string[] = []): Host {
 
 /** Peers that tell this, and whose sshd lets in by `keys` or with the password "right". */
 function asking(
-  peers: Readonly<Record<string, { tells?: BeaconAnswer; cluster?: Cluster; key?: boolean }>>,
+  peers: Readonly<Record<string, { tells?: BeaconAnswer; cluster?: ClusterStatus; key?: boolean }>>,
   passwords = "",
   join?: string,
 ) {

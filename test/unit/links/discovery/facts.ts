@@ -1,8 +1,8 @@
 import type { BeaconFacts } from "../../../../src/links/discovery/beacon-protocol.ts";
-import type { Cluster } from "../../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 
 /** A cluster of so many members, all there. */
-export function clusterOf(size: number): Cluster {
+export function clusterOf(size: number): ClusterStatus {
   const members = Array.from({ length: size }, (_, index) => ({
     name: `pve${index + 1}`,
     id: index + 1,

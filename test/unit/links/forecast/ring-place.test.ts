@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { idAtTheEnd, ringPlace } from "../../../../src/links/forecast/ring.ts";
-import type { Member } from "../../../../src/pve/types.ts";
+import { idAtTheEnd, ringPosition } from "../../../../src/links/forecast/ring.ts";
+import type { ClusterNode } from "../../../../src/pve/types.ts";
 
-const member = (name: string, id: number): Member => ({
+const member = (name: string, id: number): ClusterNode => ({
   name,
   id,
   link0: name,
@@ -16,7 +16,7 @@ const twoSites = (a: string, b: string) => (a[0] === b[0] ? 2 : 100);
 
 test("a joiner goes where the ring grows least, into the gap between the ids", () => {
   const members = [member("home1", 10), member("rented1", 20), member("home2", 30)];
-  expect(ringPlace(members, "rented2", twoSites)).toEqual({
+  expect(ringPosition(members, "rented2", twoSites)).toEqual({
     nodeid: 15,
     why: "placed between home1 (10) and rented1 (20) for the shortest ring, 102 ms per token rotation",
   });
@@ -24,17 +24,17 @@ test("a joiner goes where the ring grows least, into the gap between the ids", (
 
 test("where two places are as good, the end leaves the gaps to those who need them", () => {
   const members = [member("home1", 10), member("home2", 20), member("home3", 30)];
-  expect(ringPlace(members, "home4", twoSites).nodeid).toBe(40);
+  expect(ringPosition(members, "home4", twoSites).nodeid).toBe(40);
 });
 
 test("up to three hosts are one ring in any order, and nothing needs to be measured", () => {
-  expect(ringPlace([member("a", 10)], "b", () => undefined).nodeid).toBe(20);
-  expect(ringPlace([member("a", 10), member("b", 20)], "c", () => undefined).nodeid).toBe(30);
+  expect(ringPosition([member("a", 10)], "b", () => undefined).nodeid).toBe(20);
+  expect(ringPosition([member("a", 10), member("b", 20)], "c", () => undefined).nodeid).toBe(30);
 });
 
 test("what nobody measured is said, and guessed by nobody", () => {
   const members = [member("a", 10), member("b", 20), member("c", 30)];
-  const place = ringPlace(members, "d", (a, b) => (a === "b" && b === "c" ? undefined : 20));
+  const place = ringPosition(members, "d", (a, b) => (a === "b" && b === "c" ? undefined : 20));
   expect(place).toEqual({
     nodeid: 40,
     why: "placed last in the ring, because the latency between b and c is unknown",
@@ -51,5 +51,5 @@ test("an id is never below the lowest, and never one that is taken", () => {
 
 test("a cluster whose ids Proxmox chose has its next host behind them", () => {
   const members = [member("home1", 1), member("rented1", 2), member("home2", 3)];
-  expect(ringPlace(members, "rented2", twoSites).nodeid).toBe(10);
+  expect(ringPosition(members, "rented2", twoSites).nodeid).toBe(10);
 });

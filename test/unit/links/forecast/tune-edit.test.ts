@@ -6,7 +6,7 @@ import {
   totemSettings,
   tuneTexts,
 } from "../../../../src/links/forecast/timers.ts";
-import { editCorosyncConf, parseCorosyncConf } from "../../../../src/pve/corosync-conf.ts";
+import { editCorosyncConf, parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 
 const old = `totem {
   cluster_name: tailmox

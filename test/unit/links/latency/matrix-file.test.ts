@@ -4,7 +4,7 @@ import { parseLatencyMatrix } from "../../../../src/links/forecast/matrix.ts";
 import { fullMesh } from "../../../../src/links/forecast/mesh.ts";
 import { matrixCsv, matrixFile } from "../../../../src/links/latency/matrix-file.ts";
 import type { MeasuredLink, Measurement } from "../../../../src/links/latency/measure.ts";
-import type { KnetStats } from "../../../../src/pve/corosync.ts";
+import type { KnetStats } from "../../../../src/pve/corosync/cmap.ts";
 
 const up: KnetStats = { connected: true, rttMs: 21, bestRttMs: 20, downs: 0, dataMtu: 1173 };
 

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { totemSettings } from "../../../../src/links/forecast/timers.ts";
-import { faults, type MemberState } from "../../../../src/links/tune/nodes.ts";
-import { parseCmap } from "../../../../src/pve/corosync.ts";
+import { type CorosyncState, faults } from "../../../../src/links/tune/nodes.ts";
+import { parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 
 const settings = totemSettings.parse({
   token: 10_000,
@@ -24,7 +24,7 @@ runtime.members.2.status (str) = joined
 runtime.members.3.status (str) = joined
 `;
 
-function member(name: string, given: Partial<MemberState> = {}): MemberState {
+function member(name: string, given: Partial<CorosyncState> = {}): CorosyncState {
   const well = {
     conf: "new",
     quorate: true,
@@ -36,8 +36,8 @@ function member(name: string, given: Partial<MemberState> = {}): MemberState {
   return { name, ...well, ...given };
 }
 
-const three = (third: Partial<MemberState>) => [member("pve1"), member("pve2"), member("pve3", third)];
-const found = (third: Partial<MemberState>) => faults(three(third), { conf: "new", settings });
+const three = (third: Partial<CorosyncState>) => [member("pve1"), member("pve2"), member("pve3", third)];
+const found = (third: Partial<CorosyncState>) => faults(three(third), { conf: "new", settings });
 
 describe("what is wrong with the members of a ring", () => {
   test("nothing when each has the file, the timers, quorum, all members and links", () => {

@@ -4,11 +4,11 @@ import {
   type TotemSettings,
   totemSettings,
 } from "../../../../src/links/forecast/timers.ts";
-import { faults, readMember } from "../../../../src/links/tune/nodes.ts";
+import { faults, readCorosyncState } from "../../../../src/links/tune/nodes.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
 describe.each(RELEASES)("a ring of three with %s", (release) => {
-  const member = (state: string) => readMember(recordedHost(`${release}/${state}`));
+  const member = (state: string) => readCorosyncState(recordedHost(`${release}/${state}`));
 
   test("is one healthy ring with corosync's own timers", async () => {
     const found = await member("three-members");

@@ -2,8 +2,8 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { totemSettings } from "../../../../src/links/forecast/timers.ts";
-import { tuneMembers } from "../../../../src/links/tune/tune.ts";
-import { lockHolder, takeJoinLock } from "../../../../src/pve/lock.ts";
+import { tuneNodes } from "../../../../src/links/tune/tune.ts";
+import { lockHolder, takeClusterLock } from "../../../../src/pve/lock.ts";
 import { fakeSystemd } from "../../pve/fake-systemd.ts";
 
 const node = (id: number) => `node {\n name: pve${id}\n nodeid: ${id}\n ring0_addr: 100.64.0.${id}\n }\n`;
@@ -36,18 +36,18 @@ function tune(told: string[]): Promise<unknown> {
     edits: { old: edits, new: edits },
     confirmWithinMs: 60_000,
   };
-  const shown = { doing: (words: string) => told.push(words), ok: () => undefined, warn: () => undefined };
+  const shown = { update: (words: string) => told.push(words), ok: () => undefined, warn: () => undefined };
   const ui = { display: { step: () => shown }, keep: async () => true };
   const hosts = new Map([
     ["pve1", keeper],
     ["pve2", here],
   ]);
-  return tuneMembers(here, hosts, tuning, ui).catch((error: unknown) => error);
+  return tuneNodes(here, hosts, tuning, ui).catch((error: unknown) => error);
 }
 
 test("a tuning waits for a host that is joining, and does not use the old node list", async () => {
   const joiner = { name: "pve3", address: "100.64.0.3", work: "is joining" };
-  const join = await takeJoinLock(keeper, joiner, { waitMs: 0, doing: () => undefined });
+  const join = await takeClusterLock(keeper, joiner, { waitMs: 0, doing: () => undefined });
   const told: string[] = [];
   const tuned = tune(told);
   await Bun.sleep(100);

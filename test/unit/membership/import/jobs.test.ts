@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { mergeJobs } from "../../../../src/membership/import/jobs.ts";
 import { oldJobs } from "../../../../src/membership/import/old-jobs.ts";
-import { parseSections, putSections, setting } from "../../../../src/pve/section-file.ts";
+import { parseSections, putSections, setting } from "../../../../src/pve/files/section-file.ts";
 
 /** pve3 joins; its "nas" becomes "nas-pve3", and the cluster's own "nas" stays with the members. */
 const joiner = {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { withStorageIds, withStorageIdsIn } from "../../../../src/membership/import/storage-names.ts";
-import { parseSections } from "../../../../src/pve/section-file.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
 
 const IDS = new Map([
   ["nas", "nas-pve2"],

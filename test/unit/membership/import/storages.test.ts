@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { SeenServers } from "../../../../src/membership/import/same-storage.ts";
 import { mergeStorages } from "../../../../src/membership/import/storages.ts";
-import { parseSections, setting } from "../../../../src/pve/section-file.ts";
+import { parseSections, setting } from "../../../../src/pve/files/section-file.ts";
 
 const MEMBERS = ["pve1", "pve2"];
 const LOCAL = "dir: local\n\tpath /var/lib/vz\n\tcontent iso,backup\n\n";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { type Addresses, nextLinkEdit } from "../../../../src/membership/lan/link-edits.ts";
-import { parseCorosyncConf } from "../../../../src/pve/corosync-conf.ts";
+import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
 const at = (network: string): Addresses => new Map([1, 2, 3].map((id) => [`pve${id}`, `${network}.${id}`]));

@@ -3,7 +3,7 @@ import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { ASK_DATABASE } from "../../../../src/host/pve-database.ts";
 import { readSides } from "../../../../src/membership/recover/facts.ts";
-import { houseWords } from "../../../../src/membership/recover/force-quorum.ts";
+import { lanFallbackWarnings } from "../../../../src/membership/recover/force-quorum.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { clusterOf } from "../../health/cluster-of.ts";
 
@@ -21,8 +21,10 @@ test("a corosync that systemd knows as ended has no votes", async () => {
 });
 
 test("going on without several members warns that they could get a quorum on their LAN, and one cannot", () => {
-  expect(houseWords([{ name: "pve2" }, { name: "pve3" }]).join()).toContain("If pve2 and pve3 share a LAN");
-  expect(houseWords([{ name: "pve2" }])).toEqual([]);
+  expect(lanFallbackWarnings([{ name: "pve2" }, { name: "pve3" }]).join()).toContain(
+    "If pve2 and pve3 share a LAN",
+  );
+  expect(lanFallbackWarnings([{ name: "pve2" }])).toEqual([]);
 });
 
 /** The votes of each side, by what corosync-quorumtool answers one time after the other on pve1. */

@@ -2,7 +2,7 @@ import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import type { Side } from "../../../../src/membership/recover/facts.ts";
-import { giveQuorum } from "../../../../src/membership/recover/force-quorum.ts";
+import { forceQuorum } from "../../../../src/membership/recover/force-quorum.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { clusterOf } from "../../health/cluster-of.ts";
 
@@ -22,7 +22,7 @@ test.each([
   }));
   const side = { members, names: ["pve1"], votes: 1, quorate: false } as Partial<Side> as Side;
 
-  await expect(giveQuorum(side).do(shell, () => undefined)).rejects.toMatchObject({
+  await expect(forceQuorum(side).do(shell, () => undefined)).rejects.toMatchObject({
     code: "E_RECOVER",
     fix: expect.stringContaining(advice),
   });

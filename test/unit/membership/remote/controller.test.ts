@@ -174,7 +174,7 @@ test("hosts that are busy at the same time have a line each, which stays when it
   let text = "";
   const screen = makeScreen({ isTTY: true, columns: 80, write: (more) => (text += more) });
   const [home, parents] = screen.together(["home", "parents.example.org"], "logging in");
-  home?.doing("copying tailmox");
+  home?.update("copying tailmox");
   parents?.ok("in the tailnet");
   screen.note("something else");
   screen.fail();

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { closedGate, type Gate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { seatsWithout, seatWords } from "../../../../src/membership/remove/plan.ts";
-import { type RemoveOptions, removeMember } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster, Member } from "../../../../src/pve/types.ts";
+import { formatVoters, seatsWithout } from "../../../../src/membership/remove/plan.ts";
+import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
+import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import type { ControlPlane, Device } from "../../../../src/tailnet/api/server.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "../up/options.ts";
@@ -40,7 +40,8 @@ test("votes are those of the members that stay, whatever corosync was told to ex
     ({ name: `pve${id}`, id, votes: 1, link0: "", published: undefined, online }) as const;
   const members = [member(1, true), member(2, true), member(3, false), member(4, false)];
   const told = { name: "tailmox", quorate: true, expectedVotes: 2, presentVotes: 2, members, qdevice: false };
-  const after = (cluster: Cluster, listed: Member | undefined) => seatWords(seatsWithout(cluster, listed));
+  const after = (cluster: ClusterStatus, listed: ClusterNode | undefined) =>
+    formatVoters(seatsWithout(cluster, listed));
   expect(after(told, members[3])).toBe("2 of 3 votes, 2 needed; no further node may fail");
   const three = { ...told, expectedVotes: 4, presentVotes: 3, members: members.slice(0, 3), qdevice: true };
   expect(after(three, members[2])).toBe("3 of 3 votes, 2 needed; one more node may fail");
@@ -116,5 +117,5 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
       void plan.push(...steps.map(({ title }) => title), ...losses),
   };
   const ui = { progress, journal: noJournal, ask: undefined, gate };
-  return { result: removeMember(openHost(transport, gate, noJournal), options, ui), changes };
+  return { result: removeFromCluster(openHost(transport, gate, noJournal), options, ui), changes };
 }

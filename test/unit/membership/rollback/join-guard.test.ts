@@ -10,8 +10,8 @@ import { compare } from "../../../../src/membership/rollback/restore.ts";
 import {
   ARMED_FILE,
   BOOT_ID,
+  formatGuard,
   GUARD_DIR,
-  guardWords,
   JOINING_FILE,
   REPORT_FILE,
   RUN_FILE,
@@ -166,7 +166,7 @@ describe("the guard", () => {
       firesAt: "2026-11-23T07:03:00.000Z",
     };
     await fake.transport.write(ARMED_FILE, `${JSON.stringify(old, null, 1)}\n`, 0o600);
-    expect(await guardWords(fake.transport)).toContain("has not finished");
+    expect(await formatGuard(fake.transport)).toContain("has not finished");
     expect(await runGuard(host)).toMatchObject({ outcome: "restored" });
     const deleted = since().filter((change) => change.startsWith("run rm -rf -- /etc"));
     expect(deleted).toContain("run rm -rf -- /etc/ssh/ssh_known_hosts");

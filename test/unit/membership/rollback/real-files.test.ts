@@ -7,7 +7,7 @@ import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { COPY_DATABASE, DATABASE } from "../../../../src/host/pve-database.ts";
 import { armGuard } from "../../../../src/membership/rollback/arm.ts";
-import { makeCopies, READY_DATABASE } from "../../../../src/membership/rollback/backups.ts";
+import { makeBackups, READY_DATABASE } from "../../../../src/membership/rollback/backups.ts";
 import { runGuard } from "../../../../src/membership/rollback/join-guard.ts";
 import { restoreOutside } from "../../../../src/membership/rollback/restore.ts";
 import { ARMED_FILE, readReport } from "../../../../src/pve/state/join-guard.ts";
@@ -143,7 +143,7 @@ describe("a join that is undone", () => {
   });
 
   test("before it replaced /etc/pve loses the PermitRootLogin that pvecm wrote", async () => {
-    const copies = { copies: "/copies", ...(await makeCopies(writer, "/copies")) };
+    const copies = { copies: "/copies", ...(await makeBackups(writer, "/copies")) };
     await put(SSHD, "PermitRootLogin yes\n");
     await put("/root/.ssh/config", "Ciphers aes128-ctr\n");
     expect(await restoreOutside(writer, copies)).toEqual({ differing: [] });
@@ -165,7 +165,7 @@ test("without a complete copy of what the join replaces no guard is armed", asyn
   await Bun.sleep(200);
   expect(await local.list("/var/lib/tailmox/guard")).toEqual([]);
   expect(await local.list("/var/lib/pve-cluster")).not.toContain(READY_DATABASE);
-  const { absent } = await makeCopies(writer, "/copies");
+  const { absent } = await makeBackups(writer, "/copies");
   expect(absent).toEqual(["/root/.ssh/config", "/etc/ssh/ssh_known_hosts"]);
 });
 

@@ -7,7 +7,7 @@ import {
   unfinishedDissolving,
 } from "../../../../src/membership/steps/dissolve-cluster.ts";
 import { isYoung, readCreated } from "../../../../src/pve/membership.ts";
-import type { Cluster } from "../../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 
 const CONF = `nodelist {
@@ -63,7 +63,7 @@ function lone(more: Record<string, string> = {}, broken = false): FakeHost {
 
 const open = ({ transport }: FakeHost) => openHost(transport, openGate(noJournal), noJournal);
 const still = () => undefined;
-const cluster: Cluster = {
+const cluster: ClusterStatus = {
   ...{ name: "tailmox", quorate: true, expectedVotes: 1, presentVotes: 1, qdevice: false, members: [] },
   provisional: true,
 };

@@ -2,10 +2,10 @@ import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { foundersKey } from "../../../../src/membership/steps/create-cluster.ts";
-import type { Cluster } from "../../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 
-const cluster: Cluster = {
+const cluster: ClusterStatus = {
   name: "tailmox",
   quorate: false,
   expectedVotes: 1,

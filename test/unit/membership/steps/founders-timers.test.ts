@@ -2,11 +2,11 @@ import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { foundersTimers } from "../../../../src/membership/steps/create-cluster.ts";
-import type { Cluster } from "../../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const CONF = "totem {\n  cluster_name: tailmox\n  token_coefficient: 125\n}\n";
-const cluster: Cluster = {
+const cluster: ClusterStatus = {
   name: "tailmox",
   quorate: true,
   expectedVotes: 1,

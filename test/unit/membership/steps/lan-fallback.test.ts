@@ -3,11 +3,16 @@ import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { HOUSE_FILE, type Housed, houseText, ON_LAN_MARK } from "../../../../src/host/lan-fallback-file.ts";
+import {
+  formatLanFallback,
+  LAN_FALLBACK_FILE,
+  type LanFallback,
+  ON_LAN_MARK,
+} from "../../../../src/host/lan-fallback-file.ts";
 import { homeLanOf } from "../../../../src/host/network.ts";
 import { run } from "../../../../src/host/run.ts";
 import { HOUSE_SCRIPT } from "../../../../src/membership/steps/lan-fallback.ts";
-import { knetStats, parseCmap } from "../../../../src/pve/corosync.ts";
+import { knetStats, parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 import { clusterOf, confOf, OFF, votes } from "../../health/cluster-of.ts";
 
 const HOUSE = "100.64.0.1 192.168.1.11 pve1\n100.64.0.2 192.168.1.12 pve2\n";
@@ -16,7 +21,7 @@ const lan = (id: number, router = "aa") => ({
   network: "192.168.1.0/24",
   router,
 });
-const housed = (id: number, at: Housed["lan"]): Housed => ({
+const housed = (id: number, at: LanFallback["lan"]): LanFallback => ({
   name: `pve${id}`,
   address: `100.64.0.${id}`,
   lan: at,
@@ -27,12 +32,12 @@ describe("a house", () => {
 
   test("is told from another with the same network by its router", () => {
     const all = [housed(2, lan(2)), own, housed(3, lan(3, "bb"))];
-    expect(all.map((one) => houseText(one, all, ""))).toEqual([HOUSE, HOUSE, ""]);
+    expect(all.map((one) => formatLanFallback(one, all, ""))).toEqual([HOUSE, HOUSE, ""]);
   });
 
   test("keeps a member that is off, and forgets one that was removed", () => {
-    expect(houseText(own, [own, housed(2, "unknown")], HOUSE)).toBe(HOUSE);
-    expect(houseText(own, [own], HOUSE)).toBe("");
+    expect(formatLanFallback(own, [own, housed(2, "unknown")], HOUSE)).toBe(HOUSE);
+    expect(formatLanFallback(own, [own], HOUSE)).toBe("");
   });
 
   test("is the network of the router, unless that is a provider's", () => {
@@ -134,7 +139,7 @@ async function serve(different: Partial<typeof WITHOUT_INTERNET>) {
   try {
     await Promise.all([writeFile(join(dir, "conf"), world.conf), writeFile(join(dir, "house"), HOUSE)]);
     const script = HOUSE_SCRIPT.replace("/etc/corosync/corosync.conf", "conf")
-      .replace(HOUSE_FILE, "house")
+      .replace(LAN_FALLBACK_FILE, "house")
       .replace("/proc/uptime", "uptime");
     expect((await run(["sh", "-c", played + script])).stderr).toBe("");
     const [conf, reloads] = await Promise.all(

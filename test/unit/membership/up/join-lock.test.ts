@@ -3,11 +3,11 @@ import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { joinLockOn } from "../../../../src/membership/up/join-lock.ts";
 import { lockHolder } from "../../../../src/pve/lock.ts";
-import type { Cluster } from "../../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeSystemd } from "../../pve/fake-systemd.ts";
 
 const still = () => undefined;
-const pair: Cluster = {
+const pair: ClusterStatus = {
   ...{ name: "tailmox", quorate: true, expectedVotes: 2, presentVotes: 2, qdevice: false },
   members: [1, 2].map((id) => ({
     ...{ name: `pve${id}`, id, votes: 1, online: true },
@@ -24,7 +24,7 @@ beforeEach(() => {
 });
 afterEach(() => systemd.end());
 
-function lockOn(asked: Cluster | undefined) {
+function lockOn(asked: ClusterStatus | undefined) {
   const ask = async () => asked;
   const known = [
     { name: "pve2", address: "100.64.0.2", ask },
@@ -50,7 +50,7 @@ describe("one join at a time", () => {
     await expect(lock.take(still)).rejects.toMatchObject({ code: "E_NO_SHELL" });
   });
 
-  const listing = (link0: string): Cluster => {
+  const listing = (link0: string): ClusterStatus => {
     const members = pair.members.map((one) => (one.id === 2 ? { ...one, name: "PVE3", link0 } : one));
     return { ...pair, members };
   };

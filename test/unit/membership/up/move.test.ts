@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planMove } from "../../../../src/membership/up/move.ts";
-import { parseCorosyncConf } from "../../../../src/pve/corosync-conf.ts";
-import { readPlace } from "../../../../src/pve/membership.ts";
+import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
+import { readMembership } from "../../../../src/pve/membership.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { endedAfter } from "../ended-after.ts";
 
@@ -97,7 +97,7 @@ async function move(
   const gate = openGate(noJournal);
   const open = (host: FakeHost): Host => openHost(way(host), gate, noJournal);
   const host = open(here);
-  const place = await readPlace(host);
+  const place = await readMembership(host);
   if (place.kind !== "member") throw new Error("no member");
   const refusal = { why: "address changed", cluster: place.cluster, listed: OLD, now: NEW } as const;
   const reach = async ({ name }: { readonly name: string }) => {

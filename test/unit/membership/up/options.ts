@@ -25,7 +25,7 @@ export const OPTIONS: UpOptions = {
   peerWaitMs: 0,
 };
 
-const silent = { doing: () => {}, ok: () => {}, absent: () => {}, warn: () => {}, pause: () => {} };
+const silent = { update: () => {}, ok: () => {}, absent: () => {}, warn: () => {}, pause: () => {} };
 
 /** Says nothing to anybody. */
 export const silentProgress: Progress = {

@@ -9,7 +9,7 @@ import { DROP_IN_FILES } from "../../../../src/membership/steps/corosync-order.t
 import type { Decision } from "../../../../src/membership/up/decide.ts";
 import { planSteps } from "../../../../src/membership/up/plan.ts";
 import { editHosts, namesOfAll, resolveIn } from "../../../../src/pve/hosts-file.ts";
-import type { Cluster, Member } from "../../../../src/pve/types.ts";
+import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";
 import { OPTIONS } from "./options.ts";
@@ -107,7 +107,7 @@ interface World {
   decision: PlannedDecision;
   readonly host: Host;
   readonly other: Host;
-  readonly become: (cluster: Cluster | undefined) => Promise<void>;
+  readonly become: (cluster: ClusterStatus | undefined) => Promise<void>;
 }
 
 function world(start: Start): World {
@@ -134,7 +134,7 @@ function world(start: Start): World {
   const names = isKnownThere ? editHosts("", namesOfAll({ ...PVE1, dnsName: "" }, [PVE1, PVE2])) : "";
   const other = fakeHost({ "/etc/hosts": names }, {});
   const write = (path: string, text: string) => fake.transport.write(path, text, 0o644);
-  const become = async (cluster: Cluster | undefined) => {
+  const become = async (cluster: ClusterStatus | undefined) => {
     // `own` is what a power cut left of a cluster; any other has its key and its timers.
     const timers = start.hasTimers || cluster !== own ? "  token: 10000\n" : "";
     if (cluster !== own) await fake.transport.run(["corosync-keygen"]);
@@ -178,7 +178,7 @@ async function apply(world: World, step: Step): Promise<void> {
 }
 
 const NOW = new Date().toISOString();
-const at = (name: string, id: number): Member => {
+const at = (name: string, id: number): ClusterNode => {
   const link0 = `100.64.0.${id}`;
   return { name, id, link0, votes: 1, published: link0, online: true };
 };
@@ -186,11 +186,11 @@ const [PVE1, PVE2] = [
   { ...at("pve1", 1), address: "100.64.0.1" },
   { ...at("pve2", 2), address: "100.64.0.2" },
 ];
-const clusterOf = (members: Member[]): Cluster => ({
+const clusterOf = (members: ClusterNode[]): ClusterStatus => ({
   ...{ name: "tailmox", quorate: true, qdevice: false, members },
   ...{ expectedVotes: members.length, presentVotes: members.length },
 });
-const own: Cluster = { ...clusterOf([PVE2]), provisional: true };
+const own: ClusterStatus = { ...clusterOf([PVE2]), provisional: true };
 const both = clusterOf([PVE1, PVE2]);
 const through = known("pve1", PVE1.link0).peer;
 const create: Extract<Decision, { kind: "create" }> = { kind: "create", why: "", alone: false, without: [] };
@@ -200,13 +200,13 @@ const join: Extract<Decision, { kind: "join" }> = {
 const settled: PlannedDecision = { kind: "already member", cluster: both };
 const founded: PlannedDecision = { kind: "already member", cluster: own };
 
-function statusText(members: readonly Member[]): string {
+function statusText(members: readonly ClusterNode[]): string {
   const rows = members.map(({ id, link0 }) => `0x0000000${id}          1 ${link0}\n`);
   const votes = `Expected votes: ${members.length}\nTotal votes: ${members.length}\n`;
   return `Quorate: Yes\n${votes}${rows.join("")}`;
 }
 
-function membersText(cluster: Cluster | undefined): string {
+function membersText(cluster: ClusterStatus | undefined): string {
   const list = (cluster?.members ?? []).map(({ name, id, link0 }) => [name, { id, online: 1, ip: link0 }]);
   const about = { name: cluster?.name, version: 1, nodes: list.length, quorate: 1 };
   return JSON.stringify({
@@ -216,7 +216,7 @@ function membersText(cluster: Cluster | undefined): string {
   });
 }
 
-function confText({ name, members }: Cluster, timers: string): string {
+function confText({ name, members }: ClusterStatus, timers: string): string {
   const nodes = members.map(
     (one) => `  node {\n    name: ${one.name}\n    nodeid: ${one.id}\n    ring0_addr: ${one.link0}\n  }\n`,
   );

@@ -24,7 +24,7 @@ const MEMBER = `{"nodename": "pve3", "version": 3,
 
 async function notesOf(fake: FakeHost, dryRun = false): Promise<string> {
   const lines: string[] = [];
-  const silent = { doing: () => {}, ok: () => {}, absent: () => {}, warn: () => {}, pause: () => {} };
+  const silent = { update: () => {}, ok: () => {}, absent: () => {}, warn: () => {}, pause: () => {} };
   const progress = {
     phase: () => silent,
     step: () => silent,

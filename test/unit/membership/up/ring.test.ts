@@ -15,7 +15,7 @@ import {
   previewJoin,
   startMemberProbe,
 } from "../../../../src/membership/up/ring.ts";
-import type { Cluster } from "../../../../src/pve/types.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { known, WELL } from "./known-peer.ts";
 import { OPTIONS, silentProgress } from "./options.ts";
 
@@ -51,7 +51,7 @@ async function preview({ members: count = 2, timers = FOUNDERS_SETTINGS, lost = 
     published: undefined,
     online: true,
   }));
-  const cluster: Cluster = {
+  const cluster: ClusterStatus = {
     name: "tailmox",
     quorate: true,
     expectedVotes: count,

@@ -3,7 +3,7 @@ import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import type { Beacon } from "../../../../src/links/discovery/beacon.ts";
 import { awaitAdmission } from "../../../../src/membership/up/wait.ts";
-import type { Place } from "../../../../src/pve/types.ts";
+import type { Membership } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known, WELL } from "./known-peer.ts";
 import { OPTIONS, silentProgress } from "./options.ts";
@@ -14,7 +14,7 @@ async function notesFor(reach: typeof WELL): Promise<string> {
   const progress = { ...silentProgress, note: (...lines: readonly string[]) => notes.push(...lines) };
   const beacon = { tell: () => undefined } as Partial<Beacon> as Beacon;
   const { transport } = fakeHost({ "/root/.ssh/id_rsa.pub": "ssh-rsa AAAAB3 root@pve2\n" }, {});
-  const place: Place = { kind: "standalone", guests: 0 };
+  const place: Membership = { kind: "standalone", guests: 0 };
   const context = {
     host: openHost(transport, closedGate, noJournal),
     own: { place },

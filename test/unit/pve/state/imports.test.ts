@@ -5,11 +5,11 @@ import { dirname, join } from "node:path";
 import { type Argv, type Host, openGate, openHost } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { finishBringing, takeBack } from "../../../../src/membership/import/import.ts";
+import { finishImport, revertImport } from "../../../../src/membership/import/import.ts";
 import {
+  formatOwed,
+  IMPORT_RECORD,
   memberFor,
-  owedWords,
-  RECORD,
   readRecords,
   setAside,
   writeRecord,
@@ -67,11 +67,11 @@ async function joinerWithRecord(files: Readonly<Record<string, string>> = {}): P
 test("what a join has left is taken out of the cluster that has it, and of no other of the same name", async () => {
   const host = await joinerWithRecord();
   const other = await memberOf("pve1", "second", { "/etc/pve/storage.cfg": STORAGE });
-  expect(await takeBack(host, [other])).toBeUndefined();
+  expect(await revertImport(host, [other])).toBeUndefined();
   expect(await other.text("/etc/pve/storage.cfg")).toBe(STORAGE);
   // The record outlives the next join, which writes its own.
   await setAside(host);
-  expect(await host.text(RECORD)).toBeUndefined();
+  expect(await host.text(IMPORT_RECORD)).toBeUndefined();
   const [record] = await readRecords(host);
   expect(record && (await memberFor(record, [other]))).toBeUndefined();
 
@@ -80,7 +80,7 @@ test("what a join has left is taken out of the cluster that has it, and of no ot
     "/etc/pve/priv/storage/nas.pw": "secret",
     "/etc/pve/storage.cfg": `dir: local\n\n${STORAGE}dir: since\n\n`,
   });
-  expect(await takeBack(host, [other, right])).toBeUndefined();
+  expect(await revertImport(host, [other, right])).toBeUndefined();
   expect(await right.text("/etc/pve/priv/token.cfg")).toBe("bob@pve!x 2\neva@pve!since 3\n");
   expect(await right.text("/etc/pve/storage.cfg")).toBe("dir: local\n\ndir: since\n\n");
   expect(await right.list("/etc/pve/priv/storage")).toEqual([]);
@@ -93,13 +93,13 @@ test("a host that made a cluster of its own since then keeps the record", async 
     "/etc/pve/corosync.conf": conf,
     "/etc/pve/pve-root-ca.pem": "its own",
   });
-  expect(await finishBringing(host)).toBeUndefined();
+  expect(await finishImport(host)).toBeUndefined();
   expect(await readRecords(host)).toHaveLength(1);
 });
 
 test("where that cluster cannot be reached the plan names each secret that it has", async () => {
   const [record] = await readRecords(await joinerWithRecord());
-  expect(record && owedWords(record)).toBe(
+  expect(record && formatOwed(record)).toBe(
     '"home" still has settings from an interrupted join of this host, and is unreachable from here. Change the ' +
       'secrets that they contain: API token anna@pve!ci, password or key of the storage "nas". To clean up, run tailmox ' +
       "remove pve3 on one of its nodes, then delete the record on this host: rm /var/lib/tailmox/brought-along-17.json",

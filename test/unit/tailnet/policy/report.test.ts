@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type { Features } from "../../../../src/tailnet/policy/needs.ts";
 import { printPolicy } from "../../../../src/tailnet/policy/print.ts";
 import { readPolicy } from "../../../../src/tailnet/policy/read-policy.ts";
-import { missingWords, reportOn } from "../../../../src/tailnet/policy/report.ts";
+import { formatMissing, reportOn } from "../../../../src/tailnet/policy/report.ts";
 import { type Dialect, parsePolicyText } from "../../../../src/tailnet/policy/text.ts";
 import { FEATURES } from "./policies.ts";
 
@@ -48,7 +48,7 @@ describe("the report on a policy", () => {
     );
     const corosync = needs.find(({ need }) => need.protocol === "udp");
     expect(verdict).toBe("broken");
-    expect(corosync && missingWords(corosync)).toBe("5408-5409, 5411-5412");
+    expect(corosync && formatMissing(corosync)).toBe("5408-5409, 5411-5412");
     expect(corosync?.why).toContain("line 3 allows tcp and udp 22, 8006, 5405-5407, 5410");
   });
 

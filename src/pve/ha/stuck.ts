@@ -1,10 +1,10 @@
 import { z } from "zod";
-import type { Writer } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
-import { poll } from "../host/run.ts";
-import { editPveFile } from "./config-files.ts";
-import { parseCorosyncConf } from "./corosync-conf.ts";
-import { editSections, parseSections, setting } from "./section-file.ts";
+import type { Writer } from "../../host/host.ts";
+import { parseJson } from "../../host/json.ts";
+import { poll } from "../../host/run.ts";
+import { parseCorosyncConf } from "../corosync/conf.ts";
+import { editPveFile } from "../files/config-files.ts";
+import { editSections, parseSections, setting } from "../files/section-file.ts";
 
 /** What HA's leader remembers, and gives to the next one. */
 export const HA_MEMORY = "/etc/pve/ha/manager_status";

@@ -1,8 +1,8 @@
 import { basename, dirname } from "node:path/posix";
-import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
-import type { Argv, Host, Reader } from "../host/host.ts";
-import { isMissing, type RunResult } from "../host/run.ts";
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import type { Argv, Host, Reader } from "../../host/host.ts";
+import { isMissing, type RunResult } from "../../host/run.ts";
 
 /** Sizes are bytes on the disk, so compressed. */
 export interface Dataset {
@@ -36,6 +36,15 @@ export interface Snapshot {
 }
 
 export type Datasets = ReadonlyMap<string, Dataset>;
+
+/** The ZFS operations of one node. */
+export interface Zfs {
+  datasets(names: readonly string[]): Promise<Datasets>;
+}
+
+export function openZfs(host: Host): Zfs {
+  return { datasets: (names) => readDatasets(host, names) };
+}
 
 /** A busy pool takes minutes to destroy a snapshot. */
 const ZFS_MS = 600_000;

@@ -1,16 +1,16 @@
-import { size } from "../format.ts";
-import { jobsOf } from "../guests/failover/records.ts";
-import { copiedMs } from "../guests/replication/compare.ts";
-import type { ClusterFiles } from "../guests/replication/facts.ts";
-import type { Reader } from "../host/host.ts";
-import { isFor, lister } from "../membership/remove/stranded-guests.ts";
+import { size } from "../../format.ts";
+import { jobsOf } from "../../guests/failover/records.ts";
+import { lastSyncMs } from "../../guests/replication/compare.ts";
+import type { Reader } from "../../host/host.ts";
+import { isFor, lister } from "../../membership/remove/stranded-guests.ts";
+import { setting } from "../files/section-file.ts";
+import type { ClusterConfig } from "../nodes.ts";
+import { targetOf } from "../state/failovers.ts";
+import { type Datasets, readDatasets } from "../zfs/zfs.ts";
 import { byBootOrder, type GuestSetup, isSet } from "./guests.ts";
-import { setting } from "./section-file.ts";
-import { targetOf } from "./state/failovers.ts";
-import { type Datasets, readDatasets } from "./zfs.ts";
 
 /** What a member has for the guests that it was asked about. */
-export interface Room {
+export interface Capacity {
   readonly name: string;
   readonly freeBytes: number;
   readonly interfaces: readonly string[];
@@ -19,7 +19,7 @@ export interface Room {
   readonly volumes: ReadonlySet<string>;
 }
 
-export async function readRoom(host: Reader, guests: readonly GuestSetup[]): Promise<Room> {
+export async function readCapacity(host: Reader, guests: readonly GuestSetup[]): Promise<Capacity> {
   const disks = guests.flatMap((guest) => guest.disks);
   const list = lister(new Map([[host.name, host]]));
   const wanted = [
@@ -57,12 +57,12 @@ function cdsOf({ settings }: GuestSetup): Map<string, string> {
 }
 
 /** Slots whose image the member lacks: with that in its drive a VM does not start. */
-export function missingCds(guest: GuestSetup, { volumes }: Room): string[] {
+export function missingCds(guest: GuestSetup, { volumes }: Capacity): string[] {
   return [...cdsOf(guest)].filter(([, volid]) => !volumes.has(volid)).map(([slot]) => slot);
 }
 
 /** Why a guest cannot run on a member, whatever its disks. */
-export function obstacle(guest: GuestSetup, room: Room): string | undefined {
+export function obstacle(guest: GuestSetup, room: Capacity): string | undefined {
   for (const [key, value] of guest.settings) {
     const bridge = /^net\d+$/.test(key) ? /(?:^|,)bridge=([^,]+)/.exec(value)?.[1] : undefined;
     if (bridge !== undefined && !room.interfaces.includes(bridge))
@@ -80,7 +80,7 @@ export function obstacle(guest: GuestSetup, room: Room): string | undefined {
 
 export interface Placed {
   readonly guest: GuestSetup;
-  readonly room: Room;
+  readonly room: Capacity;
   /** Of the disk that is furthest behind; undefined where it needs no copy. */
   readonly copiedMs: number | undefined;
   /** What whoever agrees has to know. */
@@ -94,9 +94,9 @@ export interface Left {
 
 /** Each guest goes to its newest copy that has room. Those that start at boot choose first, in their order. */
 export function placeGuests(
-  cluster: Pick<ClusterFiles, "jobs">,
+  cluster: Pick<ClusterConfig, "jobs">,
   guests: readonly GuestSetup[],
-  given: readonly Room[],
+  given: readonly Capacity[],
   overcommit: boolean,
 ): { readonly placed: Placed[]; readonly left: Left[] } {
   const rooms = given.map((room) => ({ ...room }));
@@ -144,11 +144,11 @@ export function placeGuests(
 }
 
 /** Without a job a volume of that name may be a leftover of another time. */
-function copyIn(room: Room, { disks }: GuestSetup, hasJob: boolean) {
+function copyIn(room: Capacity, { disks }: GuestSetup, hasJob: boolean) {
   const times: number[] = [];
   const missing: string[] = [];
   for (const { volid, storage, isShared, dataset = "" } of disks) {
-    const ms = hasJob ? copiedMs(room.datasets.get(dataset)) : 0;
+    const ms = hasJob ? lastSyncMs(room.datasets.get(dataset)) : 0;
     if (!storage || !isFor(room.name, storage) || (isShared ? !room.volumes.has(volid) : ms === 0))
       missing.push(volid);
     else if (!isShared) times.push(ms);

@@ -1,10 +1,10 @@
-import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
-import { type Argv, type Host, PROGRAM, type Reader } from "../host/host.ts";
-import { copyProgram, newerThere, programFor, versionThere } from "../host/program.ts";
-import { orFail } from "../host/run.ts";
-import type { Step } from "../host/step.ts";
-import { VERSION } from "../version.ts";
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import { type Argv, type Host, PROGRAM, type Reader } from "../../host/host.ts";
+import { copyProgram, newerThere, programFor, versionThere } from "../../host/program.ts";
+import { orFail } from "../../host/run.ts";
+import type { Step } from "../../host/step.ts";
+import { VERSION } from "../../version.ts";
 import SCRIPT from "./protect.sh" with { type: "text" };
 
 /*

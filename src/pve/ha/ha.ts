@@ -1,11 +1,13 @@
-import { UserError } from "../errors.ts";
-import type { Host, Reader, Writer } from "../host/host.ts";
-import { poll, SYNC_MS } from "../host/run.ts";
-import { PROXMOX_MS } from "./ask.ts";
-import { replacePveFile } from "./config-files.ts";
-import { readHaStatus } from "./ha-status.ts";
-import { freeHa } from "./ha-stuck.ts";
-import { readMemberVersion } from "./node.ts";
+import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
+import { poll, SYNC_MS } from "../../host/run.ts";
+import { PROXMOX_MS } from "../ask.ts";
+import { replacePveFile } from "../files/config-files.ts";
+import { readNodeVersion } from "../node.ts";
+import type { Nodes } from "../nodes.ts";
+import { readHaStatus } from "./status.ts";
+import { freeHa } from "./stuck.ts";
 
 /**
  * Does something to corosync while HA resets no host and moves no guest, and arms HA again whatever comes of it. Wrap
@@ -51,7 +53,7 @@ async function fencingState(host: Host): Promise<"unused" | "armed" | "disarmed"
   if (fencing === undefined) return "fixed";
   // Of an early 9 only a try tells. A member on 8 would be waited for in vain.
   const living = members.filter(({ state }) => !/^(?:old timestamp|unable)/.test(state));
-  const versions = await Promise.all(living.map(({ node }) => readMemberVersion(host, node)));
+  const versions = await Promise.all(living.map(({ node }) => readNodeVersion(host, node)));
   return versions.some((version) => version?.startsWith("8.")) ? "fixed" : "armed";
 }
 
@@ -74,7 +76,7 @@ async function disarm(host: Host, doing: (words: string) => void): Promise<void>
     return left;
   });
   if (behind.length === 0) return;
-  const versions = await Promise.all(behind.map((node) => readMemberVersion(host, node, PROXMOX_MS)));
+  const versions = await Promise.all(behind.map((node) => readNodeVersion(host, node, PROXMOX_MS)));
   const words = behind.map((node, index) => `${node} (Proxmox VE ${versions[index] ?? "?"})`).join(", ");
   if (!versions.every((version) => version !== undefined && isOlder(version)))
     throw stillArmed(`${words} did not disarm`);
@@ -84,15 +86,15 @@ async function disarm(host: Host, doing: (words: string) => void): Promise<void>
 
 /** Gives the members that do not follow, though nothing keeps them from it. Throws E_HA_ARMED. */
 async function untilDisarmed(reader: Reader, doing: (words: string) => void): Promise<string[]> {
-  let quietSince = performance.now();
+  let quietSince = clock.monotonic();
   let busy: string[] = [];
   const behind = await poll(DISARM_MS, 1_000, async () => {
     const { fencing, master, members, services } = await readHaStatus(reader);
     if (fencing === "disarmed") return [];
     busy = services.filter(({ state }) => MOVING.includes(state)).map(({ sid }) => sid);
     if (busy.length > 0) doing(`disarming HA, which is busy with ${busy.join(", ")}`);
-    if (busy.length > 0 || master === undefined) quietSince = performance.now();
-    if (performance.now() - quietSince < QUIET_MS) return undefined;
+    if (busy.length > 0 || master === undefined) quietSince = clock.monotonic();
+    if (clock.monotonic() - quietSince < QUIET_MS) return undefined;
     if (fencing !== "disarming") return master === undefined ? undefined : [master];
     return members
       .filter(({ state }) => !/^(?:disarm mode|old timestamp|unable)/.test(state))
@@ -183,4 +185,13 @@ function stillDisarmed(words: string): UserError {
       fix: `on a cluster node, check ha-manager status. If HA is not armed within 10 min, run ${ARM.join(" ")}`,
     },
   );
+}
+
+/** Proxmox's high availability. */
+export interface Ha {
+  withDisarmed<T>(onProgress: (message: string) => void, work: () => Promise<T>): Promise<T>;
+}
+
+export function openHa({ here }: Nodes): Ha {
+  return { withDisarmed: (onProgress, work) => withHaDisarmed(here, onProgress, work) };
 }

@@ -1,7 +1,7 @@
-import { UserError } from "../errors.ts";
-import type { Reader } from "../host/host.ts";
-import { poll } from "../host/run.ts";
-import { ask } from "./ask.ts";
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import { ask } from "../ask.ts";
 
 /** What `ha-manager status` says. */
 interface HaStatus {

@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { UserError } from "../../errors.ts";
 
 /** One node of the nodelist, as corosync.conf has it. */
 export interface ConfNode {
@@ -225,7 +225,7 @@ export function editCorosyncConf(text: string, edit: ConfEdit): string {
 }
 
 /** The host whose corosync-qnetd has a vote in this cluster; undefined where there is none. */
-export function voteHost(text: string): string | undefined {
+export function qdeviceAddress(text: string): string | undefined {
   const quorum = parseSections(text)?.sections.find(({ name }) => name === "quorum");
   const device = quorum?.sections.find(({ name }) => name === "device");
   return device?.sections.find(({ name }) => name === "net")?.keys.get("host");
@@ -236,7 +236,7 @@ export function voteHost(text: string): string | undefined {
  * byte. The section is the one that `pvecm qdevice setup` writes (docs/facts/proxmox.md#third-vote).
  * @throws UserError E_COROSYNC_CONF where the file is not understood, or decides ties in another way.
  */
-export function withVote(text: string, host: string | undefined): string {
+export function withQdevice(text: string, host: string | undefined): string {
   const lines = corosyncLines(text);
   const [totem, quorum] = [onlySection(lines, "totem"), onlySection(lines, "quorum")];
   const other = TIE_KEYS.find((key) => pairOf(lines, quorum, key) !== undefined);

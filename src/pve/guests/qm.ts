@@ -1,10 +1,11 @@
 import { z } from "zod";
-import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
-import type { Host, Reader } from "../host/host.ts";
-import { poll } from "../host/run.ts";
-import { runInUnit } from "../host/unit.ts";
-import { pveshGet } from "./ask.ts";
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import { runInUnit } from "../../host/unit.ts";
+import { pveshGet } from "../ask.ts";
 
 /** A change of a VM by `qm`. */
 interface QmWork {
@@ -32,7 +33,7 @@ interface QmWork {
 export async function qm(host: Host, work: QmWork): Promise<void> {
   const { vmid, words, what, undo, timeoutMs } = work;
   await host.change({ what, undo }, async (writer) => {
-    const since = Math.floor(Date.now() / 1000);
+    const since = Math.floor(clock.now() / 1000);
     const ended = await runInUnit(writer, ["qm", ...words], {
       unit: `tailmox-qm-${vmid}-${words[0]}-${process.pid}`,
       timeoutMs,

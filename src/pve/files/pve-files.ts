@@ -1,8 +1,8 @@
 import { z } from "zod";
-import { UserError } from "../errors.ts";
-import { type Argv, READ_PVE, type Reader, type Writer } from "../host/host.ts";
-import { parseJson } from "../host/json.ts";
-import type { PveChange, PveFiles } from "../membership/import/merge.ts";
+import { UserError } from "../../errors.ts";
+import { type Argv, READ_PVE, type Reader, type Writer } from "../../host/host.ts";
+import { parseJson } from "../../host/json.ts";
+import type { PveChange, PveFiles } from "../../membership/import/merge.ts";
 
 /** What a host has in /etc/pve of its own, below that folder; a name that ends with a slash is a folder of files. */
 function ownPaths(node: string): string[] {

@@ -1,6 +1,6 @@
-import { UserError } from "../errors.ts";
-import type { Argv, Writer } from "../host/host.ts";
-import { orFail, poll } from "../host/run.ts";
+import { UserError } from "../../errors.ts";
+import type { Argv, Writer } from "../../host/host.ts";
+import { orFail, poll } from "../../host/run.ts";
 
 /**
  * Replaces a file of /etc/pve by what `edit` makes of its text, under the lock that Proxmox's own tools take for it; a

@@ -1,14 +1,15 @@
-import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
-import { type ClusterFiles, homeOf } from "../guests/replication/facts.ts";
-import { guestTitle } from "../guests/replication/volumes.ts";
-import type { Argv, Host, Reader } from "../host/host.ts";
-import { poll } from "../host/run.ts";
-import { disksOf, isShared } from "../membership/remove/stranded-guests.ts";
-import { ask } from "./ask.ts";
-import { must } from "./config-files.ts";
-import { readGuestNumbers } from "./pve-files.ts";
-import { parseSections, type Section, setting } from "./section-file.ts";
+import { UserError } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import { guestTitle } from "../../guests/replication/volumes.ts";
+import type { Argv, Host, Reader } from "../../host/host.ts";
+import { poll } from "../../host/run.ts";
+import { disksOf, isShared } from "../../membership/remove/stranded-guests.ts";
+import { ask } from "../ask.ts";
+import { must } from "../files/config-files.ts";
+import { readGuestNumbers } from "../files/pve-files.ts";
+import { parseSections, type Section, setting } from "../files/section-file.ts";
+import type { ClusterConfig, Nodes } from "../nodes.ts";
+import { ownerOf } from "../nodes.ts";
 
 /** What a guest needs of the host that runs it. */
 export interface GuestSetup {
@@ -35,8 +36,8 @@ interface GuestDisk {
 }
 
 /** Throws E_COPY_GUEST. */
-export async function readSetup(cluster: ClusterFiles, id: string): Promise<GuestSetup> {
-  const home = homeOf(cluster, id);
+export async function readSetup(cluster: ClusterConfig, id: string): Promise<GuestSetup> {
+  const home = ownerOf(cluster, id);
   const paths = [
     configPath({ id, tool: "qm" }, home),
     configPath({ id, tool: "pct" }, home),
@@ -143,4 +144,13 @@ function failed({ name }: Reader, argv: Argv, said: string): UserError {
     likely: lastLines(said, 3) || "it timed out",
     fix: `correct the cause, then run the same command again. The task history of ${name} has the details`,
   });
+}
+
+/** The VMs and containers of a cluster. */
+export interface Guests {
+  read(id: string): Promise<GuestSetup>;
+}
+
+export function openGuests(nodes: Nodes): Guests {
+  return { read: async (id) => readSetup(await nodes.config(), id) };
 }

@@ -1,6 +1,6 @@
 import { z } from "zod";
-import { line, parseJson } from "../host/json.ts";
-import { isOn, parseSections, setting } from "./section-file.ts";
+import { line, parseJson } from "../../host/json.ts";
+import { isOn, parseSections, setting } from "../files/section-file.ts";
 
 /** A guest that was not replicated to another member when it should have been. */
 export interface FailedCopy {
@@ -25,31 +25,34 @@ export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.jso
 
 /** From the text of that file. */
 export function failedCopies(state: string): FailedCopy[] {
-  return copiesIn(state).flatMap(({ guest, target, fail_count: times, error, last_sync: last }) =>
-    times === 0 ? [] : [{ guest, target, times, error, lastMs: last * 1000 }],
+  return parseReplicationState(state).flatMap(
+    ({ guest, target, fail_count: times, error, last_sync: last }) =>
+      times === 0 ? [] : [{ guest, target, times, error, lastMs: last * 1000 }],
   );
 }
 
 /** The jobs of /etc/pve/replication.cfg against that; `nowMs` by the clock of the host that makes the copies. */
 export function lateCopies(state: string, jobs: string, nowMs: number): LateCopy[] {
   const all = parseSections(jobs);
-  return copiesIn(state).flatMap(({ guest, target, fail_count: times, last_sync: last, duration }) => {
-    const job = all.find((one) => one.id.split("-")[0] === guest && setting(one, "target") === target);
-    // One that never ran may be new, and one that fails is said to fail.
-    if (!job || isOn(job, "disable") || times > 0 || last === 0) return [];
-    const schedule = setting(job, "schedule") ?? "*/15";
-    const pause = longestPauseMs(schedule);
-    const lastMs = last * 1000;
-    if (pause === undefined || nowMs - lastMs < pause + 2 * duration * 1000 + PATIENCE_MS) return [];
-    return [{ guest, target, lastMs, job: job.id, schedule }];
-  });
+  return parseReplicationState(state).flatMap(
+    ({ guest, target, fail_count: times, last_sync: last, duration }) => {
+      const job = all.find((one) => one.id.split("-")[0] === guest && setting(one, "target") === target);
+      // One that never ran may be new, and one that fails is said to fail.
+      if (!job || isOn(job, "disable") || times > 0 || last === 0) return [];
+      const schedule = setting(job, "schedule") ?? "*/15";
+      const pause = longestPauseMs(schedule);
+      const lastMs = last * 1000;
+      if (pause === undefined || nowMs - lastMs < pause + 2 * duration * 1000 + PATIENCE_MS) return [];
+      return [{ guest, target, lastMs, job: job.id, schedule }];
+    },
+  );
 }
 
 /** Jobs of one host run one after the other, and a thin line makes each of them long. */
 const PATIENCE_MS = 60 * 60_000;
 
 /** All copies that a host makes of its guests. */
-export function copiesIn(state: string) {
+export function parseReplicationState(state: string) {
   const guests = copiesJson.safeParse(parseJson(state)).data ?? {};
   return Object.entries(guests).flatMap(([guest, targets]) =>
     Object.entries(targets).map(([target, copy]) => ({

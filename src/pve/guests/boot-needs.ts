@@ -1,7 +1,7 @@
-import { CONTROL_ADDRESSES } from "../host/control-server.ts";
-import type { Probe } from "../host/gather.ts";
-import { type Network, parseGateways, parseNeighbours, parseResolvers } from "../host/network.ts";
-import { guestsOnTheWay } from "./underlay.ts";
+import { CONTROL_ADDRESSES } from "../../host/control-server.ts";
+import type { Probe } from "../../host/gather.ts";
+import { type Network, parseGateways, parseNeighbours, parseResolvers } from "../../host/network.ts";
+import { guestsOnTheWay } from "../underlay.ts";
 import { parseGuest } from "./vms.ts";
 
 /** What a node needs to join the tailnet after a boot, and the guests that might provide it. */

@@ -1,6 +1,6 @@
 import { z } from "zod";
-import type { Reader } from "../host/host.ts";
-import { pveshGet } from "./ask.ts";
+import type { Reader } from "../../host/host.ts";
+import { pveshGet } from "../ask.ts";
 
 /** A virtual machine of this node, as lists show it. */
 export interface VmRow {

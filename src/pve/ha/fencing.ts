@@ -4,14 +4,14 @@
  * therefore turns the failure of one node into an outage of the others.
  */
 
-import { majorityOf } from "./quorum.ts";
-import { parseSections } from "./section-file.ts";
-import type { Member } from "./types.ts";
+import { parseSections } from "../files/section-file.ts";
+import { majorityOf } from "../quorum.ts";
+import type { ClusterNode } from "../types.ts";
 
 export const HA_RESOURCES = "/etc/pve/ha/resources.cfg";
 
 /** A node, or the QDevice. */
-type Voter = Pick<Member, "name" | "votes" | "online">;
+type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
 
 /** Whether the text of HA_RESOURCES has a guest other than those that are about to leave HA. */
 export function hasHaResources(text: string | undefined, leaving: ReadonlySet<string> = new Set()): boolean {
