@@ -1,5 +1,5 @@
 import { redact } from "../host/log.ts";
-import type { Ask } from "../ui.ts";
+import type { Ask } from "../host/ui.ts";
 import type { Output } from "./screen.ts";
 
 /** Questions on the terminal; undefined when there is none to ask on. */

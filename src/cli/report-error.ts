@@ -1,7 +1,7 @@
 import { type ErrorCode, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain, redact } from "../host/log.ts";
-import type { ShownPlan } from "../ui.ts";
+import type { ShownPlan } from "../host/ui.ts";
 
 interface Circumstances {
   /** How many changes were made; undefined where that is not counted. */

@@ -1,7 +1,7 @@
 import { renderUnicodeCompact } from "uqr";
 import { wrap } from "../format.ts";
 import { redact } from "../host/log.ts";
-import type { Phase, Progress, Together } from "../ui.ts";
+import type { Phase, Progress, Together } from "../host/ui.ts";
 
 export interface Screen extends Progress, Together {
   /** A line on its own. */

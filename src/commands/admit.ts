@@ -3,10 +3,10 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
+import { tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { type AdmitResult, admit } from "../membership/up/admit.ts";
 import { VERSION } from "../version.ts";
-import { tagFlag } from "./control-server.ts";
 
 export const admitCommand = defineCommand({
   name: "admit",

@@ -7,6 +7,7 @@ import { seconds } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { openGate } from "../host/host.ts";
 import { plain } from "../host/log.ts";
+import { agreed } from "../host/ui.ts";
 import {
   LIMITS,
   limitsFor,
@@ -33,7 +34,6 @@ import { reachHost } from "../pve/ssh.ts";
 import { readUplinks, writeUplinks } from "../pve/state/bandwidth.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import { formatRate, rateFlag, SLOW_MBIT, withGiven, withMeasured } from "../pve/uplinks.ts";
-import { agreed } from "../ui.ts";
 
 const showCommand = defineCommand({
   name: "show",

@@ -4,12 +4,12 @@ import { readSecretFile } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
+import { tagFlag } from "../cli/tailnet-flags.ts";
 import { ERROR_CODES } from "../errors.ts";
 import { checkPeers } from "../links/check/check.ts";
 import type { CheckReport } from "../links/check/report.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
 import { VERSION } from "../version.ts";
-import { tagFlag } from "./control-server.ts";
 
 /** `tailmox check`: exit status 0 only when all was seen to work, else that of the code that it names. */
 export const checkCommand = defineCommand({

@@ -2,16 +2,16 @@ import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "..
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { readOnlyJournal } from "../cli/run.ts";
+import { apiFlags, changeTailnet, openPlane, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
+import { agreed } from "../host/ui.ts";
 import { parseCorosyncConf } from "../pve/corosync/conf.ts";
 import { chooseDevices, duplicates, staleDevices } from "../tailnet/api/devices.ts";
 import type { Device } from "../tailnet/api/server.ts";
-import { agreed } from "../ui.ts";
-import { apiFlags, changeTailnet, openPlane, tagFlag } from "./control-server.ts";
 
 const HELP = `Reinstalling a host leaves its old device in the tailnet. A device is stale if
 it has been offline for at least an hour, and has not been seen since an online

@@ -9,14 +9,14 @@ import { readLocalStateFindings } from "../health/checks/state.ts";
 import { formatPlannedAbsence, votesOf, whoMayFail } from "../health/checks/votes.ts";
 import { ALONE, CHECKS, diagnose } from "../health/diagnose.ts";
 import { type Finding, reportOf } from "../health/finding.ts";
-import { type Host } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
 import { withHaDisarmed } from "../pve/ha/ha.ts";
 import { type Inspection, inspectCluster, inspectHost } from "../pve/inspect.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 import { formatMayFail } from "../pve/quorum.ts";
-import { agreed } from "../ui.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",

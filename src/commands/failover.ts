@@ -28,12 +28,12 @@ import { testFailover } from "../guests/failover/test-failover.ts";
 import { serviceJournal } from "../guests/replication/unit.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, type Host, openGate } from "../host/host.ts";
+import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
-import { ownHost } from "../links/tune/plan.ts";
+import { agreed, type Ui } from "../host/ui.ts";
 import { readClusterConfig } from "../pve/nodes.ts";
 import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
-import { agreed, type Ui } from "../ui.ts";
 import { guestNumbers, typedCommand } from "./replicate.ts";
 
 const bootTime = duration("1s", "1h");

@@ -1,12 +1,12 @@
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
+import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { envelope } from "../cli/report-error.ts";
 import { plain } from "../host/log.ts";
 import { FORECAST_DEFAULTS, type Forecast, forecast, outlookOf } from "../links/forecast/forecast.ts";
 import { type Mesh, nameOf } from "../links/forecast/mesh.ts";
 import { forecastLines, forecastResult, type NodeIds } from "../links/forecast/report.ts";
 import { insertionId, newIdsForBestRing, ringOrder } from "../links/forecast/ring.ts";
-import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-input.ts";
 
 /** `tailmox forecast`: exit status 0, whatever the verdict. */
 export const forecastCommand = defineCommand({

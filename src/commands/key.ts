@@ -3,11 +3,11 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import type { CommandContext, Done } from "../cli/run.ts";
+import { apiFlags, changeTailnet, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { keepSecret } from "../host/log.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
-import { apiFlags, changeTailnet, tagFlag } from "./control-server.ts";
 
 const HELP = `OAuth scope: auth_keys.
 

@@ -5,6 +5,7 @@ import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
+import { tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
@@ -12,7 +13,6 @@ import { oneWayLoss } from "../host/ping.ts";
 import { matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
 import { type MeasuredLink, type Measurement, measure } from "../links/latency/measure.ts";
 import { type Roster, readRoster } from "../links/latency/roster.ts";
-import { tagFlag } from "./control-server.ts";
 
 export const latencyCommand = defineCommand({
   name: "latency",

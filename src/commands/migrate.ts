@@ -6,11 +6,11 @@ import { afterChanges, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import { planMigrations } from "../guests/migrate/migrate.ts";
 import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts";
+import { ownHost } from "../host/local.ts";
 import { applySteps } from "../host/step.ts";
-import { ownHost } from "../links/tune/plan.ts";
+import { agreed } from "../host/ui.ts";
 import { readClusterConfig } from "../pve/nodes.ts";
 import { rateFlag } from "../pve/uplinks.ts";
-import { agreed } from "../ui.ts";
 import { guestNumbers, typedCommand } from "./replicate.ts";
 
 export const migrateCommand = defineCommand({

@@ -21,11 +21,11 @@ import type { Host } from "../host/host.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import { ownProgram, poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
 import { inTailnetRange } from "../ip.ts";
 import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
-import { agreed } from "../ui.ts";
 
 const onCommand = defineCommand({
   name: "on",

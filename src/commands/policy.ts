@@ -10,11 +10,13 @@ import {
 } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, readOnlyJournal } from "../cli/run.ts";
+import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "../cli/tailnet-flags.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
 import { BACKUPS } from "../host/host.ts";
 import { plain } from "../host/log.ts";
+import { agreed } from "../host/ui.ts";
 import { parsePrefix } from "../ip.ts";
 import { type ApplyOutcome, applyPolicy, type PolicyTalk, undoPolicy } from "../tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
@@ -24,8 +26,6 @@ import { printPolicy } from "../tailnet/policy/print.ts";
 import { readPolicy } from "../tailnet/policy/read-policy.ts";
 import { formatMissing, type NeedReport, type PolicyReport, reportOn } from "../tailnet/policy/report.ts";
 import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
-import { agreed } from "../ui.ts";
-import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "./control-server.ts";
 
 const STYLES = ["grants", "acls"] as const;
 const SERVERS = ["hosted", "headscale"] as const;

@@ -1,8 +1,8 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
+import { apiFlags, planeIfGiven } from "../cli/tailnet-flags.ts";
 import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
-import { apiFlags, planeIfGiven } from "./control-server.ts";
 
 export const removeCommand = defineCommand({
   name: "remove",

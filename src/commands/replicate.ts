@@ -12,16 +12,16 @@ import { serve } from "../guests/replication/service.ts";
 import { serviceJournal } from "../guests/replication/unit.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/host.ts";
+import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
 import { applySteps, type Plan } from "../host/step.ts";
-import { ownHost } from "../links/tune/plan.ts";
+import { agreed } from "../host/ui.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { readClusterConfig } from "../pve/nodes.ts";
 import { longestPauseMs } from "../pve/replication/state.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
 import { rateFlag } from "../pve/uplinks.ts";
-import { agreed } from "../ui.ts";
 
 /** Only what Proxmox takes for sure: it is asked days later, when nobody watches. */
 const SCHEDULE =

@@ -2,14 +2,14 @@ import { type CommandGroup, changeFlags, defineCommand, type Flags, readOnlyFlag
 import { duration } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type Done, readOnlyJournal } from "../cli/run.ts";
+import { apiFlags, changeTailnet, openPlane, serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
 import { poll } from "../host/run.ts";
+import { agreed } from "../host/ui.ts";
 import { type ServiceState, serviceState } from "../tailnet/api/devices.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
-import { agreed } from "../ui.ts";
-import { apiFlags, changeTailnet, openPlane, serviceName, tagFlag } from "./control-server.ts";
 
 const HELP = `OAuth scopes: services, devices:core:read.
 

@@ -7,7 +7,7 @@ import { messageOf, UserError } from "../errors.ts";
 import { diagnose } from "../health/diagnose.ts";
 import { clock } from "../host/clock.ts";
 import { gather, type Probe } from "../host/gather.ts";
-import { type Reader } from "../host/host.ts";
+import type { Reader } from "../host/host.ts";
 import { redact } from "../host/log.ts";
 import { type Inspection, inspectCluster } from "../pve/inspect.ts";
 import { VERSION } from "../version.ts";

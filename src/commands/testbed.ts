@@ -7,10 +7,12 @@ import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given }
 import { duration, givenSecret, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
+import { apiFlags, openPlane, tagName } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns } from "../format.ts";
 import { localTransport } from "../host/local.ts";
 import { ownProgram } from "../host/run.ts";
+import type { Ui } from "../host/ui.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
@@ -20,9 +22,7 @@ import { type RevertResult, revertTestbed } from "../testbed/revert.ts";
 import { tryTestbed } from "../testbed/try.ts";
 import { reportMarkdown, type TrialReport } from "../testbed/try-steps.ts";
 import { openTestbedHost, READY_SNAPSHOT, type TestbedHost, vmCount } from "../testbed/vms.ts";
-import type { Ui } from "../ui.ts";
 import { VERSION } from "../version.ts";
-import { apiFlags, openPlane, tagName } from "./control-server.ts";
 import { TESTBED_HELP, testbedUseCommands } from "./testbed-use.ts";
 import { clusterName } from "./up.ts";
 

@@ -1,6 +1,7 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
+import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { envelope } from "../cli/report-error.ts";
 import { type CommandContext, changeHere } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
@@ -9,6 +10,7 @@ import type { Reader } from "../host/host.ts";
 import { uninterrupted } from "../host/interrupt.ts";
 import { plain } from "../host/log.ts";
 import type { Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
 import { FORECAST_DEFAULTS, isWorthTuning } from "../links/forecast/forecast.ts";
 import { parseLatencyMatrix } from "../links/forecast/matrix.ts";
 import { fullMesh, type Mesh } from "../links/forecast/mesh.ts";
@@ -33,8 +35,6 @@ import { tuneNodes } from "../links/tune/tune.ts";
 import { MASTER_CONF } from "../links/tune/tune-guard.ts";
 import { formatAway } from "../pve/planned-absence.ts";
 import type { ClusterStatus } from "../pve/types.ts";
-import { agreed } from "../ui.ts";
-import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "./matrix-input.ts";
 
 const tuneFlags = {
   ...matrixFlags,

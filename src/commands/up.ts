@@ -2,14 +2,15 @@ import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration, loginFlags, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere, type Done } from "../cli/run.ts";
+import { serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import type { Reader } from "../host/host.ts";
+import { ownHost } from "../host/local.ts";
 import type { Journal } from "../host/log.ts";
 import { PEER_WAIT_MS } from "../links/discovery/find.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
 import type { Mesh } from "../links/forecast/mesh.ts";
-import { ownHost } from "../links/tune/plan.ts";
 import { counted } from "../membership/import/format.ts";
 import { moveBackToLan, type ToLanResult } from "../membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
@@ -24,7 +25,6 @@ import { readLanState } from "../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import { VERSION } from "../version.ts";
 import { thinLine } from "./bandwidth.ts";
-import { serviceName, tagFlag } from "./control-server.ts";
 import { fitTimers, lookAtTimers } from "./tune.ts";
 
 /** Source: docs/facts/proxmox.md#create. */

@@ -3,7 +3,7 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { wrap } from "../format.ts";
-import { ownHost } from "../links/tune/plan.ts";
+import { ownHost } from "../host/local.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 import { guestNumbers, typedCommand } from "./replicate.ts";
 

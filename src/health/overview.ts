@@ -1,4 +1,4 @@
-import { type Host } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
 import { rttFigures } from "../host/ping.ts";
 import { inspectCluster } from "../pve/inspect.ts";
 import { readMembership } from "../pve/membership.ts";

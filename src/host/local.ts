@@ -2,7 +2,9 @@ import { mkdir, open, readdir, readFile, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { UserError } from "../errors.ts";
 import { bytesOf, textOf } from "./bytes.ts";
-import type { Transport } from "./host.ts";
+import type { Gate, Host, Transport } from "./host.ts";
+import { openHost } from "./host.ts";
+import type { Journal } from "./log.ts";
 import { tryTcp } from "./network.ts";
 import { run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
@@ -80,4 +82,10 @@ async function replaceFile(path: string, content: string | Uint8Array, mode: num
   }
   const folder = await open(dirname(path), "r");
   await folder.sync().finally(() => folder.close());
+}
+
+/** This machine under its node name, which is its hostname without the domain. */
+export async function ownHost(gate: Gate, journal: Journal): Promise<Host> {
+  const { stdout } = await run(["uname", "-n"]);
+  return openHost(localTransport(stdout.trim().split(".")[0] || "this host"), gate, journal);
 }

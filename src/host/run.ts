@@ -144,6 +144,23 @@ export async function runOk(argv: readonly [string, ...string[]], options: RunOp
       });
 }
 
+/** Makes the error for a failed command. `likely` is the end of its error output, and is never empty. */
+export type Failure = (command: string, likely: string, result: RunResult) => Error;
+
+/** Runs a command on a host, and throws what `failure` makes unless it exits with 0. The default timeout is 2 minutes. */
+export async function runOrThrow(
+  host: { run(argv: readonly [string, ...string[]], options: RunOptions): Promise<RunResult> },
+  argv: readonly [string, ...string[]],
+  failure: Failure,
+  options: RunOptions = {},
+): Promise<RunResult> {
+  const result = await host.run(argv, { timeoutMs: 120_000, ...options });
+  if (result.exitCode === 0) return result;
+  // The text of a script would bury the message.
+  const command = argv.map((arg) => (arg.includes("\n") ? "..." : arg)).join(" ");
+  throw failure(command, lastLines(result.stderr, 3) || "it gave no reason", result);
+}
+
 /**
  * Gives a function that runs a command on a host, and throws what `failed` makes of the command and its last words
  * unless it exits 0.

@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
-import type { Progress, ShownPlan } from "../ui.ts";
 import type { Host } from "./host.ts";
 import { uninterrupted } from "./interrupt.ts";
+import type { Progress, ShownPlan } from "./ui.ts";
 
 /** One step of a plan. Steps that hold already are skipped, so a second run resumes the first. */
 export interface Step {

@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
-import { type Host } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
+import { agreed, type Ui } from "../host/ui.ts";
 import { must, replacePveFile } from "../pve/files/config-files.ts";
 import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../pve/ha/fencing.ts";
 import { noCluster, readMembership } from "../pve/membership.ts";
@@ -11,7 +12,6 @@ import {
 } from "../pve/planned-absence-file.ts";
 import { reachHost } from "../pve/ssh.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../pve/types.ts";
-import { agreed, type Ui } from "../ui.ts";
 import { currentVoters, formatVoters, votesOfVoters } from "./remove/plan.ts";
 import { fetchesAtBoot } from "./steps/corosync-order.ts";
 

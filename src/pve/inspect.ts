@@ -1,8 +1,7 @@
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { gather, type Probe } from "../host/gather.ts";
-import type { HostKey } from "../host/host.ts";
-import { type Host, type Reader } from "../host/host.ts";
+import type { Host, HostKey, Reader } from "../host/host.ts";
 import { presentedHostKey } from "../host/ssh.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";

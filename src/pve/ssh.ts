@@ -1,7 +1,6 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import type { HostKey } from "../host/host.ts";
-import { type Host } from "../host/host.ts";
+import type { Host, HostKey } from "../host/host.ts";
 import { presentedHostKey } from "../host/ssh.ts";
 
 /** A host that can be asked, or why not. */

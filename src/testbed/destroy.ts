@@ -1,11 +1,11 @@
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Ui } from "../host/ui.ts";
 import { qm } from "../pve/guests/qm.ts";
 import { listVms } from "../pve/guests/vms.ts";
 import type { ControlPlane, Device } from "../tailnet/api/server.ts";
 import { readTailnet, withTag } from "../tailnet/cli/tailnet.ts";
-import { agreed, type Ui } from "../ui.ts";
 import { tryGuest } from "./guest.ts";
 import { noteDevice } from "./identity.ts";
 import { atOnce, freeVm, stopVm } from "./power.ts";

@@ -1,9 +1,9 @@
 import { UserError } from "../errors.ts";
 import { poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Ui } from "../host/ui.ts";
 import { qm, runningTasks } from "../pve/guests/qm.ts";
 import { readPower, readVm } from "../pve/guests/vms.ts";
-import { agreed, type Ui } from "../ui.ts";
 import { awaitGuest } from "./guest.ts";
 import { noteDevice } from "./identity.ts";
 import { chooseVms, lookAtVms, readTestbed, stillOurs, type TestbedHost, type TestVm } from "./vms.ts";

@@ -1,8 +1,8 @@
 import { UserError } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Ui } from "../host/ui.ts";
 import { listVms, readSnapshots, readVm } from "../pve/guests/vms.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
-import { agreed, type Ui } from "../ui.ts";
 import { type DeviceHistory, forgetDevices } from "./destroy.ts";
 import { awaitGuest, tryGuest } from "./guest.ts";
 import { noteDevice, readDevice } from "./identity.ts";

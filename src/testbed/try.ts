@@ -1,9 +1,9 @@
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Ui } from "../host/ui.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
-import { agreed, type Ui } from "../ui.ts";
 import { assertNoForeignDevices, taggedByApi, taggedPeers } from "./destroy.ts";
 import { planRevert, readyVms } from "./revert.ts";
 import { waysBack } from "./snapshots.ts";

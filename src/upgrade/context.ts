@@ -1,6 +1,6 @@
 import type { Gate, Host } from "../host/host.ts";
+import type { Ui } from "../host/ui.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
-import type { Ui } from "../ui.ts";
 
 export type UpgradeUi = Ui & { readonly gate: Gate };
 

@@ -51,7 +51,7 @@ describe("docs/ports.md", async () => {
 
 describe("docs/host-changes.md", async () => {
   const page = await read("docs/host-changes.md");
-  const files = [...new Glob("src/**/*.{ts,sh}").scanSync(projectDir)];
+  const files = [...new Glob("src/**/*.{ts,sh,pl}").scanSync(projectDir)];
   const sources = (await Promise.all(files.map(read))).join("\n");
   const code = sources.replace(/^\s*(?:\/?\*|\/\/|#).*$/gm, "");
 

@@ -2,6 +2,7 @@ import { afterChanges, UserError } from "../../errors.ts";
 import { assertNotShutOut } from "../../health/checks/votes.ts";
 import type { Gate, Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
+import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import { readSides, type Side, sideName } from "../../membership/recover/facts.ts";
 import {
   assertOff,
@@ -14,7 +15,6 @@ import {
 import { type Inspection, inspectCluster } from "../../pve/inspect.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { addressOf, readClusterConfig } from "../../pve/nodes.ts";
-import { agreed, type Progress, type Ui } from "../../ui.ts";
 import { type Choice, type Found, findGuests, foundLines } from "./find.ts";
 import { takeoverSteps } from "./steps.ts";
 

@@ -5,7 +5,7 @@ import { readClusterConfig } from "../../pve/nodes.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
 import { isChangedByMount, readDatasets, receiver, streamSize } from "../../pve/zfs/zfs.ts";
 import type { Stream } from "./compare.ts";
-import { type CopyFacts } from "./facts.ts";
+import type { CopyFacts } from "./facts.ts";
 import { feed, outputOf, paced } from "./pipe.ts";
 import { assertCapacity } from "./refusals.ts";
 import { dropPart } from "./snapshots.ts";

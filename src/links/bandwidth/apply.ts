@@ -2,8 +2,8 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
+import type { StepDisplay } from "../../host/ui.ts";
 import { type NodeUplink, readNodeUplink } from "../../pve/state/bandwidth.ts";
-import type { StepDisplay } from "../../ui.ts";
 import { readCorosyncState } from "../tune/nodes.ts";
 import { SHAPER, SHAPER_FILES, SHAPER_PATH_UNIT, SHAPER_UNIT } from "./shaper.ts";
 

@@ -3,12 +3,12 @@ import type { CommandContext, Done } from "../../cli/run.ts";
 import { UserError } from "../../errors.ts";
 import { alignColumns } from "../../format.ts";
 import type { Gate, Host } from "../../host/host.ts";
+import { ownHost } from "../../host/local.ts";
 import type { Journal } from "../../host/log.ts";
 import { allReached, type Reached, reachHost } from "../../pve/ssh.ts";
 import { isShared, type NodeUplink, readNodeUplink, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatRate, NO_UPLINKS, onlyOf, type Uplinks } from "../../pve/uplinks.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";
-import { ownHost } from "../tune/plan.ts";
 
 /** Who is a member, and whom root's ssh reaches. Throws E_NOTHING_TO_MEASURE where this host is in no cluster. */
 export async function reachMembers({ gate, journal }: { gate: Gate; journal: Journal }) {

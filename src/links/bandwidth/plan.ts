@@ -2,10 +2,10 @@ import type { CommandContext, Done } from "../../cli/run.ts";
 import { UserError } from "../../errors.ts";
 import { wrap } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
+import { agreed } from "../../host/ui.ts";
 import { withClusterLock } from "../../pve/lock.ts";
 import { isShared, type NodeUplink, wantedShaper, writeUplinks } from "../../pve/state/bandwidth.ts";
 import { formatRate, type Uplinks } from "../../pve/uplinks.ts";
-import { agreed } from "../../ui.ts";
 import { isKept, shapeMembers, unshapeMembers } from "./apply.ts";
 import {
   goesThroughTunnel,

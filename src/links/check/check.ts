@@ -1,12 +1,12 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { readLans } from "../../host/network.ts";
+import type { Progress } from "../../host/ui.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { findPeer } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import type { Progress } from "../../ui.ts";
 import { askingFrom, askPeers } from "../discovery/ask.ts";
 import { startBeacon } from "../discovery/beacon.ts";
 import { awaitPeers, PEER_WAIT_MS, type VisiblePeer, visiblePeers } from "../discovery/find.ts";

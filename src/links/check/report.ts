@@ -2,9 +2,9 @@ import type { ErrorCode } from "../../errors.ts";
 import { alignColumns, milliseconds } from "../../format.ts";
 import type { TcpAnswer } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
+import type { Phase } from "../../host/ui.ts";
 import { commonCode, type Finding, type Obstacle } from "../../pve/types.ts";
 import { formatPath, type Path } from "../../tailnet/cli/tailnet.ts";
-import type { Phase } from "../../ui.ts";
 import type { LocalEnd, ReachedPeer } from "./probe.ts";
 import type { UdpResult } from "./udp.ts";
 

@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
+import type { Ask, Phase, Ui } from "../../host/ui.ts";
 import { type Called, findPeer, type Peer } from "../../pve/types.ts";
-import type { Ask, Phase, Ui } from "../../ui.ts";
 import type { Beacon } from "./beacon.ts";
 import { askFacts } from "./beacon-client.ts";
 import { completeMemberships, formatMembership } from "./claims.ts";

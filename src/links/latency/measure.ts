@@ -1,4 +1,4 @@
-import { type Host } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { type RttFigures, rttFigures } from "../../host/ping.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { reachHost } from "../../pve/ssh.ts";

@@ -1,10 +1,10 @@
 import { randomBytes } from "node:crypto";
-import { chooseSettings, livingMesh } from "../../commands/matrix-input.ts";
+import { chooseSettings, livingMesh } from "../../cli/matrix-input.ts";
 import { UserError } from "../../errors.ts";
 import { alignColumns, wrap } from "../../format.ts";
 import { usesHa } from "../../health/checks/data.ts";
 import { closedGate, type Gate, type Host, openHost } from "../../host/host.ts";
-import { localTransport } from "../../host/local.ts";
+import { localTransport, ownHost } from "../../host/local.ts";
 import { type Journal, noJournal } from "../../host/log.ts";
 import { type ConfEdit, presentValues } from "../../pve/corosync/conf.ts";
 import { readMembership } from "../../pve/membership.ts";
@@ -127,12 +127,6 @@ export async function planTune(
 interface Wanted extends Reasoned {
   /** Undefined: it follows from the settings. */
   readonly edit?: ConfEdit;
-}
-
-/** The host by its own name, as the others call it. */
-export async function ownHost(gate: Gate, journal: Journal): Promise<Host> {
-  const { stdout } = await localTransport("this host").run(["uname", "-n"]);
-  return openHost(localTransport(stdout.trim().split(".")[0] || "this host"), gate, journal);
 }
 
 /** What stood there before the last tuning; throws E_TUNE_CHANGED where the file is no longer as that one left it. */

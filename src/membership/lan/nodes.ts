@@ -2,6 +2,7 @@ import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";
 import type { Gate, Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
+import type { Ui } from "../../host/ui.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
 import { parseCorosyncConf, parseSections } from "../../pve/corosync/conf.ts";
 import {
@@ -17,7 +18,6 @@ import { noCluster, readMembership } from "../../pve/membership.ts";
 import { allReached, reachHost } from "../../pve/ssh.ts";
 import { addressOfLink, type LanRecord } from "../../pve/state/lan-move.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
-import type { Ui } from "../../ui.ts";
 import type { Addresses } from "./link-edits.ts";
 import { moveLinks } from "./links.ts";
 

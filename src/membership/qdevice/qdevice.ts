@@ -5,6 +5,7 @@ import { BACKUPS, type Gate, type Host } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { RECEIVE_STREAM } from "../../host/stream-programs.ts";
+import { agreed, type Ui } from "../../host/ui.ts";
 import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
 import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
@@ -16,7 +17,6 @@ import { formatMayFail, majorityOf, spareOf } from "../../pve/quorum.ts";
 import { allReached, reachHost } from "../../pve/ssh.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { agreed, type Ui } from "../../ui.ts";
 import { counted } from "../import/format.ts";
 import {
   formatVoters,

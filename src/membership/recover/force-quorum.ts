@@ -6,12 +6,12 @@ import { pingHost } from "../../host/ping.ts";
 import { poll } from "../../host/run.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import type { Ui } from "../../host/ui.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { fencingDanger } from "../../pve/ha/fencing.ts";
 import { parsePvecmStatus } from "../../pve/membership.ts";
 import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
-import type { Ui } from "../../ui.ts";
 import { copyState } from "../remove/plan.ts";
 import { type Side, sideName, speaker } from "./facts.ts";
 

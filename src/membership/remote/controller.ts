@@ -1,11 +1,11 @@
 import { UserError } from "../../errors.ts";
 import { type Host, PROGRAM } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
+import { agreed, type Phase, type ShownPlan } from "../../host/ui.ts";
 import { formatMembership } from "../../links/discovery/claims.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { agreed, type Phase, type ShownPlan } from "../../ui.ts";
 import { isSameCluster } from "../up/decide.ts";
 import { formCluster } from "./form.ts";
 import {

@@ -2,9 +2,9 @@ import { messageOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Program } from "../../host/program.ts";
+import type { Phase, ShownPlan, Together, Ui } from "../../host/ui.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
-import type { Phase, ShownPlan, Together, Ui } from "../../ui.ts";
 import { planThere, type RemoteEnd, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 

@@ -6,7 +6,7 @@ import { type Argv, type Host, PROGRAM } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { parseJson } from "../../host/json.ts";
 import type { RunResult } from "../../host/run.ts";
-import type { ShownPlan } from "../../ui.ts";
+import type { ShownPlan } from "../../host/ui.ts";
 
 export interface RemoteRun {
   /** Flags of `tailmox up`. */

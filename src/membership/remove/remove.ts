@@ -4,6 +4,7 @@ import { BACKUPS, type Gate, type Host, type Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
 import { applySteps } from "../../host/step.ts";
+import { agreed, type Ui } from "../../host/ui.ts";
 import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
 import { armHaAgain } from "../../pve/ha/ha.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
@@ -15,7 +16,6 @@ import { reachHost } from "../../pve/ssh.ts";
 import { failoversWith, isOpen } from "../../pve/state/failovers.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
-import { agreed, type Ui } from "../../ui.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
 import type { ReachNode } from "../steps/names-everywhere.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
@@ -68,7 +68,7 @@ export async function removeFromCluster(
   ui: Ui & { readonly gate: Gate },
 ): Promise<RemoveResult> {
   const phase = ui.progress.phase("Cluster", `checking ${options.node} and the remaining nodes`);
-  const facts = await readFacts(here, options, ui);
+  const facts = await readFacts(here, options, phase.update);
   const { cluster, node, guests, own, staying } = facts;
   const votes = { before: votesNow(cluster), after: votesOfVoters(seatsWithout(cluster, facts.listed)) };
   phase.ok(`"${cluster.name}", ${formatVotes(votes.before)}; ${node} is offline`);

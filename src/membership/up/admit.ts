@@ -4,6 +4,7 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { interrupted, stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
+import { agreed, type Ui } from "../../host/ui.ts";
 import { type Beacon, startBeacon } from "../../links/discovery/beacon.ts";
 import type { BeaconAnswer } from "../../links/discovery/beacon-client.ts";
 import { formatGuestCount, formatMembership } from "../../links/discovery/claims.ts";
@@ -13,7 +14,6 @@ import { isWhole } from "../../pve/planned-absence.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
-import { agreed, type Ui } from "../../ui.ts";
 import { acceptKey, keyIsKept, withdrawKey } from "../steps/authorize.ts";
 
 export interface AdmitOptions {

@@ -1,6 +1,7 @@
 import type { ClockSync } from "../../host/clock-skew.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
+import type { Ui } from "../../host/ui.ts";
 import type { Reach } from "../../links/check/probe.ts";
 import type { Beacon } from "../../links/discovery/beacon.ts";
 import type { Contact } from "../../links/discovery/contact.ts";
@@ -11,7 +12,6 @@ import type { HostsEntry } from "../../pve/hosts-file.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { Membership, Peer } from "../../pve/types.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
-import type { Ui } from "../../ui.ts";
 
 /** What `tailmox up` was asked, after reading argv, environment and files. */
 export interface UpOptions {

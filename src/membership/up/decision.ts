@@ -1,11 +1,11 @@
 import { UserError } from "../../errors.ts";
 import { poll } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
+import { agreed } from "../../host/ui.ts";
 import { compareAddresses } from "../../ip.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterStatus, Peer } from "../../pve/types.ts";
-import { agreed } from "../../ui.ts";
 import { revertImport } from "../import/import.ts";
 import { limitRootKey } from "../steps/authorize.ts";
 import { removeOwnEntry } from "../steps/join-cluster.ts";

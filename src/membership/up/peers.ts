@@ -3,6 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { readLans } from "../../host/network.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { fingerprint } from "../../host/ssh.ts";
+import type { Progress } from "../../host/ui.ts";
 import { routeWarnings } from "../../links/check/checks.ts";
 import { preflight, probeBySsh, type Reach } from "../../links/check/probe.ts";
 import { formatFinding, outcomeOf, preflightError, showOutcome } from "../../links/check/report.ts";
@@ -14,7 +15,6 @@ import { awaitPeers, type VisiblePeer, visiblePeers } from "../../links/discover
 import { awayIn } from "../../pve/planned-absence.ts";
 import type { Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
-import type { Progress } from "../../ui.ts";
 import { counted } from "../import/format.ts";
 import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";

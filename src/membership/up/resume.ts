@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
+import { agreed, type Progress } from "../../host/ui.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import {
   type Armed,
@@ -13,7 +14,6 @@ import {
   readReport,
   whenItFires,
 } from "../../pve/state/join-guard.ts";
-import { agreed, type Progress } from "../../ui.ts";
 import { finishRenumbering, unfinishedRenumbering } from "../import/renumber.ts";
 import { disarmGuard } from "../rollback/arm.ts";
 import { finishJoin, isQuorateNode, isUntouched } from "../rollback/join-guard.ts";

@@ -2,10 +2,10 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { tryTls } from "../../host/tls.ts";
+import type { Progress } from "../../host/ui.ts";
 import { daysUntil } from "../../pve/web-certificate.ts";
 import { approvedAddresses, type ServiceName, serviceNameBeside } from "../../tailnet/cli/serve.ts";
 import { readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
-import type { Progress } from "../../ui.ts";
 import { askServicePort } from "../steps/offer-service.ts";
 
 /** How a Service stands after `up`; in the `result` of --json. */

@@ -3,6 +3,7 @@ import { isInstalled, switchOff } from "../../health/monitor/install.ts";
 import type { Host } from "../../host/host.ts";
 import { uninstallCommand } from "../../host/program.ts";
 import { applySteps, type Step } from "../../host/step.ts";
+import { agreed } from "../../host/ui.ts";
 import { unshape } from "../../links/bandwidth/apply.ts";
 import { SHAPER } from "../../links/bandwidth/shaper.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
@@ -22,7 +23,6 @@ import {
 import { hasProtection, removeProtection } from "../../pve/zfs/protection.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
-import { agreed } from "../../ui.ts";
 import { counted } from "../import/format.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
 import { cleanTemplate, hasTemplateLines, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";

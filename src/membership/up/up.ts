@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
+import { agreed } from "../../host/ui.ts";
 import type { Beacon } from "../../links/discovery/beacon.ts";
 import type { Mesh } from "../../links/forecast/mesh.ts";
 import type { ClusterStatus, Finding, Membership } from "../../pve/types.ts";
-import { agreed } from "../../ui.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
 import { clearOwnEntry, decideWhatToDo, lookForOtherCluster } from "./decision.ts";
 import { checkHost } from "./host.ts";

@@ -3,6 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { tryTcp } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import { tryTls, untilSteady } from "../../host/tls.ts";
+import type { Phase } from "../../host/ui.ts";
 import {
   daysUntil,
   hasAcme,
@@ -18,7 +19,6 @@ import {
   setCertificate,
 } from "../../pve/web-interface.ts";
 import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
-import type { Phase } from "../../ui.ts";
 import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./context.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";
 

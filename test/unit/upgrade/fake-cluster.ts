@@ -13,9 +13,9 @@ import {
 } from "../../../src/host/host.ts";
 import * as interrupt from "../../../src/host/interrupt.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import type { Progress } from "../../../src/host/ui.ts";
 import type { NodeFacts } from "../../../src/pve/probes.ts";
 import { readableCheckpoint, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
-import type { Progress } from "../../../src/ui.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { clusterOf, confOf } from "../health/cluster-of.ts";
 

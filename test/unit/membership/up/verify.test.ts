@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { type Host, openGate, openHost, type Reader } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import type { Progress } from "../../../../src/host/ui.ts";
 import { verifyMember, writtenEverywhere } from "../../../../src/membership/up/verify.ts";
-import type { Progress } from "../../../../src/ui.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";
 import { silentProgress } from "./options.ts";

@@ -1,5 +1,5 @@
-import { UserError } from "./errors.ts";
-import type { Journal } from "./host/log.ts";
+import { UserError } from "../errors.ts";
+import type { Journal } from "./log.ts";
 
 /** Whom a command tells, and whom it asks. */
 export interface Ui {

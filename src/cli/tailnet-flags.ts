@@ -1,8 +1,4 @@
 import { z } from "zod";
-import type { changeFlags, Flags, Given } from "../cli/command.ts";
-import { givenSecret, readSecretFile } from "../cli/flags.ts";
-import { askOnTerminal } from "../cli/prompt.ts";
-import { type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import type { Journal } from "../host/log.ts";
 import { type Credential, parseCredential } from "../tailnet/api/http.ts";
@@ -11,6 +7,10 @@ import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
 import { parseSelector } from "../tailnet/policy/rules.ts";
 import type { Dialect } from "../tailnet/policy/text.ts";
+import type { changeFlags, Flags, Given } from "./command.ts";
+import { givenSecret, readSecretFile } from "./flags.ts";
+import { askOnTerminal } from "./prompt.ts";
+import { type CommandContext, changeHere, type Done } from "./run.ts";
 
 /** Flags of every command that speaks to the control server's API. */
 export const apiFlags = {

@@ -1,8 +1,5 @@
 import { readFile } from "node:fs/promises";
 import { z } from "zod";
-import type { Flags, Given } from "../cli/command.ts";
-import { openReadOnlyHost, type ReadOnlyFlags } from "../cli/run.ts";
-import { makeScreen } from "../cli/screen.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { usesHa } from "../health/checks/data.ts";
 import { readGiven } from "../host/given-file.ts";
@@ -19,7 +16,10 @@ import {
 import { matrixFile } from "../links/latency/matrix-file.ts";
 import { measure } from "../links/latency/measure.ts";
 import { readRoster } from "../links/latency/roster.ts";
-import { tagFlag } from "./control-server.ts";
+import type { Flags, Given } from "./command.ts";
+import { openReadOnlyHost, type ReadOnlyFlags } from "./run.ts";
+import { makeScreen } from "./screen.ts";
+import { tagFlag } from "./tailnet-flags.ts";
 
 /** Flags that forecast and tune have in common. */
 export const matrixFlags = {
