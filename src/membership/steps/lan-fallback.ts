@@ -1,14 +1,10 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import {
-  formatLanFallback,
-  LAN_FALLBACK_FILE,
-  type LanFallback,
-  ON_LAN_MARK,
-} from "../../host/lan-fallback-file.ts";
+import { formatLanFallback, LAN_FALLBACK_FILE, type LanFallback } from "../../host/lan-fallback-file.ts";
 import { readHomeLan } from "../../host/network.ts";
 import { orFail } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import lanFallback from "./lan-fallback.sh" with { type: "text" };
 
 /** A member by its tailnet address, with root's shell where there is one. */
 interface HouseMember {
@@ -135,82 +131,4 @@ WantedBy=multi-user.target
  * - the house has the majority of all votes.
  * It runs all the time: a host that kept its tailnet has to take part for one that has booted without.
  */
-export const HOUSE_SCRIPT = `# Written by tailmox. Gives corosync the LAN while the tailnet is gone.
-own=/etc/corosync/corosync.conf
-house=${LAN_FALLBACK_FILE}
-mark='${ON_LAN_MARK}'
-me=$(uname -n | cut -d. -f1)
-seconds() { cut -d. -f1 /proc/uptime; }
-marked() { grep -qsxF "$mark" "$own"; }
-plain() { if marked; then grep -v -e "^$mark" -e ring1_addr: "$own"; else cat "$own"; fi; }
-put() { [ -s "$own.lan" ] && sync "$own.lan" && mv "$own.lan" "$own"; }
-reload() { timeout 20 corosync-cfgtool -R >/dev/null; }
-# A line for each node: id, name, votes, address in the tailnet, address on the LAN or "-".
-nodes() {
-  plain | awk 'FILENAME != "-" { lan[$1] = $2; next }
-    { sub(/#.*/, "") }
-    $1 == "nodeid:" { id = $2 }
-    $1 == "name:" { name = $2 }
-    $1 == "quorum_votes:" { votes = $2 }
-    $1 == "ring0_addr:" { at = $2 }
-    $1 == "device" { print 0, "-", 1, "-", "-" }
-    /}/ { if (at != "") print id, name, (votes == "" ? 1 : votes), at, (at in lan ? lan[at] : "-"); at = votes = "" }' "$house" -
-}
-# Every node needs an address on each link. Those elsewhere get theirs of link 0, which stays down.
-with_lan() {
-  echo "$mark"
-  awk 'FILENAME == ARGV[1] { lan[$1] = $2; next }
-    { print }
-    $1 == "ring0_addr:" { print "    ring1_addr: " ($2 in lan ? lan[$2] : $2) }' "$house" "$own"
-}
-hears() { case "$stats" in *".node$1.link$2.connected (u8) = 1"*) ;; *) return 1 ;; esac; }
-answers() { ping -n -q -c 1 -W 1 "$1" >/dev/null 2>&1; }
-# Proxmox's firewall drops echoes, but not the question who has that address.
-is_there() { answers "$1" || ip neigh show "$1" | grep -q lladdr; }
-needs_lan() {
-  # As nearly always, all are heard.
-  case "$stats" in '' | *'.link0.connected (u8) = 0'*) ;; *) return 1 ;; esac
-  ! plain | grep -q '^[^#]*ring[1-7]_addr:' || return 1
-  nodes | {
-    all=0 here=0 needy='' at_home=''
-    while read -r id name votes tailnet lan; do
-      all=$((all + votes))
-      if [ "$lan" = - ]; then
-        ! hears "$id" 0 || exit 1
-        continue
-      fi
-      here=$((here + votes))
-      if [ "$name" = "$me" ]; then
-        ip -o address show | grep -qF " $lan/" && at_home=yes
-      elif ! hears "$id" 0; then
-        if hears "$id" 1 || { ! answers "$tailnet" && is_there "$lan"; }; then needy=yes; fi
-      fi
-    done
-    [ -n "$at_home" ] && [ -n "$needy" ] && [ $((2 * here)) -gt "$all" ]
-  }
-}
-
-on='' since=$(seconds)
-if marked; then on=yes; fi
-while sleep 5; do
-  [ -s "$own" ] || { on='' since=$(seconds); continue; }
-  stats=$(timeout 5 corosync-cmapctl -m stats stats.knet. 2>/dev/null)
-  wanted=''
-  if needs_lan; then wanted=yes; fi
-  if [ "$wanted" = "$on" ]; then
-    since=$(seconds)
-  elif [ $(($(seconds) - since)) -ge 60 ] && [ -n "$stats" ]; then
-    on=$wanted since=$(seconds)
-    if [ -n "$on" ]; then
-      echo "members of this house do not answer in the tailnet: corosync uses the LAN"
-    else
-      echo "corosync uses the tailnet alone again"
-      plain >"$own.lan" && put && reload
-    fi
-  fi
-  [ -n "$on" ] && [ -n "$stats" ] || continue
-  # pmxcfs puts the cluster's file back whenever members meet, and any member's reload would then take the link away.
-  marked || grep -q '^[^#]*ring[1-7]_addr:' "$own" || { with_lan >"$own.lan" && put; }
-  case "$stats" in *.link1.*) ;; *) reload ;; esac
-done
-`;
+export const HOUSE_SCRIPT = lanFallback;
