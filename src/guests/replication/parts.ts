@@ -3,6 +3,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
+import WRITE_SEED_PART from "./write-seed-part.sh" with { type: "text" };
 
 /** A stream lies in a folder, in parts that FAT32 can hold. Each is named by its place and its checksum. */
 const PART_BYTES = 64 * 2 ** 20;
@@ -27,9 +28,8 @@ export async function writeParts(
   await put(writer, join(folder, INDEX), Buffer.from(`${names.join("\n")}\n`));
 }
 
-/** Not by `Writer.write`: FAT and exFAT refuse its chmod. Past the cache, so that the check reads the disk itself. */
 async function put(writer: Writer, path: string, inputBytes: Uint8Array): Promise<void> {
-  const { exitCode, stderr } = await writer.run(["sh", "-c", PUT, "tailmox", path], {
+  const { exitCode, stderr } = await writer.run(["sh", "-c", WRITE_SEED_PART, "tailmox", path], {
     inputBytes,
     timeoutMs: 600_000,
   });
@@ -39,9 +39,6 @@ async function put(writer: Writer, path: string, inputBytes: Uint8Array): Promis
     fix: "correct the cause, then run the same command again to resume",
   });
 }
-
-const PUT = `umask 077; mkdir -p "$(dirname "$1")" && cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1" &&
-sync "$(dirname "$1")" && dd if="$1" iflag=nocache count=0 status=none`;
 
 export async function isWhole(reader: Reader, folder: string): Promise<boolean> {
   return (await reader.list(folder)).includes(INDEX);
