@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { readClockSync } from "../../host/clock-skew.ts";
+import { readFreeBytes } from "../../host/free-space.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
@@ -201,13 +202,4 @@ async function ownTailnet(reader: Reader): Promise<{ addresses: readonly string[
   };
 }
 
-/** Bytes that are free where a path is or would be; undefined when df does not say. */
-async function readFreeBytes(reader: Reader, path: string): Promise<number | undefined> {
-  const argv = ["df", "--output=avail", "-B1", path] as const;
-  return parseFreeBytes((await reader.run(argv, { timeoutMs: 5_000 })).stdout);
-}
-
-export function parseFreeBytes(text: string): number | undefined {
-  const bytes = /^[ \t]*(\d+)[ \t]*$/m.exec(text)?.[1];
-  return bytes === undefined ? undefined : Number(bytes);
-}
+export { parseFreeBytes } from "../../host/free-space.ts";

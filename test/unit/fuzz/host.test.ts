@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { parseClockKept } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
+import { parseFreeBytes } from "../../../src/host/free-space.ts";
 import {
   lansOf,
   parseAddresses,
@@ -13,7 +14,6 @@ import { parseEchoes, parseOwnMtu, parsePingRefusal } from "../../../src/host/pi
 import { parsePasswords } from "../../../src/links/discovery/passwords.ts";
 import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/access.ts";
-import { parseFreeBytes } from "../../../src/membership/up/host.ts";
 import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { anyJsonLike, anyText } from "./texts.ts";

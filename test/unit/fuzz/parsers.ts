@@ -3,6 +3,7 @@ import { wrap } from "../../../src/format.ts";
 import { readReport } from "../../../src/health/monitor/peers.ts";
 import { parseClockKept } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
+import { parseFreeBytes } from "../../../src/host/free-space.ts";
 import { readGathered } from "../../../src/host/gather.ts";
 import { parseJson } from "../../../src/host/json.ts";
 import { plain, redact } from "../../../src/host/log.ts";
@@ -16,7 +17,6 @@ import { isFirewallOn } from "../../../src/membership/import/firewall-settings.t
 import { listen } from "../../../src/membership/remote/remote-up.ts";
 import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/steps/authorize.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/access.ts";
-import { parseFreeBytes } from "../../../src/membership/up/host.ts";
 import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
 import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
