@@ -12,6 +12,7 @@ import { poll } from "../../host/run.ts";
 import { type GuestSetup, isRunning, order } from "../../pve/guests/guests.ts";
 import { migrationState, removeMigrationRecord } from "../../pve/state/migration.ts";
 import type { Migration } from "./plan.ts";
+import RESTART_WATCHER from "./restart-watcher.sh" with { type: "text" };
 
 /** How long `move` itself waits. Proxmox's task gets less, because it locks the guest against `qm stop` meanwhile. */
 const SHUTDOWN_MS = 10 * 60_000;
@@ -79,19 +80,12 @@ async function untilOff(
   return isOff === true;
 }
 
-/** Arguments: qm or pct, the VMID, the move's record, and the number of rounds. Deleting the record ends it. */
-const WATCHER = `for round in $(seq "$4"); do
-  sleep 10
-  [ -e "$3" ] || exit 0
-  [ "$("$1" status "$2")" = "status: stopped" ] && "$1" start "$2" && exec rm -f "$3"
-done`;
-
 async function startWatcher(host: Host, { id, tool }: GuestSetup): Promise<void> {
   await order(host, [
     "systemd-run",
     ...["--quiet", "--collect", `--unit=${unitOf(id)}`, "--property=KillMode=process"],
     `--description=tailmox: starts guest ${id} again after a late shutdown`,
-    ...["sh", "-c", WATCHER, "tailmox", tool, id, migrationState(id).path, String(WATCH_MS / 10_000)],
+    ...["sh", "-c", RESTART_WATCHER, "tailmox", tool, id, migrationState(id).path, String(WATCH_MS / 10_000)],
   ]);
 }
 
