@@ -13,11 +13,8 @@ import {
 } from "../../pve/zfs/zfs.ts";
 import { writtenSince } from "../replication/compare.ts";
 import { release } from "../replication/snapshots.ts";
-
-/** Its configuration is gone from that host, so `qm stop` refuses. On SIGTERM QEMU writes out what it has taken. */
-const STOP_STRAY = `vm=/run/qemu-server/$1.pid
-if pkill -F "$vm" -f '^/usr/bin/(kvm|qemu)' 2>/dev/null; then pidwait -F "$vm" 2>/dev/null; echo stopped
-elif lxc-info -sHn "$1" 2>/dev/null | grep -qv STOPPED; then lxc-stop --kill -n "$1" && echo stopped; fi`;
+import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
+import STOP_STRAY from "./stop-stray.sh" with { type: "text" };
 
 /** Gives whether the guest was running. */
 export async function stopStray(lost: Host, guest: string): Promise<boolean> {
@@ -81,26 +78,12 @@ export function isPin({ name, isHeld }: Snapshot): boolean {
   return name.startsWith(PIN) || (isHeld && name.startsWith("recv-"));
 }
 
-/**
- * The last writes before a power failure are only in the intent log until the dataset is mounted or has its device, and
- * `written` counts a write only after its transaction group. A replica that must not be mounted has canmount=noauto.
- */
-const FLUSH = `for volume; do
-  case $(zfs get -Ho value mounted,canmount "$volume" | xargs) in
-  "no on") zfs mount "$volume" || exit ;;
-  "- -") try=0; until [ -b "/dev/zvol/$volume" ]; do
-      [ $((try += 1)) -le 30 ] || { echo "$volume is locked, or has no device" >&2; exit 1; }; sleep 1
-    done ;;
-  esac
-done
-zpool sync $(printf '%s\\n' "$@" | cut -d/ -f1 | sort -u)`;
-
 /** Returns the guest's volumes with every write that was acknowledged counted in. */
 export async function readFlushed(host: Host, scope: Scope): Promise<Datasets> {
   const volumes = await readVolumes(host, scope);
   const names = [...volumes.values()].filter(({ snapshots }) => snapshots.length > 0).map(({ name }) => name);
   if (names.length === 0) return volumes;
-  await change(host, ["sh", "-c", FLUSH, "tailmox", ...names]);
+  await change(host, ["sh", "-c", FLUSH_VOLUMES, "tailmox", ...names]);
   return readVolumes(host, scope);
 }
 

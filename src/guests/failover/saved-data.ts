@@ -15,8 +15,10 @@ import {
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import { change, failure, readDatasets } from "../../pve/zfs/zfs.ts";
 import { release } from "../replication/snapshots.ts";
+import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import { setOrigins } from "./pins.ts";
 import { holdersOf, note, readRecords } from "./records.ts";
+import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 
 /** What `tailmox takeover` alone prints. */
 export function listLines(
@@ -89,36 +91,6 @@ export function findKept(takeovers: readonly Failover[], word: string): Failover
 
 const MOUNTS = "/mnt/tailmox";
 
-/**
- * Words after it: dataset, folder, a time. Prints "at FOLDER" for each file system, and "file PATH" for what has changed
- * since then. A volume is writable only while journals are replayed; its snapshot keeps it as it was.
- */
-const SHOW = `set -e
-list() { ls "$1" >/dev/null; echo "at $1"; find "$1" -xdev -type f -newerct "@$since" -printf 'file %p\\n' | head -n 10000; }
-since=$3
-mounted=$(zfs get -Ho value mounted "$1")
-if [ "$mounted" != - ]; then
-  zfs set readonly=on setuid=off devices=off "$1"
-  [ "$mounted" = yes ] || zfs mount "$1"
-  list "$(zfs get -Ho value mountpoint "$1")"
-  exit
-fi
-trap 'zfs set readonly=on "$1"' EXIT
-zfs set readonly=off "$1"
-mkdir -p -m 700 "\${2%/*}"
-for device in "/dev/zvol/$1" "/dev/zvol/$1"-part*; do
-  folder=$2\${device#"/dev/zvol/$1"}
-  type=$(blkid -p -o value -s TYPE "$device") || continue
-  case $type in ext[234] | xfs | btrfs | vfat | exfat) ;; ntfs) type=ntfs3 ;; *) continue ;; esac
-  mkdir -p "$folder"
-  if mountpoint -q "$folder" || mount -t "$type" -o ro,nosuid,nodev,noexec "$device" "$folder"; then list "$folder"; else rmdir "$folder"; fi
-done`;
-
-const UNMOUNT = `for folder in "$1" "$1"-part*; do
-  if mountpoint -q "$folder"; then umount "$folder" || exit; fi
-  [ ! -d "$folder" ] || rmdir "$folder" || exit
-done`;
-
 /** A volume that is kept, as `--json` has it. */
 export interface Shown {
   readonly node: string;
@@ -144,7 +116,7 @@ export function planShow(cluster: ClusterConfig, takeover: Failover, shown: Show
           String(Math.floor(takeover.copiedMs / 1000)),
         ];
         const result = await host.change({ what: `mount ${dataset}`, undo: "umount" }, (writer) =>
-          writer.run(["sh", "-c", SHOW, "tailmox", ...words], { timeoutMs: 1_800_000 }),
+          writer.run(["sh", "-c", MOUNT_SAVED, "tailmox", ...words], { timeoutMs: 1_800_000 }),
         );
         if (result.exitCode !== 0) throw failure(node, ["mounting", dataset], result);
         const after = (word: string) =>
@@ -186,7 +158,7 @@ export function shownLines(shown: readonly Shown[]): string[] {
   ];
 }
 
-/** How to attach the whole disks to a guest again. It includes undoing what `SHOW` did to them. */
+/** How to attach the whole disks to a guest again. It includes undoing what `MOUNT_SAVED` did to them. */
 export function wholeDiskLines({ guest, kept }: Failover, shown: readonly Shown[]): string[] {
   return kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
     const isContainer = dataset.includes("-subvol-");
@@ -251,7 +223,7 @@ export function planDelete(
       const holders = await Promise.all(holdersOf(cluster, takeover).map((name) => reach(cluster, name)));
       for (const { node, dataset } of going.kept) {
         const host = await reach(cluster, node);
-        await change(host, ["sh", "-c", UNMOUNT, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
+        await change(host, ["sh", "-c", UNMOUNT_SAVED, "tailmox", `${MOUNTS}/${basename(dataset)}`]);
         // A disk whose record was lost may still have its pin.
         for (const snapshot of (await readDatasets(host, [dataset])).get(dataset)?.snapshots ?? [])
           await release(host, dataset, snapshot);

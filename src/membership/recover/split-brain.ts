@@ -14,6 +14,7 @@ import { endUnits } from "../rollback/restore.ts";
 import { readSideFiles, type Salvage, salvage } from "./compare-sides.ts";
 import { type Side, type SideMember, sideName, speaker, YIELDS_TO } from "./facts.ts";
 import { forceQuorum } from "./force-quorum.ts";
+import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
 
 const CONF = "/etc/corosync/corosync.conf";
 
@@ -230,19 +231,13 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
   if (exitCode !== 0 || stdout.trim() !== `ok\n${version}`) throw failed("transferring the database", stderr);
   // In a unit of its own: without /etc/pve root's keys are gone, and nobody could log in to go on.
   const unit = ["systemd-run", "--wait", "--quiet", "--collect", "--unit=tailmox-take-over"] as const;
-  await must(writer, [...unit, "sh", "-c", SWAP, "tailmox", ready, DATABASE]);
+  await must(writer, [...unit, "sh", "-c", SWAP_DATABASE, "tailmox", ready, DATABASE]);
   const mounted = await poll(30_000, 300, async () => {
     const text = await writer.text("/etc/pve/.members").catch(() => undefined);
     return parseMembers(text ?? "") ? true : undefined;
   });
   if (!mounted) throw failed("systemctl start pve-cluster", "/etc/pve was not mounted within 30 s");
 }
-
-/** Whatever comes of it, pve-cluster runs afterwards. */
-const SWAP = `trap 'systemctl start pve-cluster' EXIT
-systemctl stop pve-cluster
-case $(systemctl show --property=ActiveState pve-cluster) in *=inactive|*=failed) ;; *) exit 1;; esac
-rm -f "$2-wal" "$2-shm" && mv -f -T "$1" "$2" && sync "$2" "$(dirname "$2")"`;
 
 function startCorosync(members: readonly SideMember[], living: Side): Step {
   const names = members.map(({ facts }) => facts.name).join(" and ");

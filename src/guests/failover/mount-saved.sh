@@ -1,0 +1,25 @@
+# shellcheck shell=sh
+# Arguments: dataset, mount directory, time in seconds since 1970. Mounts a saved dataset read-only.
+# Prints "at DIRECTORY" for each file system, and "file PATH" for each file that has changed since that time.
+# A zvol is writable only while its file systems replay their journals. Its snapshot keeps the original state.
+set -e
+list() { ls "$1" >/dev/null; echo "at $1"; find "$1" -xdev -type f -newerct "@$since" -printf 'file %p\n' | head -n 10000; }
+since=$3
+mounted=$(zfs get -Ho value mounted "$1")
+if [ "$mounted" != - ]; then
+  zfs set readonly=on setuid=off devices=off "$1"
+  [ "$mounted" = yes ] || zfs mount "$1"
+  list "$(zfs get -Ho value mountpoint "$1")"
+  exit
+fi
+trap 'zfs set readonly=on "$1"' EXIT
+zfs set readonly=off "$1"
+# shellcheck disable=SC2174 # Only the last directory has to be private.
+mkdir -p -m 700 "${2%/*}"
+for device in "/dev/zvol/$1" "/dev/zvol/$1"-part*; do
+  folder=$2${device#"/dev/zvol/$1"}
+  type=$(blkid -p -o value -s TYPE "$device") || continue
+  case $type in ext[234] | xfs | btrfs | vfat | exfat) ;; ntfs) type=ntfs3 ;; *) continue ;; esac
+  mkdir -p "$folder"
+  if mountpoint -q "$folder" || mount -t "$type" -o ro,nosuid,nodev,noexec "$device" "$folder"; then list "$folder"; else rmdir "$folder"; fi
+done
