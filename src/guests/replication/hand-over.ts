@@ -3,7 +3,8 @@ import type { Host } from "../../host/host.ts";
 import { isOn } from "../../pve/files/section-file.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
-import { change, isChangedByMount } from "../../pve/zfs/zfs.ts";
+import { isChangedByMount } from "../../pve/zfs/datasets.ts";
+import { change } from "../../pve/zfs/zfs.ts";
 import { commonSnapshot } from "./compare.ts";
 import { type CopyFacts, readReplicaFacts } from "./facts.ts";
 import { baseName, dropSnapshots, ownPrefix, ownSnapshots, release } from "./snapshots.ts";
@@ -66,7 +67,7 @@ export function jobSettings({ schedule, limitMbit }: Pick<InitialSync, "schedule
 export async function runJob(source: Host, job: string): Promise<void> {
   await change(source, ["pvesr", "run", "--id", job], {
     timeoutMs: RUN_MS,
-    by: ["systemd-run", "--quiet", "--collect", "--scope"],
+    wrapper: ["systemd-run", "--quiet", "--collect", "--scope"],
   });
 }
 

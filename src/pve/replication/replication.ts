@@ -1,11 +1,163 @@
-import type { Section } from "../files/section-file.ts";
+import { z } from "zod";
+import { editFile } from "../../guests/failover/records.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
+import { parseJson } from "../../host/json.ts";
+import { PROXMOX_MS } from "../ask.ts";
+import { editSections, type Section, type SectionEdit } from "../files/section-file.ts";
 import type { Nodes } from "../nodes.ts";
+import { changeStorage } from "../zfs/command.ts";
+import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
+import { type JobState, parseReplicationState, REPLICATION_STATE } from "./state.ts";
 
-/** Proxmox's storage replication. */
+/**
+ * Proxmox's storage replication. `source` is the node that has the job's guest, because `pvesr` works only there. A
+ * failed command throws E_COPY_FAILED, and a failed edit of replication.cfg throws E_PVE_WRITE.
+ */
 export interface Replication {
-  jobs(): Promise<readonly Section[]>;
+  /** Reads the jobs of one guest, or of all guests. `jobsOf` takes them from a configuration that was already read. */
+  jobs(guest?: string): Promise<ReplicationJob[]>;
+  /** How a job's runs from `source` went. It is undefined if the job has never been tried there. */
+  state(source: Reader, replica: ReplicaId): Promise<JobState | undefined>;
+
+  /** Creates a disabled job with the guest's first free job number. */
+  create(source: Host, replica: ReplicaId): Promise<void>;
+  update(source: Host, job: string, settings: JobSettings): Promise<void>;
+  disable(source: Host, job: string): Promise<void>;
+  /** Enables or disables many jobs in one write to replication.cfg, where `pvesr` would take seconds for each. */
+  setEnabled(jobs: readonly string[], isEnabled: boolean): Promise<void>;
+  /**
+   * Reverses the jobs of a guest that has moved to `source`, and records when its replica on `target` was last synced,
+   * as a migration does. Without that time, the job would send everything since the guest's last own snapshot again.
+   */
+  reverse(source: Host, replica: ReplicaId, lastSync: number): Promise<void>;
+  /**
+   * Deletes a job's entry, and waits for a run that is under way. Snapshots and replica stay: Proxmox's own cleanup would
+   * run later, and would delete whatever has the names of the guest's disks.
+   */
+  deleteEntry(source: Host, job: Pick<ReplicationJob, "id" | "guest">): Promise<void>;
+
+  /** Runs a job to its end. The run survives tailmox, because a killed run may leave the guest's file systems frozen. */
+  run(source: Host, job: string): Promise<void>;
+  /** Makes a job due, without waiting for its run. */
+  scheduleNow(source: Host, job: string): Promise<void>;
+  /** Whether no replication run and no migration of a guest is under way on a node, or ends within `waitSeconds`. */
+  isIdle(node: Host, guest: string, waitSeconds: number): Promise<boolean>;
+  /**
+   * Kills the receiving ends of the guests' jobs on a node. An import that still waits on a dead connection would roll
+   * its volume back when it gives up, even under a running guest (docs/facts/zfs.md#a-lost-host).
+   */
+  endImports(node: Host, guests: readonly string[]): Promise<void>;
 }
 
+/** A setting that is left out stays as it is. */
+export interface JobSettings {
+  readonly enable?: true;
+  readonly schedule?: string | undefined;
+  readonly limitMbit?: number | undefined;
+}
+
+/** Proxmox accepts no rate limit below 1 MB/s (docs/facts/proxmox.md#migration-and-replication). */
+export const MIN_LIMIT_MBIT = 8;
+
+const RUN_MS = 12 * 3_600_000;
+const LOCKS = "/var/lock/pve-manager";
+
 export function openReplication(nodes: Nodes): Replication {
-  return { jobs: async () => (await nodes.config()).jobs };
+  const jobs = async (guest?: string) => jobsOf(await nodes.config(), guest);
+  const pvesr = (source: Host, ...args: string[]) => changeStorage(source, ["pvesr", ...args]);
+  return {
+    jobs,
+    state: async (source, replica) =>
+      parseReplicationState((await source.text(REPLICATION_STATE)) ?? "").find((one) =>
+        isSameReplica(one, replica),
+      ),
+
+    async create(source, { guest, target }) {
+      const taken = (await jobs(guest)).map(({ id }) => id);
+      let number = 0;
+      while (taken.includes(`${guest}-${number}`)) number += 1;
+      await pvesr(source, "create-local-job", `${guest}-${number}`, target, "--disable", "1");
+    },
+    update: (source, job, settings) => pvesr(source, "update", job, ...updateArgs(settings)),
+    disable: (source, job) => pvesr(source, "disable", job),
+    setEnabled: (ids, isEnabled) =>
+      editJobs(nodes.here, isEnabled ? "enable" : "disable", ids, () => ({
+        disable: isEnabled ? null : "1",
+      })),
+    async reverse(source, { guest, target }, lastSync) {
+      const ids = (await jobs(guest)).map(({ id }) => id);
+      await editJobs(source, "turn round", ids, (job) => ({
+        target: parseJob(job, source.name).target,
+        source: source.name,
+      }));
+      const known = rawStates.parse(parseJson((await source.text(REPLICATION_STATE)) ?? ""))[guest];
+      const synced = { last_sync: lastSync, last_try: lastSync, fail_count: 0 };
+      await pvesr(source, "set-state", guest, JSON.stringify({ ...known, [`local/${target}`]: synced }));
+    },
+    async deleteEntry(source, { id, guest }) {
+      await pvesr(source, "delete", id, "--force", "1");
+      await changeStorage(source, ["mkdir", "-p", LOCKS]);
+      await changeStorage(source, ["flock", migrationLock(guest), "true"]);
+    },
+
+    run: (source, job) =>
+      changeStorage(source, ["pvesr", "run", "--id", job], {
+        timeoutMs: RUN_MS,
+        wrapper: ["systemd-run", "--quiet", "--collect", "--scope"],
+      }),
+    scheduleNow: (source, job) => pvesr(source, "schedule-now", job),
+    async isIdle(node, guest, waitSeconds) {
+      const script = '[ ! -e "$1" ] || flock -w "$2" "$1" true';
+      const lock = migrationLock(guest);
+      const { exitCode } = await node.change({ what: `sh -c flock ${lock}`, undo: "nothing" }, (writer) =>
+        writer.run(["sh", "-c", script, "tailmox", lock, String(waitSeconds)], { timeoutMs: 60_000 }),
+      );
+      return exitCode === 0;
+    },
+    endImports(node, guests) {
+      const volume = `[:/](vm|subvol)-(${guests.join("|")})-`;
+      // `pvesm import` dies first, because it would react to the death of its `zfs recv` with the rollback.
+      const imports = [`^[^ ]*perl (-T )?[^ ]*pvesm import [^ ]*${volume}`, `^[^ ]*zfs recv -F .*${volume}`];
+      const script = 'for one; do pkill -KILL -f "$one"; pidwait -f "$one"; [ $? -le 1 ] || exit; done';
+      return changeStorage(node, ["sh", "-c", script, "tailmox", ...imports]);
+    },
+  };
+}
+
+/** The options of `pvesr update` for these settings. Proxmox counts the rate in MB/s. */
+export function updateArgs({ enable, schedule, limitMbit }: JobSettings): string[] {
+  return [
+    ...(enable ? ["--delete", "disable"] : []),
+    ...(schedule === undefined ? [] : ["--schedule", schedule]),
+    ...(limitMbit === undefined ? [] : ["--rate", String(Math.max(MIN_LIMIT_MBIT, limitMbit) / 8)]),
+  ];
+}
+
+/**
+ * Asks Proxmox to delete jobs together with their replicas, which its scheduler does later. Failures are not reported,
+ * so the caller has to watch the jobs disappear.
+ */
+export async function requestJobRemoval(writer: Writer, jobs: readonly string[]): Promise<void> {
+  for (const id of jobs) await writer.run(["pvesr", "delete", id], { timeoutMs: PROXMOX_MS });
+}
+
+/** Every replication run and every migration of a guest holds this lock. */
+function migrationLock(guest: string): string {
+  return `${LOCKS}/pve-migrate-${guest}`;
+}
+
+const rawStates = z.record(z.string(), z.record(z.string(), z.unknown())).catch({});
+
+async function editJobs(
+  host: Host,
+  verb: string,
+  ids: readonly string[],
+  edit: (job: Section) => SectionEdit,
+): Promise<void> {
+  await editFile(
+    host,
+    "/etc/pve/replication.cfg",
+    `${verb} job ${ids.join(", ")}`,
+    (text) => text && editSections(text, (job) => (ids.includes(job.id) ? edit(job) : {})),
+  );
 }

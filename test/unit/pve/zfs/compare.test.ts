@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { isUnchangedReplica, missingStreams } from "../../../../src/guests/replication/compare.ts";
-import { assertCapacity } from "../../../../src/guests/replication/refusals.ts";
-import { type Dataset, readDatasets } from "../../../../src/pve/zfs/zfs.ts";
+import { assertCapacity } from "../../../../src/pve/zfs/capacity.ts";
+import { isUnchangedReplica, missingStreams } from "../../../../src/pve/zfs/compare.ts";
+import { type Dataset, readDatasets } from "../../../../src/pve/zfs/datasets.ts";
 import { fakeHost } from "../../fake-host.ts";
 
-/** Snapshots by what was written before each; a name is its guid. */
+/** `snapshots` maps each name, which is also the GUID, to what was written before that snapshot. */
 function dataset(snapshots: Readonly<Record<string, number>>, more: Partial<Dataset> = {}): Dataset {
   return {
     ...{ name: "p/v", written: 0, used: 0, available: 0, reserved: 0 },
@@ -32,14 +32,14 @@ test.each([
   ["written to", dataset({ a: 50 }, { written: 1 }), false],
   ["written to, with a stream on top", dataset({ a: 50 }, { written: 1, token: "1-a" }), false],
   ["written to before a snapshot", dataset({ a: 50, x: 1 }), false],
-])("only a copy? %s", (_, there, expected) => {
+])("whether a dataset is an unchanged replica: %s", (_, there, expected) => {
   expect(isUnchangedReplica(HERE, there, ({ guid }) => guid === "sent")).toBe(expected);
 });
 
-test("streams lead from what is there over the wanted snapshots; a clone begins at its origin", () => {
+test("streams lead from the common snapshot through the wanted ones, and a clone begins at its origin", () => {
   const streams = (here: Dataset, there?: Dataset) =>
     missingStreams(here, there, ({ name }) => name !== "hourly").map(
-      ({ words, bytes }) => `${words.join(" ")}: ${bytes}`,
+      ({ args, bytes }) => `${args.join(" ")}: ${bytes}`,
     );
   expect(streams(HERE)).toEqual(["-c p/v@a: 50", "-c -i p/v@a p/v@b: 12"]);
   expect(streams(HERE, dataset({ hourly: 55 }))).toEqual(["-c -i p/v@hourly p/v@b: 7"]);
@@ -49,7 +49,7 @@ test("streams lead from what is there over the wanted snapshots; a clone begins 
   ]);
 });
 
-test("storages of one pool share its room, and some of it stays free", () => {
+test("storages of one pool share its free space, and a margin stays free", () => {
   const pools = new Map(["p/a", "p/b", "q"].map((name) => [name, dataset({}, { available: 100e9 })]));
   const need =
     (...names: string[]) =>
@@ -66,7 +66,10 @@ test("storages of one pool share its room, and some of it stays free", () => {
 test.each([
   [255, "Connection timed out", "E_MEMBER_UNREACHED"],
   [1, "cannot open 'p': pool I/O is currently suspended", "E_COPY_FAILED"],
-])("a host that fails with %i is not taken for one without the copy", async (exitCode, stderr, code) => {
-  const { transport } = fakeHost({}, { "zfs list": { exitCode, stderr } });
-  await expect(readDatasets(transport, ["p/v"])).rejects.toMatchObject({ code });
-});
+])(
+  "a node on which zfs exits with %i is not taken for one without the replica",
+  async (exitCode, stderr, code) => {
+    const { transport } = fakeHost({}, { "zfs list": { exitCode, stderr } });
+    await expect(readDatasets(transport, ["p/v"])).rejects.toMatchObject({ code });
+  },
+);

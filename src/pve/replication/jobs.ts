@@ -1,0 +1,67 @@
+import { isOn, type Section, setting } from "../files/section-file.ts";
+import type { ClusterConfig } from "../nodes.ts";
+
+/** A job of /etc/pve/replication.cfg, with the direction in which it runs now. */
+export interface ReplicationJob {
+  /** Such as "100-0". */
+  readonly id: string;
+  readonly guest: string;
+  /** The node that has the guest, and therefore runs the job. It is undefined if the guest no longer exists. */
+  readonly source: string | undefined;
+  /** The node that has the replica. */
+  readonly target: string;
+  /** Whether the guest has moved to the configured target, and Proxmox has not yet rewritten the job accordingly. */
+  readonly awaitsReversal: boolean;
+  readonly isEnabled: boolean;
+  /** Whether the job was deleted, and Proxmox has yet to clean up after it. */
+  readonly isBeingRemoved: boolean;
+  readonly schedule: string;
+  readonly limitMbit: number | undefined;
+}
+
+/** A guest and the node of one of its replicas. Proxmox allows one job for each such pair. */
+export type ReplicaId = Pick<ReplicationJob, "guest" | "target">;
+
+export const DEFAULT_SCHEDULE = "*/15";
+
+type JobConfig = Pick<ClusterConfig, "jobs" | "homes">;
+
+/** The jobs of one guest, or of all guests. */
+export function jobsOf({ jobs, homes }: JobConfig, guest?: string): ReplicationJob[] {
+  return jobs
+    .filter((section) => guest === undefined || guestOfJob(section.id) === guest)
+    .map((section) => parseJob(section, homes.get(guestOfJob(section.id))));
+}
+
+export function findJob(config: JobConfig, { guest, target }: ReplicaId): ReplicationJob | undefined {
+  return jobsOf(config, guest).find((job) => job.target === target);
+}
+
+/**
+ * Reads a job whose guest is on `source`. A job reverses its direction when its guest arrives on its target
+ * (docs/facts/zfs.md#a-lost-host).
+ */
+export function parseJob(section: Section, source: string | undefined): ReplicationJob {
+  const configured = setting(section, "target") ?? "";
+  const awaitsReversal = configured === source;
+  return {
+    id: section.id,
+    guest: guestOfJob(section.id),
+    source,
+    target: awaitsReversal ? (setting(section, "source") ?? "") : configured,
+    awaitsReversal,
+    isEnabled: !isOn(section, "disable"),
+    isBeingRemoved: setting(section, "remove_job") !== undefined,
+    schedule: setting(section, "schedule") ?? DEFAULT_SCHEDULE,
+    // Proxmox counts in MB/s.
+    limitMbit: Number(setting(section, "rate")) * 8 || undefined,
+  };
+}
+
+export function guestOfJob(id: string): string {
+  return id.split("-")[0] ?? "";
+}
+
+export function isSameReplica(one: ReplicaId, other: ReplicaId): boolean {
+  return one.guest === other.guest && one.target === other.target;
+}

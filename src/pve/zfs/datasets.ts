@@ -1,0 +1,102 @@
+import { basename, dirname } from "node:path/posix";
+import type { Reader } from "../../host/host.ts";
+import { isMissing } from "../../host/run.ts";
+import { storageFailure, ZFS_MS } from "./command.ts";
+
+/** A ZFS file system or volume. Sizes are bytes on the disk, that is, after compression. */
+export interface Dataset {
+  readonly name: string;
+  /** How much was written since its newest snapshot. */
+  readonly written: number;
+  readonly used: number;
+  readonly available: number;
+  /** The space that a volume without thin provisioning reserves for itself. */
+  readonly reserved: number;
+  /** The snapshot of which it is a clone. */
+  readonly origin: string | undefined;
+  /** Its encryption key is "available" or "unavailable". This is undefined if it is not encrypted. */
+  readonly key: string | undefined;
+  /** The token with which an interrupted receive can resume. */
+  readonly token: string | undefined;
+  /** Its snapshots, oldest first. */
+  readonly snapshots: readonly Snapshot[];
+}
+
+export interface Snapshot {
+  /** The part of its name after the "@". */
+  readonly name: string;
+  /** A snapshot keeps its GUID when it is sent or renamed. */
+  readonly guid: string;
+  /** How much was written between the previous snapshot and this one. */
+  readonly written: number;
+  readonly referenced: number;
+  /** Whether it has a hold with the tag "tailmox". Backup tools and `zfs send` take holds with other tags. */
+  readonly isHeld: boolean;
+}
+
+/** Datasets by their full names. */
+export type Datasets = ReadonlyMap<string, Dataset>;
+
+/**
+ * Reads those of the named datasets that exist, with their parents and siblings. Snapshots are listed only for the named
+ * datasets and their origins. A node that does not answer causes an error, and is never taken for one without them.
+ */
+export async function readDatasets(host: Reader, names: readonly string[]): Promise<Datasets> {
+  const fields = "name,written,used,available,refreservation,origin,keystatus,receive_resume_token";
+  const rows = await list(host, "filesystem,volume", fields, names.map(dirname));
+  const wanted = rows.filter(([name = ""]) => names.includes(name));
+  const withOrigins = wanted.flatMap(([name, , , , , origin]) =>
+    [name ?? [], origin?.split("@")[0] ?? []].flat(),
+  );
+  const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs", withOrigins);
+  const held = await heldByTailmox(
+    host,
+    snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : [])),
+  );
+  const snapshotsOf = (dataset: string) =>
+    snapshots
+      .filter(([name]) => name?.startsWith(`${dataset}@`))
+      .map(([name = "", guid = "", written, referenced]) => ({
+        name: name.slice(dataset.length + 1),
+        guid,
+        written: Number(written),
+        referenced: Number(referenced),
+        isHeld: held.has(name),
+      }));
+  return new Map(
+    rows.map(([name = "", written, used, available, reserved = 0, origin, key, token]) => {
+      const space = { used: Number(used), available: Number(available), reserved: Number(reserved) };
+      return [
+        name,
+        { name, written: Number(written), ...space, origin, key, token, snapshots: snapshotsOf(name) },
+      ];
+    }),
+  );
+}
+
+async function list(host: Reader, types: string, fields: string, names: readonly string[]) {
+  if (names.length === 0) return [];
+  const argv = ["zfs", "list", "-Hp", "-d1", "-s", "createtxg", "-t", types, "-o", fields] as const;
+  const result = await host.run([...argv, "--", ...new Set(names)], { timeoutMs: ZFS_MS });
+  const isAbsent = isMissing(result) || /dataset does not exist|ZFS modules/.test(result.stderr);
+  if (result.exitCode !== 0 && !isAbsent) throw storageFailure(host.name, argv, result);
+  const lines = result.stdout.split("\n").filter((line) => line.includes("\t"));
+  return lines.map((line) => line.split("\t").map((cell) => (cell === "-" ? undefined : cell)));
+}
+
+async function heldByTailmox(host: Reader, snapshots: readonly string[]): Promise<Set<string>> {
+  if (snapshots.length === 0) return new Set();
+  const result = await host.run(["zfs", "holds", "-H", ...snapshots], { timeoutMs: ZFS_MS });
+  // A snapshot may have been destroyed since it was listed.
+  if (result.exitCode !== 0 && !/does not exist/.test(result.stderr))
+    throw storageFailure(host.name, ["zfs", "holds"], result);
+  return new Set([...result.stdout.matchAll(/^(.+?)\ttailmox\t/gm)].map(([, name = ""]) => name));
+}
+
+/**
+ * Whether this is an encrypted container's volume. Its replica accepts no further stream once it has been mounted, as
+ * `zfs mount -a` would do (docs/facts/zfs.md#resuming).
+ */
+export function isChangedByMount(volume: Dataset | undefined): boolean {
+  return volume?.key !== undefined && /^(?:sub|base)vol-/.test(basename(volume.name));
+}

@@ -1,0 +1,37 @@
+import type { Dataset } from "./datasets.ts";
+
+/*
+ * The names of replication snapshots. Proxmox builds on any snapshot whose name begins with `__replicate_`, but a job
+ * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
+ */
+
+/** The beginning of the name of every snapshot that a job takes. */
+export function jobPrefix(job: string): string {
+  return `__replicate_${job}_`;
+}
+
+/** The snapshot of the run that began at `time`, in seconds since 1970. A job that has never run looks for time 0. */
+export function jobSnapshot(job: string, time: number): string {
+  return `${jobPrefix(job)}${time}__`;
+}
+
+/** The inverse of `jobSnapshot`. It returns undefined for a snapshot that no job took. */
+export function parseJobSnapshot(name: string): { readonly job: string; readonly time: number } | undefined {
+  const [, job, time] = /^__replicate_(\d+-\d+)_(\d+)__$/.exec(name) ?? [];
+  return job === undefined ? undefined : { job, time: Number(time) };
+}
+
+/** The beginning of the name of every snapshot that tailmox takes for an initial sync to `target`. */
+export function initialSyncPrefix(target: string): string {
+  return `__replicate_tailmox_${target}_`;
+}
+
+/** When the run that took a snapshot began, in seconds since 1970. It is 0 if no job took the snapshot. */
+export function runTime({ name }: { readonly name: string }): number {
+  return parseJobSnapshot(name)?.time ?? 0;
+}
+
+/** When the newest run that has reached a replica began. It is 0 if there was none, as during an initial sync. */
+export function lastSyncMs(replica: Dataset | undefined): number {
+  return 1000 * Math.max(0, ...(replica?.snapshots.map(runTime) ?? []));
+}

@@ -1,0 +1,60 @@
+import { clock } from "../../host/clock.ts";
+import type { Argv, Host, StreamingProcess } from "../../host/host.ts";
+import { storageFailure } from "./command.ts";
+
+/** A program at one end of a stream. */
+interface End {
+  readonly host: Host;
+  readonly argv: Argv;
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** Yields what a program prints, no faster than it is consumed. Throws if the program fails. */
+export async function* outputOf(end: End): AsyncGenerator<Uint8Array> {
+  const child = end.host.spawn(end.argv, end.signal);
+  try {
+    yield* child.output;
+    await assertSucceeded(end, child);
+  } finally {
+    child.kill();
+    await child.ended;
+  }
+}
+
+/** Gives a program its input, and waits for it to end. Throws if the input or the program fails. */
+export async function feed(end: End, input: AsyncIterable<Uint8Array>): Promise<void> {
+  const child = end.host.spawn(end.argv, end.signal);
+  try {
+    for await (const chunk of input) if (!(await child.write(chunk))) break;
+  } finally {
+    await child.closeInput();
+    await child.ended;
+  }
+  await assertSucceeded(end, child);
+}
+
+async function assertSucceeded({ host, argv }: End, child: StreamingProcess): Promise<void> {
+  const result = await child.ended;
+  if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
+}
+
+/** Passes bytes on at no more than `mbit`, and reports them to `onBytes`. It does not catch up with a burst after a delay. */
+export async function* paced(
+  input: AsyncIterable<Uint8Array>,
+  mbit: number | undefined,
+  onBytes?: (bytes: number) => void,
+): AsyncGenerator<Uint8Array> {
+  let dueMs = clock.monotonic();
+  // A slice is 20 ms of the link's capacity. A larger one would queue up in the router, ahead of corosync's packets.
+  const sliceBytes = mbit === undefined ? 2 ** 30 : Math.round(mbit * 2_500);
+  for await (const chunk of input) {
+    for (let at = 0; at < chunk.length; at += sliceBytes) {
+      const slice = chunk.subarray(at, at + sliceBytes);
+      yield slice;
+      onBytes?.(slice.length);
+      if (mbit === undefined) continue;
+      dueMs = Math.max(dueMs, clock.monotonic() - 50) + (slice.length * 8) / (mbit * 1000);
+      if (dueMs > clock.monotonic()) await clock.sleep(dueMs - clock.monotonic());
+    }
+  }
+}
