@@ -52,7 +52,7 @@ Examples:
   tailmox admit --peer pve3 --wait 1h`,
   async run(flags) {
     const { peer, fingerprint, tag, wait: waitMs, yes, dryRun } = flags;
-    // Any host with the tag may call itself what it likes; an address is proven by the tunnel, and a key by its login.
+    // A tagged host can claim any name, but the tunnel proves its address, and a login proves its key.
     if (yes && fingerprint === undefined && !isIPv4(peer ?? "")) throw unproven(peer);
     assertRoot();
     return changeHere("tailmox admit", flags, async ({ host, screen, journal, ask }) => {

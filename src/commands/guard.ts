@@ -8,7 +8,9 @@ import { noJournal, openJournal } from "../host/log.ts";
 import { runGuard } from "../membership/rollback/join-guard.ts";
 import { notAsBefore } from "../pve/state/join-guard.ts";
 
-/** `tailmox guard restore`, for the guard's service alone: one line into its journal. Gives the exit status. */
+/**
+ * Runs `tailmox guard restore`, which only the rollback's service calls. Prints one line, and returns the exit status.
+ */
 export async function runGuardCommand(argv: readonly string[]): Promise<number> {
   try {
     if (argv.join(" ") !== "restore") throw unknown(argv);
@@ -23,7 +25,7 @@ export async function runGuardCommand(argv: readonly string[]): Promise<number> 
   }
 }
 
-/** A full disk must not keep the host from being put back. */
+/** A full disk must not prevent the rollback. */
 function openLog() {
   try {
     return openJournal("/var/log/tailmox.log");

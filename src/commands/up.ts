@@ -109,7 +109,7 @@ const upFlags = {
   ...changeFlags,
 } as const satisfies Flags;
 
-/** `tailmox up`, which is also what `tailmox` alone does. */
+/** `tailmox up` is also the default command. */
 export const upCommand = defineCommand({
   name: "up",
   summary: "Create or join a cluster, on this host or on several over SSH.",
@@ -166,7 +166,7 @@ Examples:
         passwords,
         acceptRisks: flags.acceptRisk,
         loginTimeoutMs: flags.loginTimeout,
-        // Others may be starting at this very moment; who insists on creating waits only for the map to fill.
+        // Other hosts may be starting right now. With --create, the wait is only for the network map to arrive.
         peerWaitMs: flags.create ? 3_000 : PEER_WAIT_MS,
         waitMs: flags.wait,
         joinTimeoutMs: flags.joinTimeout,
@@ -209,7 +209,7 @@ function toLanEnd(result: ToLanResult): Done {
   return { outcome: result.outcome, result, lines: ["", ...wrap(words[result.outcome], "", "")] };
 }
 
-/** From this seat, which may be any machine; each host keeps a log of its own. */
+/** Runs `up HOST...` from this machine, which need not be a Proxmox host. Each host keeps its own log. */
 async function upOnAll(
   targets: readonly Target[],
   flags: Given<typeof upFlags>,
@@ -250,20 +250,20 @@ async function upOnAll(
   );
 }
 
-/** What each host is told by the seat itself. */
+/** The controller sets these flags for each host itself. */
 const NOT_PASSED: readonly string[] = [
   ...["authKeyFile", "authKey", "staging", "create", "join", "passwordFile"],
   ...Object.keys(changeFlags),
 ];
 
-/** The flags as they are typed for `tailmox up` on a host. */
+/** Turns parsed flags back into arguments for `tailmox up` on another host. */
 export function typedAgain(flags: Partial<Given<typeof upFlags>>): string[] {
   return Object.entries(flags).flatMap(([name, value]) => {
     const [word = ""] = upFlags[name as keyof typeof upFlags][0].split(" ");
     if (NOT_PASSED.includes(name) || value === undefined || value === false) return [];
     if (value === true) return [word];
     if (Array.isArray(value)) return value.length === 0 ? [] : [word, ...value];
-    // Times are in ms here.
+    // All numeric flags are durations in milliseconds.
     return [`${word}=${typeof value === "number" ? `${value}ms` : value}`];
   });
 }
@@ -323,7 +323,9 @@ function reached(
   ];
 }
 
-/** The cluster of a member beside others, all there: its timers have distances to fit. */
+/**
+ * Returns the cluster if its timeouts can be checked, which needs several nodes and none of them offline on purpose.
+ */
 function ringOf({ outcome, cluster }: UpResult): ClusterStatus | undefined {
   if (outcome === "dry run" || outcome === "staged" || !cluster) return undefined;
   return cluster.members.length > 1 && awayIn(cluster).length === 0 ? cluster : undefined;

@@ -25,8 +25,8 @@ import { upThere } from "./remote-up.ts";
 import { type Connections, needsPerson, type Target } from "./ssh.ts";
 
 /**
- * `tailmox up` on all these hosts, from wherever this runs: each does its own part, by its own tailmox. A host that fails
- * is left where it stands, and the others go on.
+ * Runs `tailmox up` on several hosts from any machine, the controller. Each host does its own part with its own copy of
+ * tailmox. A host that fails is left as it is, and the others continue.
  */
 export async function upFromController(
   here: Host,
@@ -48,13 +48,14 @@ export async function upFromController(
   return { hosts: seat.ends(), cluster };
 }
 
-/** All at once where ssh has no question; the others one after the other, on the terminal. */
+/** Logs in to all hosts at once, and then one by one to those for which ssh has to prompt the user. */
 async function reachAll(seat: Seat, here: Host, connections: Connections): Promise<Seated[]> {
   const { options, ui } = seat;
   const asking: Target[] = [];
   const look = async (target: Target, line: Phase): Promise<readonly [Seated, string]> => {
     const host = here.other(await connections.open(target));
-    // What an earlier run of this has left under way there goes first: in the middle of a join nothing is certain.
+    // An earlier run may still be going on there. It has to finish first, because facts read during a join are
+    // unreliable.
     line.update("waiting for any running tailmox command");
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: options.upMs });
     line.update("checking this host");
@@ -89,14 +90,14 @@ async function reachAll(seat: Seat, here: Host, connections: Connections): Promi
   return options.targets.flatMap(({ name }) => all.find((one) => one?.name === name) ?? []);
 }
 
-/** Of a host that is logged in with the tag. */
+/** Returns the tailnet address if the host is logged in with the tag. */
 async function tailnetAddress(host: Host, tag: string): Promise<string | undefined> {
   const facts = await readTailnet(host);
   if (facts.kind !== "answers" || facts.status.state !== "Running") return undefined;
   return facts.status.self.tags.includes(tag) ? facts.status.self.address : undefined;
 }
 
-/** Nobody can know which of two clusters is meant. One that is a host alone and minutes old gives way. */
+/** Refuses hosts from two clusters, because it is unclear which is meant. A provisional cluster does not count. */
 function assertOneCluster(hosts: readonly Seated[]): void {
   const firm = hosts.flatMap(({ name, place }) =>
     place.kind === "member" && !place.cluster.provisional ? [{ name, cluster: place.cluster }] : [],
@@ -143,7 +144,7 @@ async function putTailmox(seat: Seat, hosts: readonly Seated[]): Promise<Seated[
   return hosts.filter((one) => one.isReady || copied.includes(one));
 }
 
-/** Tailscale and the login, on all that lack them at once. */
+/** Installs Tailscale and logs in, concurrently on all hosts that need it. */
 async function joinTailnet(seat: Seat, hosts: readonly Seated[]): Promise<InTailnet[]> {
   const { options, ui } = seat;
   const isIn = (one: Seated): one is InTailnet => one.address !== undefined;

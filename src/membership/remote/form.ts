@@ -10,7 +10,7 @@ import { byGuests } from "../up/decide.ts";
 import { type InTailnet, planFor, planOf, runOn, type Seat, type Seated } from "./hosts.ts";
 import { type RemoteEnd, upThere } from "./remote-up.ts";
 
-/** First the members, then one that creates where there is none, then the others, one after the other. */
+/** Updates the existing nodes, or creates a cluster if there are none, and then joins the other hosts one by one. */
 export async function formCluster(seat: Seat, hosts: readonly InTailnet[]): Promise<void> {
   const firm = hosts.filter(({ place }) => place.kind === "member" && !place.cluster.provisional);
   const members = firm.length > 0 ? firm : hosts.filter(({ place }) => place.kind === "member").slice(0, 1);
@@ -31,7 +31,7 @@ function noMember(name: string): UserError {
   });
 }
 
-/** Members have little left to do, mostly nothing. Gives those that are well. */
+/** Runs `up` on the existing nodes, which usually have nothing to do. Returns those on which it succeeded. */
 async function renewMembers(seat: Seat, members: readonly InTailnet[]): Promise<InTailnet[]> {
   const planned = await seat.onAll(members, "checking this node", async (one, line) => {
     const end = await planOf(seat, one, line, seat.options.flags);
@@ -45,14 +45,14 @@ async function renewMembers(seat: Seat, members: readonly InTailnet[]): Promise<
   return well;
 }
 
-/** The host that `tailmox up` would elect by its guests; else the first that was named. */
+/** Creates the cluster on the host that `up` would elect for its guests, or else on the first one listed. */
 async function found(seat: Seat, hosts: readonly InTailnet[]): Promise<InTailnet[]> {
   const alone = hosts.flatMap((one) => (one.place.kind === "standalone" ? [{ one, place: one.place }] : []));
   for (const { one } of alone.sort((a, b) => byGuests(a.place, b.place))) {
     assertNotStopped();
     const others = hosts.filter((other) => other !== one).map(({ address }) => address);
     const visible = await visibleFrom(one.host, others);
-    // They stand alone, as was seen here: nobody there has to answer.
+    // The controller has seen that these hosts are standalone, so the founder does not need an answer from them.
     const without = visible.length === 0 ? [] : ["--without", ...visible];
     const flags = [...seat.options.flags, "--create", ...without];
     const end = await planOn(seat, one, "planning", flags);
@@ -64,13 +64,13 @@ async function found(seat: Seat, hosts: readonly InTailnet[]): Promise<InTailnet
       losses: plan.losses.filter((line) => !isKnown(line)),
     }));
     const isMade = await apply(seat, one, { ...end, plans }, flags, () => assertAlone(hosts));
-    // Where it failed half way there may be a cluster all the same: nobody else creates one now.
+    // A failed attempt may still have created a cluster, so no other host may try.
     return isMade || seat.options.dryRun ? [one] : [];
   }
   return [];
 }
 
-/** Somebody may have clustered one of them while the plan was read. */
+/** Somebody may have added one of the hosts to a cluster while the user was reading the plan. */
 async function assertAlone(hosts: readonly Seated[]): Promise<void> {
   const places = await Promise.all(hosts.map(({ host }) => readMembership(host)));
   const member = hosts[places.findIndex(({ kind }) => kind === "member")];
@@ -81,7 +81,7 @@ async function assertAlone(hosts: readonly Seated[]): Promise<void> {
   });
 }
 
-/** A host learns of another some seconds after that one has logged in; a policy may hide it for good. */
+/** A host sees a peer only some seconds after the peer's login, and never if the policy hides it. */
 async function visibleFrom(host: Host, addresses: readonly string[]): Promise<string[]> {
   let visible: string[] = [];
   await poll(10_000, 1_000, async () => {
@@ -93,7 +93,7 @@ async function visibleFrom(host: Host, addresses: readonly string[]): Promise<st
   return visible;
 }
 
-/** Lets the joiner's root key in on the member for as long as the join takes: no password is needed. */
+/** Joins a host without a password, by accepting its root key on a node for the duration of the join. */
 async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promise<void> {
   const { options, ui } = seat;
   const title = `join the cluster of ${member.name}`;
@@ -108,7 +108,7 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
     const change = { what: `accept the root key of ${one.name}`, undo: "it expires automatically" };
     const forMs = options.upMs + PERSON_MS;
     const flags = [...options.flags, "--join", member.address];
-    // One change, so that a Ctrl-C does not leave the key there.
+    // This is one change, so that Ctrl-C cannot leave the key behind.
     await member.host.change(change, async (writer) => {
       const grant = await acceptKey(writer, { address: one.address, key, forMs });
       let isIn = false;
@@ -116,7 +116,7 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
         const end = await planOn(seat, one, title, flags);
         isIn = end !== undefined && (await apply(seat, one, end, flags));
       } finally {
-        // Where nobody knows how it ended it may still be joining: then the key goes by itself, after its time.
+        // If the result is unknown, the host may still be joining, so the key is left to expire.
         if (seat.endOf(one.name).error?.code !== "E_SEAT_LOST") {
           const joined = isIn && { node: one.node.name };
           await withdrawKey(writer, grant, { joined }).catch((error: unknown) =>
@@ -130,7 +130,7 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
   }
 }
 
-/** For a person who reads the plan. */
+/** The time that the user has to read the plan. */
 const PERSON_MS = 15 * 60_000;
 
 function noKey(name: string): UserError {
@@ -153,7 +153,7 @@ async function planOn(
   return end;
 }
 
-/** Shows a host's own plan, asks about it, and has it done there. False where that did not come to a good end. */
+/** Shows a host's plan, asks for consent, and applies it there. Returns false unless that succeeded. */
 async function apply(
   seat: Seat,
   one: InTailnet,
@@ -168,7 +168,7 @@ async function apply(
       return false;
     }
   } catch (error) {
-    // A no is for this host alone.
+    // Declining the plan affects only this host.
     if (!ui.ask) throw error;
     seat.fail(one.name, error);
     return false;

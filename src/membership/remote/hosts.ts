@@ -10,7 +10,7 @@ import type { Target } from "./ssh.ts";
 
 export interface ControllerOptions {
   readonly targets: readonly Target[];
-  /** Flags of `tailmox up` that go on to each host. */
+  /** The flags of `tailmox up` that are passed on to each host. */
   readonly flags: readonly string[];
   readonly authKey: string | undefined;
   readonly tag: string;
@@ -22,9 +22,9 @@ export interface ControllerOptions {
   readonly version: string;
 }
 
-/** How it ended for one host. */
+/** The outcome for one host. It is part of the output of --json. */
 interface HostEnd {
-  /** As it was named. */
+  /** The host as the user named it. */
   readonly host: string;
   readonly outcome: "nothing to do" | "changed" | "created" | "joined" | "staged" | "dry run" | "failed";
   readonly error?: UserError;
@@ -32,22 +32,22 @@ interface HostEnd {
 
 export interface ControllerResult {
   readonly hosts: readonly HostEnd[];
-  /** Undefined where none of them is a member. */
+  /** Undefined if none of the hosts is in a cluster. */
   readonly cluster: ClusterStatus | undefined;
 }
 
 export type SeatUi = Ui & Together;
 
-/** One of the hosts, as root there. */
+/** One of the listed hosts, with a root connection to it. */
 export interface Seated {
   readonly name: string;
   readonly host: Host;
   readonly node: LocalNode;
   readonly place: Membership;
   readonly program: Program;
-  /** It has this very tailmox. */
+  /** Whether it already has the same tailmox binary as the controller. */
   readonly isReady: boolean;
-  /** In the tailnet, with the tag; undefined before it is there. */
+  /** Its tailnet address, once it is logged in with the tag. */
   readonly address: string | undefined;
 }
 
@@ -60,9 +60,11 @@ export interface Seat {
   fail(name: string, error: unknown): void;
   endOf(name: string): HostEnd;
   ends(): HostEnd[];
-  /** Warnings that were shown, with their host. */
+  /** The warnings that have been shown, each with the name of its host. */
   readonly told: Set<string>;
-  /** Does something on several hosts at once, each with its line; gives what came of it where it went well. */
+  /**
+   * Runs `work` on several hosts at once, with a progress line for each. Returns the results of those that succeeded.
+   */
   onAll<H extends { readonly name: string }, T>(
     hosts: readonly H[],
     doing: string,
@@ -122,7 +124,7 @@ export function makeSeat(options: ControllerOptions, ui: SeatUi): Seat {
 const still = () => undefined;
 const NO_LINE: Phase = { update: still, ok: still, absent: still, warn: still, pause: still };
 
-/** What `tailmox up` would do there; each warning once. */
+/** Returns the plan of `tailmox up` on a host, without the warnings that have already been shown. */
 export async function planOf(
   seat: Seat,
   one: Seated,
@@ -146,7 +148,7 @@ interface Planned {
   readonly end: Pick<RemoteEnd, "plans" | "warnings">;
 }
 
-/** The plans of several hosts as one: what all of them do stands there once, all else with the host's name. */
+/** Merges the plans of several hosts. A line that all share appears once, and any other names its hosts. */
 export function planFor(hosts: readonly Planned[]): ShownPlan {
   const names = namesOf(hosts);
   const of = (lines: readonly { readonly name: string; readonly line: string }[]) =>
@@ -154,7 +156,7 @@ export function planFor(hosts: readonly Planned[]): ShownPlan {
       const isAll = those.length === hosts.length;
       return { line, on: isAll ? "" : namesOf(those) };
     });
-  // The longest plan first: what only some have to do comes before what all do next.
+  // The longest plan comes first, so that steps for only some hosts precede the shared steps that follow them.
   const longest = hosts.toSorted((a, b) => stepsOf(b).length - stepsOf(a).length);
   const steps = longest.flatMap((one) =>
     stepsOf(one).map(({ title, why }) => ({ name: one.name, line: title, why })),

@@ -9,32 +9,32 @@ import type { RunResult } from "../../host/run.ts";
 import type { ShownPlan } from "../../host/ui.ts";
 
 export interface RemoteRun {
-  /** Flags of `tailmox up`. */
+  /** The flags of `tailmox up`. */
   readonly flags: readonly string[];
-  /** Goes there by standard input. */
+  /** The key is sent on standard input. */
   readonly authKey: string | undefined;
   readonly timeoutMs: number;
-  /** What goes on there now. */
+  /** Receives the host's progress messages. */
   readonly doing: (words: string) => void;
-  /** A page that somebody has to open. */
+  /** Shows a URL that somebody has to open. */
   readonly visit: (words: string, url: string) => void;
 }
 
-/** What `tailmox up --json` says on a host. */
+/** The result of `tailmox up --json` on a host. */
 export interface RemoteEnd {
   readonly outcome: string;
   readonly plans: readonly ShownPlan[];
   readonly warnings: readonly string[];
 }
 
-/** What `tailmox up` would do on a host. Changes nothing. Throws what it throws there. */
+/** Runs `tailmox up --dry-run` on a host, and rethrows its error. */
 export function planThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
   return untilSaid(host, run, (options) => host.run(argvOf("--dry-run", run), options));
 }
 
 /**
- * Runs `tailmox up --yes` on a host. It goes on there when the connection is lost: then, and where another run is under
- * way, this waits for that one and asks again. Throws what it throws there.
+ * Runs `tailmox up --yes` on a host, and rethrows its error. The run continues there if the connection is lost. In that
+ * case, and if another run is in progress, this waits for it to end and then runs the command again.
  */
 export function upThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
   const change = { what: `run tailmox up on ${host.name}`, undo: `tailmox undo on ${host.name}` };
@@ -65,7 +65,7 @@ async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<
     const isBusy = said?.error.code === "E_RUN_LOCKED";
     if (said && !isBusy) throw asError(said.error);
     if (!said) lost += 1;
-    // null: ssh itself was killed.
+    // The exit code is null if ssh itself was killed.
     const isLost = !said && [SSH_FAILED, null].includes(result.exitCode);
     if (result.timedOut || (!said && !isLost) || lost > MOST_LOST) {
       throw unheard(host.name, result);
@@ -73,12 +73,12 @@ async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<
     if (said && clock.monotonic() >= deadline) throw asError(said.error);
     run.doing(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
     await clock.sleep(AGAIN_MS);
-    // Ends with the run that it shows.
+    // `attach` exits when the run that it follows ends.
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: leftMs() });
   }
 }
 
-/** What ssh exits with when it lost the connection, or found none (ssh(1)). */
+/** The exit code of ssh when it cannot connect or loses the connection (ssh(1)). */
 const SSH_FAILED = 255;
 const MOST_LOST = 5;
 const AGAIN_MS = 3_000;
@@ -86,7 +86,7 @@ const AGAIN_MS = 3_000;
 function unheard(name: string, { stderr, timedOut, durationMs }: RunResult): UserError {
   const late = `it did not finish within ${Math.round(durationMs / 60_000)} min`;
   return new UserError("E_SEAT_LOST", `the result of tailmox up on ${name} is unknown`, {
-    // What tailmox says there goes on is indented; ssh's own words are not.
+    // tailmox indents its progress messages, so the other lines come from ssh.
     likely: timedOut ? late : lastLines(stderr.replace(/^\s.*$/gm, "")) || "the connection was lost",
     fix: "it may still be running on that host; run the same command again to wait for it and resume",
   });
@@ -112,7 +112,7 @@ function asError({ code, what, likely, fix }: Record<"code" | "what" | "likely" 
   return new UserError(known, what, { likely, fix });
 }
 
-/** Reads what `--json --verbose` writes to standard error (src/cli/run.ts): what goes on, and pages to open. */
+/** Parses the progress messages and URLs that `--json --verbose` writes to standard error (src/cli/run.ts). */
 export function listen({ doing, visit }: Pick<RemoteRun, "doing" | "visit">): (text: string) => void {
   let rest = "";
   let note: string[] = [];
@@ -127,7 +127,7 @@ export function listen({ doing, visit }: Pick<RemoteRun, "doing" | "visit">): (t
         visit(note.join(" ").replace(/:$/, ""), noted);
         note = [];
       } else if (noted !== undefined) {
-        // Only what stands right above the page belongs to it.
+        // Only the lines directly above a URL describe it.
         note = /^(ran|asked|change): /.test(noted) ? [] : [...note, noted].slice(-MOST_LINES);
       } else if (line !== "") {
         note = [];
@@ -136,7 +136,7 @@ export function listen({ doing, visit }: Pick<RemoteRun, "doing" | "visit">): (t
   };
 }
 
-/** A page's address is the longest; all else is broken at 80 columns. */
+/** Only a URL can be this long. Everything else is wrapped at 80 columns. */
 const LONGEST_LINE = 1_100;
-/** Of words above a page. */
+/** The most lines that are kept as the description of a URL. */
 const MOST_LINES = 10;

@@ -11,15 +11,15 @@ import { filesByCommand, quote } from "../../host/ssh.ts";
 
 /** A host as the user names it for ssh. */
 export interface Target {
-  /** What ssh takes: USER@HOST, ssh://USER@HOST:PORT, or a name of the user's ssh configuration. */
+  /** The destination for ssh: USER@HOST, ssh://USER@HOST:PORT, or a name from the user's SSH configuration. */
   readonly ssh: string;
-  /** Only for an IPv6 address, which OpenSSH 9.2 rejects in a URI. */
+  /** Set only for an IPv6 address, which OpenSSH 9.2 rejects in a URI. */
   readonly port?: string;
-  /** Without the user: how people call it. */
+  /** The name for messages, without the user. */
   readonly name: string;
 }
 
-/** Throws E_USAGE for what ssh would take for a flag, and for a host that stands there twice. */
+/** Throws E_USAGE for an argument that ssh would read as an option, and for a host that is listed twice. */
 export function parseTargets(words: readonly string[]): Target[] {
   const targets = words.map(parseTarget);
   const twice = targets.find(({ name }, index) => targets.findIndex((one) => one.name === name) !== index);
@@ -27,7 +27,7 @@ export function parseTargets(words: readonly string[]): Target[] {
   return targets;
 }
 
-/** Splits the word into its parts and joins them again, so that every spelling ends in one that ssh accepts. */
+/** Splits the argument and reassembles it, so that every spelling results in one that ssh accepts. */
 function parseTarget(word: string): Target {
   // The name includes the port, because several hosts behind one router share an address.
   const [, scheme, user = "", name] =
@@ -55,13 +55,13 @@ function badTarget(what: string): UserError {
 }
 
 /**
- * The user's own ssh to his own hosts: his configuration, agent and jump hosts count, unlike between members. They end
- * with this process.
+ * SSH connections from the controller to the user's hosts. Unlike connections between nodes, they use the user's SSH
+ * configuration, agent and jump hosts. They are closed when this process exits.
  */
 export interface Connections {
   /**
-   * Root's way to a host. Never asks anything; throws what `needsPerson` knows where ssh would have to. Throws
-   * E_SEAT_LOGIN, or E_NOT_ROOT.
+   * Opens a root connection without prompting. Throws E_SEAT_LOGIN or E_NOT_ROOT; `needsPerson` tells whether a prompt
+   * would help.
    */
   open(target: Target): Promise<Writer>;
   /** Logs in on the terminal, where ssh asks about host keys, passphrases and passwords. */
@@ -69,7 +69,8 @@ export interface Connections {
 }
 
 export function makeConnections(): Connections {
-  // Windows' OpenSSH shares no connections: there each command logs in, by key. Short, since a socket's path is.
+  // OpenSSH on Windows cannot share connections, so each command logs in with a key there. The directory's name is
+  // short, because the path of a socket is limited.
   const folder = process.platform === "win32" ? undefined : mkdtempSync("/tmp/tailmox-");
   const opened: Target[] = [];
   if (folder !== undefined) process.once("exit", () => endAll(folder));
@@ -94,7 +95,7 @@ export function makeConnections(): Connections {
   const bySsh =
     (target: Target): Writer["run"] =>
     (argv, options) =>
-      // Out of reach of a Ctrl-C that is meant for tailmox.
+      // In its own session, ssh does not receive a Ctrl-C that is meant for tailmox.
       run(argvTo(target, ["BatchMode=yes", "LogLevel=ERROR"], argv.map(quote).join(" ")), {
         ...options,
         ownSession: true,
@@ -118,7 +119,7 @@ export function makeConnections(): Connections {
   };
 }
 
-/** For what is sent to these hosts only commands count: no forwarding, no terminal; and each wait has an end. */
+/** These options override forwarding and remote commands in the user's configuration, and put a limit on every wait. */
 const OPTIONS = [
   "ConnectTimeout=15",
   "ServerAliveInterval=10",
@@ -130,7 +131,7 @@ const OPTIONS = [
 const LOGIN_MS = 60_000;
 const PERSON_MS = 300_000;
 
-/** However tailmox ends, by a Ctrl-C as well: so there is no time for promises. */
+/** This runs in an exit handler, also after Ctrl-C, so it has to be synchronous. */
 function endAll(folder: string): void {
   for (const socket of readdirSync(folder)) {
     const argv = ["ssh", "-O", "exit", "-o", `ControlPath=${join(folder, socket)}`, "host"];
@@ -143,7 +144,7 @@ function socketName(name: string, opened: readonly Target[]): string {
   return String(opened.findIndex((one) => one.name === name));
 }
 
-/** Whether a person could help: an unknown host key, a passphrase, a password. */
+/** Reports whether a prompt could fix the error: an unknown host key, a passphrase or a password. */
 export function needsPerson(error: unknown): boolean {
   return (
     error instanceof UserError &&
@@ -160,7 +161,7 @@ function notIn(target: Target, { stderr, timedOut }: RunResult): UserError {
   });
 }
 
-/** As root, or by a sudo that asks no password. */
+/** Runs commands as root, either directly or through passwordless sudo. */
 async function asRoot(target: Target, there: Writer["run"], isLocal: boolean): Promise<Writer> {
   const { name } = target;
   const isRoot = async (...sudo: readonly string[]) => {
@@ -189,7 +190,10 @@ function notRoot(name: string): UserError {
   });
 }
 
-/** The seat may be one of the hosts: then no ssh is needed. A port or a jump leads elsewhere, whatever the name. */
+/**
+ * The controller may be one of the hosts, which then needs no SSH. A custom port or a jump host may lead to another
+ * machine, whatever the name resolves to.
+ */
 async function isThisHost(target: Target): Promise<boolean> {
   const { stdout } = await run(["ssh", "-G", ...destinationOf(target)], { timeoutMs: 10_000 });
   const setting = (name: string) => new RegExp(`^${name} (.+)$`, "m").exec(stdout)?.[1];

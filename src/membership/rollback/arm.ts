@@ -23,16 +23,16 @@ import { makeBackups, READY_DATABASE, readyDatabase } from "./backups.ts";
 export interface GuardSpec {
   readonly node: string;
   readonly cluster: string;
-  /** The systemd unit that pvecm will run in. */
+  /** The systemd unit in which pvecm will run. */
   readonly unit: string;
   readonly joinTimeoutMs: number;
-  /** The running program: its file, and the script where an interpreter runs it. */
+  /** The command that started this tailmox: its binary, or the interpreter and the script. */
   readonly program: readonly [string, ...string[]];
 }
 
 /**
- * Before a join: copies what it replaces, and has systemd restore this host later unless the join has succeeded by
- * then. That needs neither the network, nor this process, nor the program's present file. Throws E_GUARD, and then
+ * Backs up what a join replaces, and sets up systemd to restore this host unless the join succeeds in time. The
+ * rollback needs neither the network, nor this process, nor the binary that is running now. If this throws E_GUARD,
  * nothing is armed.
  */
 export async function armGuard(writer: Writer, spec: GuardSpec, now = new Date(clock.now())): Promise<Armed> {
@@ -72,14 +72,14 @@ async function arm(
   await must(writer, ["systemctl", "daemon-reload"]);
   await must(writer, ["systemctl", "enable", BOOT_TIMER]);
   await must(writer, ["systemctl", "restart", GUARD_TIMER]);
-  // All of it must survive a power cut right after this, also the link that `enable` made.
+  // Everything must survive a power failure from here on, including the link that `enable` created.
   await must(writer, ["sync", "--file-system", GUARD_DIR, UNIT_DIR]);
   return armed;
 }
 
 /**
- * Copies the program: the file that was started may be on a USB stick, or be replaced by an upgrade. Where no program
- * may run from /var, it uses the installed one. Starts it once, to be sure that the guard can.
+ * Copies the binary, because the one that is running may be on a USB stick, or be replaced by an upgrade. If /var is
+ * mounted with noexec, the installed binary is used instead. A test run makes sure that the rollback can start it.
  */
 async function keepProgram(writer: Writer, [file, ...script]: GuardSpec["program"]): Promise<string[]> {
   const copy = `${GUARD_DIR}/tailmox`;
@@ -108,27 +108,29 @@ const must = orFail(
 );
 
 /**
- * While a join replaces /etc/pve it is empty for some seconds. Proxmox's firewall would take its rules away, and its
- * scheduler see no jobs (docs/facts/proxmox.md#joining-with-guests).
+ * /etc/pve is empty for a few seconds while a join replaces it. Proxmox's firewall would remove its rules then, and its
+ * scheduler would see no jobs (docs/facts/proxmox.md#joining-with-guests).
  */
 const FROZEN = ["pve-firewall.service", "pvescheduler.service"] as const;
 
-/** One that does not run cannot be frozen, and need not be. */
+/** Failures are ignored, because a service that is not running cannot be frozen and does not need to be. */
 export async function freezeServices(writer: Writer): Promise<void> {
   for (const unit of FROZEN) await writer.run(["systemctl", "freeze", unit], { timeoutMs: 15_000 });
 }
 
-/** On every way out of a join: a frozen service cannot be restarted. */
+/** Must be called however a join ends, because a frozen service cannot be restarted. */
 export async function thawServices(writer: Writer): Promise<void> {
   for (const unit of FROZEN) await writer.run(["systemctl", "thaw", unit], { timeoutMs: 15_000 });
 }
 
-/** The same for systemd; it may fail. */
+/** The commands with which systemd thaws the services. The leading hyphen allows them to fail. */
 export const THAW: readonly Argv[] = FROZEN.map((unit) => ["-systemctl", "thaw", unit]);
 
-/** Removes the guard; the copies stay. Idempotent, and safe from within the guard's own service. */
+/**
+ * Removes the automatic rollback and keeps the backup. It can be repeated, and the rollback's own service may call it.
+ */
 export async function disarmGuard(writer: Writer): Promise<void> {
-  // First: from here on its service does nothing, whatever comes of the rest.
+  // This comes first: without the file the service does nothing, even if the remaining steps fail.
   await writer.remove(ARMED_FILE);
   await thawServices(writer);
   await writer.run(["systemctl", "stop", GUARD_TIMER], { timeoutMs: 30_000 });
@@ -140,8 +142,8 @@ export async function disarmGuard(writer: Writer): Promise<void> {
 }
 
 /**
- * The guard's units, by name. Two timers, because systemd fires an OnBootSec that is past at once, and
- * OnActiveSec starts again after a boot (systemd.timer(5)). Nothing here waits for the network.
+ * Returns the rollback's units by name. There are two timers, because systemd fires an OnBootSec that has passed
+ * immediately, and restarts OnActiveSec after a boot (systemd.timer(5)). None of the units waits for the network.
  */
 export function guardUnits(program: readonly string[], joinTimeoutS: number): ReadonlyMap<string, string> {
   const service = `# Written by tailmox; removed when the join has succeeded or was undone.

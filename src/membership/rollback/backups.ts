@@ -5,7 +5,7 @@ import type { Argv, Reader, Writer } from "../../host/host.ts";
 import { COPY_DATABASE, DATABASE, LOST_LOG } from "../../host/pve-database.ts";
 import { orFail } from "../../host/run.ts";
 
-/** What a join replaces outside of /etc/pve. Source: docs/facts/proxmox.md#what-a-join-replaces, measured. */
+/** The paths outside /etc/pve that a join replaces (measured: docs/facts/proxmox.md#what-a-join-replaces). */
 const REPLACED = [
   "/etc/corosync",
   "/var/lib/corosync",
@@ -16,13 +16,13 @@ const REPLACED = [
   "/etc/ssh/ssh_known_hosts",
 ] as const;
 
-/** A second copy of the database, beside it: the restore only renames it, which works on a full disk, too. */
+/** A spare copy next to the database. A restore only has to rename it, which works even on a full disk. */
 export const READY_DATABASE = `${DATABASE}.tailmox`;
 
-/** Root's authorized keys: on stock hosts the file is a link into /etc/pve. */
+/** On a stock host, this file is a link into /etc/pve. */
 const ROOT_KEYS = "/root/.ssh/authorized_keys";
 
-/** Writes to the disk what joins and restores have changed; Proxmox's tools do not do that. */
+/** Flushes what a join or a restore has changed to disk, which Proxmox's tools do not do. */
 export const SYNC: Argv = ["sync", "--file-system", "/etc/corosync", "/var/lib/pve-cluster", "/root/.ssh"];
 
 interface Copies {
@@ -31,8 +31,9 @@ interface Copies {
 }
 
 /**
- * Copies into `folder` (0700, files 0600) all that a join replaces: the database behind /etc/pve, /etc/pve as a
- * readable archive, and the files outside. On the disk when it returns. Throws E_GUARD: nothing else was changed then.
+ * Backs up everything that a join replaces into `directory`, which only root can read: the database behind /etc/pve,
+ * /etc/pve as an archive, and the files outside it. The backup is on disk when this returns. If it throws E_GUARD,
+ * nothing else has been changed.
  */
 export async function makeBackups(writer: Writer, folder: string): Promise<Copies> {
   await must(writer, ["install", "-d", "-m", "0700", folder, `${folder}/files`]);
@@ -57,8 +58,8 @@ export async function makeBackups(writer: Writer, folder: string): Promise<Copie
 }
 
 /**
- * Whether a folder lists it, a link into nothing included. What a program says of a missing file proves nothing:
- * `cp --parents` of Debian 12 says "No such file" of files that it copies.
+ * Reports whether a path exists, even as a dangling link, by listing its directory. A program's error message is no
+ * proof: on Debian 12, `cp --parents` prints "No such file" for files that it does copy.
  */
 export async function isThere(reader: Reader, path: string): Promise<boolean> {
   return (await reader.list(dirname(path))).includes(basename(path));
@@ -68,13 +69,13 @@ export function backupOf(folder: string, path: string): string {
   return `${folder}/files${path}`;
 }
 
-/** Compares files, links and whole folders; false as well where one of them cannot be read. */
+/** Compares files, links or whole directories. Anything unreadable counts as different. */
 export async function isSame(writer: Writer, one: string, other: string): Promise<boolean> {
   const argv: Argv = ["diff", "--brief", "--recursive", "--no-dereference", "--", one, other];
   return (await writer.run(argv, { timeoutMs: 60_000 })).exitCode === 0;
 }
 
-/** Puts READY_DATABASE there, unless it is. Throws E_GUARD. */
+/** Copies the backup's database to READY_DATABASE, unless it is already there. Throws E_GUARD. */
 export async function readyDatabase(writer: Writer, folder: string): Promise<void> {
   const copy = `${folder}/config.db`;
   if (await isSame(writer, copy, READY_DATABASE)) return;
@@ -82,7 +83,7 @@ export async function readyDatabase(writer: Writer, folder: string): Promise<voi
   await must(writer, ["sync", READY_DATABASE, dirname(READY_DATABASE)]);
 }
 
-/** sha256sum's lines for every file of /etc/pve that somebody wrote, in the order of names. */
+/** Returns the output of sha256sum for the regular files in /etc/pve, sorted by name. */
 export async function digestPve(writer: Writer): Promise<string> {
   const { stdout } = await writer.run(["find", "/etc/pve", ...WRITTEN, "-exec", "sha256sum", "{}", "+"], {
     timeoutMs: 60_000,
@@ -92,8 +93,8 @@ export async function digestPve(writer: Writer): Promise<string> {
 }
 
 /**
- * Without the files that pmxcfs generates (they begin with a dot), and those that the HA services write every few
- * seconds.
+ * These arguments for find leave out the files that pmxcfs generates, which begin with a dot, and those that the HA
+ * services rewrite every few seconds.
  */
 const WRITTEN = [
   "-xdev",
@@ -127,7 +128,7 @@ async function copyDatabase(writer: Writer, folder: string): Promise<void> {
   await archivePve(writer, `${folder}/etc-pve.tar`);
 }
 
-/** All of /etc/pve as files that people can read, for root alone. Throws E_GUARD. */
+/** Writes /etc/pve into a tar archive that only root can read. Throws E_GUARD. */
 export async function archivePve(writer: Writer, archive: string): Promise<void> {
   await must(writer, ["install", "-D", "-m", "0600", "/dev/null", archive]);
   const tar = await writer.run([
@@ -139,7 +140,7 @@ export async function archivePve(writer: Writer, archive: string): Promise<void>
     "/etc/pve",
     ".",
   ]);
-  // 1 is "a file changed as we read it": the database's copy is the one that counts.
+  // Status 1 means that a file changed while it was read. That is harmless, because restores use the database.
   if (tar.exitCode !== 0 && tar.exitCode !== 1) throw failed("/etc/pve could not be archived", tar.stderr);
   await must(writer, ["sync", archive]);
 }

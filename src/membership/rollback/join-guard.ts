@@ -20,9 +20,9 @@ import { digestPve, SYNC } from "./backups.ts";
 import { differingOutside, endUnits, isOff, restoreHost } from "./restore.ts";
 
 /**
- * The work of the guard's service: leaves a host as it is that has joined, or that the join had not changed; restores
- * any other, removes itself, and writes down what it did. undefined when no guard is armed. Throws E_GUARD, still
- * armed, when it could not; systemd starts it again.
+ * Does the work of the rollback's service. A host that has joined, or that the join has not changed, is left as it is;
+ * any other host is restored. The rollback then removes itself and writes a report. Returns undefined if it is not
+ * armed. If it throws E_GUARD, it stays armed and systemd starts it again.
  */
 export async function runGuard(host: Host): Promise<GuardReport | undefined> {
   const armed = await readArmed(host);
@@ -34,7 +34,7 @@ export async function runGuard(host: Host): Promise<GuardReport | undefined> {
       await report(writer, armed, { outcome: "failed", files: 0, differing: [], trouble });
       throw error;
     });
-    // Before anything that may fail: a host that is fine must not be restored a second time.
+    // Disarm before anything else can fail, so that a healthy host is not restored a second time.
     await disarmGuard(writer);
     await removeUnitFiles(writer, armed.unit);
     return report(writer, armed, done);
@@ -44,7 +44,7 @@ export async function runGuard(host: Host): Promise<GuardReport | undefined> {
 type Done = Pick<GuardReport, "outcome" | "files" | "differing" | "trouble">;
 
 async function keepOrRestore(writer: Writer, armed: Armed): Promise<Done> {
-  // A missing quorum does not mean that the join failed: the other member may just be rebooting.
+  // Once the join has succeeded, a missing quorum is no reason to restore: the other node may just be rebooting.
   if (!(await isJoining(writer)) || (await isQuorateNode(writer))) {
     await finishJoin(writer, armed);
     return { outcome: "kept", files: 0, differing: [] };
@@ -57,39 +57,42 @@ async function keepOrRestore(writer: Writer, armed: Armed): Promise<Done> {
   return { outcome: "restored", ...(await restoreHost(writer, armed)) };
 }
 
-/** On a full disk only the service's line in the journal is left. */
+/** Writes the report for the next run of tailmox, if it can. */
 async function report(writer: Writer, { node, cluster, copies }: Armed, done: Done): Promise<GuardReport> {
   const text: GuardReport = { node, cluster, copies, at: new Date(clock.now()).toISOString(), ...done };
   try {
-    // An older one would be taken for it.
+    // If the write fails, an older report must not be mistaken for this one.
     await writer.remove(REPORT_FILE);
     await writer.write(REPORT_FILE, `${JSON.stringify(text, null, 1)}\n`, 0o600);
   } catch {
-    // See above.
+    // The disk may be full. The service's line in the journal is then the only record.
   }
   return text;
 }
 
 const CLUSTER_KEYS = "/etc/pve/priv/authorized_keys";
 
-/** How long pvecm has once there is a quorum: it only writes certificates and keys then (5 s, and more with far members). */
+/**
+ * How long pvecm may run after it has reached quorum. It only writes certificates and keys then, which takes 5 s, or
+ * longer if the nodes are far apart.
+ */
 export const AFTER_QUORUM_MS = 120_000;
 
 /**
- * Keeps this host in its cluster for good: from here on the guard restores nothing. First what the join wrote goes to
- * the disk, since after a power cut a host with an empty corosync.conf needs the guard.
+ * These commands commit the join, after which the rollback restores nothing. They flush the join's changes first,
+ * because a host whose corosync.conf is empty after a power failure still needs the rollback.
  */
 const KEEP: readonly Argv[] = [SYNC, ["rm", "-f", "--", JOINING_FILE], ["sync", "--file-system", GUARD_DIR]];
 
 /**
- * For systemd, once pvecm has ended; each command only after the one before it succeeded. So the success is written
- * down though tailmox may be gone by then. pvecm's last line is what counts (docs/facts/proxmox.md#join).
+ * Returns the commands that systemd runs after pvecm, each only if the previous one succeeded. They commit a successful
+ * join even if tailmox has been killed. Only pvecm's last line shows success (docs/facts/proxmox.md#join).
  */
 export function keepIfTakenIn(outputOfPvecm: string): readonly Argv[] {
   return [["grep", "--quiet", "^successfully added node ", outputOfPvecm], ...KEEP];
 }
 
-/** Whether this host is in a cluster and quorate, by corosync and by pmxcfs. */
+/** Reports whether both corosync and pmxcfs see this host in a quorate cluster. */
 export async function isQuorateNode(reader: Reader): Promise<boolean> {
   const { stdout } = await reader.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 });
   if (parsePvecmStatus(stdout)?.quorate !== true) return false;
@@ -98,9 +101,9 @@ export async function isQuorateNode(reader: Reader): Promise<boolean> {
 }
 
 /**
- * What is left to do on a host that has joined, whatever its quorum is now: the certificate, where pvecm did not get
- * that far, and root's authorized keys of before the join (pvecm drops them on stock hosts, where the file is a link
- * into /etc/pve). Gives how many keys were added. Throws E_GUARD; it can be repeated.
+ * Completes a join that has succeeded, whether or not there is quorum now. It creates the certificate if pvecm did not
+ * get that far, and imports root's previous authorized keys, which pvecm drops on a stock host because the file is a
+ * link into /etc/pve. Returns the number of imported keys. Throws E_GUARD, and can be repeated.
  */
 export async function finishJoin(writer: Writer, armed: Armed): Promise<number> {
   await poll(AFTER_QUORUM_MS, 500, async () => (await isOff(writer, armed.unit)) || undefined);
@@ -116,8 +119,8 @@ export async function finishJoin(writer: Writer, armed: Armed): Promise<number> 
   const before = (await writer.text(`${armed.copies}/authorized_keys`)) ?? "";
   let added = 0;
   let trouble = "";
-  // Retried: another host's name for a file that was just replaced is stale for a second, and /etc/pve stays read-only
-  // for some 5 s after the quorum (docs/facts/proxmox.md#delays-and-stale-names).
+  // This is retried, because a file that another node has just replaced is stale for a second, and /etc/pve stays
+  // read-only for about 5 s after quorum returns (docs/facts/proxmox.md#delays-and-stale-names).
   const areAdded = await poll(15_000, 1_000, async () => {
     try {
       const now = (await writer.text(CLUSTER_KEYS)) ?? "";
@@ -142,26 +145,25 @@ function unfinished({ node, cluster, copies }: Armed, what: string, likely: stri
   });
 }
 
-/** The lines of `before` whose key is not in `now`. */
+/** Returns the lines of `before` whose key is not in `now`. */
 export function missingKeys(before: string, now: string): string[] {
   const present = new Set(keyLines(now).map(keyOf));
   return keyLines(before).filter((line) => !present.has(keyOf(line)));
 }
 
-/** The lines of an authorized_keys that hold a key. */
 function keyLines(text: string): string[] {
   const lines = text.split("\n").map((line) => line.trim());
   return [...new Set(lines.filter((line) => line !== "" && !line.startsWith("#")))];
 }
 
-/** The key itself, without the options before it and the comment behind it. */
+/** Extracts the key from a line of authorized_keys, without its options and its comment. */
 function keyOf(line: string): string {
   return /\b(?:ssh-|ecdsa-|sk-)\S+\s+(AAAA\S+)/.exec(line)?.[1] ?? line;
 }
 
 /**
- * Whether pvecm has not replaced anything yet: then what somebody changed since the copies were made must stay. A host
- * that lost its database in a power cut is in no cluster either, but its files are gone.
+ * Reports whether pvecm has replaced nothing yet. A restore would then only destroy changes that were made after the
+ * backup. The files are checked too, because a host that lost its database in a power failure also looks standalone.
  */
 export async function isUntouched(writer: Writer, armed: Armed): Promise<boolean> {
   const text = await writer.text("/etc/pve/.members").catch(() => undefined);

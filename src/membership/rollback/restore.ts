@@ -11,21 +11,21 @@ import { backupOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SY
 type Copies = Pick<Armed, "copies" | "saved" | "absent">;
 
 interface Restored {
-  /** Files of /etc/pve that are as they were. */
+  /** The number of files in /etc/pve that match the backup. */
   readonly files: number;
-  /** Files that are not, also outside of /etc/pve. */
+  /** The files that do not match it, including those outside /etc/pve. */
   readonly differing: string[];
-  /** What else went wrong. */
+  /** Describes any other problem. The name is that of the field in the rollback's report. */
   readonly trouble?: string;
 }
 
 /**
- * Restores this host from the copies, as it was before the join; pvecm has ended. Stops corosync first, and throws
- * E_GUARD before it changes anything when that does not stop. Can be repeated after any interruption. Source of the
- * steps: docs/facts/proxmox.md#a-failed-join, measured.
+ * Restores this host to its state before the join. pvecm must have ended. If corosync does not stop, this throws
+ * E_GUARD before it restores anything. It can be repeated after any interruption. The steps were measured:
+ * docs/facts/proxmox.md#a-failed-join.
  */
 export async function restoreHost(writer: Writer, armed: Armed): Promise<Restored> {
-  // Where there is no room for it, the host stays as it is.
+  // This comes first, so that a full disk leaves the host as it is.
   await readyDatabase(writer, armed.copies);
   await endUnits(writer, ["pve-cluster", "corosync"]);
   await putBack(writer, armed);
@@ -35,18 +35,18 @@ export async function restoreHost(writer: Writer, armed: Armed): Promise<Restore
   const { files, differing } = compare(before, await digestPve(writer));
   const outside = await differingOutside(writer, armed);
   const trouble = await reloadSshd(writer);
-  // The web page presents its old certificate.
+  // The restart makes the web interface present the old certificate again.
   await writer.run(["systemctl", "try-restart", "pvedaemon", "pveproxy", "pvestatd"], { timeoutMs: 60_000 });
   await writer.run(SYNC, { timeoutMs: SYNC_MS });
-  // At the boot there were no guests that could have been started; those of a host that stayed on never stopped.
+  // If the host has rebooted, /etc/pve had no guests to start at that time. Otherwise they have never stopped.
   if (armed.boot !== undefined && (await writer.text(BOOT_ID)) !== armed.boot)
     await writer.run(["pvesh", "create", `/nodes/${armed.node}/startall`], { timeoutMs: PROXMOX_MS });
   return { files, differing: [...outside, ...differing], ...(trouble !== undefined && { trouble }) };
 }
 
 /**
- * For a join that ended before it replaced /etc/pve: pvecm has changed root's ssh and sshd's configuration by then
- * (PermitRootLogin yes). Throws E_GUARD.
+ * Reverts a join that ended before it replaced /etc/pve. By then pvecm has already changed root's SSH files and sshd's
+ * configuration (PermitRootLogin yes). Throws E_GUARD.
  */
 export async function restoreOutside(writer: Writer, copies: Copies): Promise<Omit<Restored, "files">> {
   if ((await differingOutside(writer, copies)).length === 0) return { differing: [] };
@@ -58,7 +58,7 @@ export async function restoreOutside(writer: Writer, copies: Copies): Promise<Om
   };
 }
 
-/** Files outside of /etc/pve that are not as they were. */
+/** Returns the paths outside /etc/pve that differ from the backup. */
 export async function differingOutside(writer: Writer, { copies, saved, absent }: Copies): Promise<string[]> {
   const differing: string[] = [];
   for (const path of saved) if (!(await isSame(writer, backupOf(copies, path), path))) differing.push(path);
@@ -67,10 +67,11 @@ export async function differingOutside(writer: Writer, { copies, saved, absent }
 }
 
 /**
- * Gives the reason when sshd refuses its configuration. Then the running sshd is left alone: people can still log in.
+ * Reloads sshd. If its configuration is invalid, this returns the reason and leaves the running sshd alone, so that
+ * administrators can still log in.
  */
 async function reloadSshd(writer: Writer): Promise<string | undefined> {
-  // Without this folder, which goes with the service, sshd refuses everything.
+  // `sshd -t` always fails without this directory, which systemd removes when the service stops.
   await writer.run(["install", "-d", "-m", "0755", "/run/sshd"]);
   const { exitCode, stderr } = await writer.run(["/usr/sbin/sshd", "-t"], { timeoutMs: 10_000 });
   if (exitCode !== 0) return `sshd was not reloaded, because its configuration is invalid: ${stderr.trim()}`;
@@ -78,7 +79,7 @@ async function reloadSshd(writer: Writer): Promise<string | undefined> {
   return undefined;
 }
 
-/** Ends units with every process in them. Throws E_GUARD when one is still there. */
+/** Stops units with all their processes. Throws E_GUARD if one of them does not stop. */
 export async function endUnits(writer: Writer, units: readonly string[]): Promise<void> {
   await writer.run(["systemctl", "stop", ...units], { timeoutMs: 45_000 });
   for (const unit of units) {
@@ -98,8 +99,8 @@ export async function isOff(reader: Reader, unit: string): Promise<boolean> {
 }
 
 /**
- * Restores the database behind /etc/pve and all that was copied; pmxcfs and corosync are off. Nothing is removed before
- * its replacement is there. Throws E_GUARD.
+ * Restores the database behind /etc/pve and the other backed-up files. pmxcfs and corosync must be stopped. Nothing is
+ * removed before its replacement is ready. Throws E_GUARD.
  */
 export async function putBack(writer: Writer, copies: Copies): Promise<void> {
   await readyDatabase(writer, copies.copies);
@@ -116,7 +117,7 @@ async function putBackOutside(writer: Writer, { copies, saved, absent }: Copies)
     await must(writer, ["rm", "-rf", "--", ready]);
     await must(writer, ["cp", "-a", "-T", "--", copy, ready]);
     await must(writer, ["sync", "--file-system", dirname(path)]);
-    // A rename replaces a file or a link, but no folder that holds something.
+    // A rename can replace a file or a link, but not a directory that has entries.
     if ((await writer.list(path)).length > 0) await must(writer, ["rm", "-rf", "--", path]);
     await must(writer, ["mv", "-f", "-T", "--", ready, path]);
   }
@@ -133,7 +134,7 @@ async function untilMounted(writer: Writer, node: string): Promise<void> {
     throw failed(`/etc/pve on ${node} was not mounted again`, "journalctl -u pve-cluster shows why");
 }
 
-/** Which files are as they were, by two lists of sha256sum. */
+/** Compares two outputs of sha256sum. */
 export function compare(before: string, after: string): Restored {
   const [old, now] = [before, after].map(
     (text) =>

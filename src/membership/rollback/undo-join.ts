@@ -18,29 +18,29 @@ import { endUnits, restoreOutside } from "./restore.ts";
 
 export interface UndoSpec {
   readonly node: string;
-  /** Of this host, on link 0. */
+  /** This host's address on link 0. */
   readonly address: string;
   readonly through: { readonly name: string };
-  /** The unit that pvecm ran in. */
+  /** The unit in which pvecm ran. */
   readonly unit: string;
   readonly askMember: () => Promise<ClusterStatus | undefined>;
-  /** Takes this host out of the cluster's node list, by way of the member. */
+  /** Removes this host from the cluster's node list, through the node that it tried to join. */
   readonly takeOut: () => Promise<void>;
-  /** Takes the root key out of the cluster that pvecm put there. */
+  /** Removes the root key that pvecm added to the cluster. */
   readonly forgetKey: () => Promise<void>;
 }
 
 interface Undone {
-  /** What stands now, a line for each side. */
+  /** Describes the resulting state, with one line for the cluster and one for this host. */
   readonly words: string;
-  /** What has to be done by hand; undefined when both sides are as they were. */
+  /** What the user has to do manually. It is undefined if the rollback is complete. */
   readonly left: string | undefined;
 }
 
 /**
- * Takes a failed join back, in the one order that is safe: pvecm and corosync of this host are ended and seen
- * to be, then the cluster forgets the host, then the host gets its own /etc/pve back. Never throws: what could
- * not be done is said. Source: docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#leaving-a-cluster.
+ * Rolls back a failed join in the only safe order: pvecm and corosync are verifiably stopped on this host, then the
+ * cluster removes the host, and then the host gets its own /etc/pve back. Failures are returned, not thrown. Sources:
+ * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#leaving-a-cluster.
  */
 export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
   const seen = await readJoinState(host, spec);
@@ -67,7 +67,7 @@ interface Side {
   readonly left: string | undefined;
 }
 
-/** The cluster's side: out of the node list, and quorate. */
+/** Removes this host from the node list, and waits until the cluster is quorate without it. */
 async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side> {
   const { node, through } = spec;
   if (listed === undefined) {
@@ -100,7 +100,6 @@ async function forget(spec: UndoSpec, listed: boolean | undefined): Promise<Side
   };
 }
 
-/** This host's side. */
 function restore(host: Host, node: string, touched: boolean): Promise<Side> {
   const restored = touched ? byGuard(host, node) : withoutGuard(host, node);
   return restored.catch((error: unknown) => ({
@@ -109,7 +108,9 @@ function restore(host: Host, node: string, touched: boolean): Promise<Side> {
   }));
 }
 
-/** pvecm did not come to replace /etc/pve, but has changed sshd's configuration before it logs in at the member. */
+/**
+ * pvecm did not get as far as replacing /etc/pve, but it changes sshd's configuration before it logs in to the node.
+ */
 async function withoutGuard(host: Host, node: string): Promise<Side> {
   const armed = await readArmed(host);
   const change = {
@@ -128,18 +129,18 @@ async function withoutGuard(host: Host, node: string): Promise<Side> {
   });
 }
 
-/** The same that would restore it without tailmox. */
+/** Restores this host through the same service that would restore it if tailmox had been killed. */
 async function byGuard(host: Host, node: string): Promise<Side> {
   if (!(await readArmed(host)))
     return { words: `${node} cannot be restored, because no automatic rollback is armed`, left: BY_HAND };
   const change = { what: "start the automatic rollback of this host", undo: "tailmox up" };
   return host.change(change, async (writer) => {
-    // By its own clock the guard ends this run first; now that would end the one that tells what came of it.
+    // The service stops the run that this file names. This run has to stay alive to report the result.
     await writer.remove(RUN_FILE);
     await writer.run(["systemctl", "start", GUARD_SERVICE], { timeoutMs: 330_000 });
     const report = await readReport(writer);
     if (report?.outcome === "restored") await writer.remove(REPORT_FILE);
-    // The guard goes only when it is done; a full disk takes no report of it.
+    // The rollback disarms itself only when it has finished. On a full disk, it cannot write a report.
     if (!report && !(await readArmed(writer))) {
       const left = `check what the rollback did: journalctl -u ${GUARD_SERVICE}`;
       return { words: `${node} was rolled back, but the rollback could not write a report`, left };
@@ -172,15 +173,15 @@ function restoredSide(node: string, report: GuardReport | undefined): Side {
 const BY_HAND = "restore this host manually, as described in tailmox help recovery";
 
 interface JoinState {
-  /** What stands on both sides, a line each. */
+  /** Describes the state of this host and of the cluster, with one line for each. */
   readonly words: string;
-  /** true when something of this host was replaced. */
+  /** Whether the join has replaced anything on this host. */
   readonly hereTouched: boolean;
-  /** Whether the cluster's node list has this host; undefined when nobody answered. */
+  /** Whether the cluster lists this host. It is undefined if the node did not respond. */
   readonly listed: boolean | undefined;
 }
 
-/** The state of both sides after a join that failed: facts only, and "unknown" where nobody answered. */
+/** Reads the state of this host and of the cluster after a failed join. */
 async function readJoinState(
   host: Host,
   spec: {
@@ -202,7 +203,7 @@ async function readJoinState(
   return { words: `${here.words}\n${there}`, hereTouched: here.touched, listed };
 }
 
-/** Whether a cluster's node list has this very host, and not another of its name. */
+/** Reports whether the cluster lists this host. Another host with the same name does not count. */
 export function isListed(
   { members }: ClusterStatus,
   { node, address }: { node: string; address: string },

@@ -4,23 +4,19 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { type GoingRoot, keysOfNode } from "../root-keys.ts";
 
-/**
- * Root's authorized keys of the whole cluster: on each member /root/.ssh/authorized_keys leads here
- * (docs/facts/proxmox.md#cluster-file-system).
- */
+/** On every node, /root/.ssh/authorized_keys is a link to this file (docs/facts/proxmox.md#cluster-file-system). */
 const CLUSTER_KEYS = "/etc/pve/priv/authorized_keys";
 const ROOT_KEYS = "/root/.ssh/authorized_keys";
 
 /**
- * Lets a host log in to a member, this one or one over ssh, for `forMs`. What takes its key away again is started
- * before: a timer of systemd on that member, which needs neither this process nor its connection. Throws E_ADMIT_KEY;
- * then the key is not accepted.
+ * Allows a host to log in to the cluster for `forMs`. It first starts a systemd timer on the node, which revokes the
+ * key even if this process or its connection dies. If this throws E_ADMIT_KEY, the key is not accepted.
  */
 export async function acceptKey(
   writer: Writer,
   { forMs, ...who }: Pick<Grant, "address" | "key"> & { readonly forMs: number },
 ): Promise<Grant> {
-  // By the clock of the sshd that will compare it.
+  // The expiry time must come from the clock of the node whose sshd will check it.
   const { stdout } = await writer.run(["date", "+%s"], { timeoutMs: 20_000 });
   const now = new Date(Number(stdout) * 1000);
   const grant = { ...who, id: randomBytes(4).toString("hex"), until: new Date(now.getTime() + forMs) };
@@ -44,9 +40,9 @@ export async function acceptKey(
 }
 
 /**
- * Takes the line away; a member's key stays accepted, by the line that pvecm wrote, or one like it. While /etc/pve
- * cannot be written (a member of two loses its quorum for a moment when a join begins) it tries again, for a minute;
- * then it throws E_ADMIT_KEY, and leaves it to the timer.
+ * Revokes a grant. If the host has joined, its key stays accepted through a permanent line like the one that pvecm
+ * writes. While /etc/pve is read-only, as it briefly is when a second node joins, this retries for a minute. It then
+ * throws E_ADMIT_KEY and leaves the work to the timer.
  */
 export async function withdrawKey(
   writer: Writer,
@@ -67,8 +63,9 @@ export async function withdrawKey(
 }
 
 /**
- * The cluster has forgotten a host: the line goes by which pvecm accepted its root key for good. Other lines of that
- * key are somebody's own, and stay; so does one that another member needs, whose disk is a copy of the same.
+ * Removes the permanent line that pvecm wrote for a host that the cluster no longer lists. Other lines with that key
+ * were added by an administrator, and stay. The line also stays if another node has the same key, as happens when hosts
+ * are cloned from one disk.
  */
 export async function withdrawRootKey(
   writer: Writer,
@@ -91,12 +88,11 @@ function keyStays(node: string, trouble: string): UserError {
   });
 }
 
-/** The cluster's keys, as they are. */
 export async function readClusterKeys(reader: Pick<Reader, "text">): Promise<string> {
   return (await reader.text(CLUSTER_KEYS)) ?? "";
 }
 
-/** A node has left: every line goes that lets its root in. Throws E_ADMIT_KEY. */
+/** Removes every line that authorizes root of a node that has left. Throws E_ADMIT_KEY. */
 export async function forgetRootKey(writer: Writer, going: GoingRoot): Promise<void> {
   const trouble = await edit(writer, WRITABLE_MS, (text) =>
     keysOfNode(text, going).flatMap((key) => [`\\,${key} ,d`, `\\,${key}$,d`]),
@@ -105,8 +101,9 @@ export async function forgetRootKey(writer: Writer, going: GoingRoot): Promise<v
 }
 
 /**
- * Before a join: gives what takes this host's root key out of the cluster again, should the join be taken back. It
- * does nothing where the key is accepted already, or nobody can tell: then it is somebody's own.
+ * Call this before a join. It returns a function that removes this host's root key from the cluster if the join is
+ * rolled back. That function does nothing if the key was already accepted, or if that is unknown, because an
+ * administrator may have added it.
  */
 export async function keyForgetter(
   host: Reader,
@@ -121,9 +118,9 @@ export async function keyForgetter(
 }
 
 /**
- * A join that was taken back late has left this host's root key in the cluster, accepted for good. This host may have
- * come in by that very key, so from now on it is accepted for the time of the next join. Without a certificate there
- * the join did not get so far (docs/facts/proxmox.md#join), and the line is somebody's own.
+ * A join that was rolled back late leaves this host's root key in the cluster permanently. This run may depend on that
+ * key, so it is replaced with a grant that lasts for the next join. If the cluster has no certificate for this host,
+ * the join did not get that far (docs/facts/proxmox.md#join), and an administrator added the line.
  */
 export async function limitRootKey(
   host: Reader,
@@ -144,12 +141,14 @@ export async function limitRootKey(
   });
 }
 
-/** The key that pvecm uses; pve-cluster makes it on every host (docs/facts/proxmox.md#create). */
+/**
+ * Reads the public key with which pvecm logs in. pve-cluster creates it on every host (docs/facts/proxmox.md#create).
+ */
 export async function readRootKey(reader: Pick<Reader, "text">): Promise<string | undefined> {
   return /^ssh-rsa [A-Za-z0-9+/]+=*/.exec((await reader.text("/root/.ssh/id_rsa.pub")) ?? "")?.[0];
 }
 
-/** Whether the key is accepted by a line that stays. */
+/** Reports whether a permanent line accepts the key. */
 export async function keyIsKept(reader: Pick<Reader, "text">, key: string): Promise<boolean> {
   return hasOwnLine((await reader.text(CLUSTER_KEYS).catch(() => undefined)) ?? "", key);
 }
@@ -157,9 +156,9 @@ export async function keyIsKept(reader: Pick<Reader, "text">, key: string): Prom
 const WRITABLE_MS = 60_000;
 
 /**
- * Edits the cluster's keys until nothing is left to do, for `ms`; gives in words what kept it from that. By sed, on
- * the host itself: pvecm and other joins change the file as well, and their lines would be lost between a read and a
- * write over ssh.
+ * Applies the sed expressions from `leftToDo` until there are none left, for at most `ms`. Returns the last error if
+ * that fails. sed runs on the node itself, because pvecm and other joins also edit the file, and their lines could be
+ * lost between a read and a write over SSH.
  */
 async function edit(
   writer: Writer,
@@ -183,12 +182,15 @@ async function edit(
   return done ? undefined : trouble;
 }
 
-/** One at a time on this host: a sed that has read the file before another wrote it brings the old lines back. */
+/** The lock serializes edits on this node. Otherwise one sed could write back lines that another has just removed. */
 function editing(expressions: readonly string[]): Argv {
   return ["flock", "/run/lock/tailmox-keys", "sed", "-i", ...expressions, CLUSTER_KEYS];
 }
 
-/** For sed: a line behind the last one. Before what deletes: a deleted last line would take it along. */
+/**
+ * Returns a sed expression that appends a line. It must come before any deletion, because sed skips the remaining
+ * expressions once it has deleted the last line.
+ */
 function adding(line: string): string {
   return `$a ${line}`;
 }
@@ -201,7 +203,9 @@ function unit(id: string): string {
   return `tailmox-admit-${id}`;
 }
 
-/** Half a minute later than this process would do it. Tried again while /etc/pve cannot be written. */
+/**
+ * Starts the timer that revokes a grant 30 s after it expires. The timer's service retries while /etc/pve is read-only.
+ */
 async function arm(writer: Writer, id: string, forMs: number): Promise<void> {
   const seconds = Math.ceil(forMs / 1000) + 30;
   const argv: Argv = [
@@ -224,48 +228,48 @@ async function arm(writer: Writer, id: string, forMs: number): Promise<void> {
   );
 }
 
-/** A joiner's key, accepted for some minutes. */
+/** A temporary authorization for the root key of a joining host. */
 export interface Grant {
-  /** Eight hexadecimal digits: tells this line from all others. */
+  /** Eight hexadecimal digits that identify the grant's line. */
   readonly id: string;
-  /** The joiner's tailnet address: the only one that the key is accepted from. */
+  /** The host's tailnet address. The key is accepted only from there. */
   readonly address: string;
-  /** Type and key, as authorized_keys has them. */
+  /** The key with its type, as in authorized_keys. */
   readonly key: string;
   readonly until: Date;
 }
 
 /**
- * The line of authorized_keys. sshd itself stops accepting it (sshd(8), expiry-time), should nobody take it away. Its
- * comment has two words, since pvecm takes lines of one key and one word for the same, and would leave its own out.
+ * Formats a grant for authorized_keys. sshd rejects it after its expiry time even if it is never removed (sshd(8)). The
+ * comment has two words, because pvecm treats lines with the same key and a one-word comment as duplicates, and would
+ * omit its own.
  */
 export function grantLine({ id, address, key, until }: Grant): string {
   return `from="${address}",expiry-time="${stamp(until)}Z" ${key} ${mark(id)}`;
 }
 
-/** What a grant's line ends with. */
 function mark(id: string): string {
   return `tailmox admit-${id}`;
 }
 
-/** The grants whose time is over: a power cut took away what would have removed them. */
+/** Returns the IDs of expired grants. They remain in the file if a power failure cancelled their timers. */
 export function expiredGrants(text: string, now: Date): string[] {
   const lines = text.matchAll(/^from="[\d.]+",expiry-time="(\d{14})Z" .* tailmox admit-([0-9a-f]{8})$/gm);
   return [...lines].flatMap(([, expiry = "", id = ""]) => (expiry <= stamp(now) ? [id] : []));
 }
 
-/** Whether another line than a grant accepts this key. */
+/** Reports whether a line other than a grant accepts this key. */
 export function hasOwnLine(text: string, key: string): boolean {
   return text.split("\n").some((line) => line.includes(key) && !/ tailmox admit-[0-9a-f]{8}$/.test(line));
 }
 
-/** The hosts by whose names pvecm has accepted a key for good: it writes `KEY root@HOST`. */
+/** Returns the hosts for which pvecm has added this key permanently, as `KEY root@HOST`. */
 export function ownersOf(text: string, key: string): string[] {
   const lines = text.split("\n").filter((line) => line.startsWith(`${key} root@`));
   return lines.map((line) => line.slice(`${key} root@`.length)).filter((host) => /^\S+$/.test(host));
 }
 
-/** In UTC, as sshd reads it: 20261123101500. */
+/** Formats a time in UTC for sshd, such as 20261123101500. */
 function stamp(time: Date): string {
   return time.toISOString().replace(/[-:T]|\.\d+Z$/g, "");
 }

@@ -3,12 +3,13 @@ import type { Step } from "../../host/step.ts";
 import newestConf from "./newest-conf.sh" with { type: "text" };
 
 export const DROP_IN_PATH = "/etc/systemd/system/corosync.service.d/tailmox.conf";
-/** Beside it: systemd reads only files that end in .conf. */
+/** The script can be in the same directory, because systemd reads only the files that end in .conf. */
 const SCRIPT_PATH = "/etc/systemd/system/corosync.service.d/tailmox-newest-conf";
 
 /**
- * corosync stops before tailscaled, so it says goodbye while the tunnel still stands; and at boot it starts with the
- * newest corosync.conf. It waits for no address: it binds without one (docs/facts/tailscale.md#restarts, measured).
+ * Installs a drop-in that stops corosync before tailscaled, so that it can leave the cluster cleanly through the
+ * tunnel, and that starts corosync with the newest corosync.conf at boot. It does not wait for the tailnet address,
+ * because corosync binds without it (measured: docs/facts/tailscale.md#restarts).
  */
 export function corosyncOrder(): Step {
   return {
@@ -39,12 +40,12 @@ export function removeDropIn(host: Host): Promise<void> {
   });
 }
 
-/** Of any version of tailmox. */
+/** Reports whether any version of tailmox has installed the drop-in. */
 export async function hasDropIn(host: Pick<Reader, "text">): Promise<boolean> {
   return (await host.text(DROP_IN_PATH))?.startsWith(WRITTEN_BY) ?? false;
 }
 
-/** The drop-in of 0.1 only orders corosync after tailscaled. */
+/** Reports whether the drop-in fetches corosync.conf. That of release 0.1 only orders corosync after tailscaled. */
 export async function fetchesAtBoot(host: Pick<Reader, "text">): Promise<boolean> {
   const [dropIn, script] = await Promise.all([host.text(DROP_IN_PATH), host.text(SCRIPT_PATH)]);
   return dropIn?.includes(SCRIPT_PATH) === true && script?.startsWith(WRITTEN_BY) === true;
@@ -52,7 +53,7 @@ export async function fetchesAtBoot(host: Pick<Reader, "text">): Promise<boolean
 
 const WRITTEN_BY = "# Written by tailmox.";
 
-/** With "-": whatever becomes of the script, corosync starts. */
+/** The hyphen before the command lets corosync start even if the script fails. */
 const DROP_IN = `${WRITTEN_BY}
 [Unit]
 After=tailscaled.service
@@ -63,16 +64,19 @@ TimeoutStartSec=180
 `;
 
 /**
- * A member that was off while corosync.conf changed does not get in again, and one that boots faster than its router can
- * freeze /etc/pve on all (docs/facts/proxmox.md#after-a-split). So it asks the others, until one answers, for a minute
- * at most. Only at boot: whoever restarts corosync later knows what he does, and must not wait.
+ * A node that was off while corosync.conf changed cannot rejoin, and one that boots faster than its router can freeze
+ * /etc/pve on all nodes (docs/facts/proxmox.md#after-a-split). This script therefore asks the other nodes for their
+ * file until one responds, for at most a minute. It does so only at boot, so that an administrator who restarts
+ * corosync does not have to wait.
  *
- * A member is believed by the ssh key that /etc/pve has of it. A power cut soon after a join can take that key, and
- * nothing brings it back before corosync runs, so such a member is not waited for.
+ * Nodes are authenticated with their SSH host keys in /etc/pve. A power failure soon after a join can lose such a key,
+ * and nothing restores it before corosync runs, so the script does not wait for that node.
+ *
+ * The installed file is compared with this text, so any edit makes `up` install it again.
  */
 export const NEWEST_CONF = newestConf;
 
-/** The script first: the drop-in calls it. */
+/** The script is written first, because the drop-in runs it. */
 export const DROP_IN_FILES = [
   [SCRIPT_PATH, NEWEST_CONF],
   [DROP_IN_PATH, DROP_IN],

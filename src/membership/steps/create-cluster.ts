@@ -22,14 +22,14 @@ interface CreateSpec {
   readonly node: string;
   readonly clusterName: string;
   readonly address: string;
-  /** Looks once more whether another host has a cluster; throws then, and nothing is created. */
+  /** Checks again that no other host has created a cluster. If it throws, nothing is created. */
   readonly assertStillFirst: () => Promise<void>;
 }
 
 /**
- * A new cluster of one, its link 0 on the tailnet address. Under its join lock until it has its timers: a host that
- * joined in between would start with an older corosync.conf, and its corosync would end. Source:
- * docs/facts/proxmox.md#create, docs/facts/proxmox.md#a-failed-join.
+ * Creates a single-node cluster with link 0 on the tailnet address. The cluster lock is held until the timeouts are
+ * set, because a host that joined in between would start with an outdated corosync.conf, and its corosync would exit.
+ * Sources: docs/facts/proxmox.md#create, docs/facts/proxmox.md#a-failed-join.
  */
 export function createCluster(spec: CreateSpec): Step {
   const { node, clusterName, address } = spec;
@@ -56,7 +56,7 @@ async function create(
   const output = await host.change(
     { what: `pvecm create ${clusterName}`, undo: "tailmox help recovery" },
     async (writer) => {
-      // Before, so that a run cut off here knows its own work again.
+      // This is recorded first, so that the next run recognizes the cluster if this one is interrupted.
       await noteCreated(writer, {
         cluster: clusterName,
         by: "tailmox up",
@@ -71,17 +71,17 @@ async function create(
     },
   );
   doing("waiting for quorum");
-  // pvecm exits 0 on failure too: only what stands afterwards counts.
+  // pvecm exits with 0 even if it fails, so only the resulting state counts.
   const end = await poll(30_000, 500, () => placeAfterCreate(host, clusterName));
   const done = end?.kind === "member";
   const timers = done ? await setFoundersTimers(host) : "";
   await host.change({ what: "flush the changes to disk", undo: "nothing" }, async (writer) => {
-    // pvecm makes its key first. Left behind, it would stop the next run as a file of an earlier cluster.
+    // pvecm creates the key first. If it stayed, the next run would refuse it as a leftover of an earlier cluster.
     if (end?.kind === "standalone") await writer.remove(AUTHKEY);
     if (!done) await forgetCreated(writer);
     await syncDisk(writer);
   });
-  // Such a cluster is quorate, and of no use.
+  // If pmxcfs has given up on corosync, the cluster is quorate but unusable.
   if (await readGivenUp(host, done ? FIRST_ID : undefined)) throw gaveUp("E_CREATE_FAILED", node);
   if (done) return `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
   throw failed(clusterName, `${output.stdout}\n${output.stderr}`);
@@ -91,9 +91,9 @@ function pvecmCreate(clusterName: string, address: string): Argv {
   return ["pvecm", "create", clusterName, "--link0", `address=${address}`, "--nodeid", `${FIRST_ID}`];
 }
 
-/** Standalone as before, or quorate in the new cluster; undefined while it is neither. */
+/** Returns the membership once the host is either standalone or quorate in the new cluster. */
 async function placeAfterCreate(host: Host, clusterName: string): Promise<Membership | undefined> {
-  // While pmxcfs restarts /etc/pve is away: that is no answer yet.
+  // /etc/pve is missing while pmxcfs restarts.
   const place = await readMembership(host).catch(() => undefined);
   return place && (place.kind === "standalone" || isQuorateIn(place, clusterName)) ? place : undefined;
 }
@@ -111,8 +111,8 @@ function failed(clusterName: string, output: string): UserError {
 }
 
 /**
- * A new key for a cluster of one whose own was lost: `pvecm create` does not bring it to the disk, and after a power
- * cut the file is empty and corosync does not start (seen in the lab). Nobody else has the old one.
+ * Replaces the lost key of a single-node cluster. `pvecm create` does not flush the key to disk, so a power failure can
+ * leave the file empty, and corosync then fails to start (seen in the lab). No other node has the old key.
  */
 export function foundersKey(cluster: ClusterStatus): Step {
   return {
@@ -146,7 +146,7 @@ export function foundersKey(cluster: ClusterStatus): Step {
   };
 }
 
-/** Whether `up` made this cluster of one, and its key did not reach the disk. */
+/** Reports whether `up` created this single-node cluster and its key never reached the disk. */
 async function lacksKey(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
   if (!(await isOwnFoundation(reader, cluster))) return false;
   const { stdout } = await reader.run(["stat", "--dereference", "--format=%s", AUTHKEY]);
@@ -159,15 +159,15 @@ async function isOwnFoundation(reader: Reader, { name, members }: ClusterStatus)
 
 const AUTHKEY = "/etc/corosync/authkey";
 
-/** How long what stands in the way is tried again, in ms: the lock of corosync.conf, and anything else. */
+/** How long to retry while corosync.conf is locked, and after any other error. */
 interface CreateTimeouts {
   readonly lockMs: number;
   readonly restMs: number;
 }
 
-/** /etc/pve takes a moment longer than corosync until it may be written. */
+/** /etc/pve becomes writable a moment after corosync has quorum. */
 const REST_MS = 20_000;
-/** A lock whose holder is gone ends after 120 s (src/links/tune/publish.ts). */
+/** pmxcfs releases a lock 120 s after its holder has died. */
 const LOCK_MS = 150_000;
 
 interface FoundersTimersSpec {
@@ -177,7 +177,7 @@ interface FoundersTimersSpec {
   readonly cluster: ClusterStatus;
 }
 
-/** What a run that was cut off after `pvecm create` left to do. */
+/** Sets the timeouts if an earlier run was interrupted after `pvecm create`. */
 export function foundersTimers(
   { name, address, waitMs, cluster }: FoundersTimersSpec,
   patience: CreateTimeouts = { lockMs: LOCK_MS, restMs: REST_MS },
@@ -199,19 +199,19 @@ export function foundersTimers(
   };
 }
 
-/** Whether `up` made this cluster of one and was cut off before it gave it timers. */
+/** Reports whether `up` created this single-node cluster and was interrupted before it set the timeouts. */
 async function lacksTimers(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
   return (await isOwnFoundation(reader, cluster)) && (await hasProxmoxTimers(reader));
 }
 
-/** Under the join lock. No reason to call a cluster failed: what went wrong, in words, or nothing. */
+/** The caller holds the cluster lock. A failure leaves a working cluster, so it is returned as text for the result. */
 async function setFoundersTimers(host: Host): Promise<string> {
   const trouble = await publishPatiently(host, { lockMs: REST_MS, restMs: REST_MS }, () => undefined);
   if (trouble === undefined) return "";
   return `, but still has the default corosync timeouts (${messageOf(trouble)})`;
 }
 
-/** Gives what stood in the way last, when the time for that is over. */
+/** Retries until it succeeds or the time is up, and returns the last error in that case. */
 async function publishPatiently(
   host: Host,
   { lockMs, restMs }: CreateTimeouts,
@@ -239,7 +239,7 @@ async function publishFoundersTimers(host: Host): Promise<void> {
   });
 }
 
-/** Proxmox writes a coefficient at most, never a token (docs/facts/proxmox.md#create). */
+/** Proxmox may write `token_coefficient`, but never `token` (docs/facts/proxmox.md#create). */
 async function hasProxmoxTimers(reader: Pick<Reader, "text">): Promise<boolean> {
   const text = await reader.text(MASTER_CONF);
   return text !== undefined && !/^\s*token:/m.test(text);

@@ -14,17 +14,16 @@ import { compare, endUnits, putBack } from "../rollback/restore.ts";
 
 interface DissolveSpec {
   readonly node: string;
-  /** Of this host, in the tailnet. */
+  /** This host's tailnet address. */
   readonly address: string;
   readonly cluster: ClusterStatus;
-  /** How long another host's join to this cluster is waited for. */
+  /** How long to wait for another host that is joining this cluster. */
   readonly waitMs: number;
 }
 
 /**
- * This host's own cluster of one goes: the host is standalone then, with its /etc/pve as it was. Under the cluster's
- * own join lock, so that nobody joins it meanwhile, and only while nobody has. Source:
- * docs/facts/proxmox.md#leaving-a-cluster.
+ * Dissolves this host's single-node cluster, and keeps the rest of /etc/pve. It holds the cluster lock so that no host
+ * joins meanwhile, and refuses if one already has. Source: docs/facts/proxmox.md#leaving-a-cluster.
  */
 export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec): Step {
   return {
@@ -51,7 +50,7 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
   };
 }
 
-/** A run that dissolved this host's cluster was ended in its middle, and this one goes on there. */
+/** Resumes a run that was interrupted while it dissolved this host's cluster. */
 export function finishDissolving(folder: string): Step {
   return {
     name: "dissolve",
@@ -68,8 +67,8 @@ export function finishDissolving(folder: string): Step {
 }
 
 /**
- * Gives the folder of the copies where dissolving was begun and not ended. A beginning that changed nothing leaves its
- * note, too: then the cluster still has its quorum, or others have joined it since.
+ * Returns the backup directory if dissolving the cluster was interrupted. A run that stopped before its first change
+ * leaves the same record. In that case the cluster still has quorum, or other hosts have joined it since.
  */
 export async function unfinishedDissolving(host: Host): Promise<string | undefined> {
   const created = await readCreated(host);
@@ -79,7 +78,7 @@ export async function unfinishedDissolving(host: Host): Promise<string | undefin
   return (await hasOthers(host)) ? undefined : created.dissolving;
 }
 
-/** By the node list that corosync starts with, which is there without /etc/pve. */
+/** Reads corosync's local file, which is available even without /etc/pve. */
 async function hasOthers(host: Host): Promise<boolean> {
   const conf = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "");
   return (conf?.nodes.length ?? 0) > 1;
@@ -101,9 +100,8 @@ async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
 type Copies = Pick<Armed, "copies" | "saved" | "absent">;
 
 /**
- * Makes the last member of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster.
- * If a step fails, everything is restored from the backups and E_DISSOLVE is thrown. Can be repeated after any
- * interruption.
+ * Makes the last node of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster. If a step
+ * fails, the backup is restored and E_DISSOLVE is thrown. It can be repeated after any interruption.
  */
 async function becomeStandalone(
   writer: Writer,
@@ -135,7 +133,10 @@ async function becomeStandalone(
   return `standalone, ${files} files in /etc/pve unchanged${rest}`;
 }
 
-/** pmxcfs in local mode: without a quorum it lets corosync.conf be removed. A unit, so that its end can be seen. */
+/**
+ * Removes the cluster's files. In local mode, pmxcfs allows that without quorum. It runs as a unit, so that tailmox can
+ * verify that it has stopped.
+ */
 async function withoutCluster(writer: Writer): Promise<void> {
   const start = [
     "systemd-run",
@@ -159,7 +160,7 @@ async function withoutCluster(writer: Writer): Promise<void> {
 
 const LOCAL_UNIT = "tailmox-pmxcfs.service";
 
-/** What corosync remembers of its rings. */
+/** Lists the files in which corosync stores its ring state. */
 export async function ringState(writer: Writer): Promise<string[]> {
   return (await writer.list("/var/lib/corosync")).map((name) => `/var/lib/corosync/${name}`);
 }
@@ -172,10 +173,10 @@ export async function untilStandalone(writer: Writer): Promise<void> {
   if (!done) throw new Error("the host is still not standalone after 30 s");
 }
 
-/** Gives the error that says what stands now. */
+/** Tries to restore the backup, and returns an error that describes the resulting state. */
 async function backAgain(writer: Writer, copies: Copies, cause: unknown): Promise<UserError> {
   const failed = reasonOf(cause);
-  // A run that goes on with an earlier one has no list of what was saved; the copies stay for a hand.
+  // A resumed run has no list of the saved files, so the user has to restore the backup.
   const back =
     copies.saved.length === 0
       ? "the backup has to be restored manually"
@@ -191,7 +192,7 @@ async function backAgain(writer: Writer, copies: Copies, cause: unknown): Promis
   });
 }
 
-/** undefined when the cluster of one is there again. */
+/** Returns undefined if the single-node cluster is quorate again, and otherwise the problem. */
 async function restore(writer: Writer, copies: Copies): Promise<string | undefined> {
   await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
   await putBack(writer, copies);

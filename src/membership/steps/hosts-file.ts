@@ -20,7 +20,7 @@ export interface HostsFileSpec {
   readonly entries: readonly HostsEntry[];
 }
 
-/** The node's own name resolves to its tailnet address: from it Proxmox takes the address that it publishes. */
+/** Makes the node's name resolve to its tailnet address, which Proxmox then advertises to the other nodes. */
 export function hostsFile({ node, address, before, entries }: HostsFileSpec): Step {
   const now = before === undefined ? "" : ` (${before} becomes ${node}.lan)`;
   return {
@@ -41,7 +41,7 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
   };
 }
 
-/** Edits /etc/hosts, whose text is `before`, after a copy of it was made. */
+/** Backs up /etc/hosts, whose current text is `before`, and writes the entries into it. */
 export async function writeHosts(host: Host, before: string, entries: readonly HostsEntry[]): Promise<void> {
   const backup = `${BACKUPS}/hosts-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
   await host.change({ what: `edit ${HOSTS}`, undo: `cp ${backup} ${HOSTS}` }, async (writer) => {
@@ -52,7 +52,7 @@ export async function writeHosts(host: Host, before: string, entries: readonly H
 
 const HOSTS = "/etc/hosts";
 
-/** cloud-init writes /etc/hosts anew at each boot: what it writes must say the same. */
+/** cloud-init regenerates /etc/hosts at every boot, so its template needs the same entries. */
 export function hostsTemplate({ entries }: { readonly entries: readonly HostsEntry[] }): Step {
   return {
     name: "cloud-init",
@@ -76,12 +76,11 @@ export function hostsTemplate({ entries }: { readonly entries: readonly HostsEnt
   };
 }
 
-/** True when tailmox has lines in the template. */
 export async function hasTemplateLines(reader: Pick<Reader, "text">): Promise<boolean> {
   return readBlock((await reader.text(HOSTS_TEMPLATE)) ?? "") !== undefined;
 }
 
-/** Takes tailmox's lines out of the template again. */
+/** Removes tailmox's entries from the template. */
 export async function cleanTemplate(host: Host): Promise<void> {
   const text = await restoredTemplate(host);
   if (text === undefined) return;
@@ -90,7 +89,9 @@ export async function cleanTemplate(host: Host): Promise<void> {
   );
 }
 
-/** The saved template where nobody else edited it since; else what is there, without our lines. */
+/**
+ * Returns the backup if the template has not been edited since, and otherwise the template without tailmox's entries.
+ */
 async function restoredTemplate(host: Host): Promise<string | undefined> {
   const now = (await host.text(HOSTS_TEMPLATE)) ?? "";
   const entries = readBlock(now);
@@ -102,13 +103,16 @@ async function restoredTemplate(host: Host): Promise<string | undefined> {
   return withoutBlock(now);
 }
 
-/** What /etc/hosts becomes, and the address that the node's name has then. */
+/** The restored text of /etc/hosts, and the address to which the node's name then resolves. */
 interface RestoredHosts {
   readonly text: string;
   readonly address: string;
 }
 
-/** undefined when tailmox has no lines there. Throws E_UNDO_HOSTS when the node's name would be nowhere after it. */
+/**
+ * Returns undefined if /etc/hosts has no entries from tailmox. Throws E_UNDO_HOSTS if the node's name would not resolve
+ * without them.
+ */
 export async function planRestoredHosts(reader: Reader, node: string): Promise<RestoredHosts | undefined> {
   const now = (await reader.text(HOSTS)) ?? "";
   const text = undoHosts(now, (await savedHosts(reader)) ?? "");
@@ -125,7 +129,7 @@ export async function planRestoredHosts(reader: Reader, node: string): Promise<R
   );
 }
 
-/** The last one that was saved before tailmox had lines in it. */
+/** Returns the newest backup that has no entries from tailmox. */
 async function savedHosts(reader: Reader): Promise<string | undefined> {
   const names = (await reader.list(BACKUPS)).filter((name) => name.startsWith("hosts-"));
   for (const name of names.reverse()) {

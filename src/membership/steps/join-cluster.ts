@@ -1,3 +1,18 @@
+// A join replaces this host's /etc/pve, so it must either complete or be rolled back, even if tailmox is killed or the
+// power fails. The plan (src/membership/up/plan.ts) runs three steps for it, and holds the cluster lock throughout.
+//
+// 1. `armGuardStep` takes the lock, checks the cluster again, makes a backup and arms the automatic rollback.
+// 2. `joinCluster` authorizes this host's key, imports its guests, and runs `pvecm add` in a systemd unit.
+// 3. `namesEverywhere` updates /etc/hosts on all nodes and releases the lock.
+//
+// The host moves through these states, which are recorded in /var/lib/tailmox/guard:
+//
+// - Joining: armed.json and the file `joining` exist. If pvecm fails, `undoJoin` rolls back the cluster and this host.
+//   If tailmox or the host dies, a timer runs `runGuard`, which restores this host unless it is a quorate node or is
+//   still unchanged. The next `up` then removes the entry that the cluster may have kept.
+// - Joined: systemd removes `joining` as soon as pvecm reports success. From then on, nothing restores this host.
+// - Done: `up` has verified the cluster and disarmed the rollback. The backup is kept.
+
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import type { Argv, Host, HostKey, Writer } from "../../host/host.ts";
@@ -23,28 +38,28 @@ export interface JoinSpec {
   readonly through: { readonly name: string; readonly address: string };
   readonly node: string;
   readonly address: string;
-  /** Root's shell on that member, and the key that its sshd presents. */
+  /** A root connection to the node in `through`, and the host key of its sshd. */
   readonly member: Host;
   readonly hostKey: HostKey;
-  /** Shells of other hosts, of which one may be in a cluster that an earlier join did not get into. */
+  /** Connections to other hosts. An earlier, failed join may have left imported files in one of their clusters. */
   readonly others?: readonly Host[];
   readonly timeoutMs: number;
-  /** Asks the member where it stands: what the cluster says when the join has failed. */
+  /** Asks that node for the state of the cluster after a failed join. */
   readonly askMember: () => Promise<ClusterStatus | undefined>;
-  /** Takes this host out of the cluster's node list again, by way of the member. */
+  /** Removes this host from the cluster's node list, through that node. */
   readonly takeOut: () => Promise<void>;
-  /** It is this host's turn to join; let go when the join has failed. */
+  /** The lock is already held. This step releases it only if the join fails. */
   readonly turn: Pick<JoinLock, "release" | "members">;
-  /** The node id that makes the ring shortest; absent: Proxmox chooses. */
+  /** The node ID that gives the shortest ring. Without it, Proxmox chooses one. */
   readonly ringPlace?: RingPosition;
-  /** Such as "guests 100, 101": what comes along, in the plan's own line. */
+  /** Names the imported guests in the step's title, such as "guests 100, 101". */
   readonly brings?: string | undefined;
 }
 
-/** The systemd unit that pvecm runs in: one for each run of tailmox. */
+/** The systemd unit in which pvecm runs. Each run of tailmox has its own. */
 export const JOIN_UNIT = `tailmox-join-${process.pid}`;
 
-/** This host becomes a member: `pvecm add`, watched, with a deadline. Source: docs/facts/proxmox.md#join. */
+/** Runs `pvecm add` with a deadline, and rolls back if it fails. Source: docs/facts/proxmox.md#join. */
 export function joinCluster(spec: JoinSpec): Step {
   const { cluster, through, ringPlace, brings } = spec;
   const place = ringPlace ? ` (node ID ${ringPlace.nodeid})` : "";
@@ -55,16 +70,16 @@ export function joinCluster(spec: JoinSpec): Step {
     usually: "usually 10-20 s",
     check: async (host) => {
       const place = await readMembership(host);
-      // Its own cluster of one, which it leaves first, may bear the same name.
+      // The host's own single-node cluster, which an earlier step dissolves, may have the same name.
       return place.kind === "member" && isSameCluster(place.cluster, cluster) && place.cluster.quorate;
     },
     do: async (host, doing) => {
-      // One change from pvecm's start to the undo's end: a Ctrl-C must not leave half of it.
+      // The join and its rollback are one change, so that Ctrl-C cannot stop them halfway.
       const change = { what: `join "${cluster.name}"`, undo: "systemctl start tailmox-guard" };
       return await host
         .change(change, () => join(host, spec, doing))
         .catch(async (error: unknown) => {
-          // A lock that cannot be given back ends by itself. After a join that succeeded the names follow under it.
+          // If the release fails, the lock expires by itself.
           await spec.turn.release().catch(() => undefined);
           throw error;
         });
@@ -96,22 +111,25 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
       },
     );
     const output = readJoinOutput(result.stdout, result.stderr);
-    // pvecm exits 0 on failure too; its last line is what counts (docs/facts/proxmox.md#join).
-    // A quorate member that lacks only its certificate gets it, and is not thrown out again.
+    // pvecm exits with 0 even if it fails, so only its last line counts (docs/facts/proxmox.md#join). A quorate node
+    // that lacks only its certificate is completed instead of being rolled back.
     if (!output.added && !(await isQuorateNode(host))) {
       throw await explain(host, { ...spec, forgetKey }, result, output, doing);
     }
     joined = { node };
     return `joined${await carryKeys(host)}`;
   } finally {
-    // After the undo, since a cluster that still counts this host cannot write its files. Where it cannot be done now,
-    // the timer does it.
+    // This comes after the rollback, because /etc/pve may be read-only while the cluster still counts this host's vote.
+    // If it fails, the grant's timer removes the key.
     const takeAway = { what: `take the root key of ${node} away`, undo: "nothing" };
     await member.change(takeAway, (there) => withdrawKey(there, grant, { joined })).catch(() => undefined);
   }
 }
 
-/** The key that pvecm logs in with. Proxmox makes it at every boot; else as it would (docs/facts/proxmox.md#create). */
+/**
+ * Returns the key with which pvecm logs in. Proxmox creates it at boot; if it is missing, this creates it in the same
+ * way (docs/facts/proxmox.md#create).
+ */
 async function ownKey(writer: Writer): Promise<string> {
   const before = await readRootKey(writer);
   if (before !== undefined) return before;
@@ -126,7 +144,7 @@ async function ownKey(writer: Writer): Promise<string> {
 
 const ROOT_KEY = "/root/.ssh/id_rsa";
 
-/** `force`: Proxmox refuses a host with guests, whose numbers are kept free by now. */
+/** Without `force`, Proxmox refuses a host that has guests. Their VMIDs have been reserved in the cluster by now. */
 async function add(
   writer: Writer,
   spec: JoinSpec & { readonly force: boolean },
@@ -154,27 +172,26 @@ async function add(
 }
 
 /**
- * The id as planned, unless somebody took it since: Proxmox does not refuse one that is taken, and two nodes of one id
- * can bring the whole cluster down (docs/facts/proxmox.md#never-do-this). The members are those seen under the join
- * lock.
+ * Returns the planned node ID, unless another host has taken it since. Proxmox accepts a duplicate ID, which can bring
+ * the whole cluster down (docs/facts/proxmox.md#never-do-this). `members` must have been read under the lock.
  */
 function idNow(planned: number, members: readonly ClusterNode[]): number | undefined {
   return members.some(({ id }) => id === planned) ? idAtTheEnd(members) : planned;
 }
 
-/** pvecm runs ssh with root's own settings, which refuse an unknown host key when nobody can be asked. */
+/** pvecm runs ssh with root's own settings, which reject an unknown host key when there is no terminal. */
 async function trustHostKey(writer: Writer, address: string, { type, key }: HostKey): Promise<void> {
   const text = (await writer.text(KNOWN_HOSTS)) ?? "";
   const line = `${address} ${type} ${key}`;
   if (text.split("\n").includes(line)) return;
-  // An older key for this address would win, and ssh would refuse.
+  // An older key for the same address would make ssh refuse the connection.
   const others = text.split("\n").filter((other) => other !== "" && !other.startsWith(`${address} `));
   await writer.write(KNOWN_HOSTS, `${[...others, line].join("\n")}\n`, 0o600);
 }
 
 const KNOWN_HOSTS = "/root/.ssh/known_hosts";
 
-/** Root's authorized keys of before the join, from the guard's copy of them. */
+/** Completes the join, and imports root's previous authorized keys from the backup. */
 async function carryKeys(host: Host): Promise<string> {
   const armed = await readArmed(host);
   if (!armed) return "";
@@ -183,7 +200,7 @@ async function carryKeys(host: Host): Promise<string> {
   return added === 0 ? "" : `; imported ${added} of root's authorized keys`;
 }
 
-/** Takes the join back, and gives the error that says at which step it failed and what stands now. */
+/** Rolls back the join, and returns an error that names the failed stage and the resulting state. */
 async function explain(
   host: Host,
   spec: JoinSpec & Pick<UndoSpec, "forgetKey">,
@@ -193,7 +210,7 @@ async function explain(
 ): Promise<UserError> {
   doing(`stopped at "${output.stage}"; rolling back`);
   const undone = await undoJoin(host, { ...spec, unit: JOIN_UNIT });
-  // A host that may still be a member needs its guests there.
+  // If the host may still be a node, its guests must stay in the cluster.
   const inCluster = undone.left === undefined ? await revertImport(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;
   const now = `${undone.left === undefined ? "Rolled back: " : ""}${undone.words}${there}`;
@@ -218,17 +235,17 @@ async function explain(
   );
 }
 
-/** Keeps other hosts from joining the same cluster meanwhile. */
+/** Prevents other hosts from joining the same cluster at the same time. */
 export interface JoinLock {
-  /** Waits until it is this host's turn, and the cluster is whole then; throws when either does not come. */
+  /** Waits for the lock, and then for all votes. Throws if either takes too long. */
   take(doing: (words: string) => void): Promise<void>;
-  /** The members as they were under the lock; none before it is this host's turn. */
+  /** Returns the nodes as they were read under the lock, or none before it is taken. */
   members(): readonly ClusterNode[];
-  /** Lets the next one in. Does nothing when it is not this host's turn. */
+  /** Does nothing if the lock is not held. */
   release(): Promise<void>;
 }
 
-/** Before a join: this host will put itself back if it is not a quorate member in time. */
+/** Takes the lock and arms the rollback, which restores this host unless it becomes a quorate node in time. */
 export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
   const firesAfterMs = spec.joinTimeoutMs + AFTER_TIMEOUT_S * 1000;
   return {
@@ -236,10 +253,10 @@ export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
     title: "back up the configuration, and arm the automatic rollback",
     why: `if the join hangs, ${spec.node} is restored after ${timeSpan(firesAfterMs)}, or ${AFTER_BOOT_S} s after a reboot`,
     usually: "usually 2 s",
-    // Copies that are older than the join would bring back an older host.
+    // The backup is always made again, because an older one would restore an outdated configuration.
     check: async () => false,
     do: async (host, doing) => {
-      // Before the guard's clock runs: another host's join may take minutes.
+      // The lock is taken before the rollback's timer starts, because another host's join may take minutes.
       await turn.take(doing);
       doing("backing up the configuration");
       const change = { what: "arm the automatic rollback", undo: "systemctl start tailmox-guard" };
@@ -256,18 +273,18 @@ export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
 
 interface OwnEntrySpec {
   readonly node: string;
-  /** Of this host, on link 0. */
+  /** This host's address on link 0. */
   readonly address: string;
   readonly cluster: ClusterStatus;
   readonly through: { readonly name: string };
   readonly askMember: () => Promise<ClusterStatus | undefined>;
   readonly takeOut: () => Promise<void>;
-  /** Ends what the key may do that the earlier join has left there. */
+  /** Limits the root key that the earlier join left in the cluster. */
   readonly forgetKey: () => Promise<void>;
 }
 
 /**
- * The cluster forgets this host, which an earlier join left in its node list. Source:
+ * Removes the entry that an earlier join of this host left in the cluster's node list. Sources:
  * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#removing-a-node.
  */
 export function removeOwnEntry(spec: OwnEntrySpec): Step {

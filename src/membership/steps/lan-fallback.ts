@@ -6,7 +6,7 @@ import { orFail } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import lanFallback from "./lan-fallback.sh" with { type: "text" };
 
-/** A member by its tailnet address, with root's shell where there is one. */
+/** A node with its tailnet address, and a root connection if it is reachable. */
 interface HouseMember {
   readonly name: string;
   readonly address: string;
@@ -14,8 +14,8 @@ interface HouseMember {
 }
 
 /**
- * Members on one LAN learn each other's addresses there, and get the service that uses them while the tailnet is gone.
- * Undefined where all know what they have to; so it is with hosts that are each in a place of its own.
+ * Plans the step that gives nodes on the same LAN each other's LAN addresses, and the service that uses them while the
+ * tailnet is down. Returns undefined if nothing has to change, as when every node is at a different site.
  */
 export async function planLanFallbacks(members: readonly HouseMember[]): Promise<Step | undefined> {
   const housed = await Promise.all(
@@ -73,13 +73,13 @@ function install(host: Host, text: string): Promise<void> {
     await writer.write(UNIT_PATH, SERVICE, 0o644);
     await must(writer, ["systemctl", "daemon-reload"]);
     await must(writer, ["systemctl", "enable", "--quiet", UNIT]);
-    // It is for the boot after a power cut.
+    // The service is needed at the boot after a power failure, so it must be on disk.
     await must(writer, ["sync", "--file-system", UNIT_PATH]);
     await must(writer, ["systemctl", "restart", UNIT]);
   });
 }
 
-/** The unit counts as well: purging an earlier package deleted the file, and left the unit behind. */
+/** The unit is checked too, because purging an earlier package deleted the configuration and left the unit behind. */
 export async function hasLanFallback(host: Pick<Reader, "text">): Promise<boolean> {
   const texts = await Promise.all([LAN_FALLBACK_FILE, UNIT_PATH, SCRIPT_PATH].map((path) => host.text(path)));
   return texts.some((text) => text !== undefined);
@@ -88,7 +88,7 @@ export async function hasLanFallback(host: Pick<Reader, "text">): Promise<boolea
 export function removeLanFallback(host: Host): Promise<void> {
   return host.change({ what: `remove ${UNIT}`, undo: "tailmox up" }, async (writer) => {
     await writer.run(["systemctl", "disable", "--quiet", "--now", UNIT], { timeoutMs: 30_000 });
-    // The file last: while it is there, this can be done again.
+    // The configuration is removed last, so that an interrupted removal is found and repeated.
     for (const path of [UNIT_PATH, SCRIPT_PATH, LAN_FALLBACK_FILE]) await writer.remove(path);
     await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 30_000 });
   });
@@ -106,7 +106,10 @@ const UNIT = "tailmox-house.service";
 const UNIT_PATH = `/etc/systemd/system/${UNIT}`;
 const SCRIPT_PATH = "/var/lib/tailmox/house.sh";
 
-/** Not after corosync, which waits a minute at a boot without internet: that minute counts. */
+/**
+ * The service does not wait for corosync. Without internet, corosync's start takes a minute, and that minute should
+ * count towards the script's own delay.
+ */
 const SERVICE = `# Written by tailmox.
 [Unit]
 Description=tailmox: lets the members of this house use their LAN while the tailnet is gone
@@ -122,13 +125,15 @@ WantedBy=multi-user.target
 `;
 
 /**
- * In sh, as members need not have tailmox. It gives this host's own corosync the LAN as link 1, and touches neither
- * /etc/pve nor the votes: so corosync's key decides who is let in, and its count whether there is a quorum. It does so
- * once all of this has held for a minute, and ends when it has not held for as long:
- * - a member of this house is on the LAN, and does not answer in the tailnet;
- * - no member elsewhere is heard: members that hear only some of the others never agree on a ring
- *   (docs/facts/corosync.md#changing-links);
- * - the house has the majority of all votes.
- * It runs all the time: a host that kept its tailnet has to take part for one that has booted without.
+ * This is a shell script, because a node need not have tailmox. It adds the LAN as link 1 of the local corosync, and
+ * changes neither /etc/pve nor the votes, so corosync's key and vote count still decide on membership and quorum. It
+ * switches to the LAN once all of the following have held for a minute, and back once they have not held for as long:
+ * - A node at this site is on the LAN, but does not respond over the tailnet.
+ * - No node at another site is connected, because nodes that reach only some of the others never agree on a ring
+ *   (docs/facts/corosync.md#changing-links).
+ * - The site has a majority of the votes.
+ *
+ * It runs permanently, because a node that still has its tailnet must cooperate with one that has booted without it.
+ * The installed file is compared with this text, so any edit makes `up` install it again.
  */
 export const HOUSE_SCRIPT = lanFallback;

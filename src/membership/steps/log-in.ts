@@ -17,15 +17,15 @@ import {
 import { parseStatus, readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
 interface LoginSpec {
-  /** undefined: by a link that somebody opens. */
+  /** Without a key, the user logs in through a link. */
   readonly authKey: string | undefined;
-  /** undefined: Tailscale's own control server. */
+  /** Without a server, Tailscale's own control server is used. */
   readonly loginServer: string | undefined;
   readonly tag: string;
   readonly patience: LoginTimeouts;
 }
 
-/** A fresh login, by key or by link, with the settings that a cluster needs from the first moment on. */
+/** Logs in with an auth key or a link, and applies the settings that a cluster needs from the start. */
 export function logIn(spec: LoginSpec): Step {
   const way = spec.authKey === undefined ? ", using a login link" : "";
   return {
@@ -56,7 +56,7 @@ export function logIn(spec: LoginSpec): Step {
 }
 
 /**
- * Whoever opens the link must own the tag; both kinds of control server take the wish here
+ * The user who opens the link must own the tag. With a link, both Tailscale and Headscale accept the request for a tag
  * (docs/facts/tailscale.md#headscale).
  */
 async function loginByLink(
@@ -72,9 +72,9 @@ async function loginByLink(
 }
 
 /**
- * Which control server wants the tag asked for, and which refuses that for a key that carries it, cannot be
- * known beforehand (docs/facts/tailscale.md#headscale). The vendor's takes both, so there the tag is asked for at
- * once; on another one the key speaks first, and the tag is asked for only when the key brought none.
+ * Some control servers need the tag to be requested, and others reject that request if the key has the tag
+ * (docs/facts/tailscale.md#headscale). Tailscale's accepts both, so the tag is requested at once there. Any other
+ * server gets the key alone first, and the tag is requested only if the key had none.
  */
 async function loginByKey(
   host: Host,
@@ -99,7 +99,7 @@ async function loginByKey(
   const status = await running(host);
   if (status.self.tags.includes(spec.tag) || askFirst) return status;
   doing(`requesting ${spec.tag}`);
-  // Nobody can be connected through this login yet: it is seconds old. So a new login cuts nobody off.
+  // The login is only seconds old, so repeating it cannot disconnect anybody.
   const second = await attempt({ askForTag: true, again: true });
   return second.kind === "ok" ? await running(host) : status;
 }
@@ -111,7 +111,7 @@ function loginFlags(
   return [
     ...(spec.loginServer === undefined ? [] : [`--login-server=${spec.loginServer}`]),
     ...(again ? ["--force-reauth"] : []),
-    // Named even when empty, lest an earlier attempt's wish be taken for a setting to keep.
+    // The flag is passed even when it is empty, so that the tag of an earlier attempt is not kept as a setting.
     `--advertise-tags=${askForTag ? spec.tag : ""}`,
     "--accept-dns=false",
     "--accept-routes=false",
@@ -164,7 +164,7 @@ async function running(host: Host): Promise<TailnetStatus> {
   );
 }
 
-/** Builds without an updater of their own (a distribution's) refuse this setting: then there is none to fear. */
+/** A distribution's build has no updater and rejects this setting, which is harmless. */
 async function disableAutoUpdate(writer: Writer): Promise<void> {
   const argv = ["tailscale", "set", "--auto-update=false"] as const;
   const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 15_000 });
@@ -176,8 +176,8 @@ async function disableAutoUpdate(writer: Writer): Promise<void> {
 }
 
 /**
- * The key stands in no argument list, and in no folder: its file has lost its name before the key is written, so nothing
- * is left of it even when this process is killed. tailscale reads it by this process's descriptor, as often as it likes.
+ * Passes the key in a file that is unlinked before it is written, so the key appears in no argument list, and nothing
+ * remains if this process is killed. tailscale reads it through this process's file descriptor, as often as it needs.
  */
 async function withKeyFile<T>(key: string, use: (path: string) => Promise<T>): Promise<T> {
   const path = `/dev/shm/tailmox-${randomUUID()}`;
@@ -191,19 +191,18 @@ async function withKeyFile<T>(key: string, use: (path: string) => Promise<T>): P
   }
 }
 
-/** How long others are waited for while a host logs in, and how they are told. */
+/** Controls how a login waits for a person. */
 interface LoginTimeouts {
-  /** For a person who opens the login link or approves the host, in ms. */
+  /** How long to wait for somebody to open the login link or approve the host. */
   readonly personMs: number;
-  /** Shows a page that a person has to open. */
+  /** Shows a URL that somebody has to open. */
   readonly visit: (words: string, url: string) => void;
 }
 
 /**
- * `tailscale up`, which itself waits for ever, bounded: for the control server 60 s, for a person as long as
- * `patience` says, with the page shown that this person has to open. Settings that somebody else made are kept,
- * as `up` demands (docs/facts/tailscale.md#all-settings-or-none). A refusal counts when it comes twice. A Ctrl-C ends
- * the wait: throws E_INTERRUPTED.
+ * Runs `tailscale up`, which would otherwise wait forever, with timeouts: 60 s for the control server, and `personMs`
+ * for a person, who is shown the URL to open. Existing settings are repeated, as the command requires
+ * (docs/facts/tailscale.md#all-settings-or-none). A refusal is tried a second time. Ctrl-C throws E_INTERRUPTED.
  */
 export async function tailscaleUp(...attempt: Parameters<typeof attemptOnce>): Promise<LoginAnswer> {
   const answer = await attemptOnce(...attempt);
@@ -213,8 +212,8 @@ export async function tailscaleUp(...attempt: Parameters<typeof attemptOnce>): P
 }
 
 /**
- * tailscaled 1.102.3 may tell what became of the attempt before: right after a wrong key 3 of 60 good ones were refused
- * in its words, and taken a second later, keys for one use as well.
+ * tailscaled 1.102.3 can report the result of the previous attempt. Directly after a wrong key, 3 of 60 valid keys were
+ * refused with that key's error, and accepted a second later. That included single-use keys.
  */
 const STALE_MS = 1_000;
 
@@ -239,7 +238,7 @@ async function bounded(
   { personMs, visit }: LoginTimeouts,
   doing: (words: string) => void,
 ): Promise<Pick<RunResult, "exitCode" | "stderr"> & { waitingFor?: WaitingFor }> {
-  // Bounded a second time by its own flag: should tailmox die, it does not stay behind for ever.
+  // The command also gets its own timeout, so that it does not run forever if tailmox dies.
   const longestMs = Math.max(personMs, SERVER_MS) + 5_000;
   const argv: Argv = ["tailscale", "up", ...flags, `--timeout=${Math.ceil(longestMs / 1000)}s`];
   const ended = new AbortController();
@@ -267,7 +266,7 @@ async function bounded(
   }
 }
 
-/** Waits until an administrator has approved this host. Gives false when `personMs` have gone by. */
+/** Waits until an administrator has approved this host. Returns false after `personMs`. */
 async function untilApproved(
   reader: Reader,
   loginServer: string | undefined,
@@ -319,7 +318,7 @@ function stopped(): UserError {
   });
 }
 
-/** A host that is logged in and waits until an administrator of the tailnet approves it. Changes nothing. */
+/** Waits for a tailnet administrator to approve a host that is already logged in. It changes nothing. */
 export function awaitApproval(loginServer: string | undefined, patience: LoginTimeouts): Step {
   return {
     name: "approval",
@@ -338,7 +337,6 @@ export function awaitApproval(loginServer: string | undefined, patience: LoginTi
   };
 }
 
-/** For a login that ended here, too. */
 function notApproved(loginServer: string | undefined, { personMs }: LoginTimeouts): UserError {
   return new UserError("E_NOT_APPROVED", `this host was not approved within ${timeSpan(personMs)}`, {
     likely: "this tailnet requires approval for new devices",

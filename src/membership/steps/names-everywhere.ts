@@ -15,23 +15,22 @@ interface NamesEverywhereSpec {
   readonly node: string;
   readonly dnsName: string;
   readonly address: string;
-  /** The members that were seen to lack them; absent in a join, where all do. */
+  /** The nodes that are known to lack an entry. It is absent in a join, where all of them do. */
   readonly lackedBy?: readonly string[] | undefined;
   readonly reach: ReachNode;
-  /** After a join still this host's: two joiners must not edit one file at the same moment. */
+  /** After a join the lock is still held, so that two joining hosts do not edit the same file at once. */
   readonly turn: Pick<JoinLock, "release">;
 }
 
-/** Root's shell on a member, or in words why there is none. */
+/** Returns a root connection to a node, or the reason why there is none. */
 export type ReachNode = (member: ClusterNode) => Promise<Host | string>;
 
-/** After a join: every member knows the name of this host, and this host the names of all that are members now. */
+/** Adds this host's name to /etc/hosts on every node, and the names of all nodes on this host. */
 export function namesEverywhere(spec: NamesEverywhereSpec): Step {
   return {
     name: "node names",
     title: `add ${spec.node} to /etc/hosts on ${spec.lackedBy?.join(", ") ?? "the other nodes"}`,
     usually: "usually 2-5 s",
-    // What stands on the others is seen only when they are reached.
     check: async () => spec.lackedBy?.length === 0,
     do: async (host) => {
       try {
@@ -62,7 +61,7 @@ async function spread(host: Host, { node, dnsName, address, reach }: NamesEveryw
 }
 
 async function membersOf(host: Host): Promise<readonly ClusterNode[]> {
-  // pmxcfs has just been replaced: it may need a moment.
+  // pmxcfs has just been restarted, and may need a moment.
   const members = await poll(10_000, 500, async () => {
     const place = await readMembership(host).catch(() => undefined);
     return place?.kind === "member" ? place.cluster.members : undefined;
@@ -70,7 +69,7 @@ async function membersOf(host: Host): Promise<readonly ClusterNode[]> {
   return members ?? [];
 }
 
-/** undefined when the member knows all names now; else why not. */
+/** Returns undefined on success, and otherwise the reason. */
 async function nameOn(
   member: ClusterNode,
   members: readonly ClusterNode[],
@@ -81,7 +80,8 @@ async function nameOn(
     const shell = await reach(member);
     if (typeof shell === "string") return shell;
     await distributeNodeNames(shell, member, members);
-    // With the new host's ssh key, by which this member asks it after a power cut (src/membership/steps/corosync-order.ts).
+    // This also flushes the new host's SSH key, which the node's boot script needs after a power failure
+    // (src/membership/steps/corosync-order.ts).
     await shell.change({ what: "sync", undo: "nothing" }, syncDisk);
     return undefined;
   } catch (error) {
@@ -90,8 +90,8 @@ async function nameOn(
 }
 
 /**
- * The other members that were seen not to know all names: a run was cut off between join and names, or did not reach
- * them. Who cannot be asked is not among them.
+ * Returns the other nodes whose /etc/hosts is incomplete, because a run was interrupted after its join or could not
+ * reach them. Unreachable nodes are not included.
  */
 export async function whoLacksNames(
   node: string,
@@ -115,7 +115,7 @@ async function lacksNames(
   return text !== undefined && editHosts(text, namesForNode(text, member, members)) !== text;
 }
 
-/** A member knows the names of these members afterwards, and of no others by tailmox's own lines. */
+/** Replaces tailmox's entries on a node with the names of exactly these nodes. */
 export function distributeNodeNames(
   shell: Host,
   member: ClusterNode,
@@ -124,7 +124,7 @@ export function distributeNodeNames(
   return distributeNames(shell, (text) => namesForNode(text, member, members));
 }
 
-/** /etc/hosts, and the template that cloud-init writes it from at each boot. */
+/** Updates /etc/hosts, and the template from which cloud-init regenerates it at every boot. */
 export async function distributeNames(
   host: Host,
   namesFor: (text: string) => readonly HostsEntry[],

@@ -10,7 +10,7 @@ import {
 } from "../../tailnet/cli/serve.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 
-/** This host as one of those that answer for the Service: one name for the web pages of all members. */
+/** Advertises a Tailscale Service, which gives the web interfaces of all nodes one shared name. */
 export function offerService(name: ServiceName): Step {
   const { service, dnsName } = name;
   return {
@@ -23,8 +23,8 @@ export function offerService(name: ServiceName): Step {
       const argv: Argv = ["tailscale", "serve", `--service=${service}`, "--yes", "--https=443", WEB_TARGET];
       const change = { what: `offer ${service}`, undo: `tailscale serve clear ${service}` };
       const result = await host.change(change, (writer) => writer.run(argv, { timeoutMs: LONGEST_MS }));
-      // Whether it is approved is said by older facts, and exit 0 may mean that nothing was done
-      // (docs/facts/tailscale.md#serve).
+      // The command's message about approval is based on outdated information, and it may exit with 0 without doing
+      // anything (docs/facts/tailscale.md#serve).
       if (await isOffered(host, name)) return "advertised";
       const words = result.timedOut
         ? `tailscale serve did not finish within ${LONGEST_MS / 1000} s`
@@ -37,7 +37,6 @@ export function offerService(name: ServiceName): Step {
   };
 }
 
-/** Takes this host away from those that answer for a Service. */
 export function withdrawService(host: Host, service: string): Promise<void> {
   const change = { what: `tailscale serve clear ${service}`, undo: `tailmox up --service ${service}` };
   return host.change(change, async (writer) => {
@@ -45,21 +44,21 @@ export function withdrawService(host: Host, service: string): Promise<void> {
   });
 }
 
-/** undefined when tailscale does not answer in a form that tailmox knows. */
+/** Returns undefined if tailscale fails or its output cannot be parsed. */
 export async function askServicePort(reader: Reader, name: ServiceName): Promise<Port443 | undefined> {
   const argv = ["tailscale", "serve", "status", "--json"] as const;
   const { exitCode, stdout } = await reader.run(argv, { timeoutMs: 15_000 });
   return exitCode === 0 ? readServicePort(stdout, name) : undefined;
 }
 
-/** The Services at whose name this host serves the web page. */
+/** Returns the Services under which this host serves the web interface. */
 export async function askOwnServices(reader: Reader, hostDnsName: string): Promise<string[]> {
   const argv = ["tailscale", "serve", "status", "--json"] as const;
   const { exitCode, stdout } = await reader.run(argv, { timeoutMs: 15_000 });
   return exitCode === 0 ? servicesWithWebPage(stdout, hostDnsName) : [];
 }
 
-/** A host answers only when it both has the handler and advertises it (docs/facts/tailscale.md#services). */
+/** A host serves a Service only if it has the handler and also advertises it (docs/facts/tailscale.md#services). */
 async function isOffered(host: Host, name: ServiceName): Promise<boolean> {
   const [port, facts] = await Promise.all([askServicePort(host, name), readTailnet(host)]);
   const advertises = facts.kind === "answers" && facts.prefs.advertisedServices.includes(name.service);

@@ -9,16 +9,16 @@ import { publishAddress } from "../../pve/publish-address.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { distributeNames } from "./names-everywhere.ts";
 
-/** A host's own name and address, and those of the members of its cluster. */
+/** The entries that belong in a host's /etc/hosts. */
 interface OwnName {
   readonly self: HostsEntry;
   readonly members: readonly { readonly name: string; readonly link0: string }[];
-  /** pve-cluster was started while the name still stood there. */
+  /** Whether pve-cluster is running, because it started before the entry was lost. */
   readonly runs: boolean;
 }
 
 /**
- * The host's own name is in /etc/hosts again, and pve-cluster runs, which does not start without it
+ * Restores the host's own entry in /etc/hosts, and starts pve-cluster, which cannot start without it
  * (docs/facts/proxmox.md#name-and-address).
  */
 export function ownNameBack({ self, members, runs }: OwnName): Step {
@@ -45,9 +45,9 @@ export function ownNameBack({ self, members, runs }: OwnName): Step {
 }
 
 /**
- * After a boot without /etc/pve most of Proxmox's services have failed. One of them, pve-guests, starts guests and
- * shuts them down in good order later, and takes no start by hand: so another unit wants them. Nobody waits for them,
- * since guests may take minutes. Gives their names.
+ * Starts the Proxmox services that failed at a boot without /etc/pve, and returns their names. pve-guests, which starts
+ * the guests and later shuts them down cleanly, refuses a manual start, so a transient unit pulls them all in. This
+ * does not wait for them, because guests can take minutes.
  */
 async function startFailed(writer: Writer): Promise<string[]> {
   const list = ["systemctl", "list-units", "--failed", "--plain", "--no-legend", "pve*.service"] as const;
@@ -63,8 +63,8 @@ async function startFailed(writer: Writer): Promise<string[]> {
 }
 
 /**
- * What a host has lost whose pve-cluster cannot start for want of its own name; undefined on all others. Throws
- * E_PVE_DOWN where nobody knows the address.
+ * Returns the missing entries if pve-cluster is down because the host's name does not resolve. Throws E_PVE_DOWN if the
+ * host's address cannot be determined.
  */
 export async function readLostName(host: Reader): Promise<OwnName | undefined> {
   if (await isMounted(host)) return undefined;

@@ -11,7 +11,7 @@ import {
 } from "../../tailnet/cli/login.ts";
 import { type HurtfulSetting, hurtfulSettings, readTailnet } from "../../tailnet/cli/tailnet.ts";
 
-/** Tailscale from the vendor's apt repository. Source: docs/facts/tailscale.md#installation. */
+/** Installs Tailscale from its own apt repository. Source: docs/facts/tailscale.md#installation. */
 export function installTailscale(codename: Codename): Step {
   return {
     name: "install Tailscale",
@@ -51,7 +51,7 @@ export function removePackage(host: Host): Promise<void> {
 
 async function installPackage(writer: Writer, doing: (words: string) => void): Promise<void> {
   doing("updating the package list");
-  // This list only: Proxmox's enterprise repository fails without subscription, and is not our business.
+  // Only this repository is updated, because Proxmox's enterprise repository fails without a subscription.
   await apt(writer, [
     "update",
     "-o",
@@ -66,7 +66,7 @@ async function installPackage(writer: Writer, doing: (words: string) => void): P
 }
 
 async function apt(writer: Writer, words: readonly string[]): Promise<void> {
-  // Another apt may hold the lock (unattended upgrades): waiting is right, for ever is not.
+  // Another apt, such as unattended-upgrades, may hold the lock for a while.
   const argv: Argv = ["apt-get", "-o", "DPkg::Lock::Timeout=120", ...words];
   const result = await writer.run(argv, {
     timeoutMs: 420_000,
@@ -76,7 +76,7 @@ async function apt(writer: Writer, words: readonly string[]): Promise<void> {
     .concat(result.stderr)
     .split("\n")
     .filter((line) => /^(?:E|W|Err)[: ]/.test(line));
-  // apt-get update exits 0 when a repository could not be reached.
+  // apt-get update exits with 0 even if a repository is unreachable.
   if (result.exitCode === 0 && !(words[0] === "update" && broken.length > 0)) return;
   throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${words[0]} failed`, {
     likely: broken.slice(-3).join("\n") || result.stderr.trim() || "apt printed nothing",
@@ -96,7 +96,6 @@ async function runningVersion(host: Host): Promise<string> {
   });
 }
 
-/** tailscaled running, now and after each boot. */
 export function startTailscaled(): Step {
   return {
     name: "start tailscaled",
@@ -129,7 +128,7 @@ function down(likely: string): UserError {
   });
 }
 
-/** A login that was taken down by `tailscale down`: up again, with the settings that it has. */
+/** Reconnects after `tailscale down`, with the existing settings. */
 export function resumeTailscale(): Step {
   return {
     name: "tailscale up",
@@ -142,7 +141,7 @@ export function resumeTailscale(): Step {
     },
     do: async (host) => {
       await host.change({ what: "tailscale up", undo: "tailscale down" }, async (writer) => {
-        // Without any flag: with one, `up` would ask for all settings (docs/facts/tailscale.md#all-settings-or-none).
+        // With any flag, the command would demand all settings (docs/facts/tailscale.md#all-settings-or-none).
         const result = await writer.run(["tailscale", "up"], { timeoutMs: 30_000 });
         if (result.exitCode === 0) return;
         throw new UserError("E_TAILSCALE_DOWN", "Tailscale did not reconnect", {
@@ -156,7 +155,7 @@ export function resumeTailscale(): Step {
 }
 
 /**
- * Switches off one setting of an existing login. `tailscale set` touches nothing else
+ * Disables one setting of an existing login. `tailscale set` changes nothing else
  * (docs/facts/tailscale.md#command-line).
  */
 export function changeSetting({ name, why }: HurtfulSetting, { mayLoseSsh }: { mayLoseSsh: boolean }): Step {

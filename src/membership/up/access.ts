@@ -14,13 +14,14 @@ type Named = Pick<KnownPeer["peer"], "name" | "address">;
 
 interface About {
   readonly node: string;
-  /** What its node name resolves to now. */
+  /** The addresses to which the node's name resolves now. */
   readonly resolvesTo: readonly string[];
 }
 
 /**
- * Throws E_FIREWALL_LOCKOUT where Proxmox's firewall would lock out somebody who reaches this host now, once its node
- * name is its tailnet address: by its own configuration when it creates, by the cluster's when it joins.
+ * Throws E_FIREWALL_LOCKOUT if the Proxmox firewall would lock out somebody who can reach this host now, once the
+ * node's name resolves to its tailnet address. A join is checked against the cluster's rules, and a new cluster against
+ * this host's own.
  */
 export async function assertWayIn(
   host: Host,
@@ -33,7 +34,7 @@ export async function assertWayIn(
     decision.kind === "join"
       ? known.find(({ peer }) => peer.address === decision.through.address)
       : undefined;
-  // Always there: without a shell on a member there is no join.
+  // A join is decided only with a connection to the node, so this is always set.
   const source = decision.kind === "create" ? host : member?.contact.shell;
   if (!source) return;
   const peers = known.map(({ peer }) => peer);
@@ -46,7 +47,7 @@ export async function assertWayIn(
   );
 }
 
-/** The same by the firewall's files on `source`, which is `member` where that is not this host. */
+/** Checks for a lockout against the firewall files on `source`. `member` is its name if it is not this host. */
 export async function assertNotLockedOut(
   host: Host,
   source: Reader,
@@ -80,7 +81,9 @@ async function readSessions(host: Host, about: About, peers: readonly Named[]): 
   return sessions.filter(({ from }, index) => sessions.findIndex((other) => other.from === from) === index);
 }
 
-/** The network of the node's name, as Proxmox takes it now; else the one that leads out. */
+/**
+ * Returns the network that the node's name resolves to, which Proxmox allows now, or else that of the default route.
+ */
 async function ownLan(
   host: Host,
   lans: readonly Lan[],
@@ -88,7 +91,7 @@ async function ownLan(
 ): Promise<Lan | undefined> {
   const named = lans.find(({ address }) => resolvesTo.includes(address) && !inTailnetRange(address));
   if (named) return named;
-  // Any address of the internet will do: only the route is read, and nothing is sent.
+  // Any public address will do, because this only looks up the route and sends nothing.
   const { stdout } = await host.run(["ip", "-json", "route", "get", "192.0.2.1"], { timeoutMs: 5_000 });
   const [route] = routeJson.safeParse(parseJson(stdout)).data ?? [];
   return lans.find(({ address }) => address === route?.prefsrc);
@@ -110,8 +113,8 @@ function lockout(out: readonly AdminSession[], member: string | undefined): User
 const routeJson = z.array(z.object({ prefsrc: z.string().optional() }));
 
 /**
- * The addresses that people reach this host from: by the session that started this program, and because sudo and tmux
- * remove that, by all ssh sessions and connections to the web page. None at a console.
+ * Returns the addresses from which administrators are connected. sudo and tmux remove SSH_CONNECTION, so all SSH
+ * sessions and connections to the web interface are included as well. A console session has no address.
  */
 export async function readAdministrators(
   reader: Pick<Reader, "run">,
@@ -121,20 +124,20 @@ export async function readAdministrators(
     reader.run(["who"], { timeoutMs: 5_000 }),
     reader.run(["ss", "-Htn", "state", "established", LOGIN_PORTS], { timeoutMs: 5_000 }),
   ]);
-  // SSH_CONNECTION: client address, client port, server address, server port.
+  // The fields of SSH_CONNECTION are the client's address and port, and the server's address and port.
   const all = [ssh?.split(" ")[0] ?? "", ...parseWho(who.stdout), ...parseSs(ss.stdout)];
   return [...new Set(all)].filter((one) => isIP(one) !== 0);
 }
 
-/** ssh, the web page with its shell, and the same by tailscale serve. */
+/** These are the ports of SSH, of the web interface with its shell, and of `tailscale serve`. */
 const LOGIN_PORTS = "( sport = :22 or sport = :8006 or sport = :443 )";
 
-/** The places in the last column of `who`, which may be names. */
+/** Returns the remote hosts in the last column of `who`. They may be names instead of addresses. */
 export function parseWho(text: string): string[] {
   return [...text.matchAll(/\(([^()\s]+)\)[ \t]*$/gm)].map(([, from = ""]) => from.replace(/%.*$/, ""));
 }
 
-/** The other ends of connections, without those that this host has with itself. */
+/** Returns the remote addresses in the output of `ss`, except for this host's connections to itself. */
 export function parseSs(text: string): string[] {
   return text.split("\n").flatMap((line) => {
     const [own, peer] = line.trim().split(/\s+/).slice(2, 4).map(withoutPort);
@@ -142,7 +145,7 @@ export function parseSs(text: string): string[] {
   });
 }
 
-/** 192.0.2.1:22, [2001:db8::1]:22, [fe80::1%vmbr0]:22, and [::ffff:192.0.2.1]:22, as a socket for both kinds has it. */
+/** Accepts 192.0.2.1:22, [2001:db8::1]:22, [fe80::1%vmbr0]:22, and the dual-stack form [::ffff:192.0.2.1]:22. */
 function withoutPort(end: string): string {
   return end.replace(/:\d+$/, "").replace(/^\[(?:::ffff:(?=\d+\.))?|(?:%[^%\]]*)?\]$/g, "");
 }

@@ -18,15 +18,15 @@ import { acceptKey, keyIsKept, withdrawKey } from "../steps/authorize.ts";
 
 export interface AdmitOptions {
   readonly tag: string;
-  /** Only this one: its name or address in the tailnet; undefined: any host, after a question. */
+  /** Restricts the request to the host with this tailnet name or address. */
   readonly peer: string | undefined;
-  /** Only the host with this root key, as ssh-keygen -l shows it. */
+  /** Restricts the request to the host with this root key, as `ssh-keygen -l` prints it. */
   readonly fingerprint: string | undefined;
-  /** How long to wait for a host to ask, and then again for its join. */
+  /** How long to wait for a request, and then again for the join. */
   readonly waitMs: number;
   readonly yes: boolean;
   readonly dryRun: boolean;
-  /** The version of this tailmox; peers compare it with theirs. */
+  /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
 }
 
@@ -39,8 +39,8 @@ export interface AdmitResult {
 }
 
 /**
- * Lets a tagged host into this member's cluster without a password: accepts its root key for the time of its join.
- * Throws E_ADMIT_NO_MEMBER, E_ADMIT_NOBODY, E_NOT_AGREED or E_ADMIT_FAILED; the key is gone again then.
+ * Lets a tagged host join without a password, by accepting its root key while it joins. If this throws
+ * E_ADMIT_NO_MEMBER, E_ADMIT_NOBODY, E_NOT_AGREED or E_ADMIT_FAILED, the key is no longer accepted.
  */
 export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<AdmitResult> {
   const phase = ui.progress.phase("Host", "checking this node");
@@ -71,8 +71,8 @@ export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<
 }
 
 /**
- * The first host that asks and gets a yes. After a no that address is ignored, and the next host is shown: the first
- * one must not block the others.
+ * Returns the first host whose request the user approves. A refused address is ignored from then on, so that it cannot
+ * block other hosts.
  */
 export async function findApplicant(
   look: () => Promise<Seen>,
@@ -93,7 +93,7 @@ export async function findApplicant(
     if (applicant) {
       phase.ok(`${applicant.name} is asking to join (${describe(applicant)})`);
       const plan = planFor(applicant, cluster, options);
-      // Where one host was named, a no ends it.
+      // If the user named a host, refusing it ends the command.
       if (!ask || options.yes || options.dryRun || options.peer !== undefined) {
         await agreed(plan, options, ui);
         return applicant;
@@ -133,7 +133,7 @@ function planFor(applicant: Applicant, cluster: ClusterStatus, { waitMs }: Admit
   };
 }
 
-/** Accepting and removing the key is one change: Ctrl-C ends it early, and always removes the key. */
+/** Accepting and removing the key are one change, so the key is removed even if Ctrl-C ends the wait. */
 function letIn(
   host: Host,
   applicant: Applicant,
@@ -191,7 +191,6 @@ function noMember(node: string): UserError {
 
 function nobody(wanted: string, { applicants, silent }: Seen, { tag, waitMs }: AdmitOptions): UserError {
   const others = [
-    // With another key or name than --fingerprint and --peer say.
     ...applicants.map(
       (one) =>
         `${one.name} (${one.address}, ${one.fingerprint}) is asking to join, but does not match --peer or --fingerprint`,
@@ -218,9 +217,9 @@ function failed(node: string, end: Exclude<JoinEnd, { kind: "joined" }>): UserEr
   });
 }
 
-/** A host that asks to join, by its own answers. */
+/** A host that asks to join, as it describes itself. */
 export interface Applicant {
-  /** First label of its DNS name in the tailnet. */
+  /** The first label of its DNS name in the tailnet. */
   readonly name: string;
   readonly address: string;
   /** Its Proxmox node name. */
@@ -228,18 +227,18 @@ export interface Applicant {
   readonly pve: string;
   readonly tailmox: string;
   readonly guests: number | undefined;
-  /** Root's public key, type and key. */
+  /** Root's public key, with its type. */
   readonly key: string;
   readonly fingerprint: string;
 }
 
 interface Seen {
   readonly applicants: readonly Applicant[];
-  /** Tagged hosts that are not members, and do not ask. */
+  /** The tagged hosts that are neither in the cluster nor asking to join. */
   readonly silent: readonly string[];
 }
 
-/** Which tagged hosts ask to join. The tunnel proves who answers at an address. */
+/** Finds the tagged hosts that ask to join. The tunnel authenticates the address from which each answer comes. */
 async function readApplicants(
   host: Host,
   { tag, cluster }: { tag: string; cluster: ClusterStatus },
@@ -271,26 +270,26 @@ function applicantOf(
   return { name, address, node, pve, tailmox, guests, key, fingerprint: fingerprint(key) };
 }
 
-/** How a join that was let in ended. */
+/** The outcome of an authorized join. */
 export type JoinEnd =
   | { readonly kind: "joined"; readonly cluster: ClusterStatus }
-  /** tailmox there has ended, and the host is no member. */
+  /** tailmox has exited on the host, and the host has not joined. */
   | { readonly kind: "given up"; readonly listed: boolean }
   | { readonly kind: "time over"; readonly listed: boolean }
   | { readonly kind: "stopped"; readonly listed: boolean };
 
 interface Watch {
   readonly untilMs: number;
-  /** The cluster as this member sees it; undefined while it cannot tell. */
+  /** Reads the cluster's state on this node. Returns undefined while it is unavailable. */
   readonly look: () => Promise<ClusterStatus | undefined>;
-  /** Whether pvecm has written the joiner's key into the cluster's list, which it does last. */
+  /** Reports whether pvecm has added the host's key to the cluster permanently, which is its last step. */
   readonly keyIsKept: () => Promise<boolean>;
   readonly ask: (address: string) => Promise<BeaconAnswer>;
   readonly doing: (words: string) => void;
   readonly everyMs?: number;
 }
 
-/** Watches a join until it has ended, for a bounded time. */
+/** Watches a join until it ends or the time is up. */
 export async function watchJoin({ node, address }: Applicant, watch: Watch): Promise<JoinEnd> {
   const deadline = clock.monotonic() + watch.untilMs;
   let refusals = 0;
@@ -299,7 +298,7 @@ export async function watchJoin({ node, address }: Applicant, watch: Watch): Pro
     const [cluster, answer] = await Promise.all([watch.look(), watch.ask(address)]);
     const member = cluster?.members.find(({ link0 }) => link0 === address);
     listed = cluster ? member !== undefined : listed;
-    // Refused: the host is up, and no tailmox runs on it any more. Silence proves nothing.
+    // A refusal shows that the host is up and that tailmox has exited there. Silence proves nothing.
     refusals = isRefused(answer) ? refusals + 1 : 0;
     const isOver = refusals >= REFUSALS;
     if (cluster && member?.online && isWhole(cluster) && (isOver || (await watch.keyIsKept()))) {
@@ -313,7 +312,7 @@ export async function watchJoin({ node, address }: Applicant, watch: Watch): Pro
   }
 }
 
-/** One may be chance: a port that is being released. */
+/** A single refusal may only mean that the port is being released. */
 const REFUSALS = 3;
 
 function isRefused({ echoes }: BeaconAnswer): boolean {

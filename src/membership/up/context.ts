@@ -13,9 +13,9 @@ import type { LocalNode } from "../../pve/node.ts";
 import type { Membership, Peer } from "../../pve/types.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
-/** What `tailmox up` was asked, after reading argv, environment and files. */
+/** The options of `tailmox up`, from its arguments, its environment and the files that they name. */
 export interface UpOptions {
-  /** The version of this tailmox; peers compare it with theirs. */
+  /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
   readonly authKey: string | undefined;
   readonly loginServer: string | undefined;
@@ -23,38 +23,38 @@ export interface UpOptions {
   readonly clusterName: string;
   readonly create: boolean;
   readonly join: string | undefined;
-  /** Peers that a create may ignore although nothing is known of them: names or addresses. */
+  /** The names or addresses of peers whose unknown state does not prevent creating a cluster. */
   readonly without: readonly string[];
   readonly passwords: Passwords;
-  /** undefined: serve where the tailnet can, else none. */
+  /** The default is "serve" if the tailnet supports it, and otherwise "none". */
   readonly web: WebKind | undefined;
-  /** "svc:tailmox": offered after the join; undefined: none. */
+  /** The Tailscale Service to advertise after the join, such as "svc:tailmox". */
   readonly service?: string | undefined;
-  /** Ends when Tailscale is logged in and the certificate is fetched. */
+  /** Stops after logging in to Tailscale and fetching the certificate. */
   readonly staging: boolean;
   readonly acceptRisks: readonly Risk[];
   readonly yes: boolean;
   readonly dryRun: boolean;
-  /** How long a person may take to open a login link, or to approve this host. */
+  /** How long a person may take to open the login link or to approve this host. */
   readonly loginTimeoutMs: number;
-  /** How long to look for peers when none is visible at first. */
+  /** How long to wait for peers if none is visible at first. */
   readonly peerWaitMs: number;
-  /** How long to wait for others: a founder that creates, hosts that join before this one. */
+  /** How long to wait for another host to create the cluster or to finish its join. */
   readonly waitMs: number;
-  /** Give this host's guests free numbers where the cluster uses theirs. */
+  /** Gives this host's guests free VMIDs if the cluster already uses theirs. */
   readonly renumber: boolean;
-  /** How long a join may take before it is ended. */
+  /** How long a join may take before it is rolled back. */
   readonly joinTimeoutMs: number;
 }
 
 export interface UpUi extends Ui {
-  /** Answers peers while `up` runs, once this host is in the tailnet. */
+  /** Answers other hosts while `up` runs, once this host is in the tailnet. */
   readonly beacon?: Beacon;
-  /** The step that gives the members timers for these distances; undefined where those that they have will do. */
+  /** Plans corosync timeouts that suit these latencies. Returns undefined if the current ones do. */
   readonly fitTimers?: (member: Reader, mesh: Mesh) => Promise<Step | undefined>;
 }
 
-/** This host in its tailnet, and what was asked of it. */
+/** What the phases of `up` share once this host is in the tailnet. */
 export interface UpContext {
   readonly host: Host;
   readonly own: LocalFacts;
@@ -63,55 +63,56 @@ export interface UpContext {
   readonly ui: UpUi;
 }
 
-/** This host as the others will know it. */
+/** Returns this host's name and address, as the other nodes will know them. */
 export function selfIn({ own, tailnet }: Pick<UpContext, "own" | "tailnet">): HostsEntry {
   return { name: own.node.name, address: tailnet.address, dnsName: tailnet.status.self.dnsName };
 }
 
-/** What this host is, before anything is changed. */
+/** The state of this host before anything is changed. */
 export interface LocalFacts {
   readonly node: LocalNode;
   readonly place: Membership;
   readonly facts: HostFacts;
 }
 
-/** What else of this host matters before it is clustered; printed by --json. */
+/** Further facts that matter before this host joins a cluster. They are part of the output of --json. */
 export interface HostFacts {
-  /** What its node name resolves to now, without loopback addresses. */
+  /** The addresses to which the node's name resolves now, except for loopback addresses. */
   readonly resolvesTo: readonly string[];
   readonly guests: number | undefined;
   readonly storages: readonly string[];
   readonly haResources: readonly string[];
   readonly qdevice: boolean;
   readonly ceph: boolean;
-  /** The datacenter's firewall is switched on. */
+  /** Whether the datacenter's firewall is enabled. */
   readonly firewall: boolean;
   readonly clock: ClockSync;
-  /** Where copies of /etc/pve go; undefined when df does not say. */
+  /** The free space for configuration backups, if df reports it. */
   readonly freeBytes: number | undefined;
-  /** What of its own network lies in 100.64.0.0/10 and would be cut off by tailscaled's firewall, in words. */
+  /**
+   * Describes the parts of this host's network that are in 100.64.0.0/10, which tailscaled's firewall would cut off.
+   */
   readonly providersNat: readonly string[];
-  /** Gateways and name servers that are guests of this very host, in words. */
+  /** Describes the gateways and DNS servers that are guests of this host. */
   readonly routerGuests: readonly string[];
 }
 
-/** This host in its tailnet. */
 export interface LocalTailnet {
   readonly status: TailnetStatus;
   readonly prefs: Prefs;
   readonly address: string;
 }
 
-/** A peer with all that is known of it, and the way to ask it again. */
+/** Everything that is known about a peer, and the means to contact it again. */
 export interface KnownPeer {
   readonly peer: Peer;
   readonly reach: Reach;
   readonly contact: Contact;
-  /** What it sees of the other members of its cluster, where it was asked already. */
+  /** Its measurement of the links to the other nodes of its cluster, if that has been started. */
   readonly around?: Promise<HostProbe | undefined>;
 }
 
-/** What `up` does only with --accept-risk NAME. */
+/** The risks that `up` takes only with --accept-risk NAME. */
 export const RISKS = [
   "lose-ssh",
   "cgnat",
@@ -123,5 +124,5 @@ export const RISKS = [
 ] as const;
 export type Risk = (typeof RISKS)[number];
 
-/** How the web page is shown beside https://ADDRESS:8006. */
+/** How the web interface is offered in addition to https://ADDRESS:8006. */
 export type WebKind = "serve" | "cert" | "none";

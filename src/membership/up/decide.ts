@@ -13,42 +13,42 @@ import {
 } from "../../pve/types.ts";
 
 interface DecideOptions {
-  /** Be the founder, whoever would be elected. */
+  /** Creates the cluster on this host, even if another host would be elected. */
   readonly create?: boolean;
-  /** Join through this peer: its name or address. */
+  /** The name or address of the peer to join through. */
   readonly join?: string;
-  /** Create though nothing is known of these peers, or no way leads to them: names or addresses. */
+  /** The names or addresses of peers that may be unknown or unreachable when the cluster is created. */
   readonly without?: readonly string[];
-  /** Nobody looks at the plan: a member that only speaks for itself has to be named then. */
+  /** Nobody reviews the plan, so a node that no other host confirms must be named with `join`. */
   readonly unattended?: boolean;
 }
 
-/** What this host should do, or the reason why it must do nothing. */
+/** What this host should do, or why it must do nothing. */
 export type Decision =
   | { readonly kind: "already member"; readonly cluster: ClusterStatus }
   | {
       readonly kind: "create";
       readonly why: string;
       readonly alone: boolean;
-      /** Peers that are passed over, as it was wished. */
+      /** The peers that are ignored, as --without requested. */
       readonly without: readonly Peer[];
     }
   | {
       readonly kind: "join";
       readonly cluster: ClusterStatus;
       readonly through: Peer;
-      /** Not only that host itself says that it is a member. */
+      /** Whether the user or another host confirms that `through` is in this cluster. */
       readonly confirmed: boolean;
-      /** The provisional cluster of this host alone, which is dissolved before. */
+      /** This host's own provisional cluster, which is dissolved first. */
       readonly leaves?: ClusterStatus;
     }
-  /** The cluster lists this very host, which is standalone: an earlier join was undone here alone. */
+  /** The cluster lists this standalone host, because an earlier join was rolled back only here. */
   | { readonly kind: "own entry"; readonly cluster: ClusterStatus; readonly through: Peer }
   | {
       readonly kind: "not founder";
       readonly founder: Founder;
       readonly why: string;
-      /** Peers that would elect another one. */
+      /** The peers that elect a different founder. */
       readonly dissent: readonly Peer[];
     }
   | { readonly kind: "refused"; readonly refusal: Refusal };
@@ -85,11 +85,11 @@ export type Refusal =
   | { readonly why: "unconfirmed"; readonly peer: Peer; readonly cluster: ClusterStatus }
   | { readonly why: "peers unreachable"; readonly peers: readonly Peer[] };
 
-/** Decides from facts alone. A peer that did not answer is never taken for a standalone one. */
+/** Decides what `up` does, as a pure function of the facts. A peer that did not respond never counts as standalone. */
 export function decide(own: LocalHost, peers: readonly Peer[], wishes: DecideOptions): Decision {
   if (own.place.kind === "member") return asMember(own, own.place.cluster, peers, wishes);
   if (wishes.join !== undefined) return joinNamed(own, peers, wishes.join);
-  // Whoever only says that he has a cluster does not stand in the way of one that others confirm.
+  // A cluster that only one host claims to have does not block a cluster that several hosts confirm.
   const confirmed = staying(clustersOf(peers.filter((peer) => isConfirmed(peer, peers))));
   const clusters = confirmed.length > 0 ? confirmed : staying(clustersOf(peers));
   if (clusters.length > 1) return refuse({ why: "several clusters", clusters });
@@ -97,7 +97,7 @@ export function decide(own: LocalHost, peers: readonly Peer[], wishes: DecideOpt
   return cluster ? joinOrRefuse(own, peers, cluster, wishes) : electFounder(own, own.place, peers, wishes);
 }
 
-/** The tailnet address of the founder by this decision; undefined where none is elected. */
+/** Returns the tailnet address of the founder that this decision elects, if any. */
 export function electedBy(own: Pick<LocalHost, "address">, decision: Decision): string | undefined {
   if (decision.kind === "create") return own.address;
   return decision.kind === "not founder" ? decision.founder.address : undefined;
@@ -120,7 +120,7 @@ function asMember(
     return leaving(cluster, joinOrRefuse(own, peers, other, { named }));
   }
   if (!cluster.provisional) return settled;
-  // This host's own cluster gives way to none that only a single host speaks of.
+  // This host does not give up its own cluster for one that only a single host reports.
   const believed = peers.filter((peer) => isConfirmed(peer, peers));
   const others = clustersOf(believed).filter((other) => !isSameCluster(other, cluster));
   const clusters = staying([cluster, ...others]);
@@ -147,14 +147,16 @@ function refuse(refusal: Refusal): Decision {
 }
 
 /**
- * The host with most to lose first. Nothing changes for the founder's guests; a joiner's may need other numbers, and have to
- * be off for that.
+ * Sorts the host with the most to lose first. The founder's guests are unaffected, whereas those of a joining host may
+ * have to be stopped and renumbered.
  */
 export function byGuests(a: Standalone, b: Standalone): number {
   return (b.running ?? 0) - (a.running ?? 0) || b.guests - a.guests;
 }
 
-/** There is no cluster yet: every peer must be known to be standalone, and all hosts elect the same founder. */
+/**
+ * Elects the host that creates the cluster. Every peer must be known to be standalone, and must elect the same host.
+ */
 function electFounder(
   own: LocalHost,
   place: Standalone,
@@ -164,7 +166,7 @@ function electFounder(
   const stray = names.find((name) => findPeer(peers, name) === undefined);
   if (stray !== undefined) return refuse({ why: "peer not found", wanted: stray });
   const named = names.map((name) => findPeer(peers, name));
-  // One that answers takes part in the election all the same: it elects, too.
+  // A peer that responds takes part despite --without, because it holds an election of its own.
   const without = peers.filter((peer) => named.includes(peer) && !(isKnown(peer) && isReached(peer)));
   const voters = peers.filter((peer) => !without.includes(peer));
   const unknown = voters.filter((peer) => !isKnown(peer));
@@ -181,7 +183,7 @@ function electFounder(
   const elected: Founder = isOwn ? { name: own.node, address: own.address } : founderOf(founder);
   const dissent = voters.filter(({ elects }) => elects !== undefined && elects !== elected.address);
   const waits = !isOwn && !insists;
-  // Who waits for the founder need not reach the others yet.
+  // A host that waits for the founder does not need to reach the other hosts yet.
   const matter = waits ? voters.filter(({ address }) => address === elected.address) : voters;
   const unreachable = matter.filter((peer) => !isReached(peer));
   if (unreachable.length > 0) return refuse({ why: "peers unreachable", peers: unreachable });
@@ -211,7 +213,7 @@ function candidate({ name, address, verdict }: Peer) {
 
 type Standalone = Extract<Membership, { kind: "standalone" }>;
 
-/** Joins this cluster, through the named peer or the nearest that lets this host in; or says why not. */
+/** Joins the cluster through the named peer, or else through the nearest node that this host can log in to. */
 function joinOrRefuse(
   own: LocalHost,
   peers: readonly Peer[],
@@ -222,7 +224,8 @@ function joinOrRefuse(
   const members = peers.filter((peer) => there.members.some((member) => member.link0 === peer.address));
   const through = named ?? nearest(members.filter(({ shell, hostKey }) => shell && hostKey !== undefined));
   const listed = cluster.members.find((member) => sameName(member.name, own.node));
-  // Nobody else can have this host's tailnet address. Before votes are judged: its entry alone may cost quorum.
+  // No other host can have this tailnet address. This is checked before the votes, because the stale entry itself may
+  // be the reason why there is no quorum.
   if (listed?.link0 === own.address) {
     return through
       ? { kind: "own entry", cluster, through }
@@ -238,7 +241,7 @@ function joinOrRefuse(
   return { kind: "join", cluster, through, confirmed: named !== undefined || isConfirmed(through, peers) };
 }
 
-/** What of the cluster or of this host speaks against it. */
+/** Returns the property of the cluster or of this host that prevents a join, if any. */
 function objection(own: LocalHost, cluster: ClusterStatus): Refusal | undefined {
   const { links = 1 } = cluster;
   if (cluster.qdevice) return { why: "qdevice", cluster };
@@ -250,7 +253,7 @@ function objection(own: LocalHost, cluster: ClusterStatus): Refusal | undefined 
   return error && { why: "member away", error };
 }
 
-/** Before anybody waits to be let in there. */
+/** This is checked before connectivity, so that the host does not wait to be authorized by an unconfirmed node. */
 function unconfirmed(
   members: readonly Peer[],
   peers: readonly Peer[],
@@ -261,17 +264,17 @@ function unconfirmed(
   return { why: "unconfirmed", peer, cluster };
 }
 
-/** What is not seen, or does not answer. */
+/** Refuses a join if a node is invisible or unreachable. */
 function wayBarred(members: readonly Peer[], cluster: ClusterStatus): Refusal | undefined {
   const foreign = cluster.members.filter(({ link0 }) => !members.some(({ address }) => address === link0));
   const links = foreign.map(({ link0 }) => link0);
-  // The peer that told of this cluster is a member, and visible: its link 0 is elsewhere, too.
+  // The peer that reported this cluster is visible, so even its own link 0 is not on the tailnet.
   if (members.length === 0) return { why: "lan cluster", cluster, links };
   if (foreign.length > 0) return { why: "link0 elsewhere", cluster, links };
-  // The lock that keeps joins apart lies there, and the way to undo a join leads through a shell.
+  // The cluster lock is on the first node, and both the lock and a rollback need SSH.
   const keeper = members.find(({ address }) => address === cluster.members[0]?.link0);
   const barred = keeper && !keeper.shell ? keeper : undefined;
-  // What is only unproven may be proven once there is a shell.
+  // A check that is merely unproven may pass once this host can log in.
   const unreachable = members.filter(({ obstacles, unproven }) =>
     obstacles.some((one) => !(barred && unproven.includes(one))),
   );
@@ -279,13 +282,16 @@ function wayBarred(members: readonly Peer[], cluster: ClusterStatus): Refusal | 
   return barred ? { why: "no shell", peer: barred } : undefined;
 }
 
-/** By round trip. */
+/** Returns the peer with the lowest round-trip time. */
 function nearest(peers: readonly Peer[]): Peer | undefined {
   const rtt = ({ rttMs }: Peer) => rttMs ?? Number.MAX_VALUE;
   return [...peers].sort((a, b) => rtt(a) - rtt(b))[0];
 }
 
-/** A member whose link 0 is not its tailnet address: enrolled anew, or of a cluster that is not on the tailnet. */
+/**
+ * Detects a node whose link 0 is not its tailnet address. Either it has logged in to the tailnet again, or its cluster
+ * does not use the tailnet.
+ */
 function linkElsewhere(
   own: Pick<LocalHost, "node" | "address">,
   cluster: ClusterStatus,
@@ -297,7 +303,7 @@ function linkElsewhere(
     : { why: "own lan cluster", cluster, listed };
 }
 
-/** Peers of one cluster report the same one: one entry each, the report of the quorate part first. */
+/** Returns each cluster that the peers report once. A report from its quorate partition is preferred. */
 export function clustersOf(peers: readonly Peer[]): ClusterStatus[] {
   const clusters: ClusterStatus[] = [];
   const reports = peers.flatMap(({ verdict }) => (verdict.kind === "member" ? [verdict.cluster] : []));
@@ -307,7 +313,7 @@ export function clustersOf(peers: readonly Peer[]): ClusterStatus[] {
   return clusters;
 }
 
-/** Two clusters may bear one name: they are one only when they share a member. */
+/** Two clusters can have the same name, so they must also share a node. */
 export function isSameCluster(a: ClusterStatus, b: ClusterStatus): boolean {
   return (
     a.name === b.name &&
@@ -316,8 +322,8 @@ export function isSameCluster(a: ClusterStatus, b: ClusterStatus): boolean {
 }
 
 /**
- * Those of several clusters that stay. A provisional one gives way to any other, and of nothing but such the one
- * with the lowest address stays: hosts that see the same agree.
+ * Returns the clusters that are not to be dissolved. A provisional cluster yields to any established one. If all are
+ * provisional, the one with the lowest address stays, so hosts that see the same clusters agree.
  */
 function staying(clusters: readonly ClusterStatus[]): ClusterStatus[] {
   const firm = clusters.filter(({ provisional }) => !provisional);
@@ -326,7 +332,7 @@ function staying(clusters: readonly ClusterStatus[]): ClusterStatus[] {
   return [...clusters].sort((a, b) => compareAddresses(address(a), address(b))).slice(0, 1);
 }
 
-/** The quorate part knows better; a report that tells whether the cluster is provisional knows more. */
+/** Sorts reports from a quorate partition first, and then those that say whether the cluster is provisional. */
 function byWorth(a: ClusterStatus, b: ClusterStatus): number {
   const worth = ({ quorate, provisional }: ClusterStatus) =>
     (quorate ? 2 : 0) + (provisional === undefined ? 0 : 1);

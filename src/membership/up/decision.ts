@@ -19,15 +19,15 @@ import { decideWithOthers } from "./wait.ts";
 
 interface Chosen {
   readonly decision: Exclude<Decision, { kind: "refused" | "not founder" }>;
-  /** The peers after all waiting. */
+  /** The state of the peers after any waiting. */
   readonly known: readonly KnownPeer[];
-  /** A member whose address in the tailnet changed stays one: its plan begins with telling the others. */
+  /** If this node's tailnet address has changed, the step that updates it in the cluster. */
   readonly move?: Step;
 }
 
 /**
- * Phase 5: create, join or stay, once the hosts that go first are done. Throws the reason where none of these is
- * possible. Changes nothing.
+ * Phase 5: waits for the hosts that go first, and decides whether to create, join or stay. Throws if none of these is
+ * possible. It changes nothing.
  */
 export async function decideWhatToDo(context: UpContext, met: readonly KnownPeer[]): Promise<Chosen> {
   const { host, own, options } = context;
@@ -46,7 +46,7 @@ export async function decideWhatToDo(context: UpContext, met: readonly KnownPeer
   return { decision, known };
 }
 
-/** The rules, with the facts of this host that stay the same. Tells peers which founder follows from them. */
+/** Binds `decide` to this host's facts. Each decision also announces the elected founder to the peers. */
 async function decider({
   host,
   own,
@@ -72,8 +72,8 @@ async function decider({
 }
 
 /**
- * An earlier join was undone on this host alone: the cluster forgets it first, as a plan of its own, since what this host
- * brings depends on it. False in a dry run.
+ * Removes the entry that the cluster kept when an earlier join was rolled back only on this host. This is a separate
+ * plan, because the import depends on its result. Returns false in a dry run.
  */
 export async function clearOwnEntry(
   { host, own, tailnet, options, ui }: UpContext,
@@ -98,7 +98,7 @@ export async function clearOwnEntry(
   return true;
 }
 
-/** Another host may have created a cluster since the plan was made. */
+/** Throws E_CLUSTER_CHANGED if another host has created a cluster since the plan was made. */
 export async function assertNobodyElse(context: UpContext, known: readonly KnownPeer[]): Promise<void> {
   const now = await lookAgain(context, known);
   const [other] = clustersOf(now.map(({ peer }) => peer));
@@ -110,8 +110,8 @@ export async function assertNobodyElse(context: UpContext, known: readonly Known
 }
 
 /**
- * After a create: another host may have created a cluster at the same time, which neither saw. Gives the peers where this
- * host has to join that one. A host that would be elected before this one gets a moment to show its own.
+ * Checks whether another host created a cluster at the same time as this one. Returns the peers if this host has to
+ * join that cluster. A host that would win the election is given a moment to report its cluster.
  */
 export async function lookForOtherCluster(
   before: UpContext,
@@ -129,7 +129,7 @@ export async function lookForOtherCluster(
     return decision.kind !== "already member" || others.length === 0 ? decision : undefined;
   });
   if (decision?.kind === "refused") {
-    // This host keeps its own cluster; the next run decides again.
+    // This host keeps its own cluster, and the next run decides again.
     phase.warn(`another cluster exists: ${refusalError(decision, before.options).message}`);
     return undefined;
   }
@@ -141,7 +141,7 @@ export async function lookForOtherCluster(
   }
   const isOwn = (one: ClusterStatus) => place.kind === "member" && isSameCluster(one, place.cluster);
   const other = clustersOf(known.map(({ peer }) => peer)).find((one) => !isOwn(one));
-  // Only its one member says so: not enough to give up this host's own cluster.
+  // Only its single node reports that cluster, which is not enough to dissolve this host's own.
   if (other)
     phase.warn(
       `another cluster exists, ${describe(other)}; to join it, run: tailmox up --join ${other.members[0]?.name}`,
@@ -150,7 +150,7 @@ export async function lookForOtherCluster(
   return undefined;
 }
 
-/** From the last look of a host that creates a cluster to that cluster's first answer. */
+/** The time from a founder's last check of its peers until it reports its new cluster. */
 const FOUNDING_MS = 15_000;
 
 function mayCreate({ address, verdict }: Peer, own: string): boolean {

@@ -8,15 +8,15 @@ import type { Decision } from "./decide.ts";
 import { contactOf, shellsBeside } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
 
-/** What a joiner brings into the cluster. */
+/** What a joining host imports into the cluster. */
 interface Brings {
   readonly merge: Merge;
   readonly renumberings: readonly Renumbering[];
-  /** What earlier joins have left in other clusters, in words. */
+  /** Describes what earlier joins have left in other clusters. */
   readonly owed: readonly string[];
 }
 
-/** What becomes of this host's guests and settings. Throws E_GUESTS where they keep it from joining. */
+/** Plans the import of this host's guests and settings. Throws E_GUESTS if they prevent the join. */
 export async function planGuests(
   { host, own, options }: UpContext,
   { cluster, through }: Extract<Decision, { kind: "join" }>,
@@ -34,7 +34,7 @@ export async function planGuests(
   return { merge, renumberings, owed };
 }
 
-/** The lowest numbers that nobody uses. Throws E_GUESTS where a guest cannot get another one now. */
+/** Assigns the lowest unused VMIDs. Throws E_GUESTS if a guest cannot be renumbered now. */
 async function freeNumbers(
   host: Host,
   node: string,

@@ -17,7 +17,7 @@ import { isFirewallOn } from "../import/firewall-settings.ts";
 import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./context.ts";
 import { finishEarlier, tellGuardNews } from "./resume.ts";
 
-/** Phase 1: ends what an earlier run was stopped in, reads this host, and refuses what is too dangerous. */
+/** Phase 1: finishes an interrupted run, inspects this host, and refuses risks that were not accepted. */
 export async function checkHost(
   host: Host,
   options: UpOptions,
@@ -31,7 +31,7 @@ export async function checkHost(
   return { own, hasFinishedEarlier };
 }
 
-/** What this host is, and whether it can be clustered at all. Changes nothing. */
+/** Inspects this host, and throws if it cannot be part of a cluster. It changes nothing. */
 export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
   const phase = progress.phase("Host", "checking this host");
   const node = await readLocalNode(host);
@@ -59,8 +59,8 @@ const CLOCK_DRIFTS =
   "Fix: apt-get install chrony";
 
 /**
- * A join keeps /etc/pve twice, each at most 128 MiB (docs/facts/proxmox.md#cluster-file-system), beside Tailscale's
- * package.
+ * A join stores two copies of /etc/pve of up to 128 MiB each (docs/facts/proxmox.md#cluster-file-system), and
+ * Tailscale's package needs space too.
  */
 const LEAST_FREE_BYTES = 300e6;
 
@@ -86,8 +86,8 @@ function onceClustered(leftovers: readonly string[]): UserError {
 type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun">;
 
 /**
- * Throws E_RISK where this host's own network makes a cluster dangerous, unless that risk is accepted. For a member,
- * which has it already, and in a dry run it is only a warning.
+ * Throws E_RISK if this host's network makes clustering dangerous and the risk was not accepted. It only warns in a dry
+ * run, and on a host that is already in a cluster.
  */
 export function assertLocalRisks({ facts, place }: LocalFacts, options: Options, progress: Progress): void {
   const risks = ownRisks(facts).filter(({ name }) => !options.staging || name === "cgnat");
@@ -99,7 +99,7 @@ export function assertLocalRisks({ facts, place }: LocalFacts, options: Options,
   throw riskError(open);
 }
 
-/** The same of another member. */
+/** Returns the same risks for another node, as errors that name it. */
 export function localRisks(facts: HostFacts, node: string): { name: Risk; error: UserError }[] {
   return ownRisks(facts).map((risk) => ({
     name: risk.name,
@@ -137,7 +137,7 @@ const CGNAT = {
     "later), or move this network to another address range",
 } as const;
 
-/** Guests start at boot only when the cluster is quorate, and the cluster is reached through this guest. */
+/** Guests start at boot only with quorum, but the node needs this guest to reach the cluster. */
 const ROUTER_GUEST = {
   name: "router-guest",
   means:
@@ -147,7 +147,6 @@ const ROUTER_GUEST = {
   fix: "use a router and a DNS server that are not guests of this host",
 } as const;
 
-/** Looks at all of it at once; changes nothing. */
 async function readHostFacts(reader: Reader, node: string, place: Membership): Promise<HostFacts> {
   const pve = async (path: string) => (await reader.text(`/etc/pve/${path}`)) ?? "";
   const [resolvesTo, storages, resources, ceph, firewall, clock, freeBytes, network, macs, tailnet] =
@@ -179,7 +178,7 @@ async function readHostFacts(reader: Reader, node: string, place: Membership): P
   };
 }
 
-/** `"nas" (nfs)`. */
+/** Lists the sections of a configuration file, such as `"nas" (nfs)`. */
 function names(sections: string): string[] {
   return parseSections(sections).map(({ type, id }) => `"${id}" (${type})`);
 }
@@ -190,7 +189,7 @@ async function resolve(reader: Reader, node: string): Promise<string[]> {
   return [...new Set(addresses)].filter((address) => !address.startsWith("127.") && address !== "::1");
 }
 
-/** Its tailnet addresses, and whether tailscaled filters packets; it will, where it is not there yet. */
+/** Returns this host's tailnet addresses, and whether tailscaled filters packets. A new installation will. */
 async function ownTailnet(reader: Reader): Promise<{ addresses: readonly string[]; filters: boolean }> {
   const facts = await readTailnet(reader).catch(() => undefined);
   if (facts?.kind !== "answers") return { addresses: [], filters: true };

@@ -19,9 +19,10 @@ interface KnownMember {
 }
 
 /**
- * One join at a time: the lock lies on the member with the lowest node id, and without root's ssh to it there is no
- * join. Under the lock the cluster is asked once more: another host may have joined, or failed to, since the plan was
- * made. A member of this host's name must not be there: pvecm would replace it (docs/facts/proxmox.md#join).
+ * Returns the lock that allows one join at a time. It is held on the node with the lowest ID, so a join needs root SSH
+ * access to that node. The cluster is checked again under the lock, because another host may have joined or failed to
+ * join since the plan was made. No node may have this host's name, because pvecm would replace it
+ * (docs/facts/proxmox.md#join).
  */
 export function joinLockOn(
   self: Self,
@@ -58,7 +59,7 @@ export function joinLockOn(
   return joinLock;
 }
 
-/** A host that has just joined takes a moment to be counted by all. */
+/** All nodes need a moment to count the vote of a host that has just joined. */
 const SETTLE_MS = 15_000;
 
 async function completeCluster(
@@ -95,7 +96,7 @@ function assertNameFree(cluster: ClusterStatus, self: Self): void {
   });
 }
 
-/** Where nothing is joined. */
+/** Stands in for the lock in plans without a join. */
 export const NO_LOCK: JoinLock = {
   take: async () => undefined,
   members: () => [],

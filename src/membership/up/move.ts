@@ -16,7 +16,7 @@ import type { Refusal } from "./decide.ts";
 
 interface Move {
   readonly step: Step;
-  /** As it will be: the list of the members that stayed, with this host at its new address. */
+  /** The cluster as it will be, with this node at its new address. */
   readonly cluster: ClusterStatus;
 }
 
@@ -27,9 +27,9 @@ interface MoveSpec {
 }
 
 /**
- * This member has another address in the tailnet than the others expect. corosync refuses to change the address of a
- * listed node, so it is taken out of the node list and put in again; nobody else is restarted. Throws
- * E_CLUSTER_NOT_WHOLE where a member would not learn of it, or none could decide; then nothing was changed. Source:
+ * Plans the step that updates this node's changed tailnet address in the cluster. corosync refuses to change the
+ * address of a listed node, so the node is removed from the list and added again. No other node is restarted. Throws
+ * E_CLUSTER_NOT_WHOLE if a node would miss the change, or if the others lack quorum. Source:
  * docs/facts/proxmox.md#corosync-conf.
  */
 export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move> {
@@ -39,13 +39,13 @@ export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move
   const first = (await Promise.all(own.members.filter(isOther).map(reach))).find(isHost);
   const place = first && (await readMembership(first));
   if (place?.kind !== "member") throw notNow(refusal, "no other node is reachable over SSH");
-  // Since this host was cut off, members may have come and gone.
+  // Nodes may have joined or left since this one was cut off.
   const seen = place.cluster;
   const staying = seen.members.filter(isOther);
   const hosts = (await Promise.all(staying.map(reach))).filter(isHost);
   const [keeper] = hosts;
   const away = staying.filter(({ name, online }) => !online || !hosts.some((host) => host.name === name));
-  // The last one of two has no quorum without this host, which cannot have one either.
+  // In a two-node cluster, neither node can have quorum now, so the other one may proceed without it.
   if (!keeper || away.length > 0 || (!seen.quorate && staying.length > 1)) {
     throw notNow(
       refusal,
@@ -72,7 +72,7 @@ interface MoveParts {
   readonly node: string;
   readonly old: string;
   readonly now: string;
-  /** The others; the first holds the lock, and its file is the one that is edited. */
+  /** The other nodes. The first holds the lock, and corosync.conf is edited there. */
   readonly hosts: readonly Host[];
   readonly keeper: Host;
 }
@@ -89,7 +89,8 @@ function moveStep(parts: MoveParts): Step {
       const holder = { name: node, address: now, work: "is changing its address" };
       await withClusterLock(keeper, holder, { waitMs: 120_000, doing }, () =>
         withHaDisarmed(keeper, doing, async () => {
-          // It cannot be reached where the others look for it; so its vote counts nowhere while they decide.
+          // The others cannot reach this node. Stopping corosync makes sure that its vote counts nowhere during the
+          // change.
           await here.change({ what: "stop corosync", undo: "systemctl start corosync" }, (writer) =>
             must(writer, ["systemctl", "stop", "corosync"]),
           );
@@ -103,7 +104,9 @@ function moveStep(parts: MoveParts): Step {
   };
 }
 
-/** Goes on where an earlier run was ended: this host's own file still has its section when theirs has lost it. */
+/**
+ * Can resume an interrupted run, because this node's own file still has its section after the cluster's has lost it.
+ */
 async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing: (words: string) => void) {
   const read = async () => (await keeper.text(MASTER_CONF)) ?? "";
   const addressIn = (text: string) =>
@@ -132,14 +135,14 @@ async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing
   await untilInForce(hosts, added);
 }
 
-/** The other one of two members has no quorum: this host has just given up its own vote. */
+/** In a two-node cluster, the other node needs `pvecm expected 1`. That is safe, because corosync is stopped here. */
 async function expectOwnVote(keeper: Host): Promise<void> {
   const status = parsePvecmStatus((await ask(keeper, ["pvecm", "status"])).stdout);
   if (!status || status.quorate || status.totalVotes !== 1 || status.expectedVotes !== 2) return;
   const change = { what: "pvecm expected 1", undo: "pvecm expected 2" };
   await keeper.change(change, async (writer) => {
     await must(writer, ["pvecm", "expected", "1"]);
-    // pmxcfs notices a new quorum within some seconds.
+    // pmxcfs takes a few seconds to notice that there is quorum.
     const probe = "/etc/pve/tailmox-quorum";
     await poll(20_000, 500, async () => {
       const { exitCode } = await writer.run(["mkdir", "-p", probe], { timeoutMs: 20_000 });
@@ -170,7 +173,7 @@ async function untilInForce(hosts: readonly Host[], text: string): Promise<void>
     );
 }
 
-/** Its own /etc/pve follows by itself, once it is a member again. */
+/** Starts corosync with the cluster's node list. The local /etc/pve catches up once the node has rejoined. */
 async function takeList(here: Host, keeper: Host): Promise<void> {
   const text = await keeper.text(LOCAL_CONF);
   if (text === undefined)

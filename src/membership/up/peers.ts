@@ -20,7 +20,7 @@ import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";
 import { startMemberProbe } from "./ring.ts";
 
-/** Other hosts that run `up` get answers from this one, until it is closed. */
+/** Starts the beacon that answers other hosts on which `up` is running. */
 export function answerPeers({
   host,
   own: { node },
@@ -32,9 +32,9 @@ export function answerPeers({
 }
 
 /**
- * Phase 4: who else is there, in which cluster, and whether a cluster could reach them. `before` are those that were
- * asked already. A member has nothing to decide, unless --join names another host, or its new cluster may be dissolved
- * for another. Changes nothing.
+ * Phase 4: finds the other hosts, asks which cluster they are in, and tests the network to them. `before` holds the
+ * peers from an earlier round. A node skips this unless --join was given or its cluster is still provisional. It
+ * changes nothing.
  */
 export async function meetPeers(
   context: UpContext,
@@ -80,7 +80,7 @@ async function lookAround(
   return known.map(startMemberProbe);
 }
 
-/** It did not answer, and a member says that it may be off: no way to it is looked for. */
+/** A silent peer is not tested if a node reports that it is offline on purpose. */
 function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
   const away = all
     .map(claimOf)
@@ -88,7 +88,7 @@ function isOffOnPurpose(peer: AskedPeer, all: readonly AskedPeer[]): boolean {
   return claimOf(peer).verdict.kind === "unknown" && away.some(({ link0 }) => link0 === peer.address);
 }
 
-/** Problems with this host's own routes belong to no peer, and stop nothing. */
+/** Problems with this host's own routes concern no particular peer, and are only warnings. */
 async function ownRouteLines(host: Host, { status, prefs }: LocalTailnet): Promise<string[]> {
   const found = routeWarnings(prefs, status, await readLans(host));
   return found.flatMap((finding) => formatFinding("this host", finding));
@@ -110,7 +110,7 @@ async function findPeers(
   return peers;
 }
 
-/** Asks these peers again which cluster they are in; the others stay as they are. No questions at the terminal. */
+/** Asks the peers at `addresses` again which cluster they are in, without prompting the user. */
 async function askAgain(
   asking: Asking,
   known: readonly KnownPeer[],
@@ -133,7 +133,10 @@ async function askAgain(
   );
 }
 
-/** What the rules need to know of each peer. What could not be proven stops, unless that risk was taken. */
+/**
+ * Collects what `decide` needs to know about each peer. An unproven check is an obstacle, unless that risk was
+ * accepted.
+ */
 function describePeers(
   asked: readonly (AskedPeer & {
     readonly reach: Reach | undefined;
@@ -165,13 +168,13 @@ function describePeers(
 }
 
 interface Look {
-  /** Only those at these addresses; default: all. */
+  /** Asks only the peers at these addresses, instead of all. */
   readonly only?: readonly string[];
-  /** Tries the network again to peers that were not reached; a new peer is tried in any case. */
+  /** Repeats the network tests for peers that failed them. A new peer is always tested. */
   readonly retry?: boolean;
 }
 
-/** The peers as they are now, asked without output. */
+/** Returns the current state of the peers, without any output. */
 export async function lookAgain(
   context: UpContext,
   known: readonly KnownPeer[],
@@ -196,7 +199,7 @@ function quiet(progress: Progress): Progress {
   return { ...progress, phase: () => phase, note: still };
 }
 
-/** How the peer that a decision names was reached. */
+/** Returns the connection and test results for a peer that a decision names. */
 export function contactOf(peer: Peer, known: readonly KnownPeer[]): KnownPeer {
   const found = known.find((one) => one.peer.address === peer.address);
   if (found) return found;
@@ -206,12 +209,12 @@ export function contactOf(peer: Peer, known: readonly KnownPeer[]): KnownPeer {
   });
 }
 
-/** Root's shells on the others but this one. */
+/** Returns the root connections to all peers except `through`. */
 export function shellsBeside(through: Host, known: readonly KnownPeer[]): Host[] {
   return known.flatMap(({ contact: { shell } }) => (shell && shell !== through ? [shell] : []));
 }
 
-/** A shell that was open before the join; else by root's key, which the members take since. */
+/** Reuses a connection from before the join, or else logs in with root's key, which the nodes now accept. */
 export function shellOn(host: Host, known: readonly KnownPeer[]): ReachNode {
   return async ({ name, link0: address }) => {
     const before = known.find(({ peer }) => peer.address === address)?.contact.shell;

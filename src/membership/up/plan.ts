@@ -44,23 +44,23 @@ import type { WebPlan } from "./web.ts";
 
 interface Found {
   readonly known: readonly KnownPeer[];
-  /** Of a join. */
+  /** Set if this host joins. */
   readonly join?: JoinPreview | undefined;
-  /** Of a member with a new address. */
+  /** Set if this node's address has changed. */
   readonly move?: Step | undefined;
   readonly settings: readonly Step[];
   readonly web: WebPlan;
 }
 
-/** Its `steps` are the `first`, which come before the cluster is verified, and the `last`. */
+/** The `first` steps run before the cluster is verified, and the `last` ones after it. `steps` lists both. */
 interface UpPlan extends Plan {
   readonly first: readonly Step[];
   readonly last: readonly Step[];
-  /** False where it has only steps for the web page, Tailscale's settings and the like. */
+  /** False if the plan only concerns the web interface, Tailscale's settings and the like. */
   readonly changesMembership: boolean;
 }
 
-/** Phase 7: all that is left to do, as one plan. Changes nothing. */
+/** Phase 7: combines all remaining work into one plan. It changes nothing. */
 export async function planAll(context: UpContext, decision: PlannedDecision, found: Found): Promise<UpPlan> {
   const { host, ui } = context;
   const { known, join, settings, web } = found;
@@ -83,14 +83,14 @@ export async function planAll(context: UpContext, decision: PlannedDecision, fou
   };
 }
 
-/** Those that do not hold yet. */
+/** Returns the steps that are not done yet. */
 async function missingOf(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
   const all = steps.flatMap((step) => step ?? []);
   const holds = await Promise.all(all.map((step) => step.check(host)));
   return all.filter((_, index) => !holds[index]);
 }
 
-/** What makes this host a member, or a better one, with what it means for it. */
+/** Plans the steps that make this host a node or complete its setup, with their consequences and risks. */
 async function planMembership(
   context: UpContext,
   decision: PlannedDecision,
@@ -104,7 +104,7 @@ async function planMembership(
   const steps = await planSteps(decision, { ...need, assertStillFirst });
   const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (creates the cluster: ${decision.why})` : ""}`;
   if (steps.length === 0) return { title, steps, losses: [] };
-  // On a member the storages are the cluster's: they were asked about when it was formed.
+  // An existing node has the cluster's storages, which were checked when the cluster was formed.
   const isRenamed = decision.kind !== "already member" && steps.some(({ name }) => name === "hosts file");
   const members = decision.kind === "join" ? decision.cluster.members : [];
   const named = [
@@ -140,7 +140,7 @@ async function planMembership(
   };
 }
 
-/** Members that share a LAN, this host among them or not, learn of each other. */
+/** Plans the LAN fallback for all nodes that share a LAN, even if this host is not one of them. */
 async function planHouse(
   context: UpContext,
   { members }: ClusterStatus,
@@ -161,7 +161,7 @@ async function planHouse(
   return planLanFallbacks([{ ...self, shell: host }, ...(await Promise.all(others))]);
 }
 
-/** The tailnet gives a host that logs in anew another name while its old device is there. */
+/** A host that logs in again gets a different tailnet name as long as its old device exists. */
 function oldDevice({ name, dnsName }: { readonly name: string; readonly dnsName: string }): string[] {
   const [label = name] = dnsName.split(".");
   if (sameName(label, name)) return [];
@@ -178,27 +178,26 @@ function claimWords({ name, address, hostKey = "" }: Peer): string {
   );
 }
 
-/** The decisions that lead to a plan. */
 type PlannedDecision = Extract<Decision, { kind: "create" | "join" | "already member" }>;
 
 interface PlanNeed {
   readonly host: Host;
-  /** This host as the others will know it. */
+  /** This host's name and address, as the other nodes will know them. */
   readonly self: HostsEntry;
   readonly known: readonly KnownPeer[];
   readonly options: Pick<UpOptions, "clusterName" | "waitMs" | "joinTimeoutMs">;
-  /** Where a joiner belongs in the ring. */
+  /** The position of a joining host in the ring. */
   readonly ringPlace?: RingPosition | undefined;
-  /** Of a join: what comes along, and the guests that get another number before. */
+  /** What a join imports, and the guests that are renumbered before it. */
   readonly merge?: Merge | undefined;
   readonly renumberings?: readonly Renumbering[] | undefined;
-  /** Of a member with a new address. */
+  /** Set if this node's address has changed. */
   readonly move?: Step | undefined;
-  /** Throws E_CLUSTER_CHANGED when another host has a cluster now. */
+  /** Throws E_CLUSTER_CHANGED if another host has created a cluster in the meantime. */
   readonly assertStillFirst: () => Promise<void>;
 }
 
-/** What is left to do for a decision, in order: the steps that do not hold yet. */
+/** Returns the steps for a decision that are not done yet, in order. */
 export async function planSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {
   return missingOf(need.host, await allSteps(decision, need));
 }
@@ -217,7 +216,7 @@ async function allSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step
       foundersKey(cluster),
       foundersTimers({ ...self, cluster, waitMs: options.waitMs }),
       hostsFile(await hostsSpec(host, self, cluster.members)),
-      // In a cluster that was made by hand that is often the address in its LAN.
+      // In a cluster that was created manually, a node often advertises its LAN address.
       ...(published === undefined || published === address
         ? []
         : [publishAddress({ node, address, renewCertificate: true })]),
@@ -244,7 +243,7 @@ async function allSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step
     ...(leaves ? [dissolveCluster({ node, address, cluster: leaves, waitMs: options.waitMs })] : []),
     ...(await ownName(host, self, cluster.members)),
     ...(need.renumberings?.length ? [renumberGuests(node, need.renumberings)] : []),
-    // A joiner gets a new certificate anyway (docs/facts/proxmox.md#name-and-address).
+    // The join creates a new certificate anyway (docs/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
     armGuardStep(
       { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
@@ -264,7 +263,7 @@ async function allSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step
   ];
 }
 
-/** The guests that come along, by the numbers that they will have. */
+/** Lists the imported guests by the VMIDs that they will have. */
 function bringsWords({
   merge,
   renumberings = [],
@@ -273,7 +272,7 @@ function bringsWords({
   return guestList((merge?.guests ?? []).map(({ id }) => `${numberOf(id)}`));
 }
 
-/** The names of all in /etc/hosts, and in the template that it is written from. */
+/** Returns the steps that add all node names to /etc/hosts and to cloud-init's template. */
 async function ownName(host: Host, self: HostsEntry, members: readonly ClusterNode[]): Promise<Step[]> {
   const spec = await hostsSpec(host, self, members);
   if (!(await hasHostsTemplate(host))) return [hostsFile(spec)];

@@ -3,7 +3,7 @@ import { votesOf } from "../../links/discovery/claims.ts";
 import { type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./decide.ts";
 
-/** A refusal as an error: what was seen, what it probably means, what to do. */
+/** Turns a refusal into an error with a likely cause and a fix. */
 export function refusalError(
   decision: Extract<Decision, { kind: "refused" | "not founder" }>,
   options: { readonly tag: string },
@@ -108,7 +108,7 @@ function unknown(peers: readonly Peer[]): UserError {
     "E_PEER_UNKNOWN",
     `could not determine whether ${names} ${peers.length === 1 ? "is" : "are"} in a cluster`,
     {
-      // The same failure on several peers is said once.
+      // A failure that several peers share is reported once.
       likely: [...new Set(tried)].join("; "),
       fix:
         "give the root password with --password-file FILE (one NAME=PASSWORD per line), " +
@@ -138,7 +138,6 @@ function expectation({ name, elects }: Peer): string {
   return `${name} expects ${elects}`;
 }
 
-/** Refusals of a join. */
 type JoinRefusal = Extract<
   Refusal,
   {
@@ -156,7 +155,7 @@ type JoinRefusal = Extract<
   }
 >;
 
-/** A refused join as an error: what was seen, what it probably means, what to do instead. */
+/** Turns a refused join into an error with a likely cause and a fix. */
 export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
   switch (refusal.why) {
     case "ceph":
@@ -224,7 +223,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
   }
 }
 
-/** Most likely its system disk died: then the old entry has to go first, and this host's new address is another. */
+/** If the listed node is offline, this host was probably reinstalled, and the old entry has to be removed first. */
 function nameTaken({ cluster, listed }: Extract<JoinRefusal, { why: "name taken" }>): UserError {
   const { name, link0, online } = listed;
   if (online) {
@@ -246,7 +245,7 @@ function nameTaken({ cluster, listed }: Extract<JoinRefusal, { why: "name taken"
   );
 }
 
-/** A join needs it for the join lock, to test UDP, and to undo a join that failed. */
+/** A join needs SSH to take the lock, to test UDP, and to roll back after a failure. */
 export function noShell({ name, address, noShell }: Pick<Peer, "name" | "address" | "noShell">): UserError {
   return new UserError("E_NO_SHELL", `cannot log in to ${name} as root over SSH`, {
     likely: noShell ?? "no login has been attempted yet",
@@ -256,7 +255,7 @@ export function noShell({ name, address, noShell }: Pick<Peer, "name" | "address
   });
 }
 
-/** No other host confirms that member, and with --yes nobody can be asked: so the user has to name it. */
+/** With --yes nobody can be asked about an unconfirmed node, so the user has to name it. */
 function unconfirmed({ name, address, hostKey }: Peer, cluster: ClusterStatus): UserError {
   return new UserError(
     "E_PEER_UNCONFIRMED",
@@ -269,12 +268,12 @@ function unconfirmed({ name, address, hostKey }: Peer, cluster: ClusterStatus): 
   );
 }
 
-/** Such as "tailmox" (pve1, pve2). */
+/** Formats a cluster like `"tailmox" (pve1, pve2)`. */
 export function describe(cluster: ClusterStatus): string {
   return `"${cluster.name}" (${cluster.members.map(({ name }) => name).join(", ")})`;
 }
 
-/** Such as "pve2; not quorate, 1 of 2 votes". */
+/** Formats the offline nodes and the votes like `pve2; not quorate, 1 of 2 votes`. */
 function missing(cluster: ClusterStatus): string {
   const names = cluster.members
     .flatMap(({ name, online, away }) => (online || away ? [] : [name]))

@@ -2,15 +2,15 @@ import { isIPv4 } from "node:net";
 import type { Reader } from "../../host/host.ts";
 import { listOf, parseSections } from "../../pve/files/section-file.ts";
 
-/** A server that something of this host needs: a storage, a mount, name resolution. */
+/** A server on which this host depends for a storage, a mount or DNS. */
 export interface RemoteServer {
-  /** Such as `storage "nas"`. */
+  /** What uses the server, such as `storage "nas"`. */
   readonly what: string;
   /** Its name or address. */
   readonly server: string;
 }
 
-/** The servers that this host's storages, mounts and resolver name. Changes nothing. */
+/** Returns the servers that this host's storages, mounts and resolver refer to. */
 export async function readRemoteServers(reader: Pick<Reader, "text">): Promise<RemoteServer[]> {
   const [storages, fstab, resolver] = await Promise.all(
     ["/etc/pve/storage.cfg", "/etc/fstab", "/etc/resolv.conf"].map(async (path) => reader.text(path)),
@@ -18,7 +18,9 @@ export async function readRemoteServers(reader: Pick<Reader, "text">): Promise<R
   return [...inStorages(storages ?? ""), ...inFstab(fstab ?? ""), ...inResolver(resolver ?? "")];
 }
 
-/** Of the types that Proxmox ships, and of plugins, which have names such as "api_host" and "discovery_portal" for it. */
+/**
+ * Covers Proxmox's own storage types, and plugins, whose options have names such as `api_host` and `discovery_portal`.
+ */
 export function inStorages(text: string): RemoteServer[] {
   return parseSections(text).flatMap(({ id, settings }) =>
     settings
@@ -30,7 +32,7 @@ export function inStorages(text: string): RemoteServer[] {
   );
 }
 
-/** Devices such as `nas:/export` and `//nas/share`. */
+/** Finds the servers of devices such as `nas:/export` and `//nas/share`. */
 export function inFstab(text: string): RemoteServer[] {
   return text.split("\n").flatMap((line) => {
     const [device = "", folder = ""] = line.trim().split(/\s+/);
@@ -42,7 +44,7 @@ export function inFstab(text: string): RemoteServer[] {
 
 function inResolver(text: string): RemoteServer[] {
   return [...text.matchAll(/^nameserver\s+(\S+)/gm)].flatMap(([, server]) =>
-    // MagicDNS itself is what accept-dns puts there.
+    // This is the address of MagicDNS, which accept-dns itself has put there.
     server === undefined || server === "100.100.100.100" ? [] : [{ what: "DNS server", server }],
   );
 }

@@ -25,8 +25,8 @@ import type { UpOptions, UpUi } from "./context.ts";
 type Options = Pick<UpOptions, "dryRun">;
 
 /**
- * Says what the guard of an earlier join did. Throws E_GUARD_ARMED while that join is not finished: it may still
- * succeed, and nothing else may change the host meanwhile.
+ * Reports what the automatic rollback of an earlier join did. Throws E_GUARD_ARMED while that join is unfinished,
+ * because it may still succeed, and nothing else may change the host until then.
  */
 export async function tellGuardNews(host: Host, { dryRun }: Options, progress: Progress): Promise<void> {
   const report = await readReport(host);
@@ -39,7 +39,7 @@ export async function tellGuardNews(host: Host, { dryRun }: Options, progress: P
       await host.change(change, (writer) => writer.remove(REPORT_FILE));
     }
   }
-  // Once the join has succeeded nothing puts this host back; releaseGuard does what is left.
+  // A join that has succeeded is never rolled back. `releaseGuard` does the remaining work.
   if (!armed || !(await isJoining(host))) return;
   if ((await hasJoined(host, armed, dryRun, progress)) || (await removeIdleGuard(host, armed, dryRun)))
     return;
@@ -55,10 +55,10 @@ export async function tellGuardNews(host: Host, { dryRun }: Options, progress: P
   );
 }
 
-/** After verify: removes the guard, with root's keys in the cluster's file. The copies stay. */
+/** Completes the join and disarms the rollback, once the cluster has been verified. The backup is kept. */
 export async function releaseGuard(host: Host, { dryRun }: Options, progress: Progress): Promise<void> {
   const armed = await readArmed(host);
-  // Its folder is removed last: if only that is left, an earlier run was stopped while it removed the guard.
+  // The directory is removed last, so it also reveals a run that was interrupted while it disarmed the rollback.
   const isLeft = armed !== undefined || (await host.list(GUARD_DIR)).length > 0;
   if (!isLeft || dryRun) return;
   await host.change({ what: "disarm the automatic rollback", undo: "nothing" }, async (writer) => {
@@ -68,7 +68,7 @@ export async function releaseGuard(host: Host, { dryRun }: Options, progress: Pr
   if (armed) progress.note(`The configuration from before the join is backed up in ${armed.copies}`);
 }
 
-/** A quorate member stays one. Its pvecm, which goes on without tailmox, writes keys and certificates last. */
+/** A quorate node is not rolled back. Its pvecm, which outlives tailmox, may still be writing keys and certificates. */
 async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Progress): Promise<boolean> {
   if (!(await isQuorateNode(host))) return false;
   if (dryRun) return true;
@@ -81,7 +81,7 @@ async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Pr
   return true;
 }
 
-/** The earlier run ended before pvecm began: nothing has to be restored, and this run starts from the beginning. */
+/** If the earlier run ended before pvecm changed anything, there is nothing to restore, and this run starts over. */
 async function removeIdleGuard(host: Host, armed: Armed, dryRun: boolean): Promise<boolean> {
   if (dryRun || !(await isOff(host, armed.unit))) return false;
   return host.change(
@@ -115,8 +115,7 @@ function newsOf(report: GuardReport): string[] {
 }
 
 /**
- * Ends what an earlier run was stopped in the middle of, and without which this host cannot be read, one after the other.
- * Gives whether something was done.
+ * Finishes the interrupted operations that prevent this host from being inspected. Returns whether it changed anything.
  */
 export async function finishEarlier(
   host: Host,
@@ -124,7 +123,7 @@ export async function finishEarlier(
   ui: UpUi,
 ): Promise<boolean> {
   let isDone = false;
-  // Each once: what is still unfinished after its step would be done for ever.
+  // Each is tried only once, because one that its step does not finish would otherwise repeat forever.
   for (const look of [leftDissolving, withoutName, leftRenumbering]) {
     const plan = await look(host);
     if (!plan) continue;

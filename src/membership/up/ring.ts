@@ -16,18 +16,18 @@ import { formatMayFail, majorityOf, type Spare, spareOf } from "../../pve/quorum
 import type { ClusterStatus, RingPosition } from "../../pve/types.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./context.ts";
 
-/** What is known before a join: the place in the ring, and the forecast. */
+/** The position in the ring and the forecast for a planned join. */
 export interface JoinPreview {
   readonly ringPlace: RingPosition;
-  /** Who may fail then, while all others are there. */
+  /** Which nodes may then fail while all others are online. */
   readonly spare: Spare;
-  /** Undefined: some link is not known. */
+  /** Undefined if a link could not be measured. */
   readonly mesh: Mesh | undefined;
-  /** Or why there is none, in words. */
+  /** The forecast, or the reason why there is none. */
   readonly forecast: JoinForecast | string;
 }
 
-/** Phase 6, of a join: what the cluster would be like. Throws E_RISK where that is bad. Changes nothing. */
+/** Phase 6: forecasts the cluster with this host in it. Throws E_RISK if the forecast is red. It changes nothing. */
 export async function forecastJoin(
   context: UpContext,
   cluster: ClusterStatus,
@@ -39,8 +39,8 @@ export async function forecastJoin(
 }
 
 /**
- * Measures the links of the cluster with this host in it, places this host in the ring, and forecasts what they will
- * be like with the timers that the cluster has. Throws E_DEAD_PAIR: less than a full mesh never settles.
+ * Measures the links, chooses this host's position in the ring, and forecasts the stability with the cluster's current
+ * timeouts. Throws E_DEAD_PAIR if two nodes cannot reach each other, because corosync needs a full mesh.
  */
 export async function previewJoin(
   cluster: ClusterStatus,
@@ -59,7 +59,7 @@ export async function previewJoin(
     return { ringPlace: place, spare, mesh: undefined, forecast: measured };
   }
   const [away] = awayIn(cluster);
-  // The lines that were measured can show that it will be bad, but not that it will be good.
+  // With a node offline, the measured links can prove that the result is bad, but not that it is good.
   if (away) {
     const forecast = forecastOf(measured, timers);
     const isRed = typeof forecast !== "string" && forecast.verdict.colour === "red";
@@ -75,7 +75,7 @@ export async function previewJoin(
   return { ringPlace: place, spare, mesh, forecast };
 }
 
-/** Proxmox gives a joiner one vote; members may have been given more. */
+/** Proxmox gives a new node one vote. Existing nodes may have been given more. */
 function spareWith({ members }: ClusterStatus, { name }: Joiner): Spare {
   const voters = [...members, { name, votes: 1 }];
   return spareOf(voters, majorityOf(voters.reduce((sum, { votes }) => sum + votes, 0)));
@@ -105,12 +105,12 @@ function memberShell({ members }: ClusterStatus, known: readonly KnownPeer[]): R
 }
 
 interface Timers {
-  /** corosync.conf. */
+  /** The text of corosync.conf. */
   readonly text: string;
   readonly ha: boolean;
 }
 
-/** Undefined where no member can be read. */
+/** Returns undefined if no node can be read. */
 async function readTimers(member: Reader | undefined): Promise<Timers | undefined> {
   try {
     if (!member) return undefined;
@@ -131,17 +131,15 @@ function forecastOf(mesh: Mesh, timers: Timers | undefined): JoinForecast | stri
   }
 }
 
-/** This host as the others will know it. */
 interface Joiner {
   readonly name: string;
   readonly address: string;
 }
 
 /**
- * The links of the cluster that this host joins: its own from the preflight, and those between the members, measured
- * there over ssh by all at once. The joiner comes last and has no nodeid yet. What nobody measured is not in it, and a
- * pair through which nothing came has loss 1. Takes some 3 s with two members or more, less where `startMemberProbe`
- * has begun it; changes nothing.
+ * Combines this host's links from the network test with those between the nodes, which all nodes measure at once over
+ * SSH. The joining host comes last and has no node ID yet. Unmeasured links are omitted, and a pair without any reply
+ * has a loss of 1. With two or more nodes this takes about 3 s, or less if `startMemberProbe` has already begun.
  */
 async function measureJoinLinks(
   cluster: ClusterStatus,
@@ -161,11 +159,11 @@ async function measureJoinLinks(
     ...members.map(({ name, id }) => ({ name, nodeid: id })),
     { name: self.name, nodeid: undefined },
   ];
-  // By way of the file's form: what is missing in a measurement is judged in one place.
+  // The data passes through the file format, so that incomplete measurements are handled in one place.
   return mtuBothWays(parseLatencyMatrix(JSON.stringify(matrixFile({ hosts, links })), "the measurement"));
 }
 
-/** An echo comes back as large as it went. */
+/** A ping's reply is as large as the request, so one measurement gives the MTU of both directions. */
 function mtuBothWays({ hosts, links }: LatencyMatrix): LatencyMatrix {
   const sized = links.map((row, from) =>
     row.map((link, to) => {
@@ -181,7 +179,7 @@ function ownLinks({ members }: ClusterStatus, self: Joiner, known: readonly Know
     const reach = known.find(({ peer }) => peer.address === link0)?.reach;
     if (!reach) return [];
     const { sent, rttMs } = reach.echoes;
-    // Without an echo nothing is known; the preflight decides whether that stops the join.
+    // Without a reply nothing is known. The network test decides whether that prevents the join.
     if (rttMs.length === 0) return [];
     return [linkFrom(self.name, name, { sent, rttMs, mtu: reach.packets.largest })];
   });
@@ -204,7 +202,7 @@ async function membersLinks(
   return rows.flat();
 }
 
-/** Begins to measure the links of a member to the others of its cluster: a join needs them a little later. */
+/** Starts measuring a node's links to the rest of its cluster, because a join will need them shortly. */
 export function startMemberProbe(one: KnownPeer): KnownPeer {
   const { address, verdict } = one.peer;
   if (verdict.kind !== "member") return one;
@@ -212,20 +210,23 @@ export function startMemberProbe(one: KnownPeer): KnownPeer {
   return others.length === 0 ? one : { ...one, around: probeMembers(one, others) };
 }
 
-/** Undefined for a member that cannot be asked. That stops no join: the other ends of its links may know. */
+/**
+ * Returns undefined if the node cannot be asked. That does not prevent a join, because its peers measure the same
+ * links.
+ */
 async function probeMembers(
   { contact: { shell } }: KnownPeer,
   others: ClusterStatus["members"],
 ): Promise<HostProbe | undefined> {
   const addresses = others.map(({ link0 }) => link0);
   const pace = gentlePace(others.length + 1, PROBE_MS);
-  // Corosync keeps these paths in use.
+  // corosync keeps these paths active, so they need no warm-up.
   return shell && probeFrom(shell, addresses, pace, { awake: true }).catch(() => undefined);
 }
 
 const PROBE_MS = 1_500;
 
-/** Pings may be blocked where corosync is not: only without both nothing passes. */
+/** Pings may be blocked where corosync is not, so a link counts as dead only if both fail. */
 function linkIn(
   { byAddress, knet }: HostProbe,
   from: string,
@@ -247,7 +248,7 @@ function linkFrom(
   return { from, to, sent, lost, rttMs: rttFigures(rttMs), mtu, path: undefined, knet };
 }
 
-/** What the cluster will be like after a join, below its plan. Figures only where something is wrong. */
+/** Formats the forecast that is shown below the plan. It gives detailed figures only if there is a problem. */
 export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" | "spare">): string {
   if (typeof forecast === "string") return `Forecast: unknown. ${forecast}`;
   const { hosts, verdict, figures, changes, wanted } = forecast;
@@ -255,7 +256,7 @@ export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" 
   const changeS = (figures.fileChangeMs / 1000).toFixed(1);
   return [
     ...(reasons === "" ? [] : [`Forecast: ${verdict.colour}: ${reasons}.`]),
-    // Without it no ring can form at all.
+    // `changes` is missing if no ring can form at all.
     ...(changes ? [lossWords(hosts, spare)] : []),
     ...(changes && changeS !== "0.0" ? [`A configuration change takes about ${changeS} s.`] : []),
     ...(reasons !== "" && wanted
@@ -271,7 +272,7 @@ function lossWords(hosts: number, spare: Spare): string {
   return `With ${hosts} nodes, ${formatMayFail(spare).replace(/^1 /, "one ")}.`;
 }
 
-/** Throws E_RISK where the forecast is red and that risk is not accepted. A dry run only shows it. */
+/** Throws E_RISK if the forecast is red and that risk was not accepted. A dry run only shows the forecast. */
 export function assertNotRed(
   { forecast }: Pick<JoinPreview, "forecast">,
   { acceptRisks, dryRun }: Pick<UpOptions, "acceptRisks" | "dryRun">,
@@ -284,7 +285,7 @@ export function assertNotRed(
   });
 }
 
-/** As `--json` prints it. */
+/** Returns the forecast in the form that --json prints. */
 export function forecastResult({ forecast }: Pick<JoinPreview, "forecast">) {
   if (typeof forecast === "string") return { verdict: "unknown", reasons: [forecast] };
   const { verdict, figures, changes, totem, fewestProbes, tuned } = forecast;
@@ -301,7 +302,7 @@ export function forecastResult({ forecast }: Pick<JoinPreview, "forecast">) {
   };
 }
 
-/** A cluster of one host cannot be tuned for two yet. */
+/** A single-node cluster cannot be tuned for two nodes in advance. */
 function redFix({ tuned, hosts }: JoinForecast): string {
   const accept = "--accept-risk forecast-red";
   if (tuned === "red") {

@@ -8,17 +8,17 @@ import { approvedAddresses, type ServiceName, serviceNameBeside } from "../../ta
 import { readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { askServicePort } from "../steps/offer-service.ts";
 
-/** How a Service stands after `up`; in the `result` of --json. */
+/** The state of a Service after `up`. It is part of the output of --json. */
 export interface OfferedService extends ServiceName {
-  /** Approved by the control server, so that it sends browsers here. */
+  /** Whether the control server has approved this host, and therefore sends browsers to it. */
   readonly approved: boolean;
-  /** What a connection to the Service's own address showed; absent where none was tried. */
+  /** Whether a connection to the Service's address succeeded. It is absent if none was tried. */
   readonly answers?: boolean;
 }
 
 /**
- * Before anything is changed: whether this host can offer the Service at all. Throws E_NO_SUCH_FEATURE where the
- * tailnet or its client has no Services, E_WEB_REFUSED where its port 443 is in use.
+ * Checks that this host can advertise the Service, before anything is changed. Throws E_NO_SUCH_FEATURE if the tailnet
+ * or the client does not support Services, and E_WEB_REFUSED if the Service's port 443 is in use.
  */
 export async function assertServiceCan(
   reader: Reader,
@@ -46,7 +46,7 @@ export async function assertServiceCan(
   });
 }
 
-/** Whether the Service, which this host offers by now, is approved and answers; and what is still missing. */
+/** Checks that the advertised Service is approved and responds, and tells the user what is still missing. */
 export async function showService(
   host: Host,
   name: ServiceName,
@@ -65,7 +65,7 @@ export async function showService(
     phase.ok(`${name.service} is approved; it has no IPv4 address to test`);
     return { ...name, approved: true };
   }
-  // tailscaled fetches the Service's own certificate with the first connection.
+  // tailscaled fetches the Service's certificate during the first connection.
   const answer = await tryTls({ address, port: 443, name: name.dnsName }, 30_000);
   if (answer.kind === "verified") {
     phase.ok(`https://${name.dnsName}, certificate valid for ${daysUntil(answer.validTo)} days`);

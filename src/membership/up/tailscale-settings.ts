@@ -13,8 +13,8 @@ import type { LocalTailnet, UpOptions } from "./context.ts";
 import { type RemoteServer, readRemoteServers } from "./remote-servers.ts";
 
 /**
- * An existing login keeps its settings: those that hurt a cluster are switched off where nothing here depends on them.
- * What stays on is told, with what needs it; losing a session needs --accept-risk.
+ * Plans to disable the settings of an existing login that harm a cluster. A setting on which this host depends stays
+ * enabled, with a warning. Disconnecting a session requires --accept-risk.
  */
 export async function planSettings(
   host: Host,
@@ -46,21 +46,21 @@ export async function planSettings(
   return steps;
 }
 
-/** The sessions that end when a setting is switched off. Only these two settings carry any. */
+/** Describes the sessions that disabling a setting would disconnect. Only `ssh` and `accept-routes` can do that. */
 async function whoIsCutOff(host: Host, { name }: HurtfulSetting, address: string): Promise<string[]> {
   if (name === "ssh") return (await isTailnetSession(host, address)) ? ["your own session"] : [];
   if (name !== "accept-routes") return [];
   return (await sessionsBySubnetRoute(host)).map((from) => `the session from ${from}`);
 }
 
-/** What on this host stops working when a setting is switched off, in words; none when nothing was found. */
+/** Describes what would stop working on this host if a setting were disabled. */
 async function dependentsOf(host: Host, { name }: HurtfulSetting, status: TailnetStatus): Promise<string[]> {
   if (name === "accept-routes") return throughSubnetRoute(host);
   if (name === "accept-dns") return throughMagicDns(host, status);
   return [];
 }
 
-/** Servers that the kernel reaches through the tunnel though they are no hosts of the tailnet. */
+/** Describes the servers outside the tailnet that are routed through the tunnel. */
 async function throughSubnetRoute(host: Host): Promise<string[]> {
   const servers = await readRemoteServers(host);
   const found = await Promise.all(
@@ -73,7 +73,7 @@ async function throughSubnetRoute(host: Host): Promise<string[]> {
   return found.flat();
 }
 
-/** Servers whose names only MagicDNS knows. */
+/** Describes the servers whose names only MagicDNS resolves. */
 async function throughMagicDns(host: Host, { self, peers }: TailnetStatus): Promise<string[]> {
   const domain = self.dnsName.slice(self.dnsName.indexOf("."));
   const short = new Set(peers.map(({ name }) => name));
@@ -95,9 +95,8 @@ function words({ what, server }: RemoteServer, why: string): string {
 }
 
 /**
- * True when tailmox was started in a Tailscale SSH session, or in any ssh session to the tailnet address: it ends when
- * Tailscale SSH is switched off. Seen in the environment and, because sudo and su remove that, in the processes above
- * this one.
+ * Reports whether tailmox runs in a Tailscale SSH session, or in any SSH session to the tailnet address. Disabling
+ * Tailscale SSH would end it. sudo and su remove SSH_CONNECTION, so the parent processes are checked as well.
  */
 export async function isTailnetSession(
   reader: Pick<Reader, "text">,
@@ -107,7 +106,7 @@ export async function isTailnetSession(
     pid: process.ppid,
   },
 ): Promise<boolean> {
-  // SSH_CONNECTION: client address, client port, server address, server port.
+  // The fields of SSH_CONNECTION are the client's address and port, and the server's address and port.
   if (ssh?.split(" ")[2] === address) return true;
   let parent = pid;
   for (let depth = 0; depth < 64 && parent > 1; depth++) {
@@ -118,19 +117,19 @@ export async function isTailnetSession(
   return false;
 }
 
-/** The addresses from which people are connected through the tunnel: without Tailscale they are cut off. */
+/** Returns the addresses of administrators who are connected through the tunnel, and depend on Tailscale. */
 export async function sessionsThroughTunnel(reader: Reader): Promise<string[]> {
   const people = await readAdministrators(reader);
   const through = await Promise.all(people.map((address) => isThroughTunnel(reader, address)));
   return people.filter((_, index) => through[index]);
 }
 
-/** Those among them whose network is behind another host: without accept-routes they are cut off. */
+/** Returns the addresses of administrators who are behind a subnet router, and depend on accept-routes. */
 async function sessionsBySubnetRoute(reader: Reader): Promise<string[]> {
   return (await sessionsThroughTunnel(reader)).filter((address) => !isOfTailnet(address));
 }
 
-/** Whether the kernel reaches an address through the tunnel, though it is none of the tailnet's own. */
+/** Reports whether an address outside the tailnet is routed through the tunnel. */
 async function isBySubnetRoute(reader: Reader, address: string): Promise<boolean> {
   return !isOfTailnet(address) && (await isThroughTunnel(reader, address));
 }
@@ -141,7 +140,7 @@ async function isThroughTunnel(reader: Reader, address: string): Promise<boolean
   return route?.dev.startsWith("tailscale") ?? false;
 }
 
-/** The second is the tailnet's range of IPv6 (tailscale.com/net/tsaddr). */
+/** The prefix is the tailnet's IPv6 range (tailscale.com/net/tsaddr). */
 function isOfTailnet(address: string): boolean {
   return inTailnetRange(address) || address.toLowerCase().startsWith("fd7a:115c:a1e0:");
 }

@@ -14,8 +14,8 @@ import type { LocalTailnet, UpOptions, UpUi } from "./context.ts";
 import { planSettings } from "./tailscale-settings.ts";
 
 /**
- * Phase 2: Tailscale installed, logged in, tagged; its `settings` are steps for the second plan. Gives undefined when a
- * dry run ends here, because what comes after can only be known from inside the tailnet.
+ * Phase 2: installs Tailscale and logs in with the tag. The returned `settings` become steps of the second plan.
+ * Returns undefined if a dry run ends here, because the rest can be planned only from inside the tailnet.
  */
 export async function joinTailnet(
   host: Host,
@@ -51,8 +51,7 @@ async function settledTailnet(host: Host): Promise<TailnetFacts> {
 }
 
 /**
- * The steps that still lead into the tailnet, where peers can reach this host; none when it is there. Throws E_AUTH_KEY
- * for an unusable key.
+ * Returns the steps that are still needed before peers can reach this host. Throws E_AUTH_KEY if the key is unusable.
  */
 function planTailnet(
   facts: TailnetFacts,
@@ -79,7 +78,7 @@ function planTailnet(
   }
 }
 
-/** Whether a daemon that is down is logged in is known only when it runs. */
+/** Whether a stopped daemon is logged in is known only once it runs, so the step has to check again. */
 function whereMissing(login: Step): Step {
   return {
     ...login,
@@ -91,7 +90,7 @@ function whereMissing(login: Step): Step {
   };
 }
 
-/** undefined without a key: then somebody logs in by a link. */
+/** Returns undefined if no key was given. The user then logs in through a link. */
 function usableKey({ authKey: key, loginServer, tag }: UpOptions): string | undefined {
   if (key === undefined) return undefined;
   keepSecret(key);

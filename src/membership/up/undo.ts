@@ -33,7 +33,7 @@ import type { Risk, UpUi } from "./context.ts";
 import { isTailnetSession, sessionsThroughTunnel } from "./tailscale-settings.ts";
 
 interface UndoOptions {
-  /** Also log out of Tailscale and remove it. */
+  /** Also logs out of Tailscale and removes it. */
   readonly tailscale: boolean;
   readonly acceptRisks: readonly Risk[];
   readonly yes: boolean;
@@ -49,7 +49,9 @@ export interface UndoResult {
   readonly uninstall: string | null;
 }
 
-/** Undoes what `up` changed on a host that is in no cluster, or in one on a LAN. Throws E_UNDO_MEMBER on other members. */
+/**
+ * Reverts tailmox's changes to a host that is standalone or in a LAN cluster. Throws E_UNDO_MEMBER on any other node.
+ */
 export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<UndoResult> {
   const { progress } = ui;
   const phase = progress.phase("Host", "looking for changes made by tailmox");
@@ -80,10 +82,11 @@ async function planUndo(
   const hasOrder = await hasDropIn(host);
   const address = hosts?.address ?? resolveIn((await host.text("/etc/hosts")) ?? "", node.name)[0];
   const publish = address && publishAddress({ node: node.name, address, renewCertificate: true });
-  // The drop-in goes last: where it is left alone, an undo was cut, maybe before Proxmox had the old address again.
+  // The drop-in is removed last. If only it remains, an undo was interrupted, possibly before Proxmox advertised the
+  // old address again.
   const isCut = !hosts && hasOrder && publish && !(await publish.check(host));
   return [
-    // First, because it refuses while a hold is needed.
+    // This comes first, because it refuses while a ZFS hold is still needed.
     ...((await hasProtection(host)) ? [undoing(PROTECTION, removeProtection)] : []),
     ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [undoing(BANDWIDTH, unshape)]),
@@ -97,7 +100,7 @@ async function planUndo(
   ];
 }
 
-/** A step that takes something back. It is planned only where that is there. */
+/** Makes a step that reverts one change. It is planned only if that change is present, so it needs no check. */
 function undoing(
   words: Pick<Step, "name" | "title" | "why" | "usually">,
   takeBack: (host: Host) => Promise<void>,
@@ -200,7 +203,7 @@ function losesSsh(): UserError {
   );
 }
 
-/** The steps that undo how the web page is shown in the tailnet, as far as tailmox did it. */
+/** Returns the steps that remove the access to the web interface that tailmox set up. */
 async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise<Step[]> {
   const self = tailnet.kind === "answers" ? tailnet.status.self : undefined;
   const dnsName = self?.dnsName ?? "";

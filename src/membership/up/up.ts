@@ -16,16 +16,16 @@ import { joinTailnet } from "./tailscale.ts";
 import { verify } from "./verify.ts";
 import { planWeb, showWeb, type Web } from "./web.ts";
 
-/** What `up` found and did; the `result` of `tailmox up --json`. */
+/** The `result` of `tailmox up --json`. */
 export interface UpResult {
   readonly node: string;
   readonly pve: string;
   readonly host: HostFacts;
-  /** "staged": ended before any peer was asked, as --staging says. */
+  /** "staged" means that --staging ended the run before any peer was contacted. */
   readonly outcome: "nothing to do" | "changed" | "created" | "joined" | "dry run" | "staged";
-  /** It has changed something; in a dry run: it would. */
+  /** Whether the run changed anything, or in a dry run, whether it would. */
   readonly changed: boolean;
-  /** Absent when a dry run ended before the tailnet was there. */
+  /** Absent if a dry run ended before the host was in the tailnet. */
   readonly tailnet?: { readonly address: string; readonly dnsName: string; readonly version: string };
   readonly web?: Web;
   readonly service?: OfferedService;
@@ -36,20 +36,17 @@ export interface UpResult {
     readonly unproven: readonly Finding[];
     readonly warnings: readonly Finding[];
   }[];
-  /** Of a join. */
+  /** Set if this host joins. */
   readonly forecast?: ReturnType<typeof forecastResult>;
   readonly cluster?: ClusterStatus;
 }
 
-/** With the links of the cluster that this host has joined, which `tune` can use. */
+/** Adds the measured links of the joined cluster, which `tune` can reuse. */
 interface UpEnd extends Omit<UpResult, "changed"> {
   readonly mesh?: Mesh | undefined;
 }
 
-/**
- * Makes this host a member: the list below from top to bottom, and anew where another host was faster meanwhile. Throws
- * UserError when it cannot be.
- */
+/** Makes this host a node of a cluster. The phases start again if another host changes the cluster in the meantime. */
 export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEnd & UpResult> {
   const met: Met = { known: [], beacon: undefined, before: undefined };
   let hasPlan = false;
@@ -73,13 +70,13 @@ export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEn
   }
 }
 
-/** The plan for Tailscale counts, too, and that of an earlier round. */
+/** Any plan counts as a change, including that for Tailscale and those of earlier rounds. */
 function withChanged(end: UpEnd, hasPlan: boolean): UpEnd & UpResult {
   const outcome = end.outcome === "nothing to do" && hasPlan ? "changed" : end.outcome;
   return { ...end, outcome, changed: hasPlan || outcome === "changed" };
 }
 
-/** Each round ends because another host was faster: with more hosts than that a person should look. */
+/** Each extra round means that another host was faster. After this many, the user should take a look. */
 const MOST_ROUNDS = 5;
 
 function restless(): UserError {
@@ -89,16 +86,16 @@ function restless(): UserError {
   });
 }
 
-/** What one round leaves to the next. */
+/** The state that one round passes to the next. */
 interface Met {
-  /** The peers as they were seen last, with the ways that lead to them. */
+  /** The peers as they were last seen, with their connections. */
   known: readonly KnownPeer[];
   beacon: Beacon | undefined;
-  /** Where this host stood at first. */
+  /** This host's membership at the start of the first round. */
   before: Membership | undefined;
 }
 
-/** Facts, plan, consent, steps, verify. Two plans at most in a usual run: into the tailnet, and all the rest. */
+/** Runs all phases once. A normal run has at most two plans: one to join the tailnet, and one for everything else. */
 async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Promise<UpEnd | "look anew"> {
   const { progress } = ui;
 
@@ -135,11 +132,11 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
     return (await clearOwnEntry(context, decision, known)) ? "look anew" : { ...seen, outcome: "dry run" };
   }
 
-  // 6. Ring.
+  // 6. Forecast.
   const join = decision.kind === "join" ? await forecastJoin(context, decision.cluster, known) : undefined;
   const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };
 
-  // 7. Plan, consent, and the steps that make a member.
+  // 7. Plan, consent, and the steps that make this host a node.
   const plan = await planAll(context, decision, { known, join, move, settings, web });
   const { steps, changesMembership: changed } = plan;
   if (steps.length > 0 && !(await agreed(plan, options, ui))) return { ...foreseen, outcome: "dry run" };
@@ -153,7 +150,7 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
     return "look anew";
   }
 
-  // 8. Verify, and the steps that need a member.
+  // 8. Verify, and the steps that need a working cluster.
   const cluster = await verify(context, { known, changed, before: met.before });
   const shown = await showWeb(context, web, await applySteps(host, plan.last, progress, steps));
   const rest = steps.length > 0 || hasFinishedEarlier ? "changed" : "nothing to do";
@@ -168,7 +165,7 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
 
 const OUTCOMES = { create: "created", join: "joined", "already member": "changed" } as const;
 
-/** With --staging it ends in the tailnet. */
+/** Ends a run with --staging, which sets up only Tailscale and the certificate. */
 async function stage(
   { host, own: { place }, options, ui }: UpContext,
   found: Omit<UpEnd, "outcome" | "peers">,

@@ -12,13 +12,15 @@ import { releaseGuard } from "./resume.ts";
 
 interface Verified {
   readonly self: { readonly name: string; readonly address: string };
-  /** The peers, as they were seen. */
   readonly known: readonly KnownPeer[];
-  /** Something was changed: that takes some time to be seen everywhere, and is proven by a file in /etc/pve. */
+  /** After a change, the check waits longer for all nodes to see it, and also tests /etc/pve with a file. */
   readonly changed: boolean;
 }
 
-/** Phase 8: this host is a healthy member with its guests, and needs no guard any more. `before` is where it stood. */
+/**
+ * Phase 8: checks that this host is a healthy node and has its guests, and only then disarms the rollback. `before` is
+ * its membership at the start of the run.
+ */
 export async function verify(
   context: UpContext,
   { before, ...found }: Omit<Verified, "self"> & { readonly before: Membership },
@@ -30,7 +32,7 @@ export async function verify(
   return cluster;
 }
 
-/** This host's guests are in the cluster, as they were left. */
+/** Completes the import, and warns if fewer guests are running than before the join. */
 async function finishGuests(host: Host, before: Membership, progress: Progress): Promise<void> {
   const brought = await finishImport(host);
   if (brought === undefined) return;
@@ -42,7 +44,7 @@ async function finishGuests(host: Host, before: Membership, progress: Progress):
   else phase.ok(`imported ${brought}${ran > 0 ? `; ${run} running, as before` : ""}`);
 }
 
-/** Reads whether this host is a healthy member. Waits up to 40 s for it; throws E_VERIFY_FAILED. */
+/** Waits up to 40 s for this host to be a healthy node. Throws E_VERIFY_FAILED. */
 export async function verifyMember(
   host: Host,
   { self: { name: node, address }, known, changed }: Verified,
@@ -67,7 +69,7 @@ export async function verifyMember(
   return cluster;
 }
 
-/** A file written here has to be readable on every member that root's shell reaches. */
+/** Checks that a file written to /etc/pve here appears on every node that this host is connected to. */
 async function readElsewhere(
   host: Host,
   { members }: ClusterStatus,
@@ -106,7 +108,7 @@ function problemsOf(cluster: ClusterStatus, node: string, address: string): stri
   const own = cluster.members.find(({ name }) => name === node);
   return [
     ...(cluster.quorate ? [] : ["not quorate"]),
-    // A third vote that is missing is no fault of this host, and told by `tailmox status`.
+    // A missing QDevice vote is not this host's fault, and `tailmox status` reports it.
     ...(missingVotes(cluster) > (cluster.qdevice ? 1 : 0)
       ? [`${cluster.presentVotes} of ${cluster.expectedVotes} votes`]
       : []),
@@ -121,7 +123,7 @@ function problemsOf(cluster: ClusterStatus, node: string, address: string): stri
   ];
 }
 
-/** Members that publish another address than their link 0: the web page of the others uses it. */
+/** Warns about nodes that advertise an address other than their link 0, because the web interface uses that address. */
 function otherAddresses({ members }: ClusterStatus, node: string): string[] {
   return members
     .filter((member) => member.name !== node && member.published !== member.link0)
@@ -132,23 +134,23 @@ function otherAddresses({ members }: ClusterStatus, node: string): string[] {
     );
 }
 
-/** The result of writing a file to /etc/pve here and reading it on other members. */
+/** The nodes, grouped by whether they saw the test file. */
 interface WrittenEverywhere {
   readonly readOn: readonly string[];
-  /** They answer, and do not have it after 20 s. */
+  /** These nodes respond, but do not have the file after 20 s. */
   readonly missingOn: readonly string[];
-  /** They could not be asked. */
+  /** These nodes could not be asked. */
   readonly unknown: readonly string[];
 }
 
-/** Writes a file to /etc/pve, reads it on other members, and takes it away again. Throws when it cannot be written. */
+/** Writes a file to /etc/pve, reads it on other nodes, and removes it. Throws if it cannot be written. */
 export async function writtenEverywhere(
   host: Host,
   node: string,
   readers: readonly Reader[],
   waitMs = 20_000,
 ): Promise<WrittenEverywhere> {
-  // A new name each time: one that another host has looked for and not found may stay hidden there for a second
+  // The name is new each time, because a name that a node has failed to find may stay invisible there for a second
   // (docs/facts/proxmox.md#delays-and-stale-names).
   const text = randomUUID();
   const path = `/etc/pve/tailmox-verify-${node}-${text.slice(0, 8)}`;
@@ -163,7 +165,7 @@ export async function writtenEverywhere(
   return { readOn: named(true), missingOn: named(false), unknown: named(undefined) };
 }
 
-/** undefined: that host did not answer. */
+/** Returns undefined if the node did not respond. */
 async function isRead(
   reader: Reader,
   path: string,
@@ -172,7 +174,7 @@ async function isRead(
 ): Promise<boolean | undefined> {
   let answers = true;
   const read = await poll(waitMs, 100, async () => {
-    // Creating and filling are two messages: until the second has come it is empty.
+    // pmxcfs creates and fills a file with two messages, so the file is empty at first.
     const found = await reader.text(path).then(
       (now) => ({ now }),
       () => undefined,

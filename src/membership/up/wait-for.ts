@@ -1,17 +1,17 @@
 import type { ClusterNode, Peer } from "../../pve/types.ts";
 import type { Decision } from "./decide.ts";
 
-/** What a decision could become without anybody's doing here. */
+/** An event on another host that could change this host's decision. */
 export type Awaited =
   /** Another host creates the cluster. */
   | { readonly kind: "founder"; readonly name: string; readonly addresses: readonly string[] }
-  /** Another host is joining it, if the lock of joins is held. */
+  /** Votes are missing. If the cluster lock is held, that is because another host is joining. */
   | { readonly kind: "join"; readonly cluster: string; readonly addresses: readonly string[] }
-  /** No way leads into the cluster, and somebody there could let this host in. */
+  /** This host cannot log in to any node, but an administrator could authorize it. */
   | {
       readonly kind: "admission";
       readonly addresses: readonly string[];
-      /** What failed on the way to these may pass: they are asked again before. */
+      /** These peers may have failed only temporarily, so they are asked again first. */
       readonly first?: Unsettled;
     }
   | Unsettled;
@@ -19,13 +19,13 @@ export type Awaited =
 /** Peers that may be in the middle of a change of their own. */
 interface Unsettled {
   readonly kind: "unsettled";
-  /** Not even a tailscaled answers on one of them: one more silence is enough. */
+  /** Even tailscaled does not respond on one of them, so they are asked only once more. */
   readonly once?: boolean;
   readonly names: readonly string[];
   readonly addresses: readonly string[];
 }
 
-/** undefined where waiting would change nothing. */
+/** Returns undefined if waiting cannot change the decision. */
 export function awaitedBy(decision: Decision): Awaited | undefined {
   if (decision.kind === "not founder") {
     return { kind: "founder", name: decision.founder.name, addresses: [decision.founder.address] };
@@ -34,7 +34,7 @@ export function awaitedBy(decision: Decision): Awaited | undefined {
   const { refusal } = decision;
   switch (refusal.why) {
     case "cluster not whole":
-      // A member that does not count even itself is about to start its corosync.
+      // A node that does not even count its own vote is about to start corosync.
       if (refusal.cluster.presentVotes === 0) return unsettled(refusal.cluster.members.map(asPeer));
       return {
         kind: "join",
@@ -61,12 +61,12 @@ export function awaitedBy(decision: Decision): Awaited | undefined {
   }
 }
 
-/** It may tell where it stands when it is asked again. */
+/** Reports whether the peer might give its membership if it is asked again. */
 function mayChange({ verdict }: Peer): boolean {
   return verdict.kind === "unknown" && !verdict.lasting;
 }
 
-/** The control server and its own silence say so, and without its answer nothing goes on: it has to be started. */
+/** A peer is powered off if the control server says so and it is silent. Waiting does not help then. */
 function isOff({ verdict, obstacles }: Peer): boolean {
   return verdict.kind === "unknown" && verdict.lasting === true && isUnheard({ obstacles });
 }

@@ -16,8 +16,8 @@ interface Decided {
 }
 
 /**
- * What this host should do. While the founder has not created the cluster, another host is joining, or peers are in the
- * middle of a change, it waits and asks again, for `--wait` at most. A dry run does not wait.
+ * Decides what this host should do. While the founder has not created the cluster, another host is joining, or peers
+ * are in the middle of a change, it waits and asks again, for at most --wait. A dry run does not wait.
  */
 export async function decideWithOthers(
   context: UpContext,
@@ -47,13 +47,13 @@ export async function decideWithOthers(
 
 /** A restart of pve-cluster with a new certificate takes 5 to 10 s. */
 const UNSETTLED_MS = 20_000;
-/** On a slow machine with five hosts that start at the same time one look alone takes that long. */
+/** On a slow machine, with five hosts starting at once, a single check can take all of UNSETTLED_MS. */
 const LEAST_LOOKS = 3;
 const ASK_EVERY_MS = 3_000;
 
 type Awaitable = Exclude<Awaited, { kind: "admission" }>;
 
-/** The peers as soon as they lead to another decision; undefined when the time is over. */
+/** Returns the peers as soon as they lead to a different decision, or undefined when the time is up. */
 async function waitFor(
   context: UpContext,
   known: readonly KnownPeer[],
@@ -67,10 +67,10 @@ async function waitFor(
   let now = known;
   for (let looks = 1; ; looks++) {
     if (awaited.kind === "unsettled") now = await lookAgain(context, now, { retry: true });
-    // Mostly those that are waited for; now and then all, since another one may be faster.
+    // Every fifth check asks all peers, because another one may be faster than the awaited one.
     else now = await lookAgain(context, now, looks % 5 === 0 ? {} : { only: awaited.addresses });
     const other = awaited.kind === "join" ? await joiner(awaited, now) : undefined;
-    // The other join has ended and votes are still missing: the decision says so.
+    // If the other join has ended and votes are still missing, the next decision reports that.
     if (differs(now) || (awaited.kind === "join" && other === undefined)) {
       phase.ok(done(awaited, now));
       return now;
@@ -85,7 +85,7 @@ async function waitFor(
   return undefined;
 }
 
-/** For how long to wait, and for how many looks at least. */
+/** Returns how long to wait, and the minimum number of checks. */
 function timeFor(awaited: Awaitable, ms: number): readonly [number, number] {
   if (awaited.kind !== "unsettled") return [ms, 1];
   return awaited.once ? [0, 1] : [Math.min(ms, UNSETTLED_MS), LEAST_LOOKS];
@@ -127,14 +127,14 @@ function stillMissing(awaited: Awaitable): string {
   }
 }
 
-/** Where the join lock cannot be read, missing votes may be those of a host that is joining. */
+/** If the lock cannot be read, the missing votes may still belong to a joining host, so the cluster is asked again. */
 function withoutLock(awaited: Awaited | undefined, known: readonly KnownPeer[]): Awaited | undefined {
   if (awaited?.kind !== "join" || keeperOf(awaited, known)?.contact.shell) return awaited;
   const { addresses } = awaited;
   return { kind: "unsettled", names: [`"${awaited.cluster}"`], addresses };
 }
 
-/** Who is joining that cluster now, by the lock on its member. */
+/** Returns the holder of the cluster's lock, if any. */
 async function joiner(awaited: Awaited, known: readonly KnownPeer[]): Promise<string | undefined> {
   const shell = keeperOf(awaited, known)?.contact.shell;
   return shell && lockHolder(shell).catch(() => undefined);
@@ -147,15 +147,15 @@ function keeperOf(
   return known.find(({ peer }) => addresses.includes(peer.address));
 }
 
-/** Two decisions are the same while they would wait for the same. */
+/** Two decisions count as equal if they wait for the same thing. */
 function key(decision: Decision): string {
   return JSON.stringify([decision.kind, awaitedBy(decision)]);
 }
 
 /**
- * This host cannot log in to any member: waits until somebody there lets it in with `tailmox admit`, for `ms` at most.
- * Gives the peers as they are then, undefined when nobody has. Without a terminal it waits only where a tailmox has
- * answered: otherwise nobody may be there to read what to type.
+ * Waits for at most `ms` until an administrator authorizes this host with `tailmox admit`. Returns the updated peers,
+ * or undefined if that did not happen. Without a terminal it waits only if tailmox has answered on a peer, because
+ * otherwise nobody may be there to read the instructions.
  */
 export async function awaitAdmission(
   context: UpContext,
@@ -199,10 +199,10 @@ export async function awaitAdmission(
 }
 
 const LOOK_EVERY_MS = 1_000;
-/** Where it was let in, but ssh still fails. */
+/** The pause between logins if the host is authorized but SSH still fails. */
 const LOG_IN_EVERY_MS = 10_000;
 
-/** When it was asked, or a moment later in the preflight. Its tailmox may have ended since. */
+/** Reports whether tailmox answered on the peer, at first contact or in the network test. It may have exited since. */
 function hasAnswered({ contact, reach }: KnownPeer): boolean {
   return (contact.facts ?? reach.beacon.facts) !== undefined;
 }
@@ -216,8 +216,9 @@ function whereToAdmit(known: readonly KnownPeer[]): string {
 }
 
 /**
- * "admitted": a peer has accepted this host's key. Only then it logs in, since sshd of Debian 13 blocks an address
- * after some failed logins (sshd_config(5), PerSourcePenalties). "answered": a peer that nothing was known of.
+ * Returns "admitted" if a peer has accepted this host's key, and "answered" if a previously unknown peer has reported
+ * its membership. The host logs in only after that, because sshd on Debian 13 blocks an address after a few failed
+ * logins (sshd_config(5), PerSourcePenalties).
  */
 async function readNews(
   beacon: Beacon,

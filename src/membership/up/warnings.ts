@@ -11,10 +11,7 @@ import type { Risk } from "./context.ts";
 import type { Decision } from "./decide.ts";
 import { inStorages, type RemoteServer } from "./remote-servers.ts";
 
-/**
- * What the decision means for this host beyond its steps; below its plan. `merge` and `guests`, who come along, are those
- * of a join.
- */
+/** Returns the consequences that are shown below the plan. `merge` and `guests` describe what a join imports. */
 export async function lossesOf(
   host: Host,
   decision: Decision,
@@ -56,15 +53,15 @@ function mergeWords({ comes, renamed, holds, left }: Merge, guests: string | und
   ];
 }
 
-/** What --accept-risk can agree to before somebody is asked. */
+/** A risk that the user has to accept with --accept-risk. */
 interface NamedRisk {
   readonly name: Risk;
   readonly error: UserError;
 }
 
 /**
- * The cluster's firewall switch holds for the joiner, too. Where its own is set otherwise, guests would stand open, or
- * rules that nobody has tried would begin to hold.
+ * The cluster's firewall setting will apply to this host too. If the two differ, its guests would either lose their
+ * protection or be filtered by untested rules.
  */
 export function firewallRisk({ firewall }: Merge, cluster: string): NamedRisk[] {
   if (!firewall) return [];
@@ -84,7 +81,7 @@ function risk(name: Risk, words: string, { likely, fix }: { likely: string; fix:
   return [{ name, error: new UserError("E_RISK", words, { likely, fix: `${fix}${more}` }) }];
 }
 
-/** A policy that hides the peers looks just like the first host of a tailnet. */
+/** If the tailnet policy hides the peers, this host looks exactly like the first one in its tailnet. */
 export function aloneRisk(tag: string): UserError {
   return new UserError("E_CREATE_ALONE", `no other host with ${tag} is visible`, {
     likely: "this is the first host, or the tailnet policy hides the others; nothing was created",
@@ -92,7 +89,7 @@ export function aloneRisk(tag: string): UserError {
   });
 }
 
-/** Proxmox writes it into sshd's configuration, whatever stood there; on stock hosts it does already. */
+/** Proxmox always writes `PermitRootLogin yes` into sshd's configuration. A stock host already has it. */
 async function rootLogin(host: Host): Promise<string[]> {
   const text = (await host.text("/etc/ssh/sshd_config")) ?? "";
   return /^PermitRootLogin yes$/m.test(text)
@@ -106,7 +103,7 @@ const MEMBERSHIP =
 
 function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
   const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map((words) =>
-    // ssh ends its sentence.
+    // ssh ends its messages with a full stop.
     words.replace(/\.$/, ""),
   );
   return (
@@ -115,16 +112,13 @@ function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
   );
 }
 
-/** What people know a key by: its comment, else its type and end. */
+/** Names a key by its comment, or else by its type and its last characters. */
 function keyName(line: string): string {
   const [, type = "", key = "", comment = ""] = /((?:ssh|ecdsa|sk)-\S+)\s+(\S+)\s*(.*)$/.exec(line) ?? [];
   return comment || `${type} ...${key.slice(-8)}`;
 }
 
-/**
- * A storage whose server is a node's name is reached through the tailnet once that name has the tailnet address. Changes
- * nothing.
- */
+/** A storage whose server is a node's name will be reached through the tailnet once that name resolves there. */
 export async function storageRisks(host: Host, entries: readonly HostsEntry[]): Promise<NamedRisk[]> {
   const moved = await movedStorages(host, entries);
   if (moved.length === 0) return [];
@@ -135,7 +129,7 @@ export async function storageRisks(host: Host, entries: readonly HostsEntry[]): 
   });
 }
 
-/** In words, the storages whose server is one of these names and resolves elsewhere now. */
+/** Describes the storages whose server has one of these names and currently resolves to a different address. */
 async function movedStorages(host: Host, entries: readonly HostsEntry[]): Promise<string[]> {
   const storages = inStorages((await host.text("/etc/pve/storage.cfg")) ?? "");
   const found = await Promise.all(
@@ -153,15 +147,15 @@ async function movedStorages(host: Host, entries: readonly HostsEntry[]): Promis
   return found.flat();
 }
 
-/** pve1 and pve1.example.lan; pve1.lan stays the LAN's. */
+/** Matches pve1 and pve1.example.lan, but not pve1.lan, which keeps the LAN address. */
 function isNameOf(server: string, name: string): boolean {
   const [word, short] = [server.toLowerCase(), name.toLowerCase()];
   return word === short || (word.startsWith(`${short}.`) && word !== `${short}.lan`);
 }
 
 /**
- * Whether cloud-init writes /etc/hosts from a template at each boot, which has to say the same then. Throws
- * E_CLOUD_INIT where it does so without one: the names would be gone with the next boot.
+ * Reports whether cloud-init regenerates /etc/hosts from a template at boot. Throws E_CLOUD_INIT if it does so without
+ * a template, because the entries would then be lost at the next boot.
  */
 export async function hasHostsTemplate(reader: Reader): Promise<boolean> {
   const manager = await readHostsManager(reader);

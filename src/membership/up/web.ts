@@ -22,7 +22,7 @@ import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
 import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./context.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";
 
-/** How the web page is reached, beside its address and port; `reason` says why it is none. */
+/** How the web interface is reached, apart from port 8006 of the address. `reason` explains why that does not work. */
 export interface Web {
   readonly kind: WebKind;
   readonly url?: string;
@@ -31,17 +31,17 @@ export interface Web {
 }
 
 interface PagePlan {
-  /** As it stands, or as it will when the steps are done. */
+  /** The current state, or the state after the steps. */
   readonly web: Web;
   readonly steps: readonly Step[];
 }
 
 export interface WebPlan extends PagePlan {
-  /** The one name for the web pages of all members, where this host is to offer it. */
+  /** The Service under which this host is to offer the web interface, if any. */
   readonly service: ServiceName | undefined;
 }
 
-/** This host as browsers know it. */
+/** The names and the address under which browsers reach this host. */
 interface WebPage {
   readonly name: string;
   readonly dnsName: string;
@@ -49,8 +49,8 @@ interface WebPage {
 }
 
 /**
- * Phase 3: how browsers will reach this host. Throws where --web or --service asks for what cannot be. Changes
- * nothing.
+ * Phase 3: plans how browsers will reach this host. Throws if --web or --service asks for something impossible. It
+ * changes nothing.
  */
 export async function planWeb(context: UpContext): Promise<WebPlan> {
   const { host, tailnet, options } = context;
@@ -61,7 +61,7 @@ export async function planWeb(context: UpContext): Promise<WebPlan> {
   return { ...(await planPage(context, selfIn(context))), service };
 }
 
-/** Tries the web page and the Service once the steps are done, but for those that `failed`. */
+/** Tests the web interface and the Service after their steps have run, unless those steps failed. */
 export async function showWeb(
   context: UpContext,
   plan: WebPlan,
@@ -72,7 +72,7 @@ export async function showWeb(
   return { web, ...(service && { service }) };
 }
 
-/** The web page under the host's own name. */
+/** Plans the access to the web interface under this host's own name. */
 async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage): Promise<PagePlan> {
   const phase = ui.progress.phase("Web", "checking port 443 and the certificate");
   const choice = chooseWeb(await readWeb(host, page.name, tailnet), options.web);
@@ -84,7 +84,7 @@ async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage
   const { kind } = choice;
   if (choice.holds) return { web: await verified(phase, kind, page), steps: [] };
   phase.absent("not set up yet");
-  // Asked for by --web a failure is an error; as a default it must not keep this host out of the cluster.
+  // A failure is an error only with an explicit --web. The default must not keep this host out of the cluster.
   const optional = options.web === undefined ? WEB_PAGE : undefined;
   return { web: { kind }, steps: stepsFor(kind, page, options).map((step) => ({ ...step, optional })) };
 }
@@ -112,7 +112,7 @@ async function showPage(
   const error = failed.get(WEB_PAGE);
   if (error) return { kind: "none", reason: `${error.message}: ${error.likely}` };
   if (steps.length === 0 || web.kind === "none") return web;
-  // Old workers of pveproxy present the old certificate for some 5 s (docs/facts/proxmox.md#certificates).
+  // pveproxy's old workers present the old certificate for about 5 s (docs/facts/proxmox.md#certificates).
   const patience = web.kind === "cert" ? { steadyMs: 15_000 } : {};
   return verified(
     context.ui.progress.phase("Web", "testing the web interface"),
@@ -122,7 +122,7 @@ async function showPage(
   );
 }
 
-/** The phase's verdict is what a TLS connection shows. */
+/** Ends the phase with the result of a real TLS connection. */
 async function verified(
   phase: Phase,
   kind: WebKind,
@@ -149,15 +149,15 @@ function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): 
   });
 }
 
-/** What the choice depends on. */
+/** The facts from which `chooseWeb` decides. */
 export interface WebFacts {
   readonly dnsName: string;
-  /** The tailnet gives this host a certificate for its name. */
+  /** Whether the tailnet issues a certificate for this host's name. */
   readonly certifiable: boolean;
   readonly port443: Port443;
   readonly proxyCertificate: ProxyCertificate;
   readonly acme: boolean;
-  /** The timer that renews the certificate runs. */
+  /** Whether the timer that renews the certificate is active. */
   readonly renews: boolean;
 }
 
@@ -165,7 +165,7 @@ type WebChoice =
   | { readonly kind: "serve" | "cert"; readonly holds: boolean }
   | { readonly kind: "none"; readonly why: string; readonly fix?: string };
 
-/** What to do about the web page; without --web what is there already, else serve where that is possible. */
+/** Chooses the access mode. Without --web, it keeps the current mode, or else uses "serve" if that is possible. */
 export function chooseWeb(facts: WebFacts, wanted: WebKind | undefined): WebChoice {
   if (wanted === "none") return { kind: "none", why: "you chose --web none" };
   if (!facts.certifiable) {
@@ -204,7 +204,6 @@ function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
   return { kind: "cert", holds: proxyCertificate === "tailmox" && renews };
 }
 
-/** How the web page is shown in the tailnet now. Changes nothing. */
 async function readWeb(host: Host, node: string, { status, address }: LocalTailnet): Promise<WebFacts> {
   const { dnsName } = status.self;
   const certifiable = status.certifiable.includes(dnsName);
