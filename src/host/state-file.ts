@@ -5,8 +5,8 @@ import { parseJson } from "./json.ts";
 import { plain } from "./log.ts";
 
 /**
- * A JSON file in which tailmox records something that a later run depends on. Only a missing file means that nothing is
- * recorded: one that is empty, damaged or written by a newer release is an error.
+ * A file in which tailmox records something that a later run depends on. Only a missing file means that nothing is
+ * recorded: one that is empty, damaged or written by a newer release is an error. All definitions are in src/pve/state.
  */
 export interface StateFile<T> {
   readonly path: string;
@@ -17,6 +17,21 @@ export interface StateFile<T> {
   readonly fix: string;
   /** Default: E_STATE_FILE. */
   readonly code?: ErrorCode;
+  /** The permissions of a file outside /etc/pve. Default: 0600. */
+  readonly mode?: number;
+  /** The indentation of its JSON. By default the file is a single line. */
+  readonly indent?: number;
+  /** An empty file counts as a missing one. */
+  readonly mayBeEmpty?: true;
+  /** The format of a file that is not JSON. `parse` returns what the schema checks, including `schemaVersion`. */
+  readonly text?: { parse(text: string): unknown; format(value: T): string };
+}
+
+/** The format of every state file in this release. A file without `schemaVersion` has this format too. */
+export const STATE_VERSION = 1;
+
+export function isClusterWide({ path }: { readonly path: string }): boolean {
+  return path.startsWith("/etc/pve/");
 }
 
 /** Returns undefined only if there is no such file. Throws what `stateError` returns. */
@@ -31,22 +46,35 @@ export async function readState<T>(
 export function parseState<T>(file: StateFile<T>, text: string | undefined, node?: string): T | undefined {
   const error = stateError(file, text, node);
   if (error) throw error;
-  return text === undefined ? undefined : file.schema.parse(parseJson(text));
+  return usableState(file, text);
+}
+
+/** For health checks, which report `stateError` separately: returns undefined for a text that cannot be used. */
+export function usableState<T>(file: StateFile<T>, text: string | undefined): T | undefined {
+  const content = text === undefined ? undefined : decode(file, text);
+  return versionOf(content) > STATE_VERSION ? undefined : file.schema.safeParse(content).data;
+}
+
+/** Earlier releases ignore the version of a file that had none, because their schemas drop unknown fields. */
+export function formatState<T>(file: StateFile<T>, value: T): string {
+  if (file.text) return file.text.format(value);
+  return `${JSON.stringify({ schemaVersion: STATE_VERSION, ...value }, null, file.indent)}\n`;
 }
 
 /** Why this text cannot be used, or undefined if it can. `node` is where the file was read. */
 export function stateError(
-  { path, schema, records, fix, code = "E_STATE_FILE" }: StateFile<unknown>,
+  file: StateFile<unknown>,
   text: string | undefined,
   node?: string,
 ): UserError | undefined {
-  if (text === undefined) return undefined;
-  const name = node === undefined || path.startsWith("/etc/pve/") ? path : `${path} on ${node}`;
-  const json = parseJson(text);
-  const version = versioned.safeParse(json).data?.schemaVersion ?? VERSION;
-  if (version > VERSION) {
+  const { path, schema, records, fix, code = "E_STATE_FILE" } = file;
+  if (text === undefined || (text === "" && file.mayBeEmpty)) return undefined;
+  const name = node === undefined || isClusterWide(file) ? path : `${path} on ${node}`;
+  const json = decode(file, text);
+  const version = versionOf(json);
+  if (version > STATE_VERSION) {
     return new UserError(code, `${name} was written by a newer tailmox`, {
-      likely: `it has format ${version}, and this release reads format ${VERSION}. It records ${records}`,
+      likely: `it has format ${version}, and this release reads format ${STATE_VERSION}. It records ${records}`,
       fix: "install the newer tailmox on this node, and do not delete the file",
     });
   }
@@ -58,6 +86,12 @@ export function stateError(
   return new UserError(code, `${name} is damaged`, { likely: `${cause}. It records ${records}`, fix });
 }
 
-/** A file without `schemaVersion` has this format. */
-const VERSION = 1;
+function decode(file: StateFile<unknown>, text: string): unknown {
+  return file.text ? file.text.parse(text) : parseJson(text);
+}
+
+function versionOf(content: unknown): number {
+  return versioned.safeParse(content).data?.schemaVersion ?? STATE_VERSION;
+}
+
 const versioned = z.object({ schemaVersion: z.number() });

@@ -12,6 +12,7 @@ export const BANDWIDTH_FILE = "/etc/pve/tailmox-bandwidth.json";
 export const BANDWIDTH_STATE: StateFile<Uplinks> = {
   path: BANDWIDTH_FILE,
   schema: uplinksJson,
+  indent: 2,
   records: "the bandwidth of each node's internet connection",
   fix: `delete the measured and entered rates, and measure again: rm ${BANDWIDTH_FILE}; tailmox bandwidth measure`,
   code: "E_BANDWIDTH_FILE",

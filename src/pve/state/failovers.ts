@@ -83,6 +83,8 @@ export function parseFailovers(text: string): FailoverRecords | undefined {
 export const FAILOVERS_STATE: StateFile<FailoverRecords> = {
   path: FAILOVERS_FILE,
   schema: records,
+  // Earlier releases leave an empty file if the power fails while they create it.
+  mayBeEmpty: true,
   records: "unfinished failovers, and the unreplicated data that was saved",
   fix:
     `run mv ${FAILOVERS_FILE} /root/; then on each node: systemctl restart tailmox-protect, ` +

@@ -27,6 +27,7 @@ const holdsJson = z.object({ schemaVersion: z.literal(1), guests: z.array(heldGu
 export const HOLDS_STATE: StateFile<z.output<typeof holdsJson>> = {
   path: HOLDS_FILE,
   schema: holdsJson,
+  mode: 0o644,
   records: "what the ZFS holds of that node are waiting for",
   fix: `on that node: systemctl restart ${COMPARE_UNIT}, which writes it again`,
 };

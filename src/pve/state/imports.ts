@@ -1,8 +1,8 @@
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import type { PveChange } from "../../membership/import/merge.ts";
-import { storageOfSecret } from "../../membership/import/storages.ts";
+import type { PveChange } from "../files/write.ts";
+import { storageOfSecret } from "../files/pve-files.ts";
 import { parseCorosyncConf } from "../corosync/conf.ts";
 import { AUTHORITY } from "./left-cluster.ts";
 

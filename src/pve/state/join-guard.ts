@@ -2,8 +2,7 @@ import { basename } from "node:path";
 import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { parseJson } from "../../host/json.ts";
-import { readState, type StateFile, stateError } from "../../host/state-file.ts";
+import { readState, type StateFile, stateError, usableState } from "../../host/state-file.ts";
 import { backupOf, isThere } from "../../membership/rollback/backups.ts";
 
 /** What the guard has to know to restore this host on its own. */
@@ -100,8 +99,7 @@ export type GuardReport = z.infer<typeof reportJson>;
 
 /** What the guard did last; undefined when nothing is new, or it could not write it down. Only history depends on it. */
 export async function readReport(reader: Reader): Promise<GuardReport | undefined> {
-  const text = await reader.text(REPORT_FILE);
-  return text === undefined ? undefined : reportJson.safeParse(parseJson(text)).data;
+  return usableState(REPORT_STATE, await reader.text(REPORT_FILE));
 }
 
 /** What of a restored host is not as it was before the join; undefined when all is. */
@@ -128,6 +126,7 @@ export const ARMED_FILE = `${GUARD_DIR}/armed.json`;
 export const ARMED_STATE: StateFile<Armed> = {
   path: ARMED_FILE,
   schema: armedJson,
+  indent: 1,
   records: "how to roll this host back if its join fails",
   fix:
     "if /etc/pve is empty or read-only, first restore this host as described in tailmox help recovery. " +
@@ -147,6 +146,14 @@ export const RUN_FILE = `${GUARD_DIR}/run`;
 
 /** What the guard did, for the next run to report; it stays when the guard is removed. */
 export const REPORT_FILE = "/var/lib/tailmox/guard-report.json";
+
+export const REPORT_STATE: StateFile<GuardReport> = {
+  path: REPORT_FILE,
+  schema: reportJson,
+  indent: 1,
+  records: "the result of the last automatic rollback of a join",
+  fix: `rm ${REPORT_FILE}. The same result is in journalctl -u tailmox-guard`,
+};
 
 /** Restores the host, or finds that there is nothing to restore. systemd runs it once at a time. */
 export const GUARD_SERVICE = "tailmox-guard.service";

@@ -25,6 +25,7 @@ export type LanRecord = z.output<typeof recordJson>;
 export const LAN_STATE: StateFile<LanRecord> = {
   path: LAN_RECORD,
   schema: recordJson,
+  indent: 2,
   records: "the nodes' LAN addresses, and whether a move between the LAN and the tailnet is unfinished",
   fix:
     'rewrite it with an entry for each node: {"moving": null, "members": {"NODE": {"link0": "LAN-ADDRESS", ' +

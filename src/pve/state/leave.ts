@@ -30,6 +30,7 @@ const NOTE = "/var/lib/tailmox/leaving.json";
 export const LEAVE_STATE: StateFile<z.infer<typeof leavingJson>> = {
   path: NOTE,
   schema: leavingJson,
+  indent: 1,
   records: "the state of this node before an unfinished tailmox leave",
   fix:
     `delete the record, which only costs the ability to resume: rm ${NOTE}. If pvecm status still shows the cluster, ` +

@@ -1,8 +1,7 @@
 import { z } from "zod";
 import type { Reader, Writer } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import type { PveFiles } from "../../membership/import/merge.ts";
-import { readPve } from "../files/pve-files.ts";
+import { type PveFiles, readPve } from "../files/pve-files.ts";
 
 /** The cluster's own certificate authority: what tells one cluster from another, whatever they are called. */
 export const AUTHORITY = "/etc/pve/pve-root-ca.pem";

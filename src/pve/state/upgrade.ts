@@ -1,6 +1,6 @@
 import { z } from "zod";
-import { parseJson } from "../../host/json.ts";
 import type { StateFile } from "../../host/state-file.ts";
+import { usableState } from "../../host/state-file.ts";
 import { nodeName } from "../membership.ts";
 
 /** It is in /etc/pve so that any node can resume the upgrade, also after the node that began it has rebooted. */
@@ -26,6 +26,7 @@ export type UpgradeCheckpoint = z.output<typeof recordJson>;
 export const UPGRADE_STATE: StateFile<UpgradeCheckpoint> = {
   path: UPGRADE_RECORD,
   schema: recordJson,
+  indent: 2,
   records: "an unfinished upgrade, which may have stopped or migrated guests",
   fix:
     `set it aside (mv ${UPGRADE_RECORD} /root/). tailmox then no longer knows which guests to bring back, so do ` +
@@ -34,5 +35,21 @@ export const UPGRADE_STATE: StateFile<UpgradeCheckpoint> = {
 
 /** For the health checks, which report a record that cannot be read separately (state-files.ts). */
 export function readableCheckpoint(text: string | undefined): UpgradeCheckpoint | undefined {
-  return recordJson.safeParse(parseJson(text ?? "")).data;
+  return usableState(UPGRADE_STATE, text);
 }
+
+const TRIAL_FILE = "/var/lib/tailmox/kernel-trial.json";
+
+const kernelVersion = z.string().regex(/^\w[\w.+~-]*$/);
+const trialJson = z.object({ bootId: z.string(), fallback: kernelVersion, kernel: kernelVersion });
+
+export type KernelTrial = z.output<typeof trialJson>;
+
+/** It tells tailmox's kernel pins from the owner's, so it is stored on the node and not in the cluster's record. */
+export const TRIAL_STATE: StateFile<KernelTrial> = {
+  path: TRIAL_FILE,
+  schema: trialJson,
+  mode: 0o644,
+  records: "which kernels tailmox has pinned",
+  fix: `on that node: rm ${TRIAL_FILE}. The pins that proxmox-boot-tool kernel list shows are then treated as your own and left in place`,
+};

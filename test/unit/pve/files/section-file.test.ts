@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
+import { isFirewallOn } from "../../../../src/membership/import/firewall-settings.ts";
 import {
   editSections,
   parseSections,
   putSections,
   withSetting,
-} from "../../../src/pve/files/section-file.ts";
+} from "../../../../src/pve/files/section-file.ts";
 
 const TEXT = `# Storages of both houses
 dir: local

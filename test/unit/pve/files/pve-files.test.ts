@@ -2,8 +2,9 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { localTransport } from "../../../src/host/local.ts";
-import { changePve, readPve } from "../../../src/pve/files/pve-files.ts";
+import { localTransport } from "../../../../src/host/local.ts";
+import { readPve } from "../../../../src/pve/files/pve-files.ts";
+import { changePve } from "../../../../src/pve/files/write.ts";
 
 // The programs in perl as they run on a member, on a folder of real files.
 const host = localTransport("pve1");

@@ -1,0 +1,136 @@
+/**
+ * The one way to write /etc/pve. Every change is a compare-and-swap by change-pve.pl, which takes the file's pmxcfs lock
+ * and releases it again within a single command, so that a run that is killed or loses its connection leaves no lock.
+ * Sources: docs/facts/proxmox.md#cluster-file-system and docs/facts/proxmox.md#corosync-conf.
+ */
+import { UserError } from "../../errors.ts";
+import { bytesOf } from "../../host/bytes.ts";
+import type { Reader, Writer } from "../../host/host.ts";
+import { type Failure, poll } from "../../host/run.ts";
+import script from "./change-pve.pl" with { type: "text" };
+import { readPveFile } from "./pve-files.ts";
+
+/** Computes a file's new text from its present one. Undefined stands for no file. It may be called several times. */
+export type TextUpdate = (text: string | undefined) => string | undefined;
+
+/**
+ * Creates, replaces or deletes a file, and starts again if another program has changed it meanwhile. The texts are those
+ * of `Reader.text`, so bytes that are not UTF-8 are preserved. It returns false, without taking the lock, if the file is
+ * already as wanted. With a `waitMs` of 0 it makes one attempt, which waits 15 s for the lock. Throws E_PVE_WRITE.
+ */
+export async function updatePveFile(
+  writer: Writer,
+  path: string,
+  update: TextUpdate,
+  waitMs = STALE_LOCK_MS,
+): Promise<boolean> {
+  let reason = "";
+  const isChanged = await poll(waitMs, 500, async () => {
+    const was = await readPveFile(writer, path);
+    const is = update(was);
+    if (is === was) return false;
+    const outcome = await swapPveFile(writer, path, was, is);
+    if (outcome.kind === "done") return true;
+    if (outcome.kind === "failed") throw writeFailed(`writing ${path}`, outcome.reason);
+    reason = outcome.reason;
+    return undefined;
+  });
+  if (isChanged === undefined) throw writeFailed(`writing ${path}`, reason);
+  return isChanged;
+}
+
+/** pmxcfs frees the lock of a holder that has died after 120 s. */
+const STALE_LOCK_MS = 140_000;
+
+/** "changed" means that the file no longer has the expected text, and "locked" that another program kept its lock. */
+type SwapOutcome =
+  | { readonly kind: "done" }
+  | { readonly kind: "changed" | "locked" | "failed"; readonly reason: string };
+
+/** Makes a single attempt to replace the text `was` by `is`, for a caller that must not wait or has its own errors. */
+export async function swapPveFile(
+  writer: Writer,
+  path: string,
+  was: string | undefined,
+  is: string | undefined,
+): Promise<SwapOutcome> {
+  const bytes = (text: string | undefined) => text && Buffer.from(bytesOf(text)).toString("latin1");
+  const change = { path: belowRoot(path), was: bytes(was), is: bytes(is) };
+  const [reason] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
+  if (reason === undefined) return { kind: "done" };
+  if (reason.endsWith("it was changed meanwhile")) return { kind: "changed", reason };
+  return { kind: reason.endsWith("another program is changing it") ? "locked" : "failed", reason };
+}
+
+/** Waits until a file's lock is free or has expired, and returns false if another program keeps it. Throws E_PVE_WRITE. */
+export async function untilUnlocked(writer: Writer, path: string): Promise<boolean> {
+  const isFree = await poll(STALE_LOCK_MS, 500, async () => {
+    const text = await writer.text(path);
+    const outcome = await swapPveFile(writer, path, text, text);
+    if (outcome.kind === "failed") throw writeFailed(`waiting for ${lockPath(path)}`, outcome.reason);
+    return outcome.kind === "locked" ? undefined : true;
+  });
+  return isFree ?? false;
+}
+
+export async function isLocked(reader: Reader, path: string): Promise<boolean> {
+  return (await reader.list(LOCKS)).includes(lockOf(belowRoot(path)));
+}
+
+/** The directory that is a file's lock. */
+export function lockPath(path: string): string {
+  return `${LOCKS}/${lockOf(belowRoot(path))}`;
+}
+
+const ROOT = "/etc/pve";
+const LOCKS = `${ROOT}/priv/lock`;
+
+function belowRoot(path: string): string {
+  return path.slice(ROOT.length + 1);
+}
+
+/** A change of one file. Its path is relative to /etc/pve, and its texts are as in `PveFiles`, or undefined for no file. */
+export interface PveChange {
+  readonly path: string;
+  readonly was: string | undefined;
+  readonly is: string | undefined;
+}
+
+/**
+ * Changes many files with one command, one group after the other, and returns a message for each failure. It stops after
+ * the first group with a failure, unless `goesOn` is set.
+ */
+export async function changePve(
+  writer: Writer,
+  groups: readonly (readonly PveChange[])[],
+  { goesOn = false, root = ROOT, timeoutMs = 300_000 } = {},
+): Promise<string[]> {
+  const hex = (text: string | undefined) =>
+    text === undefined ? "-" : `x${Buffer.from(text, "latin1").toString("hex")}`;
+  const line = ({ path, was, is }: PveChange) =>
+    `${path.replace(/[\s%]/g, encodeURIComponent)} ${lockOf(path)} ${hex(was)} ${hex(is)}\n`;
+  const lines = groups.map((group) => group.map(line).join("")).join("\n");
+  const { exitCode, stdout, stderr } = await writer.run(["perl", "-e", script, root, goesOn ? "1" : ""], {
+    input: `${Buffer.byteLength(lines)}\n${lines}`,
+    timeoutMs,
+  });
+  if (exitCode === 0) return [];
+  const failures = stdout.split("\n").filter(Boolean);
+  return failures.length > 0 ? failures : [stderr.trim() || `${writer.name} did not respond`];
+}
+
+/** The name of a file's lock, as Proxmox's tools and earlier releases of tailmox take it, or "-" for none. */
+function lockOf(path: string): string {
+  if (path === "firewall/cluster.fw") return "firewall-cluster";
+  if (path === "tailmox-upgrade.json") return "tailmox-upgrade";
+  if (/^(?:ha|sdn)\//.test(path)) return `domain-${path.split("/")[0]}`;
+  const isShared = /\.(cfg|conf)$|^tailmox-/.test(path) && !path.startsWith("nodes/");
+  return isShared ? `file-${path.replace(/[./\s]/g, "_")}` : "-";
+}
+
+/** The error for any failed change of /etc/pve. It can be passed to `runOrThrow`. */
+export const writeFailed = ((action: string, likely: string) =>
+  new UserError("E_PVE_WRITE", `could not change /etc/pve: ${action}`, {
+    likely: likely.trim() || "quorum was lost during the change",
+    fix: "on this node, run tailmox doctor, then run the same command again to resume",
+  })) satisfies Failure;
