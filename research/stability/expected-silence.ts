@@ -16,7 +16,7 @@ export function expectedOfSilence(
   const length = typeof outageMs === "number" ? () => outageMs : outageMs;
   let [changes, costly] = [0, 0];
   for (let play = 0; play < PLAYS; play++) {
-    const cost = changesOfSilence(model, { place: play % cell.hosts, ms: length(), loss }, random);
+    const cost = changesOfSilence(model, { position: play % cell.hosts, ms: length(), loss }, random);
     changes += cost;
     costly += cost > 0 ? 1 : 0;
   }

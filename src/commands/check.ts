@@ -11,7 +11,9 @@ import type { CheckReport } from "../links/check/report.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
 import { VERSION } from "../version.ts";
 
-/** `tailmox check`: exit status 0 only when all was seen to work, else that of the code that it names. */
+/**
+ * `tailmox check` exits with 0 only if every check passed, and otherwise with the status of the error that it names.
+ */
 export const checkCommand = defineCommand({
   name: "check",
   summary: "Test whether the network between this host and its peers can carry a cluster.",
@@ -59,6 +61,6 @@ Examples:
 
 function closing({ verdict, code }: CheckReport): string[] {
   if (code === null) return ["The network meets the requirements for a cluster."];
-  const words = verdict === "failed" ? "At least one check failed." : "Some checks could not be completed.";
-  return [`${words}  (error ${code}, exit ${ERROR_CODES[code]})`];
+  const summary = verdict === "failed" ? "At least one check failed." : "Some checks could not be completed.";
+  return [`${summary}  (error ${code}, exit ${ERROR_CODES[code]})`];
 }

@@ -8,7 +8,7 @@ import { type Mesh, nameOf } from "../links/forecast/mesh.ts";
 import { forecastLines, forecastResult, type NodeIds } from "../links/forecast/report.ts";
 import { insertionId, newIdsForBestRing, ringOrder } from "../links/forecast/ring.ts";
 
-/** `tailmox forecast`: exit status 0, whatever the verdict. */
+/** `tailmox forecast` exits with 0 whatever the verdict is. */
 export const forecastCommand = defineCommand({
   name: "forecast",
   summary: "Predict how stable and how responsive a cluster of these hosts would be.",
@@ -19,7 +19,7 @@ export const forecastCommand = defineCommand({
       "corosync settings to assume: current, pve-8, pve-9, tuned, or the path of a corosync.conf or of a JSON file with its totem keys (default: current on a node without --matrix, otherwise tuned)",
       z.string().optional(),
     ],
-    // What `tailmox ring` was: the same, and its own fields in --json.
+    // This replaces the former `tailmox ring`, and selects that command's fields for --json.
     ring: ["--ring", ""],
     ...readOnlyFlags,
   },
@@ -42,7 +42,7 @@ Examples:
   tailmox forecast --matrix hosts.json --settings corosync.conf --ha
   tailmox forecast --matrix hosts.json --without oslo`,
   async run({ settings: asked, ha: saidHa, seed, ring: isRing, ...input }) {
-    // What cannot be understood is refused before the seconds of a measurement.
+    // Invalid settings are rejected before any time is spent on measuring.
     const choice = asked === undefined ? undefined : await chooseSettings(asked);
     const { mesh, living } = await readMesh(input, "forecast");
     const settings = asked ?? (living?.isCluster ? "current" : "tuned");
@@ -54,12 +54,12 @@ Examples:
     const name = settings === "tuned" ? "pve-9" : "tuned";
     const order = ringOrder(mesh);
     const other = (await chooseSettings(name))(mesh, order);
-    const context = outlookOf(mesh, order, other, {
+    const outlook = outlookOf(mesh, order, other, {
       ...options,
       runs: options.runs / 4,
       fastDataUp: hasFastDataUp(name, living),
     });
-    const compared = { name, context };
+    const compared = { name, outlook };
     const result = isRing
       ? ringResult(judged.ring, ids)
       : { ...forecastResult(judged, compared, settings, options), ids };
@@ -67,7 +67,9 @@ Examples:
       input.json
         ? envelope({ ok: true, result })
         : plain(
-            forecastLines(judged, ids, compared, { settings, ha, isLiving: living !== undefined }).join("\n"),
+            forecastLines(judged, ids, compared, { settings, ha, isMeasured: living !== undefined }).join(
+              "\n",
+            ),
           ),
     );
     return 0;
@@ -80,12 +82,12 @@ function ringResult(ring: Forecast["ring"], { planned, changes, joiners }: NodeI
 
 function nodeIds(mesh: Mesh): NodeIds {
   const isPlanned = mesh.hosts.every(({ nodeid }) => nodeid === undefined);
-  const joiners = [...mesh.hosts.keys()].filter((place) => mesh.hosts[place]?.nodeid === undefined);
+  const joiners = [...mesh.hosts.keys()].filter((index) => mesh.hosts[index]?.nodeid === undefined);
   return {
     planned: isPlanned,
     changes: joiners.length === 0 ? newIdsForBestRing(mesh) : [],
     joiners: isPlanned
       ? []
-      : joiners.map((place) => ({ name: nameOf(mesh, place), ...insertionId(mesh, place) })),
+      : joiners.map((index) => ({ name: nameOf(mesh, index), ...insertionId(mesh, index) })),
   };
 }

@@ -52,8 +52,8 @@ Examples:
     const screen = json || csv ? silentScreen : makeScreen(process.stdout);
     do {
       const { length } = roster.hosts;
-      const words = `measuring from ${length} hosts at once (usually ${Math.round(durationMs / 1000) + 3} s)`;
-      const phase = screen.phase("Latency", words);
+      const message = `measuring from ${length} hosts at once (usually ${Math.round(durationMs / 1000) + 3} s)`;
+      const phase = screen.phase("Latency", message);
       let done = 0;
       const measurement = await measure(here, roster, durationMs, (name) => {
         done += 1;
@@ -79,7 +79,7 @@ function shown(
   return envelope({ ok: true, result });
 }
 
-/** By the name of the file: CSV or JSON. */
+/** The file's extension selects CSV or JSON. */
 async function saveMatrix(file: string, measurement: Measurement): Promise<void> {
   const text = file.endsWith(".csv")
     ? matrixCsv(measurement)
@@ -102,7 +102,7 @@ function bothForms(): UserError {
   });
 }
 
-/** A measurement for people: what was asked, the matrix, then a row for each pair, the worst first. */
+/** Formats a measurement for the terminal: the RTT matrix, then one row per pair with the worst first. */
 function latencyLines(measurement: Measurement): string[] {
   const { scope, hosts, links, durationMs } = measurement;
   const whose = scope.kind === "members" ? `nodes of "${scope.cluster}"` : `hosts with ${scope.tag}`;
@@ -142,7 +142,7 @@ function latencyLines(measurement: Measurement): string[] {
   ];
 }
 
-/** Median round trips; "?" where the row's host could not be asked, "!!" where nothing came back. */
+/** Cells show the median RTT, "?" if the row's host could not be reached, or "!!" if no ping was answered. */
 function matrixRows({ hosts, links }: Measurement): string[][] {
   const width = Math.max(...hosts.map(({ name }) => name.length), 6);
   const cell = (from: Measurement["hosts"][number], to: Measurement["hosts"][number]) => {
@@ -175,7 +175,7 @@ function pairsOf({ hosts, links }: Measurement): PairRow[] {
   );
 }
 
-/** The worse of both ends, figure by figure. */
+/** Each figure is the worse one of the two ends. */
 function pairRow(names: PairRow["names"], ends: readonly MeasuredLink[]): PairRow {
   const name = names.join(" ");
   const [first] = ends;
@@ -206,12 +206,12 @@ function pairRow(names: PairRow["names"], ends: readonly MeasuredLink[]): PairRo
       `${percent(loss)} of ${counted.sent}`,
       mtus.length === 0 ? "-" : String(Math.min(...mtus)),
       paths.join("/") || "-",
-      knetWords(ends),
+      formatKnet(ends),
     ],
   };
 }
 
-function knetWords(ends: readonly MeasuredLink[]): string {
+function formatKnet(ends: readonly MeasuredLink[]): string {
   const seen = ends.flatMap(({ knet }) => knet ?? []);
   if (seen.length === 0) return "-";
   if (seen.some(({ connected }) => !connected)) return "!! down";

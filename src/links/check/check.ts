@@ -23,25 +23,25 @@ import {
 } from "./report.ts";
 
 interface CheckOptions {
-  /** Exact tag of the hosts. */
+  /** The exact tag that the hosts must have. */
   readonly tag: string;
-  /** Names or addresses; none means all with the tag. */
+  /** The names or addresses to check. An empty list selects all tagged hosts. */
   readonly peers: readonly string[];
   readonly passwords: Passwords;
-  /** The version of this tailmox; peers compare it with theirs. */
+  /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
 }
 
 /**
- * The preflight alone: tests the network between this host and its peers, members or not. Answers peers meanwhile, so
- * that two hosts can check each other. Changes nothing. Throws E_PEER_NOT_FOUND where there is nobody to check.
+ * Runs only the preflight checks, which test the network between this host and its peers. It responds to peers
+ * meanwhile, so that two hosts can check each other. It changes nothing. Throws E_PEER_NOT_FOUND if there is no peer.
  */
 export async function checkPeers(
   host: Host,
   options: CheckOptions,
   progress: Progress,
 ): Promise<CheckReport> {
-  // First, so that a host without Proxmox gets that error, and not one about /etc/pve.
+  // This comes first, so that a host without Proxmox gets that error instead of one about /etc/pve.
   const node = await readLocalNode(host);
   const [place, facts] = await Promise.all([readMembership(host), readTailnet(host)]);
   const { status, prefs, address } = assertFit(facts, { tag: options.tag, loginServer: undefined });
@@ -78,7 +78,7 @@ async function findPeers(
   progress: Progress,
 ): Promise<VisiblePeer[]> {
   const areThere = (peers: readonly VisiblePeer[]) =>
-    peers.length > 0 && wanted.every((word) => findPeer(peers, word));
+    peers.length > 0 && wanted.every((name) => findPeer(peers, name));
   if (areThere(first)) return first;
   const phase = progress.phase("Peers", `not found yet; waiting up to ${PEER_WAIT_MS / 1000} s`);
   const peers = await awaitPeers(host, { tag, first, waitMs: PEER_WAIT_MS }, areThere);
@@ -90,10 +90,10 @@ async function findPeers(
 function chosen(peers: readonly VisiblePeer[], { peers: wanted, tag }: CheckOptions): VisiblePeer[] {
   if (peers.length === 0) throw notFound(`no other host with ${tag} is visible`);
   if (wanted.length === 0) return [...peers];
-  return wanted.map((word) => {
-    const found = findPeer(peers, word);
+  return wanted.map((name) => {
+    const found = findPeer(peers, name);
     if (found) return found;
-    throw notFound(`no host "${word}" with ${tag} is visible`);
+    throw notFound(`no host "${name}" with ${tag} is visible`);
   });
 }
 

@@ -6,15 +6,15 @@ import { covers, parsePrefix } from "../../ip.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
-/** Enough for a median and for a first look at loss; `tailmox latency` sends as many as one likes. */
+/** This many pings give a median and a first estimate of loss. `tailmox latency` can send more. */
 export const ECHOES = 20;
 
-/** If a quarter of so few are lost, the real loss is above 8 %: corosync would lose its token all the time. */
+/** If a quarter of so few pings are lost, the real loss is above 8 %, and corosync would keep losing its token. */
 const MOST_LOST = 0.25;
 
 /**
- * No echo, or too few. Source of the bound: docs/facts/corosync.md#simulation; 5 or more of 20 at 8 % loss are 2 in
- * 100 tries.
+ * Reports that no ping or too few were answered. At 8 % loss, only 2 tests in 100 lose 5 or more of 20 pings
+ * (docs/facts/corosync.md#simulation).
  */
 export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
   const common = { check: "icmp", code: "E_PEER_UNREACHABLE" } as const;
@@ -50,7 +50,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
   ];
 }
 
-/** Some lost: too few echoes to say how bad that is. */
+/** Warns if a few pings were lost. The sample is too small to say how serious that is. */
 export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
   const lost = sent - rttMs.length;
   if (lost === 0 || lost / sent >= MOST_LOST) return [];
@@ -64,18 +64,18 @@ export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
   ];
 }
 
-/** Without these hosts form no cluster. Source: docs/facts/proxmox.md#ports-and-services. */
+/** Hosts cannot form a cluster without these ports (docs/facts/proxmox.md#ports-and-services). */
 export const NEEDED_PORTS = [22, 8006] as const;
-/** Where `tailscale serve` shows the web page; nothing in a cluster depends on it. */
+/** `tailscale serve` offers the web interface on this port. A cluster does not depend on it. */
 export const WEB_PORT = 443;
 
-/** Linux sends each host one refusal a second, and the pings have used them up. */
+/** Linux sends each host one ICMP rejection per second, and the pings have used them up. */
 export const REJECTS = "the firewall that rejects the pings blocks this as well";
 
 const SERVICES = { 22: "sshd", 8006: "pveproxy" } as const;
 const UNITS = { 22: "ssh", 8006: "pveproxy" } as const;
 
-/** Each needed port that is not open. Refusal and silence have different causes, and so different fixes. */
+/** Reports each required port that is not open. A refusal and a timeout have different causes and fixes. */
 export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused: boolean): Obstacle[] {
   return NEEDED_PORTS.flatMap((port) => {
     const answer = ports.get(port);
@@ -111,15 +111,18 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
 }
 
 /**
- * Tailscale's own MTU, the knet_mtu for paths where that does not pass, and the size that knet begins with. Source:
- * docs/facts/corosync.md#mtu.
+ * The packet sizes to test: Tailscale's MTU, the knet_mtu for paths that drop that size, and the size with which knet
+ * starts (docs/facts/corosync.md#mtu).
  */
 export const LADDER = [1280, 1200, 576] as const;
 const [WHOLE, ENOUGH] = LADDER;
 
 const LIKELY = "a network between the hosts has an MTU below 1360, and its router does not report it";
 
-/** Tokens pass, the data of /etc/pve does not: a cluster that is quorate and hangs (docs/facts/corosync.md#mtu). */
+/**
+ * If tokens get through but the data of /etc/pve does not, the cluster is quorate and hangs
+ * (docs/facts/corosync.md#mtu).
+ */
 export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolean): Obstacle[] {
   if (!pingsPass || (largest !== undefined && largest >= ENOUGH)) return [];
   const own = ownMtu !== undefined && ownMtu < ENOUGH;
@@ -153,8 +156,8 @@ export function mtuWarnings({ largest, ownMtu }: PacketSizes): Finding[] {
 }
 
 /**
- * A synchronised clock is right to well under a second, so this much means that it is not synchronised. Proxmox refuses
- * logins of another node from five minutes on, and judges the locks of HA by file times.
+ * A synchronised clock is accurate to well under a second, so this skew means that one is not synchronised. Proxmox
+ * refuses logins from another node at a skew of five minutes, and judges HA's locks by file times.
  */
 const MOST_SKEW_MS = 5_000;
 
@@ -173,7 +176,7 @@ export function clockWarnings(skew: ClockSkew | undefined): Finding[] {
   ];
 }
 
-/** Proxmox supports members of different major versions only during an upgrade. */
+/** Proxmox supports nodes with different major versions only during an upgrade. */
 export function versionWarnings(own: string, peer: string | undefined): Finding[] {
   if (peer === undefined || major(own) === major(peer)) return [];
   return [
@@ -190,7 +193,7 @@ function major(version: string): string {
   return version.split(".")[0] ?? "";
 }
 
-/** A relayed path works; the forecast says whether it is good enough. Source: docs/facts/tailscale.md#paths. */
+/** A relayed path works, and the forecast says whether it is good enough (docs/facts/tailscale.md#paths). */
 export function pathWarnings(name: string, path: Path): Finding[] {
   if (path.kind !== "DERP") return [];
   const region = path.region === "" ? "" : ` (${path.region})`;
@@ -204,10 +207,13 @@ export function pathWarnings(name: string, path: Path): Finding[] {
   ];
 }
 
-/** Between the daemons, until the path is direct: first contact goes by a relay (docs/facts/tailscale.md#paths). */
+/**
+ * First contact uses a relay, so up to this many Tailscale pings wait for a direct path
+ * (docs/facts/tailscale.md#paths).
+ */
 export const WAKING_PINGS = 3;
 
-/** A peer that the control server calls offline, and that does not answer a ping either. */
+/** The control server lists the peer as offline, and it does not answer a ping either. */
 export function offline(): Obstacle {
   return {
     ...UNREACHABLE,
@@ -231,7 +237,7 @@ export function noPong(name: string): Obstacle {
 
 const UNREACHABLE = { code: "E_PEER_UNREACHABLE" } as const;
 
-/** A host by its tailnet name and, where known, its node name. */
+/** A host with its tailnet name and, if known, its node name. */
 export interface Named {
   readonly name: string;
   readonly address: string;
@@ -239,8 +245,8 @@ export interface Named {
 }
 
 /**
- * Other hosts with the same node name or address, as a clone has them. Names are compared without regard to case, since
- * /etc/hosts does not distinguish PVE1 from pve1.
+ * Reports other hosts with the same node name or address, which is typical of clones. Names are compared without regard
+ * to case, because /etc/hosts does not distinguish PVE1 from pve1.
  */
 export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] {
   const common = { check: "name", code: "E_SAME_NAME" } as const;
@@ -268,8 +274,8 @@ export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] 
 }
 
 /**
- * Accepted routes of other nodes that cover this host's own networks: Tailscale's table comes before the main one, so
- * that packets for the LAN go into the tunnel. Source: docs/facts/tailscale.md#settings-that-hurt.
+ * Warns about accepted subnet routes that overlap this host's own networks. Tailscale's routing table takes priority
+ * over the main one, so packets for the LAN would go into the tunnel (docs/facts/tailscale.md#settings-that-hurt).
  */
 export function routeWarnings(
   { acceptRoutes }: Pick<Prefs, "acceptRoutes">,

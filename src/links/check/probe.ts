@@ -40,7 +40,7 @@ import {
 } from "./checks.ts";
 import { judgeUdp, linkWarnings, type UdpResult, udpObstacles, udpUnproven } from "./udp.ts";
 
-/** What was measured between this host and one peer, and what follows from it. */
+/** The measurements between this host and one peer, and the findings that follow from them. */
 export type Reach = ProbeResult & Findings;
 
 export interface ReachedPeer {
@@ -48,7 +48,7 @@ export interface ReachedPeer {
   readonly reach: Reach;
 }
 
-/** What is compared with the peers. */
+/** The facts about this host that are compared with those of the peers. */
 export interface LocalEnd {
   readonly node: string;
   readonly pve: string;
@@ -58,23 +58,23 @@ export interface LocalEnd {
 }
 
 /**
- * Tries all peers at the same time: about 3 s for any number, up to 15 s where much is silent. Changes nothing. Throws
- * E_TOOL_MISSING.
+ * Tests all peers concurrently, which takes about 3 s, or up to 15 s if many probes time out. It changes nothing.
+ * Throws E_TOOL_MISSING.
  */
 export async function preflight(
   host: Host,
   own: LocalEnd,
   peers: readonly VisiblePeer[],
   beacon: Pick<Beacon, "ask"> | undefined,
-  lookByShell: Prober["lookByShell"],
+  probeByShell: Prober["probeByShell"],
 ): Promise<ReachedPeer[]> {
   const ask = beacon?.ask ?? ((address: string) => askBeacon(own.address, address));
-  const prober: Prober = { host, ask, members: await fellowMembers(host, own), lookByShell };
+  const prober: Prober = { host, ask, members: await otherNodes(host, own), probeByShell };
   const tried = await Promise.all(peers.map(async (node) => ({ node, probe: await tryPeer(prober, node) })));
   return judged(own, tried);
 }
 
-/** Judges all of them together, since two may have the same name. */
+/** The peers are judged together, because two of them may have the same name. */
 function judged(
   own: LocalEnd,
   seen: readonly { readonly node: ReachedPeer["node"]; readonly probe: ProbeResult }[],
@@ -88,8 +88,8 @@ function judged(
   });
 }
 
-/** The other members, with what corosync here says of its links to them; none on a host in no cluster. */
-async function fellowMembers(host: Host, { place, node }: LocalEnd): Promise<Prober["members"]> {
+/** Lists the other nodes of this host's cluster, if any, with the local corosync's statistics for each link. */
+async function otherNodes(host: Host, { place, node }: LocalEnd): Promise<Prober["members"]> {
   if (place.kind !== "member") return new Map();
   const { stdout } = await host.run(["corosync-cmapctl", "-m", "stats"], { timeoutMs: 10_000 });
   const stats = knetStats(parseCmap(stdout));
@@ -97,9 +97,9 @@ async function fellowMembers(host: Host, { place, node }: LocalEnd): Promise<Pro
   return new Map(others.map(({ id, name, link0 }) => [link0, { node: name, knet: stats.get(id) }]));
 }
 
-/** What was measured between this host and one peer, not judged yet. */
+/** The raw measurements between this host and one peer. */
 export interface ProbeResult {
-  /** A peer that is offline, or whose tailscaled does not answer, is not tried further. */
+  /** A peer that is offline, or whose tailscaled does not respond, gets no further tests. */
   readonly kind: "offline" | "no pong" | "tried";
   readonly path: Path;
   readonly echoes: Echoes;
@@ -109,48 +109,48 @@ export interface ProbeResult {
   readonly udp: UdpResult;
   readonly knet: KnetStats | undefined;
   readonly clock: ClockSkew | undefined;
-  /** Its node name and its version of Proxmox VE, where known. */
+  /** The peer's node name and its version of Proxmox VE, if known. */
   readonly node: string | undefined;
   readonly pve: string | undefined;
 }
 
-interface FellowMember {
+interface OtherNode {
   readonly node: string;
-  /** What corosync here says about its link 0 to it. */
+  /** The local corosync's statistics for link 0 to that node. */
   readonly knet: KnetStats | undefined;
 }
 
 export interface Prober {
   readonly host: Host;
-  /** Tries UDP to a peer, and asks the tailmox there, if one runs. */
+  /** Tests UDP to a peer, and queries tailmox if it is running there. */
   readonly ask: Beacon["ask"];
-  /** Looks at a peer through root's shell there; undefined where there is none. */
-  readonly lookByShell: (address: string) => Promise<ShellProbe | undefined>;
-  /** The other members of this host's cluster by their address; none where it is in none. */
-  readonly members: ReadonlyMap<string, FellowMember>;
+  /** Probes a peer over SSH. Returns undefined if root cannot log in. */
+  readonly probeByShell: (address: string) => Promise<ShellProbe | undefined>;
+  /** The other nodes of this host's cluster, by address. */
+  readonly members: ReadonlyMap<string, OtherNode>;
 }
 
-/** Tries everything to one peer, bounded to 15 s; all peers are tried at once. Throws E_TOOL_MISSING. */
+/** Runs all tests against one peer, in at most 15 s. Throws E_TOOL_MISSING. */
 export async function tryPeer(prober: Prober, peer: VisiblePeer): Promise<ProbeResult> {
   const { host } = prober;
   const { address, online } = peer;
   const pongs = await wakePath(host, address, online ? WAKING_PINGS : 1);
   const path = pongs.at(-1)?.path;
-  // The control server may be late: a peer counts as off only if it is silent, too, and still listed as offline.
+  // The control server may lag, so a peer counts as offline only if it is silent and is still listed as offline.
   if (!path && !online && (await isOnlineNow(host, address)))
     return tryPeer(prober, { ...peer, online: true });
-  // If the two daemons cannot reach each other, nothing else can: one finding instead of five that follow from it.
+  // If the two daemons cannot reach each other, nothing else can, so one finding replaces the five that would follow.
   if (!path) return { ...NOTHING, kind: online ? "no pong" : "offline" };
   await wakeTunnel(host, address);
   const ports = new Map(PORTS.map((port) => [port, tryTcp(address, port, SILENCE_MS)]));
-  const fellow = prober.members.get(address);
-  const knet = fellow?.knet;
+  const otherNode = prober.members.get(address);
+  const knet = otherNode?.knet;
   const [echoes, packets, { beacon, byShell }, clock, pve] = await Promise.all([
     pingHost(host, address, ECHOES, 100),
     tryPacketSizes(host, address, LADDER),
     tryUdp(prober, address, knet),
     ports.get(8006)?.then(({ kind }) => (kind === "open" ? askWebClock(address, 8006) : undefined)),
-    fellow && readNodeVersion(host, fellow.node, 5_000),
+    otherNode && readNodeVersion(host, otherNode.node, 5_000),
   ]);
   const { facts } = beacon;
   return {
@@ -165,23 +165,23 @@ export async function tryPeer(prober: Prober, peer: VisiblePeer): Promise<ProbeR
       await Promise.all([...ports].map(async ([port, answer]) => [port, await answer] as const)),
     ),
     udp: judgeUdp({ beacon, knet, byShell: byShell?.udp }),
-    node: facts?.node ?? byShell?.node ?? fellow?.node,
+    node: facts?.node ?? byShell?.node ?? otherNode?.node,
     pve: facts?.pve ?? byShell?.pve ?? pve,
   };
 }
 
 /**
- * UDP: answered by the tailmox there; otherwise by an echo service started there over ssh. One after the other: the
- * echo service would answer the first try, and look like a tailmox.
+ * Tests UDP against tailmox on the peer, and otherwise against an echo service started over SSH. The tests run in
+ * sequence, because the echo service would answer the first one and be mistaken for tailmox.
  */
 async function tryUdp(
-  { ask, lookByShell }: Prober,
+  { ask, probeByShell }: Prober,
   address: string,
   knet: KnetStats | undefined,
 ): Promise<{ readonly beacon: BeaconAnswer; readonly byShell: ShellProbe | undefined }> {
   const beacon = await ask(address);
   const isOpen = judgeUdp({ beacon, knet }).kind === "unproven";
-  return { beacon, byShell: isOpen ? await lookByShell(address) : undefined };
+  return { beacon, byShell: isOpen ? await probeByShell(address) : undefined };
 }
 
 async function isOnlineNow(host: Host, address: string): Promise<boolean> {
@@ -189,7 +189,7 @@ async function isOnlineNow(host: Host, address: string): Promise<boolean> {
   return parseStatus(stdout)?.peers.some((peer) => peer.address === address && peer.online) ?? false;
 }
 
-/** Two of TCP's own repetitions fit in. */
+/** This leaves time for two TCP retransmissions. */
 const SILENCE_MS = 4_000;
 const PORTS = [...NEEDED_PORTS, WEB_PORT] as const;
 
@@ -206,11 +206,10 @@ const NOTHING: Omit<ProbeResult, "kind"> = {
   pve: undefined,
 };
 
-/** What follows from what was measured. */
 interface Findings {
-  /** Does not work. */
+  /** The checks that failed. */
   readonly obstacles: readonly Obstacle[];
-  /** Could not be tested. */
+  /** The checks that could not be completed. */
   readonly unproven: readonly Obstacle[];
   readonly warnings: readonly Finding[];
 }
@@ -220,11 +219,11 @@ interface Against {
   readonly peer: Named;
   /** This host and the other peers. */
   readonly others: readonly Named[];
-  /** Version of Proxmox VE on this host. */
+  /** The version of Proxmox VE on this host. */
   readonly ownPve: string;
 }
 
-/** Compares what was measured with what a cluster needs. Pure. */
+/** Compares the measurements with the requirements of a cluster. */
 export function judge(probe: ProbeResult, { tag, peer, others, ownPve }: Against): Findings {
   if (probe.kind === "offline") return { obstacles: [offline()], unproven: [], warnings: [] };
   if (probe.kind === "no pong") return { obstacles: [noPong(peer.name)], unproven: [], warnings: [] };
@@ -251,22 +250,22 @@ export function judge(probe: ProbeResult, { tag, peer, others, ownPve }: Against
   };
 }
 
-/** What root's shell on a peer shows where no tailmox runs. */
+/** What SSH reveals about a peer on which tailmox is not running. */
 interface ShellProbe {
-  /** The answers of an echo service, run there for some seconds; none where it did not start. */
+  /** The replies of a temporary echo service on the peer. The map is empty if the service did not start. */
   readonly udp: ReadonlyMap<number, Echo>;
   readonly node: string | undefined;
   readonly pve: string | undefined;
 }
 
-/** Looks at a peer through root's shell there, 10 s at most; undefined where there is none. Changes nothing. */
+/** Probes a peer over SSH, for at most 10 s, without changing anything. Returns undefined if root cannot log in. */
 export async function probeBySsh(
   { shell, verdict }: Pick<Contact, "shell" | "verdict">,
   ends: Ends,
   answering: Responder | undefined,
 ): Promise<ShellProbe | undefined> {
   if (!shell) return undefined;
-  // On a member corosync has the port of link 0: no echo service can answer there.
+  // On a cluster node, corosync holds the port of link 0, so the echo service cannot use it.
   const ports = BEACON_PORTS.slice(verdict.kind === "member" ? 1 : 0);
   const [udp, name, version] = await Promise.all([
     echoByShell(shell, ends, { from: answering, timeoutMs: 3_000, ports }),

@@ -8,7 +8,7 @@ import { formatPath, type Path } from "../../tailnet/cli/tailnet.ts";
 import type { LocalEnd, ReachedPeer } from "./probe.ts";
 import type { UdpResult } from "./udp.ts";
 
-/** What was measured to one peer; times in ms, null where nothing came back. */
+/** The measurements for one peer. Times are in ms, and are null if there was no reply. */
 interface PeerReport {
   readonly name: string;
   readonly address: string;
@@ -18,7 +18,7 @@ interface PeerReport {
   readonly echoes: { readonly sent: number; readonly lost: number };
   readonly rttMs: { readonly median: number; readonly p95: number; readonly max: number } | null;
   readonly jitterMs: number | null;
-  /** The largest packet that passed unfragmented, of those tried. */
+  /** The largest tested packet size that got through unfragmented. */
   readonly mtu: number | null;
   readonly tcp: Readonly<Record<string, TcpAnswer["kind"]>>;
   readonly udp: UdpResult | null;
@@ -34,10 +34,10 @@ export interface CheckReport {
   readonly address: string;
   readonly tag: string;
   readonly verdict: "ok" | "failed" | "unproven";
-  /** Of what failed, else of what is unproven; null when all is well. */
+  /** The code of the failed checks, or else of the incomplete ones. It is null if all passed. */
   readonly code: ErrorCode | null;
   readonly peers: readonly PeerReport[];
-  /** What is wrong with this host itself. */
+  /** The warnings about this host itself. */
   readonly warnings: readonly Finding[];
 }
 
@@ -59,29 +59,32 @@ export function describeCheck(
   };
 }
 
-/** The result for all peers in one line. */
+/** A one-line summary for all peers. */
 interface Outcome {
   readonly verdict: CheckReport["verdict"];
-  readonly words: string;
+  readonly message: string;
 }
 
 export function outcomeOf(peers: readonly ReachedPeer[]): Outcome {
   const names = (of: readonly ReachedPeer[]) => of.map(({ node }) => node.name).join(", ");
   const bad = peers.filter(({ reach }) => reach.obstacles.length > 0);
-  if (bad.length > 0) return { verdict: "failed", words: `cannot form a cluster with ${names(bad)}` };
+  if (bad.length > 0) return { verdict: "failed", message: `cannot form a cluster with ${names(bad)}` };
   const open = peers.filter(({ reach }) => reach.unproven.length > 0);
-  if (open.length > 0) return { verdict: "unproven", words: `could not test UDP to ${names(open)}` };
+  if (open.length > 0) return { verdict: "unproven", message: `could not test UDP to ${names(open)}` };
   const distances = peers.map(({ node, reach }) => {
     return `${node.name} ${milliseconds(rttFigures(reach.echoes.rttMs)?.median)}`;
   });
-  return { verdict: "ok", words: `${distances.join(", ")}; all network checks passed` };
+  return { verdict: "ok", message: `${distances.join(", ")}; all network checks passed` };
 }
 
-/** Ends a phase with it. Not tested is not wrong. */
-export function showOutcome(phase: Pick<Phase, "ok" | "absent" | "warn">, { verdict, words }: Outcome): void {
-  if (verdict === "ok") phase.ok(words);
-  else if (verdict === "unproven") phase.absent(words);
-  else phase.warn(words);
+/** Ends a phase with the outcome. An incomplete check is not shown as a failure. */
+export function showOutcome(
+  phase: Pick<Phase, "ok" | "absent" | "warn">,
+  { verdict, message }: Outcome,
+): void {
+  if (verdict === "ok") phase.ok(message);
+  else if (verdict === "unproven") phase.absent(message);
+  else phase.warn(message);
 }
 
 function describePeer({ node, reach }: ReachedPeer): PeerReport {
@@ -106,15 +109,15 @@ function describePeer({ node, reach }: ReachedPeer): PeerReport {
   };
 }
 
-/** For `up`, where one line is enough while all is well: the table only with what stops a cluster or is not tested. */
+/** Formats the findings for `up`, which shows the table only if a check failed or was incomplete. */
 export function preflightError(peers: readonly ReachedPeer[]): string[] {
   const isWell = outcomeOf(peers).verdict === "ok";
   return isWell ? peers.flatMap(findingLines) : preflightTable(peers);
 }
 
-/** A row for each peer, within 74 columns, and below them what was found, the worst first. */
+/** Formats one row per peer, within 74 columns, followed by the findings with the worst first. */
 export function preflightTable(peers: readonly ReachedPeer[]): string[] {
-  // A cluster does not need 443: the column is there only where somebody serves the web page.
+  // A cluster does not need port 443, so its column appears only if a peer serves the web interface there.
   const served = peers.some(({ reach }) => reach.ports.get(443)?.kind === "open");
   const head = [
     "peer",
@@ -160,21 +163,22 @@ function row(name: string, reach: ReachedPeer["reach"], served: boolean): string
     portMark(ports.get(22)),
     ...(served ? [ports.get(443)?.kind === "open" ? "ok" : "-"] : []),
     portMark(ports.get(8006)),
-    UDP_WORDS[udp.kind],
+    UDP_LABELS[udp.kind],
   ];
 }
 
-const UDP_WORDS = { "both ways": "both ways", lost: "!! blocked", unproven: "untested" } as const;
+const UDP_LABELS = { "both ways": "both ways", lost: "!! blocked", unproven: "untested" } as const;
 
 function portMark(answer: TcpAnswer | undefined): string {
   return answer?.kind === "open" ? "ok" : "!!";
 }
 
-/** Beside the report's own margin of 6. */
+/** The report adds a margin of 6 columns. */
 const WIDTH = 74;
 
 /**
- * A table that is too wide loses blanks first, then the relay's region, which a line below names, then ends of names.
+ * Narrows a table that is too wide. It drops padding first, then the DERP region (a finding repeats it), then the ends
+ * of names.
  */
 function fitted(rows: readonly (readonly string[])[]): string[] {
   const bare = rows.map(([name = "", path = "", ...cells]) => [
@@ -185,8 +189,11 @@ function fitted(rows: readonly (readonly string[])[]): string[] {
   const tries = [alignColumns(rows), alignColumns(rows, 1), alignColumns(bare, 1)];
   const fits = tries.find((lines) => widest(lines) <= WIDTH);
   if (fits) return fits;
-  const room = Math.max(6, widest(rows.map(([name = ""]) => name)) - (widest(alignColumns(bare, 1)) - WIDTH));
-  const cut = (name: string) => (name.length <= room ? name : `${name.slice(0, room - 1)}~`);
+  const nameWidth = Math.max(
+    6,
+    widest(rows.map(([name = ""]) => name)) - (widest(alignColumns(bare, 1)) - WIDTH),
+  );
+  const cut = (name: string) => (name.length <= nameWidth ? name : `${name.slice(0, nameWidth - 1)}~`);
   return alignColumns(
     bare.map(([name = "", ...cells]) => [cut(name), ...cells]),
     1,

@@ -3,35 +3,35 @@ import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
 import { REJECTS } from "./checks.ts";
 
-/** What was tried of UDP 5405-5412 to one peer. */
+/** The results of testing UDP 5405-5412 to one peer. */
 interface UdpTries {
-  /** What a tailmox that runs there answered, or what happened instead. */
+  /** The reply of tailmox on the peer, or what happened instead. */
   readonly beacon: BeaconAnswer;
-  /** The answers of an echo service started there over ssh; undefined where that was not tried or did not start. */
+  /** The replies of an echo service started over SSH. This is undefined if it was not tried or did not start. */
   readonly byShell?: ReadonlyMap<number, Echo> | undefined;
-  /** What this host's own corosync says of its link to that peer; undefined where the two are in no cluster. */
+  /** The local corosync's statistics for its link to the peer, if both are in the same cluster. */
   readonly knet?: KnetStats | undefined;
 }
 
-/** The result of the tries. "unproven": nothing there could answer, which says nothing about the network. */
+/** "unproven" means that nothing on the peer could reply, which says nothing about the network. */
 export type UdpResult =
   | { readonly kind: "both ways"; readonly by: "tailmox" | "ssh" | "corosync" }
   | { readonly kind: "lost"; readonly how: "silence" | "way back" | "rejected" | "port 5405" }
   | { readonly kind: "unproven" };
 
-/** Link 0's port: the one that tailmox's clusters use. */
+/** The port of link 0, which is the link that tailmox's clusters use. */
 const LINK0 = 5405;
 
-/** A silent port counts as lost only where something was there to answer, or where all ports are silent. */
+/** A silent port counts as blocked only if something was listening on it, or if all ports are silent. */
 export function judgeUdp({ beacon, byShell, knet }: UdpTries): UdpResult {
   if (knet?.connected) return { kind: "both ways", by: "corosync" };
   const { echoes, answers, facts } = beacon;
-  // The echo service started over ssh may also answer the last packets of the first try.
+  // The echo service started over SSH may also answer the last packets of the first test.
   if (byShell && hasEcho(byShell) && !facts) return overall(byShell.get(LINK0) === "silent", "ssh");
-  // On a member corosync has port 5405, and answers only its own members.
+  // On a cluster node, corosync holds port 5405 and replies only to the other nodes.
   if (hasEcho(echoes))
     return overall(echoes.get(LINK0) === "silent" && facts?.place?.kind === "standalone", "tailmox");
-  // It answered to a random port here, but no answer came to the port that corosync uses.
+  // The peer replied to a random local port, but no reply reached the port that corosync uses.
   if (answers) return { kind: "lost", how: "way back" };
   if (all(echoes, "silent")) return { kind: "lost", how: "silence" };
   if (!byShell || byShell.size === 0) return { kind: "unproven" };
@@ -107,7 +107,7 @@ export function udpUnproven(result: UdpResult): Obstacle[] {
   ];
 }
 
-/** Corosync's link is down, whatever the pings say. */
+/** Warns if corosync's link is down, even if pings get through. */
 export function linkWarnings(knet: KnetStats | undefined): Finding[] {
   if (!knet || knet.connected) return [];
   return [

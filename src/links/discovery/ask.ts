@@ -20,7 +20,9 @@ export interface AskedPeer extends Called {
   readonly contact: Contact;
 }
 
-/** How this host asks: with its own key, and with each password only where the user sends it. */
+/**
+ * Sets up the queries to peers. They use this host's SSH key, and each password only for the host that the user named.
+ */
 export function askingFrom(
   host: Host,
   address: string,
@@ -32,8 +34,8 @@ export function askingFrom(
 }
 
 /**
- * Asks all peers at the same time which cluster they are in; then the person at the terminal, for the password of a
- * member. One login is enough for a cluster. `before` are those that were asked already. Throws E_PASSWORD where one
+ * Asks all peers concurrently which cluster they are in, and then prompts for a node's password if one is needed. One
+ * login is enough for a whole cluster. `before` holds the results of an earlier round. Throws E_PASSWORD if a password
  * was refused and there is no other way to log in.
  */
 export async function askPeers(
@@ -43,7 +45,7 @@ export async function askPeers(
   { version }: { readonly version: string },
   { progress, ask }: Pick<Ui, "progress" | "ask">,
 ): Promise<AskedPeer[]> {
-  // Before any password goes out: a name that two hosts have names nobody.
+  // This throws for an ambiguous name, so it must run before any password is sent.
   const strangers = asking.passwords.hosts.filter((host) => findPeer(peers, host) === undefined);
   const phase = progress.phase("Cluster", "asking each host which cluster it is in");
   const asked = await Promise.all(
@@ -54,24 +56,26 @@ export async function askPeers(
     }),
   );
   let known = await openFellowMembers(asked);
-  // Where somebody is about to let this host in, no password is needed.
+  // No password is needed if somebody is about to authorize this host.
   if (ask && !known.some(({ contact }) => contact.facts?.admits)) {
-    known = await askThePerson(asking, known, ask, phase);
+    known = await promptForPasswords(asking, known, ask, phase);
   }
   const claims = completeMemberships(known.map(claimOf));
   const unknown = claims.filter(({ verdict }) => verdict.kind === "unknown");
-  const byWords = Map.groupBy(claims, ({ verdict }) => formatMembership(verdict));
-  const words = [...byWords].map(([is, of]) => `${of.map(({ name }) => name).join(", ")} ${is}`).join("; ");
-  if (unknown.length > 0) phase.warn(words);
-  else phase.ok(words);
-  // One file for all hosts names this one, too, and those that are still to come: a slip matters where no way in was found.
+  const byMembership = Map.groupBy(claims, ({ verdict }) => formatMembership(verdict));
+  const message = [...byMembership]
+    .map(([is, of]) => `${of.map(({ name }) => name).join(", ")} ${is}`)
+    .join("; ");
+  if (unknown.length > 0) phase.warn(message);
+  else phase.ok(message);
+  // A shared password file also names this host and future ones, so an unknown name is reported only if a login failed.
   const isShut = known.some((one) => lacksLogin(one, known));
   progress.note(
     ...(isShut ? strangers : []).map(
       (host) => `!! No visible host is named ${host}, so its password is not used.`,
     ),
   );
-  progress.note(...unknown.flatMap(triedLines), ...known.flatMap((one) => versionLines(one, version)));
+  progress.note(...unknown.flatMap(formatAttempts), ...known.flatMap((one) => versionLines(one, version)));
   const isNews = ({ address }: AskedPeer) =>
     before.find((one) => one.address === address)?.contact.password !== "refused";
   const refused = known.filter((one) => one.contact.password === "refused" && lacksLogin(one, known));
@@ -79,14 +83,14 @@ export async function askPeers(
   return known;
 }
 
-/** What is known of a peer so far, in the form that the rules need. */
+/** Converts a peer to the form that the rules in claims.ts take. */
 export function claimOf({ name, dnsName, address, contact }: AskedPeer) {
   const { verdict, answered, named } = contact;
   return { name, dnsName, address, verdict, answered, named };
 }
 
-/** A password is asked for only where it still matters, and one that opens a member opens its whole cluster. */
-async function askThePerson(
+/** Prompts only for passwords that still matter. A login to one node gives access to its whole cluster. */
+async function promptForPasswords(
   asking: Asking,
   first: readonly AskedPeer[],
   ask: Ask,
@@ -103,7 +107,7 @@ async function askThePerson(
   return known;
 }
 
-/** Its sshd answers, and without a login its cluster is not known, or cannot be joined. */
+/** Returns true if the peer's sshd responds, and its cluster cannot be identified or joined without a login. */
 function lacksLogin(one: AskedPeer, known: readonly AskedPeer[]): boolean {
   const claims = known.map(claimOf);
   const { verdict } =
@@ -116,7 +120,7 @@ function lacksLogin(one: AskedPeer, known: readonly AskedPeer[]): boolean {
   );
 }
 
-/** Three tries, as a login has; an empty answer leaves the peer as it is. */
+/** Allows three attempts, like a login prompt. An empty answer skips the peer. */
 async function askForPassword(asking: Asking, { contact, ...peer }: AskedPeer, ask: Ask): Promise<Contact> {
   let now = contact;
   for (let left = 3; left > 0 && !now.shell; left--) {
@@ -144,9 +148,9 @@ function passwordRefused(refused: readonly AskedPeer[]): UserError {
   );
 }
 
-function triedLines({ name, verdict }: Pick<Peer, "name" | "verdict">): string[] {
+function formatAttempts({ name, verdict }: Pick<Peer, "name" | "verdict">): string[] {
   if (verdict.kind !== "unknown") return [];
-  return [`Could not query ${name}:`, ...verdict.tried.map((words) => `  ${words}`)];
+  return [`Could not query ${name}:`, ...verdict.tried.map((message) => `  ${message}`)];
 }
 
 function versionLines({ name, contact: { facts, otherVersion } }: AskedPeer, own: string): string[] {

@@ -12,33 +12,33 @@ import {
   readPacket,
   writePacket,
 } from "./beacon-protocol.ts";
-import type { Line, Responder } from "./beacon-responder.ts";
+import type { Channel, Responder } from "./beacon-responder.ts";
 
 export interface BeaconAnswer {
-  /** Each of UDP 5405 to 5412. */
+  /** The result for each of the UDP ports 5405 to 5412. */
   readonly echoes: ReadonlyMap<number, Echo>;
-  /** A tailmox answers there, if only to another port here than corosync uses. */
+  /** tailmox responds on the peer, although perhaps not to the local port that corosync uses. */
   readonly answers?: boolean;
-  /** Absent when no tailmox answers there, or one in the middle of a change. */
+  /** This is absent if tailmox does not respond on the peer, or is in the middle of a change. */
   readonly facts?: BeaconFacts;
-  /** A tailmox answers there with this other version of the protocol. */
+  /** The peer's protocol version, if it differs from this one. */
   readonly otherVersion?: number;
 }
 
 interface AskOptions {
-  /** Default 3000. */
+  /** The default is 3000. */
   readonly timeoutMs?: number;
   /**
-   * Where this process answers itself: its ports are then tried from the same port on this side, the very pair that
-   * corosync uses, so that an echo proves both directions. Without it the answers come to a random port, which does not
-   * show whether 5405 to 5412 are open here.
+   * This process's own responder. With it, each port is tested from the same local port, as corosync would use it, so
+   * an echo proves both directions. Without it, replies go to a random port, which does not show whether 5405 to 5412
+   * are open here.
    */
   readonly from?: Responder;
-  /** Called once it is known whether a tailmox answers there, seconds before silent ports have timed out. */
+  /** This is called as soon as it is known whether tailmox responds, which is seconds before silent ports time out. */
   readonly heard?: (somebody: boolean) => void;
 }
 
-/** Tries all eight ports of a peer at once, and reads its facts where one answers. Never throws. */
+/** Tests all eight ports of a peer concurrently, and reads its facts if one responds. It never throws. */
 export async function askBeacon(
   ownAddress: string,
   peerAddress: string,
@@ -49,7 +49,7 @@ export async function askBeacon(
   return ask(ends, from, () => clock.monotonic() >= deadline);
 }
 
-/** Reads a peer's facts, and ends when they are there. Ports that have not answered by then count as silent. */
+/** Reads a peer's facts, and returns as soon as they have arrived. Ports without a reply by then count as silent. */
 export async function askFacts(
   ownAddress: string,
   peerAddress: string,
@@ -75,12 +75,12 @@ async function ask(
   read?: () => void,
 ): Promise<BeaconAnswer> {
   let reading: Promise<FactsAnswer> | undefined;
-  let lastWordBy = Number.POSITIVE_INFINITY;
-  const isLate = () => isOver() || (!reading && clock.monotonic() >= lastWordBy);
-  // A tailmox uses all ports that corosync leaves free, so none runs where one of those is refused. The others may stay
-  // silent: a kernel sends a few refusals at once, and then one a second (icmp(7), icmp_ratelimit).
+  let giveUpAt = Number.POSITIVE_INFINITY;
+  const isLate = () => isOver() || (!reading && clock.monotonic() >= giveUpAt);
+  // tailmox binds every port that corosync leaves free, so one refusal shows that it is not running. The other ports
+  // may stay silent, because the kernel limits its refusals to one per second after a burst (icmp(7), icmp_ratelimit).
   const noneRuns = () => {
-    if (!reading) lastWordBy = Math.min(lastWordBy, clock.monotonic() + LAST_WORD_MS);
+    if (!reading) giveUpAt = Math.min(giveUpAt, clock.monotonic() + AFTER_REFUSAL_MS);
   };
   const tries = BEACON_PORTS.map(async (port): Promise<[number, Echo]> => {
     // The first port that answers is enough.
@@ -95,19 +95,19 @@ async function ask(
   return { echoes, answers: reading !== undefined, ...(await reading) };
 }
 
-/** Room for an answer that comes a little after a refusal. */
-const LAST_WORD_MS = 300;
-/** Link 0's, which a member's corosync holds. */
+/** This leaves time for a reply that arrives shortly after a refusal. */
+const AFTER_REFUSAL_MS = 300;
+/** The port of link 0, which corosync holds on a cluster node. */
 const LINK0 = 5405;
 
 type FactsAnswer = Pick<BeaconAnswer, "facts" | "otherVersion">;
 
-/** Asks part after part; the first one says how many there are. */
+/** Requests the facts in parts. The first part says how many there are. */
 async function readFacts(ends: Ends, port: number, isOver: () => boolean): Promise<FactsAnswer> {
   const nonce = newNonce();
   let pieces = new Map<number, Part>();
   let otherVersion: number | undefined;
-  const line = await connect(ends, port, (packet) => {
+  const channel = await connect(ends, port, (packet) => {
     if (packet === "refused" || packet.nonce !== nonce) return;
     if (packet.kind === "other version") otherVersion = packet.speaks;
     if (packet.kind !== "told") return;
@@ -120,11 +120,11 @@ async function readFacts(ends: Ends, port: number, isOver: () => boolean): Promi
   while (!isSettled()) {
     const whole = [...pieces.values()][0]?.whole;
     const asked = wanted();
-    for (const part of asked) line.send(writePacket({ kind: "ask", nonce, part, whole }, LONGEST_PACKET));
-    // Part 0 brings the number of the others: they are asked for at once.
+    for (const part of asked) channel.send(writePacket({ kind: "ask", nonce, part, whole }, LONGEST_PACKET));
+    // Once part 0 has given the number of parts, the others are requested without delay.
     await beforeNext(() => isSettled() || (asked.length === 1 && !wanted().includes(asked[0] ?? 0)));
   }
-  line.close();
+  channel.close();
   if (otherVersion !== undefined) return { otherVersion };
   const facts = joinFacts([...pieces.values()]);
   return facts ? { facts } : {};
@@ -136,30 +136,30 @@ function missing(pieces: readonly Part[]): number[] {
   return Array.from({ length: parts }, (_, part) => part).filter((part) => !held.has(part));
 }
 
-/** The result for one UDP port of a peer. "refused": nothing listens there, but packets travel to the peer and back. */
+/** The result for one UDP port of a peer. "refused" means that nothing listens there, but packets travel both ways. */
 export type Echo = "echoed" | "silent" | "refused";
 
-/** Two ends in the tailnet. */
+/** The tailnet addresses of this host and of a peer. */
 export interface Ends {
   readonly own: string;
   readonly peer: string;
 }
 
 interface Trying {
-  /** True when no more is to be sent. */
+  /** Returns true when sending should stop. */
   readonly isOver: () => boolean;
-  /** Holds the ports on this side, where this process answers itself. */
+  /** This process's own responder, which holds the local ports. */
   readonly from: Responder | undefined;
-  /** Called when a tailmox answers there, if only to another port here than corosync uses. */
+  /** This is called when tailmox responds on the peer, even if only to a random local port. */
   readonly answered?: () => void;
-  /** What answers is still being started there: a refusal does not count yet. */
+  /** The peer's echo service is still starting, so a refusal does not count yet. */
   readonly isStarting?: boolean;
 }
 
 /**
- * Sends echoes to one port until one came back. Where this process holds the same port on this side, the echo must come
- * from there and back to there, as corosync's packets do: a firewall here that blocks 5405 to 5412 would let an answer
- * to a random port pass.
+ * Sends echo requests to one port until one is answered. If this process holds the same port locally, the echo must
+ * travel between those two ports, as corosync's packets do. A local firewall that blocks 5405 to 5412 would let a reply
+ * to a random port through.
  */
 async function tryPort(
   ends: Ends,
@@ -171,10 +171,10 @@ async function tryPort(
   let echoed = false;
   let answers = false;
   let refused = false;
-  const mine = from?.line(ends.peer, port, (packet) => {
+  const mine = from?.channel(ends.peer, port, (packet) => {
     echoed ||= packet.nonce === nonce;
   });
-  const line = await connect(ends, port, (packet) => {
+  const channel = await connect(ends, port, (packet) => {
     refused = packet === "refused";
     if (packet === "refused" || packet.nonce !== nonce || answers) return;
     answers = true;
@@ -183,11 +183,11 @@ async function tryPort(
   const isSettled = () => isOver() || (refused && !isStarting) || (answers && (echoed || !mine));
   while (!isSettled()) {
     if (!echoed) mine?.send(echo);
-    if (!answers) line.send(echo);
+    if (!answers) channel.send(echo);
     await beforeNext(isSettled);
   }
   mine?.close();
-  line.close();
+  channel.close();
   if (mine ? echoed : answers) return "echoed";
   return refused ? "refused" : "silent";
 }
@@ -198,12 +198,12 @@ async function beforeNext(isSettled: () => boolean): Promise<void> {
   while (clock.monotonic() < next && !isSettled()) await clock.sleep(10);
 }
 
-/** A connected socket: only those get an error when the peer refuses. Without the own address nothing is sent. */
+/** Opens a connected socket, because only those report a refusal. If the local address is missing, it sends nothing. */
 export function connect(
   ends: Ends,
   port: number,
   heard: (packet: Packet | "refused") => void,
-): Promise<Line> {
+): Promise<Channel> {
   return new Promise((resolve) => {
     const socket = createSocket("udp4");
     const close = () => socket.close();
@@ -223,22 +223,22 @@ export function connect(
   });
 }
 
-/** At least as long as its answer. */
+/** A request must be at least as long as its reply. */
 const ECHO_BYTES = 128;
 const AGAIN_MS = 300;
 
 interface ShellEchoOptions {
-  /** Default 5000. */
+  /** The default is 5000. */
   readonly timeoutMs?: number;
   readonly from?: Responder | undefined;
-  /** Those to try: default 5405 to 5412. */
+  /** The ports to test. The default is 5405 to 5412. */
   readonly ports?: readonly number[];
 }
 
 /**
- * Tries UDP to a host on which no tailmox runs, with an echo service that is started there over ssh for some seconds.
- * Gives the ports that could be tried, none where it did not start: a port that corosync uses there (5405 on a member)
- * is not among them, and is proven only once corosync connects to this host. Never throws.
+ * Tests UDP to a host without a running tailmox, by starting an echo service there over SSH for a few seconds. It
+ * returns the ports that the service could bind, or none if it did not start. Port 5405 of a cluster node is not among
+ * them, and is proven only when corosync connects to this host. It never throws.
  */
 export async function echoByShell(
   shell: Reader,
@@ -261,7 +261,7 @@ export async function echoByShell(
     await Promise.all(
       ports.map(async (port): Promise<[number, Echo]> => {
         const echo = await tryPort(ends, port, { isOver, from, isStarting: true });
-        // It answers on all of its ports from the same moment on.
+        // The service starts answering on all of its ports at the same moment.
         if (echo === "echoed") deadline = Math.min(deadline, clock.monotonic() + OTHERS_MS);
         return [port, echo];
       }),
@@ -272,15 +272,15 @@ export async function echoByShell(
   return new Map([...tried].filter(([port]) => held.has(port)));
 }
 
-/** Room for three tries and a long round trip. */
+/** This leaves time for three attempts and a long round trip. */
 const OTHERS_MS = 1_500;
 
-/** The echo service would end by itself; this ends it at once. */
+/** Stops the echo service now, instead of waiting for it to time out. */
 async function sayBye(ends: Ends, tried: ReadonlyMap<number, Echo>): Promise<void> {
   const [port] = [...tried].find(([, echo]) => echo === "echoed") ?? [];
   if (port === undefined) return;
-  const line = await connect(ends, port, () => undefined);
+  const channel = await connect(ends, port, () => undefined);
   const bye = writePacket({ kind: "bye", nonce: newNonce() });
-  for (let times = 3; times > 0; times--) line.send(bye);
-  line.close();
+  for (let times = 3; times > 0; times--) channel.send(bye);
+  channel.close();
 }

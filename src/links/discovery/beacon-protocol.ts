@@ -5,15 +5,16 @@ import { membershipJson, nodeName, printable } from "../../pve/membership.ts";
 import type { Membership } from "../../pve/types.ts";
 
 /**
- * The ports that a cluster's policy opens anyway: corosync's links 0 to 7 (docs/facts/proxmox.md#ports-and-services).
+ * The beacon uses the ports of corosync's links 0 to 7, which a cluster's tailnet policy allows anyway
+ * (docs/facts/proxmox.md#ports-and-services).
  */
 export const BEACON_PORTS = [5405, 5406, 5407, 5408, 5409, 5410, 5411, 5412] as const;
 
-/** One datagram, JSON. `tailmox`, `nonce` and the kinds that ask keep their meaning in every version to come. */
+/** One JSON datagram. `tailmox`, `nonce` and the request kinds must keep their meaning in all future versions. */
 export type Packet =
-  /** "bye" ends what src/host/host.ts has started. */
+  /** "bye" stops the echo service that `echoByShell` has started. */
   | { readonly kind: "echo" | "echoed" | "bye"; readonly nonce: string }
-  /** `whole` names the text that the asker has begun to read; absent with part 0. */
+  /** `whole` is the digest of the text that the client has begun to read. It is absent for part 0. */
   | {
       readonly kind: "ask";
       readonly nonce: string;
@@ -21,7 +22,7 @@ export type Packet =
       readonly whole?: string | undefined;
     }
   | ({ readonly kind: "told"; readonly nonce: string } & Part)
-  /** What a packet of another version is read as, and how one is answered. */
+  /** A packet of another protocol version is parsed as this kind, and is answered with it. */
   | {
       readonly kind: "other version";
       readonly nonce: string;
@@ -29,22 +30,22 @@ export type Packet =
       readonly asks: boolean;
     };
 
-/** A piece of a host's facts: node lists and keys are longer than a datagram. */
+/** One part of a host's facts. Node lists and keys do not fit into a single datagram. */
 export interface Part {
   readonly part: number;
   readonly parts: number;
-  /** Digest of the text that all parts make. */
+  /** The digest of the complete text. */
   readonly whole: string;
   readonly text: string;
 }
 
 export const SPEAKS = 1;
 
-/** With IP's and UDP's headers within the tunnel's 1280 bytes (docs/facts/tailscale.md#paths). */
+/** With the IP and UDP headers, this fits into the tunnel's 1280 bytes (docs/facts/tailscale.md#paths). */
 export const LONGEST_PACKET = 1_190;
 
 /**
- * The datagram. `padTo` makes a request as long as its longest answer, so that no host can be misused as an amplifier.
+ * Serialises a packet. `padTo` makes a request as long as its longest reply, so that no host can serve as an amplifier.
  */
 export function writePacket(packet: Packet, padTo = 0): string {
   const bare = JSON.stringify({ tailmox: SPEAKS, ...packet });
@@ -52,7 +53,7 @@ export function writePacket(packet: Packet, padTo = 0): string {
   return missing <= 0 ? bare : JSON.stringify({ tailmox: SPEAKS, ...packet, pad: " ".repeat(missing) });
 }
 
-/** Reads a datagram; undefined when it is not from tailmox. */
+/** Parses a datagram. Returns undefined if it is not from tailmox. */
 export function readPacket(text: string): Packet | undefined {
   if (text.length > LONGEST_PACKET) return undefined;
   const json = parseJson(text);
@@ -60,16 +61,16 @@ export function readPacket(text: string): Packet | undefined {
   if (!head) return undefined;
   const { tailmox: speaks, nonce, kind } = head;
   if (speaks === SPEAKS) return packetJson.safeParse(json).data;
-  // Answered only where it asks: two answers must never answer each other for ever.
+  // Only requests are answered, so that two hosts cannot keep answering each other's replies.
   return { kind: "other version", nonce, speaks, asks: kind === "echo" || kind === "ask" };
 }
 
-/** Cannot be guessed without seeing the packets, so an answer with it is a real one. */
+/** A nonce cannot be guessed without seeing the packets, so a reply that contains it is genuine. */
 export function newNonce(): string {
   return randomBytes(16).toString("hex");
 }
 
-/** The facts in pieces, each of which fits into a datagram. */
+/** Splits the facts into parts that each fit into a datagram. */
 export function splitFacts(facts: BeaconFacts): readonly Part[] {
   const bytes = Buffer.from(JSON.stringify(facts));
   const whole = createHash("sha256").update(bytes).digest("hex").slice(0, 16);
@@ -82,7 +83,7 @@ export function splitFacts(facts: BeaconFacts): readonly Part[] {
   }));
 }
 
-/** The facts of all the pieces, in any order; undefined when one is missing, or it is something else. */
+/** Reassembles the facts from parts in any order. Returns undefined if a part is missing or the result is invalid. */
 export function joinFacts(pieces: readonly Part[]): BeaconFacts | undefined {
   const sorted = [...pieces].sort((a, b) => a.part - b.part);
   if (sorted.length !== pieces[0]?.parts) return undefined;
@@ -90,9 +91,9 @@ export function joinFacts(pieces: readonly Part[]): BeaconFacts | undefined {
   return parseFacts(parseJson(text));
 }
 
-/** As base64, with all that stands around it, below LONGEST_PACKET. */
+/** In base64 and with the other fields, a part stays below LONGEST_PACKET. */
 const PART_BYTES = 750;
-/** A cluster of 64 nodes needs ten. */
+/** A cluster of 64 nodes needs ten parts. */
 const MOST_PARTS = 32;
 
 const nonce = z.string().regex(/^[0-9a-f]{32}$/);
@@ -117,26 +118,26 @@ const packetJson = z.discriminatedUnion("kind", [
   }),
 ]);
 
-/** What peers get from a host while tailmox runs on it. */
+/** What a host tells its peers while tailmox runs on it. Older releases read these fields, so their names must stay. */
 export interface BeaconFacts {
-  /** Its Proxmox node name. */
+  /** The host's Proxmox node name. */
   readonly node: string;
-  /** Versions of tailmox and of Proxmox VE. */
+  /** The versions of tailmox and of Proxmox VE. */
   readonly tailmox: string;
   readonly pve: string;
-  /** Absent while it changes: in the middle of a create or a join. */
+  /** The host's cluster membership. It is absent while the host is creating or joining a cluster. */
   readonly place?: Membership;
-  /** The tailnet address of the founder that it elects; absent before it has decided. */
+  /** The tailnet address of the host that it elects to create the cluster. It is absent until it has decided. */
   readonly elects?: string;
-  /** A member on which `tailmox admit` runs. */
+  /** `tailmox admit` is running on this node. */
   readonly admits?: boolean;
-  /** The tailnet address of the host that it lets in at this moment. */
+  /** The tailnet address of the host that it is authorizing at this moment. */
   readonly admitted?: string;
-  /** Root's public ssh key, type and key alone, while it waits to be let in. */
+  /** The type and key of root's public SSH key, while the host waits to be authorized. */
   readonly rootKey?: string;
 }
 
-/** Reads what a peer sent; undefined when it is something else. */
+/** Validates the facts that a peer sent. Returns undefined if they are invalid. */
 export function parseFacts(json: unknown): BeaconFacts | undefined {
   return factsJson.safeParse(json).data;
 }
@@ -149,7 +150,7 @@ const factsJson = z.object({
   elects: z.ipv4().exactOptional(),
   admits: z.boolean().exactOptional(),
   admitted: z.ipv4().exactOptional(),
-  // Goes into an authorized_keys as it is: no options before it, no second line, no comment.
+  // This is copied into authorized_keys unchanged, so it must have no options, no second line and no comment.
   rootKey: z
     .string()
     .max(1_000)

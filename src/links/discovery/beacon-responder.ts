@@ -13,45 +13,45 @@ import {
   writePacket,
 } from "./beacon-protocol.ts";
 
-/** A host that answers its peers while tailmox runs on it. */
+/** Responds to peers while tailmox runs on this host. */
 export interface Responder {
-  /** Those it answers on; none where something else holds them all. */
+  /** The ports that it holds. The list is empty if other programs hold them all. */
   readonly ports: readonly number[];
   /**
-   * Sends from one of these ports to the same port of a peer, as corosync does; `heard` gets what comes back.
-   * undefined for a port that it does not hold.
+   * Opens a channel from one of these ports to the same port of a peer, as corosync does. `heard` receives the replies.
+   * Returns undefined for a port that it does not hold.
    */
-  line(peer: string, port: number, heard: (packet: Packet) => void): Line | undefined;
-  /** Lets go of a port: corosync wants to bind it. */
+  channel(peer: string, port: number, heard: (packet: Packet) => void): Channel | undefined;
+  /** Releases a port, so that corosync can bind it. */
   release(port: number): void;
   close(): void;
 }
 
-/** Several may be open to one port of a peer: each knows its own answers by their nonce. */
+/** Several listeners may wait on the same port of a peer. Each recognises its replies by their nonce. */
 interface Listener {
   readonly peer: string;
   readonly port: number;
   readonly heard: (packet: Packet) => void;
 }
 
-/** A pair of sockets, one on each side. */
-export interface Line {
+/** A connection between a local socket and one on the peer. */
+export interface Channel {
   send(packet: string): void;
   close(): void;
 }
 
 interface AnswerSpec {
-  /** The own address on the tailnet. */
+  /** This host's tailnet address. */
   readonly address: string;
   readonly tag: string;
   readonly facts: () => Promise<BeaconFacts>;
 }
 
 /**
- * Answers tagged peers on those of UDP 5405 to 5412 that nothing else uses: echoes, and this host's facts. No secret is
- * needed: the tunnel proves the source address, and tailscaled here knows which addresses have the tag. Tailscale drops
- * packets with such sources from elsewhere (docs/facts/tailscale.md#packet-filter). No answer is longer than what it
- * answers, and untagged nodes get none.
+ * Serves echoes and this host's facts to tagged peers, on each of the UDP ports 5405 to 5412 that is free. No secret is
+ * needed, because the tunnel authenticates the source address and the local tailscaled knows which addresses have the
+ * tag. Tailscale drops packets from elsewhere that claim such a source (docs/facts/tailscale.md#packet-filter). A reply
+ * is never longer than its request, and untagged hosts get none.
  */
 export async function startResponder(reader: Reader, spec: AnswerSpec): Promise<Responder> {
   const sockets = new Map<number, Socket>();
@@ -60,7 +60,7 @@ export async function startResponder(reader: Reader, spec: AnswerSpec): Promise<
   const inBounds = rateLimit();
   const parts = freshParts(spec.facts);
   await Promise.all([
-    peers.look(),
+    peers.refresh(),
     ...BEACON_PORTS.map(async (port) => {
       const socket = await bind(spec.address, port);
       if (!socket) return;
@@ -72,7 +72,7 @@ export async function startResponder(reader: Reader, spec: AnswerSpec): Promise<
   ]);
 
   async function hear(socket: Socket, port: number, bytes: Uint8Array, from: RemoteInfo): Promise<void> {
-    // First, so that packets with invented source addresses cost nothing.
+    // This comes first, so that packets with forged source addresses cost nothing.
     if (!peers.has(from.address) || !inBounds(from.address)) return;
     const packet = readPacket(Buffer.from(bytes).toString());
     if (!packet) return;
@@ -91,7 +91,7 @@ export async function startResponder(reader: Reader, spec: AnswerSpec): Promise<
     get ports() {
       return [...sockets.keys()].sort();
     },
-    line(peer, port, heard) {
+    channel(peer, port, heard) {
       if (!sockets.has(port)) return undefined;
       const listener: Listener = { peer, port, heard };
       listeners.add(listener);
@@ -107,7 +107,7 @@ export async function startResponder(reader: Reader, spec: AnswerSpec): Promise<
   };
 }
 
-/** Undefined where something else holds the port, or the address is not there. */
+/** Returns undefined if another program holds the port, or if the address does not exist. */
 function bind(address: string, port: number): Promise<Socket | undefined> {
   return new Promise((resolve) => {
     const socket = createSocket("udp4");
@@ -116,7 +116,7 @@ function bind(address: string, port: number): Promise<Socket | undefined> {
       resolve(undefined);
     });
     socket.bind({ address, port, exclusive: true }, () => {
-      // A peer that is gone, or a tunnel that restarts: the next packet may work.
+      // Errors are ignored: if a peer has gone or the tunnel is restarting, the next packet may work.
       socket.removeAllListeners("error").on("error", ignored);
       socket.unref();
       resolve(socket);
@@ -132,13 +132,13 @@ async function answerTo(packet: Packet, parts: () => Promise<readonly Part[]>): 
   if (kind === "other version" && packet.asks) return writePacket({ ...packet, speaks: SPEAKS, asks: false });
   if (kind !== "ask") return undefined;
   const all = await parts();
-  // Facts that changed while they were read are read from the beginning.
+  // If the facts have changed during the transfer, it starts again with part 0.
   const wanted = packet.whole === undefined || packet.whole === all[0]?.whole ? packet.part : 0;
   const part = all[wanted] ?? all[0];
   return part && writePacket({ kind: "told", nonce, ...part });
 }
 
-/** Looks at the host once a second at most, however many ask. */
+/** Reads the facts at most once per second, however many peers ask. */
 function freshParts(facts: AnswerSpec["facts"]): () => Promise<readonly Part[]> {
   let parts: Promise<readonly Part[]> | undefined;
   return () => {
@@ -153,14 +153,14 @@ function freshParts(facts: AnswerSpec["facts"]): () => Promise<readonly Part[]> 
 }
 
 /**
- * The addresses that have the tag. For an unknown address the tailnet is read again, since the tag may be new, but
- * every 2 s at most. Peers send again what was not answered.
+ * Tracks the addresses that have the tag. An unknown address triggers a refresh, at most every 2 s, because its tag may
+ * be new. Peers repeat requests that were not answered.
  */
 function taggedPeers(reader: Reader, tag: string) {
   let addresses: ReadonlySet<string | undefined> = new Set();
   let notBefore = 0;
   let goodUntil = 0;
-  const look = async () => {
+  const refresh = async () => {
     notBefore = Number.POSITIVE_INFINITY;
     const answer = await reader
       .run(["tailscale", "status", "--json"], { timeoutMs: 10_000 })
@@ -172,13 +172,13 @@ function taggedPeers(reader: Reader, tag: string) {
   };
   const has = (address: string) => {
     const now = clock.monotonic();
-    if (now >= notBefore && (now >= goodUntil || !addresses.has(address))) look().catch(() => undefined);
+    if (now >= notBefore && (now >= goodUntil || !addresses.has(address))) refresh().catch(() => undefined);
     return addresses.has(address);
   };
-  return { look, has };
+  return { refresh, has };
 }
 
-/** A peer that asks on all ports sends some 60 packets a second. */
+/** A peer that tests all ports sends about 60 packets per second. */
 const MOST_PER_SECOND = 200;
 
 function rateLimit(): (address: string) => boolean {

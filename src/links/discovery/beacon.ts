@@ -7,18 +7,18 @@ import { askBeacon, askFacts, type BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";
 import { type Responder, startResponder } from "./beacon-responder.ts";
 
-/** This host among its peers, while `up`, `check` or `admit` runs here. */
+/** Lets this host and its peers query each other while `up`, `check` or `admit` runs here. */
 export interface Beacon {
-  /** The version of this tailmox; peers compare it with theirs. */
+  /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
   readonly answering: Responder;
-  /** Tries all ports, and reads the facts; `heard` is called as soon as it is known whether a tailmox answers there. */
+  /** Tests all ports and reads the facts. `heard` is called as soon as it is known whether tailmox responds there. */
   ask(address: string, heard?: (somebody: boolean) => void): Promise<BeaconAnswer>;
   /** Reads only the facts, which is faster. */
   askFacts(address: string): Promise<BeaconAnswer>;
-  /** Adds to the facts that peers get from now on; undefined removes it again. */
+  /** Updates the facts that peers receive. An undefined value removes a field. */
   tell(news: { readonly [Key in keyof News]?: News[Key] | undefined }): void;
-  /** Before corosync starts here: lets go of its port. Throws E_PORT_TAKEN when something else holds that, too. */
+  /** Releases corosync's port before corosync starts. Throws E_PORT_TAKEN if another program holds it. */
   makeRoom(corosync?: { readonly runsHere: boolean }): Promise<void>;
   close(): void;
 }
@@ -33,12 +33,12 @@ interface BeaconSpec {
   readonly tag: string;
 }
 
-/** Answers tagged peers from now on, until `close`. Changes nothing. */
+/** Starts responding to tagged peers, until `close` is called. It changes nothing. */
 export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon> {
   const { node, pve, version, address, tag } = spec;
   let news: Parameters<Beacon["tell"]>[0] = {};
   const facts = async (): Promise<BeaconFacts> => {
-    // In the middle of a create or a join there is no /etc/pve.
+    // /etc/pve is unavailable while the host is creating or joining a cluster.
     const place = await readMembership(host).catch(() => undefined);
     const { elects, admits, admitted, rootKey } = news;
     return {
@@ -53,7 +53,7 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
     };
   };
   const answering = await startResponder(host, { address, tag, facts });
-  // Corosync on a single member does not use its port yet, and needs it when somebody joins.
+  // On a single node, corosync has not bound its port yet, but needs it as soon as a host joins.
   if ((await facts()).place?.kind !== "standalone") answering.release(COROSYNC_PORT);
   return {
     version,
@@ -65,7 +65,7 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
     },
     makeRoom: async ({ runsHere } = { runsHere: false }) => {
       answering.release(COROSYNC_PORT);
-      // Then corosync may have the port itself; it does so only with a second member.
+      // A running corosync may hold the port itself, although it binds it only once there is a second node.
       if (runsHere) return;
       const free = await poll(FREE_MS, 500, async () =>
         (await isFree(address, COROSYNC_PORT)) ? true : undefined,
@@ -76,17 +76,16 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
   };
 }
 
-/** Of link 0 (docs/facts/proxmox.md#ports-and-services). */
+/** The port of link 0 (docs/facts/proxmox.md#ports-and-services). */
 const COROSYNC_PORT = 5405;
-/** A `tailmox check` on this host uses it for some 10 s. */
+/** A `tailmox check` on this host holds the port for about 10 s. */
 const FREE_MS = 20_000;
 
 function isFree(address: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = createSocket("udp4");
     const end = (free: boolean) => socket.close(() => resolve(free));
-    // An address that is not there is another matter, and corosync binds it all the same
-    // (docs/facts/proxmox.md#ports-and-services).
+    // A missing address is not a conflict, and corosync binds it anyway (docs/facts/proxmox.md#ports-and-services).
     socket.once("error", (error: NodeJS.ErrnoException) => end(error.code !== "EADDRINUSE"));
     socket.bind({ address, port, exclusive: true }, () => end(true));
   });

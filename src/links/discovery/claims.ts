@@ -1,19 +1,19 @@
 import type { ClusterStatus, Peer, PeerMembership } from "../../pve/types.ts";
 
-/** What a host says about itself, and what confirms it. */
+/** What a host says about itself, and the evidence that confirms it. */
 type Claim = Pick<Peer, "address" | "verdict" | "answered" | "named">;
 
 /**
- * Whether a host is believed to be a member of a cluster. Any host with the tag can claim to be one, and a host that
- * joins through it gives it root. So another host that answers at its own address has to list it, or the user has to
- * name it.
+ * Decides whether to believe that a host is a node of a cluster. Any tagged host can claim that, and a host that joins
+ * through it gives it root access. So either another host that answered at its own address must list it, or the user
+ * must name it.
  */
 export function isConfirmed({ address, named }: Claim, all: readonly Claim[]): boolean {
   const others = all.filter((other) => other.address !== address && other.answered);
   return named || others.some(({ verdict }) => lists(verdict, address));
 }
 
-/** A peer that did not answer, but is in the node list of a confirmed member, is in that cluster. */
+/** Assigns a peer that did not answer to the cluster of a confirmed node that lists it. */
 export function completeMemberships<One extends Claim>(peers: readonly One[]): One[] {
   const members = peers.filter((peer) => isConfirmed(peer, peers)).map(({ verdict }) => verdict);
   return peers.map((peer) => {
@@ -27,7 +27,7 @@ function lists(verdict: PeerMembership, address: string): boolean {
   return verdict.kind === "member" && verdict.cluster.members.some((member) => member.link0 === address);
 }
 
-/** Such as `in "tailmox", quorate, 2 of 2 votes`. */
+/** Formats a membership, such as `in "tailmox", quorate, 2 of 2 votes`. */
 export function formatMembership(verdict: PeerMembership): string {
   switch (verdict.kind) {
     case "member": {

@@ -13,76 +13,76 @@ import type { BeaconFacts } from "./beacon-protocol.ts";
 import { isConfirmed } from "./claims.ts";
 import type { Passwords } from "./passwords.ts";
 
-/** What a peer said about itself, and how it can be asked again. */
+/** What a peer said about itself, and how to query it again. */
 export interface Contact {
   readonly verdict: PeerMembership;
-  /** It said so itself, at its own address in the tailnet. */
+  /** The peer itself answered, at its own tailnet address. */
   readonly answered: boolean;
-  /** The user named this very host: by --join, or by giving its password. */
+  /** The user named this host, with --join or by giving its password. */
   readonly named: boolean;
-  /** What a tailmox that runs there answered. */
+  /** The facts from tailmox on the peer. */
   readonly facts?: BeaconFacts;
-  /** A tailmox answers there with this other version of the protocol. */
+  /** The peer's protocol version, if it differs from this one. */
   readonly otherVersion?: number;
-  /** Root's shell there. */
+  /** An SSH login as root on the peer. */
   readonly shell?: Host;
-  /** The host key of its sshd; undefined where that does not answer. */
+  /** The host key of the peer's sshd, or undefined if that does not respond. */
   readonly hostKey?: HostKey;
-  /** Why there is no shell, in words. */
+  /** The reason why there is no `shell`. */
   readonly noShell?: string;
-  /** The password that was given for it: refused, or not tried to the end. */
+  /** The given password was either refused, or could not be tried to the end ("may open"). */
   readonly password?: "refused" | "may open";
-  /** Asks again which cluster it is in; undefined when it does not answer. */
+  /** Asks the peer again for its cluster. Returns undefined if it does not answer. */
   readonly ask: () => Promise<ClusterStatus | undefined>;
 }
 
 export interface Asking {
   readonly host: Host;
   readonly passwords: Passwords;
-  /** Name or address of the host to join through, as the user gave it. */
+  /** The name or address of the host to join through, as the user gave it. */
   readonly join?: string | undefined;
-  /** Asks a tailmox that runs there. */
+  /** Queries tailmox on a peer. */
   readonly askFacts: (address: string) => Promise<BeaconAnswer>;
-  /** Logs in there as root. */
+  /** Logs in to a peer as root. */
   readonly logIn: typeof openShell;
 }
 
 /**
- * Asks one peer which cluster it is in: by the shell that was opened there `before`; else by a tailmox that runs there;
- * else as root over ssh, with this host's key or the password that was given for that peer. Never throws.
+ * Asks one peer which cluster it is in. It tries the SSH login from `before`, then tailmox on the peer, then a new SSH
+ * login with this host's key or the peer's password. It never throws.
  */
 export async function contactPeer(asking: Asking, peer: Called, before?: Contact): Promise<Contact> {
   const again = before && (await askAgain(before));
   if (again) return again;
   const given = asking.passwords.of(peer);
-  // One that was refused is not tried again: too many failed logins can lock the account.
+  // A refused password is not tried again, because too many failed logins can lock the account.
   const wasRefused = before?.password === "refused";
   const password = wasRefused ? undefined : given;
   const named = given !== undefined || (asking.join !== undefined && isCalled(peer, asking.join));
   const first = await asking.askFacts(peer.address);
   const ask = async () => clusterIn((await asking.askFacts(peer.address)).facts?.place);
-  // Nobody joins through a host that is in no cluster: no login is needed there.
+  // A standalone host cannot be joined through, so no login is needed there.
   if (first.facts?.place?.kind === "standalone") {
-    return { verdict: first.facts.place, answered: true, ...said(first, named), ask };
+    return { verdict: first.facts.place, answered: true, ...fromBeacon(first, named), ask };
   }
   const opened = await asking.logIn(asking.host, peer, { password, hostKey: before?.hostKey });
   if (opened.kind === "open") {
     const { shell, hostKey } = opened;
-    const common = said(first, named);
+    const common = fromBeacon(first, named);
     try {
       const verdict = await readMembership(shell, { isMember: first.facts?.place?.kind === "member" });
       return { verdict, answered: true, ...common, shell, hostKey, ask: () => askThrough(shell) };
     } catch (error) {
-      return { ...unanswered(`ssh as root: ${words(error)}`), ...common };
+      return { ...unanswered(`ssh as root: ${describeError(error)}`), ...common };
     }
   }
   const { why, hostKey } = opened;
-  // People start tailmox on two hosts at the same moment: it may run there since the login was tried.
+  // People start tailmox on two hosts at the same moment, so it may have started there during the login attempt.
   const ranNotYet = !first.answers && [...first.echoes.values()].includes("refused");
   const answer = ranNotYet ? await asking.askFacts(peer.address) : first;
   const { facts, otherVersion } = answer;
   const place = facts?.place;
-  const common = said(answer, named);
+  const common = fromBeacon(answer, named);
   const tried = wasRefused ? "refused" : opened.password;
   const none = { ...common, noShell: why, ...(hostKey && { hostKey }), ...(tried && { password: tried }) };
   if (place) return { verdict: place, answered: true, ...none, ask };
@@ -95,17 +95,17 @@ export async function contactPeer(asking: Asking, peer: Called, before?: Contact
   return { ...unanswered(), verdict: unknown([silent, why], opened.lasting && !facts), ...none };
 }
 
-function said({ facts, otherVersion }: BeaconAnswer, named: boolean) {
+function fromBeacon({ facts, otherVersion }: BeaconAnswer, named: boolean) {
   return { named, ...(facts && { facts }), ...(otherVersion !== undefined && { otherVersion }) };
 }
 
-/** The same for a peer that the control server calls offline, unless a ping comes back. */
+/** Calls `contactPeer`, unless the control server lists the peer as offline and it does not answer a ping. */
 export async function contactVisible(
   asking: Asking,
   peer: Called & { readonly online: boolean },
   before?: Contact,
 ): Promise<Contact> {
-  // Wakes the path, too: first contact goes by a relay, and a login over it takes seconds.
+  // The ping also wakes the path. First contact uses a relay, over which a login takes seconds.
   const pongs = before?.shell ? [] : await wakePath(asking.host, peer.address, peer.online ? 3 : 1);
   if (pongs.length > 0 || before?.shell || peer.online) return contactPeer(asking, peer, before);
   return { ...unanswered(), verdict: unknown(["offline"], true) };
@@ -116,13 +116,13 @@ type Opened =
   | {
       readonly kind: "none";
       readonly why: string;
-      /** Trying again would bring no other answer. */
+      /** Another attempt would give the same result. */
       readonly lasting: boolean;
       readonly hostKey?: HostKey;
       readonly password?: Contact["password"];
     };
 
-/** Root's shell on a host, by key or by its password where there is one; or why there is none. */
+/** Logs in to a host as root, with a key or the given password, or returns the reason why that failed. */
 export async function openShell(
   host: Host,
   { name, address }: Called,
@@ -158,13 +158,12 @@ export async function openShell(
   return { kind: "none", why: `ssh as root: ${lastLine(hello.stderr)}`, lasting, hostKey, ...tried };
 }
 
-/** sshd of Debian 13 refuses an address for so long after some failed logins (sshd_config(5), PerSourcePenalties). */
+/**
+ * After a few failed logins, Debian 13's sshd refuses an address for this long (sshd_config(5), PerSourcePenalties).
+ */
 const PENALTY_MS = 16_000;
 
-/**
- * Members can log in to each other, so one shell opens the way to the others of its cluster. Only a confirmed member
- * counts.
- */
+/** The nodes of a cluster can log in to each other, so a login to one confirmed node gives access to the others. */
 export async function openFellowMembers<One extends Called & { readonly contact: Contact }>(
   known: readonly One[],
 ): Promise<One[]> {
@@ -174,17 +173,17 @@ export async function openFellowMembers<One extends Called & { readonly contact:
     known.map(async (one): Promise<One> => {
       const { contact, address } = one;
       if (contact.shell) return one;
-      const [way] = open.flatMap(({ shell, verdict }) => {
+      const [route] = open.flatMap(({ shell, verdict }) => {
         const cluster = clusterIn(verdict);
         const member = cluster?.members.find(({ link0 }) => link0 === address);
         return shell && cluster && member ? [{ shell, cluster, member }] : [];
       });
-      if (!way) return one;
-      const { name } = way.member;
-      const shell = way.shell.beyond((outer) => sshFromMember(outer, { name, address }));
+      if (!route) return one;
+      const { name } = route.member;
+      const shell = route.shell.beyond((outer) => sshFromMember(outer, { name, address }));
       const hello = await shell.run(["true"], { timeoutMs: 15_000 });
       if (hello.exitCode !== 0) {
-        const why = `ssh from ${way.shell.name}: ${lastLine(hello.stderr)}`;
+        const why = `ssh from ${route.shell.name}: ${lastLine(hello.stderr)}`;
         return {
           ...one,
           contact: { ...contact, noShell: [contact.noShell, why].filter(Boolean).join("; ") },
@@ -193,15 +192,15 @@ export async function openFellowMembers<One extends Called & { readonly contact:
       const verdict =
         contact.verdict.kind === "member"
           ? contact.verdict
-          : ({ kind: "member", cluster: way.cluster } as const);
+          : ({ kind: "member", cluster: route.cluster } as const);
       return { ...one, contact: { ...contact, verdict, shell, ask: () => askThrough(shell) } };
     }),
   );
 }
 
 /**
- * Asks through the shell that is open there; undefined where there is none, or it gives no answer any more. Failed
- * logins lead to sshd's penalty (src/host/ssh.ts).
+ * Asks over the existing SSH login, because new logins that fail lead to sshd's penalty (src/host/ssh.ts). Returns
+ * undefined if there is no login, or if it no longer works.
  */
 async function askAgain(before: Contact): Promise<Contact | undefined> {
   const { shell, verdict } = before;
@@ -217,7 +216,7 @@ async function askThrough(shell: Host): Promise<ClusterStatus | undefined> {
   return clusterIn(await readMembership(shell));
 }
 
-/** The answer of a peer that gave none, with what was tried. */
+/** Returns the contact for a peer that did not answer, with the attempts that were made. */
 export function unanswered(...tried: readonly string[]): Contact {
   return { verdict: unknown(tried), answered: false, named: false, ask: async () => undefined };
 }
@@ -230,7 +229,7 @@ function clusterIn(verdict: PeerMembership | undefined): ClusterStatus | undefin
   return verdict?.kind === "member" ? verdict.cluster : undefined;
 }
 
-/** What OpenSSH prints when it accepts no key and no password; a broken connection gives another message. */
+/** OpenSSH prints this when it accepts neither a key nor a password. A broken connection gives a different message. */
 function isRefusal(stderr: string): boolean {
   return stderr.includes("Permission denied");
 }
@@ -239,7 +238,7 @@ function lastLine(text: string): string {
   return lastLines(text).replace(/\.$/, "") || "no response";
 }
 
-function words(error: unknown): string {
+function describeError(error: unknown): string {
   if (error instanceof ZodError) return "tailmox could not parse the response";
   return messageOf(error);
 }

@@ -5,10 +5,10 @@ import { readTailnet, type TailnetNode, type TailnetStatus, withTag } from "../.
 /** A peer that is visible on the tailnet and has an address there. */
 export type VisiblePeer = TailnetNode & { readonly address: string };
 
-/** The others see a host some seconds after its login; more hosts may be starting. */
+/** Peers see a host a few seconds after it has logged in, and more hosts may be starting. */
 export const PEER_WAIT_MS = 15_000;
 
-/** Looks for tagged peers until they are as wanted, or the time is over. Gives those that are visible then. */
+/** Polls the tagged peers until `areWanted` accepts them or the time is up, and returns those that are visible then. */
 export async function awaitPeers(
   host: Host,
   { tag, first, waitMs }: { tag: string; first: VisiblePeer[]; waitMs: number },
@@ -24,7 +24,7 @@ export async function awaitPeers(
   return peers;
 }
 
-/** Those with the exact tag that have an address, by name. */
+/** Lists the peers that have the exact tag and an address, sorted by name. */
 export function visiblePeers({ peers }: Pick<TailnetStatus, "peers">, tag: string): VisiblePeer[] {
   return withTag(peers, tag)
     .flatMap((node) => (node.address === undefined ? [] : [{ ...node, address: node.address }]))

@@ -3,23 +3,22 @@ import { unquoted } from "../../host/given-file.ts";
 import { keepSecret } from "../../host/log.ts";
 import type { Called } from "../../pve/types.ts";
 
-/** Root's passwords, each for the one host that the user named. It is never sent to another host. */
+/** Root passwords. Each belongs to the one host that the user named, and is never sent to another. */
 export interface Passwords {
   of(host: Called): string | undefined;
-  /** The hosts that have one, as the user named them. */
+  /** The hosts that have a password, as the user named them. */
   readonly hosts: readonly string[];
-  /** A password that was typed is kept until the run ends. */
+  /** Remembers a typed password until the run ends. */
   add(host: Called, password: string): void;
 }
 
 /**
- * Reads a password file: lines HOST=PASSWORD, or one line that is the password of `named`, the host that the command
- * names. People write such lines in many ways, and a wrong password may lock the account: what could be two is refused.
- * Throws E_PASSWORD_FILE.
+ * Parses a password file: either HOST=PASSWORD lines, or a single line with the password of `named`, the host on the
+ * command line. Ambiguous lines are rejected, because a wrong password may lock the account. Throws E_PASSWORD_FILE.
  */
 export function parsePasswords(text: string, named?: string): Passwords {
   const all = text.split(/\r?\n/).filter((line) => line.trim() !== "");
-  // Alone in its file it may be a password that begins so.
+  // If it is the only line, a line that starts with # may be a password.
   const lines = all.length > 1 ? all.filter((line) => !line.startsWith("#")) : all;
   const byHost = new Map<string, string>();
   for (const line of lines) {
@@ -40,20 +39,20 @@ export function parsePasswords(text: string, named?: string): Passwords {
   };
 }
 
-/** "pve1=secret", "pve1 = secret", "pve1: secret"; undefined where a line names no host. */
+/** Parses "pve1=secret", "pve1 = secret" or "pve1: secret". Returns undefined if the line names no host. */
 function hostAndPassword(line: string, named: string | undefined): [string, string] | undefined {
   const [, host = "", before = "", sign = "", password = ""] =
     /^\s*([a-zA-Z0-9][a-zA-Z0-9.-]*)(\s*)([=:])(.*)$/.exec(line) ?? [];
   if (host === "") return undefined;
   const isNamed = host.toLowerCase() === named?.toLowerCase();
-  // A password alone may have a colon in it, or the padding of base64 at its end.
+  // A bare password may contain a colon, or end with base64 padding.
   if (named !== undefined && !isNamed && (sign === ":" || /^=?$/.test(password))) return undefined;
   if (password === "") throw unclear(`there is no password after ${host}${sign}`, "the line is incomplete");
   const isSpaced = before !== "" || sign === ":";
   return [host, isSpaced ? password.trimStart() : password];
 }
 
-/** Without the quotes around it. Blanks that nobody sees in an editor are a slip more often than a part of it. */
+/** Removes surrounding quotes. Unquoted spaces at either end are rejected, because they are usually a mistake. */
 function asMeant(password: string, host: string): string {
   if (password.trim() === password) return unquoted(password);
   const quoted = unquoted(password.trim());

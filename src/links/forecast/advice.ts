@@ -14,24 +14,27 @@ import {
   roughChanges,
 } from "./verdict.ts";
 
-/** Settings for a ring: fixed ones, or such as follow from the mesh. */
+/** Returns the settings for a ring. They are either fixed or derived from the mesh. */
 export type SettingsFor = (mesh: Mesh, order: readonly number[]) => TotemSettings;
 
 export interface WeakestPair {
   names: [string, string];
   rttMs: number;
-  /** Undefined where nobody measured it. */
+  /** This is undefined if the loss was not measured. */
   loss?: number;
   linkDownsPerDay: number;
 }
 
 export interface WeakestHost {
   name: string;
-  /** What the rest would be. */
+  /** The forecast for the remaining hosts. */
   without: { rotationMs: number; membershipChangesPerDay: number; verdict: Colour };
 }
 
-/** The pair that loses most packets; where none loses many, the one whose links would go down most often, or the farthest. */
+/**
+ * Finds the pair with the most packet loss. If no pair loses much, it is the pair whose links would go down most often,
+ * or else the one with the highest latency.
+ */
 export function weakestPair(mesh: Mesh, settings: TotemSettings): WeakestPair {
   let worst: WeakestPair | undefined;
   for (const a of mesh.hosts.keys()) {
@@ -51,7 +54,9 @@ export function weakestPair(mesh: Mesh, settings: TotemSettings): WeakestPair {
   return worst;
 }
 
-/** The host without which the others are best off; undefined with two hosts, of which none can be spared. */
+/**
+ * Finds the host whose removal helps the others most. Returns undefined for two hosts, because neither can be spared.
+ */
 export function weakestHost(
   mesh: Mesh,
   settingsFor: SettingsFor,
@@ -77,7 +82,7 @@ export function weakestHost(
 }
 
 function isWeaker(a: WeakestPair, b: WeakestPair): boolean {
-  // Of one way; those of a round trip are about twice as many.
+  // This is the loss in one direction, which is about half the loss of a round trip.
   const [loss, other] = [a.loss ?? 0, b.loss ?? 0];
   if (Math.max(loss, other) >= FELT_LOSS / 2 && loss !== other) return loss > other;
   const seldom = 0.01;
@@ -85,19 +90,21 @@ function isWeaker(a: WeakestPair, b: WeakestPair): boolean {
   return a.linkDownsPerDay > b.linkDownsPerDay;
 }
 
-/** Fewer changes count where there are changes to speak of and the difference is no noise; else the rotation. */
+/**
+ * Membership changes decide if they are frequent and differ by more than noise. Otherwise the rotation time decides.
+ */
 function isBetter({ without: a }: WeakestHost, { without: b }: WeakestHost): boolean {
   const [fewer, more] = [a, b].map((rest) => rest.membershipChangesPerDay).sort((x, y) => x - y);
   const differ = (more ?? 0) >= GREEN_BELOW && (more ?? 0) > 1.3 * (fewer ?? 0);
   return differ ? a.membershipChangesPerDay === fewer : a.rotationMs < b.rotationMs;
 }
 
-/** Clusters beyond this size were not looked at. */
+/** Larger clusters have not been studied. */
 const MOST_HOSTS = 32;
 
 /**
- * How many more hosts fit before the verdict gets worse than `colour`, each as far from all others as the median
- * pair and as lossy; each adds one such hop to the ring.
+ * Counts how many hosts can be added before the verdict gets worse than `colour`. Each added host has the latency and
+ * loss of the median pair to all others, and so adds one such hop to the ring.
  */
 export function moreHostsThatFit(
   mesh: Mesh,
@@ -135,18 +142,18 @@ function medianLink(mesh: Mesh): Link {
   return { ...middle, oneWayMs: middle.rttMs / 2 };
 }
 
-/** So many probes a second and link are gentle. */
+/** This rate of pings per link puts no noticeable load on it. */
 const PROBES_PER_SECOND = 10;
 
-/** How many probes per link would bound the changes, if they find no more loss than those before. */
+/** The number of pings per link that would tighten the forecast, provided that they find no more loss than before. */
 export interface ProbesWanted {
   probes: number;
   minutes: number;
-  /** The bound they would give, changes a day. */
+  /** The resulting upper bound, in membership changes per day. */
   wouldBound: number;
 }
 
-/** Undefined where the measurement is no limit to the forecast, or nobody told how many probes it had. */
+/** Returns undefined if the measurement does not limit the forecast, or if the matrix has no ping counts. */
 export function probesWanted(
   mesh: Mesh,
   order: readonly number[],

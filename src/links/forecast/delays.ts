@@ -3,73 +3,73 @@ import { linkOf, linksOf, type Mesh, nameOf } from "./mesh.ts";
 import { rotationMs } from "./ring.ts";
 import { type TotemSettings, type TotemTimers, totemTimers } from "./timers.ts";
 
-/** What the closed forms say of a ring; times in ms. */
+/** The figures of a ring that can be calculated without a simulation. Times are in ms. */
 export interface RingFigures {
   rotationMs: number;
   timers: TotemTimers;
-  /** A small change in /etc/pve without loss: two rotations (docs/facts/proxmox.md#delays-and-stale-names). */
+  /** Without loss, a small change in /etc/pve takes two rotations (docs/facts/proxmox.md#delays-and-stale-names). */
   fileChangeMs: number;
-  /** Until a message that a host sends is agreed, with the loss of the links. */
+  /** The time until all nodes have agreed on a message, given the loss of the links. */
   writeLatencyMs: { mean: number; p99: number };
-  /** Nobody can write for so long, after a power cut and after a clean stop of one host. */
+  /** How long no node can write after one node loses power (`crash`) or shuts down cleanly (`leave`). */
   outageMs: { crash: number; leave: number };
-  /** A join: writes stall for `stall`; the joiner serves after `usable`. */
+  /** During a join, writes pause for `stall`, and the new node is ready after `usable`. */
   joinMs: { stall: number; usable: number };
-  /** Token packets that one rotation may lose. */
+  /** The number of token packets that one rotation can lose. */
   survivesLosses: number;
-  /** Total silence of one pair that costs nothing. */
+  /** The longest outage between two nodes that has no effect. */
   survivesOutageMs: number;
-  /** Why corosync cannot hold a ring at all with these settings; empty where it can. */
+  /** The reasons why corosync cannot keep a ring with these settings. The list is empty if it can. */
   impossible: string[];
 }
 
 /**
- * The closed forms of docs/facts/corosync.md#symbols-and-formulas, checked there against runs of real corosync
- * (docs/facts/corosync.md#outages).
+ * Evaluates the formulas of docs/facts/corosync.md#symbols-and-formulas, which were checked against runs of real
+ * corosync (docs/facts/corosync.md#outages).
  */
 export function ringFigures(mesh: Mesh, order: readonly number[], settings: TotemSettings): RingFigures {
   const timers = totemTimers(settings, mesh.hosts.length);
-  const turn = rotationMs(mesh, order);
+  const rotation = rotationMs(mesh, order);
   const survivors = longestSurvivorsRing(mesh, order);
-  const breaking = lossesThatBreak(timers.tokenMs, turn, timers.retransmitMs);
+  const breaking = lossesThatBreak(timers.tokenMs, rotation, timers.retransmitMs);
   const hopLoss = order.map((from, i) =>
     lossOf(linkOf(mesh, from, order[(i + 1) % order.length] ?? from), "likely"),
   );
   const shortestRtt = Math.min(...[...linksOf(mesh)].map(({ link }) => link.rttMs));
   return {
-    rotationMs: turn,
+    rotationMs: rotation,
     timers,
-    fileChangeMs: 2 * turn,
+    fileChangeMs: 2 * rotation,
     writeLatencyMs: tokenWaitMs(
-      workedRotationMs(turn, order.length),
+      workedRotationMs(rotation, order.length),
       timers.retransmitMs,
       lossyRotation(hopLoss, breaking),
     ),
     outageMs: {
       crash: timers.tokenMs + timers.consensusMs + 15 * survivors,
-      // 15..16 x R' and what does not depend on distance; fitted to docs/facts/corosync.md#outages and
-      // stability-endings.json.
+      // A clean leave takes 15 to 16 rotations of the remaining ring, plus a constant. Both numbers are fitted to
+      // docs/facts/corosync.md#outages and stability-endings.json.
       leave: 245 + 15.1 * survivors,
     },
-    joinMs: { stall: 16 * turn, usable: 3 * effectivePingIntervalMs(timers) + 16 * turn },
+    joinMs: { stall: 16 * rotation, usable: 3 * effectivePingIntervalMs(timers) + 16 * rotation },
     survivesLosses: Math.max(0, breaking - 1),
     survivesOutageMs: Math.max(
       0,
-      Math.min(timers.tokenMs - turn - timers.retransmitMs, timers.pingTimeoutMs + 2 * shortestRtt),
+      Math.min(timers.tokenMs - rotation - timers.retransmitMs, timers.pingTimeoutMs + 2 * shortestRtt),
     ),
-    impossible: whyImpossible(mesh, timers, turn),
+    impossible: whyImpossible(mesh, timers, rotation),
   };
 }
 
 /**
- * A rotation with corosync's own work on each host: 0.3 to 1 ms (docs/facts/corosync.md#symbols-and-formulas,
+ * Adds corosync's processing time, 0.3 to 1 ms per node, to a rotation (docs/facts/corosync.md#symbols-and-formulas,
  * docs/evidence/ring.json).
  */
 export function workedRotationMs(rotation: number, hosts: number): number {
   return rotation + 0.3 * hosts;
 }
 
-/** Of all rings with one host less the longest. */
+/** Returns the longest rotation among the rings that remain when one node fails. */
 function longestSurvivorsRing(mesh: Mesh, order: readonly number[]): number {
   return Math.max(
     ...order.map((gone) =>
@@ -81,11 +81,11 @@ function longestSurvivorsRing(mesh: Mesh, order: readonly number[]): number {
   );
 }
 
-function whyImpossible(mesh: Mesh, timers: TotemTimers, turn: number): string[] {
+function whyImpossible(mesh: Mesh, timers: TotemTimers, rotation: number): string[] {
   const reasons: string[] = [];
-  if (turn >= timers.tokenMs) {
+  if (rotation >= timers.tokenMs) {
     reasons.push(
-      `one token rotation takes ${Math.round(turn)} ms, which exceeds the token timeout of ${timers.tokenMs} ms`,
+      `one token rotation takes ${Math.round(rotation)} ms, which exceeds the token timeout of ${timers.tokenMs} ms`,
     );
   }
   for (const { from, to, link } of linksOf(mesh)) {
@@ -97,20 +97,20 @@ function whyImpossible(mesh: Mesh, timers: TotemTimers, turn: number): string[] 
   return reasons;
 }
 
-/** What one rotation of the token does under loss: hop losses p[i], each costing one retransmit timeout. */
+/** The effect of packet loss on one rotation. Each lost token packet costs one retransmit timeout. */
 export interface LossyRotation {
-  /** tail[k]: probability that k or more token packets are lost in one rotation. */
+  /** `tail[k]` is the probability that k or more token packets are lost in one rotation. */
   tail: readonly number[];
-  /** Mean number of token packets lost in one rotation. */
+  /** The mean number of token packets that are lost in one rotation. */
   meanLosses: number;
 }
 
 /**
- * The distribution of lost token packets in a rotation: the sum over the hops of geometric numbers
- * (docs/facts/corosync.md#token-loss, exact and for unequal hops), for up to `most` of them.
+ * Calculates the distribution of lost token packets in a rotation, for up to `most` losses. It is the sum of one
+ * geometric variable per hop, which is exact even if the hops differ (docs/facts/corosync.md#token-loss).
  */
 export function lossyRotation(hopLoss: readonly number[], most: number): LossyRotation {
-  // Summed from above, so that a tail of 1e-20 is not rounded away as 1 minus the rest.
+  // The tail is summed from its far end, because 1 minus the rest would round a tail of 1e-20 to zero.
   const length = Math.max(most, 8) + 60;
   let density = new Float64Array(length);
   density[0] = 1;
@@ -134,7 +134,7 @@ export function lossyRotation(hopLoss: readonly number[], most: number): LossyRo
 }
 
 /**
- * The number of lost token packets at which a rotation takes longer than the token timeout (kmin,
+ * Returns the number of lost token packets at which a rotation exceeds the token timeout (kmin in
  * docs/facts/corosync.md#symbols-and-formulas).
  */
 export function lossesThatBreak(tokenMs: number, rotationMs: number, retransmitMs: number): number {
@@ -142,8 +142,8 @@ export function lossesThatBreak(tokenMs: number, rotationMs: number, retransmitM
 }
 
 /**
- * How long a writer waits for the token: mean and 99th percentile, ms. It asks at a random moment of a rotation,
- * more often of a long one, and waits for the rest of it.
+ * Returns the mean and the 99th percentile of the time that a writer waits for the token, in ms. The writer arrives at
+ * a random moment, so more often during a long rotation, and waits for the rest of that rotation.
  */
 export function tokenWaitMs(
   rotationMs: number,

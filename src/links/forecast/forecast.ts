@@ -28,13 +28,13 @@ import {
 } from "./verdict.ts";
 
 export interface ForecastOptions {
-  /** HA resources are used: its watchdog resets hosts that cannot write for 60 s. */
+  /** HA is in use, so its watchdog fences a node that cannot write for 60 s. */
   ha: boolean;
   seed: number;
-  /** Simulated time of one run, hours. */
+  /** The simulated duration of one run. */
   hours: number;
   runs: number;
-  /** The hosts' libknet is 1.27 or later, which breaks half as often; where unknown, say no. */
+  /** All hosts have libknet 1.27 or later, with which the ring breaks half as often. Pass false if that is unknown. */
   fastDataUp: boolean;
 }
 
@@ -46,11 +46,11 @@ export const FORECAST_DEFAULTS: ForecastOptions = {
   fastDataUp: false,
 };
 
-/** What a ring with given settings will be like. */
+/** The expected behaviour of a ring with given settings. */
 export interface RingForecast {
   totem: TotemSettings;
   figures: RingFigures;
-  /** Undefined where no ring can form at all. */
+  /** This is undefined if no ring can form. */
   changes?: MembershipChanges;
   verdict: Rating;
   beyond: BeyondMeasured;
@@ -58,48 +58,48 @@ export interface RingForecast {
 
 export interface Forecast extends RingForecast {
   ring: RingReport;
-  /** What it costs when one host is cut off for so long; empty where no ring can form. */
+  /** The cost of one node being unreachable, for several durations. The list is empty if no ring can form. */
   silences: SilenceCost[];
   weakest: { pair: WeakestPair; host?: WeakestHost };
-  /** More hosts like these before the verdict gets worse. */
+  /** The number of similar hosts that can be added before the verdict gets worse. */
   moreHosts: number;
   watchdog: { limitMs: number; marginMs: number };
   measured: {
-    /** The fewest probes behind any link; undefined where some link does not tell. */
+    /** The lowest ping count of any link. It is undefined if a link has none. */
     fewestProbes?: number;
-    /** Directed links whose loss nobody measured. */
+    /** The number of link directions whose loss was not measured. */
     linksWithoutLoss: number;
-    /** The most loss that the measurement leaves open on any link. */
+    /** The highest loss that the measurement cannot rule out on any link. */
     lossBound: number;
     wanted?: ProbesWanted;
   };
 }
 
-/** The ring as its ids make it, and as they could. */
+/** The ring that the present node IDs produce, and the best possible one. */
 interface RingReport {
   order: string[];
   rotationMs: number;
   best: { order: string[]; nodeids: number[]; rotationMs: number; exact: boolean };
 }
 
-/** The whole forecast of a mesh in the order of its nodeids, with settings that may follow from it. */
+/** Calculates the complete forecast for a mesh, with the ring in the order of its node IDs. */
 export function forecast(mesh: Mesh, settingsFor: SettingsFor, options: ForecastOptions): Forecast {
   const order = ringOrder(mesh);
   const settings = settingsFor(mesh, order);
-  const context = outlookOf(mesh, order, settings, options);
-  const { colour } = context.verdict;
+  const outlook = outlookOf(mesh, order, settings, options);
+  const { colour } = outlook.verdict;
   const host = weakestHost(mesh, settingsFor, options);
   const probes = fewestProbes(mesh);
-  const wanted = context.changes && probesWanted(mesh, order, settings, context.changes, options);
+  const wanted = outlook.changes && probesWanted(mesh, order, settings, outlook.changes, options);
   return {
-    ...context,
+    ...outlook,
     ring: ringReport(mesh),
-    silences: context.changes
+    silences: outlook.changes
       ? costOfSilences(stabilityModel(mesh, order, settings, options), options.seed)
       : [],
     weakest: { pair: weakestPair(mesh, settings), ...(host && { host }) },
     moreHosts: moreHostsThatFit(mesh, settingsFor, { ...options, colour }),
-    watchdog: { limitMs: WATCHDOG_MS, marginMs: WATCHDOG_MS - context.figures.outageMs.crash },
+    watchdog: { limitMs: WATCHDOG_MS, marginMs: WATCHDOG_MS - outlook.figures.outageMs.crash },
     measured: {
       ...(probes !== undefined && { fewestProbes: probes }),
       linksWithoutLoss: [...linksOf(mesh)].filter(({ link }) => link.loss === undefined).length,
@@ -109,7 +109,7 @@ export function forecast(mesh: Mesh, settingsFor: SettingsFor, options: Forecast
   };
 }
 
-/** Figures, changes and verdict of one ring with one set of settings. */
+/** Calculates the figures, membership changes and verdict of one ring with one set of settings. */
 export function outlookOf(
   mesh: Mesh,
   order: readonly number[],
@@ -124,13 +124,12 @@ export function outlookOf(
 }
 
 /**
- * Whether a cluster is better off with the settings `then` than with `now`: only such are worth a word after a join.
- * They are, where they are rated better, where a longer silence costs nothing, where writes stop for a shorter time
- * after a power cut, or where packets are too large for some path now. What differs by a tenth differs from one
- * measurement to the next.
+ * Decides whether the settings `then` are enough of an improvement over `now` to be mentioned after a join. They are if
+ * they get a better verdict, tolerate a longer link outage, or block writes for less time after a power failure, or if
+ * the present packets are too large for some path. Differences of up to 10 % are measurement noise.
  */
 export function isWorthTuning(mesh: Mesh, now: TotemSettings, then: TotemSettings): boolean {
-  // Ten echoes without loss leave a quarter of it possible, which alone would speak for other timers.
+  // Ten pings without loss cannot rule out 25 % loss, which alone would call for other timeouts, so loss is ignored.
   const links = mesh.links.map((row) => row.map((link) => link && { ...delaysOf(link), loss: 0 }));
   const order = ringOrder(mesh);
   const options = { ...FORECAST_DEFAULTS, runs: 20 };
@@ -148,7 +147,6 @@ function delaysOf({ rttMs, oneWayMs, jitterMs }: Link): Link {
   return { rttMs, oneWayMs, jitterMs };
 }
 
-/** Order and rotation by the present ids, and the best there is. */
 export function ringReport(mesh: Mesh): RingReport {
   const best = bestRing(mesh);
   const order = ringOrder(mesh);
@@ -159,28 +157,28 @@ export function ringReport(mesh: Mesh): RingReport {
   };
 }
 
-/** What a cluster will be like with one host more. */
+/** The expected behaviour of a cluster after one more host has joined. */
 export interface JoinForecast extends RingForecast {
   readonly hosts: number;
-  /** Behind the loss of each link; undefined where some link does not tell. */
+  /** The lowest ping count of any link. It is undefined if a link has none. */
   readonly fewestProbes: number | undefined;
-  /** Undefined: more of them would not change what is said. */
+  /** This is undefined if more pings would not change the forecast. */
   readonly wanted: ProbesWanted | undefined;
-  /** With the settings of `tailmox tune`. */
+  /** The verdict with the settings that `tailmox tune` would choose. */
   readonly tuned: Colour;
 }
 
 /**
- * The forecast of a join from few runs: under half a second. The last host of the mesh is the joiner; `totem` is in
- * force and stays so. Of libknet the older one is assumed, which breaks up to twice as often.
+ * Forecasts a join with few simulation runs, in under half a second. The last host of the mesh is the joining one, and
+ * `totem` stays in force. It assumes the older libknet, with which the ring breaks up to twice as often.
  */
 export function joinForecast(mesh: Mesh, totem: TotemSettings, { ha }: { ha: boolean }): JoinForecast {
   const options = { ...FORECAST_DEFAULTS, ha, runs: 20 };
   const order = ringOrder(mesh);
-  const context = outlookOf(mesh, order, totem, options);
-  const { changes } = context;
+  const outlook = outlookOf(mesh, order, totem, options);
+  const { changes } = outlook;
   return {
-    ...context,
+    ...outlook,
     hosts: mesh.hosts.length,
     fewestProbes: fewestProbes(mesh),
     wanted: changes && probesWanted(mesh, order, totem, changes, options),

@@ -2,22 +2,22 @@ import type { Link } from "./matrix.ts";
 import { linksOf, type Mesh } from "./mesh.ts";
 import type { TotemTimers } from "./timers.ts";
 
-/** No loss seen does not mean none: this much is assumed (docs/facts/corosync.md#simulation). */
+/** This loss is assumed where none was seen (docs/facts/corosync.md#simulation). */
 export const UNSEEN_LOSS = 0.0005;
-/** Where nobody measured loss, up to this much is held possible. */
+/** Up to this much loss is considered possible on a link whose loss was not measured. */
 export const UNMEASURED_LOSS = 0.05;
 /**
- * Of pings, so of both ways: from here corosync repeats so often that a change is felt. `doctor`, the monitor and the
- * forecast name the same lines.
+ * From this round-trip loss on, corosync retransmits so often that changes are noticeably slower. `doctor`, the monitor
+ * and the forecast share the threshold, so that they name the same links.
  */
 export const FELT_LOSS = 0.01;
-/** One-sided 95 %. */
+/** The z-score of a one-sided 95 % confidence bound. */
 const Z = 1.645;
 
-/** Which loss of the links to believe: the likely one, or the end of what the measurement leaves open. */
+/** Selects the loss to assume: the most likely value, or one end of the measurement's confidence interval. */
 export type LossView = "likely" | "low" | "high";
 
-/** The loss of one direction, a fraction. */
+/** Returns the loss in one direction, as a fraction. */
 export function lossOf(link: Link, view: LossView): number {
   const likely = likelyLoss(link);
   if (view === "likely") return likely;
@@ -26,8 +26,8 @@ export function lossOf(link: Link, view: LossView): number {
 }
 
 /**
- * What the probes leave open, 95 % on each side. Without any loss in n probes the bound is 1 - 0.05^(1/n), "three
- * over n"; otherwise Wilson's. A loss that was told without its number of probes is taken as it is.
+ * Returns the confidence bounds of a link's loss, at 95 % on each side. If none of n pings was lost, the upper bound is
+ * 1 - 0.05^(1/n), about 3/n. Otherwise it is Wilson's interval. A loss without a ping count is taken as exact.
  */
 export function lossBounds(link: Link): { low: number; high: number } {
   if (link.loss === undefined) return { low: 0, high: UNMEASURED_LOSS };
@@ -40,12 +40,12 @@ export function lossBounds(link: Link): { low: number; high: number } {
   return { low: Math.max(0, centre - spread), high: Math.min(0.999, centre + spread) };
 }
 
-/** The most loss that n probes without any can hide, 95 %. */
+/** Returns the highest loss that this many answered pings cannot rule out, at 95 % confidence. */
 export function upperBoundOfNone(probes: number): number {
   return 1 - 0.05 ** (1 / probes);
 }
 
-/** The fewest probes behind any link of the mesh; undefined where one is not told. */
+/** Returns the lowest ping count of any link, or undefined if a link has none. */
 export function fewestProbes(mesh: Mesh): number | undefined {
   let fewest = Number.POSITIVE_INFINITY;
   for (const { link } of linksOf(mesh)) {
@@ -57,35 +57,35 @@ export function fewestProbes(mesh: Mesh): number | undefined {
 
 function likelyLoss(link: Link): number {
   if (link.loss !== undefined && link.loss > 0) return Math.min(0.999, link.loss);
-  // Half a lost probe, where so many were sent that they say more than the assumption does.
+  // With enough pings, half a lost ping is a better estimate than the fixed assumption.
   return link.sent === undefined ? UNSEEN_LOSS : Math.min(UNSEEN_LOSS, 0.5 / link.sent);
 }
 
-/** knet looks at its links only so often, ms (threads_timer_res; docs/facts/corosync.md#knet-links). */
+/** knet checks its links at this interval (threads_timer_res; docs/facts/corosync.md#knet-links). */
 const KNET_TICK_MS = 200;
 /**
- * After a link went down its ping timeout is ten times as long and shrinks by one a second
+ * After a link has gone down, its ping timeout is multiplied by ten, and the factor shrinks by one each second
  * (docs/facts/corosync.md#knet-links).
  */
 export const KNET_PATIENCE_MS = 9000;
 
-/** One host's view of another through knet: what decides when it calls the link down. Times in ms. */
+/** The properties of a link that decide when knet on one node marks it down. Times are in ms. */
 export interface KnetLink {
-  /** A ping or its pong is lost: 1 - (1 - p_ab)(1 - p_ba). */
+  /** The probability that a ping or its pong is lost: 1 - (1 - p_ab)(1 - p_ba). */
   pingLoss: number;
   rttMs: number;
-  /** Spread of the RTT: it lies within rttMs +- this. */
+  /** The RTT lies within `rttMs` plus or minus this value. */
   jitterMs: number;
 }
 
-/** The interval at which pings really leave: the asked one, rounded up to the tick. */
+/** Returns the actual ping interval, which is the configured one rounded up to knet's tick. */
 export function effectivePingIntervalMs(timers: TotemTimers): number {
   return Math.ceil(timers.pingIntervalMs / KNET_TICK_MS) * KNET_TICK_MS;
 }
 
 /**
- * When a link is called down, counted from the last ping that was answered, if nothing is heard after its pong:
- * the first tick at which the pong is older than ping timeout + 2 x mean RTT.
+ * Returns the time from the last answered ping until the link is marked down, if nothing arrives after its pong. That
+ * happens at the first tick at which the pong is older than the ping timeout plus twice the mean RTT.
  */
 export function downAfterMs(link: KnetLink, timers: TotemTimers, pongMs = link.rttMs): number {
   const silence = pongMs + timers.pingTimeoutMs + 2 * link.rttMs;
@@ -93,8 +93,8 @@ export function downAfterMs(link: KnetLink, timers: TotemTimers, pongMs = link.r
 }
 
 /**
- * Pings lost in a row that drop the link, from the RTT of the last pong before and of the first one after
- * (docs/facts/corosync.md#symbols-and-formulas, docs/facts/corosync.md#one-lost-ping). 0 means that a late pong alone
+ * Returns how many consecutive pings must be lost for the link to go down, given the RTTs of the pongs before and after
+ * the gap (docs/facts/corosync.md#symbols-and-formulas, docs/facts/corosync.md#one-lost-ping). 0 means that a late pong
  * is enough.
  */
 export function pingsThatDrop(
@@ -106,7 +106,7 @@ export function pingsThatDrop(
   return Math.floor((downAfterMs(link, timers, pongMs) - nextPongMs) / effectivePingIntervalMs(timers));
 }
 
-/** How likely each number of pings in a row is to be the one that drops the link, over the spread of the RTT. */
+/** Returns the distribution of `pingsThatDrop` over the spread of the RTT. */
 export function dropCounts(link: KnetLink, timers: TotemTimers): Map<number, number> {
   const steps = link.jitterMs === 0 ? [0.5] : Array.from({ length: 12 }, (_, i) => (i + 0.5) / 12);
   const rtts = steps.map((step) => Math.max(0, link.rttMs + (2 * step - 1) * link.jitterMs));
@@ -120,7 +120,10 @@ export function dropCounts(link: KnetLink, timers: TotemTimers): Map<number, num
   return counts;
 }
 
-/** How often a link is called down, per ms: docs/facts/corosync.md#one-lost-ping, with the patience after each time. */
+/**
+ * Returns how often per ms a link is marked down, allowing for the longer timeout that follows each occurrence
+ * (docs/facts/corosync.md#one-lost-ping).
+ */
 export function linkDownRate(link: KnetLink, timers: TotemTimers): number {
   const q = link.pingLoss;
   const interval = effectivePingIntervalMs(timers);

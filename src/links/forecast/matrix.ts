@@ -1,15 +1,15 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 
-/** One direction between two hosts. Times in ms, loss a fraction of this direction's packets. */
+/** One direction of the link between two hosts. Times are in ms, and loss is a fraction of this direction's packets. */
 export interface Link {
   rttMs: number;
   oneWayMs: number;
-  /** Spread of the one-way delay: a packet takes up to half of it more or less than `oneWayMs`. */
+  /** A packet takes up to half of this more or less than `oneWayMs`. */
   jitterMs: number;
-  /** Undefined: nobody measured it. */
+  /** This is undefined if the loss was not measured. */
   loss?: number;
-  /** Probes behind `loss`. Undefined: not told, so nothing is known of its error. */
+  /** The number of pings on which `loss` is based. Without it, the error of `loss` is unknown. */
   sent?: number;
   lost?: number;
   mtu?: number;
@@ -19,22 +19,21 @@ export interface Link {
 export interface MatrixHost {
   name: string;
   nodeid?: number;
-  /** Times in which the host's own line is bad in both directions, towards all others. Undefined: not told. */
+  /** Periods in which the host's uplink loses packets in both directions, if the matrix lists them. */
   bursts?: HostBursts;
 }
 
 export interface HostBursts {
   perHour: number;
-  /** Mean length, ms. */
   meanMs: number;
-  /** Of each packet while it is bad; 1 is an outage. */
+  /** The loss during a burst. 1 means an outage. */
   loss: number;
 }
 
-/** What is known of the links between some hosts; an absent link is unknown, not dead. */
+/** The known links between some hosts. A missing link is unknown, not broken. */
 export interface LatencyMatrix {
   hosts: readonly MatrixHost[];
-  /** links[from][to], in the order of `hosts`; the diagonal is undefined. */
+  /** `links[from][to]` is indexed in the order of `hosts`. The diagonal is undefined. */
   links: readonly (readonly (Link | undefined)[])[];
 }
 
@@ -73,9 +72,9 @@ const matrixSchema = z.object({
 export type LatencyMatrixFile = z.output<typeof matrixSchema>;
 
 /**
- * Reads a saved matrix: JSON (schemaVersion 1), alone or in what `tailmox latency --json` prints, or CSV; `file` is only
- * named in errors. A direction that is missing takes the other's figures; a pair without any stays unknown.
- * @throws UserError E_MATRIX where the text is not a matrix, or holds what cannot be.
+ * Parses a saved matrix: CSV, JSON with schemaVersion 1, or the output of `tailmox latency --json`. `file` is only used
+ * in errors. A missing direction takes the figures of the opposite one, and a pair without either stays unknown. Throws
+ * E_MATRIX if the text is not a matrix or has impossible values.
  */
 export function parseLatencyMatrix(text: string, file: string): LatencyMatrix {
   const clean = text.replace(/^\uFEFF/, "");
@@ -102,7 +101,7 @@ function matrixIn(raw: unknown): unknown {
   return z.object({ result: z.object({ matrix: z.unknown() }) }).safeParse(raw).data?.result.matrix ?? raw;
 }
 
-/** `links[3] (pve1 to pve2) rttMs: `, so that the line can be found by name. */
+/** Describes the location of an error by host names, such as `link pve1 to pve2, rttMs: `. */
 function whereInMatrix(raw: unknown, path: readonly PropertyKey[]): string {
   if (path.length === 0) return "";
   const [list, index, ...rest] = path;
@@ -114,35 +113,35 @@ function whereInMatrix(raw: unknown, path: readonly PropertyKey[]): string {
   return `link ${link.from ?? "?"} to ${link.to ?? "?"}, ${rest.join(".") || "whole entry"}: `;
 }
 
-/** Puts the parsed file into a square, refusing what contradicts itself. Names have no letter case. */
+/** Arranges the parsed file as a square matrix, and rejects contradictions. Host names are not case-sensitive. */
 function latencyMatrix(read: LatencyMatrixFile, file: string): LatencyMatrix {
-  const place = new Map<string, number>();
+  const indexes = new Map<string, number>();
   const ids = new Set<number>();
   for (const [index, { name, nodeid }] of read.hosts.entries()) {
-    if (place.has(name.toLowerCase())) throw badMatrix(file, `host ${name} is listed twice`);
+    if (indexes.has(name.toLowerCase())) throw badMatrix(file, `host ${name} is listed twice`);
     if (nodeid !== undefined && ids.has(nodeid)) throw badMatrix(file, `nodeid ${nodeid} is listed twice`);
-    place.set(name.toLowerCase(), index);
+    indexes.set(name.toLowerCase(), index);
     if (nodeid !== undefined) ids.add(nodeid);
   }
-  const told = new Map<string, LatencyMatrixFile["links"][number]>();
+  const given = new Map<string, LatencyMatrixFile["links"][number]>();
   for (const link of read.links) {
     const between = `link ${link.from} to ${link.to}`;
     const [from, to] = [link.from, link.to].map((name) => {
-      const found = place.get(name.toLowerCase());
+      const found = indexes.get(name.toLowerCase());
       if (found === undefined) throw badMatrix(file, `${between}: the file has no host ${name}`);
       return found;
     });
     const key = `${from} ${to}`;
     if (from === to) throw badMatrix(file, `${between}: a host cannot have a link to itself`);
-    if (told.has(key)) throw badMatrix(file, `${between} is listed twice`);
+    if (given.has(key)) throw badMatrix(file, `${between} is listed twice`);
     if ((link.oneWayMs ?? 0) > link.rttMs)
       throw badMatrix(file, `${between}: oneWayMs is greater than rttMs`);
     if (link.lost !== undefined && link.lost > (link.sent ?? 0))
       throw badMatrix(file, `${between}: lost is greater than sent`);
-    told.set(key, link);
+    given.set(key, link);
   }
   const links = read.hosts.map((_, from) =>
-    read.hosts.map((_, to) => direction(told.get(`${from} ${to}`), told.get(`${to} ${from}`))),
+    read.hosts.map((_, to) => direction(given.get(`${from} ${to}`), given.get(`${to} ${from}`))),
   );
   const hosts = read.hosts.map(({ name, nodeid, bursts }) => ({
     name,
@@ -152,20 +151,20 @@ function latencyMatrix(read: LatencyMatrixFile, file: string): LatencyMatrix {
   return { hosts, links };
 }
 
-/** One direction from what is told of it and of the other one. */
+/** Builds one direction from its own entry and that of the opposite direction. */
 function direction(
   own: LatencyMatrixFile["links"][number] | undefined,
   other: LatencyMatrixFile["links"][number] | undefined,
 ): Link | undefined {
-  const told = own ?? other;
-  if (told === undefined) return undefined;
-  const back = other?.oneWayMs === undefined ? told.rttMs / 2 : told.rttMs - other.oneWayMs;
-  const { sent, lost } = told;
-  const loss = told.loss ?? (sent !== undefined && lost !== undefined ? lost / sent : undefined);
+  const given = own ?? other;
+  if (given === undefined) return undefined;
+  const back = other?.oneWayMs === undefined ? given.rttMs / 2 : given.rttMs - other.oneWayMs;
+  const { sent, lost } = given;
+  const loss = given.loss ?? (sent !== undefined && lost !== undefined ? lost / sent : undefined);
   return {
-    rttMs: told.rttMs,
+    rttMs: given.rttMs,
     oneWayMs: own?.oneWayMs ?? Math.max(0, back),
-    jitterMs: told.jitterMs ?? 0,
+    jitterMs: given.jitterMs ?? 0,
     ...(loss !== undefined && { loss }),
     ...(sent !== undefined && { sent, lost: lost ?? Math.round((loss ?? 0) * sent) }),
     ...(own?.mtu !== undefined && { mtu: own.mtu }),
@@ -176,10 +175,9 @@ function direction(
 const COLUMNS = ["from", "to", "rtt_ms", "jitter_ms", "loss"] as const;
 
 /**
- * The CSV form of a matrix, `from,to,rtt_ms,jitter_ms,loss`: one directed link a line; the last two may be empty or
- * missing. Spreadsheets put what divides cells and fractions there by their language (`home;parents;21,5`), and titles
- * above the line with the names.
- * @throws UserError E_MATRIX with the number of the line.
+ * Parses the CSV form of a matrix, `from,to,rtt_ms,jitter_ms,loss`, with one direction per line. The last two columns
+ * are optional. Spreadsheets choose the separator and the decimal mark by locale (`home;parents;21,5`), and may put
+ * titles above the header. Throws E_MATRIX with the line number.
  */
 export function parseLatencyCsv(text: string, file: string): unknown {
   const all = text.split(/\r?\n/);
@@ -215,7 +213,7 @@ export function parseLatencyCsv(text: string, file: string): unknown {
   return { schemaVersion: 1, hosts: [...hosts.values()], links };
 }
 
-/** A cell in quotes may hold what divides the others: "21,5". */
+/** A quoted cell may contain the separator, as in "21,5". */
 function cellsOf(line: string, divider: string): string[] {
   const cell = new RegExp(`\\s*(?:"([^"]*)"|([^${divider}]*))\\s*(?:${divider}|$)`, "g");
   return [...line.matchAll(cell)].map(([, quoted, plain = ""]) => (quoted ?? plain).trim());
@@ -228,7 +226,6 @@ function figureOf(cell: string, error: () => Error): number | undefined {
   return value;
 }
 
-/** The error for a file that is no matrix. */
 export function badMatrix(file: string, what: string): UserError {
   return new UserError("E_MATRIX", `${file} is not a usable latency matrix: ${what}.`, {
     likely: "the file was written or edited by hand, or it is not a latency matrix",

@@ -1,19 +1,19 @@
 import { UserError } from "../../errors.ts";
 import type { LatencyMatrix, Link, MatrixHost } from "./matrix.ts";
 
-/** Hosts of which every one reaches every other, with every link known. */
+/** A matrix in which every link is known and works. */
 export interface Mesh {
   hosts: readonly MatrixHost[];
   links: readonly (readonly (Link | undefined)[])[];
 }
 
-/** Each look at the ring goes through all pairs: with 300 hosts the answer took minutes. */
+/** The forecast goes through all pairs many times, and took minutes with 300 hosts. */
 const MOST_HOSTS = 100;
 
 /**
- * The matrix as a full mesh. One dead pair of five hosts made 23 membership changes in 25 s and never settled
- * (docs/facts/corosync.md#what-breaks-a-cluster), so nothing is forecast for less than a full mesh.
- * @throws UserError E_MATRIX (one host), E_DEAD_PAIR or E_MATRIX_HOLES, naming the pairs.
+ * Checks that the matrix is a full mesh, because nothing less can be forecast: among five hosts, one broken link caused
+ * 23 membership changes in 25 s and the cluster never settled (docs/facts/corosync.md#what-breaks-a-cluster). Throws
+ * E_MATRIX, E_DEAD_PAIR or E_MATRIX_HOLES.
  */
 export function fullMesh(matrix: LatencyMatrix): Mesh {
   const [only] = matrix.hosts;
@@ -52,29 +52,24 @@ export function fullMesh(matrix: LatencyMatrix): Mesh {
   return matrix;
 }
 
-/** The link between two hosts of a mesh. */
 export function linkOf(mesh: Mesh, from: number, to: number): Link {
   const link = mesh.links[from]?.[to];
   if (link === undefined) throw new RangeError(`no link from host ${from} to host ${to}`);
   return link;
 }
 
-/** Every directed link once, with the places of its hosts. */
+/** Yields each direction of each link, with the indexes of its hosts. */
 export function* linksOf(mesh: Mesh): Generator<{ from: number; to: number; link: Link }> {
   for (const from of mesh.hosts.keys()) {
     for (const to of mesh.hosts.keys()) if (from !== to) yield { from, to, link: linkOf(mesh, from, to) };
   }
 }
 
-/** The name of the host at a place. */
-export function nameOf(mesh: Pick<Mesh, "hosts">, place: number): string {
-  return mesh.hosts[place]?.name ?? `host ${place}`;
+export function nameOf(mesh: Pick<Mesh, "hosts">, index: number): string {
+  return mesh.hosts[index]?.name ?? `host ${index}`;
 }
 
-/**
- * The matrix without some hosts.
- * @throws UserError E_MATRIX where a name is not in it.
- */
+/** Removes hosts from the matrix. Throws E_MATRIX for an unknown name. */
 export function without<M extends LatencyMatrix>(matrix: M, names: readonly string[]): LatencyMatrix {
   const same = (name: string) => (other: string) => other.toLowerCase() === name.toLowerCase();
   for (const name of names) {
@@ -85,14 +80,14 @@ export function without<M extends LatencyMatrix>(matrix: M, names: readonly stri
       });
     }
   }
-  const stays = (place: number) => !names.some(same(nameOf(matrix, place)));
+  const stays = (index: number) => !names.some(same(nameOf(matrix, index)));
   return {
-    hosts: matrix.hosts.filter((_, place) => stays(place)),
+    hosts: matrix.hosts.filter((_, index) => stays(index)),
     links: matrix.links.filter((_, from) => stays(from)).map((row) => row.filter((_, to) => stays(to))),
   };
 }
 
-/** The matrix with hosts that could not be measured: their links are taken to be like the slowest that was. */
+/** Adds hosts that could not be measured, and assumes that their links equal the slowest measured one. */
 export function withUnmeasured(matrix: LatencyMatrix, more: readonly MatrixHost[]): LatencyMatrix {
   const [slowest] = matrix.links
     .flatMap((row) => row.flatMap((link) => link ?? []))
@@ -119,7 +114,7 @@ function pairList(pairs: readonly Pair[]): string {
   return shown.join(", ");
 }
 
-/** Fix the path, or leave out the fewest hosts (greedily) that rid the matrix of these pairs. */
+/** Advises repairing the links, or excluding a small set of hosts (chosen greedily) that covers these pairs. */
 function fixFor(matrix: LatencyMatrix, pairs: readonly Pair[]): string {
   const out: string[] = [];
   let left = pairs;

@@ -4,19 +4,19 @@ import type { Mesh } from "./mesh.ts";
 import { seededRandom } from "./random.ts";
 import type { Hop, StabilityModel } from "./stability.ts";
 
-/** A time in which a host's line loses more than usual, or all. It begins at 0. */
+/** A period, starting at time 0, in which a node's uplink loses some or all packets. */
 interface Silence {
-  /** The place in the ring of the host whose line it is. */
-  place: number;
+  /** The node's position in the ring. */
+  position: number;
   ms: number;
-  /** Of each packet, in both directions of that line; 1 is an outage. */
+  /** The loss in each direction. 1 means an outage. */
   loss: number;
 }
 
 /**
- * Plays one silence on a ring that is well before and after it, from ping to ping and from hop to hop, and counts the
- * rings that the other hosts form because of it: none, one where all are there again before consensus ends, two where
- * a ring without that host forms first.
+ * Simulates one silence on an otherwise healthy ring, ping by ping and hop by hop, and counts the resulting membership
+ * changes. There is one if all nodes are back before the consensus timeout, and two if a ring without the silent node
+ * forms first.
  */
 export function changesOfSilence(model: StabilityModel, silence: Silence, random: () => number): number {
   const { hops, timers, rotationMs } = model;
@@ -25,7 +25,7 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
   let changes = 0;
   let time = -rotationMs * (1 + random());
   let at = 0;
-  // One clean rotation after the last effect of the silence tells that nothing more comes.
+  // After one undisturbed rotation, the silence can have no further effect.
   const settled = () => Math.max(silence.ms, ...views.map(({ upAt }) => upAt)) + rotationMs;
   while (time < settled()) {
     const hop = hops[at];
@@ -44,7 +44,7 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
     const alone = reachableAt > lostAt + timers.consensusMs;
     changes += alone ? 2 : 1;
     if (changes > MOST_CHANGES) return changes;
-    // The rotations that form the ring are as exposed as any.
+    // The rotations that form the new ring are exposed to loss like any other.
     time = Math.max(lostAt, reachableAt);
     hadAt.fill(Number.NEGATIVE_INFINITY);
     at = 0;
@@ -52,10 +52,10 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
   return changes;
 }
 
-/** So many rings for one silence are as good as any number. */
+/** The simulation of a silence stops here, because more changes would not alter the conclusion. */
 const MOST_CHANGES = 50;
 
-/** One host's view of the next or of the one before: down at most once for one silence. */
+/** One node's view of its link to a neighbour in the ring. It goes down at most once per silence. */
 interface LinkView {
   hop: number;
   isSender: boolean;
@@ -64,10 +64,10 @@ interface LinkView {
   upAt: number;
 }
 
-/** The links over which the token reaches the host and leaves it, each seen from both ends. */
+/** Returns the links over which the token reaches and leaves the silent node, each as seen from both ends. */
 function viewsDuring(model: StabilityModel, silence: Silence, random: () => number): LinkView[] {
-  const before = (silence.place + model.hops.length - 1) % model.hops.length;
-  return [...new Set([before, silence.place])].flatMap((hop) => {
+  const before = (silence.position + model.hops.length - 1) % model.hops.length;
+  return [...new Set([before, silence.position])].flatMap((hop) => {
     const { sender, receiver } = model.hops[hop] ?? {};
     if (sender === undefined || receiver === undefined) return [];
     return [
@@ -77,7 +77,7 @@ function viewsDuring(model: StabilityModel, silence: Silence, random: () => numb
   });
 }
 
-/** When knet calls a link down for the silence, and when pongs bring it back; never: -Infinity. */
+/** Calculates when knet marks a link down during the silence, and when pongs bring it back up. */
 function lifeOf(
   link: KnetLink,
   { timers }: StabilityModel,
@@ -107,7 +107,10 @@ function lifeOf(
 
 const NEVER = Number.NEGATIVE_INFINITY;
 
-/** The token over one hop, tried every retransmit timeout; undefined where it comes too late. */
+/**
+ * Returns when the token arrives over one hop, with a retry after each retransmit timeout, or undefined if it is too
+ * late.
+ */
 function arrivalOver(
   { timers, fastDataUp, hops }: StabilityModel,
   { delayMs, loss }: Hop,
@@ -120,7 +123,7 @@ function arrivalOver(
 ): number | undefined {
   const own = views.filter(({ hop }) => hop === at);
   const [sender, receiver] = [own.find(({ isSender }) => isSender), own.find(({ isSender }) => !isSender)];
-  // Of two hosts the receiver's own repeats of the token bring the sender's link up.
+  // With two nodes, the receiver's own retransmissions of the token bring the sender's link up.
   const sendsAgainAt = fastDataUp && hops.length === 2 ? sender?.firstPongAt : sender?.upAt;
   for (let sent = first; sent + delayMs <= latest; sent += timers.retransmitMs) {
     if (sender && sent >= sender.downAt && sent < (sendsAgainAt ?? 0)) continue;
@@ -136,33 +139,35 @@ function arrivalOver(
   return undefined;
 }
 
-/** What a host that is cut off for a while costs the others. */
+/** The cost to the cluster of one node being unreachable for `ms`. */
 export interface SilenceCost {
   ms: number;
-  /** Membership changes for one such outage, on average, at the host where it costs most. */
+  /** The mean number of membership changes per outage, for the node where it is highest. */
   changes: number;
-  /** How many of such outages cost any, 0 to 1. */
+  /** The fraction of such outages that cause any membership change. */
   share: number;
 }
 
-/** The lengths of outages that a forecast tells about; real corosync was measured with these. */
-const TOLD_MS = [1000, 2000, 5000, 8000] as const;
+/** The forecast reports outages of these lengths, with which real corosync was measured. */
+const REPORTED_MS = [1000, 2000, 5000, 8000] as const;
 const PLAYS = 100;
-/** Bursts are played so often, fewer times where one takes so many rotations that it would take seconds. */
+/** Bursts are simulated this often, or less often if they are so long that the simulation would take seconds. */
 const BURST_PLAYS = 400;
 const BURST_ROTATIONS = 200_000;
 
-/** What total outages of one host cost, by their length. */
+/** Calculates the cost of a complete outage of one node, for each reported length. */
 export function costOfSilences(model: StabilityModel, seed: number): SilenceCost[] {
   const random = seededRandom(seed);
-  return TOLD_MS.map((ms) => {
-    const costs = model.hops.map((_, place) => costOf(model, place, () => ({ ms, loss: 1 }), PLAYS, random));
+  return REPORTED_MS.map((ms) => {
+    const costs = model.hops.map((_, position) =>
+      costOf(model, position, () => ({ ms, loss: 1 }), PLAYS, random),
+    );
     const worst = costs.reduce((most, cost) => (cost.changes > most.changes ? cost : most));
     return { ms, ...worst };
   });
 }
 
-/** Membership changes a day by the bursts of loss that the matrix tells of its hosts' lines. */
+/** Calculates the membership changes per day that the loss bursts in the matrix cause. */
 export function burstChangesPerDay(
   mesh: Mesh,
   order: readonly number[],
@@ -170,31 +175,31 @@ export function burstChangesPerDay(
   seed: number,
 ): number {
   const random = seededRandom(seed);
-  return order.reduce((sum, host, place) => {
+  return order.reduce((sum, host, position) => {
     const bursts = mesh.hosts[host]?.bursts;
     if (bursts === undefined) return sum;
     const affordable = Math.ceil((BURST_ROTATIONS * model.rotationMs) / bursts.meanMs);
     const plays = Math.min(BURST_PLAYS, Math.max(affordable, 20));
-    const each = costOf(model, place, () => burstOf(bursts, random), plays, random);
+    const each = costOf(model, position, () => burstOf(bursts, random), plays, random);
     return sum + 24 * bursts.perHour * each.changes;
   }, 0);
 }
 
-/** Bursts end as likely after a second as after ten: Gilbert and Elliott's bad state in time. */
+/** The length of a burst is exponentially distributed, like the bad state of the Gilbert-Elliott model. */
 function burstOf({ meanMs, loss }: HostBursts, random: () => number): { ms: number; loss: number } {
   return { ms: -Math.log(1 - random()) * meanMs, loss };
 }
 
 function costOf(
   model: StabilityModel,
-  place: number,
+  position: number,
   draw: () => { ms: number; loss: number },
   plays: number,
   random: () => number,
 ): { changes: number; share: number } {
   let [changes, costly] = [0, 0];
   for (let play = 0; play < plays; play++) {
-    const cost = changesOfSilence(model, { place, ...draw() }, random);
+    const cost = changesOfSilence(model, { position, ...draw() }, random);
     changes += cost;
     costly += cost > 0 ? 1 : 0;
   }

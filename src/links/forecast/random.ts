@@ -1,6 +1,6 @@
 /**
- * A stream of numbers in [0, 1) that is the same for the same seed on every machine (sfc32, 32 bits a draw):
- * a forecast that is asked twice must answer the same.
+ * Returns a generator of numbers in [0, 1) that gives the same sequence for a seed on every machine (sfc32), so that a
+ * repeated forecast gives the same result.
  */
 export function seededRandom(seed: number): () => number {
   let a = 0x9e3779b9;
@@ -15,11 +15,12 @@ export function seededRandom(seed: number): () => number {
     c = (((c << 21) | (c >>> 11)) + sum) | 0;
     return (sum >>> 0) / 4294967296;
   };
-  for (let i = 0; i < 15; i++) draw(); // mixes the seed into all of the state
+  // The first draws mix the seed into the whole state.
+  for (let i = 0; i < 15; i++) draw();
   return draw;
 }
 
-/** A draw from the standard normal distribution (Box and Muller). */
+/** Draws from the standard normal distribution with the Box-Muller transform. */
 export function normalDraw(random: () => number): number {
   return Math.sqrt(-2 * Math.log(1 - random())) * Math.cos(2 * Math.PI * random());
 }

@@ -3,12 +3,12 @@ import type { Forecast, ForecastOptions, RingForecast } from "./forecast.ts";
 import type { InsertionId, NewId } from "./ring.ts";
 import { perTime, type Rating, ratePerTime } from "./verdict.ts";
 
-/** The forecast for people: verdict first, figures beside their names, the next command last. */
+/** Formats the forecast for the terminal, with the verdict first and the next command last. */
 export function forecastLines(
   judged: Forecast,
   ids: NodeIds,
   compared: Compared,
-  { settings, ha, isLiving }: { settings: string; ha: boolean; isLiving: boolean },
+  { settings, ha, isMeasured }: { settings: string; ha: boolean; isMeasured: boolean },
 ): string[] {
   const { verdict, ring } = judged;
   const colour = verdict.colour.toUpperCase();
@@ -26,7 +26,7 @@ export function forecastLines(
     ["packet loss", measurement(judged)],
     ["HA fencing", ha ? fencing(judged) : undefined],
     ["weakest link", weakest(judged)],
-    ["headroom", room(judged)],
+    ["headroom", headroom(judged)],
     ["untested", beyond(judged)],
     ...idRows(judged, ids),
   ];
@@ -43,16 +43,16 @@ export function forecastLines(
       "",
       "",
     ),
-    ...wrap(nextCommand(judged, settings, isLiving), "Next: ", "      "),
+    ...wrap(nextCommand(judged, settings, isMeasured), "Next: ", "      "),
   ]);
 }
 
-/** Lines as they are shown. */
+/** Turns no-break spaces into ordinary ones, once the lines have been wrapped. */
 export function withoutNoBreak(lines: readonly string[]): string[] {
   return lines.map((line) => line.replaceAll(NO_BREAK, " "));
 }
 
-/** Between a figure and its unit until the lines are made. */
+/** This keeps a figure and its unit together while lines are wrapped. */
 const NO_BREAK = "\u00a0";
 
 function betterRing({ ring }: Forecast): string {
@@ -81,15 +81,15 @@ function fencing({ watchdog: { limitMs, marginMs } }: Forecast): string {
   return `HA fences a node that cannot write for ${ms(limitMs)}; a node failure ${margin}`;
 }
 
-function stability({ changes }: Forecast, { name, context }: Compared): string {
-  const other = `with ${name} settings, ${context.changes ? rate(context.changes.mean) : "the cluster cannot form"}`;
+function stability({ changes }: Forecast, { name, outlook }: Compared): string {
+  const other = `with ${name} settings, ${outlook.changes ? rate(outlook.changes.mean) : "the cluster cannot form"}`;
   if (changes === undefined) return `the cluster cannot form; ${other}`;
   const [low, high] = [changes.low, changes.high].map((end) => rate(end));
   const interval = low === high ? "" : ` (between ${low} and ${high})`;
   return `${perTime(changes.mean)}${interval}; ${other}`;
 }
 
-/** What it costs when one host is cut off for a while. */
+/** Describes the cost of one node being unreachable for a while. */
 function cutOff({ silences }: Forecast): string | undefined {
   const free = silences.findLast(({ changes }) => changes === 0);
   const costly = silences.filter(({ changes }) => changes > 0);
@@ -129,26 +129,26 @@ function weakest({ weakest: { pair, host }, ring }: Forecast): string {
   return `${where}. The weakest node is ${host.name}: without it, a rotation would take ${ms(rotationMs)}${part} and the verdict would be ${verdict.toUpperCase()}`;
 }
 
-function room({ moreHosts, verdict }: Forecast): string | undefined {
+function headroom({ moreHosts, verdict }: Forecast): string | undefined {
   if (verdict.colour === "red") return undefined;
   return moreHosts === 0
     ? "one more node with similar latency would make the verdict worse"
     : `${moreHosts} more ${moreHosts === 1 ? "node" : "nodes"} with similar latency can join without making the verdict worse`;
 }
 
-/** What is beyond all measurements, but for the loss, which is among the reasons. */
+/** Lists what lies outside the tested range, except for loss, which is among the verdict's reasons. */
 function beyond({ beyond: { hosts, rtt } }: Forecast): string | undefined {
   const said = [hosts, rtt].filter((text) => text !== undefined);
   return said.length === 0 ? undefined : said.join("; ");
 }
 
-/** The node ids that make the ring as short as it can be. */
+/** The node IDs that would give the shortest ring. */
 export interface NodeIds {
-  /** No host has an id yet. */
+  /** No host has an ID yet. */
   readonly planned: boolean;
-  /** Members that would need another one. */
+  /** The nodes that would need a different ID. */
   readonly changes: readonly NewId[];
-  /** Hosts without id, each as if it alone joined the others. */
+  /** The hosts without an ID, each placed as if it were the only one to join. */
   readonly joiners: readonly (InsertionId & { readonly name: string })[];
 }
 
@@ -156,7 +156,7 @@ function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [st
   const gain = isShorter(ring)
     ? `: a rotation would take ${ms(ring.best.rotationMs)} instead of ${ms(ring.rotationMs)}`
     : "";
-  const best = ring.best.order.map((name, place) => `${name} ${ring.best.nodeids[place]}`).join(", ");
+  const best = ring.best.order.map((name, index) => `${name} ${ring.best.nodeids[index]}`).join(", ");
   const other = changes.map(({ name, nodeid }) => `${name} as ID ${nodeid}`).join(", ");
   return [
     ...(planned
@@ -177,33 +177,40 @@ function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [st
   ];
 }
 
-function nextCommand({ verdict, weakest: { host } }: Forecast, settings: string, isLiving: boolean): string {
-  const matrix = isLiving ? "" : " --matrix FILE";
+function nextCommand(
+  { verdict, weakest: { host } }: Forecast,
+  settings: string,
+  isMeasured: boolean,
+): string {
+  const matrix = isMeasured ? "" : " --matrix FILE";
   if (settings !== "tuned") return `tailmox tune${matrix} --dry-run`;
   if (verdict.colour !== "red") return "tailmox up";
   const rest = host && host.without.verdict !== "red" ? ` --without ${host.name}` : "";
   return `tailmox forecast${matrix}${rest || " --without HOST..."}`;
 }
 
-/** A gain of less than a per cent is none. */
+/** A gain of less than 1 % does not count. */
 function isShorter({ rotationMs, best }: Forecast["ring"]): boolean {
   return best.rotationMs < 0.99 * rotationMs;
 }
 
-/** A rate with its unit, short: `3.1 a day`. */
+/** Formats a rate briefly, such as `3.1 a day`. */
 export function rate(perDay: number): string {
   const [figure, unit] = ratePerTime(perDay);
   return figure === "0" ? "none in years" : `${figure} ${unit}`;
 }
 
-/** A time in the unit that suits it; figure and unit stay on one line. */
+/** Formats a time in a suitable unit, with a no-break space before the unit. */
 export function ms(value: number): string {
   if (value >= 10_000) return `${Math.round(value / 1000)}${NO_BREAK}s`;
   if (value >= 1000) return `${(value / 1000).toFixed(1)}${NO_BREAK}s`;
   return `${value >= 10 ? Math.round(value) : value.toFixed(1)}${NO_BREAK}ms`;
 }
 
-/** What the model leaves out, so that nobody takes silence for safety (docs/facts/corosync.md#not-measured). */
+/**
+ * The output lists what the model leaves out, so that nobody assumes it is covered
+ * (docs/facts/corosync.md#not-measured).
+ */
 const NOT_MODELLED = [
   "bursts of packet loss that the matrix does not list, and simultaneous outages of several nodes",
   "restarts of tailscaled or of DERP relays, and nodes that are too busy to respond",
@@ -211,7 +218,7 @@ const NOT_MODELLED = [
   "more than one corosync link between two nodes",
 ] as const;
 
-/** The forecast as `--json` prints it. */
+/** Builds the `result` of `tailmox forecast --json`. */
 export function forecastResult(
   {
     ring,
@@ -256,8 +263,8 @@ export function forecastResult(
     timers: figures.timers,
     compared: {
       settings: compared.name,
-      verdict: compared.context.verdict.colour,
-      membershipChangesPerDay: compared.context.changes?.mean ?? null,
+      verdict: compared.outlook.verdict.colour,
+      membershipChangesPerDay: compared.outlook.changes?.mean ?? null,
     },
     measured,
     simulation: changes ? { seed, hours, ...changes.simulation } : null,
@@ -266,20 +273,20 @@ export function forecastResult(
   };
 }
 
-/** Settings judged beside the asked ones, so that the reader sees what they are worth. */
+/** A second set of settings, forecast for comparison with the requested one. */
 interface Compared {
   name: string;
-  context: RingForecast;
+  outlook: RingForecast;
 }
 
-/** The verdict in one sentence; it says so where the honest answer is not to cluster at all. */
+/** States the verdict in one sentence, including the advice not to cluster at all where that applies. */
 function sentence(verdict: Rating, hosts: number, compared: Compared, settings: string): string {
   const many = `${NUMBERS[hosts] ?? hosts} nodes`;
   const [first] = verdict.reasons;
   if (verdict.colour === "green" || first === undefined) return `${many} will form a stable cluster.`;
   if (verdict.colour === "amber") return `${many} will work as a cluster, but ${first.text}.`;
-  if (settings !== "tuned" && compared.context.verdict.colour !== "red") {
-    return `These settings will not work: ${first.text}. With tuned settings, the verdict would be ${compared.context.verdict.colour.toUpperCase()}.`;
+  if (settings !== "tuned" && compared.outlook.verdict.colour !== "red") {
+    return `These settings will not work: ${first.text}. With tuned settings, the verdict would be ${compared.outlook.verdict.colour.toUpperCase()}.`;
   }
   return `Do not cluster these hosts: ${first.text}. Use separate clusters and Proxmox Datacenter Manager.`;
 }

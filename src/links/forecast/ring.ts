@@ -4,37 +4,36 @@ import type { LatencyMatrix, Link } from "./matrix.ts";
 import { fullMesh, linkOf, type Mesh, nameOf } from "./mesh.ts";
 import { EXACT_PLACES, exactTour, searchTour, tourLength } from "./shortest-ring.ts";
 
-/** A difference below this is rounding, ms. */
+/** A smaller difference is a rounding error. */
 const SAME_MS = 1e-6;
 
 /**
- * The places of the hosts in the order in which the token visits them: ascending nodeid
- * (docs/facts/corosync.md#ring-and-node-ids); hosts without nodeid come after those that have one, in the order of
- * the file.
+ * Returns the indexes of the hosts in the order in which the token visits them, which is by ascending node ID
+ * (docs/facts/corosync.md#ring-and-node-ids). Hosts without an ID come last, in the order of the file.
  */
 export function ringOrder(mesh: Pick<Mesh, "hosts">): number[] {
-  const id = (place: number) => mesh.hosts[place]?.nodeid ?? Number.POSITIVE_INFINITY;
+  const id = (index: number) => mesh.hosts[index]?.nodeid ?? Number.POSITIVE_INFINITY;
   return [...mesh.hosts.keys()].sort((a, b) => (id(a) === id(b) ? a - b : id(a) - id(b)));
 }
 
 /**
- * One turn of the token without loss, ms: the sum of one-way delays along the ring. Corosync's own work per host
- * (0.3 to 1 ms in a lab whose relay is part of it, docs/facts/corosync.md#symbols-and-formulas) is not added; a
- * measured RTT holds most of it.
+ * Returns the duration of one rotation without loss, which is the sum of the one-way delays along the ring. Corosync's
+ * processing time is not added, because a measured RTT includes most of it. It was 0.3 to 1 ms per node in the lab,
+ * including the lab's relay (docs/facts/corosync.md#symbols-and-formulas).
  */
 export function rotationMs(mesh: Mesh, order: readonly number[]): number {
   if (order.length < 2) return 0;
   return tourLength(order, (from, to) => linkOf(mesh, from, to).oneWayMs);
 }
 
-/** The names along a ring. */
 export function ringNames(mesh: Pick<Mesh, "hosts">, order: readonly number[]): string[] {
-  return order.map((place) => nameOf(mesh, place));
+  return order.map((index) => nameOf(mesh, index));
 }
 
 /**
- * The order with the shortest rotation: exact to 12 hosts, beyond that a shorter one than now; it starts with the best connected host,
- * whose id shall be the lowest (it names the ring and holds the idle token, docs/facts/corosync.md#ring-and-node-ids).
+ * Finds the order with the shortest rotation. The result is exact for up to 12 hosts, and an improvement on the present
+ * order beyond that. It starts with the best-connected host, because the node with the lowest ID names the ring and
+ * holds the idle token (docs/facts/corosync.md#ring-and-node-ids).
  */
 export function bestRing(mesh: Mesh): { order: number[]; rotationMs: number; exact: boolean } {
   const cost = (from: number, to: number) => linkOf(mesh, from, to).oneWayMs;
@@ -43,7 +42,8 @@ export function bestRing(mesh: Mesh): { order: number[]; rotationMs: number; exa
   const found = exact ? exactTour(count, cost) : searchTour(ringOrder(mesh), cost);
   const there = startingAt(found, bestConnected(mesh));
   const back = startingAt([...found].reverse(), bestConnected(mesh));
-  // Where both directions are equal, the one that goes to the near neighbour first, then the one like the file.
+  // If both directions take equally long, prefer the one that starts with the nearer neighbour, then the order of the
+  // file.
   const first = (tour: readonly number[]) => cost(tour[0] ?? 0, tour[1] ?? 0);
   const gains = [tourLength(there, cost) - tourLength(back, cost), first(there) - first(back)];
   const gain = gains.find((difference) => Math.abs(difference) > SAME_MS) ?? (there[1] ?? 0) - (back[1] ?? 0);
@@ -51,68 +51,64 @@ export function bestRing(mesh: Mesh): { order: number[]; rotationMs: number; exa
   return { order, rotationMs: rotationMs(mesh, order), exact };
 }
 
-/** The host with the least loss to the others (to a tenth of a per cent), then the shortest mean RTT. */
+/** Finds the host with the least loss to the others (rounded to 0.1 %), and among those the lowest mean RTT. */
 function bestConnected(mesh: Mesh): number {
-  const peers = (place: number) => [...mesh.hosts.keys()].filter((peer) => peer !== place);
-  const mean = (place: number, of: (from: number, to: number) => number) =>
-    peers(place).reduce((sum, peer) => sum + of(place, peer) + of(peer, place), 0) /
-    (2 * peers(place).length);
-  const loss = (place: number) =>
-    Math.round(mean(place, (from, to) => linkOf(mesh, from, to).loss ?? 0) * 1000);
-  const rtt = (place: number) => mean(place, (from, to) => linkOf(mesh, from, to).rttMs);
-  return [...mesh.hosts.keys()].reduce((best, place) =>
-    loss(place) < loss(best) || (loss(place) === loss(best) && rtt(place) < rtt(best) - SAME_MS)
-      ? place
+  const peers = (index: number) => [...mesh.hosts.keys()].filter((peer) => peer !== index);
+  const mean = (index: number, of: (from: number, to: number) => number) =>
+    peers(index).reduce((sum, peer) => sum + of(index, peer) + of(peer, index), 0) /
+    (2 * peers(index).length);
+  const loss = (index: number) =>
+    Math.round(mean(index, (from, to) => linkOf(mesh, from, to).loss ?? 0) * 1000);
+  const rtt = (index: number) => mean(index, (from, to) => linkOf(mesh, from, to).rttMs);
+  return [...mesh.hosts.keys()].reduce((best, index) =>
+    loss(index) < loss(best) || (loss(index) === loss(best) && rtt(index) < rtt(best) - SAME_MS)
+      ? index
       : best,
   );
 }
 
-function startingAt(tour: readonly number[], place: number): number[] {
-  const at = tour.indexOf(place);
+function startingAt(tour: readonly number[], index: number): number[] {
+  const at = tour.indexOf(index);
   return [...tour.slice(at), ...tour.slice(0, at)];
 }
 
-/** The round trip between two hosts in ms; undefined where nobody measured it. */
+/** Returns the RTT between two hosts in ms, or undefined if it was not measured. */
 type RttBetween = (a: string, b: string) => number | undefined;
 
 /**
- * The node id at which the joiner makes the ring least longer; at its end where the round trips are not all known.
- * Never below the lowest id, whose host keeps the join lock: two hosts must not take two different ones for it.
+ * Chooses the node ID at which a joining host lengthens the ring least, or the end of the ring if an RTT is unknown. It
+ * is never below the lowest ID, because that node holds the cluster lock and all hosts must agree on which one it is.
  */
-export function ringPosition(
-  members: readonly ClusterNode[],
-  joiner: string,
-  rttMs: RttBetween,
-): RingPosition {
-  const end = idAtTheEnd(members);
-  // Up to three hosts are the same ring in any order.
-  if (members.length < 3) return { nodeid: end };
-  const [from, to] = firstHole([...members.map(({ name }) => name), joiner], rttMs) ?? [];
+export function ringPosition(nodes: readonly ClusterNode[], joiner: string, rttMs: RttBetween): RingPosition {
+  const end = idAtTheEnd(nodes);
+  // With up to three nodes, every order gives the same ring.
+  if (nodes.length < 3) return { nodeid: end };
+  const [from, to] = firstHole([...nodes.map(({ name }) => name), joiner], rttMs) ?? [];
   if (from !== undefined) {
     return {
       nodeid: end,
       why: `placed last in the ring, because the latency between ${from} and ${to} is unknown`,
     };
   }
-  const placed = members.map(({ name, id }) => ({ name, nodeid: id }));
+  const placed = nodes.map(({ name, id }) => ({ name, nodeid: id }));
   const matrix = matrixOf([...placed, { name: joiner }], rttMs);
-  const { nodeid, after, before } = insertionId(fullMesh(matrix), members.length);
+  const { nodeid, after, before } = insertionId(fullMesh(matrix), nodes.length);
   const mesh = fullMesh({ ...matrix, hosts: [...placed, { name: joiner, nodeid }] });
   const round = `${Math.round(rotationMs(mesh, ringOrder(mesh)))} ms per token rotation`;
-  const id = (name: string) => members.find((member) => member.name === name)?.id;
+  const id = (name: string) => nodes.find((node) => node.name === name)?.id;
   const where = `between ${after} (${id(after)}) and ${before} (${id(before)})`;
   return { nodeid, why: `placed ${where} for the shortest ring, ${round}` };
 }
 
-/** The first free id after all members, with room before it for later ones. */
-export function idAtTheEnd(members: readonly ClusterNode[]): number {
-  const ids = members.map(({ id }) => id);
+/** Returns an ID above all existing ones, leaving a gap for later nodes. */
+export function idAtTheEnd(nodes: readonly ClusterNode[]): number {
+  const ids = nodes.map(({ id }) => id);
   return beyond(Math.min(...ids), Math.max(...ids)) ?? Math.max(...ids) + 1;
 }
 
 function firstHole(names: readonly string[], rttMs: RttBetween): readonly [string, string] | undefined {
-  for (const [place, a] of names.entries()) {
-    for (const b of names.slice(place + 1)) if (rttMs(a, b) === undefined) return [a, b];
+  for (const [index, a] of names.entries()) {
+    for (const b of names.slice(index + 1)) if (rttMs(a, b) === undefined) return [a, b];
   }
   return undefined;
 }
@@ -125,35 +121,35 @@ function matrixOf(hosts: LatencyMatrix["hosts"], rttMs: RttBetween): LatencyMatr
   return { hosts, links: hosts.map((a) => hosts.map((b) => link(a.name, b.name))) };
 }
 
-/** Room for nine later hosts between two neighbours. */
+/** This leaves nine free IDs between two neighbours. */
 const GAP = 10;
-/** Highest nodeid with knet (docs/facts/corosync.md#ring-and-node-ids). */
+/** The highest node ID that knet allows (docs/facts/corosync.md#ring-and-node-ids). */
 const MAX_ID = 65_535;
-/** The id of the host that founds a cluster. */
+/** The ID of the node that creates a cluster. */
 export const FIRST_ID = GAP;
 
-/** Ids for a new cluster in ring order: 10, 20, 30, ... */
+/** Returns the IDs for a new cluster in ring order: 10, 20, 30 and so on. */
 export function gappedIds(count: number): number[] {
   return Array.from({ length: count }, (_, i) => (i + 1) * GAP);
 }
 
-/** Where a host would join the ring of those that have an id. */
+/** The position at which a host would join the ring of the hosts that have an ID. */
 export interface InsertionId {
   nodeid: number;
   after: string;
   before: string;
-  /** What it adds to the rotation, ms. */
+  /** The time that it adds to a rotation. */
   addsMs: number;
 }
 
 /**
- * The id at which a joiner lengthens the ring least. Among equal places the end of the list, because that leaves
- * the gaps to hosts that need them; a place whose gap is used up is passed over.
- * @throws UserError E_NO_NODEID when no id is left anywhere.
+ * Finds the ID at which a joining host lengthens the ring least. Among equal positions it prefers the end of the list,
+ * which saves the gaps for hosts that need them. Positions without a free ID are skipped. Throws E_NO_NODEID if no ID
+ * is free anywhere.
  */
 export function insertionId(mesh: Mesh, joiner: number): InsertionId {
-  const ring = ringOrder(mesh).filter((place) => place !== joiner && mesh.hosts[place]?.nodeid !== undefined);
-  const id = (place: number) => mesh.hosts[place]?.nodeid ?? 0;
+  const ring = ringOrder(mesh).filter((index) => index !== joiner && mesh.hosts[index]?.nodeid !== undefined);
+  const id = (index: number) => mesh.hosts[index]?.nodeid ?? 0;
   const oneWay = (from: number, to: number) => (from === to ? 0 : linkOf(mesh, from, to).oneWayMs);
   const [first] = ring;
   const last = ring.at(-1);
@@ -177,7 +173,10 @@ export function insertionId(mesh: Mesh, joiner: number): InsertionId {
   return best;
 }
 
-/** After the highest id, or where there is no room left, before the lowest: the same place in the ring. */
+/**
+ * Returns an ID above the highest one or, if none is free, below the lowest one. Both are the same position in the
+ * ring.
+ */
 function beyond(first: number, last: number): number | undefined {
   if (last + GAP <= MAX_ID) return (Math.floor(last / GAP) + 1) * GAP;
   if (last < MAX_ID) return last + 1;
@@ -188,16 +187,16 @@ function middle(low: number, high: number): number | undefined {
   return high - low < 2 ? undefined : Math.floor((low + high) / 2);
 }
 
-/** A host that would have to leave and join anew, and the id with which. */
+/** A node that would have to leave and join again, and its new ID. */
 export interface NewId {
   name: string;
   nodeid: number;
 }
 
 /**
- * The fewest hosts that need another id for the shortest ring; the others keep theirs. An id cannot change on a
- * member: it has to be removed and joined anew (docs/facts/corosync.md#ring-and-node-ids). Empty where the ring is as
- * short as can be. Where no ids are free between those that stay, all get new ones.
+ * Finds the fewest nodes that need a different ID for the ring to be shortest. A node cannot change its ID without
+ * being removed and joined again (docs/facts/corosync.md#ring-and-node-ids). If there are too few free IDs between the
+ * nodes that stay, all nodes get new ones.
  */
 export function newIdsForBestRing(mesh: Mesh): NewId[] {
   const best = bestRing(mesh);
@@ -211,13 +210,13 @@ export function newIdsForBestRing(mesh: Mesh): NewId[] {
   const possible = plans.filter((plan) => plan !== undefined);
   if (possible.length > 0) return possible.reduce((few, plan) => (plan.length < few.length ? plan : few));
   const ids = gappedIds(best.order.length);
-  return best.order.map((place, i) => ({ name: nameOf(mesh, place), nodeid: ids[i] ?? 0 }));
+  return best.order.map((index, i) => ({ name: nameOf(mesh, index), nodeid: ids[i] ?? 0 }));
 }
 
-/** Ids for this order, which keeps as many as it can; undefined where too few are free in between. */
+/** Assigns IDs for this order and keeps as many as possible. Returns undefined if too few IDs are free in between. */
 function planFor(mesh: Mesh, order: readonly number[]): NewId[] | undefined {
-  const id = (place: number | undefined) => (place === undefined ? undefined : mesh.hosts[place]?.nodeid);
-  const stay = new Set(longestAscent(order, (place) => id(place) ?? 0));
+  const id = (index: number | undefined) => (index === undefined ? undefined : mesh.hosts[index]?.nodeid);
+  const stay = new Set(longestAscent(order, (index) => id(index) ?? 0));
   const plan: NewId[] = [];
   let low = 0;
   for (let i = 0; i < order.length; ) {
@@ -226,14 +225,14 @@ function planFor(mesh: Mesh, order: readonly number[]): NewId[] | undefined {
     const next = id(order[i++]);
     const step = next === undefined ? 10 : Math.floor((next - low) / (movers.length + 1));
     if (movers.length > 0 && step < 1) return undefined;
-    for (const [k, place] of movers.entries())
-      plan.push({ name: nameOf(mesh, place), nodeid: low + step * (k + 1) });
+    for (const [k, index] of movers.entries())
+      plan.push({ name: nameOf(mesh, index), nodeid: low + step * (k + 1) });
     low = next ?? low;
   }
   return plan.some(({ nodeid }) => nodeid > 65_535) ? undefined : plan;
 }
 
-/** The longest part of the list, in its order, whose values ascend. */
+/** Returns the longest increasing subsequence of the list. */
 function longestAscent(list: readonly number[], value: (item: number) => number): number[] {
   const best: number[][] = [];
   for (const [i, item] of list.entries()) {

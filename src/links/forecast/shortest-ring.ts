@@ -1,22 +1,21 @@
-/** Cost of going from one place to another; may differ by direction, may be infinite. */
+/** The cost of going from one stop to another. It may depend on the direction, and may be infinite. */
 export type TourCost = (from: number, to: number) => number;
 
-/** Beyond this many places the exact search would take seconds and gigabytes. */
+/** With more stops, the exact search would need seconds and gigabytes. */
 export const EXACT_PLACES = 12;
 
-/** The sum along a closed tour. */
 export function tourLength(tour: readonly number[], cost: TourCost): number {
-  return tour.reduce((sum, place, i) => sum + cost(place, tour[(i + 1) % tour.length] ?? place), 0);
+  return tour.reduce((sum, stop, i) => sum + cost(stop, tour[(i + 1) % tour.length] ?? stop), 0);
 }
 
 /**
- * The shortest closed tour through places 0..count-1, starting at 0, exact by Held and Karp; directions may differ.
- * @throws RangeError beyond EXACT_PLACES.
+ * Finds the shortest closed tour through the stops 0 to count - 1 with the Held-Karp algorithm. The tour starts at 0.
+ * Throws RangeError for more than EXACT_PLACES stops.
  */
 export function exactTour(count: number, cost: TourCost): number[] {
   if (count > EXACT_PLACES) throw new RangeError(`an exact tour of ${count} places`);
   if (count < 3) return Array.from({ length: count }, (_, i) => i);
-  const others = count - 1; // place p > 0 is bit p - 1
+  const others = count - 1; // Stop p > 0 is bit p - 1 of a set.
   const sets = 1 << others;
   const best = new Float64Array(sets * others).fill(Number.POSITIVE_INFINITY);
   const before = new Int8Array(sets * others).fill(-1);
@@ -54,27 +53,27 @@ export function exactTour(count: number, cost: TourCost): number[] {
 }
 
 /**
- * A closed tour that is shorter than `start`, or as short: stretches are turned round as long as that helps (2-opt).
- * For rings beyond EXACT_PLACES, which are rare over a WAN.
+ * Improves the tour `start` by reversing stretches for as long as that shortens it (2-opt). It serves rings with more
+ * than EXACT_PLACES nodes, which are rare over a WAN.
  */
 export function searchTour(start: readonly number[], cost: TourCost): number[] {
   const tour = [...start];
   while (reverseStretches(tour, cost)) {
-    // it goes on as long as it helps
+    // Each pass changes the tour in place.
   }
   return tour;
 }
 
-/** A gain below this is rounding. */
+/** A smaller gain is a rounding error. */
 const GAIN = 1e-9;
 
-/** In place; false where no stretch is better the other way round. */
+/** Reverses, in place, each stretch that is shorter backwards. Returns false if there was none. */
 function reverseStretches(tour: number[], cost: TourCost): boolean {
   const n = tour.length;
   const at = (i: number) => tour[i < n ? i : i - n] ?? 0;
   let helped = false;
   for (let i = 0; i < n - 1; i++) {
-    let turned = 0; // what the stretch costs more backwards, where directions differ
+    let turned = 0; // This is the extra cost of the stretch when it is reversed.
     for (let j = i + 2; j < n; j++) {
       turned += cost(at(j), at(j - 1)) - cost(at(j - 1), at(j));
       const now = cost(at(i), at(i + 1)) + cost(at(j), at(j + 1));

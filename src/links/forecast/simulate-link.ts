@@ -8,39 +8,39 @@ import {
 import { normalDraw } from "./random.ts";
 import type { StabilityModel } from "./stability.ts";
 
-/** A hop that needs a link, at the sending or at the receiving end. */
+/** The use of a link by one hop, at either its sending or its receiving end. */
 export interface Role {
   hop: number;
-  /** When the hop comes in a rotation, and how long before a packet of it arrives it must be sent: 0 for the sender. */
+  /** `offsetMs` is when the hop occurs in a rotation. `leadMs` is the packet's travel time, or 0 at the sending end. */
   offsetMs: number;
   leadMs: number;
 }
 
-/** One link in time: when it is next called down, and when pongs bring it back. */
+/** Simulates one link over time: when it next goes down, and when pongs bring it back up. */
 export class LinkLife {
   readonly link: KnetLink;
   readonly role: Role;
-  /** Of two hosts only: there a link sends on one hop and receives on the other. */
+  /** With two nodes, the same link sends on one hop and receives on the other. */
   readonly otherRole: Role | undefined;
   downAt = 0;
   firstPongAt = 0;
   upAt = 0;
-  /** When the token first meets this outage; Infinity where it slips past. */
+  /** The time at which the token first runs into this outage, or Infinity if it never does. */
   meets = 0;
-  /** The hop where it does. */
+  /** The hop on which the token runs into this outage. */
   meetsOn = 0;
 
   readonly #model: StabilityModel;
   readonly #random: () => number;
   readonly #interval: number;
-  /** Losses in a row below which no spread of the RTT drops the link. */
+  /** The link survives fewer consecutive losses than this, whatever the jitter. */
   readonly #fewest: number;
   readonly #shortRun: { mean: number; variance: number };
   readonly #logOfAnswered: number;
   readonly #logOfNotLongEnough: number;
-  /** From the last answered ping until the link is called down. */
-  readonly #patience: number;
-  /** Time of an answered ping, from which the next outage is looked for. */
+  /** The time from the last answered ping until the link is marked down. */
+  readonly #downAfter: number;
+  /** The time of an answered ping, from which the search for the next outage starts. */
   #clock: number;
 
   constructor(model: StabilityModel, random: () => number, link: KnetLink, role: Role, otherRole?: Role) {
@@ -55,7 +55,7 @@ export class LinkLife {
     this.#shortRun = cycleOfShortRun(link.pingLoss, this.#fewest);
     this.#logOfAnswered = Math.log1p(-link.pingLoss);
     this.#logOfNotLongEnough = Math.log1p(-(link.pingLoss ** (this.#fewest - 1)));
-    this.#patience = downAfterMs(link, model.timers);
+    this.#downAfter = downAfterMs(link, model.timers);
     this.#clock = random() * this.#interval;
     this.nextOutage();
   }
@@ -67,8 +67,8 @@ export class LinkLife {
     for (;;) {
       this.#clock += this.#pingsToRun() * this.#interval;
       if (link.jitterMs === 0) {
-        // Every run that is long enough drops the link, after the same time.
-        this.downAt = this.#clock + this.#patience;
+        // Without jitter, every sufficiently long run of losses takes the link down after the same time.
+        this.downAt = this.#clock + this.#downAfter;
         this.#comeBack(this.#fewest);
         return;
       }
@@ -77,7 +77,7 @@ export class LinkLife {
       let failed = this.#fewest;
       while (failed < dropping && this.#random() < link.pingLoss) failed++;
       if (failed < dropping) {
-        this.#clock += (failed + 1) * this.#interval; // the ping after the run was answered
+        this.#clock += (failed + 1) * this.#interval; // The ping after the run was answered.
         continue;
       }
       this.downAt = this.#clock + downAfterMs(link, timers, pong);
@@ -86,7 +86,7 @@ export class LinkLife {
     }
   }
 
-  /** Pings go on while the link is down; the third pong (by default) brings it up. */
+  /** Pings continue while the link is down. By default, the third pong brings it up. */
   #comeBack(failed: number): void {
     let pings = failed;
     for (let pongs = 0; pongs <= this.#model.timers.pongCount; pongs++) {
@@ -96,11 +96,13 @@ export class LinkLife {
     this.upAt = this.#clock + pings * this.#interval + this.#rtt();
     this.#clock += pings * this.#interval;
     const patientUntil = this.downAt + KNET_PATIENCE_MS - this.#random() * 1000;
-    const early = patientUntil - this.#patience - this.#clock;
+    const early = patientUntil - this.#downAfter - this.#clock;
     if (early > 0) this.#clock += Math.ceil(early / this.#interval) * this.#interval;
   }
 
-  /** Pings from an answered one to the last answered one before a run of losses that is long enough. */
+  /**
+   * Draws the number of pings from an answered one to the last answered one before a sufficiently long run of losses.
+   */
   #pingsToRun(): number {
     const q = this.link.pingLoss;
     if (q === 0) return Number.POSITIVE_INFINITY;
@@ -122,7 +124,7 @@ export class LinkLife {
     return pings;
   }
 
-  /** Lost pings before the next answered one: where most are answered, asking each is cheaper than a logarithm. */
+  /** Draws the number of lost pings before the next answered one. At low loss, a loop is cheaper than a logarithm. */
   #pingsLost(): number {
     const q = this.link.pingLoss;
     if (q > 0.5) return geometric(this.#random, Math.log(q));
@@ -138,12 +140,15 @@ export class LinkLife {
   }
 }
 
-/** Number of failures before the first success, from the logarithm of the chance to fail. */
+/** Draws the number of failures before the first success, given the logarithm of the probability of failure. */
 function geometric(random: () => number, logOfFailure: number): number {
   return Math.floor(Math.log(1 - random()) / logOfFailure);
 }
 
-/** Mean and variance of the pings from one answered one over a run of fewer than `enough` lost ones to the next. */
+/**
+ * Returns the mean and variance of the number of pings in one cycle of answered pings and fewer than `enough` lost
+ * ones.
+ */
 function cycleOfShortRun(q: number, enough: number): { mean: number; variance: number } {
   if (q === 0 || enough === 1) return { mean: 0, variance: 0 };
   let total = 0;

@@ -2,51 +2,53 @@ import { seededRandom } from "./random.ts";
 import { LinkLife, type Role } from "./simulate-link.ts";
 import { DAY_MS, type Hop, type StabilityModel, tokenLossesPerDay } from "./stability.ts";
 
-/** So many changes tell the mean to half a per cent: further runs would only take time. */
+/** This many changes determine the mean to about 0.5 %, so further runs would only cost time. */
 const ENOUGH_CHANGES = 20_000;
 const FEWEST_RUNS = 2;
-/** Where changes are rare, the runs go on, longer, until there are so many ... */
-const TELLING_CHANGES = 100;
-/** ... or so many links went down in the token's way, or so many days passed, without. */
+/** If changes are rare, the runs continue and get longer until this many have occurred. */
+const SIGNIFICANT_CHANGES = 100;
+/** They also stop after the token has met this many link outages, or after ENOUGH_DAYS. */
 const ENOUGH_OUTAGES = 100_000;
 const ENOUGH_DAYS = 100_000;
 
 export interface SimulationOptions {
   seed: number;
-  /** Simulated time of one run. */
+  /** The simulated duration of one run. */
   hours: number;
-  /** Runs to make at least, unless so many changes come that fewer tell as much. */
+  /** The minimum number of runs, unless changes are so frequent that fewer runs are as precise. */
   runs: number;
-  /** How hard to look for rare changes: 1 by default, less is quicker. */
+  /** Scales the search for rare changes. The default is 1, and less is faster. */
   effort?: number;
-  /** False: make all the runs, also those that would tell nothing new, and no more. */
+  /** With false, exactly `runs` runs are made. */
   stopEarly?: boolean;
 }
 
 export interface Simulation {
-  /** Membership changes over all runs. */
+  /** The number of membership changes in all runs. */
   changes: number;
   runs: number;
-  /** Simulated time over all runs. */
+  /** The simulated duration of all runs. */
   days: number;
 }
 
 /**
- * Plays a ring under loss (docs/facts/corosync.md#simulation): the token, and for each hop the two knet links that it
- * needs. It jumps from one link going down to the next instead of stepping through time, so a day without any costs
+ * Simulates a ring under packet loss (docs/facts/corosync.md#simulation): the token, and the two knet links that each
+ * hop needs. It jumps from one link outage to the next instead of stepping through time, so a day without outages costs
  * nothing.
  */
 export function simulateRing(model: StabilityModel, options: SimulationOptions): Simulation {
   const { seed, hours, runs, effort = 1, stopEarly = true } = options;
   const random = seededRandom(seed);
   let [changes, outages, days, made] = [0, 0, 0, 0];
-  const isTold = () => {
+  const isPrecise = () => {
     if (!stopEarly) return made >= runs;
     if (made < runs) return made >= FEWEST_RUNS && changes >= ENOUGH_CHANGES * effort;
-    return changes >= TELLING_CHANGES * effort || outages >= ENOUGH_OUTAGES * effort || days >= ENOUGH_DAYS;
+    return (
+      changes >= SIGNIFICANT_CHANGES * effort || outages >= ENOUGH_OUTAGES * effort || days >= ENOUGH_DAYS
+    );
   };
-  while (!isTold()) {
-    // Twice as far each time: a ring that lives for centuries costs no more than one that lives for a day.
+  while (!isPrecise()) {
+    // Each extra run is twice as long, so a ring that is stable for centuries costs no more than one that lasts a day.
     const stretch = made < runs ? 1 : 2 ** (made - runs + 4);
     const ring = new RingLife(model, random);
     changes += ring.changesUntil(hours * 3_600_000 * stretch);
@@ -57,30 +59,32 @@ export function simulateRing(model: StabilityModel, options: SimulationOptions):
   return { changes, runs: made, days };
 }
 
-/** Later than any horizon, and as late as ms can be told apart. */
+/** This is later than any horizon, and still precise to a millisecond as a double. */
 const NEVER_MS = 1e14;
 
-/** From agreement on the members until the ring is one (docs/facts/corosync.md#forming-a-ring). */
+/**
+ * The rotations from agreement on the membership until the ring is operational (docs/facts/corosync.md#forming-a-ring).
+ */
 const FORMING_ROTATIONS = 6;
 
-/** A ring with its token at a known hop at a known time. */
+/** Simulates one ring, and tracks at which hop its token is at a known time. */
 class RingLife {
   readonly #model: StabilityModel;
   readonly #random: () => number;
   readonly #links: LinkLife[];
   readonly #senders: LinkLife[];
   readonly #receivers: LinkLife[];
-  /** Time from the start of a rotation to each hop. */
+  /** The time from the start of a rotation to each hop. */
   readonly #offsets: number[];
-  /** Outages that the token met so far. */
+  /** The number of link outages that the token has met. */
   outages = 0;
   #time = 0;
-  /** When the hop that comes next is due in a rotation. */
+  /** The offset of the next hop within a rotation. */
   #offset = 0;
-  /** Delay that the present rotation has already suffered, and until when it counts. */
+  /** The delay that the present rotation has accumulated, and until when it counts. */
   #excess = 0;
   #excessUntil = 0;
-  /** Until then the present ring is not yet one: a token that stops before begins the forming anew. */
+  /** The ring is still forming until this time. If the token is lost before then, forming starts again. */
   #formsUntil = 0;
 
   constructor(model: StabilityModel, random: () => number) {
@@ -110,7 +114,7 @@ class RingLife {
     for (const link of this.#links) this.#meet(link);
   }
 
-  /** Plays until the horizon and counts the membership changes. */
+  /** Simulates up to the horizon, and counts the membership changes. */
   changesUntil(horizon: number): number {
     const aloneRate = tokenLossesPerDay(this.#model) / DAY_MS;
     let aloneAt = this.#exponential(aloneRate);
@@ -131,7 +135,7 @@ class RingLife {
     }
   }
 
-  /** The link that is met first; an outage that was met, and those that are near, are looked at again. */
+  /** Returns the link whose outage the token meets first. It recalculates the one just met and those that are near. */
   #nextMet(met?: LinkLife, near = Number.NEGATIVE_INFINITY): LinkLife | undefined {
     let next: LinkLife | undefined;
     let soonest = Number.POSITIVE_INFINITY;
@@ -144,7 +148,7 @@ class RingLife {
     return next;
   }
 
-  /** Sets when the token first meets this link's outage, passing over outages that it does not meet. */
+  /** Sets when the token first meets an outage of this link, skipping the outages that it misses. */
   #meet(link: LinkLife): void {
     link.meets = Number.POSITIVE_INFINITY;
     while (link.downAt < NEVER_MS) {
@@ -162,31 +166,32 @@ class RingLife {
     link.meetsOn = role.hop;
   }
 
-  /** When the token is first sent over the hop within the outage of a link that the hop needs; else Infinity. */
+  /** Returns when the token is first sent over the hop during the link's outage, or Infinity if it never is. */
   #passDuring(link: LinkLife, { offsetMs, leadMs }: Role): number {
     const { rotationMs, meanRotationMs } = this.#model;
     const ahead = offsetMs - this.#offset;
     const first = this.#time + (ahead < 0 ? ahead + rotationMs : ahead);
     const away = link.downAt - leadMs - first;
     let pass = first;
-    // After a few rotations nothing is left of the phase.
+    // After a few rotations, the token's position is effectively random.
     if (away > 3 * rotationMs) pass += away + this.#random() * meanRotationMs;
     else if (away > 0) pass += Math.ceil(away / rotationMs) * rotationMs;
     return pass < link.upAt - leadMs ? pass : Number.POSITIVE_INFINITY;
   }
 
-  /** The token at a hop whose link is down: tried every retransmit timeout. Returns the membership changes it costs. */
+  /** Retries the token over a hop whose link is down, and returns the number of resulting membership changes. */
   #meetOutage(link: LinkLife): number {
     const { timers, rotationMs, fastDataUp } = this.#model;
     const hop = link.meetsOn;
     const { delayMs, loss } = this.#hopAt(hop);
     const sender = this.#senders[hop] ?? link;
     const receiver = this.#receivers[hop] ?? link;
-    // Of two hosts the receiver's own repeats of the token bring the sender's link up; of more they go elsewhere.
+    // With two nodes, the receiver's own retransmissions bring the sender's link up. With more, they go to another
+    // node.
     const sendsAgainAt = fastDataUp && this.#links.length === 2 ? sender.firstPongAt : sender.upAt;
     const excess =
       link.meets < this.#excessUntil ? this.#excess : this.#lostElsewhere() * timers.retransmitMs;
-    const before = link.meets + delayMs - rotationMs - excess; // when the receiver last had the token
+    const before = link.meets + delayMs - rotationMs - excess; // The receiver last had the token then.
     for (let tries = 0; ; tries++) {
       const sent = link.meets + tries * timers.retransmitMs;
       const arrives = sent + delayMs;
@@ -207,7 +212,7 @@ class RingLife {
     }
   }
 
-  /** The token got through late; what the rest of the rotation loses comes on top. */
+  /** Continues after the token got through late, and adds the losses of the rest of the rotation. */
   #goOn(hop: number, arrived: number, excess: number): number {
     const { timers, rotationMs, hops } = this.#model;
     const later = this.#lostElsewhere() * timers.retransmitMs;
@@ -220,32 +225,36 @@ class RingLife {
   }
 
   /**
-   * The token is lost: a new ring forms. A link that is still down when consensus ends costs a second change: the
-   * ring forms without that host and then again with it.
+   * Forms a new ring after the token was lost. If a link is still down at the consensus timeout, there are two changes,
+   * because the ring forms first without that node and then with it.
    */
   #reform(lostAt: number, linkUpAt: number): number {
     const { timers, rotationMs, fastDataUp } = this.#model;
     const alone = linkUpAt > lostAt + timers.consensusMs;
     const wasForming = lostAt - timers.tokenMs < this.#formsUntil;
-    // The rotations that form the ring are as exposed to loss as any: they are played, not skipped.
+    // The rotations that form the ring are exposed to loss like any other, so they are simulated too.
     this.#time = Math.max(lostAt, linkUpAt);
     this.#offset = 0;
     this.#excess = 0;
     this.#excessUntil = 0;
     this.#formsUntil = this.#time + FORMING_ROTATIONS * rotationMs;
-    // With joins that bring links up, all begin anew together; else the links that stay down leave rings without hosts.
+    // If join messages bring links up, all nodes start again together. Otherwise rings without some nodes form in
+    // between.
     if (fastDataUp && wasForming) return 0;
     return alone ? 2 : 1;
   }
 
-  /** Who lost the token tells all others, again and again: with libknet >= 1.27 that brings links up after one pong. */
+  /**
+   * A node that has lost the token keeps sending join messages. With libknet 1.27 or later, they bring a link up after
+   * one pong.
+   */
   #joinsBringUp(lostAt: number): void {
     for (const link of this.#links) {
       if (link.downAt < lostAt) link.upAt = Math.min(link.upAt, Math.max(lostAt, link.firstPongAt));
     }
   }
 
-  /** Token packets lost on the other hops of a rotation. */
+  /** Draws the number of token packets that are lost on the other hops of a rotation. */
   #lostElsewhere(): number {
     const { tail } = this.#model.rotation;
     const draw = this.#random();

@@ -6,31 +6,33 @@ import { type TotemSettings, type TotemTimers, totemTimers } from "./timers.ts";
 
 export const DAY_MS = 86_400_000;
 
-/** One hop of the ring: the token goes from a host to the next, seen through two links. */
+/** One hop of the token, from a node to the next. It depends on both nodes' views of their link. */
 export interface Hop {
   delayMs: number;
-  /** Loss of the token's own direction. */
+  /** The loss in the token's direction. */
   loss: number;
-  /** The sender's view of the receiver: while down, nothing is sent. */
+  /** The sender's view of the link. While it is down, nothing is sent. */
   sender: KnetLink;
-  /** The receiver's view of the sender: while down, what comes is thrown away. */
+  /** The receiver's view of the link. While it is down, arriving packets are discarded. */
   receiver: KnetLink;
 }
 
-/** Everything that the stability of one ring follows from. Times in ms. */
+/** Everything that determines the stability of one ring. Times are in ms. */
 export interface StabilityModel {
   hops: readonly Hop[];
   timers: TotemTimers;
   rotationMs: number;
   meanRotationMs: number;
   rotation: LossyRotation;
-  /** libknet >= 1.27: data after the first pong brings a link up (docs/facts/corosync.md#knet-links). */
+  /**
+   * With libknet 1.27 or later, data that follows the first pong brings a link up (docs/facts/corosync.md#knet-links).
+   */
   fastDataUp: boolean;
-  /** How often any host calls any other down, a day. */
+  /** How often per day any node marks any of its links down. */
   linkDownsPerDay: number;
 }
 
-/** Prepares a ring for the closed form below and for simulateRing. */
+/** Prepares a ring for `tokenLossesPerDay` and `simulateRing`. */
 export function stabilityModel(
   mesh: Mesh,
   order: readonly number[],
@@ -49,8 +51,8 @@ export function stabilityModel(
       receiver: knetLink(mesh, to, from, losses),
     };
   });
-  const turn = rotationMs(mesh, order);
-  const most = lossesThatBreak(timers.tokenMs, turn, timers.retransmitMs);
+  const lossFreeMs = rotationMs(mesh, order);
+  const most = lossesThatBreak(timers.tokenMs, lossFreeMs, timers.retransmitMs);
   const rotation = lossyRotation(
     hops.map(({ loss }) => loss),
     most,
@@ -60,35 +62,34 @@ export function stabilityModel(
   return {
     hops,
     timers,
-    rotationMs: turn,
-    meanRotationMs: turn + rotation.meanLosses * timers.retransmitMs,
+    rotationMs: lossFreeMs,
+    meanRotationMs: lossFreeMs + rotation.meanLosses * timers.retransmitMs,
     rotation,
     fastDataUp,
     linkDownsPerDay: downs * DAY_MS,
   };
 }
 
-/** How often one host is expected to call the link to another down, a day. */
+/** Returns how often per day one node is expected to mark its link to another down. */
 export function linkDownsPerDay(mesh: Mesh, settings: TotemSettings, from: number, to: number): number {
   return linkDownRate(knetLink(mesh, from, to, "likely"), totemTimers(settings, mesh.hosts.length)) * DAY_MS;
 }
 
 /**
- * Rotations a day that lose so many token packets that the token is given up, with every link up: the closed form of
- * docs/facts/corosync.md#token-loss.
+ * Returns how many rotations per day lose so many token packets that the token times out although all links are up
+ * (docs/facts/corosync.md#token-loss).
  */
 export function tokenLossesPerDay({
   timers,
-  rotationMs: turn,
+  rotationMs: lossFreeMs,
   meanRotationMs,
   rotation,
 }: StabilityModel): number {
-  const breaking = lossesThatBreak(timers.tokenMs, turn, timers.retransmitMs);
+  const breaking = lossesThatBreak(timers.tokenMs, lossFreeMs, timers.retransmitMs);
   const share = rotation.tail[breaking] ?? 0;
   return share === 0 ? 0 : (share / meanRotationMs) * DAY_MS;
 }
 
-/** One host's view of another. */
 function knetLink(mesh: Mesh, from: number, to: number, losses: LossView): KnetLink {
   const there = linkOf(mesh, from, to);
   const back = linkOf(mesh, to, from);

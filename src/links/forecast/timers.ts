@@ -13,8 +13,8 @@ import { linksOf, type Mesh } from "./mesh.ts";
 import { rotationMs } from "./ring.ts";
 
 /**
- * The keys of corosync.conf that decide how a cluster stands the distance, under their own names; times in ms.
- * Limits: docs/facts/corosync.md#keys-and-limits (30 ms for timers, ping timeout at least 200).
+ * The keys of corosync.conf that determine how well a cluster tolerates latency. Times are in ms. The limits are from
+ * docs/facts/corosync.md#keys-and-limits.
  */
 export const totemSettings = z
   .object({
@@ -27,7 +27,7 @@ export const totemSettings = z
     knet_ping_interval: z.int().min(1).optional(),
     knet_ping_timeout: z.int().min(200).optional(),
     knet_pong_count: z.int().min(1).default(2),
-    /** 0: knet looks for it by itself. */
+    /** With 0, knet discovers the MTU itself. */
     knet_mtu: z.int().min(0).default(0),
   })
   .refine((keys) => (keys.knet_ping_interval === undefined) === (keys.knet_ping_timeout === undefined), {
@@ -37,13 +37,16 @@ export const totemSettings = z
 
 export type TotemSettings = z.output<typeof totemSettings>;
 
-/** Clusters of pve-cluster before 9.1.0 have coefficient 650, later ones 125 (docs/facts/proxmox.md#versions). */
+/**
+ * Clusters created by pve-cluster before 9.1.0 have a coefficient of 650, later ones 125
+ * (docs/facts/proxmox.md#versions).
+ */
 export const PROXMOX_DEFAULTS = {
   "pve-8": totemSettings.parse({ token_coefficient: 650 }),
   "pve-9": totemSettings.parse({ token_coefficient: 125 }),
 } as const;
 
-/** The timers in force, ms. */
+/** The effective timeouts. */
 export interface TotemTimers {
   tokenMs: number;
   consensusMs: number;
@@ -54,7 +57,7 @@ export interface TotemTimers {
   pongCount: number;
 }
 
-/** What corosync makes of the settings for so many hosts, cut to whole ms where it cuts (totemconfig.c). */
+/** Derives the timeouts for a number of nodes, truncating to whole ms where corosync does (totemconfig.c). */
 export function totemTimers(settings: TotemSettings, hosts: number): TotemTimers {
   const tokenMs = settings.token + Math.max(0, hosts - 2) * settings.token_coefficient;
   const retransmitMs =
@@ -70,25 +73,26 @@ export function totemTimers(settings: TotemSettings, hosts: number): TotemTimers
   };
 }
 
-/** An outage may last so long with HA, whose watchdog resets hosts at 60 s (docs/facts/corosync.md#outages). */
+/** The longest acceptable outage with HA, whose watchdog fences nodes after 60 s (docs/facts/corosync.md#outages). */
 export const OUTAGE_LIMIT_MS = 40_000;
-/** And so long where no HA resource is, and the operator said so. */
+/** The longest acceptable outage if the operator has confirmed that HA is never used. */
 export const OUTAGE_LIMIT_WITHOUT_HA_MS = 90_000;
-/** When Proxmox's watchdog resets a host that could not write (docs/facts/proxmox.md#high-availability). */
+/** Proxmox's watchdog fences a node that could not write for this long (docs/facts/proxmox.md#high-availability). */
 export const WATCHDOG_MS = 60_000;
 
 const SHORTEST_TOKEN_MS = 10_000;
 /**
- * On the wire; a tunnel of Tailscale carries 1280, and 1200 passes where that does not (docs/facts/corosync.md#mtu).
+ * A Tailscale tunnel carries IP packets of 1280 bytes. Where those are dropped, 1200 get through
+ * (docs/facts/corosync.md#mtu).
  */
 const TUNNEL_MTU = 1280;
 const CAREFUL_MTU = 1200;
 
 /**
- * For a cluster whose distances nobody knows yet: rings of up to 1.2 s, through every tunnel. With these no membership
- * changed at up to 10 % loss, three to seven hosts (docs/facts/corosync.md#changes-under-loss). `tune` would choose 30
- * retransmits and packets of 1280 bytes for a small ring that it has measured; the forecast is as good without
- * (isWorthTuning).
+ * The settings of a new cluster, whose latencies are not known yet. They suit rotations of up to 1.2 s and every
+ * tunnel. With three to seven nodes and up to 10 % loss, they caused no membership change
+ * (docs/facts/corosync.md#changes-under-loss). For a small measured ring, `tune` would choose 30 retransmits and an MTU
+ * of 1280, but that does not improve the forecast (see `isWorthTuning`).
  */
 export const FOUNDERS_SETTINGS = totemSettings.parse({
   token: SHORTEST_TOKEN_MS,
@@ -101,9 +105,9 @@ export const FOUNDERS_SETTINGS = totemSettings.parse({
 
 export interface TunedSettings {
   settings: TotemSettings;
-  /** Why each key has its value. */
+  /** The reason for each key's value. */
   reasons: Record<TunedKey, string>;
-  /** False: the token that this ring needs makes a crash last longer than the limit. */
+  /** This is false if the token timeout that the ring needs makes the outage after a crash exceed the limit. */
   fits: boolean;
 }
 
@@ -116,26 +120,26 @@ type TunedKey =
   | "knet_mtu";
 
 /**
- * The settings of docs/facts/corosync.md#settings-for-long-distances for a ring, so that a crash's outage stays
- * within `limitMs`.
+ * Calculates the settings of docs/facts/corosync.md#settings-for-long-distances for a ring, such that the outage after
+ * a crash stays within `limitMs`.
  */
 export function tunedSettings(
   mesh: Mesh,
   order: readonly number[],
   { limitMs = OUTAGE_LIMIT_MS, longestOutageMs = 0 }: { limitMs?: number; longestOutageMs?: number } = {},
 ): TunedSettings {
-  const turn = rotationMs(mesh, order);
+  const rotation = rotationMs(mesh, order);
   const wanted = Math.max(
     SHORTEST_TOKEN_MS,
-    8 * turn,
-    longestOutageMs === 0 ? 0 : longestOutageMs + 2 * turn + 1000,
+    8 * rotation,
+    longestOutageMs === 0 ? 0 : longestOutageMs + 2 * rotation + 1000,
   );
-  const bound = Math.floor((limitMs - 15 * turn) / 2.2 / 500) * 500;
+  const bound = Math.floor((limitMs - 15 * rotation) / 2.2 / 500) * 500;
   const needed = Math.ceil(wanted / 500) * 500;
-  const least = Math.ceil(Math.max(SHORTEST_TOKEN_MS, 8 * turn) / 500) * 500;
-  // A long outage that was once seen is worth less than the limit; the ring's own needs are not.
+  const least = Math.ceil(Math.max(SHORTEST_TOKEN_MS, 8 * rotation) / 500) * 500;
+  // The limit takes priority over tolerating a long outage that was once seen, but not over what the ring itself needs.
   const token = Math.max(least, Math.min(needed, bound));
-  const retransmits = clamp(Math.round(token / Math.max(1.3 * turn, 250) - 0.2), 6, 30);
+  const retransmits = clamp(Math.round(token / Math.max(1.3 * rotation, 250) - 0.2), 6, 30);
   const retransmitMs = Math.trunc(token / (retransmits + 0.2));
   const { mtu, why } = knetMtu(mesh);
   return {
@@ -148,7 +152,7 @@ export function tunedSettings(
       knet_mtu: mtu,
     }),
     reasons: {
-      token: `a node is declared failed after ${seconds(token)} without a response; one token rotation takes ${seconds(turn)}`,
+      token: `a node is declared failed after ${seconds(token)} without a response; one token rotation takes ${seconds(rotation)}`,
       token_coefficient: "the timeouts then stay the same when a node joins",
       token_retransmits_before_loss_const: `a lost token is retransmitted after ${retransmitMs} ms, which is longer than one rotation`,
       knet_ping_interval: "with frequent pings, many must be lost in a row before a link is marked down",
@@ -160,7 +164,7 @@ export function tunedSettings(
   };
 }
 
-/** Never more than every path is known to carry: above that nothing is delivered and nothing is reported. */
+/** The MTU never exceeds what every path is known to carry, because larger packets are dropped without any error. */
 function knetMtu(mesh: Mesh): { mtu: number; why: string } {
   const known = [...linksOf(mesh)].map(({ link }) => link.mtu);
   const measured = known.filter((mtu) => mtu !== undefined);
@@ -180,7 +184,7 @@ function clamp(value: number, low: number, high: number): number {
   return Math.min(high, Math.max(low, value));
 }
 
-/** The keys of corosync.conf, which may also stand under `totem` or `result.totem` (what `tune --json` prints). */
+/** The keys may be at the top level, under `totem`, or under `result.totem` as `tune --json` prints them. */
 const jsonSettings = z.union([
   z.object({ result: z.object({ totem: z.unknown() }) }).transform(({ result }) => result.totem),
   z.object({ totem: z.unknown() }).transform(({ totem }) => totem),
@@ -188,8 +192,8 @@ const jsonSettings = z.union([
 ]);
 
 /**
- * Totem settings from a file: a corosync.conf, or JSON with its keys. Keys that are missing have corosync's defaults.
- * @throws UserError E_SETTINGS where it is neither, holds an impossible value, or describes more than one link.
+ * Parses totem settings from a corosync.conf, or from JSON with the same keys. Missing keys get corosync's defaults.
+ * Throws E_SETTINGS if the text is neither, has an impossible value, or describes more than one link.
  */
 export function parseSettingsFile(text: string, file: string): TotemSettings {
   const raw = text.trimStart().startsWith("{") ? fromJson(text, file) : fromCorosyncConf(text, file);
@@ -213,7 +217,7 @@ function fromJson(text: string, file: string): unknown {
   throw badSettings(file, "it contains none of the totem keys");
 }
 
-/** As Proxmox 8 writes it, with none of the keys, it means corosync's defaults. */
+/** Proxmox VE 8 writes none of these keys, which means corosync's defaults. */
 function fromCorosyncConf(text: string, file: string): unknown {
   const root = parseSections(text);
   if (root === undefined) throw badSettings(file, "a brace is missing");
@@ -242,12 +246,14 @@ function badSettings(file: string, what: string): UserError {
   });
 }
 
-/** The keys that tuning sets; those that it takes out follow from the token again. */
+/**
+ * Tuning sets TOTEM_KEYS and LINK_KEYS. It removes DERIVED_KEYS, so that corosync derives them from the token again.
+ */
 const TOTEM_KEYS = ["token", "token_coefficient", "token_retransmits_before_loss_const", "knet_mtu"] as const;
 const DERIVED_KEYS = ["token_retransmit", "consensus", "hold"] as const;
 const LINK_KEYS = ["knet_ping_interval", "knet_ping_timeout"] as const;
 
-/** What these settings ask of corosync.conf. */
+/** Returns the edit of corosync.conf that applies these settings. */
 export function settingsEdit(settings: TotemSettings): ConfEdit {
   return {
     totem: {
@@ -258,17 +264,17 @@ export function settingsEdit(settings: TotemSettings): ConfEdit {
   };
 }
 
-/** The texts that a tuning moves between: config_version is one higher in each than in the one before. */
+/** The three versions of corosync.conf in a tuning. Each has a higher config_version than the one before. */
 interface TuneTexts {
   readonly old: string;
   readonly new: string;
-  /** The old settings again. */
+  /** The old settings, for the rollback. */
   readonly back: string;
 }
 
 /**
- * The three texts, and the values that the edit replaces. A file without config_version counts as version 0.
- * @throws UserError E_COROSYNC_CONF, E_COROSYNC_LINKS.
+ * Returns the three texts, and the values that the edit replaces. A file without config_version counts as version 0.
+ * Throws E_COROSYNC_CONF or E_COROSYNC_LINKS.
  */
 export function tuneTexts(old: string, edit: ConfEdit): { texts: TuneTexts; replaced: ConfEdit } {
   const version = { totem: { config_version: null }, link: {} };

@@ -8,19 +8,22 @@ import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS, type TotemSettings, WATCHD
 
 export type Colour = "green" | "amber" | "red";
 
-/** Changes a day: green below, and red from (docs/facts/corosync.md#settings-for-long-distances). */
+/** These thresholds are in membership changes per day (docs/facts/corosync.md#settings-for-long-distances). */
 export const GREEN_BELOW = 0.1;
 const RED_FROM = 24;
-/** From here every click in the web interface is felt, and from here waited for. */
+/** From this delay on, the web interface feels slow. */
 const SLOW_FILE_CHANGE_MS = 500;
 
 export interface Rating {
   colour: Colour;
-  /** What speaks against green, worst first. */
+  /** The reasons why the verdict is not green, worst first. */
   reasons: { colour: Colour; text: string }[];
 }
 
-/** Judges a ring from its figures and the changes a day: likely, and at the end of what was measured. */
+/**
+ * Rates a ring by its figures and its membership changes per day, both at the likely loss and at the loss's upper
+ * bound.
+ */
 export function ratingOf(
   figures: RingFigures,
   changes: { mean: number; highByMeasurement: number },
@@ -61,13 +64,13 @@ export function ratingOf(
   return { colour: reasons[0]?.colour ?? "green", reasons };
 }
 
-/** `3.1 membership changes an hour`, in the unit that gives a number one can picture. */
+/** Formats a rate in a convenient unit, such as `3.1 membership changes an hour`. */
 export function perTime(perDay: number): string {
   const [figure, unit] = ratePerTime(perDay);
   return figure === "0" ? "no membership change in years" : `${figure} membership changes ${unit}`;
 }
 
-/** The figure and its unit apart. */
+/** Returns the figure and the unit of a rate separately. */
 export function ratePerTime(perDay: number): [figure: string, unit: string] {
   if (perDay >= 24) return [figure(perDay / 24), "an hour"];
   if (perDay >= 1) return [figure(perDay), "a day"];
@@ -75,29 +78,31 @@ export function ratePerTime(perDay: number): [figure: string, unit: string] {
   return perDay * 365 >= 0.05 ? [figure(perDay * 365), "a year"] : ["0", "a year"];
 }
 
-/** The higher, the worse. */
+/** A higher rank is worse. */
 export const RANK = { green: 0, amber: 1, red: 2 } as const;
 
 function figure(value: number): string {
   return value >= 10 ? String(Math.round(value)) : value.toFixed(1);
 }
 
-/** Measured counts lay within this factor of the model (docs/facts/corosync.md#simulation: within 2.7, one of 3.3). */
+/**
+ * Measured counts were within this factor of the model (docs/facts/corosync.md#simulation: within 2.7, and once 3.3).
+ */
 const MODEL_FACTOR = 3;
 
-/** How often the membership is expected to change by itself, a day. */
+/** The expected number of spontaneous membership changes per day. */
 export interface MembershipChanges {
   mean: number;
-  /** The interval: error of the loss measurement, of the simulation, and of the model together. */
+  /** `low` and `high` combine the errors of the loss measurement, the simulation and the model. */
   low: number;
   high: number;
-  /** With as much loss as the measurement leaves open, and a model without error: what the verdict rests on. */
+  /** The rate at the upper bound of the measured loss, without the model's error. The verdict is based on it. */
   highByMeasurement: number;
   linkDownsPerDay: number;
   simulation: Simulation;
 }
 
-/** Forecasts the changes of a ring; the same seed gives the same answer. */
+/** Forecasts the membership changes of a ring. The same seed gives the same result. */
 export function membershipChanges(
   mesh: Mesh,
   order: readonly number[],
@@ -112,7 +117,7 @@ export function membershipChanges(
       losses === "likely" ? options : { ...options, runs: options.runs / 4 },
     );
     const { changes, days } = simulation;
-    // None seen: what is left is the token alone, which needs no simulation.
+    // If the simulation saw no change, only token loss remains, and that has a formula.
     const steady = changes === 0 ? tokenLossesPerDay(model) : changes / days;
     const perDay = steady + burstChangesPerDay(mesh, order, model, options.seed);
     const error = (1.96 * Math.sqrt(changes)) / days;
@@ -125,7 +130,7 @@ export function membershipChanges(
   return {
     mean: likely.perDay,
     low: Math.min(likely.low, least.low) / MODEL_FACTOR,
-    // No ring breaks more often than its token times out.
+    // A ring cannot break more than once per token timeout.
     high: Math.min(Math.max(likely.high, most.high) * MODEL_FACTOR, DAY_MS / likely.model.timers.tokenMs),
     highByMeasurement,
     linkDownsPerDay: likely.model.linkDownsPerDay,
@@ -133,7 +138,7 @@ export function membershipChanges(
   };
 }
 
-/** The mean alone, from a short simulation: for ranking what could be changed. */
+/** Estimates only the mean from a short simulation, which is enough to rank alternatives. */
 export function roughChanges(
   mesh: Mesh,
   order: readonly number[],
@@ -146,18 +151,17 @@ export function roughChanges(
   return steady + burstChangesPerDay(mesh, order, model, seed);
 }
 
-/** The largest of each that real corosync was measured with (docs/facts/corosync.md#changes-under-loss). */
+/** The largest values with which real corosync was measured (docs/facts/corosync.md#changes-under-loss). */
 const MEASURED = { hosts: 7, rttMs: 1000, loss: 0.1 } as const;
 
-/** Where a mesh lies outside of what was ever measured: the forecast goes on, but it is a guess there. */
+/** The ways in which a mesh exceeds the measured range. The forecast is an extrapolation there. */
 export interface BeyondMeasured {
-  /** So much loss speaks against a green. */
+  /** Loss beyond the measured range rules out a green verdict. */
   loss?: string;
   hosts?: string;
   rtt?: string;
 }
 
-/** Says in words what is beyond the measurements. */
 export function beyondMeasured(mesh: Mesh): BeyondMeasured {
   const links = [...linksOf(mesh)];
   const between = ({ from, to }: { from: number; to: number }) =>

@@ -3,8 +3,8 @@ import type { LatencyMatrixFile } from "../forecast/matrix.ts";
 import type { MeasuredLink, Measurement } from "./measure.ts";
 
 /**
- * A measurement in the form that `--matrix` reads. Loss is that of the pair, from the echoes of both ends. A pair that
- * nobody could measure is not in it; one through which neither pings nor corosync get has loss 1.
+ * Converts a measurement to the format that `--matrix` reads. Loss is calculated per pair, from the pings of both ends.
+ * A pair that neither end could measure is left out. A pair that neither pings nor corosync can cross has a loss of 1.
  */
 export function matrixFile({ hosts, links }: Measured): LatencyMatrixFile {
   return {
@@ -17,12 +17,12 @@ export function matrixFile({ hosts, links }: Measured): LatencyMatrixFile {
   };
 }
 
-/** As much of a measurement as the file holds. */
+/** The part of a measurement that the file contains. */
 type Measured = Pick<Measurement, "links"> & {
   readonly hosts: readonly Pick<Measurement["hosts"][number], "name" | "nodeid">[];
 };
 
-/** The same as CSV, which holds no sources, paths or numbers of probes. */
+/** Converts a measurement to CSV, which has no node IDs, paths or ping counts. */
 export function matrixCsv(measurement: Measurement): string {
   const rows = matrixFile(measurement).links.map(({ from, to, rttMs, jitterMs, loss }) =>
     [from, to, rttMs, jitterMs ?? "", loss ?? ""].join(","),
@@ -40,14 +40,14 @@ function fileLink(link: MeasuredLink, back: MeasuredLink | undefined): FileLink[
     const loss = round(oneWayLoss(sent, lost), 5);
     return [{ ...common, rttMs: round(rttMs.median, 3), jitterMs: round(rttMs.jitter, 3), loss, sent, lost }];
   }
-  // Pings may be blocked where corosync is not; corosync then gives the round trip, but not the loss.
+  // Pings may be blocked while corosync is not. corosync then supplies the RTT, but not the loss.
   if (knet?.connected && knet.rttMs !== undefined) return [{ ...common, rttMs: round(knet.rttMs, 3) }];
-  // The other end's figures hold for this direction too.
+  // The other end's figures also apply to this direction.
   if (back?.rttMs || link.sent === 0) return [];
   return [{ ...common, rttMs: 0, loss: 1, sent: link.sent, lost: link.lost }];
 }
 
-/** Pings of both ends, where both got answers: an end that got none may not be allowed to ping. */
+/** Adds up the pings of the ends that got replies. An end that got none may simply not be allowed to ping. */
 export function pairLoss(link: MeasuredLink, back: MeasuredLink | undefined): { sent: number; lost: number } {
   const ends = [link, back].filter((end) => end?.rttMs !== undefined);
   const counted = ends.length > 0 ? ends : [link];

@@ -5,36 +5,36 @@ import { reachHost } from "../../pve/ssh.ts";
 import { gentlePace, type HostProbe, probeFrom, wakePaths } from "./probe-host.ts";
 import type { Roster, RosterHost } from "./roster.ts";
 
-/** One direction, measured by its own host; times in ms. */
+/** One direction of a link, measured from its `from` end. */
 export interface MeasuredLink {
   readonly from: string;
   readonly to: string;
   readonly sent: number;
   readonly lost: number;
-  /** Undefined: no echo came back. */
+  /** This is undefined if no ping was answered. */
   readonly rttMs: RttFigures | undefined;
   readonly mtu: number | undefined;
   readonly path: string | undefined;
-  /** What corosync on `from` says of this link. */
+  /** corosync's statistics for this link on `from`. */
   readonly knet: KnetStats | undefined;
 }
 
 export interface Measurement {
   readonly scope: Roster["scope"];
-  /** How long echoes were sent, ms. */
+  /** How long pings were sent. */
   readonly durationMs: number;
   readonly hosts: readonly (Omit<RosterHost, "here"> & {
-    /** Undefined: it measured. Otherwise why its row is unknown. */
+    /** The reason why this host could not measure its links, or undefined if it did. */
     readonly unknown: string | undefined;
     readonly libknet: string | undefined;
   })[];
-  /** Of hosts that could be asked, in the order of the hosts. */
+  /** The links from the hosts that could be reached, in the order of `hosts`. */
   readonly links: readonly MeasuredLink[];
 }
 
 /**
- * Every host that can be reached probes every other one, all at once. Takes `durationMs` and 2 to 4 s; up to 20 s more
- * where paths are asleep or hosts do not answer. Changes nothing.
+ * Lets every reachable host ping all the others, concurrently. It takes `durationMs` plus 2 to 4 s, and up to 20 s more
+ * if paths are idle or hosts do not respond. It changes nothing.
  */
 export async function measure(
   here: Host,
@@ -58,14 +58,14 @@ export async function measure(
   return {
     scope,
     durationMs: pace.count * pace.intervalMs,
-    hosts: hosts.map(({ name, nodeid, address }, place) => {
-      const row = rows[place];
+    hosts: hosts.map(({ name, nodeid, address }, index) => {
+      const row = rows[index];
       const asked = typeof row === "object" ? row : undefined;
       const unknown = typeof row === "string" ? row : undefined;
       return { name, nodeid, address, unknown, libknet: asked?.libknet };
     }),
-    links: hosts.flatMap((from, place) => {
-      const row = rows[place];
+    links: hosts.flatMap((from, index) => {
+      const row = rows[index];
       if (typeof row !== "object") return [];
       return hosts.filter((to) => to !== from).map((to) => linkOf(from, to, row));
     }),

@@ -3,33 +3,32 @@ import { assertPresent, isMissing } from "../../host/run.ts";
 import { type Cmap, type KnetStats, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { formatPath, parseStatus } from "../../tailnet/cli/tailnet.ts";
 
-/** What one host measured to another. */
+/** The measurement from one host to another. */
 export interface PathProbe {
-  /** Echoes sent, and the round trips of those that came back, ms. */
+  /** The number of pings sent. `rttMs` has one entry for each reply. */
   readonly sent: number;
   readonly rttMs: readonly number[];
-  /** The largest packet tried that passed unfragmented; undefined where none did. */
+  /** The largest tested packet size that got through unfragmented, or undefined if none did. */
   readonly mtu: number | undefined;
-  /** Of Tailscale; undefined where the address does not belong to it. */
+  /** Tailscale's path to the address, or undefined if it is not a tailnet address. */
   readonly path: string | undefined;
 }
 
 export interface HostProbe {
   readonly byAddress: ReadonlyMap<string, PathProbe>;
-  /** Corosync's own view by nodeid; empty where it does not run. */
+  /** corosync's link statistics by node ID. The map is empty if corosync is not running. */
   readonly knet: ReadonlyMap<number, KnetStats>;
-  /** Its version as dpkg has it; undefined where it is not installed. */
+  /** The package version of libknet, or undefined if it is not installed. */
   readonly libknet: string | undefined;
 }
 
-/** Sizes on the wire: Tailscale's own MTU, and what passes where that does not (docs/facts/corosync.md#mtu). */
+/** Tailscale's MTU, and the size that gets through where that one does not (docs/facts/corosync.md#mtu). */
 const MTU_SIZES = [1280, 1200] as const;
 
 /**
- * Probes all addresses from one host at once: wakes the paths, sends echoes, tries packet sizes, and asks Tailscale and
- * corosync what they know. One command each, whatever the number of addresses: sshd allows ten at a time. Paths that
- * carry something all the time are `awake`.
- * Throws E_TOOL_MISSING without ping.
+ * Measures the links from one host to all addresses concurrently: it wakes the paths, pings, tests packet sizes, and
+ * reads the statistics of Tailscale and corosync. Each of these is one command for all addresses, because sshd allows
+ * only ten sessions at a time. Pass `awake` for paths that are in constant use. Throws E_TOOL_MISSING without ping.
  */
 export async function probeFrom(
   reader: Reader,
@@ -38,8 +37,8 @@ export async function probeFrom(
   { awake = false } = {},
 ): Promise<HostProbe> {
   if (!awake) await wakePaths(reader, addresses);
-  const [echoes, mtu, tailnet, stats, libknet] = await Promise.all([
-    sendEchoes(reader, addresses, pace),
+  const [pings, mtu, tailnet, stats, libknet] = await Promise.all([
+    sendPings(reader, addresses, pace),
     largestPackets(reader, addresses),
     reader.run(["tailscale", "status", "--json"], { timeoutMs: 10_000 }),
     reader.run(["corosync-cmapctl", "-m", "stats"], { timeoutMs: 10_000 }),
@@ -49,7 +48,7 @@ export async function probeFrom(
   const byAddress = new Map(
     addresses.map((address): [string, PathProbe] => {
       const path = paths.get(address);
-      const seen = echoes.get(address) ?? { sent: 0, rttMs: [] };
+      const seen = pings.get(address) ?? { sent: 0, rttMs: [] };
       return [address, { ...seen, mtu: mtu.get(address), path: path && formatPath(path) }];
     }),
   );
@@ -58,8 +57,8 @@ export async function probeFrom(
 }
 
 /**
- * The first packets go through a relay while Tailscale looks for a direct path: they must not be measured
- * (docs/facts/tailscale.md#paths). Up to 12 s where nothing answers.
+ * The first packets take a DERP relay while Tailscale looks for a direct path, so they must not be measured
+ * (docs/facts/tailscale.md#paths). This takes up to 12 s if nothing responds.
  */
 export async function wakePaths(reader: Reader, addresses: readonly string[]): Promise<void> {
   await reader.run([...EACH, "tailscale", "ping", "-c", "3", "--timeout=2s", "{}"], {
@@ -68,10 +67,10 @@ export async function wakePaths(reader: Reader, addresses: readonly string[]): P
   });
 }
 
-/** One process for each address, 64 at a time; ping and tailscale name the address in every line. */
+/** This runs one process per address, 64 at a time. ping and tailscale name the address in every line of output. */
 const EACH = ["xargs", "-P", "64", "-I", "{}"] as const;
 
-async function sendEchoes(
+async function sendPings(
   reader: Reader,
   addresses: readonly string[],
   { count, intervalMs }: Pace,
@@ -84,11 +83,12 @@ async function sendEchoes(
   });
   assertPresent(result, "iputils-ping");
   const seen = parseEchoLines(result.stdout);
-  // xargs gives 123 when an address did not answer. Anything else but 0: it was cut short, and the rest never sent.
+  // xargs exits with 123 if an address did not respond. Any other failure means that the remaining pings were never
+  // sent.
   const isWhole = result.exitCode === 0 || result.exitCode === 123;
   return new Map(
     addresses.map((address) => {
-      // The first one may be slow, since the path was not in use.
+      // The first ping is discarded, because it may be slow on an idle path.
       const answers = (seen.get(address) ?? []).filter(({ seq }) => seq > 1);
       const sent = isWhole ? count : Math.max(0, ...answers.map(({ seq }) => seq - 1));
       return [address, { sent, rttMs: answers.map(({ ms }) => ms) }];
@@ -100,7 +100,7 @@ async function largestPackets(reader: Reader, addresses: readonly string[]): Pro
   const found = new Map<string, number>();
   let left = addresses.filter((address) => !address.includes(":"));
   for (const size of MTU_SIZES) {
-    // One packet; where it is lost, that may be chance: two more.
+    // A single packet may be lost by chance, so a failure is retried with two more.
     for (const count of ["1", "2"]) {
       if (left.length === 0) return found;
       const payload = String(size - 28);
@@ -128,7 +128,7 @@ async function largestPackets(reader: Reader, addresses: readonly string[]): Pro
   return found;
 }
 
-/** The echoes in the mixed output of several pings, by address. */
+/** Groups the replies in the interleaved output of several ping processes by address. */
 export function parseEchoLines(text: string): Map<string, { seq: number; ms: number }[]> {
   const found = new Map<string, { seq: number; ms: number }[]>();
   for (const [, address = "", seq, ms] of text.matchAll(
@@ -141,21 +141,21 @@ export function parseEchoLines(text: string): Map<string, { seq: number; ms: num
   return found;
 }
 
-/** How fast echoes are sent: so many from each host to each other one. */
+/** The number and the interval of the pings from each host to each other host. */
 interface Pace {
   readonly count: number;
   readonly intervalMs: number;
 }
 
 /**
- * Ten echoes a second, or fewer where a host has many peers: what a host sends, its answers to the others included,
- * stays below 80 kbit/s; up to 12 hosts the probes of the MTU, once, leave the whole below 1 % of 10 Mbit/s.
+ * Chooses ten pings per second, or fewer if there are many hosts, so that each host sends less than 80 kbit/s including
+ * its replies. With up to 12 hosts, the total including the MTU tests stays below 1 % of 10 Mbit/s.
  */
 export function gentlePace(hosts: number, durationMs: number): Pace {
-  const intervalMs = Math.ceil(Math.max(100, ((hosts - 1) * 2 * ECHO_BITS) / BITS_PER_MS));
+  const intervalMs = Math.ceil(Math.max(100, ((hosts - 1) * 2 * PING_BITS) / BITS_PER_MS));
   return { count: Math.max(2, Math.floor(durationMs / intervalMs)), intervalMs };
 }
 
-/** 84 bytes of IP, padded to 96, and 60 of WireGuard, UDP and IP around them. */
-const ECHO_BITS = 156 * 8;
+/** A ping is 84 bytes of IP, padded to 96, plus 60 bytes of WireGuard, UDP and IP headers. */
+const PING_BITS = 156 * 8;
 const BITS_PER_MS = 80;

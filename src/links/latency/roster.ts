@@ -10,12 +10,12 @@ import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 /** A host whose links are measured. */
 export interface RosterHost {
   readonly name: string;
-  /** Undefined: in no cluster yet. */
+  /** This is undefined for a host that is not in a cluster. */
   readonly nodeid: number | undefined;
-  /** What corosync uses, or would use, as link 0. */
+  /** The address that corosync uses, or would use, as link 0. */
   readonly address: string;
   readonly here: boolean;
-  /** It is off on purpose. */
+  /** The node is offline on purpose. */
   readonly isAway?: boolean;
 }
 
@@ -27,35 +27,35 @@ export interface Roster {
 }
 
 /**
- * Whose links matter here: those of all members, or, on a host that is in no cluster, of this host and the tagged peers.
- * Throws E_NOTHING_TO_MEASURE where there is nobody else.
+ * Lists the hosts whose links matter: the nodes of this host's cluster or, without a cluster, this host and its tagged
+ * peers. Throws E_NOTHING_TO_MEASURE if there is no other host.
  */
 export async function readRoster(reader: Reader, tag: string): Promise<Roster> {
   const { stdout } = await reader.run(["uname", "-n"]);
   const own = stdout.trim().split(".")[0] ?? "";
   const isProxmox = !isMissing(await ask(reader, ["pveversion"]));
-  const place = isProxmox ? await readMembership(reader) : undefined;
-  return place?.kind === "member" ? nodeRoster(reader, place.cluster, own) : tagged(reader, tag);
+  const membership = isProxmox ? await readMembership(reader) : undefined;
+  return membership?.kind === "member" ? nodeRoster(reader, membership.cluster, own) : tagged(reader, tag);
 }
 
-/** The members of a cluster, with `own` as this host. Throws E_NOTHING_TO_MEASURE where it is the only one. */
+/** Lists the nodes of a cluster, where `own` is this node's name. Throws E_NOTHING_TO_MEASURE if it is the only one. */
 export async function nodeRoster(
   reader: Reader,
   { name, members }: ClusterStatus,
   own: string,
 ): Promise<Roster> {
   if (members.length < 2) throw nobodyElse(`"${name}" has only one node`, "run tailmox up on the next host");
-  const hosts = members.map(async (member) => ({
-    name: member.name,
-    nodeid: member.id,
-    address: await addressOf(reader, member.link0),
-    here: member.name === own,
-    ...(member.away && { isAway: true }),
+  const hosts = members.map(async (node) => ({
+    name: node.name,
+    nodeid: node.id,
+    address: await addressOf(reader, node.link0),
+    here: node.name === own,
+    ...(node.away && { isAway: true }),
   }));
   return { scope: { kind: "members", cluster: name }, hosts: await Promise.all(hosts) };
 }
 
-/** corosync.conf may have a name; ping and ssh have to use the same address for it. */
+/** corosync.conf may contain a name. It is resolved once, so that ping and ssh use the same address. */
 async function addressOf(reader: Reader, link0: string): Promise<string> {
   if (isIP(link0) !== 0) return link0;
   const { stdout } = await reader.run(["getent", "ahosts", link0], { timeoutMs: 10_000 });

@@ -67,12 +67,12 @@ test.each(["a-host-with-quite-a-long-name", "x", "pve-frankfurt-am-main-rack-12-
 test("the verdict is ok only where everything works", () => {
   expect(outcomeOf([peer("pve1")])).toEqual({
     verdict: "ok",
-    words: "pve1 91 ms; all network checks passed",
+    message: "pve1 91 ms; all network checks passed",
   });
   expect(outcomeOf([peer("pve1", { udp: { kind: "unproven" } })])).toMatchObject({ verdict: "unproven" });
   expect(outcomeOf([peer("pve1"), peer("pve2", { kind: "no pong" })])).toEqual({
     verdict: "failed",
-    words: "cannot form a cluster with pve2",
+    message: "cannot form a cluster with pve2",
   });
 });
 

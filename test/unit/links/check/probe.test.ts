@@ -28,7 +28,7 @@ async function tried(
     host,
     ask: async () => ({ echoes: ports(echo) }),
     members: new Map(),
-    lookByShell: async () => {
+    probeByShell: async () => {
       ran.push("echo by shell");
       return shell ? { udp: ports("echoed"), node: "PVE2", pve: "9.1.2" } : undefined;
     },

@@ -17,8 +17,8 @@ describe("a host that is cut off", () => {
     const random = seededRandom(1);
     for (const settings of [defaults, FOUNDERS_SETTINGS]) {
       for (const place of [0, 2, 4]) {
-        expect(changesOfSilence(model(settings), { place, ms: 100, loss: 1 }, random)).toBe(0);
-        expect(changesOfSilence(model(settings), { place, ms: 60_000, loss: 1 }, random)).toBe(2);
+        expect(changesOfSilence(model(settings), { position: place, ms: 100, loss: 1 }, random)).toBe(0);
+        expect(changesOfSilence(model(settings), { position: place, ms: 60_000, loss: 1 }, random)).toBe(2);
       }
     }
   });
