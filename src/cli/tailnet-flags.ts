@@ -95,7 +95,7 @@ export async function openPlane(
   journal: Journal,
 ): Promise<ControlPlane> {
   const url = apiUrl ?? process.env.TAILMOX_API_URL ?? HOSTED_API;
-  return openControlPlane(url, await credentialFor(credentials, url), { tell, journal });
+  return openControlPlane(url, await credentialFor(credentials, url), { onRetry: tell, journal });
 }
 
 /** The same where a credential was given, for commands that only do more with it: they ask for none. */

@@ -33,7 +33,7 @@ const listCommand = defineCommand({
   flags: { ...tagFlag, ...apiFlags, ...readOnlyFlags },
   help: HELP,
   async run(flags) {
-    const plane = await openPlane(flags, (words) => console.error(words), readOnlyJournal(flags));
+    const plane = await openPlane(flags, (message) => console.error(message), readOnlyJournal(flags));
     const tagged = withTag(await plane.devices(), flags.tag);
     const stale = staleDevices(tagged, clock.now());
     const result = {
@@ -60,14 +60,14 @@ const pruneCommand = defineCommand({
   },
   help: HELP,
   run: (flags, wanted) => {
-    if (flags.yes && !flags.dryRun && wanted.length === 0) throw unseen();
+    if (flags.yes && !flags.dryRun && wanted.length === 0) throw namesRequired();
     return changeTailnet(
       "tailmox tailnet devices prune",
       flags,
       async (plane, { host, screen, ask, journal }) => {
         const tagged = withTag(await plane.devices(), flags.tag);
-        const members = await memberAddresses(host);
-        const options = { wanted, members, acceptOnline: flags.acceptRisk.includes("online") };
+        const nodeAddresses = await readNodeAddresses(host);
+        const options = { wanted, nodeAddresses, acceptOnline: flags.acceptRisk.includes("online") };
         const chosen = chooseDevices(tagged, options, clock.now());
         const plan = {
           command: "tailnet devices prune",
@@ -100,8 +100,11 @@ const pruneCommand = defineCommand({
   },
 });
 
-/** Two hosts that kept the installer's name look the same, and so does one that took another's to have it deleted. */
-function unseen(): UserError {
+/**
+ * Two hosts that kept the installer's hostname look like a reinstallation. So does a host that has taken another's name
+ * in order to have it deleted.
+ */
+function namesRequired(): UserError {
   return new UserError("E_USAGE", "--yes needs the names or IDs of the devices to delete", {
     likely: "stale devices are detected by hostname, which is not unique, so the list must be reviewed",
     fix: "review it with tailmox tailnet devices prune --dry-run, then run tailmox tailnet devices prune ID --yes",
@@ -125,25 +128,27 @@ function deviceCount(count: number): string {
   return `${count} ${count === 1 ? "device" : "devices"}`;
 }
 
-/** The exact tag, and nothing that is shared in from another tailnet. */
+/** Returns the devices with exactly this tag, except those shared from another tailnet. */
 function withTag(devices: readonly Device[], tag: string): Device[] {
   return devices.filter(({ tags, external }) => tags.includes(tag) && !external);
 }
 
-/** Addresses of the cluster that this host is a member of; none where it is in none. From the copy that is always there. */
-async function memberAddresses(reader: Reader): Promise<string[]> {
+/**
+ * Returns the addresses of this host's cluster, if it has one. The local corosync.conf is readable even without pmxcfs.
+ */
+async function readNodeAddresses(reader: Reader): Promise<string[]> {
   const conf = parseCorosyncConf((await reader.text("/etc/corosync/corosync.conf")) ?? "");
   return (conf?.nodes ?? []).flatMap(({ links }) => [...links.values()]);
 }
 
-/** The devices for people: verdict, rows, what is odd. */
+/** Formats a summary, a table of the devices, and the warnings. */
 function deviceLines(tagged: readonly Device[], tag: string, nowMs: number): string[] {
   const online = tagged.filter((device) => device.online).length;
   const stale = staleDevices(tagged, nowMs);
   const rows = tagged.map((device) => [
     `  ${device.name}`,
     device.addresses[0] ?? "-",
-    device.online ? "online" : agoWords(device.lastSeen, nowMs),
+    device.online ? "online" : formatLastSeen(device.lastSeen, nowMs),
     device.version || "-",
     device.keyExpires === undefined ? "never" : device.keyExpires.slice(0, 10),
     device.id,
@@ -173,7 +178,7 @@ function hanging(line: string): string[] {
   return wrap(line, "", "   ");
 }
 
-function agoWords(seen: string | undefined, nowMs: number): string {
+function formatLastSeen(seen: string | undefined, nowMs: number): string {
   const minutes = Math.round((nowMs - Date.parse(seen ?? "")) / 60_000);
   if (Number.isNaN(minutes)) return "never seen";
   if (minutes < 120) return `${minutes} min ago`;

@@ -37,7 +37,7 @@ const createFlags = {
   ...changeFlags,
 } as const satisfies Flags;
 
-/** The key alone stands on stdout, or in a file. */
+/** Only the key goes to stdout, so all other output goes to stderr. */
 const createCommand = defineCommand({
   name: "create",
   summary: "Create a tagged, pre-approved auth key, and print it or save it to a file.",
@@ -47,7 +47,7 @@ const createCommand = defineCommand({
     changeTailnet(
       "tailmox tailnet key create",
       flags,
-      (plane, place) => createKey(flags, plane, place),
+      (plane, context) => createKey(flags, plane, context),
       process.stderr,
     ),
 });
@@ -69,7 +69,7 @@ async function createKey(
     const write = { what: `write the auth key ${id} to ${out}`, undo: `rm ${out}` };
     await host.change(write, (writer) => writer.write(out, `${key}\n`, 0o600));
   }
-  // The one place where a secret is printed: it was asked for.
+  // This is the only place where tailmox prints a secret, because the user has asked for it.
   else if (!json) process.stdout.write(`${key}\n`);
   const forWhom = reusable ? "any number of hosts" : "one host";
   const where = out === undefined ? "" : ` It was saved to ${out}.`;
@@ -116,7 +116,7 @@ function dryRunOf(what: string): Done {
   return { outcome: "dry run", result: { outcome: "dry run", what }, lines };
 }
 
-/** A key in argv is in the process list, and in the shell's history. */
+/** A key that is given as an argument appears in the process list and in the shell's history. */
 function keyInsteadOfId(key: string): UserError {
   keepSecret(key);
   return new UserError("E_USAGE", "this command takes the auth key's ID, not the key itself", {

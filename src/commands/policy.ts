@@ -18,7 +18,12 @@ import { BACKUPS } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { agreed } from "../host/ui.ts";
 import { parsePrefix } from "../ip.ts";
-import { type ApplyOutcome, applyPolicy, type PolicyTalk, undoPolicy } from "../tailnet/api/change-policy.ts";
+import {
+  type ApplyOutcome,
+  applyPolicy,
+  type PolicyDialog,
+  undoPolicy,
+} from "../tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Device } from "../tailnet/policy/access.ts";
 import { type Features, formatNeed } from "../tailnet/policy/needs.ts";
@@ -62,7 +67,6 @@ const printCommand = defineCommand({
   },
 });
 
-/** Exit status 4 when something that a cluster needs is missing. */
 const checkCommand = defineCommand({
   name: "check",
   summary: "Check that a policy allows the cluster's traffic, and show who else has access.",
@@ -100,7 +104,7 @@ Examples:
     if ((path === undefined) !== remote) throw whichOne();
     const found = remote
       ? await fromTailnet(
-          await openPlane(flags, (words) => console.error(words), readOnlyJournal(flags)),
+          await openPlane(flags, (message) => console.error(message), readOnlyJournal(flags)),
           features.tag,
         )
       : { text: await textOf(path ?? "-"), dialect: asked, members: [], name: path ?? "-" };
@@ -143,9 +147,9 @@ Examples:
   tailmox tailnet policy apply --dry-run
   tailmox tailnet policy apply --api-url https://headscale.example.com --yes`,
   run: (flags) =>
-    changeTailnet("tailmox tailnet policy apply", flags, async (plane, place) => {
+    changeTailnet("tailmox tailnet policy apply", flags, async (plane, context) => {
       const options = { ...flags, features: featuresOf(flags, plane.kind) };
-      const result = await applyPolicy(plane, place.host, options, policyTalk("apply", flags, place));
+      const result = await applyPolicy(plane, context.host, options, policyDialog("apply", flags, context));
       return { outcome: result.kind, result, lines: applyLines(result) };
     }),
 });
@@ -154,7 +158,7 @@ function applyLines(result: ApplyOutcome): string[] {
   if (result.kind === "nothing to do") {
     return ["The policy already has everything that a cluster needs. Nothing was changed."];
   }
-  if (result.kind !== "written") return [TAKEN];
+  if (result.kind !== "written") return [DRY_RUN];
   return [
     "",
     "The policy has been updated.",
@@ -164,7 +168,7 @@ function applyLines(result: ApplyOutcome): string[] {
   ];
 }
 
-const TAKEN = "Dry run: the control server would accept this policy. Nothing was changed.";
+const DRY_RUN = "Dry run: the control server would accept this policy. Nothing was changed.";
 
 const undoCommand = defineCommand({
   name: "undo",
@@ -177,10 +181,10 @@ OAuth scopes: policy_file, devices:core:read, devices:posture_attributes.
 Examples:
   tailmox tailnet policy undo --credentials token`,
   run: (flags) =>
-    changeTailnet("tailmox tailnet policy undo", flags, async (plane, place) => {
-      const result = await undoPolicy(plane, place.host, flags, policyTalk("undo", flags, place));
+    changeTailnet("tailmox tailnet policy undo", flags, async (plane, context) => {
+      const result = await undoPolicy(plane, context.host, flags, policyDialog("undo", flags, context));
       const done = `The previous policy has been restored from ${result.backup}.`;
-      return { outcome: result.kind, result, lines: [result.kind === "written" ? done : TAKEN] };
+      return { outcome: result.kind, result, lines: [result.kind === "written" ? done : DRY_RUN] };
     }),
 });
 
@@ -194,11 +198,11 @@ export const policyCommands: CommandGroup = {
   tailmox tailnet policy apply --credentials token`,
 };
 
-function policyTalk(
+function policyDialog(
   command: string,
   flags: Given<typeof changeFlags>,
   { screen, ask, journal }: CommandContext,
-): PolicyTalk {
+): PolicyDialog {
   const plan = {
     command: `tailnet policy ${command}`,
     title: "Plan",
@@ -209,9 +213,9 @@ function policyTalk(
     diff(before, after, added) {
       for (const line of diffLines(before, after)) screen.say(line);
       if (added.length > 0) screen.say("\nAdds:");
-      for (const line of added.flatMap((words) => wrap(additionLabel(words), "  ", "    "))) screen.say(line);
+      for (const line of added.flatMap((one) => wrap(additionLabel(one), "  ", "    "))) screen.say(line);
     },
-    note: (words) => screen.say(words),
+    note: (message) => screen.say(message),
     agree: () => agreed(plan, flags, { progress: screen, ask, journal }),
   };
 }
@@ -221,7 +225,7 @@ function additionLabel(added: string): string {
   return added.replace(/^members(?= -> )|(?<= -> )members(?=:)/g, "nodes");
 }
 
-/** The difference in the form of diff -u, without its two head lines. */
+/** Formats the difference like diff -u, without the two header lines. */
 function diffLines(before: string, after: string): string[] {
   const { hunks } = structuredPatch("", "", before, after, "", "", { context: 2 });
   return hunks.flatMap(({ oldStart, oldLines, newStart, newLines, lines }) => [
@@ -239,7 +243,7 @@ interface Found {
 
 async function fromTailnet(plane: ControlPlane, tag: string): Promise<Found> {
   const { text } = await plane.policy();
-  // Addresses make a better answer, and need a scope of their own: without it the policy is judged by itself.
+  // The nodes' addresses improve the report, but need another scope. Without it, the policy is checked on its own.
   const devices = await plane.devices().catch((error: unknown) => {
     if (error instanceof UserError && error.code === "E_API_SCOPE") return [];
     throw error;
@@ -277,7 +281,7 @@ function whichOne(): UserError {
   });
 }
 
-/** The report for people: verdict first, then need by need with its line, then what is too much. */
+/** Formats the verdict, then each need with the line that allows it, then the excess access. */
 function policyReportLines(report: PolicyReport, features: Features, name: string): string[] {
   const { needs, excess, problems } = report;
   const { tag, admins, service, qdevice } = features;
@@ -288,7 +292,7 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
     [`To the QDevice (${tag} -> ${qdevice ?? ""})`, "members", "qdevice"],
   ];
   return [
-    ...wrap(`${name}: ${verdictWords(report)}`, "", "  "),
+    ...wrap(`${name}: ${formatVerdict(report)}`, "", "  "),
     ...sides.flatMap(([title, from, to]) => {
       const of = needs.filter(({ need }) => need.from === from && need.to === to);
       return of.length === 0 ? [] : ["", `  ${title}`, ...of.flatMap(needLines)];
@@ -324,7 +328,7 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
   ];
 }
 
-/** What is too much stays as it is: tailmox takes no rule away. */
+/** tailmox never removes a rule, so excess access is left to the user. */
 function nextLines({ verdict, needs }: PolicyReport): string[] {
   if (verdict === "works") {
     const lacksMonitor = needs.some(({ need, answer }) => need.optional && answer === "no");
@@ -335,7 +339,7 @@ function nextLines({ verdict, needs }: PolicyReport): string[] {
   return ["Next: tailmox tailnet policy apply, or tailmox tailnet policy print"];
 }
 
-function verdictWords({ verdict, needs, problems }: PolicyReport): string {
+function formatVerdict({ verdict, needs, problems }: PolicyReport): string {
   const missing = needs.filter(({ need, answer }) => !need.optional && answer !== "yes").length;
   const refused = problems.filter(({ severity }) => severity === "refused").length;
   const unmet = `${missing} of ${needs.length} requirements ${missing === 1 ? "is" : "are"} not met`;
@@ -362,7 +366,7 @@ function needLines(report: NeedReport): string[] {
   const indent = " ".repeat(head.length);
   if (answer === "yes")
     return wrap(
-      lines.length === 0 ? "allowed, because the policy has no rules" : lineWords(lines),
+      lines.length === 0 ? "allowed, because the policy has no rules" : formatLineNumbers(lines),
       head,
       indent,
     );
@@ -371,7 +375,7 @@ function needLines(report: NeedReport): string[] {
   return wrap(`${ports === "" ? "" : `missing ${ports}: `}${whose}${why}`, head, indent);
 }
 
-function lineWords(lines: readonly number[]): string {
+function formatLineNumbers(lines: readonly number[]): string {
   const shown = lines.slice(0, 8).join(", ");
   return `line ${shown}${lines.length > 8 ? `, and ${lines.length - 8} more` : ""}`;
 }

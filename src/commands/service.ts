@@ -24,7 +24,7 @@ const serviceFlags = {
   ...apiFlags,
 } as const satisfies Flags;
 
-/** A definition that is there keeps its address and its tags. */
+/** An existing Service keeps its addresses and its tags. */
 const defineServiceCommand = defineCommand({
   name: "define",
   summary: "Define the Service for port 443, or correct its definition.",
@@ -36,17 +36,17 @@ const defineServiceCommand = defineCommand({
       const old = await plane.service(name);
       const wanted = {
         name,
-        // Without its own addresses sent back a Service may get new ones (docs/facts/tailscale.md#services).
+        // A Service may get new addresses unless its present ones are sent back (docs/facts/tailscale.md#services).
         addresses: old?.addresses ?? [],
         ports: [...new Set([...(old?.ports ?? []), PORT])],
         tags: old?.tags ?? [],
         comment: old?.comment || "Proxmox VE web interface, defined by tailmox",
       };
       const next = "Next: tailmox tailnet policy apply, then tailmox tailnet service status";
-      const done = (outcome: string, words: string): Done => ({
+      const done = (outcome: string, message: string): Done => ({
         outcome,
         result: { outcome, service: wanted },
-        lines: [words, next],
+        lines: [message, next],
       });
       if (old?.ports.includes(PORT)) return done("nothing to do", `${name} is already defined.`);
       const title = `${old ? "change" : "define"} ${name}: port 443, one name for the web interface of all nodes`;
@@ -63,7 +63,6 @@ const defineServiceCommand = defineCommand({
 
 const DRY_RUN = "Dry run: nothing was changed.";
 
-/** Throws E_SERVICE_WAIT when the time to wait is over. */
 const statusCommand = defineCommand({
   name: "status",
   summary: "Show which nodes serve the Service, and what blocks the others.",
@@ -75,7 +74,7 @@ const statusCommand = defineCommand({
   help: HELP,
   async run(flags) {
     const { name, tag, json, wait: waitMs } = flags;
-    const plane = await openPlane(flags, (words) => console.error(plain(words)), readOnlyJournal(flags));
+    const plane = await openPlane(flags, (message) => console.error(plain(message)), readOnlyJournal(flags));
     let state = await readState(plane, name, tag);
     if (!state.ready && waitMs > 0) {
       console.error(`Waiting up to ${waitMs / 1_000} s for a node to serve ${name} (usually 5-30 s) ...`);
@@ -99,10 +98,10 @@ const removeCommand = defineCommand({
     changeTailnet("tailmox tailnet service remove", flags, async (plane, { host, screen, ask, journal }) => {
       const { name } = flags;
       const old = await plane.service(name);
-      const done = (outcome: string, words: string): Done => ({
+      const done = (outcome: string, message: string): Done => ({
         outcome,
         result: { outcome },
-        lines: [words, `On each node that advertised it, run: tailscale serve clear ${name}`],
+        lines: [message, `On each node that advertised it, run: tailscale serve clear ${name}`],
       });
       if (!old) return done("nothing to do", `${name} is not defined.`);
       const plan = {

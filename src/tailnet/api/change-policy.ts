@@ -7,12 +7,12 @@ import { parseState, stateError } from "../../host/state-file.ts";
 import { type EditOptions, editPolicy } from "../policy/edit.ts";
 import type { ControlPlane, StoredPolicy } from "./server.ts";
 
-/** How a change of the policy is shown and agreed to. */
-export interface PolicyTalk {
-  /** Shows what would change; the texts are whole policies. */
+/** Shows a change of the policy to the user, and asks for consent. */
+export interface PolicyDialog {
+  /** Shows the difference between two complete policies. */
   diff(before: string, after: string, added: readonly string[]): void;
-  note(words: string): void;
-  /** Throws E_NOT_AGREED on a no, and where nobody can be asked. */
+  note(message: string): void;
+  /** Throws E_NOT_AGREED if the user declines, or if there is no terminal to ask on. */
   agree(): Promise<unknown>;
 }
 
@@ -26,51 +26,51 @@ export type ApplyOutcome =
   | { readonly kind: "written"; readonly added: readonly string[]; readonly backup: string };
 
 /**
- * Adds what a cluster needs to the tailnet's policy: read, edit as text, show, validate, ask, save the old text, write
- * with the version that was read. If somebody else has changed it meanwhile it starts again, at most three times.
- * Throws E_POLICY_*, E_API_*.
+ * Adds what a cluster needs to the tailnet policy. It edits the text, shows and validates the result, asks, backs up
+ * the old text, and writes the new one on condition that the policy has not changed since it was read. If it has, it
+ * starts again, up to three attempts in all. Throws E_POLICY_*, E_API_*.
  */
 export async function applyPolicy(
   plane: ControlPlane,
   host: Host,
   options: ApplyOptions,
-  progress: PolicyTalk,
+  dialog: PolicyDialog,
 ): Promise<ApplyOutcome> {
   for (let attempt = 1; attempt <= 3; attempt++) {
     const stored = await plane.policy();
-    assertText(stored);
+    assertUtf8(stored);
     const { text, added } = editPolicy(stored.text, { ...options, dialect: plane.kind });
     if (text === stored.text) return { kind: "nothing to do", added };
-    await assertOurs(plane, stored.text);
-    progress.diff(stored.text, text, added);
-    noteWarnings(await plane.validatePolicy(text), progress);
+    await assertNotManagedElsewhere(plane, stored.text);
+    dialog.diff(stored.text, text, added);
+    noteWarnings(await plane.validatePolicy(text), dialog);
     if (options.dryRun) return { kind: "dry run", added };
-    await progress.agree();
-    const backup = await keepPolicy(host, options.backupDir, {
+    await dialog.agree();
+    const backup = await backUpPolicy(host, options.backupDir, {
       url: plane.url,
       before: stored.text,
       after: text,
     });
-    if (await write(plane, host, text, stored, () => forgetPolicy(host, backup))) {
+    if (await write(plane, host, text, stored, () => deleteBackup(host, backup))) {
       return { kind: "written", added, backup: backup.path };
     }
-    progress.note("Someone else changed the policy in the meantime. Starting again.");
+    dialog.note("Someone else changed the policy in the meantime. Starting again.");
   }
   throw raced();
 }
 
-function noteWarnings(warnings: readonly string[], { note }: PolicyTalk): void {
+function noteWarnings(warnings: readonly string[], { note }: PolicyDialog): void {
   if (warnings.length > 0)
     note(`The control server accepts the policy, with these warnings:\n${warnings.join("\n")}`);
 }
 
-/** Writes a policy if it is still the one that was read. If it was not written, `forget` runs. */
+/** Writes a policy if the server still has the one that was read. Returns whether it was written. */
 async function write(
   plane: ControlPlane,
   host: Host,
   text: string,
   stored: StoredPolicy,
-  forget: () => Promise<void>,
+  onNotWritten: () => Promise<void>,
 ): Promise<boolean> {
   const change = {
     what: `write the policy of the tailnet at ${plane.url}`,
@@ -78,11 +78,11 @@ async function write(
   };
   try {
     const written = await host.change(change, () => plane.writePolicy(text, stored));
-    if (!written) await forget();
+    if (!written) await onNotWritten();
     return written;
   } catch (error) {
-    // Refused is not written. With a broken connection nobody knows: the backup stays.
-    if (error instanceof UserError && error.code !== "E_API_UNREACHABLE") await forget();
+    // A refusal proves that nothing was written. A broken connection does not, so the backup stays in that case.
+    if (error instanceof UserError && error.code !== "E_API_UNREACHABLE") await onNotWritten();
     throw error;
   }
 }
@@ -94,7 +94,7 @@ function raced(): UserError {
   });
 }
 
-async function assertOurs(plane: ControlPlane, text: string): Promise<void> {
+async function assertNotManagedElsewhere(plane: ControlPlane, text: string): Promise<void> {
   const objection = await plane.policyObjection(text);
   if (objection === undefined) return;
   throw new UserError("E_POLICY_EXTERNAL", "the policy of this tailnet is managed somewhere else", {
@@ -104,7 +104,7 @@ async function assertOurs(plane: ControlPlane, text: string): Promise<void> {
 }
 
 /** Bytes that are not UTF-8 could not be written back unchanged. */
-function assertText({ text }: StoredPolicy): void {
+function assertUtf8({ text }: StoredPolicy): void {
   if (!text.includes("\uFFFD")) return;
   throw new UserError("E_POLICY_SYNTAX", "the policy contains characters that are not valid UTF-8", {
     likely: "a comment was pasted from a file with a different encoding",
@@ -114,19 +114,19 @@ function assertText({ text }: StoredPolicy): void {
 
 interface UndoOutcome {
   readonly kind: "written" | "dry run";
-  /** The file that the text came from. */
+  /** The backup file from which the policy was restored. */
   readonly backup: string;
 }
 
 /**
- * Restores the policy from before `policy apply`, unchanged to the byte. Refuses when somebody has edited it since:
- * that would be lost. Throws E_POLICY_NO_BACKUP, E_POLICY_CHANGED, E_POLICY_RACE, E_STATE_FILE, E_API_*.
+ * Restores the policy from before `policy apply`, byte for byte. It refuses if someone has edited the policy since,
+ * because those edits would be lost. Throws E_POLICY_NO_BACKUP, E_POLICY_CHANGED, E_POLICY_RACE, E_STATE_FILE, E_API_*.
  */
 export async function undoPolicy(
   plane: ControlPlane,
   host: Host,
   options: { readonly backupDir: string; readonly dryRun: boolean },
-  progress: PolicyTalk,
+  dialog: PolicyDialog,
 ): Promise<UndoOutcome> {
   const { backups, unreadable } = await policyBackups(host, options.backupDir, plane.url);
   for (let attempt = 1; attempt <= 3; attempt++) {
@@ -135,14 +135,14 @@ export async function undoPolicy(
     if (!backup) throw unreadable ?? nothingToUndo(backups, options.backupDir, plane.url);
     const old = await host.text(backup.path);
     if (old === undefined) throw nothingToUndo([], options.backupDir, plane.url);
-    progress.diff(stored.text, old, []);
-    noteWarnings(await plane.validatePolicy(old), progress);
+    dialog.diff(stored.text, old, []);
+    noteWarnings(await plane.validatePolicy(old), dialog);
     if (options.dryRun) return { kind: "dry run", backup: backup.path };
-    await progress.agree();
+    await dialog.agree();
     if (await write(plane, host, old, stored, async () => undefined)) {
       return { kind: "written", backup: backup.path };
     }
-    progress.note("Someone else changed the policy in the meantime. Starting again.");
+    dialog.note("Someone else changed the policy in the meantime. Starting again.");
   }
   throw raced();
 }
@@ -167,12 +167,12 @@ interface PolicyBackup {
   readonly path: string;
   readonly record: string;
   readonly url: string;
-  /** Digest of the text that was written instead. */
+  /** The digest of the policy that replaced it. */
   readonly after: string;
 }
 
-/** Saves a policy, with a digest of the new one, in files of mode 0600. Not in a dry run. */
-async function keepPolicy(
+/** Saves the old policy and a record with the digest of the new one, both with mode 0600. */
+async function backUpPolicy(
   host: Host,
   dir: string,
   { url, before, after }: { url: string; before: string; after: string },
@@ -195,8 +195,7 @@ async function keepPolicy(
   return backup;
 }
 
-/** Removes a backup that is not needed, since nothing was written. */
-async function forgetPolicy(host: Host, { path, record }: PolicyBackup): Promise<void> {
+async function deleteBackup(host: Host, { path, record }: PolicyBackup): Promise<void> {
   const change = { what: `remove ${path}, because the policy was not written`, undo: "not needed" };
   await host.change(change, async (writer) => {
     await writer.remove(path);
@@ -204,7 +203,7 @@ async function forgetPolicy(host: Host, { path, record }: PolicyBackup): Promise
   });
 }
 
-/** The backups of a control server, newest first. An unreadable record matters only if no other one fits. */
+/** Returns a control server's backups, newest first. An unreadable record matters only if no other one matches. */
 async function policyBackups(reader: Reader, dir: string, url: string) {
   const names = (await reader.list(dir)).filter((name) => /^policy-.*\.json$/.test(name));
   const backups: PolicyBackup[] = [];

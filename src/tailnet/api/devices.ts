@@ -2,35 +2,36 @@ import { UserError } from "../../errors.ts";
 import type { Device, Service, ServiceHost } from "./server.ts";
 
 interface PruneOptions {
-  /** Names or ids; none means what is stale. */
+  /** Names or IDs. An empty list selects the stale devices. */
   readonly wanted: readonly string[];
-  /** Addresses of members of this host's own cluster. */
-  readonly members: readonly string[];
-  /** Whether devices that are online, or members, may go as well. */
+  /** The addresses of the nodes in this host's own cluster. */
+  readonly nodeAddresses: readonly string[];
+  /** Whether a named device may be deleted although it is online or is a cluster node. */
   readonly acceptOnline: boolean;
 }
 
 /**
- * The devices that may be deleted, each with the reason. Throws E_DEVICE_NOT_FOUND for a name that no tagged device
- * has, or several have, and E_DEVICE_KEPT for one that is in use.
+ * Returns the devices to delete, each with the reason. Throws E_DEVICE_NOT_FOUND for a name that matches no tagged
+ * device or several, and E_DEVICE_KEPT for a device that is in use.
  */
 export function chooseDevices(
   tagged: readonly Device[],
-  { wanted, members, acceptOnline }: PruneOptions,
+  { wanted, nodeAddresses, acceptOnline }: PruneOptions,
   nowMs: number,
 ): readonly StaleDevice[] {
-  const isMember = ({ addresses }: Device) => addresses.some((address) => members.includes(address));
-  if (wanted.length === 0) return staleDevices(tagged, nowMs).filter(({ device }) => !isMember(device));
+  const isClusterNode = ({ addresses }: Device) =>
+    addresses.some((address) => nodeAddresses.includes(address));
+  if (wanted.length === 0) return staleDevices(tagged, nowMs).filter(({ device }) => !isClusterNode(device));
   return wanted.map((name) => {
     const device = find(tagged, name);
-    if (!acceptOnline && isMember(device))
-      throw kept(
+    if (!acceptOnline && isClusterNode(device))
+      throw inUse(
         device,
         "is a node of this cluster",
         `if it has failed permanently, run tailmox remove ${device.hostname} here first`,
       );
     if (!acceptOnline && device.online)
-      throw kept(device, "is online", `run tailscale logout on ${device.name} first`);
+      throw inUse(device, "is online", `run tailscale logout on ${device.name} first`);
     return { device, why: "named" };
   });
 }
@@ -53,7 +54,7 @@ function find(tagged: readonly Device[], name: string): Device {
       });
 }
 
-function kept({ name, id }: Device, why: string, instead: string): UserError {
+function inUse({ name, id }: Device, why: string, instead: string): UserError {
   return new UserError("E_DEVICE_KEPT", `${name} (${id}) ${why}`, {
     likely: "it is still in use, or you meant another device",
     fix: `${instead}, or delete it anyway with --accept-risk online`,
@@ -67,9 +68,9 @@ interface StaleDevice {
 }
 
 /**
- * Devices that a reinstalled host left behind: offline for an hour at least, and never seen since another device of the
- * same host name and tag was added, which is online. Less is no proof: a host that is switched off looks the same as
- * one that is gone.
+ * Finds the devices that reinstalled hosts have left behind. Such a device has been offline for at least an hour, and
+ * has not been seen since an online device with the same hostname and tag was added. Being offline is not enough,
+ * because a host that is powered off looks the same as one that no longer exists.
  */
 export function staleDevices(devices: readonly Device[], nowMs: number): readonly StaleDevice[] {
   return devices.flatMap((device) => {
@@ -93,7 +94,7 @@ export function staleDevices(devices: readonly Device[], nowMs: number): readonl
   });
 }
 
-/** Devices that share a host name, by that name. */
+/** Returns the devices that share a hostname, grouped by that name. */
 export function duplicates(devices: readonly Device[]): ReadonlyMap<string, readonly Device[]> {
   const byName = Map.groupBy(devices, ({ hostname }) => hostname);
   return new Map([...byName].filter(([, same]) => same.length > 1));
@@ -101,11 +102,11 @@ export function duplicates(devices: readonly Device[]): ReadonlyMap<string, read
 
 const HOUR_MS = 3_600_000;
 
-/** The state of a Service, host by host. */
+/** The state of a Tailscale Service on each host. */
 export interface ServiceState {
   readonly service: Service | undefined;
   readonly hosts: readonly ServiceHostState[];
-  /** At least one host answers for it. */
+  /** At least one host serves it. */
   readonly ready: boolean;
 }
 
@@ -113,7 +114,7 @@ interface ServiceHostState {
   readonly name: string;
   readonly approval: ServiceHost["approval"] | "not offered";
   readonly configured: string;
-  /** What is missing, with the fix; undefined when this host answers. */
+  /** Why this host does not serve it, and the fix. It is undefined if the host serves it. */
   readonly blocked: string | undefined;
 }
 
@@ -130,7 +131,7 @@ export function serviceState(
       name: device.name,
       approval,
       configured,
-      blocked: service && blockage(service.name, device, offer),
+      blocked: service && obstacleOf(service.name, device, offer),
     };
   });
   const untagged = offers.filter(({ device: id }) => !tagged.some((device) => device.id === id));
@@ -149,7 +150,7 @@ export function serviceState(
   };
 }
 
-function blockage(service: string, device: Device, offer: ServiceHost | undefined): string | undefined {
+function obstacleOf(service: string, device: Device, offer: ServiceHost | undefined): string | undefined {
   if (isOlder(device.version, 1, 86))
     return `Tailscale ${device.version} is too old for Services; update it to 1.86 or later`;
   if (!device.online) return "it is offline";
@@ -158,7 +159,8 @@ function blockage(service: string, device: Device, offer: ServiceHost | undefine
   if (offer.approval === "not-approved") {
     return "it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply";
   }
-  // Approved later than offered, a daemon sometimes misses it (docs/facts/tailscale.md#services).
+  // tailscaled sometimes misses an approval that comes after it has advertised the Service
+  // (docs/facts/tailscale.md#services).
   if (offer.configured !== "ready")
     return `it is not ready (${offer.configured}). On that node, run: tailscale serve clear ${service}; ${serve}`;
   return undefined;

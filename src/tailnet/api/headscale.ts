@@ -2,12 +2,12 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { line, parseJson } from "../../host/json.ts";
-import { type Api, refusalWords } from "./http.ts";
+import { type Api, formatRefusal } from "./http.ts";
 import type { ControlPlane, Device } from "./server.ts";
 
 /**
- * headscale by its API v1, which 0.29 and later have. Source: docs/facts/tailscale.md#headscale and headscale's own
- * definition.
+ * Implements the control plane with Headscale's API v1, which exists in 0.29 and later. Sources:
+ * docs/facts/tailscale.md#headscale, and Headscale's API definition.
  */
 export function headscaleControl(api: Api): ControlPlane {
   const scope = "a Headscale API key (headscale apikeys create)";
@@ -22,7 +22,7 @@ export function headscaleControl(api: Api): ControlPlane {
     if (answer.status === 200 && parsed.success)
       return { text: parsed.data.policy, version: parsed.data.policy };
     throw new UserError("E_API_NOT_FOUND", "Headscale has no policy that can be read through its API", {
-      likely: `${refusalWords(answer.text)}; without a policy, Headscale allows all traffic`,
+      likely: `${formatRefusal(answer.text)}; without a policy, Headscale allows all traffic`,
       fix: "run tailmox tailnet policy print --for headscale > FILE; then, on the Headscale server: headscale policy set -f FILE",
     });
   };
@@ -43,7 +43,8 @@ export function headscaleControl(api: Api): ControlPlane {
       return [];
     },
     async writePolicy(text, { version }) {
-      // headscale has no If-Match: reading again makes a lost change unlikely, but not impossible.
+      // Headscale has no If-Match. Reading again makes it unlikely, but not impossible, that another change is
+      // overwritten.
       if ((await read()).version !== version) return false;
       const request = { ...json("PUT", { policy: text }), path: "/api/v1/policy", scope };
       const answer = await api.request({ ...request, expect: [400, 500] });
@@ -84,7 +85,7 @@ function noServices(): never {
 
 function policyRefused(text: string): UserError {
   return new UserError("E_POLICY_REFUSED", "Headscale rejected the policy", {
-    likely: refusalWords(text) || "it gave no reason",
+    likely: formatRefusal(text) || "it gave no reason",
     fix: "nothing was written; look for the error with tailmox tailnet policy check --remote",
   });
 }
@@ -117,7 +118,7 @@ const nodeJson = z.object({
 
 const nodesJson = z.object({ nodes: z.array(nodeJson).default([]) });
 
-/** headscale does not know the version of a client. */
+/** Headscale does not report a client's version. */
 function deviceOf(node: z.infer<typeof nodeJson>): Device {
   return {
     id: String(node.id),

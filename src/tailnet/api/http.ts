@@ -10,13 +10,13 @@ import { isPrivate } from "../../ip.ts";
 /** One request to a control server's API. */
 interface ApiRequest {
   readonly method: "GET" | "POST" | "PUT" | "DELETE";
-  /** From the root: "/api/v2/tailnet/-/acl". */
+  /** An absolute path, such as "/api/v2/tailnet/-/acl". */
   readonly path: string;
   readonly headers?: Readonly<Record<string, string>>;
   readonly body?: string;
-  /** The scope that an OAuth client needs for it; in the error for a 403. */
+  /** The scope that an OAuth client needs for this request. The error for a 403 names it. */
   readonly scope: string;
-  /** Status codes that are answers and not failures, 2xx besides. */
+  /** The status codes, besides 2xx, that the caller handles itself. */
   readonly expect?: readonly number[];
 }
 
@@ -28,32 +28,32 @@ interface ApiAnswer {
 
 export interface Api {
   readonly url: string;
-  /** Throws E_API_* with the scope named. */
+  /** Throws E_API_*. */
   request(request: ApiRequest): Promise<ApiAnswer>;
-  /** As `request`, with the answer parsed; throws E_API_ANSWER for another form. */
+  /** Sends a request and parses the response. Throws E_API_ANSWER if it does not match the schema. */
   json<T extends z.ZodType>(schema: T, request: ApiRequest): Promise<z.output<T>>;
 }
 
 export interface ApiOptions {
-  /** Longest wait that a 429 may ask for, in ms. Default 30000. */
+  /** The longest Retry-After that is honoured. The default is 30 s. */
   readonly maxWaitMs?: number;
-  /** Bound of each request, in ms. Default 20000. */
+  /** The timeout of each request. The default is 20 s. */
   readonly timeoutMs?: number;
-  readonly tell?: (words: string) => void;
-  /** Gets a line for every answer. */
+  readonly onRetry?: (message: string) => void;
+  /** Receives an entry for every response. */
   readonly journal?: Journal;
 }
 
 /**
- * Opens the API of a control server. After a 429 it waits as long as Retry-After says, at most twice and no longer than
- * `maxWaitMs`; 5xx and broken connections are tried again only where that cannot do something twice
- * (docs/facts/tailscale.md#control-api). Throws E_API_PLAIN when the credential would be sent unencrypted.
+ * Opens the API of a control server. After a 429, it waits for as long as Retry-After says, at most twice and no longer
+ * than `maxWaitMs`. After a 5xx or a broken connection, it repeats only requests that cannot take effect twice
+ * (docs/facts/tailscale.md#control-api). Throws E_API_PLAIN if the credential would be sent unencrypted.
  */
 export function openApi(url: string, credential: Credential, options: ApiOptions = {}): Api {
-  // Tailscale's own documents give the address with the version behind it.
+  // Tailscale's documentation gives the URL with the API version at its end.
   const base = url.replace(/(?:\/api\/v\d+)?\/*$/, "");
   assertSafe(base);
-  const { maxWaitMs = 30_000, timeoutMs = 20_000, tell = () => undefined, journal = noJournal } = options;
+  const { maxWaitMs = 30_000, timeoutMs = 20_000, onRetry = () => undefined, journal = noJournal } = options;
   let token = credential.kind === "token" ? credential.token : undefined;
 
   const send = async ({ method, path, headers, body }: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
@@ -66,7 +66,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
         redirect: "error",
         signal: AbortSignal.timeout(timeoutMs),
       });
-      // Bytes, not text(): the policy's byte order mark is a part of it.
+      // text() would drop a byte order mark, which is part of the policy.
       const bytes = await answer.arrayBuffer();
       const ms = Math.round(clock.monotonic() - started);
       journal.write({ event: "request", method, path, status: answer.status, ms });
@@ -76,19 +76,19 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
     }
   };
 
-  const insist = async (request: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
+  const sendWithRetries = async (request: Omit<ApiRequest, "scope">): Promise<ApiAnswer> => {
     const mayRepeat = request.method !== "POST";
     for (let attempt = 0; ; attempt++) {
       const answer = await send(request).catch((error: unknown) => {
         // After a timeout there is no point in waiting again.
-        if (mayRepeat && attempt < 2 && !isSilence(error)) return undefined;
+        if (mayRepeat && attempt < 2 && !hasTimedOut(error)) return undefined;
         throw error;
       });
       if (answer?.status !== 429 && answer && (answer.status < 500 || !mayRepeat || attempt >= 2))
         return answer;
-      const waitMs = waitOf(answer, attempt);
+      const waitMs = retryDelayMs(answer, attempt);
       if (answer?.status === 429 && (attempt >= 2 || waitMs > maxWaitMs)) throw busy(base, waitMs, maxWaitMs);
-      tell(`Retrying the request to ${new URL(base).host} in ${(waitMs / 1000).toFixed(1)} s`);
+      onRetry(`Retrying the request to ${new URL(base).host} in ${(waitMs / 1000).toFixed(1)} s`);
       await clock.sleep(waitMs);
     }
   };
@@ -101,7 +101,7 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
       client_secret: clientSecret,
       grant_type: "client_credentials",
     });
-    const answer = await insist({
+    const answer = await sendWithRetries({
       method: "POST",
       path: "/api/v2/oauth/token",
       headers: { "Content-Type": "application/x-www-form-urlencoded" },
@@ -118,9 +118,9 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
     for (let attempt = 0; ; attempt++) {
       const bearer = await authorize();
       const headers = { Authorization: `Bearer ${bearer}`, ...rest.headers };
-      const answer = await insist({ ...rest, headers });
+      const answer = await sendWithRetries({ ...rest, headers });
       if ((answer.status >= 200 && answer.status < 300) || expect.includes(answer.status)) return answer;
-      // An OAuth token is valid for an hour: one that expired meanwhile is replaced once.
+      // An OAuth token is valid for an hour, so one that has expired in the meantime is replaced once.
       if (answer.status === 401 && credential.kind === "oauth" && attempt === 0) token = undefined;
       else throw failureOf(answer, scope, base);
     }
@@ -149,8 +149,8 @@ const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
 
 const tokenJson = z.object({ access_token: z.string().min(1) });
 
-/** How long a 429 asks to wait, in seconds or as a date; without it, and for 5xx, 1, 2, 4 s with jitter. */
-function waitOf(answer: ApiAnswer | undefined, attempt: number): number {
+/** Retry-After is a number of seconds or a date. Without it, the delays are 1, 2 and 4 s, with jitter. */
+function retryDelayMs(answer: ApiAnswer | undefined, attempt: number): number {
   const asked = answer?.headers.get("Retry-After") ?? "";
   if (/^\d+$/.test(asked)) return Number(asked) * 1_000;
   const date = Date.parse(asked);
@@ -160,8 +160,8 @@ function waitOf(answer: ApiAnswer | undefined, attempt: number): number {
 
 function assertSafe(url: string): void {
   const { protocol, hostname } = parseUrl(url);
-  const isNear = hostname === "localhost" || hostname === "[::1]" || isPrivate(hostname);
-  if (protocol === "https:" || (protocol === "http:" && isNear)) return;
+  const isLocal = hostname === "localhost" || hostname === "[::1]" || isPrivate(hostname);
+  if (protocol === "https:" || (protocol === "http:" && isLocal)) return;
   throw new UserError("E_API_PLAIN", `the credential would be sent unencrypted to ${url}`, {
     likely: "the URL uses plain HTTP with a public address",
     fix: "use an https:// URL or a private address",
@@ -180,7 +180,7 @@ function parseUrl(url: string): URL {
   }
 }
 
-function isSilence(error: unknown): boolean {
+function hasTimedOut(error: unknown): boolean {
   return error instanceof UserError && isTimeout(error.cause);
 }
 
@@ -208,9 +208,9 @@ function busy(base: string, waitMs: number, maxWaitMs: number): UserError {
 }
 
 /**
- * What a control server says when it refuses; `data` names the policy tests that failed
- * (docs/facts/tailscale.md#control-api). headscale says it in `message`, from 0.30 on in `detail` and `errors`
- * (docs/facts/tailscale.md#headscale).
+ * The body of a control server's refusal. `data` names the policy tests that failed
+ * (docs/facts/tailscale.md#control-api). Headscale gives its reason in `message`, and since 0.30 in `detail` and
+ * `errors` (docs/facts/tailscale.md#headscale).
  */
 const failureJson = z.object({
   message: z.string().default(""),
@@ -228,8 +228,8 @@ const failureJson = z.object({
 });
 
 /**
- * What the server says of a policy that it takes: its answer has a `message` then, too, and only warnings. Undefined
- * where it refuses.
+ * Returns the warnings about a policy that the server accepts, or undefined if it rejects the policy. A response with
+ * only warnings has a `message` as well, so that field does not prove a rejection.
  */
 export function warningsOnly(text: string): string[] | undefined {
   const parsed = failureJson.safeParse(parseJson(text === "" ? "{}" : text));
@@ -237,25 +237,25 @@ export function warningsOnly(text: string): string[] | undefined {
   const { message, data } = parsed.data;
   const of = data ?? [];
   if (of.some(({ errors }) => errors?.length)) return undefined;
-  const warnings = of.flatMap(({ user, warnings: words }) => (words ?? []).map((one) => `${user}: ${one}`));
+  const warnings = of.flatMap(({ user, warnings: own }) => (own ?? []).map((one) => `${user}: ${one}`));
   return message === "" || warnings.length > 0 ? warnings : undefined;
 }
 
 /** The message of a refusal, with a line for each failed test. */
-export function refusalWords(text: string): string {
+export function formatRefusal(text: string): string {
   const parsed = failureJson.safeParse(parseJson(text));
   if (!parsed.success) return text.trim().slice(0, 300);
   const { message, detail, errors: reasons, data } = parsed.data;
   const tests = (data ?? []).flatMap(({ user, errors, warnings }) =>
-    [...(errors ?? []), ...(warnings ?? [])].map((words) => `${user}: ${words}`),
+    [...(errors ?? []), ...(warnings ?? [])].map((one) => `${user}: ${one}`),
   );
-  const said = [message, detail, ...(reasons ?? []).map((reason) => reason.message), ...tests];
-  return said.filter((words) => words !== "").join("\n");
+  const parts = [message, detail, ...(reasons ?? []).map((reason) => reason.message), ...tests];
+  return parts.filter((message) => message !== "").join("\n");
 }
 
-/** A refusal as an error for people. `scope` is what the credential needs for what was asked. */
+/** Turns a refusal into an error for the user. `scope` is the permission that the request needs. */
 function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
-  const words = refusalWords(answer.text) || `status ${answer.status}`;
+  const message = formatRefusal(answer.text) || `status ${answer.status}`;
   const known = KNOWN[answer.status];
   if (!known) {
     const busy = answer.status >= 500;
@@ -263,7 +263,7 @@ function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
       busy ? "E_API_BUSY" : "E_API_ANSWER",
       `${base} refused the request (${answer.status})`,
       {
-        likely: words,
+        likely: message,
         fix: busy
           ? "the server has a problem; try again later"
           : "correct the problem in the server's message above",
@@ -271,7 +271,7 @@ function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
     );
   }
   const [code, what, fix] = known;
-  return new UserError(code, `${what(scope, base)} (${answer.status})`, { likely: words, fix: fix(scope) });
+  return new UserError(code, `${what(scope, base)} (${answer.status})`, { likely: message, fix: fix(scope) });
 }
 
 type Known = readonly [ErrorCode, (scope: string, base: string) => string, (scope: string) => string];
@@ -298,15 +298,15 @@ const KNOWN: Readonly<Record<number, Known>> = {
   ],
 };
 
-/** The credential of an administrator at a control server. */
+/** An administrator's credential for a control server. */
 export type Credential =
   | { readonly kind: "token"; readonly token: string }
   | { readonly kind: "oauth"; readonly clientId: string; readonly clientSecret: string };
 
 /**
- * Reads a credential from a file or the terminal: an API token, or an OAuth client as its secret alone or as two lines,
- * id and secret. Throws E_API_CREDENTIALS; no message contains the text itself. Source:
- * docs/facts/tailscale.md#tags-and-keys, docs/facts/tailscale.md#control-api.
+ * Parses a credential: an API token, an OAuth client secret, or a client ID and its secret on two lines. Throws
+ * E_API_CREDENTIALS, whose message never contains the text. Sources: docs/facts/tailscale.md#tags-and-keys,
+ * docs/facts/tailscale.md#control-api.
  */
 export function parseCredential(text: string): Credential {
   const lines = keyLines(text);
@@ -321,7 +321,7 @@ export function parseCredential(text: string): Credential {
   if (/\s/.test(first)) throw unknownForm("it contains whitespace");
   if (/^(?:tskey|hskey)-auth-/.test(first))
     throw unknownForm("it is an auth key, which logs hosts in but gives no access to the API");
-  // The client's id is a part of its secret.
+  // The secret contains the client's ID.
   const [, id] = /^(?:tskey|hskey)-client-([^-]+)-/.exec(first) ?? [];
   if (id !== undefined) return { kind: "oauth", clientId: id, clientSecret: first };
   return { kind: "token", token: first };

@@ -5,12 +5,12 @@ import { type ApiOptions, type Credential, openApi, unreachable } from "./http.t
 import type { ControlPlane } from "./server.ts";
 import { hostedControl } from "./tailscale.ts";
 
-/** Where Tailscale's own API is. */
+/** The URL of Tailscale's hosted API. */
 export const HOSTED_API = "https://api.tailscale.com";
 
 /**
- * Opens the API of a control server, and finds out which it is by asking for what only headscale answers without
- * a key. Throws E_API_UNREACHABLE, E_API_PLAIN, and E_API_CREDENTIALS for a key that would go to the wrong one.
+ * Opens the API of a control server, and detects whether it is Tailscale or Headscale. Throws E_API_UNREACHABLE,
+ * E_API_PLAIN, and E_API_CREDENTIALS if a Headscale key would be sent to Tailscale.
  */
 export async function openControlPlane(
   url: string,
@@ -28,7 +28,7 @@ export async function openControlPlane(
   return (await isHeadscale(api.url)) ? headscaleControl(api) : hostedControl(api);
 }
 
-/** headscale has /health; the hosted service does not. No credential is sent. Throws E_API_UNREACHABLE. */
+/** Only Headscale has /health. No credential is sent with this request. Throws E_API_UNREACHABLE. */
 async function isHeadscale(base: string): Promise<boolean> {
   if (base === HOSTED_API) return false;
   const options = { signal: AbortSignal.timeout(10_000), redirect: "error" } as const;

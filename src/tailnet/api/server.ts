@@ -1,23 +1,26 @@
 import type { Dialect } from "../policy/text.ts";
 
-/** The control server of a tailnet, as far as tailmox asks it. What it cannot do throws E_NO_SUCH_FEATURE. */
+/** The operations that tailmox needs from a tailnet's control server. An unsupported one throws E_NO_SUCH_FEATURE. */
 export interface ControlPlane {
   readonly kind: Dialect;
   readonly url: string;
   policy(): Promise<StoredPolicy>;
-  /** Why a policy must not be written here; undefined when it may (docs/facts/tailscale.md#policy-by-api). */
+  /**
+   * Returns why the policy must not be written through the API, or undefined if it may
+   * (docs/facts/tailscale.md#policy-by-api).
+   */
   policyObjection(text: string): Promise<string | undefined>;
-  /** Gives what the server warns of. Throws E_POLICY_REFUSED with its message. Changes nothing. */
+  /** Returns the server's warnings, and changes nothing. Throws E_POLICY_REFUSED with the server's message. */
   validatePolicy(text: string): Promise<readonly string[]>;
-  /** false: somebody else was faster, nothing was written. Throws E_POLICY_REFUSED. */
-  writePolicy(text: string, instead: StoredPolicy): Promise<boolean>;
+  /** Returns false, and writes nothing, if someone else has changed the policy first. Throws E_POLICY_REFUSED. */
+  writePolicy(text: string, replacing: StoredPolicy): Promise<boolean>;
   createKey(wanted: KeyWanted): Promise<NewKey>;
   revokeKey(id: string): Promise<void>;
   devices(): Promise<readonly Device[]>;
-  /** A device that is gone already counts as deleted. */
+  /** A device that no longer exists counts as deleted. */
   deleteDevice(id: string): Promise<void>;
   service(name: string): Promise<Service | undefined>;
-  /** The Service's hosts with what each is missing. */
+  /** Returns the hosts that advertise the Service, with the state of each. */
   serviceHosts(name: string): Promise<readonly ServiceHost[]>;
   putService(service: Service): Promise<void>;
   deleteService(name: string): Promise<void>;
@@ -25,7 +28,7 @@ export interface ControlPlane {
 
 export interface StoredPolicy {
   readonly text: string;
-  /** What the server must still have for a write to happen. */
+  /** A write succeeds only while the server still has this version. */
   readonly version: string;
 }
 
@@ -39,27 +42,27 @@ interface KeyWanted {
 interface NewKey {
   readonly id: string;
   readonly key: string;
-  /** RFC 3339. */
+  /** A time in RFC 3339 format. */
   readonly expires: string;
 }
 
 export interface Device {
   readonly id: string;
-  /** What its operating system calls it: not unique. */
+  /** The hostname that its operating system reports, which need not be unique. */
   readonly hostname: string;
-  /** First label of its DNS name: unique. */
+  /** The first label of its DNS name, which is unique in the tailnet. */
   readonly name: string;
   readonly addresses: readonly string[];
   readonly tags: readonly string[];
   readonly version: string;
   readonly online: boolean;
-  /** RFC 3339; undefined when it was never seen, or is online. */
+  /** A time in RFC 3339 format. It is undefined if the device is online or was never seen. */
   readonly lastSeen: string | undefined;
   readonly created: string;
-  /** RFC 3339; undefined when its key does not expire. */
+  /** A time in RFC 3339 format. It is undefined if the node key does not expire. */
   readonly keyExpires: string | undefined;
   readonly authorized: boolean;
-  /** Of another tailnet, shared into this one. */
+  /** The device belongs to another tailnet, and is shared with this one. */
   readonly external: boolean;
 }
 
@@ -72,9 +75,9 @@ export interface Service {
 }
 
 export interface ServiceHost {
-  /** The device's id. */
+  /** The device's ID. */
   readonly device: string;
   readonly approval: "not-approved" | "approved:auto" | "approved:manual" | "unknown";
-  /** "ready", or what is missing, in the server's own terms. */
+  /** Either "ready" or the server's own description of what is missing. */
   readonly configured: string;
 }

@@ -2,10 +2,10 @@ import { z } from "zod";
 
 import { UserError } from "../../errors.ts";
 import { line, parseJson } from "../../host/json.ts";
-import { type Api, refusalWords, warningsOnly } from "./http.ts";
+import { type Api, formatRefusal, warningsOnly } from "./http.ts";
 import type { ControlPlane, Device, Service, ServiceHost } from "./server.ts";
 
-/** Tailscale's control API v2. Source: docs/facts/tailscale.md#control-api. */
+/** Implements the control plane with Tailscale's API v2. Source: docs/facts/tailscale.md#control-api. */
 export function hostedControl(api: Api): ControlPlane {
   return {
     kind: "hosted",
@@ -38,7 +38,7 @@ export function hostedControl(api: Api): ControlPlane {
     async validatePolicy(text) {
       const path = `${TAILNET}/acl/validate`;
       const answer = await api.request({ ...hujson(text), path, expect: [400] });
-      // 200 is the answer to a policy that fails as well: the body decides (docs/facts/tailscale.md#policy-by-api).
+      // A policy that fails validation also gets a 200, so the body decides (docs/facts/tailscale.md#policy-by-api).
       const warnings = answer.status === 400 ? undefined : warningsOnly(answer.text);
       if (!warnings) throw policyRefused(answer.text);
       return warnings;
@@ -103,10 +103,10 @@ export function hostedControl(api: Api): ControlPlane {
   };
 }
 
-/** "-" is the tailnet of the credential. */
+/** "-" stands for the tailnet to which the credential belongs. */
 const TAILNET = "/api/v2/tailnet/-";
 
-/** By the comment that Tailscale's own GitOps guides put at the top of a policy. */
+/** Recognises the comment that Tailscale's GitOps guides put at the top of a policy. */
 export function saysManagedElsewhere(text: string): boolean {
   return text.split("\n").some((line) => {
     const comment = line.includes("//") ? line.slice(line.indexOf("//")) : "";
@@ -130,7 +130,7 @@ function hujson(text: string) {
 
 function policyRefused(text: string): UserError {
   return new UserError("E_POLICY_REFUSED", "the control server rejected the policy", {
-    likely: refusalWords(text) || "it gave no reason",
+    likely: formatRefusal(text) || "it gave no reason",
     fix: "nothing was written; run tailmox tailnet policy check --remote, and review the tests in the policy",
   });
 }

@@ -1,7 +1,10 @@
 import { UserError } from "../../errors.ts";
 import type { Prefs, TailnetFacts, TailnetStatus } from "./tailnet.ts";
 
-/** Throws where Tailscale on this host cannot carry a cluster. Source: docs/facts/tailscale.md#settings-that-hurt. */
+/**
+ * Throws if Tailscale's state on this host is unsuitable for a cluster. Source:
+ * docs/facts/tailscale.md#settings-that-hurt.
+ */
 export function assertFit(
   facts: TailnetFacts,
   { tag, loginServer }: { tag: string; loginServer: string | undefined },
@@ -18,7 +21,7 @@ export function assertFit(
     throw unfit(
       `Tailscale is in the state ${status.state}${address === undefined ? ", without an IPv4 address" : ""}`,
       status.health[0] ?? NO_REASON,
-      LOOK,
+      CHECK_STATUS,
     );
   }
   if (loginServer !== undefined && !sameServer(prefs.loginServer, loginServer)) {
@@ -30,23 +33,27 @@ export function assertFit(
     throw unfit(
       "Tailscale is running without a network interface",
       "it uses userspace networking, which corosync cannot use",
-      TUN,
+      ENABLE_TUN,
     );
   }
   const locked = status.health.find((text) => text.includes("locked out"));
-  if (locked !== undefined) throw unfit("this host is locked out of the tailnet", locked, LOCK);
+  if (locked !== undefined) throw unfit("this host is locked out of the tailnet", locked, SIGN_HOST);
   if (!tags.includes(tag)) throw notTagged(tag, tags);
   if (keyExpiry !== undefined) {
-    throw unfit(`this host's node key expires on ${keyExpiry.slice(0, 10)}`, "key expiry is enabled", EXPIRY);
+    throw unfit(
+      `this host's node key expires on ${keyExpiry.slice(0, 10)}`,
+      "key expiry is enabled",
+      DISABLE_EXPIRY,
+    );
   }
   return { status, prefs, address };
 }
 
 const NO_REASON = "Tailscale gives no reason";
-const LOOK = "check tailscale status";
-const TUN = "remove --tun=userspace-networking from /etc/default/tailscaled, then restart tailscaled";
-const LOCK = "sign this host on a signing node: tailscale lock sign";
-const EXPIRY =
+const CHECK_STATUS = "check tailscale status";
+const ENABLE_TUN = "remove --tun=userspace-networking from /etc/default/tailscaled, then restart tailscaled";
+const SIGN_HOST = "sign this host on a signing node: tailscale lock sign";
+const DISABLE_EXPIRY =
   "disable key expiry for this device in the admin console; tagged devices have no expiry by default";
 
 function unfit(what: string, likely: string, fix: string): UserError {

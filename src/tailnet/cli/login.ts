@@ -9,11 +9,11 @@ export type LoginAnswer =
   | { readonly kind: "nobody came"; readonly waitingFor: WaitingFor }
   | { readonly kind: "failed"; readonly words: string };
 
-/** What a login still waits for when the time is over. */
+/** What a login was still waiting for when it timed out. */
 export type WaitingFor = "login" | "approval" | "control server";
 
 /**
- * Tells apart the ways in which a login fails. Source: docs/facts/tailscale.md#login,
+ * Distinguishes the ways in which a login fails. Sources: docs/facts/tailscale.md#login,
  * docs/facts/tailscale.md#tags-and-keys.
  */
 export function readLoginAnswer(exitCode: number | null, stderr: string): LoginAnswer {
@@ -28,8 +28,8 @@ export function readLoginAnswer(exitCode: number | null, stderr: string): LoginA
 }
 
 /**
- * Why this key must not be used, undefined when it may. An OAuth secret makes an ephemeral node unless told
- * otherwise: the host would be deleted from the tailnet whenever it is off (docs/facts/tailscale.md#tags-and-keys).
+ * Returns why an auth key must not be used, or undefined if it may. By default, an OAuth secret creates an ephemeral
+ * device, which is deleted from the tailnet whenever the host is off (docs/facts/tailscale.md#tags-and-keys).
  */
 export function keyObjection(key: string, loginServer: string | undefined): string | undefined {
   if (key === "") return "the key is empty";
@@ -46,46 +46,49 @@ export function keyObjection(key: string, loginServer: string | undefined): stri
 }
 
 /**
- * The settings that somebody made before, as flags, when `tailscale up` refused because they were missing: it prints
- * the whole command, ours first. None when it refused for another reason. Source:
+ * `tailscale up` refuses unless its flags repeat all existing settings, and prints the complete command. This returns
+ * the flags of that command that were not `given`, or none if it refused for another reason. Source:
  * docs/facts/tailscale.md#all-settings-or-none.
  */
 export function unmentionedFlags(stderr: string, given: readonly string[]): string[] {
   if (!stderr.includes("requires mentioning all")) return [];
   const command = /^\ttailscale up (.+)$/m.exec(stderr)?.[1] ?? "";
   const names = new Set(given.map(flagName));
-  return shellWords(command).filter((word) => word.startsWith("--") && !names.has(flagName(word)));
+  return splitArguments(command).filter((arg) => arg.startsWith("--") && !names.has(flagName(arg)));
 }
 
-/** Where an administrator approves hosts; the client itself names this page (ipn.Prefs.AdminPageURL). */
+/**
+ * Returns the page on which an administrator approves devices. The client derives it in the same way
+ * (ipn.Prefs.AdminPageURL).
+ */
 export function adminPage(loginServer: string | undefined): string {
-  const vendors =
+  const isHosted =
     loginServer === undefined || /^https:\/\/(?:controlplane|login)\.tailscale\.com\/?$/.test(loginServer);
-  return `${vendors ? "https://login.tailscale.com" : loginServer.replace(/\/+$/, "")}/admin`;
+  return `${isHosted ? "https://login.tailscale.com" : loginServer.replace(/\/+$/, "")}/admin`;
 }
 
 function flagName(flag: string): string {
   return flag.split("=")[0] ?? flag;
 }
 
-/** Words as a POSIX shell would part them; the client quotes with single quotes and backslashes. */
-function shellWords(line: string): string[] {
-  const words = line.match(/(?:'[^']*'|\\.|[^\s'\\])+/g) ?? [];
-  return words.map((word) =>
-    word.replace(
+/** Splits a command line as a POSIX shell would. The client quotes only with single quotes and backslashes. */
+function splitArguments(line: string): string[] {
+  const args = line.match(/(?:'[^']*'|\\.|[^\s'\\])+/g) ?? [];
+  return args.map((arg) =>
+    arg.replace(
       /'([^']*)'|\\(.)/g,
       (_, quoted: string | undefined, escaped: string | undefined) => quoted ?? escaped ?? "",
     ),
   );
 }
 
-/** The vendor's package repository for a Debian release. Source: docs/facts/tailscale.md#installation. */
+/** The files that configure Tailscale's package repository. Source: docs/facts/tailscale.md#installation. */
 export const KEYRING_PATH = "/usr/share/keyrings/tailscale-archive-keyring.gpg";
 export const LIST_PATH = "/etc/apt/sources.list.d/tailscale.list";
 
 export type Codename = "bookworm" | "trixie";
 
-/** The list file: one line, by the name and in the form that the vendor's own updater recognises. */
+/** Returns the apt source in the form that Tailscale's own updater recognises. */
 export function sourcesList(codename: Codename): string {
   return [
     `# Tailscale packages for debian ${codename}`,
@@ -94,7 +97,7 @@ export function sourcesList(codename: Codename): string {
   ].join("\n");
 }
 
-/** Fetches the repository's signing key. Throws E_TAILSCALE_INSTALL. Bounded to 20 s. */
+/** Fetches the repository's signing key, with a timeout of 20 s. Throws E_TAILSCALE_INSTALL. */
 export async function fetchKeyring(codename: Codename): Promise<Uint8Array> {
   const url = `${REPOSITORY}/${codename}.noarmor.gpg`;
   const answer = await trustedFetch(url, { signal: AbortSignal.timeout(20_000) }).catch((cause: unknown) => {
@@ -102,7 +105,7 @@ export async function fetchKeyring(codename: Codename): Promise<Uint8Array> {
   });
   if (!answer.ok) throw failed(url, `the server answered ${answer.status} ${answer.statusText}`);
   const key = new Uint8Array(await answer.arrayBuffer());
-  // An OpenPGP packet has its highest bit set: a captive portal's page has not.
+  // The first byte of an OpenPGP packet has its highest bit set, unlike that of a captive portal's page.
   if (key.length < 100 || ((key[0] ?? 0) & 0x80) === 0)
     throw failed(url, "the response is not a signing key");
   return key;

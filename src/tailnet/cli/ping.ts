@@ -8,27 +8,27 @@ interface Pong {
 }
 
 /**
- * Pings between the daemons until the path is direct, at most `count` times: an unused path starts with a relay, and
- * would be measured wrongly. Says nothing about policy or firewalls.
+ * Sends up to `count` pings between the two tailscaled daemons, until the path is direct. An idle path starts out on a
+ * DERP relay, which would distort a measurement. These pings bypass the policy and the firewalls.
  */
 export async function wakePath(reader: Reader, address: string, count: number): Promise<readonly Pong[]> {
   const argv = ["tailscale", "ping", "-c", String(count), "--timeout=2s", address] as const;
-  // Exit 1 with pongs means "relayed": the lines decide, not the code (docs/facts/tailscale.md#ping).
+  // A relayed path prints pongs and exits with 1, so the exit status is ignored (docs/facts/tailscale.md#ping).
   const result = await reader.run(argv, { timeoutMs: count * 3_000 + 2_000 });
   return parsePongs(result.stdout);
 }
 
 /**
- * Waits until the tunnel to a host carries packets both ways, for 6 s at most: usually one round trip. When two hosts
- * start WireGuard's handshake at the same moment it can fail, and is repeated only after 5 s; what was sent meanwhile
- * must not count as lost.
+ * Waits up to 6 s, and usually one round trip, until the tunnel to a host carries packets in both directions. If two
+ * hosts start WireGuard's handshake at the same moment, it can fail and is repeated only after 5 s. Packets sent in
+ * that time must not count as packet loss.
  */
 export async function wakeTunnel(reader: Reader, address: string): Promise<void> {
   const argv = ["tailscale", "ping", "--tsmp", "-c", "6", "--timeout=1s", address] as const;
   await reader.run(argv, { timeoutMs: 9_000 });
 }
 
-/** Reads the lines of `tailscale ping`. Source: docs/facts/tailscale.md#ping. */
+/** Parses the output of `tailscale ping`. Source: docs/facts/tailscale.md#ping. */
 export function parsePongs(text: string): Pong[] {
   return [...text.matchAll(/^pong from .* via (\S+) in (\S{1,30})$/gm)].flatMap(([, via = "", took = ""]) => {
     const ms = parseGoDuration(took);
@@ -44,7 +44,7 @@ function parseVia(via: string): Path {
   return { kind: "direct", via };
 }
 
-/** Milliseconds of a Go duration such as 12ms, 1.203s or 1m3s. */
+/** Converts a Go duration, such as 12ms, 1.203s or 1m3s, to milliseconds. */
 function parseGoDuration(text: string): number | undefined {
   if (!/^(?:\d+(?:\.\d+)?(?:ms|µs|s|m))+$/.test(text)) return undefined;
   const units: Record<string, number> = { m: 60_000, s: 1_000, ms: 1, µs: 0.001 };

@@ -4,15 +4,18 @@ import { parseJson } from "../../host/json.ts";
 /** What uses port 443 of this host's tailnet name, as far as tailscaled knows. */
 export type Port443 =
   | { readonly kind: "free" }
-  /** The Proxmox web page, and nothing else. */
+  /** The port serves only the Proxmox web interface. */
   | { readonly kind: "web page" }
   | { readonly kind: "foreign"; readonly words: string };
 
-/** Where `tailscale serve` sends the web page: pveproxy has TLS with a certificate of its own authority. */
+/**
+ * The backend of `tailscale serve`. It is "insecure" because pveproxy's certificate comes from the cluster's own CA.
+ */
 export const WEB_TARGET = "https+insecure://127.0.0.1:8006";
 
 /**
- * Reads `tailscale serve status --json`; undefined when it is something else. Source: docs/facts/tailscale.md#serve.
+ * Parses `tailscale serve status --json`, and returns undefined for any other text. Source:
+ * docs/facts/tailscale.md#serve.
  */
 export function readPort443(text: string, dnsName: string): Port443 | undefined {
   const parsed = serveJson.safeParse(parseJson(text));
@@ -36,7 +39,8 @@ export function readPort443(text: string, dnsName: string): Port443 | undefined 
     const what = to.Proxy || to.Path || "static text";
     return { kind: "foreign", words: `tailscale serve already serves ${what} at ${path}` };
   }
-  // Handlers are kept by name and port: after a rename those of the old name are left (docs/facts/tailscale.md#serve).
+  // Handlers are stored by name and port, so those of the old name remain after a rename
+  // (docs/facts/tailscale.md#serve).
   return handlers["/"] ? { kind: "web page" } : { kind: "free" };
 }
 
@@ -64,19 +68,19 @@ const serveJson = z.object({
 
 /** A Tailscale Service and its name in the tailnet. */
 export interface ServiceName {
-  /** "svc:tailmox". */
+  /** For example "svc:tailmox". */
   readonly service: string;
-  /** "tailmox.tail1234.ts.net". */
+  /** For example "tailmox.tail1234.ts.net". */
   readonly dnsName: string;
 }
 
-/** The name that a Service gets beside a host of the same tailnet. Source: docs/facts/tailscale.md#services. */
+/** Derives a Service's DNS name from that of a host in the same tailnet. Source: docs/facts/tailscale.md#services. */
 export function serviceNameBeside(service: string, hostDnsName: string): ServiceName {
   const suffix = hostDnsName.slice(hostDnsName.indexOf("."));
   return { service, dnsName: `${service.replace(/^svc:/, "")}${suffix}` };
 }
 
-/** What this host serves at port 443 of a Service; undefined when the answer is something else. */
+/** Returns what this host serves on port 443 of a Service, or undefined if the text cannot be parsed. */
 export function readServicePort(text: string, { service, dnsName }: ServiceName): Port443 | undefined {
   const parsed = servicesJson.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
@@ -84,7 +88,7 @@ export function readServicePort(text: string, { service, dnsName }: ServiceName)
   return config === undefined ? { kind: "free" } : readPort443(JSON.stringify(config), dnsName);
 }
 
-/** The Services at whose port 443 this host serves the Proxmox web page. */
+/** Returns the Services for which this host serves the Proxmox web interface on port 443. */
 export function servicesWithWebPage(text: string, hostDnsName: string): string[] {
   const services = servicesJson.safeParse(parseJson(text)).data?.Services ?? {};
   return Object.keys(services).filter(
@@ -92,7 +96,10 @@ export function servicesWithWebPage(text: string, hostDnsName: string): string[]
   );
 }
 
-/** The Service's addresses, as the control server sends them to approved hosts; undefined before that. */
+/**
+ * Returns the Service's addresses. The control server sends them only to approved hosts, so they are undefined until
+ * then.
+ */
 export function approvedAddresses(
   capabilities: Readonly<Record<string, unknown>>,
   service: string,

@@ -5,42 +5,42 @@ import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { isMissing } from "../../host/run.ts";
 
-/** How packets to a peer travel; unknown when there was no traffic lately (docs/facts/tailscale.md#status). */
+/** How packets travel to a peer. It is unknown if there has been no recent traffic (docs/facts/tailscale.md#status). */
 export type Path =
   | { readonly kind: "direct" | "peer relay"; readonly via: string }
   | { readonly kind: "DERP"; readonly region: string }
   | { readonly kind: "unknown" };
 
 export interface TailnetNode {
-  /** Stable id of the control server. */
+  /** The stable ID that the control server has assigned. */
   readonly id: string;
-  /** First label of the DNS name: unique in the tailnet, unlike the host name. The address where it has none. */
+  /** The first label of the DNS name, which is unique, unlike the hostname. Without a DNS name, it is the address. */
   readonly name: string;
-  /** Without the trailing dot; "" where it has none. */
+  /** It has no trailing dot, and is empty if the device has no DNS name. */
   readonly dnsName: string;
-  /** IPv4. */
+  /** The IPv4 address. */
   readonly address: string | undefined;
   readonly tags: readonly string[];
-  /** Networks behind it that it routes, such as 192.168.1.0/24. */
+  /** The subnets that it routes, such as 192.168.1.0/24. */
   readonly routes: readonly string[];
-  /** The control server's view; no proof of reachability. */
+  /** This is the control server's view, and does not prove that the device is reachable. */
   readonly online: boolean;
-  /** When the control server last saw it, RFC 3339; only of a peer that is offline. */
+  /** When the control server last saw an offline peer, in RFC 3339 format. */
   readonly lastSeen?: string;
   readonly path: Path;
-  /** RFC 3339; undefined when the key never expires. */
+  /** A time in RFC 3339 format. It is undefined if the node key never expires. */
   readonly keyExpiry: string | undefined;
 }
 
 export interface TailnetStatus {
   readonly version: string;
-  /** false: no network interface, corosync cannot work. */
+  /** Whether Tailscale has a network interface, without which corosync cannot work. */
   readonly tun: boolean;
   readonly state: string;
   readonly authUrl: string;
   readonly self: TailnetNode;
   /**
-   * Names that this host can get a certificate for; none where the tailnet has no HTTPS
+   * The names for which this host can get a certificate. There are none if the tailnet has HTTPS disabled
    * (docs/facts/tailscale.md#status).
    */
   readonly certifiable: readonly string[];
@@ -48,7 +48,9 @@ export interface TailnetStatus {
   readonly capabilities: Readonly<Record<string, unknown>>;
   readonly peers: readonly TailnetNode[];
   readonly health: readonly string[];
-  /** What the control server offers instead; absent where this is the latest, or it does not say (headscale). */
+  /**
+   * The update that the control server offers. It is absent if there is none, and with Headscale, which does not say.
+   */
   readonly newer?: NewerVersion;
 }
 
@@ -58,7 +60,9 @@ export interface NewerVersion {
   readonly urgent: boolean;
 }
 
-/** Reads `tailscale status --json`; undefined when it is something else. Source: docs/facts/tailscale.md#status. */
+/**
+ * Parses `tailscale status --json`, and returns undefined for any other text. Source: docs/facts/tailscale.md#status.
+ */
 export function parseStatus(text: string): TailnetStatus | undefined {
   const parsed = statusJson.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
@@ -78,14 +82,14 @@ export function parseStatus(text: string): TailnetStatus | undefined {
   };
 }
 
-/** The nodes with exactly this tag: "tag:tailmox-old" is a different one. */
+/** Returns the devices with exactly this tag. For example, "tag:tailmox-old" does not match "tag:tailmox". */
 export function withTag(nodes: readonly TailnetNode[], tag: string): TailnetNode[] {
   return nodes.filter((candidate) => candidate.tags.includes(tag));
 }
 
 /**
- * A name as DNS takes it, without its trailing dot; "" for all else. It goes into /etc/hosts, units and arguments, and
- * the control server that chose it is not this host's administrator.
+ * A valid DNS name without its trailing dot. Anything else becomes "", because the name goes into /etc/hosts, units and
+ * arguments, and the control server that chose it is not this host's administrator.
  */
 const dnsName = z
   .string()
@@ -93,8 +97,8 @@ const dnsName = z
     /^\w[\w-]{0,62}(?:\.\w[\w-]{0,62}){0,20}\.?$/.test(name) ? name.replace(/\.$/, "") : "",
   );
 
-/** A page for a person to open; "" for all else. */
-const page = z.string().transform((url) => (/^https?:\/\/[!-~]{1,1000}$/.test(url) ? url : ""));
+/** A URL for the user to open. Anything but HTTP or HTTPS becomes "". */
+const loginUrl = z.string().transform((url) => (/^https?:\/\/[!-~]{1,1000}$/.test(url) ? url : ""));
 
 const peerStatus = z.object({
   ID: z.string().default(""),
@@ -115,12 +119,12 @@ const statusJson = z.object({
   Version: line,
   TUN: z.boolean().default(false),
   BackendState: line,
-  AuthURL: page.default(""),
+  AuthURL: loginUrl.default(""),
   Self: peerStatus.extend({ CapMap: z.record(z.string(), z.unknown()).nullish() }),
   CertDomains: z.array(dnsName).nullish(),
   Peer: z.record(z.string(), peerStatus).nullish(),
   Health: z.array(line).nullish(),
-  // tailcfg.ClientVersion: what is false or empty is left out.
+  // tailcfg.ClientVersion omits fields that are false or empty.
   ClientVersion: z
     .object({
       RunningLatest: z.boolean().default(false),
@@ -148,19 +152,18 @@ function node(raw: z.infer<typeof peerStatus>): TailnetNode {
     online: raw.Online,
     path: path(raw),
     keyExpiry: raw.KeyExpiry ?? undefined,
-    // Go's time of zero stands for none.
+    // Go's zero time means "never".
     ...(!raw.Online && raw.LastSeen && !raw.LastSeen.startsWith("0001") && { lastSeen: raw.LastSeen }),
   };
 }
 
-/** `Relay` names the peer's home region always: only traffic without another path goes through it. */
+/** `Relay` always names the peer's home region, but traffic goes through it only if there is no other path. */
 function path(raw: z.infer<typeof peerStatus>): Path {
   if (raw.CurAddr !== "") return { kind: "direct", via: raw.CurAddr };
   if (raw.PeerRelay !== "") return { kind: "peer relay", via: raw.PeerRelay };
   return raw.Active ? { kind: "DERP", region: raw.Relay } : { kind: "unknown" };
 }
 
-/** A path as people name it. */
 export function formatPath(path: Path): string {
   switch (path.kind) {
     case "DERP":
@@ -172,24 +175,24 @@ export function formatPath(path: Path): string {
   }
 }
 
-/** Tailscale on a host, as far as it is there. */
+/** The state of Tailscale on a host. */
 export type TailnetFacts =
   | { readonly kind: "not installed" }
   | { readonly kind: "daemon down"; readonly words: string }
   | { readonly kind: "answers"; readonly status: TailnetStatus; readonly prefs: Prefs };
 
-/** The settings that matter to a cluster, by the names of `tailscale set`. */
+/** The settings that matter to a cluster, named after the flags of `tailscale set`. */
 export interface Prefs {
   readonly acceptRoutes: boolean;
   readonly acceptDns: boolean;
   readonly shieldsUp: boolean;
   readonly ssh: boolean;
-  /** undefined: the tailnet's default decides. */
+  /** If this is undefined, the tailnet's default applies. */
   readonly autoUpdate: boolean | undefined;
   readonly loginServer: string;
-  /** Its rules are in force in this host's firewall (--netfilter-mode=on). */
+  /** Tailscale's rules are active in this host's firewall (--netfilter-mode=on). */
   readonly filtersPackets: boolean;
-  /** Services that this host offers to serve: "svc:tailmox". */
+  /** The Services that this host advertises, such as "svc:tailmox". */
   readonly advertisedServices: readonly string[];
 }
 
@@ -200,7 +203,8 @@ export async function readTailnet(reader: Reader): Promise<TailnetFacts> {
     reader.run(["tailscale", "debug", "prefs"], { timeoutMs: 15_000 }),
   ]);
   if (isMissing(status)) return { kind: "not installed" };
-  // Logged out and stopped exit 0 as well: another code means that nobody answered (docs/facts/tailscale.md#status).
+  // It also exits with 0 when logged out or stopped, so any other status means that tailscaled did not answer
+  // (docs/facts/tailscale.md#status).
   if (status.exitCode !== 0) return { kind: "daemon down", words: status.stderr.trim() };
   const parsed = parseStatus(status.stdout);
   const parsedPrefs = parsePrefs(prefs.stdout);
@@ -211,7 +215,7 @@ export async function readTailnet(reader: Reader): Promise<TailnetFacts> {
   });
 }
 
-/** Reads `tailscale debug prefs`; undefined when it is something else. */
+/** Parses `tailscale debug prefs`, and returns undefined for any other text. */
 export function parsePrefs(text: string): Prefs | undefined {
   const parsed = prefsJson.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
@@ -228,7 +232,10 @@ export function parsePrefs(text: string): Prefs | undefined {
   };
 }
 
-/** 0 is off, 1 leaves the rules unused (docs/facts/tailscale.md#status; preftype.NetfilterMode). */
+/**
+ * Mode 0 is off, and mode 1 installs the rules without using them (docs/facts/tailscale.md#status;
+ * preftype.NetfilterMode).
+ */
 const NETFILTER_ON = 2;
 
 const prefsJson = z.object({
@@ -242,15 +249,18 @@ const prefsJson = z.object({
   AdvertiseServices: z.array(z.string()).nullish(),
 });
 
-/** A setting of an existing login that hurts a cluster; by its name in `tailscale set`. */
+/** A setting that harms a cluster, named after its flag in `tailscale set`. */
 export interface HurtfulSetting {
   readonly name: "accept-routes" | "accept-dns" | "shields-up" | "auto-update" | "ssh";
   readonly why: string;
 }
 
-/** Those that are on. Source: docs/facts/tailscale.md#settings-that-hurt; an existing login keeps them unless asked. */
+/**
+ * Returns the harmful settings that are on. An existing login keeps them unless the user agrees to a change. Source:
+ * docs/facts/tailscale.md#settings-that-hurt.
+ */
 export function hurtfulSettings(prefs: Prefs): HurtfulSetting[] {
-  return ALL.filter(({ name }) => isOn(prefs, name));
+  return HARMFUL_SETTINGS.filter(({ name }) => isOn(prefs, name));
 }
 
 function isOn(prefs: Prefs, name: HurtfulSetting["name"]): boolean {
@@ -268,7 +278,7 @@ function isOn(prefs: Prefs, name: HurtfulSetting["name"]): boolean {
   }
 }
 
-const ALL: readonly HurtfulSetting[] = [
+const HARMFUL_SETTINGS: readonly HurtfulSetting[] = [
   { name: "accept-routes", why: "another device's subnet route can override this host's LAN route" },
   { name: "accept-dns", why: "this host cannot resolve names while tailscaled is down" },
   { name: "shields-up", why: "no peer can reach this host" },

@@ -2,13 +2,13 @@ import { covers, type Prefix, parsePrefix, TAILNET_RANGE } from "../../ip.ts";
 import type { Policy } from "./read-policy.ts";
 import type { Grant, PolicyTerm, PortRange, Rule } from "./rules.ts";
 
-/** maybe: it depends on something that is not in the policy file. */
+/** "maybe" means that the answer depends on something outside the policy file. */
 export type Answer = "yes" | "maybe" | "no";
 
 /** One kind of traffic from one device to another. */
 export interface Traffic {
   readonly protocol: "tcp" | "udp" | "icmp";
-  /** Ignored for icmp. */
+  /** The port is ignored for ICMP. */
   readonly port: number;
 }
 
@@ -19,7 +19,7 @@ interface Access {
   readonly by: readonly Match[];
 }
 
-/** A part of a rule that fits two devices, on whatever ports it allows. */
+/** A part of a rule that matches a pair of devices, regardless of ports. */
 export interface Match {
   readonly rule: Rule;
   readonly grant: Grant;
@@ -29,23 +29,23 @@ export interface Match {
 }
 
 /**
- * Whether a device may begin this traffic to another. Rules only allow; without a rule it is no. A packet filter lets
- * ping through when any rule of any protocol lets the source reach the destination
+ * Returns whether one device may initiate this traffic to another. Rules can only allow, so the default is "no". The
+ * packet filter lets pings through if a rule for any protocol lets the source reach the destination
  * (docs/facts/tailscale.md#policy-file).
  */
 export function accessOf(policy: Policy, from: Device, to: Device, traffic: Traffic): Access {
   return accessBy(policy, matchesOf(policy, from, to), traffic);
 }
 
-/** The same, with the matches of the two devices already known. */
+/** Like `accessOf`, for a pair of devices whose matches are already known. */
 export function accessBy(policy: Policy, matches: readonly Match[], traffic: Traffic): Access {
-  // headscale takes a policy without any rules for "allow all" (docs/facts/tailscale.md#headscale).
+  // Headscale treats a policy without any rules as "allow all" (docs/facts/tailscale.md#headscale).
   if (!policy.hasRules && policy.dialect === "headscale") return { answer: "yes", by: [] };
   const by = matches.filter(({ grant }) => includes(grant, traffic));
   return { answer: best(by.map(({ answer }) => answer)), by };
 }
 
-/** Every part of a rule that lets one device reach another, on any port. */
+/** Returns every part of a rule that lets one device reach another on any port. */
 export function matchesOf(policy: Policy, from: Device, to: Device): readonly Match[] {
   return policy.rules.flatMap((rule) => {
     const source = best(rule.sources.map(({ selector }) => sourceFits(policy, selector, from)));
@@ -56,7 +56,7 @@ export function matchesOf(policy: Policy, from: Device, to: Device): readonly Ma
       if (answer === "no") return [];
       const why = [
         ...(source === "maybe" ? [`whether ${from.name} is ${quoted(rule.sources)}`] : []),
-        ...(target === "maybe" ? [targetWords(to, grant.to)] : []),
+        ...(target === "maybe" ? [describeUnknownTarget(to, grant.to)] : []),
         ...(rule.posture ? [`the posture of ${from.name}`] : []),
       ];
       return [{ rule, grant, answer, why }];
@@ -64,7 +64,7 @@ export function matchesOf(policy: Policy, from: Device, to: Device): readonly Ma
   });
 }
 
-function targetWords({ name, service }: Device, { text }: PolicyTerm): string {
+function describeUnknownTarget({ name, service }: Device, { text }: PolicyTerm): string {
   return service === undefined ? `whether ${name} is "${text}"` : `whether "${text}" includes Services`;
 }
 
@@ -91,7 +91,7 @@ function targetFits(policy: Policy, selector: PolicyTerm["selector"], from: Devi
   return fits(policy, selector, to);
 }
 
-/** Whether "*" means Services too is reported both ways (docs/facts/tailscale.md#services). */
+/** Reports differ on whether "*" includes Services (docs/facts/tailscale.md#services). */
 function serviceFits(selector: PolicyTerm["selector"], service: string): Answer {
   if (selector.kind === "service") return selector.name === service ? "yes" : "no";
   return selector.kind === "everybody" ? "maybe" : "no";
@@ -137,7 +137,7 @@ function userFits(name: string, { tags, user, is = [] }: Device): Answer {
   if (user === undefined) return "maybe";
   const pattern = /^user:\*@(.+)$/.exec(name) ?? /^\*@(.+)$/.exec(name);
   if (pattern) return user.endsWith(`@${pattern[1]}`) ? "yes" : "no";
-  // headscale's users without a domain are written "name@".
+  // Headscale writes a user without a domain as "name@".
   return user.replace(/@$/, "") === name.replace(/@$/, "") ? "yes" : "no";
 }
 
@@ -155,7 +155,7 @@ function autogroupFits(name: string, { tags, is }: Device): Answer {
   return "maybe";
 }
 
-/** An address of the tailnet is IPv4 here: an IPv6 prefix says nothing about the cluster's links. */
+/** The cluster's links use IPv4, so an IPv6 prefix never matches. */
 function addressFits(prefix: Prefix, { address }: Device): Answer {
   if (prefix.family === "ipv6") return "no";
   if (address) return covers(prefix, address) ? "yes" : "no";
@@ -163,12 +163,12 @@ function addressFits(prefix: Prefix, { address }: Device): Answer {
   return covers(TAILNET_RANGE, prefix) ? "maybe" : "no";
 }
 
-/** Entries of an ipset are added and removed in order; sets within sets are followed a few levels. */
+/** The entries of an ipset are added and removed in order. Nested sets are followed only a few levels deep. */
 function setFits(policy: Policy, name: string, device: Device, depth: number): Answer {
   let inside: Answer = "no";
   for (const entry of policy.ipsets.get(name) ?? []) {
-    const [, verb, word = ""] = /^(?:(add|remove)\s+)?(.*)$/.exec(entry.trim()) ?? [];
-    const answer = entryFits(policy, word.replace(/^host:/, ""), device, depth);
+    const [, verb, term = ""] = /^(?:(add|remove)\s+)?(.*)$/.exec(entry.trim()) ?? [];
+    const answer = entryFits(policy, term.replace(/^host:/, ""), device, depth);
     if (verb !== "remove") inside = best([inside, answer]);
     else if (inside !== "no")
       inside = answer === "yes" ? "no" : worst([inside, answer === "no" ? "yes" : "maybe"]);
@@ -176,9 +176,9 @@ function setFits(policy: Policy, name: string, device: Device, depth: number): A
   return inside;
 }
 
-function entryFits(policy: Policy, word: string, device: Device, depth: number): Answer {
-  if (word.startsWith("ipset:")) return depth > 5 ? "maybe" : setFits(policy, word, device, depth + 1);
-  const prefix = parsePrefix(word) ?? policy.hosts.get(word);
+function entryFits(policy: Policy, term: string, device: Device, depth: number): Answer {
+  if (term.startsWith("ipset:")) return depth > 5 ? "maybe" : setFits(policy, term, device, depth + 1);
+  const prefix = parsePrefix(term) ?? policy.hosts.get(term);
   return prefix ? addressFits(prefix, device) : "maybe";
 }
 
@@ -192,24 +192,24 @@ function worst(answers: readonly Answer[]): Answer {
   return answers.reduce<Answer>((a, b) => (RANK[b] < RANK[a] ? b : a), "yes");
 }
 
-function quoted(words: readonly PolicyTerm[]): string {
-  return words.map(({ text }) => `"${text}"`).join(" or ");
+function quoted(terms: readonly PolicyTerm[]): string {
+  return terms.map(({ text }) => `"${text}"`).join(" or ");
 }
 
 /**
- * A device, or a kind of device, whose access is checked. What is undefined is not known: a rule that depends on it
- * gives "maybe".
+ * A device, or a kind of device, whose access is checked. An undefined property is unknown, and a rule that depends on
+ * it answers "maybe".
  */
 export interface Device {
-  /** What people call it. */
+  /** The name that reports use for it. */
   readonly name: string;
   readonly tags: readonly string[];
-  /** Login of the owner of an untagged device. */
+  /** The login of an untagged device's owner. */
   readonly user?: string;
-  /** Words that fit its owner whatever else is known: "autogroup:admin", "group:ops". */
+  /** Policy terms that are known to match its owner, such as "autogroup:admin" or "group:ops". */
   readonly is?: readonly string[];
-  /** Its IPv4 address in the tailnet: the cluster's links are IPv4. */
+  /** Its IPv4 address in the tailnet. */
   readonly address?: Prefix;
-  /** It is not a device but a Service ("svc:tailmox"). */
+  /** This is set if it is a Service, such as "svc:tailmox", rather than a device. */
   readonly service?: string;
 }

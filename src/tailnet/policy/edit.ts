@@ -18,16 +18,16 @@ import {
 export interface EditOptions {
   readonly features: Features;
   readonly dialect: Dialect;
-  /** Default: the one that the policy uses. */
+  /** The default is the style that the policy already uses. */
   readonly style: Style | undefined;
-  /** Adds policy tests, too. */
+  /** Whether to add policy tests as well. */
   readonly tests: boolean;
 }
 
 interface PolicyEdit {
-  /** The whole new text; the same as the old when nothing is missing. */
+  /** The complete new text. It equals the old one if nothing is missing. */
   readonly text: string;
-  /** What was added. */
+  /** A description of each addition. */
   readonly added: readonly string[];
 }
 
@@ -46,25 +46,25 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
   const policy = readPolicy(source, dialect);
   const style = asked ?? usedStyle(source);
   const parts = partsFor(features, style, dialect);
-  const lacking = reportOn(policy, features)
+  const unmet = reportOn(policy, features)
     .needs.filter(({ answer }) => answer !== "yes")
     .map(({ need }) => need);
   const owners = Object.entries(parts.owners).filter(([tag]) => !policy.tagOwners.has(tag));
-  const places = [
+  const additions = [
     inSection(
       source,
       "tagOwners",
       "object",
       owners.map(([, entry]) => entry),
     ),
-    inSection(source, style, "array", rulesFor(lacking, features, style)),
+    inSection(source, style, "array", rulesFor(unmet, features, style)),
     ...(parts.approver ? [approve(source, policy, features, parts.approver)] : []),
   ];
   return {
-    text: putIn(source, places),
+    text: applyAdditions(source, additions),
     added: [
       ...owners.map(([tag]) => `owner of ${tag}`),
-      ...lacking.map((need) => `${need.from} -> ${need.to}: ${formatNeed(need)}`),
+      ...unmet.map((need) => `${need.from} -> ${need.to}: ${formatNeed(need)}`),
       ...(parts.approver && !isApproved(policy, features)
         ? [`${features.service} approved for ${features.tag}`]
         : []),
@@ -72,25 +72,26 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
   };
 }
 
-/** Only tests that pass: a policy that lets everybody in must not fail its own tests. */
+/** Adds only tests that pass, so that a policy that allows everything does not fail its own tests. */
 function addTests(text: string, { features, dialect }: EditOptions): PolicyEdit {
   if (dialect === "headscale") return { text, added: [] };
   const source = parsePolicyText(text);
   const policy = readPolicy(source, dialect);
   const known = knownTests(propertyOf(source.root, "tests"));
   const outsider = outsiderOf(features);
-  const isOut =
-    outsider !== undefined && OUTSIDE.every((traffic) => isDenied(policy, outsider, features, traffic));
-  const tests = testsFor(needsOf(features), features, isOut ? outsider : undefined).filter(
+  const isOutsiderDenied =
+    outsider !== undefined &&
+    OUTSIDER_TRAFFIC.every((traffic) => isDenied(policy, outsider, features, traffic));
+  const tests = testsFor(needsOf(features), features, isOutsiderDenied ? outsider : undefined).filter(
     (entry) => !isKnown(entry, known),
   );
   return {
-    text: putIn(source, [inSection(source, "tests", "array", tests)]),
+    text: applyAdditions(source, [inSection(source, "tests", "array", tests)]),
     added: tests.length === 0 ? [] : [`${tests.length} policy ${tests.length === 1 ? "test" : "tests"}`],
   };
 }
 
-const OUTSIDE = [
+const OUTSIDER_TRAFFIC = [
   { protocol: "tcp", port: 22 },
   { protocol: "udp", port: 5405 },
   { protocol: "udp", port: 5412 },
@@ -100,40 +101,40 @@ function isDenied(
   policy: Policy,
   who: string,
   { tag }: Features,
-  traffic: (typeof OUTSIDE)[number],
+  traffic: (typeof OUTSIDER_TRAFFIC)[number],
 ): boolean {
-  const member = { name: "a node", tags: [tag] };
-  // Nothing else is known about them: "maybe" means that some of them get in.
-  return accessOf(policy, adminDevice(who), member, traffic).answer === "no";
+  const device = { name: "a node", tags: [tag] };
+  // "maybe" means that some of these users have access, so only "no" counts as denied.
+  return accessOf(policy, adminDevice(who), device, traffic).answer === "no";
 }
 
-/** The style of the rules that are there; grants in a policy without any. */
+/** Returns the style of the existing rules, or "grants" if there are none. */
 function usedStyle({ root }: PolicyText): Style {
   const [acls, grants] = [propertyOf(root, "acls"), propertyOf(root, "grants")];
   return acls?.type === "array" && grants?.type !== "array" ? "acls" : "grants";
 }
 
-/** Where something is added: to an existing section, or as a new section of the file. */
-interface Place {
+/** Text that is added to existing sections, or as new sections of the file. */
+interface Addition {
   readonly insertions: readonly Insertion[];
   readonly newSections: readonly Entry[];
 }
 
-function putIn(source: PolicyText, places: readonly Place[]): string {
-  const newSections = places.flatMap((place) => place.newSections);
+function applyAdditions(source: PolicyText, additions: readonly Addition[]): string {
+  const newSections = additions.flatMap((addition) => addition.newSections);
   return insertAll(source.text, [
-    ...places.flatMap(({ insertions }) => insertions),
+    ...additions.flatMap(({ insertions }) => insertions),
     ...appendEntries(source, source.root, newSections),
   ]);
 }
 
-/** Entries at the end of a section of the file, which is created if it is missing. */
+/** Appends entries to a section of the file, which is created if it is missing. */
 function inSection(
   source: PolicyText,
   name: string,
   kind: "array" | "object",
   entries: readonly Entry[],
-): Place {
+): Addition {
   if (entries.length === 0) return { insertions: [], newSections: [] };
   const section = propertyOf(source.root, name.toLowerCase());
   if (!section) return { insertions: [], newSections: [newSection(name, kind, entries)] };
@@ -167,19 +168,19 @@ function newSection(name: string, kind: "array" | "object", entries: readonly En
   return [`"${name}": ${open}`, ...inner, close];
 }
 
-/** Lets members offer the Service without an administrator. */
-function approve(source: PolicyText, policy: Policy, features: Features, entry: Entry): Place {
+/** Lets the nodes advertise the Service without an administrator's approval. */
+function approve(source: PolicyText, policy: Policy, features: Features, entry: Entry): Addition {
   if (isApproved(policy, features)) return { insertions: [], newSections: [] };
   const services = newSection("services", "object", [entry]);
   const approvers = propertyOf(source.root, "autoapprovers");
   if (!approvers) return inSection(source, "autoApprovers", "object", [services]);
-  const there = propertyOf(approvers, "services");
-  const own = propertyOf(there, features.service ?? "");
-  const insertions = !there
+  const existing = propertyOf(approvers, "services");
+  const own = propertyOf(existing, features.service ?? "");
+  const insertions = !existing
     ? intoSection(source, approvers, "autoApprovers", "object", [services])
     : own?.type === "array"
-      ? [appendWord(own, features.tag)]
-      : intoSection(source, there, "services", "object", [entry]);
+      ? [appendString(own, features.tag)]
+      : intoSection(source, existing, "services", "object", [entry]);
   return { insertions, newSections: [] };
 }
 
@@ -187,16 +188,16 @@ function isApproved({ serviceApprovers }: Policy, { service, tag }: Features): b
   return service !== undefined && (serviceApprovers.get(service) ?? []).includes(tag);
 }
 
-/** Tests that are there, as words to compare: source, protocol, verb and target. */
+/** Returns a key for each existing test, made of its source, protocol, verb and target. */
 function knownTests(section: Node | undefined): ReadonlySet<string> {
-  return new Set(itemsOf(section).flatMap(testWords));
+  return new Set(itemsOf(section).flatMap(testKeys));
 }
 
 function isKnown(entry: Entry, known: ReadonlySet<string>): boolean {
-  return testWords(parsePolicyText(entry.join("\n")).root).every((word) => known.has(word));
+  return testKeys(parsePolicyText(entry.join("\n")).root).every((item) => known.has(item));
 }
 
-function testWords(node: Node): string[] {
+function testKeys(node: Node): string[] {
   const [src, proto] = ["src", "proto"].map((name) => String(propertyOf(node, name)?.value ?? ""));
   return ["accept", "deny"].flatMap((verb) =>
     stringsOf(propertyOf(node, verb)).map(({ value }) => `${src} ${proto} ${verb} ${value}`),
@@ -209,7 +210,7 @@ interface Insertion {
   readonly text: string;
 }
 
-/** The text with the insertions; those at one place stay in their order, but a comma is put there once. */
+/** Applies the insertions. Those at the same offset keep their order, but only one comma is inserted there. */
 function insertAll(text: string, insertions: readonly Insertion[]): string {
   const sorted = [...insertions].sort((a, b) => a.offset - b.offset);
   let result = "";
@@ -249,15 +250,15 @@ function appendEntries(
   return [...comma, { offset: close, text: `${eol}${lines.join(eol)}${eol}${base}` }];
 }
 
-/** Appends a word to an array of words, on the same line. */
-function appendWord(array: Node, word: string): Insertion {
+/** Appends a string to an array, on the same line. */
+function appendString(array: Node, item: string): Insertion {
   const last = array.children?.at(-1);
-  const json = JSON.stringify(word);
+  const json = JSON.stringify(item);
   if (last) return { offset: last.offset + last.length, text: `, ${json}` };
   return { offset: array.offset + 1, text: json };
 }
 
-/** An entry's own indentation, in tabs where the file has them. */
+/** Converts an entry's indentation to tabs if the file uses them. */
 function inTabs(line: string, indent: string): string {
   return indent.includes("\t")
     ? line.replace(/^(?: {2})+/, (blanks) => "\t".repeat(blanks.length / 2))
@@ -268,7 +269,7 @@ function commaAfter(node: Node): Insertion {
   return { offset: node.offset + node.length, text: "," };
 }
 
-/** Whether the last entry is followed by a comma; there may be comments on the way. */
+/** Returns whether a comma follows the last entry, ignoring comments. */
 function hasComma(text: string, from: number, to: number): boolean {
   return createScanner(text.slice(from, to), true).scan() === COMMA;
 }
@@ -280,12 +281,12 @@ function lineStart(text: string, offset: number): number {
   return text.lastIndexOf("\n", offset - 1) + 1;
 }
 
-/** The blanks at the start of this character's line. */
+/** Returns the indentation of the line that contains this offset. */
 function indentAt(text: string, offset: number): string {
   return /^[ \t]*/.exec(text.slice(lineStart(text, offset), offset))?.[0] ?? "";
 }
 
-/** The indentation of a node that begins its line. */
+/** Returns a node's indentation, or undefined if it is not the first on its line. */
 function ownIndent(text: string, offset: number): string | undefined {
   const before = text.slice(lineStart(text, offset), offset);
   return before.trim() === "" ? before : undefined;

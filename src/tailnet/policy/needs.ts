@@ -1,37 +1,37 @@
 import type { Traffic } from "./access.ts";
-import { type Grant, type PortRange, rangeWords } from "./rules.ts";
+import { formatPortRange, type Grant, type PortRange } from "./rules.ts";
 
 /** The features of a cluster that decide which ports must be open. */
 export interface Features {
-  /** Exact tag of the hosts. */
+  /** The exact tag of the nodes. */
   readonly tag: string;
-  /** Who reaches the web page, as the policy writes it: "autogroup:admin" or "group:ops". None: only members. */
+  /** Who may reach the web interface, such as "autogroup:admin" or "group:ops". If it is empty, only the nodes may. */
   readonly admins: readonly string[];
   /** Unencrypted live migration (`insecure`), which needs its own ports. */
   readonly migration: boolean;
-  /** VNC and SPICE consoles of guests on another member. */
+  /** VNC and SPICE consoles of guests on another node. */
   readonly console: boolean;
-  /** Address or tag of an external vote (corosync-qnetd). */
+  /** The address or tag of the QDevice host. */
   readonly qdevice: string | undefined;
-  /** "svc:tailmox": one name for the web pages of all members; undefined: none. */
+  /** The Tailscale Service that gives the web interface of all nodes one name, such as "svc:tailmox". */
   readonly service: string | undefined;
 }
 
-/** Ports that must be open from one side to the other. */
+/** Ports that must be open from one side to the other. "members" means the cluster's nodes, and is part of --json. */
 export interface Need {
   readonly from: "members" | "admins";
   readonly to: "members" | "qdevice" | "service";
   readonly protocol: Traffic["protocol"];
   readonly ports: PortRange;
   readonly why: string;
-  /** Without it hosts form no cluster at all. */
+  /** Without these ports, hosts cannot form a cluster at all. */
   readonly essential: boolean;
-  /** Only the page of `tailmox monitor` misses it: a cluster without one works. */
+  /** Only `tailmox monitor` needs these ports, and a cluster works without them. */
   readonly optional?: true;
 }
 
 /**
- * What a cluster with these features needs. Sources: docs/facts/proxmox.md#ports-and-services,
+ * Returns the ports that a cluster with these features needs. Sources: docs/facts/proxmox.md#ports-and-services,
  * docs/facts/tailscale.md#policy-file.
  */
 export function needsOf({ admins, migration, console, qdevice, service }: Features): readonly Need[] {
@@ -58,14 +58,14 @@ export function needsOf({ admins, migration, console, qdevice, service }: Featur
   ];
 }
 
-/** "tcp 22", "udp 5405-5412", "icmp". */
+/** For example "tcp 22", "udp 5405-5412" or "icmp". */
 export function formatNeed({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
-  return protocol === "icmp" ? "icmp" : `${protocol} ${rangeWords(ports)}`;
+  return protocol === "icmp" ? "icmp" : `${protocol} ${formatPortRange(ports)}`;
 }
 
-/** The same as the `ip` of a grant: "tcp:22", "icmp:*". */
-export function grantWord({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
-  return `${protocol}:${protocol === "icmp" ? "*" : rangeWords(ports)}`;
+/** Formats a need for the `ip` field of a grant, for example "tcp:22" or "icmp:*". */
+export function formatGrantIp({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
+  return `${protocol}:${protocol === "icmp" ? "*" : formatPortRange(ports)}`;
 }
 
 const MIGRATION = {
@@ -133,15 +133,15 @@ function one(port: number): PortRange {
   return { first: port, last: port };
 }
 
-/** What a rule allows: "tcp 22, 443", "everything". */
-export function grantWords({ protocols, ports }: Pick<Grant, "protocols" | "ports">): string {
+/** Describes what a rule allows, for example "tcp 22, 443" or "everything". */
+export function formatGrant({ protocols, ports }: Pick<Grant, "protocols" | "ports">): string {
   const names = protocols.map((number) => NAMES[number] ?? `protocol ${number}`);
   const everyPort = ports.some(({ first, last }) => first <= 1 && last === 65_535);
   const usual = protocols.length > 1;
   if (usual && everyPort) return "everything";
   if (everyPort)
     return names.length === 1 && names[0] === "icmp" ? "icmp" : `${names.join(", ")} on every port`;
-  return `${usual ? "tcp and udp" : names.join(", ")} ${ports.map(rangeWords).join(", ")}`;
+  return `${usual ? "tcp and udp" : names.join(", ")} ${ports.map(formatPortRange).join(", ")}`;
 }
 
 const NAMES: Readonly<Record<number, string>> = { 1: "icmp", 6: "tcp", 17: "udp", 58: "icmpv6", 132: "sctp" };

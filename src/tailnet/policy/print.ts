@@ -1,8 +1,8 @@
-import { type Features, grantWord, type Need, needsOf } from "./needs.ts";
-import { rangeWords } from "./rules.ts";
+import { type Features, formatGrantIp, type Need, needsOf } from "./needs.ts";
+import { formatPortRange } from "./rules.ts";
 import type { Dialect } from "./text.ts";
 
-/** The smallest policy that a cluster with these features needs, as HuJSON with comments. */
+/** Returns the minimal policy for a cluster with these features, as HuJSON with comments. */
 export function printPolicy(features: Features, style: Style, dialect: Dialect): string {
   const { owners, rules, approver, tests } = partsFor(features, style, dialect);
   const { tag, service } = features;
@@ -52,23 +52,23 @@ function entries(all: readonly Entry[], indent = "    "): string[] {
   );
 }
 
-/** The two ways to write a rule; one policy can have both. */
+/** The two syntaxes for rules. A policy can use both. */
 export type Style = "grants" | "acls";
 
-/** One entry of a list in a policy, as lines, without a comma at its end. */
+/** The lines of one list entry in a policy, without a trailing comma. */
 export type Entry = readonly string[];
 
 /** The parts of the smallest policy for these features. */
 interface Parts {
-  /** Properties of `tagOwners`, by tag. */
+  /** The properties of `tagOwners`, by tag. */
   readonly owners: Readonly<Record<string, Entry>>;
   readonly rules: readonly Entry[];
-  /** Property of `autoApprovers.services`; undefined without Service, and for headscale. */
+  /** The property of `autoApprovers.services`. It is undefined without a Service, and for Headscale. */
   readonly approver: Entry | undefined;
   readonly tests: readonly Entry[];
 }
 
-/** The rules that these needs ask for: one for each pair of sides. */
+/** Returns the rules for these needs, grouped by source and destination. */
 export function rulesFor(needs: readonly Need[], features: Features, style: Style): readonly Entry[] {
   const sides = [...new Set(needs.map(({ from, to }) => `${from} ${to}`))];
   return sides.flatMap((side) => {
@@ -81,7 +81,8 @@ export function rulesFor(needs: readonly Need[], features: Features, style: Styl
 }
 
 /**
- * Policy tests for the needs, and for outsiders that must not reach corosync (docs/facts/tailscale.md#policy-tests).
+ * Returns policy tests that the needs are met, and that outsiders cannot reach SSH or corosync
+ * (docs/facts/tailscale.md#policy-tests).
  */
 export function testsFor(
   needs: readonly Need[],
@@ -112,7 +113,6 @@ export function testsFor(
   ];
 }
 
-/** Everything that a cluster with these features needs. */
 export function partsFor(features: Features, style: Style, dialect: Dialect): Parts {
   const needs = needsOf(features);
   const { tag, service, qdevice } = features;
@@ -122,35 +122,35 @@ export function partsFor(features: Features, style: Style, dialect: Dialect): Pa
     owners: Object.fromEntries(tags.map((each) => [each, [`"${each}": ${owners}`]])),
     rules: rulesFor(needs, features, style),
     approver: service === undefined || dialect === "headscale" ? undefined : [`"${service}": ["${tag}"]`],
-    // headscale needs a device for every name in a test: it would refuse the policy of an empty tailnet.
+    // Headscale needs a device for every name in a test, so it would reject these tests in an empty tailnet.
     tests: dialect === "headscale" ? [] : testsFor(needs, features, outsiderOf(features)),
   };
 }
 
-/** A source that must not reach the cluster: members of the tailnet, unless they are the administrators. */
+/** Returns a source that must not reach the cluster: the tailnet's users, unless they are all administrators. */
 export function outsiderOf({ admins }: Features): string | undefined {
   return admins.includes("autogroup:member") || admins.includes("*") ? undefined : "autogroup:member";
 }
 
 function grant(sources: readonly string[], target: string, needs: readonly Need[]): Entry {
-  const words = needs.map((need) => `"${grantWord(need)}",`);
-  const width = Math.max(...words.map((word) => word.length));
+  const items = needs.map((need) => `"${formatGrantIp(need)}",`);
+  const width = Math.max(...items.map((item) => item.length));
   return [
     `{ "src": ${list(sources)}, "dst": ["${target}"], "ip": [`,
-    ...needs.map(({ why }, index) => `  ${(words[index] ?? "").padEnd(width)} // ${why}`),
+    ...needs.map(({ why }, index) => `  ${(items[index] ?? "").padEnd(width)} // ${why}`),
     "] }",
   ];
 }
 
-/** An acl has one protocol: the ports of each make an entry. */
+/** An ACL entry has only one protocol, so each protocol gets its own entry. */
 function aclsOf(sources: readonly string[], target: string, needs: readonly Need[]): Entry[] {
   return [...new Set(needs.map(({ protocol }) => protocol))].map((protocol) => {
     const of = needs.filter((need) => need.protocol === protocol);
-    const words = of.map(({ ports }) => `"${target}:${protocol === "icmp" ? "*" : rangeWords(ports)}",`);
-    const width = Math.max(...words.map((word) => word.length));
+    const items = of.map(({ ports }) => `"${target}:${protocol === "icmp" ? "*" : formatPortRange(ports)}",`);
+    const width = Math.max(...items.map((item) => item.length));
     return [
       `{ "action": "accept", "proto": "${protocol}", "src": ${list(sources)}, "dst": [`,
-      ...of.map(({ why }, index) => `  ${(words[index] ?? "").padEnd(width)} // ${why}`),
+      ...of.map(({ why }, index) => `  ${(items[index] ?? "").padEnd(width)} // ${why}`),
       "] }",
     ];
   });
@@ -166,14 +166,14 @@ function targetOf({ to }: Need, { tag, qdevice, service }: Features): string {
 
 function test(from: string, protocol: string, verb: "accept" | "deny", targets: readonly string[]): Entry {
   const start = `{ "src": "${from}", "proto": "${protocol}", "${verb}": [`;
-  const words = targets.map((target) => `"${target}"`);
-  if (words.length < 4) return [`${start}${words.join(", ")}] }`];
-  const rows = Array.from({ length: Math.ceil(words.length / 4) }, (_, row) =>
-    words.slice(4 * row, 4 * row + 4),
+  const items = targets.map((target) => `"${target}"`);
+  if (items.length < 4) return [`${start}${items.join(", ")}] }`];
+  const rows = Array.from({ length: Math.ceil(items.length / 4) }, (_, row) =>
+    items.slice(4 * row, 4 * row + 4),
   );
   return [start, ...rows.map((row) => `  ${row.join(", ")},`), "] }"];
 }
 
-function list(words: readonly string[]): string {
-  return `[${words.map((word) => JSON.stringify(word)).join(", ")}]`;
+function list(items: readonly string[]): string {
+  return `[${items.map((item) => JSON.stringify(item)).join(", ")}]`;
 }

@@ -11,23 +11,23 @@ import {
   stringsOf,
 } from "./text.ts";
 
-/** A policy file as far as it decides who reaches whom. */
+/** The parts of a policy file that decide who can reach whom. */
 export interface Policy {
   readonly dialect: Dialect;
   readonly groups: ReadonlyMap<string, readonly string[]>;
   readonly hosts: ReadonlyMap<string, Prefix>;
   readonly ipsets: ReadonlyMap<string, readonly string[]>;
   readonly tagOwners: ReadonlyMap<string, readonly string[]>;
-  /** Who may offer a Service without an administrator's approval. */
+  /** Who may advertise a Service without an administrator's approval. */
   readonly serviceApprovers: ReadonlyMap<string, readonly string[]>;
   readonly rules: readonly Rule[];
-  /** false: neither `acls` nor `grants` is there, not even empty. */
+  /** This is false if the file has neither `acls` nor `grants`, not even an empty one. */
   readonly hasRules: boolean;
-  /** What the control server would refuse, and what tailmox does not understand, by line. */
+  /** What the control server would reject, and what tailmox does not understand, ordered by line. */
   readonly problems: readonly Problem[];
 }
 
-/** Reads a policy. Does not throw for mistakes in it: they are in `problems`. */
+/** Reads a policy. Mistakes in it are not thrown but listed in `problems`. */
 export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
   const { root, lineOf } = source;
   const problems: Problem[] = [];
@@ -74,7 +74,7 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
     hasRules: [acls, grants].some((section) => section !== undefined && section.type !== "null"),
     problems,
   };
-  assertDefined(policy, root, note);
+  noteUndefinedNames(policy, root, note);
   problems.sort((a, b) => a.line - b.line);
   return policy;
 }
@@ -97,24 +97,24 @@ const SECTIONS = new Set([
 
 type Note = (node: Node, words: string, severity?: Problem["severity"]) => void;
 
-/** Notes every name that is not defined, or not allowed where it is used: servers refuse those. */
-function assertDefined(policy: Policy, root: Node, note: Note): void {
+/** Notes every name that is undefined or not allowed where it is used, because control servers reject those. */
+function noteUndefinedNames(policy: Policy, root: Node, note: Note): void {
   for (const rule of itemsOf(propertyOf(root, "acls"))) {
     const sources = stringsOf(propertyOf(rule, "src", "users"));
-    // One without a port is named for that, where rules are read.
+    // `parseRules` has already reported a destination without a port.
     const targets = stringsOf(propertyOf(rule, "dst", "ports")).flatMap(({ value, node }) => {
       const parts = splitDestination(value);
       return parts ? [{ value: parts.target, node }] : [];
     });
-    for (const { value, node } of sources) checkWord(value, node, "src", policy, note);
-    for (const { value, node } of targets) checkWord(value, node, "dst", policy, note);
+    for (const { value, node } of sources) checkTerm(value, node, "src", policy, note);
+    for (const { value, node } of targets) checkTerm(value, node, "dst", policy, note);
     checkSelf(sources, targets, ["*"], note);
   }
   for (const grant of itemsOf(propertyOf(root, "grants"))) {
     const [sources, targets] = [stringsOf(propertyOf(grant, "src")), stringsOf(propertyOf(grant, "dst"))];
-    for (const { value, node } of sources) checkWord(value, node, "src", policy, note);
+    for (const { value, node } of sources) checkTerm(value, node, "src", policy, note);
     for (const { value, node } of targets) {
-      checkWord(value, node, "dst", policy, note);
+      checkTerm(value, node, "dst", policy, note);
       if (parsePrefix(value)?.bits === 0) note(node, `dst: "${value}": for all addresses use "*"`);
     }
     for (const { value, node } of stringsOf(propertyOf(grant, "via"))) {
@@ -126,15 +126,15 @@ function assertDefined(policy: Policy, root: Node, note: Note): void {
     if (!/^tag:[A-Za-z]/.test(name)) note(key, `"${name}": tag names must start with a letter, after 'tag:'`);
     else if (policy.dialect === "hosted" && !/^tag:[A-Za-z0-9-]*$/.test(name))
       note(key, `"${name}": tag names can only contain numbers, letters, or dashes`);
-    for (const { value: owner, node } of stringsOf(value)) checkWord(owner, node, "owner", policy, note);
+    for (const { value: owner, node } of stringsOf(value)) checkTerm(owner, node, "owner", policy, note);
   }
 }
 
-function checkWord(word: string, node: Node, side: Side, policy: Policy, note: Note): void {
-  const missing = DEFINED.find(([start, defined]) => word.startsWith(start) && !defined(policy).has(word));
-  if (missing) note(node, `${side}: ${missing[2]}: "${word}"`);
-  else if (word.startsWith("autogroup:")) checkAutogroup(word, node, side, policy, note);
-  else if (isHostName(word) && !policy.hosts.has(word)) note(node, `${side}: host not defined: "${word}"`);
+function checkTerm(term: string, node: Node, side: Side, policy: Policy, note: Note): void {
+  const missing = DEFINED.find(([start, defined]) => term.startsWith(start) && !defined(policy).has(term));
+  if (missing) note(node, `${side}: ${missing[2]}: "${term}"`);
+  else if (term.startsWith("autogroup:")) checkAutogroup(term, node, side, policy, note);
+  else if (isHostName(term) && !policy.hosts.has(term)) note(node, `${side}: host not defined: "${term}"`);
 }
 
 type Side = "src" | "dst" | "owner";
@@ -152,7 +152,7 @@ function checkAutogroup(name: string, node: Node, side: Side, { dialect }: Polic
   else if (!where.includes(side)) note(node, `${side}: "${name}" is not allowed here`);
 }
 
-/** autogroup:self means devices of the same user, so that only users are allowed on the other side. */
+/** autogroup:self means the devices of the same user, so the sources must be users. */
 function checkSelf(
   sources: readonly { value: string }[],
   targets: readonly { value: string; node: Node }[],
@@ -160,14 +160,14 @@ function checkSelf(
   note: Note,
 ): void {
   const self = targets.find(({ value }) => value === "autogroup:self");
-  const fits = (word: string) => /@|^group:|^autogroup:members?$/.test(word) || alsoAllowed.includes(word);
+  const fits = (term: string) => /@|^group:|^autogroup:members?$/.test(term) || alsoAllowed.includes(term);
   if (!self || sources.every(({ value }) => fits(value))) return;
   note(self.node, "autogroup:self can only be used with users, groups, or supported autogroups");
 }
 
 /**
- * Where each autogroup is allowed. Source: headscale 0.29's checks, docs/facts/tailscale.md#headscale, the vendor's
- * list.
+ * Where each autogroup is allowed. Sources: the checks of Headscale 0.29, docs/facts/tailscale.md#headscale, and
+ * Tailscale's list of autogroups.
  */
 const HEADSCALE_AUTOGROUPS: Readonly<Record<string, readonly Side[]>> = {
   "autogroup:member": ["src", "dst"],
@@ -190,6 +190,6 @@ const HOSTED_AUTOGROUPS: Readonly<Record<string, readonly Side[]>> = {
   "autogroup:shared": ["src", "dst"],
 };
 
-function isHostName(word: string): boolean {
-  return word !== "*" && !/[@:]/.test(word) && !parsePrefix(word);
+function isHostName(term: string): boolean {
+  return term !== "*" && !/[@:]/.test(term) && !parsePrefix(term);
 }

@@ -1,22 +1,22 @@
 import { parsePrefix } from "../../ip.ts";
 import { type Answer, accessBy, type Device, type Match, matchesOf } from "./access.ts";
-import { type Features, formatNeed, grantWords, type Need, needsOf } from "./needs.ts";
+import { type Features, formatGrant, formatNeed, type Need, needsOf } from "./needs.ts";
 import type { Policy } from "./read-policy.ts";
-import { type Grant, type PolicyTerm, type PortRange, type Rule, rangeWords } from "./rules.ts";
+import { formatPortRange, type Grant, type PolicyTerm, type PortRange, type Rule } from "./rules.ts";
 import type { Problem } from "./text.ts";
 
 /** What a policy means for a cluster. */
 export interface PolicyReport {
   /**
-   * broken: hosts cannot form a cluster, or the control server would refuse the policy. incomplete: they can, and
-   * something else that was asked for is missing. unsure: it depends on facts that are not in the policy.
+   * "broken": hosts cannot form a cluster, or the control server would reject the policy. "incomplete": a cluster
+   * works, but a requested feature does not. "unsure": the answer depends on facts outside the policy.
    */
   readonly verdict: "works" | "too open" | "unsure" | "incomplete" | "broken";
   readonly needs: readonly NeedReport[];
   /** What is allowed that a cluster does not need. */
   readonly excess: readonly Excess[];
   readonly problems: readonly Problem[];
-  /** Whether members may offer the Service without an administrator; undefined without Service. */
+  /** Whether the nodes may advertise the Service without approval. It is undefined without a Service. */
   readonly serviceApproved: boolean | undefined;
 }
 
@@ -25,13 +25,13 @@ export interface NeedReport {
   readonly answer: Answer;
   /** The lines that allow it. */
   readonly lines: readonly number[];
-  /** Ports of the need that are not open to all who need them. */
+  /** The ports of this need that are closed to at least one source. */
   readonly missing: readonly PortRange[];
-  /** Why not, or what it depends on; one sentence, empty when the answer is yes. */
+  /** A sentence that says why the need is not met, or what that depends on. It is empty if the answer is "yes". */
   readonly why: string;
 }
 
-/** Says whether a cluster works with a policy. `members`: the hosts that are known; may be empty. */
+/** Reports whether a cluster works with a policy. `members` are the known nodes, and may be empty. */
 export function reportOn(policy: Policy, features: Features, members: readonly Device[] = []): PolicyReport {
   const found = new Map<string, readonly Match[]>();
   const matches = (from: Device, to: Device) => {
@@ -69,7 +69,7 @@ function verdictOf(
   return excess.some(({ level }) => level !== "spare") ? "too open" : "works";
 }
 
-/** The devices to check for a need. Without known members two made-up ones are enough. */
+/** Returns the pairs of devices to check for a need. If no nodes are known, two fictitious ones stand in. */
 function pairsOf({ from, to }: Need, features: Features, members: readonly Device[]): [Device, Device][] {
   const { tag, admins, qdevice = "", service = "" } = features;
   const [one, other] = [
@@ -91,15 +91,15 @@ function pairsOf({ from, to }: Need, features: Features, members: readonly Devic
   );
 }
 
-/** A device of which only its name in the policy is known. */
-export function adminDevice(word: string): Device {
-  if (word.startsWith("tag:")) return { name: word, tags: [word] };
-  const address = parsePrefix(word);
+/** Returns a device about which nothing is known but the policy term that names it. */
+export function adminDevice(term: string): Device {
+  if (term.startsWith("tag:")) return { name: term, tags: [term] };
+  const address = parsePrefix(term);
   return {
-    name: word,
+    name: term,
     tags: [],
-    is: [word],
-    ...(word.includes("@") && { user: word }),
+    is: [term],
+    ...(term.includes("@") && { user: term }),
     ...(address && { address }),
   };
 }
@@ -125,14 +125,14 @@ function reportNeed(
       addPort(missing, port);
       if (answer === "yes" || (answer === "maybe" && access.answer === "no")) {
         answer = access.answer;
-        why = access.answer === "maybe" ? maybeWords(access.by) : nothingWords(need, from, to, matches);
+        why = access.answer === "maybe" ? explainMaybe(access.by) : explainDenial(need, from, to, matches);
       }
     }
   }
   return { need, answer, lines: [...lines].sort((a, b) => a - b), missing, why };
 }
 
-/** Whether a grant can have to do with a need at all: of thousands of rules few have. */
+/** Returns whether a grant can affect a need at all. In a policy with thousands of rules, few do. */
 function touches({ protocols, ports }: Match["grant"], { protocol, ports: needed }: Need): boolean {
   if (protocol === "icmp") return true;
   const number = protocol === "tcp" ? 6 : 17;
@@ -142,18 +142,18 @@ function touches({ protocols, ports }: Match["grant"], { protocol, ports: needed
   );
 }
 
-function maybeWords(by: readonly Match[]): string {
+function explainMaybe(by: readonly Match[]): string {
   const [first] = by;
   return first ? `line ${first.grant.line} allows it, depending on ${first.why.join(" and ")}` : "";
 }
 
-/** With the rules for the same two sides on other ports. */
-function nothingWords(need: Need, from: Device, to: Device, matches: readonly Match[]): string {
+/** The explanation lists the rules that connect the same two devices on other ports. */
+function explainDenial(need: Need, from: Device, to: Device, matches: readonly Match[]): string {
   const sides = `${from.name} -> ${to.name}`;
   if (matches.length === 0) return `no rule lets ${from.name} reach ${to.name} at all`;
   // One rule may name several hosts.
   const near = new Set(
-    matches.slice(0, 20).map(({ grant }) => `line ${grant.line} allows ${grantWords(grant)}`),
+    matches.slice(0, 20).map(({ grant }) => `line ${grant.line} allows ${formatGrant(grant)}`),
   );
   return `no rule allows ${formatNeed(need)}; for ${sides}, ${[...near].slice(0, 3).join(", ")}`;
 }
@@ -165,30 +165,30 @@ function addPort(ranges: PortRange[], port: number): void {
   else ranges.push({ first: port, last: port });
 }
 
-/** "5409-5412" of the ports that are missing, empty when all are. */
+/** Formats the missing ports, for example "5409-5412". The result is empty if all of them are missing. */
 export function formatMissing({ need, missing }: NeedReport): string {
   const [only] = missing;
   const all = missing.length === 1 && only?.first === need.ports.first && only.last === need.ports.last;
-  return all || need.protocol === "icmp" ? "" : missing.map(rangeWords).join(", ");
+  return all || need.protocol === "icmp" ? "" : missing.map(formatPortRange).join(", ");
 }
 
 /** Something that a policy allows and a cluster does not need. */
 interface Excess {
   readonly line: number;
-  /** The source: "*", "group:dev", "tag:tailmox". */
+  /** The source, such as "*", "group:dev" or "tag:tailmox". */
   readonly who: string;
-  /** The destination, which includes members. */
+  /** The destination, which includes cluster nodes. */
   readonly to: string;
   /** What is allowed. */
   readonly what: string;
   /**
-   * danger: others than members reach more than the web page. web: others than the named administrators reach the
-   * web page, where they need a password. spare: members reach more of each other than they need.
+   * "danger": outsiders can reach more than the web interface. "web": outsiders can reach the web interface, which
+   * requires a login. "spare": the nodes can reach more ports on each other than they need.
    */
   readonly level: "danger" | "web" | "spare";
 }
 
-/** Who else reaches the members, or reaches more than is needed, rule by rule. */
+/** Lists each rule that lets an outsider reach the nodes, or opens more ports than are needed. */
 function excessOf(policy: Policy, features: Features, members: readonly Device[]): readonly Excess[] {
   if (!policy.hasRules && policy.dialect === "headscale") {
     return [{ line: 1, who: "*", to: "*", what: "everything, since there are no rules", level: "danger" }];
@@ -201,7 +201,7 @@ function excessOf(policy: Policy, features: Features, members: readonly Device[]
   });
 }
 
-/** Whether the destination of a grant is this member for sure, whoever asks. */
+/** Returns whether the destination of a grant certainly includes this node, whatever the source is. */
 function reaches(policy: Policy, grant: Grant, to: Device): boolean {
   const anybody = { kind: "everybody" } as const;
   const rule: Rule = {
@@ -225,12 +225,13 @@ function judge(source: PolicyTerm, grant: Grant, features: Features, needs: read
       to === "members" && (own ? from === "members" : from === "admins" && admins.includes(source.text)),
   );
   if (isWithin(grant, allowed)) return [];
-  const level = own ? "spare" : isWithin(grant, WEB_PAGE) ? "web" : "danger";
-  return [{ line: grant.line, who: source.text, to: grant.to.text, what: grantWords(grant), level }];
+  const level = own ? "spare" : isWithin(grant, WEB_INTERFACE) ? "web" : "danger";
+  return [{ line: grant.line, who: source.text, to: grant.to.text, what: formatGrant(grant), level }];
 }
 
 /**
- * Whether a rule allows only what the needs ask for. Every rule allows ping, too (docs/facts/tailscale.md#policy-file).
+ * Returns whether a rule allows only what the needs ask for. Every rule also allows pings
+ * (docs/facts/tailscale.md#policy-file).
  */
 function isWithin({ protocols, ports }: Grant, needs: readonly Pick<Need, "protocol" | "ports">[]): boolean {
   return protocols.every((protocol) => {
@@ -249,7 +250,7 @@ function isCovered({ first, last }: PortRange, open: readonly PortRange[]): bool
   return next > last;
 }
 
-const WEB_PAGE: readonly Pick<Need, "protocol" | "ports">[] = [443, 8006].map((port) => ({
+const WEB_INTERFACE: readonly Pick<Need, "protocol" | "ports">[] = [443, 8006].map((port) => ({
   protocol: "tcp",
   ports: { first: port, last: port },
 }));

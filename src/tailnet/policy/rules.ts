@@ -41,10 +41,10 @@ interface Sections {
   readonly dialect: Dialect;
   readonly posture: Node | undefined;
   lineOf(offset: number): number;
-  note(node: Node, words: string, severity?: Problem["severity"]): void;
+  note(node: Node, message: string, severity?: Problem["severity"]): void;
 }
 
-/** The rules of both sections. A rule that cannot be read is noted, and allows nothing. */
+/** Parses the rules of both sections. A rule that cannot be parsed is noted, and allows nothing. */
 export function parseRules(sections: Sections): readonly Rule[] {
   const { acls, grants, note, posture } = sections;
   for (const section of [acls, grants]) {
@@ -60,7 +60,11 @@ export function parseRules(sections: Sections): readonly Rule[] {
 
 function aclRule(node: Node, sections: Sections, posture: boolean): Rule {
   const { note, dialect, lineOf } = sections;
-  assertFields(node, sections, dialect === "headscale" ? ACL_FIELDS : [...ACL_FIELDS, ...HOSTED_ACL_FIELDS]);
+  noteUnknownFields(
+    node,
+    sections,
+    dialect === "headscale" ? ACL_FIELDS : [...ACL_FIELDS, ...HOSTED_ACL_FIELDS],
+  );
   const action = propertyOf(node, "action");
   if (action?.value !== "accept") {
     note(
@@ -83,7 +87,7 @@ function aclRule(node: Node, sections: Sections, posture: boolean): Rule {
       note(where, `"${value}": the protocol "${String(proto?.value)}" has no ports, only "*" is allowed`);
     } else {
       const line = lineOf(where.offset);
-      grants.push({ to: wordOf(parts.target, line), protocols, ports, line });
+      grants.push({ to: termOf(parts.target, line), protocols, ports, line });
     }
   }
   return { ...common(node, sections, posture), kind: "acl", grants };
@@ -91,29 +95,29 @@ function aclRule(node: Node, sections: Sections, posture: boolean): Rule {
 
 function grantRule(node: Node, sections: Sections, posture: boolean): Rule {
   const { note, dialect, lineOf } = sections;
-  assertFields(node, sections, dialect === "headscale" ? GRANT_FIELDS : [...GRANT_FIELDS, "srcposture"]);
+  noteUnknownFields(node, sections, dialect === "headscale" ? GRANT_FIELDS : [...GRANT_FIELDS, "srcposture"]);
   const ip = stringsOf(propertyOf(node, "ip"));
   if (ip.length === 0 && propertiesOf(propertyOf(node, "app")).length === 0) {
     note(node, "ip and app can not both be empty");
   }
-  assertCapabilities(node, note);
+  noteInvalidCapabilities(node, note);
   const traffic = ip.flatMap(({ value, node: where }) => {
     const read = grantTraffic(value);
     if (typeof read !== "string") return [{ ...read, line: lineOf(where.offset) }];
     note(where, read);
     return [];
   });
-  // A grant by way of a router reaches the networks behind it, never the devices themselves.
+  // A grant with `via` reaches the networks behind a router, and never the devices themselves.
   const via = stringsOf(propertyOf(node, "via")).length > 0;
   const targets = stringsOf(propertyOf(node, "dst")).map((each) =>
-    wordOf(each.value, lineOf(each.node.offset)),
+    termOf(each.value, lineOf(each.node.offset)),
   );
   const grants = via ? [] : traffic.flatMap((each) => targets.map((to) => ({ to, ...each })));
   return { ...common(node, sections, posture), kind: "grant", grants };
 }
 
-/** Capabilities are domain/path; some are the control server's own. Source: the hosted service's refusals. */
-function assertCapabilities(node: Node, note: Sections["note"]): void {
+/** A capability has the form domain/path, and some are reserved. Source: the hosted service's error messages. */
+function noteInvalidCapabilities(node: Node, note: Sections["note"]): void {
   const capabilities = propertiesOf(propertyOf(node, "app"));
   for (const { name, key } of capabilities) {
     if (name.includes("://")) note(key, `app: "${name}" does not have the form domain/path`);
@@ -129,12 +133,12 @@ function common(node: Node, { lineOf, dialect }: Sections, posture: boolean): Om
   const sources = stringsOf(propertyOf(node, ...(dialect === "headscale" ? ["src"] : ["src", "users"])));
   return {
     line: lineOf(node.offset),
-    sources: sources.map(({ value, node: where }) => wordOf(value, lineOf(where.offset))),
+    sources: sources.map(({ value, node: where }) => termOf(value, lineOf(where.offset))),
     posture: posture || stringsOf(propertyOf(node, "srcposture")).length > 0,
   };
 }
 
-/** Names in upper or lower case, or numbers; absent means the four usual ones. */
+/** A protocol is a name in any case, or a number. Without one, a rule covers the default protocols. */
 function aclProtocols(node: Node | undefined, note: Sections["note"]): readonly number[] {
   const name = String(node?.value ?? "").toLowerCase();
   if (!node || name === "") return DEFAULT_PROTOCOLS;
@@ -144,7 +148,7 @@ function aclProtocols(node: Node | undefined, note: Sections["note"]): readonly 
   return [];
 }
 
-/** "*", "22", "tcp:22,443", "icmp:*". */
+/** Parses "*", "22", "tcp:22,443" or "icmp:*". For invalid text, it returns the error message. */
 function grantTraffic(text: string): { protocols: readonly number[]; ports: readonly PortRange[] } | string {
   const [protocol = "", portText, ...more] = text.split(":");
   if (more.length > 0) return `"${text}" has more than one colon`;
@@ -155,7 +159,7 @@ function grantTraffic(text: string): { protocols: readonly number[]; ports: read
   return { protocols: number === undefined ? DEFAULT_PROTOCOLS : [number], ports };
 }
 
-function wordOf(text: string, line: number): PolicyTerm {
+function termOf(text: string, line: number): PolicyTerm {
   return { text, selector: parseSelector(text), line };
 }
 
@@ -163,12 +167,12 @@ function isPart({ first, last }: PortRange): boolean {
   return first !== 0 || last !== 65_535;
 }
 
-/** Older policies say `users` and `ports`; the hosted service still takes them. */
+/** Older policies use `users` and `ports`, which the hosted service still accepts. */
 function destinationNames(dialect: Dialect): readonly string[] {
   return dialect === "headscale" ? ["dst"] : ["dst", "ports"];
 }
 
-function assertFields(node: Node, { note, dialect }: Sections, known: readonly string[]): void {
+function noteUnknownFields(node: Node, { note, dialect }: Sections, known: readonly string[]): void {
   for (const { name, key } of propertiesOf(node)) {
     if (known.includes(name.toLowerCase()) || name.startsWith("#")) continue;
     if (dialect === "headscale") note(key, `Headscale does not support "${name}" in a rule`);
@@ -190,24 +194,27 @@ type Selector =
     }
   | { readonly kind: "unknown"; readonly name: string };
 
-/** Reads a word of `src` or of a grant's `dst`. The order is headscale's, which is the hosted service's. */
-export function parseSelector(word: string): Selector {
-  const prefix = parsePrefix(word);
+/** Parses a term in `src`, or in a grant's `dst`. It tries the forms in the same order as both control servers. */
+export function parseSelector(term: string): Selector {
+  const prefix = parsePrefix(term);
   if (prefix) return { kind: "prefix", prefix };
-  if (word === "*") return { kind: "everybody" };
-  if (word.includes("@")) return { kind: "user", name: word };
-  const [kind] = Object.entries(KINDS).find(([start]) => word.startsWith(start)) ?? [];
-  if (kind !== undefined && KINDS[kind]) return { kind: KINDS[kind], name: word };
-  return word.includes(":") || word === "" ? { kind: "unknown", name: word } : { kind: "host", name: word };
+  if (term === "*") return { kind: "everybody" };
+  if (term.includes("@")) return { kind: "user", name: term };
+  const [kind] = Object.entries(KINDS).find(([start]) => term.startsWith(start)) ?? [];
+  if (kind !== undefined && KINDS[kind]) return { kind: KINDS[kind], name: term };
+  return term.includes(":") || term === "" ? { kind: "unknown", name: term } : { kind: "host", name: term };
 }
 
-/** Splits the `dst` of an acl at its last colon; IPv6 addresses may stand in brackets. undefined where no port is there. */
+/**
+ * Splits the `dst` of an ACL entry at its last colon, or returns undefined if it has no port. IPv6 addresses may be in
+ * brackets.
+ */
 export function splitDestination(text: string): { target: string; ports: string } | undefined {
   const bare = /^\[([0-9a-fA-F:.]+)\](.*)$/.exec(text);
   const whole = bare ? `${bare[1]}${bare[2]}` : text;
   const colon = whole.lastIndexOf(":");
   if (colon <= 0 || colon === whole.length - 1) return undefined;
-  // The colon of "tag:tailmox" is its own.
+  // The colon in "tag:tailmox" is part of the name.
   if (whole.slice(0, colon + 1) in KINDS) return undefined;
   return { target: whole.slice(0, colon), ports: whole.slice(colon + 1) };
 }
@@ -228,7 +235,7 @@ export interface PortRange {
 
 const ALL_PORTS: PortRange = { first: 0, last: 65_535 };
 
-/** Reads "22", "80,443", "5405-5412" or "*". Gives the mistake as a string instead when there is one. */
+/** Parses "22", "80,443", "5405-5412" or "*". For invalid text, it returns the error message. */
 export function parsePorts(text: string): readonly PortRange[] | string {
   if (text === "*") return [ALL_PORTS];
   const ranges: PortRange[] = [];
@@ -246,8 +253,8 @@ export function parsePorts(text: string): readonly PortRange[] | string {
 }
 
 /**
- * The numbers of a protocol's name or number; undefined when there is no such protocol. Source: the list that
- * headscale 0.29 and the hosted service share.
+ * Returns the number of a protocol that is given by name or number, or undefined if there is none. Source: the list
+ * that Headscale 0.29 and the hosted service share.
  */
 export function protocolNumber(name: string): number | undefined {
   const known = PROTOCOLS[name];
@@ -256,15 +263,15 @@ export function protocolNumber(name: string): number | undefined {
   return Number(name) <= 255 ? Number(name) : undefined;
 }
 
-/** What a rule without protocol means: TCP, UDP, ICMP for IPv4 and for IPv6 (docs/facts/tailscale.md#policy-file). */
+/** A rule without a protocol covers TCP, UDP, ICMP and ICMPv6 (docs/facts/tailscale.md#policy-file). */
 const DEFAULT_PROTOCOLS: readonly number[] = [6, 17, 1, 58];
 
-/** Protocols that have ports: TCP, UDP, SCTP. */
+/** Only TCP, UDP and SCTP have ports. */
 function hasPorts(protocol: number): boolean {
   return protocol === 6 || protocol === 17 || protocol === 132;
 }
 
-export function rangeWords({ first, last }: PortRange): string {
+export function formatPortRange({ first, last }: PortRange): string {
   if (first === 0 && last === 65_535) return "every port";
   return first === last ? String(first) : `${first}-${last}`;
 }
@@ -290,7 +297,7 @@ function portOf(text: string): number | undefined {
   return /^\d{1,5}$/.test(text) && Number(text) <= 65_535 ? Number(text) : undefined;
 }
 
-/** The `ipsets` of a policy: name and entries, "add 10.0.0.0/8", "remove host:x", "192.0.2.1". */
+/** Returns the entries of each ipset, such as "add 10.0.0.0/8", "remove host:x" or "192.0.2.1". */
 export function parseAddressSets(node: Node | undefined): ReadonlyMap<string, readonly string[]> {
   return new Map(
     propertiesOf(node).map(({ name, value }) => [name, stringsOf(value).map((each) => each.value)]),

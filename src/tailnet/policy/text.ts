@@ -6,15 +6,15 @@ export type { Node } from "jsonc-parser";
 /** A policy file's text with its syntax tree. */
 export interface PolicyText {
   readonly text: string;
-  /** The object that the whole file is. */
+  /** The top-level object. */
   readonly root: Node;
-  /** 1-based line of a character. */
+  /** Returns the line number of a character, starting at 1. */
   lineOf(offset: number): number;
 }
 
 /**
- * Parses HuJSON: JSON with comments and trailing commas (docs/facts/tailscale.md#policy-file). Throws E_POLICY_SYNTAX
- * with line and column of the first mistake.
+ * Parses HuJSON, which is JSON with comments and trailing commas (docs/facts/tailscale.md#policy-file). Throws
+ * E_POLICY_SYNTAX with the line and column of the first mistake.
  */
 export function parsePolicyText(text: string): PolicyText {
   const lines = lineStarts(text);
@@ -26,7 +26,7 @@ export function parsePolicyText(text: string): PolicyText {
   if (first || !root) {
     const at = position(lines, text, first?.offset ?? 0);
     throw refused(
-      `the policy is not valid: line ${at.line}, column ${at.column}: ${SYNTAX_WORDS[first?.error ?? 4] ?? "not JSON"}`,
+      `the policy is not valid: line ${at.line}, column ${at.column}: ${SYNTAX_MESSAGES[first?.error ?? 4] ?? "not JSON"}`,
       "a comma, quote or bracket is missing or superfluous at or just before that position",
     );
   }
@@ -35,7 +35,6 @@ export function parsePolicyText(text: string): PolicyText {
   return { text, root, lineOf: (offset) => position(lines, text, offset).line };
 }
 
-/** Properties of an object node as name, value and the node of the name. */
 export function propertiesOf(node: Node | undefined): { name: string; key: Node; value: Node }[] {
   if (node?.type !== "object") return [];
   return (node.children ?? []).flatMap(({ children: [key, value] = [] }) =>
@@ -43,7 +42,7 @@ export function propertiesOf(node: Node | undefined): { name: string; key: Node;
   );
 }
 
-/** The value of a property; names are compared without regard to case, as the control servers do. */
+/** Returns the value of a property. Names are compared without regard to case, as the control servers do. */
 export function propertyOf(node: Node | undefined, ...names: readonly string[]): Node | undefined {
   return propertiesOf(node).find(({ name }) => names.includes(name.toLowerCase()))?.value;
 }
@@ -52,7 +51,7 @@ export function itemsOf(node: Node | undefined): readonly Node[] {
   return node?.type === "array" ? (node.children ?? []) : [];
 }
 
-/** The strings of an array node; a lone string counts as an array of one. */
+/** Returns the strings of an array. A single string counts as an array of one. */
 export function stringsOf(node: Node | undefined): { value: string; node: Node }[] {
   const nodes = node?.type === "string" ? [node] : itemsOf(node);
   return nodes.flatMap((each) => (each.type === "string" ? [{ value: String(each.value), node: each }] : []));
@@ -62,13 +61,13 @@ function treeOf(text: string, errors: ParseError[]): Node | undefined {
   try {
     return parseTree(text, errors, { allowTrailingComma: true, disallowComments: false });
   } catch (cause) {
-    // The parser descends by recursion.
+    // The parser is recursive, so deep nesting overflows the stack.
     if (!(cause instanceof RangeError)) throw cause;
     throw refused("the policy is nested too deeply", "it has thousands of nested brackets");
   }
 }
 
-/** headscale refuses duplicate names, and for the hosted service it is not known which one counts. */
+/** Headscale rejects duplicate names, and it is not known which of them Tailscale's hosted service uses. */
 function assertNoDuplicates(node: Node, at: (offset: number) => { line: number; column: number }): void {
   const waiting = [node];
   for (let current = waiting.pop(); current; current = waiting.pop()) {
@@ -108,7 +107,7 @@ function refused(what: string, likely: string): UserError {
   return new UserError("E_POLICY_SYNTAX", what, { likely, fix: "correct the file, then try again" });
 }
 
-const SYNTAX_WORDS: Readonly<Partial<Record<ParseErrorCode, string>>> = {
+const SYNTAX_MESSAGES: Readonly<Partial<Record<ParseErrorCode, string>>> = {
   1: "this is not valid JSON",
   2: "this is not a number",
   3: "a name in quotes is expected",
@@ -126,13 +125,13 @@ const SYNTAX_WORDS: Readonly<Partial<Record<ParseErrorCode, string>>> = {
   16: "this character is not allowed in a string",
 };
 
-/** Something wrong in a policy file. */
+/** A problem in a policy file. `words` is its message, and has that name in --json. */
 export interface Problem {
   readonly line: number;
   readonly words: string;
-  /** refused: the control server takes no policy with this. note: tailmox does not know it. */
+  /** "refused": the control server rejects such a policy. "note": tailmox does not recognise the construct. */
   readonly severity: "refused" | "note";
 }
 
-/** Whose policy it is: they differ in what they know (docs/facts/tailscale.md#headscale). */
+/** The two control servers support different parts of the policy syntax (docs/facts/tailscale.md#headscale). */
 export type Dialect = "hosted" | "headscale";

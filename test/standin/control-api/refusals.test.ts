@@ -62,7 +62,7 @@ describe("a control API that refuses, is slow, or is not there", () => {
     tailnet.state.trouble = [{ status: 429, retryAfter: "1" }];
     const told: string[] = [];
     const started = performance.now();
-    await tailnet.plane(TOKEN, { tell: (words) => void told.push(words) }).policy();
+    await tailnet.plane(TOKEN, { onRetry: (message) => void told.push(message) }).policy();
     expect(performance.now() - started).toBeGreaterThan(990);
     expect(told[0]).toMatch(/^Retrying the request to \S+ in 1\.0 s$/);
   });

@@ -9,7 +9,7 @@ import {
 } from "../../../lab/tailnet/api-stand-in/state.ts";
 import { type Host, openGate, openHost } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
-import type { PolicyTalk } from "../../../src/tailnet/api/change-policy.ts";
+import type { PolicyDialog } from "../../../src/tailnet/api/change-policy.ts";
 import { type ApiOptions, openApi, parseCredential } from "../../../src/tailnet/api/http.ts";
 import { hostedControl } from "../../../src/tailnet/api/tailscale.ts";
 
@@ -50,7 +50,7 @@ export interface TestTailnet {
 }
 
 /** Agrees to everything, and remembers what was shown. */
-export function agreeing(): PolicyTalk & { readonly shown: string[][]; readonly notes: string[] } {
+export function agreeing(): PolicyDialog & { readonly shown: string[][]; readonly notes: string[] } {
   const shown: string[][] = [];
   const notes: string[] = [];
   return {

@@ -32,7 +32,7 @@ import { readJoinOutput } from "../../../src/pve/pvecm.ts";
 import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication/state.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { parseShaping, parseUplinks } from "../../../src/pve/state/bandwidth.ts";
-import { refusalWords } from "../../../src/tailnet/api/http.ts";
+import { formatRefusal } from "../../../src/tailnet/api/http.ts";
 import { saysManagedElsewhere } from "../../../src/tailnet/api/tailscale.ts";
 import { readLoginAnswer, unmentionedFlags } from "../../../src/tailnet/cli/login.ts";
 import { parsePongs } from "../../../src/tailnet/cli/ping.ts";
@@ -68,7 +68,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
     "backend error: requested tags [tag:x] are invalid or not permitted\nrequires mentioning all\n\ttailscale up --ssh --operator='o p'\n",
     (text) => [readLoginAnswer(1, text), unmentionedFlags(text, [])],
   ],
-  "the control server's refusal": ['{"message":"no","data":[{"user":"x","errors":["y"]}]}', refusalWords],
+  "the control server's refusal": ['{"message":"no","data":[{"user":"x","errors":["y"]}]}', formatRefusal],
   policy: [
     '{ // ACLs are maintained by hand\n"acls": [{"action":"accept","src":["tag:x"],"dst":["*:22"]}],\n}',
     (text) => [saysManagedElsewhere(text), readPolicy(parsePolicyText(text), "hosted")],

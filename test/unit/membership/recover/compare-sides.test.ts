@@ -47,7 +47,7 @@ test("the higher version wins, then the newer time, whatever side has the majori
   expect(wins({ ...side([1], COMMON), mtime: 5 }, side([2], COMMON))).toBe(true);
 });
 
-test("a side that was only cut off has changed nothing", () => {
+test("a side that was only unreachable has no changes", () => {
   expect(changesOf(side([2], COMMON), living, ["pve2"])).toEqual([]);
   expect(changesOf(living, side([2], COMMON), ["pve1"]).map(({ path, how }) => `${how} ${path}`)).toEqual([
     "new nodes/pve1/qemu-server/101.conf",
@@ -55,12 +55,12 @@ test("a side that was only cut off has changed nothing", () => {
   ]);
 });
 
-test("what Proxmox's services write by themselves is no change", () => {
+test("files that Proxmox's services write automatically do not count as changes", () => {
   const noise = "nodes/pve2/lrm_status 40 2 x\npriv/lock/a 41 2 x\nauthkey.pub 42 2 x";
   expect(changesOf(side([2], changed(COMMON, noise)), living, ["pve2"])).toEqual([]);
 });
 
-test("what was changed on one side alone goes back, and what both changed stays in the copy", () => {
+test("a file that only the discarded side changed is merged, and one that both changed stays in the backup", () => {
   const rows =
     "storage.cfg 21 2 c\nuser.cfg 22 2 c\nnodes/pve2/qemu-server/333.conf 23 2 c\nha/resources.cfg 24 2 c";
   const { back, aside, undeleted } = salvage(side([2], changed(COMMON, rows)), living, ["pve2"]);
@@ -72,7 +72,7 @@ test("what was changed on one side alone goes back, and what both changed stays 
   expect(undeleted).toEqual([]);
 });
 
-test("no guest comes to be there twice: neither a number that is taken, nor one that was moved over", () => {
+test("a merge never duplicates a guest, whether its VMID is taken or it was moved", () => {
   const rows =
     "nodes/pve2/qemu-server/100.conf 21 2 c\nnodes/pve2/lxc/101.conf 22 2 c\nnodes/pve1/qemu-server/400.conf 23 2 c";
   const moved = changed(COMMON, rows)
@@ -89,20 +89,20 @@ test("no guest comes to be there twice: neither a number that is taken, nor one 
   expect(undeleted).toEqual([]);
 });
 
-test("what was deleted on the side that gives way is there again, and said", () => {
+test("a file that the discarded side deleted is reported as reappearing", () => {
   const rows = COMMON.split("\n").filter((row) => !row.includes("201.conf"));
   const { undeleted } = salvage(side([2], rows.join("\n"), 21), living, ["pve2"]);
   expect(undeleted.map(({ path }) => path)).toEqual(["nodes/pve2/qemu-server/201.conf"]);
 });
 
-test("once it has the living side's files, and what was put back there, nothing is left to do", () => {
+test("nothing is left to merge once the discarded side has the kept side's files", () => {
   const after = side([1], changed(COMMON, "storage.cfg 25 1 c\nnodes/pve2/qemu-server/333.conf 26 1 c"));
   const before = side([2], changed(COMMON, "storage.cfg 21 2 c\nnodes/pve2/qemu-server/333.conf 23 2 c"));
   expect(changesOf(before, after, ["pve2"])).toEqual([]);
   expect(changesOf({ ...after, ids: [2] }, { ...after, version: 40 }, ["pve2"])).toEqual([]);
 });
 
-test("a guest that a member lost when it changed sides is a change of the side that still has it", () => {
+test("a guest that a node lost when it changed sides counts as a change of the side that still has it", () => {
   // pve1 and pve2 went on without pve3, which wrote more. Then pve2 met pve3, and took over its files.
   const rows = "nodes/pve1/qemu-server/120.conf 30 1 n\nuser.cfg 31 1 n\nnodes/pve2/lrm_status 32 2 n";
   const alone = side([1], changed(COMMON, rows));
@@ -116,7 +116,7 @@ test("a guest that a member lost when it changed sides is a change of the side t
   expect(back.map(({ path }) => path)).toEqual(["nodes/pve1/qemu-server/120.conf", "user.cfg"]);
 });
 
-test("a guest that the other side deleted on its own host is no change of this one", () => {
+test("a guest that the other side deleted on its own node does not count as a change of this side", () => {
   const without = COMMON.split("\n").filter((row) => !row.includes("100.conf"));
   const others = side([1], changed(without.join("\n"), "user.cfg 40 1 b"));
   expect(changesOf(side([2], COMMON), others, ["pve2"])).toEqual([]);

@@ -4,26 +4,26 @@ import type { Device } from "../../../../src/tailnet/api/server.ts";
 
 const NOW = Date.parse("2026-03-01T12:00:00Z");
 
-describe("which devices are stale", () => {
+describe("stale devices", () => {
   const old = device("pve2", { id: "old", online: false, lastSeen: "2026-01-05T00:00:00Z" });
   const made = device("pve2", { id: "new", created: "2026-01-06T00:00:00Z" });
   const ids = (devices: readonly Device[]) => staleDevices(devices, NOW).map((stale) => stale.device.id);
 
-  test("one that was not seen since another with its host name was added, which is online", () => {
+  test("a device is stale if it has not been seen since an online device with its hostname was added", () => {
     expect(ids([old, made])).toEqual(["old"]);
   });
 
-  test("not one that is just off, however long", () => {
+  test("a device is not stale merely because it has been offline for a long time", () => {
     expect(ids([old])).toEqual([]);
   });
 
-  test("not one where the other is off, too, has another tag, or was added while it was still seen", () => {
+  test("a device is not stale if its successor is offline, has another tag, or was added while it was still seen", () => {
     expect(ids([old, { ...made, online: false, lastSeen: "2026-02-01T00:00:00Z" }])).toEqual([]);
     expect(ids([old, { ...made, tags: ["tag:tailmox-old"] }])).toEqual([]);
     expect(ids([old, { ...made, created: "2026-01-04T00:00:00Z" }])).toEqual([]);
   });
 
-  test("not one that was seen within the hour, is online, or is shared from another tailnet", () => {
+  test("a device is not stale if it was seen within the hour, is online, or is shared from another tailnet", () => {
     expect(
       ids([
         { ...old, lastSeen: "2026-03-01T11:30:00Z" },
@@ -34,8 +34,8 @@ describe("which devices are stale", () => {
     expect(ids([{ ...old, external: true }, made])).toEqual([]);
   });
 
-  test("a member of this host's cluster is never chosen by itself, and by name only with the risk accepted", () => {
-    const options = { members: ["100.64.0.7"], acceptOnline: false };
+  test("a node of this cluster is never chosen automatically, and by name only if the risk is accepted", () => {
+    const options = { nodeAddresses: ["100.64.0.7"], acceptOnline: false };
     const member = { ...old, addresses: ["100.64.0.7"] };
     expect(chooseDevices([member, made], { ...options, wanted: [] }, NOW)).toEqual([]);
     const named = { ...options, wanted: ["old"] };

@@ -9,13 +9,13 @@ const web = (handlers: object, name = NAME) => ({
 const kind = (config: unknown) => readPort443(JSON.stringify(config), NAME)?.kind;
 
 describe("port 443 in tailscale serve status --json", () => {
-  test("is free without settings, and with settings for other ports alone", () => {
+  test("is free without settings, or with settings only for other ports", () => {
     expect(kind({})).toBe("free");
     expect(kind({ TCP: { "8443": { HTTPS: true } } })).toBe("free");
     expect(kind({ Services: { "svc:other": web({ "/": { Proxy: "http://127.0.0.1:80" } }) } })).toBe("free");
   });
 
-  test("is the web page's with our handler alone", () => {
+  test("belongs to the web interface if it has only our handler", () => {
     expect(kind(web({ "/": { Proxy: WEB_TARGET } }))).toBe("web page");
     expect(kind(web({ "/": { Proxy: "https+insecure://localhost:8006" } }))).toBe("web page");
   });
@@ -31,11 +31,11 @@ describe("port 443 in tailscale serve status --json", () => {
     ["plain TCP", { TCP: { "443": { TCPForward: "127.0.0.1:8443" } } }],
     ["ours by Funnel", { ...web({ "/": { Proxy: WEB_TARGET } }), AllowFunnel: { [`${NAME}:443`]: true } }],
     ["a session at a terminal", { Foreground: { abc: web({ "/": { Proxy: WEB_TARGET } }) } }],
-  ])("is somebody else's with %s", (_, config) => {
+  ])("belongs to another program with %s", (_, config) => {
     expect(kind(config)).toBe("foreign");
   });
 
-  test("is unknown when the answer is something else", () => {
+  test("is unknown if the output cannot be parsed", () => {
     for (const text of ["", "No serve config", "[]", '{"TCP": 3}']) {
       expect(readPort443(text, NAME)).toBeUndefined();
     }

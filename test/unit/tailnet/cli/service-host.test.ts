@@ -14,7 +14,7 @@ const serving = (proxy: string, name = "tailmox") => ({
 });
 const kind = (config: unknown) => readServicePort(JSON.stringify(config), NAME)?.kind;
 
-test("a Service has its name beside the host's, in the same tailnet", () => {
+test("a Service's DNS name has the same suffix as the host's", () => {
   expect(NAME).toEqual({ service: "svc:tailmox", dnsName: "tailmox.tail1234.ts.net" });
 });
 
@@ -30,7 +30,7 @@ test("port 443 of a Service does not depend on what the host itself serves", () 
   expect(kind([])).toBeUndefined();
 });
 
-test("only the Services with the web page may be removed", () => {
+test("only Services that serve the web interface may be removed", () => {
   const text = JSON.stringify({
     Services: { "svc:tailmox": serving(WEB_TARGET), "svc:other": serving("http://127.0.0.1:3000", "other") },
   });
@@ -38,7 +38,7 @@ test("only the Services with the web page may be removed", () => {
   expect(servicesWithWebPage("No serve config", "pve1.tail1234.ts.net")).toEqual([]);
 });
 
-test("an approval is what the control server grants, with the Service's addresses", () => {
+test("a host is approved once the control server sends it the Service's addresses", () => {
   const granted = { "service-host": [{ "svc:tailmox": ["100.100.0.1", "fd7a::1"] }] };
   expect(approvedAddresses(granted, "svc:tailmox")).toEqual(["100.100.0.1", "fd7a::1"]);
   expect(approvedAddresses(granted, "svc:other")).toBeUndefined();

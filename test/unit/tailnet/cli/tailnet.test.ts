@@ -34,7 +34,7 @@ describe("tailscale status --json", () => {
     });
   });
 
-  test("names, pages and texts of the control server are cleaned", () => {
+  test("names, URLs and messages from the control server are sanitised", () => {
     const hostile = (text: string) =>
       parseStatus(
         JSON.stringify({
@@ -62,7 +62,7 @@ describe("tailscale status --json", () => {
     expect(hostile("\n")?.authUrl).toBe("");
   });
 
-  test("no visible peers are null, and none", () => {
+  test("a null list of peers is read as empty", () => {
     expect(parseStatus(running(null))?.peers).toEqual([]);
   });
 
@@ -102,7 +102,7 @@ describe("tailscale status --json", () => {
   });
 });
 
-test("tailscale ping tells direct, relayed and through a peer, in ms", () => {
+test("the output of tailscale ping gives the path and the RTT of each pong", () => {
   const text = [
     "pong from pve2 (100.64.0.2) via DERP(fra) in 143ms",
     'ping "100.64.0.2" timed out',

@@ -39,7 +39,7 @@ describe("editing a policy", () => {
     expect(editPolicy(commented, OPTIONS).text).toContain('"ip": ["1"] }, // the owner\n');
   });
 
-  test("a policy of acls gets acls, unless grants are asked for", () => {
+  test("a policy that uses ACLs gets ACLs, unless grants are requested", () => {
     const acls = '{ "tagOwners": {}, "acls": [] }';
     expect(parse(editPolicy(acls, OPTIONS).text)).not.toHaveProperty("grants");
     expect(parse(editPolicy(acls, { ...OPTIONS, style: "grants" }).text)).toHaveProperty("grants");
@@ -60,13 +60,13 @@ describe("editing a policy", () => {
     expect(readPolicy(parsePolicyText(text), "headscale").problems).toEqual([]);
   });
 
-  test("a section that is null is not overwritten but named, with its line", () => {
+  test("a section that is null is reported with its line, and is not overwritten", () => {
     expect(() => editPolicy('{\n "tagOwners": null }', OPTIONS)).toThrow(
       'line 2: "tagOwners" is not an object',
     );
   });
 
-  test("Windows line ends stay the only ones", () => {
+  test("a file with Windows line endings keeps them throughout", () => {
     const { text } = editPolicy('{\r\n  "acls": [],\r\n}\r\n', OPTIONS);
     expect(text.replaceAll("\r\n", "")).not.toContain("\n");
   });

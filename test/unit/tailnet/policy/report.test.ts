@@ -71,7 +71,7 @@ describe("the report on a policy", () => {
     }
   });
 
-  test("a rule for the owner alone, and one for Tailscale SSH, let no member reach another", () => {
+  test("neither a rule for the owner nor one for Tailscale SSH lets one node reach another", () => {
     const { verdict, needs } = reportOf(
       `{ "tagOwners": { "tag:tailmox": [] }, "acls": [{ "action": "accept", "src": ["mara@"], "dst": ["tag:tailmox:*"] }],
       "ssh": [{ "action": "accept", "src": ["mara@"], "dst": ["tag:tailmox"], "users": ["root"] }] }`,

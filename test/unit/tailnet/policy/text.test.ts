@@ -22,7 +22,7 @@ describe("text that is not a policy", () => {
     ["a name twice", '{ "a": 1,\n "a": 2 }', 'line 2, column 2: "a" appears twice'],
     ["single quotes", "{ 'a': 1 }", "line 1, column 3"],
   ] as const) {
-    test(`${what} is named with its place`, () => {
+    test(`${what} is reported with its position`, () => {
       expect(() => parsePolicyText(text)).toThrow(where);
       expect(() => parsePolicyText(text)).toThrow(expect.objectContaining({ code: "E_POLICY_SYNTAX" }));
     });
@@ -34,12 +34,12 @@ describe("text that is not a policy", () => {
     );
   });
 
-  test("comments and commas before a closing bracket are no faults", () => {
+  test("comments and trailing commas are accepted", () => {
     expect(parsePolicyText('// a\n{ "x": [1, /* b */ 2, ], }\n').root.type).toBe("object");
   });
 });
 
-describe("words of a policy", () => {
+describe("policy terms", () => {
   test("ports are single, in lists and in ranges; anything else is an error", () => {
     expect(parsePorts("22,80-90")).toEqual([
       { first: 22, last: 22 },
