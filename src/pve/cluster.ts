@@ -1,29 +1,58 @@
 import type { Host } from "../host/host.ts";
 import type { StateFile } from "../host/state-file.ts";
+import { type CorosyncConfig, openCorosyncConfig } from "./corosync/publish.ts";
 import type { Guests } from "./guests/guests.ts";
 import { openGuests } from "./guests/guests.ts";
 import type { Ha } from "./ha/ha.ts";
 import { openHa } from "./ha/ha.ts";
+import { type Inspection, type InspectOptions, inspectCluster } from "./inspect.ts";
+import { type LockOptions, withLock } from "./lock.ts";
+import { noCluster, readMembership } from "./membership.ts";
 import type { Nodes } from "./nodes.ts";
 import { openNodes } from "./nodes.ts";
 import type { Replication } from "./replication/replication.ts";
 import { openReplication } from "./replication/replication.ts";
 import type { State } from "./state/access.ts";
 import { openState } from "./state/access.ts";
+import type { ClusterStatus, Membership } from "./types.ts";
 
 /** A Proxmox VE cluster, as seen from one of its nodes. A command opens one and hands it to its feature. */
 export interface Cluster extends Nodes {
+  /** The cheap view: the node list with votes and quorum, as this node sees it. Throws E_PVE_DOWN. */
+  membership(): Promise<Membership>;
+  /** Like `membership`, but throws E_NO_CLUSTER on a standalone host. */
+  status(): Promise<ClusterStatus>;
+  /**
+   * The thorough view: what every node reports about itself. It costs one round trip per node, and works while /etc/pve
+   * hangs. Returns undefined on a standalone host.
+   */
+  inspect(options: InspectOptions): Promise<Inspection | undefined>;
+  /**
+   * Runs `work` under the cluster-wide lock. `purpose` follows this node's name in what waiting hosts show, such as
+   * "is leaving". Throws E_JOIN_LOCKED or E_MEMBER_UNREACHED.
+   */
+  withLock<T>(purpose: string, work: (lockNode: Host) => Promise<T>, options?: LockOptions): Promise<T>;
+  readonly corosync: CorosyncConfig;
   readonly guests: Guests;
   readonly replication: Replication;
   readonly ha: Ha;
   state<T>(file: StateFile<T>): State<T>;
 }
 
-/** `here` must have its node's name. Opening reads nothing, and the object caches nothing. */
+/** Opening reads nothing, and the object caches nothing. */
 export function openCluster(here: Host): Cluster {
   const nodes = openNodes(here);
   return {
     ...nodes,
+    membership: () => readMembership(here),
+    status: async () => {
+      const membership = await readMembership(here);
+      if (membership.kind === "member") return membership.cluster;
+      throw noCluster(await nodes.ownName());
+    },
+    inspect: (options) => inspectCluster(here, options),
+    withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),
+    corosync: openCorosyncConfig(here),
     guests: openGuests(nodes),
     replication: openReplication(nodes),
     ha: openHa(nodes),

@@ -2,11 +2,10 @@ import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { gather, type Probe } from "../host/gather.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
-import { presentedHostKey } from "../host/ssh.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { type ClusterFacts, factsOf, file, type NodeFacts, type OtherHost, probesFor } from "./probes.ts";
-import { parseKnownHost } from "./ssh.ts";
+import { connect, knownHostsFile, parseKnownHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
 
 /** The facts, and root's shell on each member that was reached. */
@@ -15,7 +14,7 @@ export interface Inspection {
   readonly shells: ReadonlyMap<string, Host>;
 }
 
-interface LookOptions {
+export interface InspectOptions {
   /** For all of it; what has not answered by then is unknown. */
   readonly withinMs: number;
   /** Tries ports, too, looks for loss, and around: some 3 s, and not for every few seconds. */
@@ -25,7 +24,7 @@ interface LookOptions {
 const CONF = "/etc/corosync/corosync.conf";
 
 /** Asks all members at once, each by one command. Undefined when this host is in no cluster. Changes nothing. */
-export async function inspectCluster(here: Host, options: LookOptions): Promise<Inspection | undefined> {
+export async function inspectCluster(here: Host, options: InspectOptions): Promise<Inspection | undefined> {
   const started = clock.monotonic();
   // Of the disk, and never of /etc/pve, which may hang.
   const [text, uname] = await Promise.all([here.text(CONF), here.run(["uname", "-n"])]);
@@ -44,7 +43,7 @@ export async function inspectCluster(here: Host, options: LookOptions): Promise<
   const seen = await Promise.all(
     nodes.map(async ({ name, id, links }) => {
       const member = { name, id, address: links.get(0) ?? "", here: sameName(name, node) };
-      const shell = member.here ? here : await openShell(here, member, (await keys).get(name));
+      const shell = member.here ? here : await connect(here, { ...member, key: (await keys).get(name) });
       const others = nodes.filter((node) => node.id !== id);
       const probes = morePatient(probesFor(name, others, options.isThorough === true), options.withinMs);
       let isShutOut = false;
@@ -108,7 +107,7 @@ export async function lookAround(
     near.map(async ({ name, address = "" }): Promise<OtherHost[]> => {
       if (address === "" || listed.has(address)) return [];
       if ((await here.tryTcp(address, WEB_PORT, 2_000)).kind !== "open") return [];
-      const shell = await openShell(here, { name, address }, undefined);
+      const shell = await connect(here, { name, address });
       const read = shell && (await gather(shell, { conf: file(CONF) }, leftMs()));
       return read ? [{ name, address, conf: read.answers.get("conf")?.stdout }] : [];
     }),
@@ -134,9 +133,7 @@ const LEAST_MS = 300;
 
 /** The host key of each member, as Proxmox keeps it (docs/facts/proxmox.md#ssh-between-members). */
 async function readHostKeys(here: Reader, names: readonly string[]): Promise<Map<string, HostKey>> {
-  const probes = Object.fromEntries(
-    names.map((name) => [name, file(`/etc/pve/nodes/${name}/ssh_known_hosts`, 1)]),
-  );
+  const probes = Object.fromEntries(names.map((name) => [name, file(knownHostsFile(name), 1)]));
   const answers = (await gather(here, probes, 5_000))?.answers;
   return new Map(
     names.flatMap((name) => {
@@ -144,13 +141,4 @@ async function readHostKeys(here: Reader, names: readonly string[]): Promise<Map
       return key ? [[name, key] as const] : [];
     }),
   );
-}
-
-async function openShell(
-  here: Host,
-  { name, address }: { readonly name: string; readonly address: string },
-  pinned: HostKey | undefined,
-): Promise<Host | undefined> {
-  const key = pinned ?? (await presentedHostKey(here, address));
-  return key && here.ssh({ name, address, key });
 }

@@ -3,27 +3,85 @@ import { clock } from "../host/clock.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
+import { readNodeList } from "./corosync/files.ts";
+import { readQuorum } from "./corosync/runtime.ts";
+import { noCluster } from "./membership.ts";
+import type { Nodes } from "./nodes.ts";
+import { type ClusterNode, sameName } from "./types.ts";
 
-/** Held by one host at a time that changes the node list or the settings of a cluster. */
+export interface LockOptions {
+  /** How long to wait for another holder. The default is 2 minutes. */
+  readonly waitMs?: number;
+  /** Told who holds the lock, while waiting for it. */
+  readonly onProgress?: (message: string) => void;
+  /** A node that cannot hold the lock, because it is leaving, being removed or changing its address. */
+  readonly without?: string;
+  /** The node list, if the caller has read it already or has to use another node's view of it. */
+  readonly nodes?: readonly LockCandidate[];
+  /** Nodes that the caller has logged in to already. Their connections are reused. */
+  readonly reached?: readonly Host[];
+  /** The address that identifies this host as the holder. The default is its address on link 0. */
+  readonly address?: string;
+}
+
+type LockCandidate = Pick<ClusterNode, "name" | "id" | "link0" | "online">;
+
+/** Implements `Cluster.withLock`. */
+export async function withLock<T>(
+  cluster: Nodes,
+  purpose: string,
+  work: (lockNode: Host) => Promise<T>,
+  { waitMs = 120_000, onProgress = () => undefined, ...options }: LockOptions = {},
+): Promise<T> {
+  const name = await cluster.ownName();
+  const nodes = options.nodes ?? (await readCandidates(cluster.here));
+  const chosen = lockNodeOf(nodes, options.without);
+  if (!chosen) throw noCluster(name);
+  const lockNode =
+    options.reached?.find((host) => sameName(host.name, chosen.name)) ??
+    (await cluster.node({ name: chosen.name, address: chosen.link0 }));
+  const address = options.address ?? nodes.find((node) => sameName(node.name, name))?.link0 ?? "";
+  const holder = { name, address, work: purpose };
+  return withClusterLock(lockNode, holder, { waitMs, doing: onProgress }, () => work(lockNode));
+}
+
+/**
+ * The lock is on the online node with the lowest node ID. Every release of tailmox has to choose the same node, so a
+ * node that is online but cannot be logged in to is never skipped.
+ */
+export function lockNodeOf<Node extends Omit<LockCandidate, "link0">>(
+  nodes: readonly Node[],
+  without = "",
+): Node | undefined {
+  const candidates = nodes.filter(({ name }) => !sameName(name, without)).sort((a, b) => a.id - b.id);
+  return candidates.find(({ online }) => online) ?? candidates[0];
+}
+
+async function readCandidates(here: Reader): Promise<LockCandidate[]> {
+  const [nodes, quorum] = await Promise.all([readNodeList(here), readQuorum(here)]);
+  // A node without quorum cannot tell which of the others are online.
+  const isOnline = (id: number) => !quorum?.quorate || quorum.presentIds.includes(id);
+  return nodes.map(({ name, id, links }) => ({ name, id, link0: links.get(0) ?? "", online: isOnline(id) }));
+}
+
 export interface HeldLock {
   release(): Promise<void>;
 }
 
-/** Which host wants it, and for what: shown to others that wait. */
+/** Who wants the lock, and what for. Hosts that wait for the lock show this. */
 export interface LockHolder {
-  /** Its node name. */
   readonly name: string;
-  /** In the tailnet: two hosts may have the same name. */
+  /** The address tells apart two hosts that have the same name. */
   readonly address: string;
-  /** Such as "is joining". */
+  /** A phrase such as "is joining". */
   readonly work: string;
 }
 
 interface LockTimeouts {
   /** How long to wait for another holder. */
   readonly waitMs: number;
-  /** Called with the host that it waits for. */
-  readonly doing: (words: string) => void;
+  /** Told who holds the lock, while waiting for it. */
+  readonly doing: (message: string) => void;
 }
 
 /**

@@ -8,7 +8,7 @@ import { parseState, readState, type StateFile, stateError } from "../host/state
 import { ask } from "./ask.ts";
 import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./planned-absence-file.ts";
-import { majorityOf } from "./quorum.ts";
+import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
 import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
 
@@ -256,69 +256,7 @@ const membersJson = z.object({
     .optional(),
 });
 
-/** What `pvecm status` shows on a member whose corosync runs. */
-export interface PvecmStatus {
-  readonly clusterName: string;
-  readonly quorate: boolean;
-  readonly expectedVotes: number;
-  readonly totalVotes: number;
-  /** Without so many nothing can be changed: more than half, or 1 with two_node. */
-  readonly neededVotes: number;
-  /** Node ids of the present members: those that are away are not listed. */
-  readonly presentIds: readonly number[];
-  /** How many votes each of them has, by node id; those of a third vote are under 0. */
-  readonly votes: ReadonlyMap<number, number>;
-  readonly ringId: string;
-  /**
-   * What this member's own corosync has of a third vote, such as "A,V,NMW": alive, votes, is no master that wins;
-   * undefined where it knows of none. It remembers one that was taken away. Source: docs/facts/proxmox.md#third-vote.
-   */
-  readonly device: string | undefined;
-  /** The same of each present member, as they have told it, by node id. */
-  readonly devices: ReadonlyMap<number, string>;
-}
-
-/**
- * Reads the text of `pvecm status`; undefined without a quorum part (corosync down, or standalone). The exit
- * code does not help: 2 means "standalone" as well as "clustered, not quorate". Source:
- * docs/facts/proxmox.md#cluster-status.
- */
-export function parsePvecmStatus(text: string): PvecmStatus | undefined {
-  const value = (label: string) =>
-    text
-      .split("\n")
-      .find((line) => line.startsWith(`${label}:`))
-      ?.slice(label.length + 1)
-      .trim();
-  const quorate = value("Quorate");
-  const expected = Number.parseInt(value("Expected votes") ?? "", 10);
-  const total = Number.parseInt(value("Total votes") ?? "", 10);
-  if (quorate === undefined || Number.isNaN(expected) || Number.isNaN(total)) return undefined;
-  const needed = Number.parseInt(value("Quorum") ?? "", 10);
-  const rows = [...text.matchAll(MEMBER_ROW)].map(([row, id = "0", votes, device]) => ({
-    id: Number.parseInt(id, 16),
-    votes: Number(votes),
-    device,
-    isLocal: row.endsWith("(local)"),
-  }));
-  // The device of a qdevice is listed with id 0.
-  const members = rows.filter(({ id }) => id > 0);
-  return {
-    clusterName: value("Name") ?? "",
-    quorate: quorate === "Yes",
-    expectedVotes: expected,
-    totalVotes: total,
-    neededVotes: Number.isNaN(needed) ? majorityOf(expected) : needed,
-    presentIds: members.map(({ id }) => id),
-    votes: new Map(rows.map(({ id, votes }) => [id, votes])),
-    ringId: value("Ring ID") ?? "",
-    device: members.find(({ isLocal }) => isLocal)?.device,
-    devices: new Map(members.flatMap(({ id, device }) => (device === undefined ? [] : [[id, device]]))),
-  };
-}
-
-/** Such as "0x00000002          1    A,V,NMW 100.64.0.12 (local)". */
-const MEMBER_ROW = /^[ \t]*0x([0-9a-f]{8})[ \t]+(\d+)[ \t]+(?:(NR|N?A,N?V,N?MW)[ \t]+)?\S.*$/gm;
+export { type PvecmStatus, parsePvecmStatus };
 
 /** What created this host's cluster, and when; and whether it is being dissolved. */
 const createdJson = z.object({

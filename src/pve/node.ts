@@ -16,9 +16,9 @@ export interface LocalNode {
 
 /** What kind of host this is. Throws E_NOT_PVE, E_PVE_VERSION or E_NODE_NAME when it cannot be clustered. */
 export async function readLocalNode(reader: Reader): Promise<LocalNode> {
-  const [version, uname, osRelease] = await Promise.all([
+  const [version, name, osRelease] = await Promise.all([
     ask(reader, ["pveversion"]),
-    reader.run(["uname", "-n"]),
+    readNodeName(reader),
     reader.text("/etc/os-release"),
   ]);
   const pve = parsePveVersion(version.stdout);
@@ -27,9 +27,13 @@ export async function readLocalNode(reader: Reader): Promise<LocalNode> {
   const debian = /^VERSION_ID="?(\d+)/m.exec(osRelease ?? "")?.[1] ?? "?";
   const fits = (pve.major === 8 && codename === "bookworm") || (pve.major === 9 && codename === "trixie");
   if (!fits || (codename !== "bookworm" && codename !== "trixie")) throw otherVersion(pve, codename);
-  const name = uname.stdout.trim().split(".")[0] ?? "";
   if (!isNodeName(name)) throw badName(name);
   return { name, pve, codename, debian };
+}
+
+/** Proxmox names a node after its hostname without the domain. */
+export async function readNodeName(reader: Pick<Reader, "run">): Promise<string> {
+  return (await reader.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
 }
 
 function notProxmox(words: string): UserError {

@@ -1,67 +1,110 @@
 import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
-import type { Host } from "../host/host.ts";
-import { parseCorosyncConf } from "./corosync/conf.ts";
+import type { Host, Reader, SshLogin } from "../host/host.ts";
+import { readNodeList } from "./corosync/files.ts";
 import { readGuestNumbers } from "./files/pve-files.ts";
 import { parseSections, type Section } from "./files/section-file.ts";
-import { memberKey } from "./ssh.ts";
-import type { Zfs } from "./zfs/zfs.ts";
-import { openZfs, unreached } from "./zfs/zfs.ts";
+import { isNodeName, readNodeName } from "./node.ts";
+import { allReached, loginError, type NodeAddress, type Reached, reachHost } from "./ssh.ts";
+import { sameName } from "./types.ts";
+import { openZfs, type Zfs } from "./zfs/zfs.ts";
 
-/** What /etc/pve says. */
-export interface ClusterConfig {
-  readonly here: Host;
-  /** Addresses by name; none where this host is in no cluster. */
-  readonly members: ReadonlyMap<string, string>;
-  /** The member that has each guest. */
-  readonly homes: ReadonlyMap<string, string>;
-  readonly storages: readonly Section[];
-  readonly jobs: readonly Section[];
+/** The part of a cluster on which its other modules are built: its configuration, and the way into each node. */
+export interface Nodes {
+  /** The node on which tailmox runs. Its name is the one that messages use, which may be "this host". */
+  readonly here: PveNode;
+  /** The node name of `here`. */
+  ownName(): Promise<string>;
+  /** Reads the cluster's configuration files. It starts no program and asks no other node. */
+  config(): Promise<ClusterConfig>;
+  /** Logs in to a node. Throws E_NO_CLUSTER, E_NO_SUCH_NODE or E_MEMBER_UNREACHED. */
+  node(node: NodeRef): Promise<PveNode>;
+  /** Like `node`, but returns the reason instead of throwing E_MEMBER_UNREACHED. */
+  tryNode(node: NodeRef): Promise<Reached<PveNode>>;
+  /** Logs in to several nodes at once, and returns them by name in the given order. Throws as `node` does. */
+  nodes(nodes: readonly NodeRef[]): Promise<Map<string, PveNode>>;
+  tryNodes(nodes: readonly NodeRef[]): Promise<Map<string, Reached<PveNode>>>;
+  /** Prepares a connection with a known host key. It costs no round trip, so a failure shows at the first command. */
+  connect(login: SshLogin): PveNode;
 }
 
-/** `here` has its node's name. Throws where /etc/pve is not there. */
-export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
-  // Before and after: while pve-cluster restarts, every file of /etc/pve is missing.
-  await readGuestNumbers(here);
-  const paths = ["/etc/corosync/corosync.conf", "/etc/pve/storage.cfg", "/etc/pve/replication.cfg"];
-  const [conf = "", storages = "", jobs = ""] = await Promise.all(paths.map((path) => here.text(path)));
-  const members = new Map(
-    parseCorosyncConf(conf)?.nodes.map(({ name, links }) => [name, links.get(0) ?? ""]),
-  );
-  const homes = await readGuestNumbers(here);
-  return { here, members, homes, storages: parseSections(storages), jobs: parseSections(jobs) };
-}
+/** A node name, which stands for the node's address on corosync's link 0, or a node with an explicit address. */
+export type NodeRef = string | NodeAddress;
 
 /** A node of the cluster on which tailmox can run commands as root. */
 export interface PveNode extends Host {
   readonly zfs: Zfs;
 }
 
-/** The part of a cluster on which its other modules are built. */
-export interface Nodes {
-  /** The node on which tailmox runs. */
-  readonly here: PveNode;
-  /** Reads the cluster's configuration files. It starts no program and asks no other node. */
-  config(): Promise<ClusterConfig>;
-  /** Logs in to a node. Throws E_NO_CLUSTER, E_NO_SUCH_NODE or E_MEMBER_UNREACHED. */
-  node(name: string): Promise<PveNode>;
+export function openNodes(host: Host): Nodes {
+  const here = asNode(host);
+  const ownName = async () => (isNodeName(host.name) ? host.name : readNodeName(host));
+  const tryNode = async (node: NodeRef): Promise<Reached<PveNode>> => {
+    const isHere = typeof node === "string" ? undefined : node.here;
+    if (isHere ?? sameName(nameOf(node), await ownName())) return { kind: "host", host: here };
+    const target =
+      typeof node === "string"
+        ? { name: node, address: addressOf({ members: await readAddresses(host) }, node) }
+        : node;
+    const reached = await reachHost(host, target);
+    return reached.kind === "host" ? { kind: "host", host: asNode(reached.host) } : reached;
+  };
+  const tryNodes = async (nodes: readonly NodeRef[]) =>
+    new Map(await Promise.all(nodes.map(async (node) => [nameOf(node), await tryNode(node)] as const)));
+  return {
+    here,
+    ownName,
+    config: () => readClusterConfig(host),
+    node: async (node) => {
+      const reached = await tryNode(node);
+      if (reached.kind === "host") return reached.host;
+      throw loginError(new Map([[nameOf(node), reached]]));
+    },
+    tryNode,
+    nodes: async (nodes) => allReached(await tryNodes(nodes)),
+    tryNodes,
+    connect: (login) => asNode(host.ssh(login)),
+  };
 }
 
-/** `here` must have its node's name. */
-export function openNodes(here: Host): Nodes {
-  return {
-    here: asNode(here),
-    config: () => readClusterConfig(here),
-    node: async (name) => reach(await readClusterConfig(here), name),
-  };
+function nameOf(node: NodeRef): string {
+  return typeof node === "string" ? node : node.name;
 }
 
 function asNode(host: Host): PveNode {
   return { ...host, zfs: openZfs(host) };
 }
 
+/** The cluster's configuration files, parsed. */
+export interface ClusterConfig {
+  readonly here: Host;
+  /** The address of each node on link 0, by node name. It is empty on a standalone host. */
+  readonly members: ReadonlyMap<string, string>;
+  /** The node that owns each guest, by VMID. */
+  readonly homes: ReadonlyMap<string, string>;
+  readonly storages: readonly Section[];
+  readonly jobs: readonly Section[];
+}
+
+/** Throws if /etc/pve is not mounted. */
+export async function readClusterConfig(here: Host): Promise<ClusterConfig> {
+  // Every file of /etc/pve is missing while pve-cluster restarts. Reading the guest list before and after the other
+  // files proves that a missing one really does not exist.
+  await readGuestNumbers(here);
+  const [members, storages = "", jobs = ""] = await Promise.all([
+    readAddresses(here),
+    here.text("/etc/pve/storage.cfg"),
+    here.text("/etc/pve/replication.cfg"),
+  ]);
+  const homes = await readGuestNumbers(here);
+  return { here, members, homes, storages: parseSections(storages), jobs: parseSections(jobs) };
+}
+
+async function readAddresses(here: Reader): Promise<Map<string, string>> {
+  return new Map((await readNodeList(here)).map(({ name, links }) => [name, links.get(0) ?? ""]));
+}
+
 /** Throws E_NO_CLUSTER or E_NO_SUCH_NODE. */
-export function addressOf({ members }: ClusterConfig, name: string): string {
+export function addressOf({ members }: Pick<ClusterConfig, "members">, name: string): string {
   const address = members.get(name);
   if (address !== undefined) return address;
   if (members.size === 0) {
@@ -76,21 +119,13 @@ export function addressOf({ members }: ClusterConfig, name: string): string {
   });
 }
 
-/** Throws E_MEMBER_UNREACHED, and what `addressOf` throws. */
-export async function reach(cluster: ClusterConfig, name: string): Promise<PveNode> {
-  const { here } = cluster;
-  if (name === here.name) return asNode(here);
-  const address = addressOf(cluster, name);
-  const key = await memberKey(here, name, address);
-  if (!key) throw unreached(name, "it is powered off, or its internet connection is down");
-  const host = here.ssh({ name, address, key });
-  const { exitCode, stderr } = await host.run(["true"], { timeoutMs: 20_000 });
-  if (exitCode !== 0)
-    throw unreached(name, lastLines(stderr) || "it is powered off, or its internet connection is down");
-  return asNode(host);
+/** @deprecated Use `cluster.node`. */
+export async function reach(config: ClusterConfig, name: string): Promise<PveNode> {
+  const { here } = config;
+  return openNodes(here).node(name === here.name ? name : { name, address: addressOf(config, name) });
 }
 
-/** Throws E_COPY_GUEST. */
+/** Returns the node that owns a guest. Throws E_COPY_GUEST. */
 export function ownerOf({ homes }: ClusterConfig, guest: string): string {
   const home = homes.get(guest);
   if (home !== undefined) return home;

@@ -1,11 +1,53 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import type { Host, Writer } from "../host/host.ts";
-import { poll } from "../host/run.ts";
+import type { Argv, Host, Reader, Writer } from "../host/host.ts";
+import { type Failure, poll, runOrThrow } from "../host/run.ts";
 import { ask, PROXMOX_MS } from "./ask.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
-import { type PvecmStatus, parsePvecmStatus } from "./membership.ts";
+import { MASTER_CONF } from "./corosync/files.ts";
+import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 import { sameName } from "./types.ts";
+
+/** Returns undefined if corosync is not running. Throws E_COMMAND_TIMEOUT, because a late answer is not a lost quorum. */
+export async function readPvecmStatus(reader: Reader): Promise<PvecmStatus | undefined> {
+  return parsePvecmStatus((await ask(reader, ["pvecm", "status"])).stdout);
+}
+
+/** Makes corosync expect this many votes, which gives a minority quorum. The caller must rule out a split brain. */
+export async function expectVotes(writer: Writer, votes: number, failure: Failure): Promise<void> {
+  await runOrThrow(writer, ["pvecm", "expected", String(votes)], failure, { timeoutMs: PROXMOX_MS });
+}
+
+/** Replaces the node's certificate, and merges its SSH keys into the cluster's files. */
+export async function renewCertificate(writer: Writer, failure: Failure): Promise<void> {
+  await runOrThrow(writer, ["pvecm", "updatecerts", "--force"], failure, { timeoutMs: PROXMOX_MS });
+}
+
+/** Creates the node's directory and its certificate if they are missing. The caller checks the result. */
+export async function createMissingCertificate(writer: Writer): Promise<void> {
+  await writer.run(["pvecm", "updatecerts"], { timeoutMs: PROXMOX_MS });
+}
+
+/** The command that creates a cluster. The caller runs it in a unit, so that it survives a lost connection. */
+export function createCommand(clusterName: string, address: string, nodeid: number): Argv {
+  return ["pvecm", "create", clusterName, "--link0", `address=${address}`, "--nodeid", `${nodeid}`];
+}
+
+/** The command that joins this host, at `address`, to the cluster of the node at `through`. It also runs in a unit. */
+export function joinCommand(join: {
+  readonly through: string;
+  readonly address: string;
+  readonly nodeid: number | undefined;
+  readonly force: boolean;
+}): Argv {
+  return [
+    "pvecm",
+    ...["add", join.through, "--link0", `address=${join.address}`],
+    ...(join.nodeid === undefined ? [] : ["--nodeid", `${join.nodeid}`]),
+    ...(join.force ? ["--force", "1"] : []),
+    ...["--use_ssh", "1"],
+  ];
+}
 
 /** How far `pvecm add` got, and what it said. */
 export interface JoinOutput {
@@ -71,7 +113,7 @@ export async function removeNode(member: Host, node: ListedNode): Promise<void> 
   const change = { what: `pvecm delnode ${node.name}`, undo: `tailmox up on ${node.name}` };
   await member.change(change, async (writer) => {
     if ((await listedAs(writer, node)) === undefined) return;
-    const status = await readStatus(writer);
+    const status = await readPvecmStatus(writer);
     if (status && !status.quorate) await expectOne(writer, status, node.name);
     let words = "";
     // pmxcfs notices a new quorum within some seconds.
@@ -88,7 +130,7 @@ export async function removeNode(member: Host, node: ListedNode): Promise<void> 
 
 /** The node's name as the cluster writes it; undefined when it is not listed. Throws E_DELNODE where that is another host. */
 async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<string | undefined> {
-  const conf = parseCorosyncConf((await writer.text("/etc/pve/corosync.conf")) ?? "");
+  const conf = parseCorosyncConf((await writer.text(MASTER_CONF)) ?? "");
   if (!conf) throw failed(writer.name, name, "its node list cannot be read");
   const entry = conf.nodes.find((node) => sameName(node.name, name));
   const link0 = entry?.links.get(0);
@@ -106,13 +148,7 @@ async function expectOne(writer: Writer, status: PvecmStatus, node: string): Pro
   if (status.expectedVotes !== 2 || status.totalVotes !== 1) {
     throw failed(writer.name, node, `only ${status.totalVotes} of ${status.expectedVotes} votes`);
   }
-  const result = await writer.run(["pvecm", "expected", "1"], { timeoutMs: PROXMOX_MS });
-  if (result.exitCode !== 0) throw failed(writer.name, node, result.stderr.trim());
-}
-
-async function readStatus(writer: Writer): Promise<PvecmStatus | undefined> {
-  const { stdout } = await ask(writer, ["pvecm", "status"]);
-  return parsePvecmStatus(stdout);
+  await expectVotes(writer, 1, (_command, _likely, { stderr }) => failed(writer.name, node, stderr.trim()));
 }
 
 function failed(member: string, node: string, words: string): UserError {

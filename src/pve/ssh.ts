@@ -1,43 +1,62 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import type { Host, HostKey } from "../host/host.ts";
+import type { Host, HostKey, Reader } from "../host/host.ts";
 import { presentedHostKey } from "../host/ssh.ts";
 
-/** A host that can be asked, or why not. */
-export type Reached =
-  | { readonly kind: "host"; readonly host: Host }
-  | { readonly kind: "not reached"; readonly why: string };
+/** How to reach a node. */
+export interface NodeAddress {
+  readonly name: string;
+  readonly address: string;
+  /** Whether it is the host on which tailmox runs. By default, that is decided by the name. */
+  readonly here?: boolean;
+  /** A host key that was recorded earlier, for when /etc/pve may no longer have it. */
+  readonly key?: HostKey | undefined;
+}
+
+/** The result of logging in to a node. */
+export type Reached<Node extends Host = Host> = { readonly kind: "host"; readonly host: Node } | NotReached;
+
+interface NotReached {
+  readonly kind: "not reached";
+  /** The reason, as a phrase that can follow the node's name. */
+  readonly why: string;
+  /** The last lines that ssh printed. It is empty if no SSH server answered the request for a host key. */
+  readonly stderr: string;
+}
 
 /**
- * A host over root's ssh, as Proxmox connects members: with the one host key that its own folder in /etc/pve holds
- * (docs/facts/proxmox.md#ssh-between-members). Without such a file, with the key that its sshd shows at its tailnet
- * address. Bounded to about 10 s.
+ * Logs in to a node as root, as Proxmox does between nodes, and checks that a command runs there. An unreachable node
+ * costs about 10 s.
  */
-export async function reachHost(
-  here: Host,
-  {
-    name,
-    address,
-    here: isHere,
-  }: { readonly name: string; readonly address: string; readonly here: boolean },
-): Promise<Reached> {
-  if (isHere) return { kind: "host", host: here };
-  const key = await memberKey(here, name, address);
-  if (!key) return { kind: "not reached", why: "its SSH server does not respond" };
-  const host = here.ssh({ name, address, key });
-  const hello = await host.run(["true"], { timeoutMs: 15_000 });
-  if (hello.exitCode === 0) return { kind: "host", host };
-  const words = lastLines(hello.stderr);
-  return { kind: "not reached", why: `ssh as root: ${words || "no response"}` };
+export async function reachHost(here: Host, node: NodeAddress): Promise<Reached> {
+  if (node.here) return { kind: "host", host: here };
+  const host = await connect(here, { ...node, key: node.key ?? (await recordedHostKey(here, node.name)) });
+  if (!host) return { kind: "not reached", why: "its SSH server does not respond", stderr: "" };
+  const result = await host.run(["true"], { timeoutMs: 20_000 });
+  if (result.exitCode === 0) return { kind: "host", host };
+  const stderr = lastLines(result.stderr);
+  return { kind: "not reached", why: `ssh as root: ${stderr || "no response"}`, stderr };
 }
 
-/** As `reachHost` finds it. */
-export async function memberKey(here: Host, name: string, address: string): Promise<HostKey | undefined> {
-  const pinned = await here.text(`/etc/pve/nodes/${name}/ssh_known_hosts`);
-  return (pinned && parseKnownHost(pinned, name)) || presentedHostKey(here, address);
+/**
+ * Prepares a connection that opens with its first command, without reading /etc/pve. If no key is given, it accepts the
+ * one that the SSH server presents, and returns undefined if no server answers.
+ */
+export async function connect(here: Host, { name, address, key }: NodeAddress): Promise<Host | undefined> {
+  const accepted = key ?? (await presentedHostKey(here, address));
+  return accepted && here.ssh({ name, address, key: accepted });
 }
 
-/** The key of a node in the file that Proxmox keeps for it: `<node> ssh-rsa AAAA...`. */
+/** Returns the host key that Proxmox has recorded for a node (docs/facts/proxmox.md#ssh-between-members). */
+export async function recordedHostKey(here: Reader, name: string): Promise<HostKey | undefined> {
+  return parseKnownHost((await here.text(knownHostsFile(name))) ?? "", name);
+}
+
+export function knownHostsFile(node: string): string {
+  return `/etc/pve/nodes/${node}/ssh_known_hosts`;
+}
+
+/** Finds a node's key in a known_hosts file, whose lines look like `pve1 ssh-rsa AAAA...`. */
 export function parseKnownHost(text: string, name: string): HostKey | undefined {
   for (const line of text.split("\n")) {
     const [host, type, key] = line.trim().split(/\s+/);
@@ -46,17 +65,34 @@ export function parseKnownHost(text: string, name: string): HostKey | undefined 
   return undefined;
 }
 
-/** All of them; throws E_MEMBER_UNREACHED with the names of those that cannot be reached. */
-export function allReached(reached: ReadonlyMap<string, Reached>): Map<string, Host> {
-  const hosts = new Map<string, Host>();
-  const missing: string[] = [];
-  for (const [name, one] of reached) {
-    if (one.kind === "host") hosts.set(name, one.host);
-    else missing.push(`${name} (${one.why})`);
+/** Returns the nodes by name. Throws E_MEMBER_UNREACHED, naming every node that was not reached. */
+export function allReached<Node extends Host>(
+  reached: ReadonlyMap<string, Reached<Node>>,
+): Map<string, Node> {
+  const hosts = new Map<string, Node>();
+  const failures = new Map<string, NotReached>();
+  for (const [name, result] of reached) {
+    if (result.kind === "host") hosts.set(name, result.host);
+    else failures.set(name, result);
   }
-  if (missing.length === 0) return hosts;
-  throw new UserError("E_MEMBER_UNREACHED", `cannot log in to ${missing.join(", ")}`, {
+  if (failures.size > 0) throw loginError(failures);
+  return hosts;
+}
+
+/** The advice depends on the cause: `pvecm updatecerts` repairs keys, but does not help a node that is powered off. */
+export function loginError(failures: ReadonlyMap<string, NotReached>): UserError {
+  const [[name, failure] = []] = failures;
+  if (name && failure && failures.size === 1 && !/Permission denied|host key/i.test(failure.stderr)) {
+    return unreached(name, failure.stderr || "it is powered off, or its internet connection is down");
+  }
+  const list = [...failures].map(([name, { why }]) => `${name} (${why})`).join(", ");
+  return new UserError("E_MEMBER_UNREACHED", `cannot log in to ${list}`, {
     likely: "the node is offline, or root SSH between the nodes does not work",
     fix: "run pvecm updatecerts on this node and on each unreachable node, then try again",
   });
+}
+
+/** The error for a node that does not answer, including one whose connection breaks in the middle of an operation. */
+export function unreached(node: string, likely: string): UserError {
+  return new UserError("E_MEMBER_UNREACHED", `${node} is unreachable`, { likely, fix: "tailmox status" });
 }
