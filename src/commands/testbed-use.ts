@@ -40,15 +40,15 @@ const statusCommand = defineCommand({
   async run({ json }) {
     assertRoot();
     const carrier = localTransport("this host");
-    const ground = await openTestbedHost(openHost(carrier, closedGate, noJournal), carrier);
-    const result = await testbedStatus(ground);
+    const hypervisor = await openTestbedHost(openHost(carrier, closedGate, noJournal), carrier);
+    const result = await testbedStatus(hypervisor);
     if (result.vms.length === 0 && !json) throw noTestbed();
     console.log(json ? envelope({ ok: true, result }) : plain(statusLines(result).join("\n")));
     return 0;
   },
 });
 
-/** For people: verdict, rows, what is odd, what next. */
+/** Formats the status as a verdict, a table, any problems, and the next command. */
 export function statusLines({ node, vms, copies }: TestbedStatus): string[] {
   const running = vms.filter(({ power }) => power === "running");
   const silent = running.filter(({ answersBy }) => answersBy === undefined).length;
@@ -58,13 +58,13 @@ export function statusLines({ node, vms, copies }: TestbedStatus): string[] {
     vm.power,
     vm.answersBy ?? (vm.power === "running" ? "none" : "-"),
     vm.address ?? "-",
-    tailnetWords(vm.tailnet),
+    formatDevice(vm.tailnet),
     vm.snapshots.map(({ name, own }) => (own ? name : `${name} (manual)`)).join(", ") || "none",
   ]);
   return [
     `testbed on ${node}: ${vmCount(vms.length)}, ${running.length} running, ${running.length - silent} responding`,
     ...alignColumns([["  vm", "name", "power", "access", "address", "tailnet", "snapshots"], ...rows]),
-    ...vms.flatMap(oddities),
+    ...vms.flatMap(problemLines),
     ...copies.map(({ vmid, name }) => `VM ${vmid} "${name}" is a clone of a test VM, and is left alone`),
     vms.every(({ stage }) => stage === "ready")
       ? "Next: tailmox testbed try. To discard all changes: tailmox testbed revert"
@@ -72,7 +72,7 @@ export function statusLines({ node, vms, copies }: TestbedStatus): string[] {
   ];
 }
 
-function oddities({ vmid, name, stage, lock, snapshot, snapshots }: VmStatus): string[] {
+function problemLines({ vmid, name, stage, lock, snapshot, snapshots }: VmStatus): string[] {
   const missing = stage === "ready" && !snapshots.some((one) => one.name === snapshot);
   return [
     ...(stage === "ready"
@@ -83,12 +83,11 @@ function oddities({ vmid, name, stage, lock, snapshot, snapshots }: VmStatus): s
   ];
 }
 
-function tailnetWords(tailnet: VmStatus["tailnet"]): string {
+function formatDevice(tailnet: VmStatus["tailnet"]): string {
   if (tailnet === undefined) return "unknown";
   return tailnet === null ? "-" : `${tailnet.name} ${tailnet.address}`;
 }
 
-/** Exit status 0 only when the command ended with it in each VM. */
 const runCommand = defineCommand({
   name: "run",
   summary: "Run a command as root in all test VMs at once, and show each one's output.",
@@ -108,9 +107,9 @@ Examples:
     const carrier = localTransport("this host");
     const journal = readOnlyJournal(flags);
     stopBetweenChanges((line) => console.error(line));
-    const ground = await openTestbedHost(openHost(carrier, openGate(journal), journal), carrier);
+    const hypervisor = await openTestbedHost(openHost(carrier, openGate(journal), journal), carrier);
     const asked = { wanted: flags.on, argv: [program, ...args] as const, timeoutMs: flags.timeout };
-    const results = await runInside(ground, asked, (result) => {
+    const results = await runInside(hypervisor, asked, (result) => {
       if (!flags.json) process.stdout.write(plain(insideText(result)));
     });
     const failed = results.filter(({ exitCode }) => exitCode !== 0);
@@ -131,21 +130,21 @@ const sshCommand = defineCommand({
   help: `Examples:
   tailmox testbed ssh tailmox-test1
   tailmox testbed ssh tailmox-test1 -- tail /var/log/tailmox.log`,
-  async run(_, [name = "", ...words]) {
+  async run(_, [name = "", ...args]) {
     assertRoot();
     const carrier = localTransport("this host");
-    const ground = await openTestbedHost(openHost(carrier, openGate(noJournal), noJournal), carrier);
-    const { vms } = await readTestbed(ground.host, ground.node);
+    const hypervisor = await openTestbedHost(openHost(carrier, openGate(noJournal), noJournal), carrier);
+    const { vms } = await readTestbed(hypervisor.host, hypervisor.node);
     const [vm] = chooseVms(vms, [name]);
-    const guest = vm && (await tryGuest(ground, vm));
+    const guest = vm && (await tryGuest(hypervisor, vm));
     if (!guest) {
       throw new UserError("E_TESTBED_SILENT", `${name} responds to neither the guest agent nor SSH`, {
         likely: "it is powered off, or still booting",
         fix: "check tailmox testbed status, and start the VM with tailmox testbed start",
       });
     }
-    const { address, key } = await findSshEndpoint(ground, guest);
-    const argv = [...sshOptions(address, key), `root@${address}`, ...words];
+    const { address, key } = await findSshEndpoint(hypervisor, guest);
+    const argv = [...sshOptions(address, key), `root@${address}`, ...args];
     const child = spawn("ssh", argv, { stdio: "inherit" });
     const [code]: (number | null)[] = await once(child, "exit");
     return code ?? 128;
@@ -154,7 +153,7 @@ const sshCommand = defineCommand({
 
 export const testbedUseCommands = [statusCommand, runCommand, sshCommand];
 
-/** What one VM printed, under its name; what it complained is marked. */
+/** Formats one VM's output under its name, with "!" before each line of its error output. */
 function insideText({ name, exitCode, stdout, stderr }: InsideResult): string {
   const status = exitCode === 0 ? "ok" : exitCode === null ? "!! did not finish" : `!! exit ${exitCode}`;
   const lines = [...linesOf(stdout), ...linesOf(stderr).map((line) => `! ${line}`)];

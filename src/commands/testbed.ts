@@ -4,23 +4,23 @@ import { writeFile } from "node:fs/promises";
 import { isAbsolute } from "node:path";
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration, givenSecret, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
+import { duration, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
-import { apiFlags, openPlane, tagName } from "../cli/tailnet-flags.ts";
+import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns } from "../format.ts";
 import { localTransport } from "../host/local.ts";
 import { ownProgram } from "../host/run.ts";
 import type { Ui } from "../host/ui.ts";
-import type { ControlPlane } from "../tailnet/api/server.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";
 import { type SwitchResult, switchTestbed } from "../testbed/power.ts";
+import type { TrialReport } from "../testbed/report.ts";
+import { reportMarkdown } from "../testbed/report.ts";
 import { type RevertResult, revertTestbed } from "../testbed/revert.ts";
 import { tryTestbed } from "../testbed/try.ts";
-import { reportMarkdown, type TrialReport } from "../testbed/try-steps.ts";
 import { openTestbedHost, READY_SNAPSHOT, type TestbedHost, vmCount } from "../testbed/vms.ts";
 import { VERSION } from "../version.ts";
 import { TESTBED_HELP, testbedUseCommands } from "./testbed-use.ts";
@@ -35,7 +35,7 @@ const testbedFlags = {
   ...changeFlags,
 } as const satisfies Flags;
 
-/** Of those that may remove devices from the tailnet. */
+/** The flags of the commands that may delete tailnet devices. */
 const tailnetFlags = {
   credentials: [
     "--credentials <FILE>",
@@ -109,9 +109,9 @@ Examples:
   async run(flags) {
     assertSource(flags);
     assertRoot();
-    return changeHere("tailmox testbed create", flags, async (place) => {
-      const { ground, ui } = await enterTestbed(place);
-      const wishes = {
+    return changeHere("tailmox testbed create", flags, async (context) => {
+      const { hypervisor, ui } = await enterTestbed(context);
+      const options = {
         ...flags,
         template: flags.template,
         image: flags.image,
@@ -121,7 +121,7 @@ Examples:
         acceptNoNested: flags.acceptRisk.includes("no-nested"),
         bootMs: flags.bootTimeout,
       };
-      const result = await createTestbed(ground, wishes, ui);
+      const result = await createTestbed(hypervisor, options, ui);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
@@ -181,17 +181,17 @@ Examples:
   async run(flags, wanted) {
     if (flags.snapshot !== undefined) assertSnapshotName(flags.snapshot);
     assertRoot();
-    return changeHere("tailmox testbed revert", flags, async (place) => {
-      const { ground, ui } = await enterTestbed(place);
-      const wishes = {
+    return changeHere("tailmox testbed revert", flags, async (context) => {
+      const { hypervisor, ui } = await enterTestbed(context);
+      const options = {
         ...flags,
         wanted,
         snapshot: flags.snapshot,
-        plane: await planeIfGiven(flags, place),
+        plane: await planeIfGiven(flags, (line) => context.screen.note(line), context.journal),
         bootMs: flags.bootTimeout,
       };
-      const result = await revertTestbed(ground, wishes, ui);
-      return { outcome: result.outcome, result, lines: revertLines(result, wishes.plane !== undefined) };
+      const result = await revertTestbed(hypervisor, options, ui);
+      return { outcome: result.outcome, result, lines: revertLines(result, options.plane !== undefined) };
     });
   },
 });
@@ -220,10 +220,10 @@ const destroyCommand = defineCommand({
   tailmox testbed destroy tailmox-test3 --yes --credentials token`,
   async run(flags, wanted) {
     assertRoot();
-    return changeHere("tailmox testbed destroy", flags, async (place) => {
-      const { ground, ui } = await enterTestbed(place);
-      const plane = await planeIfGiven(flags, place);
-      const result = await destroyTestbed(ground, { ...flags, wanted, plane }, ui);
+    return changeHere("tailmox testbed destroy", flags, async (context) => {
+      const { hypervisor, ui } = await enterTestbed(context);
+      const plane = await planeIfGiven(flags, (line) => context.screen.note(line), context.journal);
+      const result = await destroyTestbed(hypervisor, { ...flags, wanted, plane }, ui);
       return { outcome: result.outcome, result, lines: destroyLines(result) };
     });
   },
@@ -264,9 +264,9 @@ async function runSwitch(
   flags: Given<typeof testbedFlags>,
 ): Promise<number> {
   assertRoot();
-  return changeHere(`tailmox testbed ${to === "running" ? "start" : "stop"}`, flags, async (place) => {
-    const { ground, ui } = await enterTestbed(place);
-    const result = await switchTestbed(ground, { ...flags, to, wanted, bootMs: flags.bootTimeout }, ui);
+  return changeHere(`tailmox testbed ${to === "running" ? "start" : "stop"}`, flags, async (context) => {
+    const { hypervisor, ui } = await enterTestbed(context);
+    const result = await switchTestbed(hypervisor, { ...flags, to, wanted, bootMs: flags.bootTimeout }, ui);
     return { outcome: result.outcome, result, lines: switchLines(result, to) };
   });
 }
@@ -277,7 +277,6 @@ function switchLines({ outcome, vms }: SwitchResult, to: "running" | "stopped"):
   return ["", `${to === "running" ? "Started" : "Shut down"} ${vmCount(vms.length)}.`];
 }
 
-/** The acceptance run on real Proxmox, with a report. */
 const tryCommand = defineCommand({
   name: "try",
   summary: "Reset the test VMs, form a cluster of them with this tailmox, and print a report.",
@@ -320,25 +319,25 @@ Examples:
     const authKey = await readAuthKey(flags);
     assertRoot();
     const executable = await ownExecutable();
-    return changeHere("tailmox testbed try", flags, async (place) => {
-      const { ground, ui } = await enterTestbed(place);
-      const wishes = {
+    return changeHere("tailmox testbed try", flags, async (context) => {
+      const { hypervisor, ui } = await enterTestbed(context);
+      const options = {
         ...flags,
         authKey: authKey ?? missingKey(),
         loginServer: flags.loginServer,
         snapshot: flags.snapshot,
-        plane: await planeIfGiven(flags, place),
+        plane: await planeIfGiven(flags, (line) => context.screen.note(line), context.journal),
         bootMs: flags.bootTimeout,
         executable,
         version: VERSION,
       };
-      const { report, failure } = await tryTestbed(ground, wishes, ui);
+      const { report, failure } = await tryTestbed(hypervisor, options, ui);
       if (!report) return { outcome: "dry run", result: null, lines: ["", "Dry run: nothing was changed."] };
       const text = reportMarkdown(report);
-      if (flags.report !== undefined) await keep(flags.report, report, text);
+      if (flags.report !== undefined) await writeReport(flags.report, report, text);
       if (failure === undefined) return { outcome: "succeeded", result: report, lines: ["", text, ...NEXT] };
-      place.screen.fail();
-      place.screen.say(`\n${text}`);
+      context.screen.fail();
+      context.screen.say(`\n${text}`);
       throw failure;
     });
   },
@@ -346,8 +345,8 @@ Examples:
 
 const NEXT = ["", "Next: tailmox testbed ssh NODE. To discard all changes: tailmox testbed revert"];
 
-/** JSON or Markdown, by its name. */
-async function keep(file: string, report: TrialReport, text: string): Promise<void> {
+/** Writes the report as JSON or as Markdown, depending on the file's name. */
+async function writeReport(file: string, report: TrialReport, text: string): Promise<void> {
   const isJson = file.endsWith(".json");
   await writeFile(file, isJson ? `${envelope({ ok: true, result: report })}\n` : `${text}\n`, {
     mode: 0o600,
@@ -393,21 +392,10 @@ export const testbedCommands: CommandGroup = {
   help: TESTBED_HELP,
 };
 
-/** The testbed's host and who is told, of a command's workplace. */
 async function enterTestbed({ host, screen, journal, ask }: CommandContext): Promise<{
-  ground: TestbedHost;
+  hypervisor: TestbedHost;
   ui: Ui;
 }> {
-  const ground = await openTestbedHost(host, localTransport("this host"));
-  return { ground, ui: { progress: screen, journal, ask } };
-}
-
-/** The tailnet's API if credentials were given, by flag or environment; undefined otherwise: nobody is asked. */
-export async function planeIfGiven(
-  flags: Given<typeof apiFlags>,
-  { screen, journal }: CommandContext,
-): Promise<ControlPlane | undefined> {
-  const given =
-    flags.credentials || givenSecret("TAILMOX_API_TOKEN") || givenSecret("TAILMOX_OAUTH_CLIENT_SECRET");
-  return given ? openPlane(flags, (words) => screen.note(words), journal) : undefined;
+  const hypervisor = await openTestbedHost(host, localTransport("this host"));
+  return { hypervisor, ui: { progress: screen, journal, ask } };
 }

@@ -6,10 +6,10 @@ import { agreed, type Ui } from "../host/ui.ts";
 import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
-import { giveIdentity, type Identity, letIn, readIdentity, sharedIdentities } from "./identity.ts";
+import { authorizeKey, giveIdentity, type Identity, readIdentity, sharedIdentities } from "./identity.ts";
 import { findVm, makeVm } from "./make-vm.ts";
 import { type CreateOptions, type CreatePlan, type NodePlan, planCreate, readCreateFacts } from "./plan.ts";
-import { atOnce, startVm, stopVm } from "./power.ts";
+import { concurrently, startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
 import { type Mark, type TestbedHost, type TestVm, updateMark, vmCount } from "./vms.ts";
 
@@ -27,7 +27,11 @@ export interface CreateResult {
   readonly nodes: readonly { readonly name: string; readonly vmid: number; readonly address?: string }[];
 }
 
-/** facts -> plan -> consent -> apply -> verify. A second run finishes what the first began. Throws UserError. */
+/**
+ * Creates the test VMs. Each VM's marker records its stage, so a second run finishes what the first began: "making"
+ * (its disk is incomplete) -> "made" (it is still identical to its template) -> "named" (it has its own identity) ->
+ * "ready" (it has its snapshot, and was verified).
+ */
 export async function createTestbed(
   hypervisor: TestbedHost,
   options: CreateRequest,
@@ -74,7 +78,7 @@ export async function createTestbed(
   };
 }
 
-/** Each step works on all VMs that still need it; the mark of each VM says how far it is. */
+/** Each step works on all VMs that are at its stage. */
 function createSteps(
   hypervisor: TestbedHost,
   plan: CreatePlan,
@@ -97,10 +101,11 @@ function createSteps(
       usually:
         plan.source.kind === "linked clone" ? "usually a few seconds each" : "depends on the disk size",
       check: async () => (await unmade(hypervisor, open)).length === 0,
-      do: async (_host, doing) => {
+      do: async (_host, onProgress) => {
         const left = await unmade(hypervisor, open);
-        // One after the other: clones of one template wait for each other anyway, and full clones share a disk.
-        for (const node of left) await makeVm(hypervisor, plan, options, node, doing);
+        // The VMs are created in turn, because clones of one template wait for each other anyway, and full clones share
+        // a disk.
+        for (const node of left) await makeVm(hypervisor, plan, options, node, onProgress);
         return `${left.length} created`;
       },
     },
@@ -110,11 +115,11 @@ function createSteps(
       usually: "usually 30-90 s",
       check: async () => (await at("made")).length === 0,
       do: async () => {
-        const ways = await atOnce(await at("made"), async (vm) => {
+        const guests = await concurrently(await at("made"), async (vm) => {
           await startVm(hypervisor, vm);
           return awaitGuest(hypervisor, vm, options.bootMs);
         });
-        return `${ways.length} responding (${[...new Set(ways.map(({ by }) => by))].join(", ")})`;
+        return `${guests.length} responding (${[...new Set(guests.map(({ by }) => by))].join(", ")})`;
       },
     },
     {
@@ -126,7 +131,7 @@ function createSteps(
       check: async () => (await at("made")).length === 0,
       do: async () => {
         const vms = await at("made");
-        await atOnce(vms, async (vm) => {
+        await concurrently(vms, async (vm) => {
           const { inside } = await awaitGuest(hypervisor, vm, options.bootMs);
           await giveIdentity(inside, vm.name, key);
           await updateMark(hypervisor, vm, (mark) => ({ ...mark, stage: "named" }));
@@ -142,10 +147,10 @@ function createSteps(
       check: async () => (await at("named")).length === 0,
       do: async () => {
         const vms = await at("named");
-        await atOnce(vms, (vm) => sealVm(hypervisor, vm, options));
-        for (const [name, own] of await lookInside(hypervisor, vms, options.bootMs))
+        await concurrently(vms, (vm) => snapshotStopped(hypervisor, vm, options));
+        for (const [name, own] of await verifyIdentities(hypervisor, vms, options.bootMs))
           identities.set(name, own);
-        await atOnce(vms, (vm) => updateMark(hypervisor, vm, (mark) => ({ ...mark, stage: "ready" })));
+        await concurrently(vms, (vm) => updateMark(hypervisor, vm, (mark) => ({ ...mark, stage: "ready" })));
         return `${vms.length} ready`;
       },
     },
@@ -166,29 +171,33 @@ async function vmsAt(
   return found.flatMap((vm) => (vm?.mark.stage === stage ? [vm] : []));
 }
 
-/** A snapshot of a VM that is off is complete, and small. */
-async function sealVm(hypervisor: TestbedHost, vm: TestVm, { snapshot }: CreateRequest): Promise<void> {
+/** The VM is shut down first, which makes its snapshot consistent and small. */
+async function snapshotStopped(
+  hypervisor: TestbedHost,
+  vm: TestVm,
+  { snapshot }: CreateRequest,
+): Promise<void> {
   await stopVm(hypervisor, vm);
   await takeSnapshot(hypervisor, vm, snapshot, undefined);
   await updateMark(hypervisor, vm, (mark) => ({ ...mark, snapshot }));
   await startVm(hypervisor, vm);
 }
 
-/** Throws E_TESTBED_IDENTITY unless each is a separate Proxmox host, in no cluster. */
-async function lookInside(
+/** Throws E_TESTBED_IDENTITY unless each VM is a distinct Proxmox host that is in no cluster. */
+async function verifyIdentities(
   hypervisor: TestbedHost,
   vms: readonly TestVm[],
   bootMs: number,
 ): Promise<Map<string, Identity>> {
-  const found = await atOnce(vms, async (vm) => {
+  const found = await concurrently(vms, async (vm) => {
     const { inside } = await awaitGuest(hypervisor, vm, bootMs);
-    // Proxmox's services come up after the agent.
-    const place = await poll(bootMs, 2_000, async () => {
+    // Proxmox's services start later than the guest agent.
+    const membership = await poll(bootMs, 2_000, async () => {
       await readLocalNode(inside);
       return readMembership(inside).catch(() => undefined);
     });
-    if (place?.kind !== "standalone")
-      throw notHosts([`${vm.name} ${place ? "is not standalone" : "has no /etc/pve"}`]);
+    if (membership?.kind !== "standalone")
+      throw notHosts([`${vm.name} ${membership ? "is not standalone" : "has no /etc/pve"}`]);
     return [vm.name, await readIdentity(inside)] as const;
   });
   const identities = new Map(found);
@@ -197,14 +206,18 @@ async function lookInside(
   return identities;
 }
 
-function notHosts(words: readonly string[]): UserError {
-  return new UserError("E_TESTBED_IDENTITY", `the VMs are not separate Proxmox hosts: ${words.join("; ")}`, {
-    likely: "the template has a static IP address, belongs to a cluster, or resets its hostname at boot",
-    fix: "create a new template (see tailmox help testbed-template); then delete these VMs with tailmox testbed destroy, and create them again",
-  });
+function notHosts(problems: readonly string[]): UserError {
+  return new UserError(
+    "E_TESTBED_IDENTITY",
+    `the VMs are not separate Proxmox hosts: ${problems.join("; ")}`,
+    {
+      likely: "the template has a static IP address, belongs to a cluster, or resets its hostname at boot",
+      fix: "create a new template (see tailmox help testbed-template); then delete these VMs with tailmox testbed destroy, and create them again",
+    },
+  );
 }
 
-/** Lets root of each of these hosts log in to every other one by key, as `up` does when it joins by ssh. */
+/** Authorizes each host's root key on all the others, as `up` does when it joins over SSH. */
 export async function trustEachOther(hosts: readonly Host[]): Promise<void> {
   const keys = await Promise.all(hosts.map(ownKey));
   const known = keys.flatMap((key) => (key === undefined ? [] : [key]));
@@ -215,7 +228,7 @@ export async function trustEachOther(hosts: readonly Host[]): Promise<void> {
         undo: "tailmox testbed revert (discards all changes in the test VMs)",
       };
       return host.change(change, async (writer) => {
-        for (const key of known) await letIn(writer, key);
+        for (const key of known) await authorizeKey(writer, key);
       });
     }),
   );

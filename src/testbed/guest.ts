@@ -7,20 +7,20 @@ import { poll } from "../host/run.ts";
 import { filesByCommand, presentedHostKey } from "../host/ssh.ts";
 import type { TestbedHost, TestVm } from "./vms.ts";
 
-/** A way into a running VM. */
+/** A connection to a running test VM. */
 export interface Guest {
   readonly vm: TestVm;
   readonly by: "agent" | "ssh";
   readonly inside: Host;
 }
 
-/** Where a VM is reached over ssh, which large files and terminals need. */
+/** Where to reach a VM over SSH, which large files and terminals need. */
 export interface SshEndpoint {
   readonly address: string;
   readonly key: HostKey;
 }
 
-/** Tries the guest agent, then ssh; undefined when neither answers now. Bounded to about 25 s. */
+/** Tries the guest agent and then SSH, for about 25 s at most. Returns undefined if neither responds. */
 export async function tryGuest(hypervisor: TestbedHost, vm: TestVm): Promise<Guest | undefined> {
   const agent = hypervisor.host.other(agentTransport(vm.name, vm.vmid, hypervisor.carrier));
   if ((await agent.run(["true"], { timeoutMs: 5_000 })).exitCode === 0)
@@ -32,7 +32,7 @@ export async function tryGuest(hypervisor: TestbedHost, vm: TestVm): Promise<Gue
   return hello.exitCode === 0 ? { vm, by: "ssh", inside } : undefined;
 }
 
-/** Waits for a VM that boots. Throws E_TESTBED_SILENT after `ms`. */
+/** Waits for a VM to boot. Throws E_TESTBED_SILENT after `ms`. */
 export async function awaitGuest(hypervisor: TestbedHost, vm: TestVm, ms: number): Promise<Guest> {
   const guest = await poll(ms, 1_000, () => tryGuest(hypervisor, vm));
   if (guest) return guest;
@@ -48,7 +48,9 @@ export async function awaitGuest(hypervisor: TestbedHost, vm: TestVm, ms: number
   );
 }
 
-/** Where the VM is reached over ssh. Reads address and host key inside the VM, so that it is certainly that one. */
+/**
+ * Finds the VM's SSH endpoint. Address and host key are read inside the VM, so that no other machine is taken for it.
+ */
 export async function findSshEndpoint(
   hypervisor: TestbedHost,
   { vm, by, inside }: Guest,
@@ -70,14 +72,14 @@ export async function findSshEndpoint(
   });
 }
 
-/** Addresses that another host of the same network may use: none of loopback, tailnet or link. */
+/** The IPv4 addresses that another host on the same network can use, which excludes loopback and the tailnet. */
 export function lanAddresses(text: string): string[] {
   return parseAddresses(text)
     .filter(({ device, address }) => device !== "lo" && device !== "tailscale0" && !address.includes(":"))
     .map(({ address }) => address);
 }
 
-/** The VM's address as the neighbour table knows its network card, where no agent can be asked. */
+/** Looks the VM's MAC addresses up in the neighbour table, which works without a guest agent. */
 async function endpointByNeighbours(hypervisor: TestbedHost, vm: TestVm): Promise<SshEndpoint | undefined> {
   const { stdout } = await hypervisor.host.run(["ip", "-json", "neigh", "show"], { timeoutMs: 5_000 });
   const macs = vm.config.nets.map(({ mac }) => mac);
@@ -116,7 +118,7 @@ export function agentTransport(name: string, vmid: number, carrier: Writer): Wri
     }
     return {
       ...base,
-      // The command's own status: qm ends with 0 whatever it is (docs/facts/proxmox.md#virtual-machines).
+      // qm exits with 0 whatever the command's own status is (docs/facts/proxmox.md#virtual-machines).
       exitCode: answer.exited ? (answer.exitcode ?? null) : null,
       stdout: answer["out-data"] ?? "",
       stderr: answer["err-data"] ?? "",
@@ -135,7 +137,7 @@ const execJson = z.object({
   "err-data": z.string().nullish(),
 });
 
-/** The public key that root of a host logs in with, undefined when there is none. */
+/** The public key with which a host's root logs in, or undefined if it has none. */
 export async function publicRootKey(reader: Reader): Promise<string | undefined> {
   for (const type of ["ed25519", "ecdsa", "rsa"]) {
     const text = await reader.text(`/root/.ssh/id_${type}.pub`);
@@ -144,7 +146,7 @@ export async function publicRootKey(reader: Reader): Promise<string | undefined>
   return undefined;
 }
 
-/** As `publicRootKey`, for this host, which logs in to its test VMs with it. Throws E_TESTBED_KEY. */
+/** Like `publicRootKey`, for the host that has to log in to the test VMs. Throws E_TESTBED_KEY if it has no key. */
 export async function rootKey(reader: Reader): Promise<string> {
   const key = await publicRootKey(reader);
   if (key !== undefined) return key;

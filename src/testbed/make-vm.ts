@@ -2,43 +2,45 @@ import { qm } from "../pve/guests/qm.ts";
 import { readVm } from "../pve/guests/vms.ts";
 import { destroyVm } from "./destroy.ts";
 import type { CreateOptions, CreatePlan, NodePlan } from "./plan.ts";
-import { awaitTasks, freeVm } from "./power.ts";
+import { awaitTasks, unlockVm } from "./power.ts";
 import { isOwn, type Mark, readMark, type TestbedHost, type TestVm, updateMark, withMark } from "./vms.ts";
 
 /**
- * Makes a VM, or finishes one that was interrupted. It gets the description with its mark in the same command: without
- * a mark it would never be cleaned up. Throws E_QM, E_TESTBED_*.
+ * Creates a VM, or finishes one whose creation was interrupted. The command that creates it also writes its marker,
+ * because a VM without one would never be cleaned up.
  */
 export async function makeVm(
   hypervisor: TestbedHost,
   plan: CreatePlan,
   options: CreateOptions,
   node: NodePlan,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<TestVm> {
   const found = await findVm(hypervisor, node);
   if (found) await awaitTasks(hypervisor, found);
   const made = found && (await findVm(hypervisor, node));
-  // After a power cut a clone may have half a disk: it is made again.
+  // A power failure may have left a clone with half a disk, so it is created again.
   const isHalf = made?.mark.uuid === null && made.config.lock !== undefined;
   if (made && isHalf) {
-    await freeVm(hypervisor, made);
+    await unlockVm(hypervisor, made);
     await destroyVm(hypervisor, made);
   }
-  const vm = made && !isHalf ? made : await begin(hypervisor, plan, options, node, doing);
+  const vm = made && !isHalf ? made : await createOrClone(hypervisor, plan, options, node, onProgress);
   if (vm.mark.stage !== "making") return vm;
-  const whole = plan.source.kind === "image" ? await fill(hypervisor, plan, plan.source.file, vm, doing) : vm;
+  const withDisk =
+    plan.source.kind === "image" ? await importImage(hypervisor, plan, plan.source.file, vm, onProgress) : vm;
   const set = [
-    ...(whole.config.cpu === "host" || options.acceptNoNested ? [] : ["--cpu", "host"]),
-    ...(whole.config.agent ? [] : ["--agent", "1"]),
-    ...(whole.config.uuid === undefined ? ["--smbios1", `uuid=${crypto.randomUUID()}`] : []),
+    ...(withDisk.config.cpu === "host" || options.acceptNoNested ? [] : ["--cpu", "host"]),
+    ...(withDisk.config.agent ? [] : ["--agent", "1"]),
+    ...(withDisk.config.uuid === undefined ? ["--smbios1", `uuid=${crypto.randomUUID()}`] : []),
   ];
-  if (set.length > 0) await setVm(hypervisor, whole, set, "enable nested virtualization and the guest agent");
+  if (set.length > 0)
+    await setVm(hypervisor, withDisk, set, "enable nested virtualization and the guest agent");
   const { uuid } = await readVm(hypervisor.host, hypervisor.node, node.vmid);
-  return updateMark(hypervisor, whole, (mark) => ({ ...mark, uuid: uuid ?? null, stage: "made" }));
+  return updateMark(hypervisor, withDisk, (mark) => ({ ...mark, uuid: uuid ?? null, stage: "made" }));
 }
 
-/** The VM of a plan if it exists and has its mark. */
+/** Returns the planned VM if it exists and has its own marker. */
 export async function findVm(
   { host, node }: TestbedHost,
   { vmid, name }: Pick<NodePlan, "vmid" | "name">,
@@ -49,12 +51,12 @@ export async function findVm(
   return mark && isOwn(mark, vmid, config.uuid) ? { vmid, name, mark, config } : undefined;
 }
 
-async function begin(
+async function createOrClone(
   hypervisor: TestbedHost,
   plan: CreatePlan,
   options: CreateOptions,
   { name, vmid }: NodePlan,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<TestVm> {
   const { host, node } = hypervisor;
   const { source, storage } = plan;
@@ -63,7 +65,7 @@ async function begin(
   const id = String(vmid);
   const full = ["--full", "1", "--storage", storage.name, ...(FILES.includes(storage.type) ? QCOW2 : [])];
   const description = withMark("", mark);
-  const words: [string, ...string[]] =
+  const args: [string, ...string[]] =
     source.kind === "image"
       ? ["create", id, "--name", name, "--description", description, ...hardware(options, uuid ?? "")]
       : [
@@ -73,7 +75,7 @@ async function begin(
   await qm(host, {
     node,
     vmid,
-    words,
+    words: args,
     what: `create VM ${vmid}, "${name}"`,
     undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 3_600_000,
@@ -85,7 +87,7 @@ async function begin(
     },
     onOutput: (text) => {
       const percent = text.match(/\((\d+)[.\d]*\s?%\)/g)?.at(-1);
-      if (percent) doing(`VM ${vmid} ${percent}`);
+      if (percent) onProgress(`VM ${vmid} ${percent}`);
     },
   });
   const vm = await findVm(hypervisor, { name, vmid });
@@ -93,16 +95,16 @@ async function begin(
   throw new Error(`VM ${vmid} disappeared right after it was created`);
 }
 
-/** Puts the image into a VM that has no disk yet. */
-async function fill(
+/** Imports the image into a VM that has no disk yet. */
+async function importImage(
   hypervisor: TestbedHost,
   { storage }: CreatePlan,
   file: string,
   vm: TestVm,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<TestVm> {
   const { host, node } = hypervisor;
-  await freeVm(hypervisor, vm);
+  await unlockVm(hypervisor, vm);
   const read = () => readVm(host, node, vm.vmid);
   if ((await read()).disks.length > 0) return vm;
   if ((await read()).unused.length === 0) {
@@ -123,7 +125,7 @@ async function fill(
       isDone: async () => (await read()).unused.length > 0,
       onOutput: (text) => {
         const percent = text.match(/\((\d+)[.\d]*\s?%\)/g)?.at(-1);
-        if (percent) doing(`VM ${vm.vmid} ${percent}`);
+        if (percent) onProgress(`VM ${vm.vmid} ${percent}`);
       },
     });
   }
@@ -135,14 +137,14 @@ async function fill(
 async function setVm(
   { host, node }: TestbedHost,
   { vmid }: TestVm,
-  words: readonly string[],
+  args: readonly string[],
   what: string,
 ): Promise<void> {
   const before = await readVm(host, node, vmid);
   await qm(host, {
     node,
     vmid,
-    words: ["set", String(vmid), ...words],
+    words: ["set", String(vmid), ...args],
     what: `VM ${vmid}: ${what}`,
     undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 60_000,
@@ -150,7 +152,7 @@ async function setVm(
   });
 }
 
-/** Source: docs/facts/proxmox.md#virtual-machines, the useful create line. */
+/** The options of `qm create` for a nested Proxmox host (docs/facts/proxmox.md#virtual-machines). */
 function hardware({ memoryMiB, cores, bridge, acceptNoNested }: CreateOptions, uuid: string): string[] {
   return [
     ...["--memory", String(memoryMiB), "--cores", String(cores)],
@@ -160,6 +162,6 @@ function hardware({ memoryMiB, cores, bridge, acceptNoNested }: CreateOptions, u
   ];
 }
 
-/** Storages that keep disks as files: only qcow2 has snapshots there. */
+/** These storage types keep disks as files, and support snapshots only with qcow2. */
 const FILES: readonly string[] = ["dir", "nfs", "cifs", "glusterfs"];
 const QCOW2 = ["--format", "qcow2"];

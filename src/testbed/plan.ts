@@ -7,13 +7,13 @@ import { readTestbed, type Testbed, type TestbedHost, type TestVm, vmCount } fro
 
 export interface CreateOptions {
   readonly template: number | undefined;
-  /** Absolute path of a disk image with Proxmox inside. */
+  /** The absolute path of a disk image that contains Proxmox. */
   readonly image: string | undefined;
   readonly nodes: number;
   readonly prefix: string;
-  /** Number of the first new VM; the others follow. undefined: what is free. */
+  /** The VMID of the first new VM, which the others follow. By default the lowest free VMIDs are used. */
   readonly vmid: number | undefined;
-  /** undefined: the template's, or the one with the most space that can make snapshots. */
+  /** By default the template's storage is used, or else the one with the most free space that supports snapshots. */
   readonly storage: string | undefined;
   readonly bridge: string;
   readonly memoryMiB: number;
@@ -22,11 +22,11 @@ export interface CreateOptions {
   readonly acceptNoNested: boolean;
 }
 
-/** A VM to make, or one that exists already. */
+/** A VM that is to be created, or that exists already. */
 export interface NodePlan {
   readonly name: string;
   readonly vmid: number;
-  /** The existing VM with this mark. */
+  /** The test VM that already has this name. */
   readonly present: TestVm | undefined;
 }
 
@@ -42,7 +42,7 @@ export interface CreatePlan {
   readonly namesakes: readonly { readonly vmid: number; readonly name: string }[];
 }
 
-/** What to make, after checking everything that could prevent it. Pure. Throws E_TESTBED_*. */
+/** Decides what to create, after checking everything that could prevent it. Throws E_TESTBED_*. */
 export function planCreate(options: CreateOptions, facts: CreateFacts): CreatePlan {
   const names = nodeNames(options.prefix, options.nodes);
   assertSnapshotName(options.snapshot);
@@ -55,7 +55,7 @@ export function planCreate(options: CreateOptions, facts: CreateFacts): CreatePl
   const neededGiB = missing * gibPerNode(source, facts);
   if (neededGiB > storage.freeGiB) throw noSpace(storage, neededGiB, missing);
   const memory = facts.template?.memoryMiB ?? options.memoryMiB;
-  // Those that are ready may run already: what they have is not counted twice.
+  // VMs that are ready may be running already, and their memory must not be counted twice.
   const starting = nodes.filter(({ present }) => present?.mark.stage !== "ready").length;
   const neededMiB = starting * memory;
   if (neededMiB > facts.freeMemoryMiB) throw noMemory(facts.freeMemoryMiB, neededMiB, starting);
@@ -133,14 +133,14 @@ function assertBridge({ bridge }: CreateOptions, { template, bridges }: CreateFa
   );
 }
 
-/** A linked clone grows with what is written into it: Proxmox's updates and a few days of logs. */
+/** A linked clone needs space only for what is written to it, which is Proxmox's updates and a few days of logs. */
 function gibPerNode(source: CreatePlan["source"], facts: CreateFacts): number {
   if (source.kind === "linked clone") return 2;
   const whole = facts.template?.disks.reduce((sum, { gib }) => sum + gib, 0);
   return whole ?? (facts.imageBytes ?? 0) / 2 ** 30;
 }
 
-/** Types of storage without snapshots, by pve-storage. */
+/** The storage types that do not support snapshots, according to pve-storage. */
 const NO_SNAPSHOTS: readonly string[] = ["lvm", "iscsi", "iscsidirect", "pbs", "esxi"];
 
 function noNested(nested: boolean | undefined): UserError {
@@ -191,9 +191,9 @@ function badStorage(name: string, likely: string): UserError {
 function noSpace({ name, freeGiB }: Storage, neededGiB: number, nodes: number): UserError {
   return new UserError(
     "E_TESTBED_ROOM",
-    `${words(neededGiB)} is needed for ${vmCount(nodes)} on the storage "${name}"`,
+    `${formatGiB(neededGiB)} is needed for ${vmCount(nodes)} on the storage "${name}"`,
     {
-      likely: `only ${words(freeGiB)} is free there`,
+      likely: `only ${formatGiB(freeGiB)} is free there`,
       fix: "use fewer --nodes or another --storage, or free some space",
     },
   );
@@ -202,32 +202,32 @@ function noSpace({ name, freeGiB }: Storage, neededGiB: number, nodes: number): 
 function noMemory(freeMiB: number, neededMiB: number, nodes: number): UserError {
   return new UserError(
     "E_TESTBED_ROOM",
-    `${words(neededMiB / 1024)} of memory is needed for ${vmCount(nodes)}`,
+    `${formatGiB(neededMiB / 1024)} of memory is needed for ${vmCount(nodes)}`,
     {
-      likely: `only ${words(freeMiB / 1024)} is free`,
+      likely: `only ${formatGiB(freeMiB / 1024)} is free`,
       fix: "use fewer --nodes, or stop other guests",
     },
   );
 }
 
-function words(gib: number): string {
+function formatGiB(gib: number): string {
   return `${gib.toFixed(1)} GiB`;
 }
 
-/** What `testbed create` looks at before it plans. */
+/** What `testbed create` reads before it plans. */
 interface CreateFacts {
   readonly testbed: Testbed;
   readonly vms: readonly VmRow[];
-  /** Numbers of all guests of the cluster, containers too. */
+  /** The VMIDs of all guests in the cluster, including containers. */
   readonly taken: ReadonlySet<number>;
-  /** undefined when no VM of this node has that number. */
+  /** This is undefined if no VM on this node has the template's VMID. */
   readonly template: (VmConfig & { readonly vmid: number; readonly canLink: boolean }) | undefined;
-  /** Bytes of the image; undefined when there is no such file, or none was asked for. */
+  /** The size of the image. It is undefined if there is no such file, or if no image was given. */
   readonly imageBytes: number | undefined;
   readonly storages: readonly Storage[];
   readonly freeMemoryMiB: number;
   readonly bridges: readonly string[];
-  /** undefined: no module of KVM is loaded. */
+  /** This is undefined if no KVM module is loaded. */
   readonly nested: boolean | undefined;
 }
 
@@ -238,7 +238,7 @@ interface Storage {
   readonly freeGiB: number;
 }
 
-/** Reads it all at once; changes nothing. Throws E_COMMAND_FAILED where Proxmox does not answer. */
+/** Throws E_COMMAND_FAILED if Proxmox does not answer. */
 export async function readCreateFacts(
   hypervisor: TestbedHost,
   { template, image }: { template: number | undefined; image: string | undefined },
@@ -287,7 +287,7 @@ async function sizeOf({ host }: TestbedHost, image: string): Promise<number | un
   return exitCode === 0 && bytes !== undefined ? Number(bytes) : undefined;
 }
 
-/** Of Intel's module or of AMD's: "Y" in newer kernels, "1" in older ones. */
+/** Reads the setting of Intel's or AMD's KVM module. Newer kernels print "Y", and older ones "1". */
 async function readNested({ host }: TestbedHost): Promise<boolean | undefined> {
   const modules = await Promise.all(
     ["kvm_intel", "kvm_amd"].map((module) => host.text(`/sys/module/${module}/parameters/nested`)),
@@ -312,7 +312,7 @@ const statusJson = z.object({
 
 const featureJson = z.object({ hasFeature: z.union([z.boolean(), z.number()]) });
 
-/** The names of a testbed's nodes. Throws E_TESTBED_NAME unless each can be a host name and a node's name. */
+/** Throws E_TESTBED_NAME unless each resulting name is valid as a hostname and as a node name. */
 function nodeNames(prefix: string, count: number): string[] {
   const names = Array.from({ length: count }, (_, index) => `${prefix}${index + 1}`);
   for (const name of names) {
@@ -323,13 +323,13 @@ function nodeNames(prefix: string, count: number): string[] {
         "it must have at most 63 letters, digits and hyphens, and not start or end with a hyphen",
       );
     }
-    // /etc/hostname and the tailnet know only small letters: two spellings would be two names.
+    // The tailnet uses lower case, so a name with capitals would have two spellings.
     if (name !== name.toLowerCase()) throw badName(name, "a test VM's hostname", "it must be in lower case");
   }
   return names;
 }
 
-/** Throws E_TESTBED_NAME unless Proxmox takes it as the name of a snapshot (`pve-configid`, at most 40). */
+/** Throws E_TESTBED_NAME unless Proxmox accepts the name for a snapshot (`pve-configid`, at most 40 characters). */
 export function assertSnapshotName(name: string): string {
   if (/^[a-zA-Z][a-zA-Z0-9_-]{1,39}$/.test(name) && name !== "current" && name !== "pending") return name;
   throw badName(

@@ -4,14 +4,14 @@ import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { qm, runningTasks } from "../pve/guests/qm.ts";
 import { readPower, readVm } from "../pve/guests/vms.ts";
+import { recordDevice } from "./devices.ts";
 import { awaitGuest } from "./guest.ts";
-import { noteDevice } from "./identity.ts";
-import { chooseVms, lookAtVms, readTestbed, stillOurs, type TestbedHost, type TestVm } from "./vms.ts";
+import { chooseVms, readTestbed, readVmStates, stillOurs, type TestbedHost, type TestVm } from "./vms.ts";
 
-/** Starts a VM, or lets a paused one go on; nothing to do when it runs. Throws E_QM, E_TESTBED_*. */
+/** Starts a stopped VM, or resumes a paused one. */
 export async function startVm(hypervisor: TestbedHost, vm: TestVm): Promise<void> {
   const { host, node } = hypervisor;
-  await freeVm(hypervisor, vm);
+  await unlockVm(hypervisor, vm);
   const power = await readPower(host, node, vm.vmid);
   if (power === "running") return;
   const verb = power === "stopped" ? "start" : "resume";
@@ -27,10 +27,10 @@ export async function startVm(hypervisor: TestbedHost, vm: TestVm): Promise<void
   });
 }
 
-/** Shuts a VM down; after 90 s, or with `hard` at once, it is switched off. */
+/** Shuts a VM down, and powers it off after 90 s. With `hard`, it is powered off at once. */
 export async function stopVm(hypervisor: TestbedHost, vm: TestVm, { hard = false } = {}): Promise<void> {
   const { host, node } = hypervisor;
-  await freeVm(hypervisor, vm);
+  await unlockVm(hypervisor, vm);
   const power = await readPower(host, node, vm.vmid);
   if (power === "stopped") return;
   const id = String(vm.vmid);
@@ -49,10 +49,10 @@ export async function stopVm(hypervisor: TestbedHost, vm: TestVm, { hard = false
 }
 
 /**
- * Waits until no task works on a VM, and removes a lock that an interrupted task of the testbed has left (a power cut).
- * Throws E_TESTBED_LOCKED for any other lock.
+ * Verifies that the VM is still a test VM, waits for its tasks, and removes a lock that an interrupted task of the
+ * testbed has left. Throws E_TESTBED_LOCKED for any other lock.
  */
-export async function freeVm(hypervisor: TestbedHost, vm: TestVm): Promise<void> {
+export async function unlockVm(hypervisor: TestbedHost, vm: TestVm): Promise<void> {
   const { host, node } = hypervisor;
   await stillOurs(host, node, vm);
   await awaitTasks(hypervisor, vm);
@@ -81,7 +81,7 @@ export async function awaitTasks({ host, node }: TestbedHost, vm: TestVm): Promi
   if (task === undefined) throw locked(vm, `a task has been running on it for ${TASK_MS / 60_000} min`);
 }
 
-/** Locks of what the testbed itself does with a VM. "backup", "migrate" and the others are not removed. */
+/** The locks that the testbed's own operations take. Others, such as "backup" and "migrate", are never removed. */
 const OWN_LOCKS: readonly string[] = ["clone", "create", "rollback", "snapshot", "snapshot-delete"];
 const TASK_MS = 600_000;
 
@@ -103,7 +103,7 @@ interface SwitchOptions {
 /** The `result` of `tailmox testbed start` and `stop` with --json. */
 export interface SwitchResult {
   readonly outcome: "done" | "nothing to do" | "dry run";
-  /** Those that changed. */
+  /** The VMs whose power state changed. */
   readonly vms: readonly { readonly name: string; readonly vmid: number }[];
 }
 
@@ -116,7 +116,7 @@ export async function switchTestbed(
   const { to } = options;
   const phase = ui.progress.phase("Testbed", "checking its VMs");
   const chosen = chooseVms((await readTestbed(hypervisor.host, hypervisor.node)).vms, options.wanted);
-  const vmStates = await lookAtVms(hypervisor, chosen);
+  const vmStates = await readVmStates(hypervisor, chosen);
   const vms = vmStates.filter(({ power }) => power !== to).map(({ vm }) => vm);
   const named = vms.map(({ name, vmid }) => ({ name, vmid }));
   phase.ok(vmStates.map(({ vm, power }) => `${vm.name} ${power}`).join(", "));
@@ -128,13 +128,13 @@ export async function switchTestbed(
     usually: to === "running" ? "usually 30-90 s" : "usually 5-30 s",
     check: async () => false,
     do: async () => {
-      await atOnce(vms, async (vm) => {
+      await concurrently(vms, async (vm) => {
         if (to === "stopped") {
           await stopVm(hypervisor, vm);
           return;
         }
         await startVm(hypervisor, vm);
-        await noteDevice(hypervisor, await awaitGuest(hypervisor, vm, options.bootMs));
+        await recordDevice(hypervisor, await awaitGuest(hypervisor, vm, options.bootMs));
       });
       return names;
     },
@@ -147,10 +147,10 @@ export async function switchTestbed(
 }
 
 /**
- * Does the same for all at the same time, and waits for all of them before it throws the first error: a rollback must
- * not be left half done.
+ * Works on all items concurrently. It waits for all of them before it throws the first error, so that no rollback is
+ * left half done.
  */
-export async function atOnce<T, R>(items: readonly T[], work: (item: T) => Promise<R>): Promise<R[]> {
+export async function concurrently<T, R>(items: readonly T[], work: (item: T) => Promise<R>): Promise<R[]> {
   const settled = await Promise.allSettled(items.map(work));
   return settled.map((one) => {
     if (one.status === "fulfilled") return one.value;

@@ -3,20 +3,20 @@ import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { listVms, readSnapshots, readVm } from "../pve/guests/vms.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
-import { type DeviceHistory, forgetDevices } from "./destroy.ts";
+import type { DeviceHistory } from "./devices.ts";
+import { forgetDevices, readDevice, recordDevice } from "./devices.ts";
 import { awaitGuest, tryGuest } from "./guest.ts";
-import { noteDevice, readDevice } from "./identity.ts";
-import { atOnce, freeVm, startVm } from "./power.ts";
-import { deleteSnapshot, rollBack, type WayBack, waysBack } from "./snapshots.ts";
+import { concurrently, startVm, unlockVm } from "./power.ts";
+import { deleteSnapshot, planRollbacks, type Rollback, rollBack } from "./snapshots.ts";
 import {
   chooseVms,
   isCalled,
-  lookAtVms,
   READY_SNAPSHOT,
   type RecordedDevice,
   readMark,
   readSnapshotMark,
   readTestbed,
+  readVmStates,
   type TestbedHost,
   type TestVm,
   updateMark,
@@ -26,11 +26,11 @@ import {
 } from "./vms.ts";
 
 export interface RevertOptions {
-  /** Names or numbers; none means all. */
+  /** Names or VMIDs. An empty list means all test VMs. */
   readonly wanted: readonly string[];
-  /** undefined: the one that create made. */
+  /** By default this is the snapshot that `testbed create` took. */
   readonly snapshot: string | undefined;
-  /** The tailnet's API; undefined when no credentials were given: then devices stay. */
+  /** The tailnet's API. Without credentials it is undefined, and stale devices are not deleted. */
   readonly plane: ControlPlane | undefined;
   readonly yes: boolean;
   readonly dryRun: boolean;
@@ -50,7 +50,7 @@ export interface RevertResult {
   readonly removedDevices: readonly string[];
 }
 
-/** Takes VMs back to their snapshot, all at once, and starts them. Throws UserError, E_TESTBED_* before any change. */
+/** Rolls VMs back to their snapshots concurrently, and starts them. It refuses before it changes any of them. */
 export async function revertTestbed(
   hypervisor: TestbedHost,
   options: RevertOptions,
@@ -59,11 +59,11 @@ export async function revertTestbed(
   const { progress } = ui;
   const phase = progress.phase("Testbed", "checking its VMs and their snapshots");
   const vms = await chosenVms(hypervisor, options.wanted);
-  const vmStates = await lookAtVms(hypervisor, vms);
-  const ways = waysBack(vmStates, options.snapshot);
+  const vmStates = await readVmStates(hypervisor, vms);
+  const rollbacks = planRollbacks(vmStates, options.snapshot);
   phase.ok(vms.map(({ name, vmid }) => `${name} (VM ${vmid})`).join(", "));
   const planned = {
-    vms: ways.map(({ vm, to, remove }) => ({
+    vms: rollbacks.map(({ vm, to, remove }) => ({
       name: vm.name,
       vmid: vm.vmid,
       snapshot: to.name,
@@ -71,7 +71,7 @@ export async function revertTestbed(
     })),
     removedDevices: [],
   };
-  const run = planRevert(hypervisor, options, vmStates, ways);
+  const run = planRevert(hypervisor, options, vmStates, rollbacks);
   const plan = {
     command: "testbed revert",
     title: `Plan for ${vmCount(vms.length)} on ${hypervisor.node}`,
@@ -93,23 +93,22 @@ export async function revertTestbed(
 interface RevertRun {
   readonly steps: readonly Step[];
   readonly losses: readonly string[];
-  /** Filled while the steps are done: how each VM answered, and which devices were removed. */
+  /** The steps fill these in: how each VM responded, and which devices were removed. */
   readonly answers: ReadonlyMap<number, "agent" | "ssh">;
   readonly removed: readonly string[];
 }
 
-/** The steps that take VMs back. */
 export function planRevert(
   hypervisor: TestbedHost,
   options: Pick<RevertOptions, "plane" | "bootMs">,
   vmStates: readonly VmState[],
-  ways: readonly WayBack[],
+  rollbacks: readonly Rollback[],
 ): RevertRun {
   const answers = new Map<number, "agent" | "ssh">();
   const removed: string[] = [];
-  // From before the rollback, which may restore an older description.
+  // The devices are remembered here, because the rollback may restore an older description.
   const recorded = new Map<number, readonly RecordedDevice[]>();
-  const vms = ways.map(({ vm }) => vm);
+  const vms = rollbacks.map(({ vm }) => vm);
   const always = { check: async () => false };
   const steps: Step[] = [
     {
@@ -118,10 +117,10 @@ export function planRevert(
       title: "record each VM's current tailnet device",
       usually: "usually 1-5 s",
       do: async () => {
-        await atOnce(vms, async (vm) => {
-          await freeVm(hypervisor, vm);
+        await concurrently(vms, async (vm) => {
+          await unlockVm(hypervisor, vm);
           const guest = await tryGuest(hypervisor, vm).catch(() => undefined);
-          const noted = guest ? await noteDevice(hypervisor, guest) : vm;
+          const noted = guest ? await recordDevice(hypervisor, guest) : vm;
           recorded.set(vm.vmid, noted.mark.devices);
         });
         return `${[...recorded.values()].flat().length} recorded`;
@@ -130,21 +129,22 @@ export function planRevert(
     {
       ...always,
       name: "roll back",
-      title: ways.map(wayWords).join("; "),
+      title: rollbacks.map(describeRollback).join("; "),
       why: "newer snapshots of the testbed are deleted first, because ZFS cannot roll back past them",
       usually: "usually 5-30 s",
       do: async () => {
-        await atOnce(ways, async (way) => {
-          for (const snapshot of way.remove) await deleteSnapshot(hypervisor, way.vm, snapshot);
-          await rollBack(hypervisor, way);
-          const devices = recorded.get(way.vm.vmid) ?? [];
-          // Proxmox keeps the description; if that changes, the mark would be as old as the snapshot.
-          const { mark: before } = way.vm;
-          await updateMark(hypervisor, way.vm, ({ devices: old }) =>
+        await concurrently(rollbacks, async (rollback) => {
+          for (const snapshot of rollback.remove) await deleteSnapshot(hypervisor, rollback.vm, snapshot);
+          await rollBack(hypervisor, rollback);
+          const devices = recorded.get(rollback.vm.vmid) ?? [];
+          // Proxmox keeps the description in a rollback. The marker is rewritten anyway, in case a later release does
+          // not.
+          const { mark: before } = rollback.vm;
+          await updateMark(hypervisor, rollback.vm, ({ devices: old }) =>
             [...old, ...devices].reduce(withDevice, { ...before, devices: [] }),
           );
         });
-        return vmCount(ways.length);
+        return vmCount(rollbacks.length);
       },
     },
     {
@@ -153,7 +153,7 @@ export function planRevert(
       title: "start the VMs and wait until their guest agent or SSH responds",
       usually: "usually 30-90 s",
       do: async () => {
-        const guests = await atOnce(vms, async (vm) => {
+        const guests = await concurrently(vms, async (vm) => {
           await startVm(hypervisor, vm);
           return awaitGuest(hypervisor, vm, options.bootMs);
         });
@@ -178,38 +178,37 @@ export function planRevert(
       },
     });
   }
-  return { steps, losses: losses(vmStates, ways), answers, removed };
+  return { steps, losses: losses(vmStates, rollbacks), answers, removed };
 }
 
-/** The old and the present devices of each VM. One that cannot be asked keeps all. */
+/** Reads the old and the current devices of each VM. A VM that cannot be asked keeps all of them. */
 async function histories(
   hypervisor: TestbedHost,
   vms: readonly TestVm[],
   bootMs: number,
 ): Promise<DeviceHistory[]> {
-  return atOnce(await lookAtVms(hypervisor, vms), async ({ vm, snapshots }) => {
+  return concurrently(await readVmStates(hypervisor, vms), async ({ vm, snapshots }) => {
     const { inside } = await awaitGuest(hypervisor, vm, bootMs);
     const { mark } = await updateMark(hypervisor, vm, (same) => same);
     const now = await readDevice(inside).catch(() => "unknown" as const);
-    if (now === "unknown") return { vm, recorded: [], kept: mark.devices };
+    if (now === "unknown") return { vm, recorded: [], needed: mark.devices };
     const inSnapshots = snapshots.flatMap(({ description }) => {
       const device = readSnapshotMark(description, mark)?.device;
       return device ? [device] : [];
     });
-    return { vm, recorded: mark.devices, kept: [...(now ? [now] : []), ...inSnapshots] };
+    return { vm, recorded: mark.devices, needed: [...(now ? [now] : []), ...inSnapshots] };
   });
 }
 
-function wayWords({ vm, to, remove }: WayBack): string {
+function describeRollback({ vm, to, remove }: Rollback): string {
   const first = remove.length === 0 ? "" : ` (after deleting ${remove.map(({ name }) => name).join(", ")})`;
   return `roll ${vm.name} back to "${to.name}"${first}`;
 }
 
-/** What is lost on each VM. */
-function losses(vmStates: readonly VmState[], ways: readonly WayBack[]): string[] {
+function losses(vmStates: readonly VmState[], rollbacks: readonly Rollback[]): string[] {
   return [
     "The following will be lost:",
-    ...ways.map(({ vm, to, remove }) => {
+    ...rollbacks.map(({ vm, to, remove }) => {
       const power = vmStates.find((state) => state.vm === vm)?.power ?? "unknown";
       const since = new Date(to.time * 1000).toISOString().slice(0, 16).replace("T", " ");
       const whose = vm.unmarked ? ", not created by tailmox" : "";
@@ -219,24 +218,24 @@ function losses(vmStates: readonly VmState[], ways: readonly WayBack[]): string[
   ];
 }
 
-/** Those of the testbed, and others that were named and prepared for it. Throws E_TESTBED_*, as readyVms does. */
+/** Returns the chosen test VMs, and any other named VMs that were prepared for `revert`. */
 async function chosenVms(hypervisor: TestbedHost, wanted: readonly string[]): Promise<readonly TestVm[]> {
   const { vms } = await readTestbed(hypervisor.host, hypervisor.node);
-  const strangers = wanted.filter((word) => !vms.some((vm) => isCalled(vm, word)));
-  const prepared = strangers.length === 0 ? [] : await preparedVms(hypervisor, strangers);
-  const rest = wanted.filter((word) => !prepared.some((vm) => isCalled(vm, word)));
+  const unknown = wanted.filter((name) => !vms.some((vm) => isCalled(vm, name)));
+  const prepared = unknown.length === 0 ? [] : await preparedVms(hypervisor, unknown);
+  const rest = wanted.filter((name) => !prepared.some((vm) => isCalled(vm, name)));
   return [...(wanted.length > 0 && rest.length === 0 ? [] : await readyVms(hypervisor, rest)), ...prepared];
 }
 
 /**
- * VMs without a mark that have one of these names or numbers, and the snapshot that says what they are for: made by hand,
- * or for the bash script that tailmox began as.
+ * Finds the named VMs that have no marker, but have the snapshot that says what they are for. They were created by
+ * hand, or for the bash script that tailmox began as.
  */
 async function preparedVms(
   { host, node }: TestbedHost,
   wanted: readonly string[],
 ): Promise<readonly TestVm[]> {
-  const named = (await listVms(host, node)).filter((vm) => wanted.some((word) => isCalled(vm, word)));
+  const named = (await listVms(host, node)).filter((vm) => wanted.some((name) => isCalled(vm, name)));
   const found = await Promise.all(
     named.map(async ({ vmid, name }): Promise<TestVm[]> => {
       const [config, snapshots] = await Promise.all([
@@ -252,7 +251,7 @@ async function preparedVms(
   return found.flat();
 }
 
-/** VMs that create has finished. Throws E_TESTBED_NONE, E_TESTBED_NODE, E_TESTBED_SNAPSHOT. */
+/** Returns the chosen test VMs, and throws E_TESTBED_SNAPSHOT if `testbed create` has not finished one of them. */
 export async function readyVms(
   hypervisor: TestbedHost,
   wanted: readonly string[],

@@ -1,26 +1,26 @@
 import { UserError } from "../errors.ts";
 import { qm } from "../pve/guests/qm.ts";
 import { readSnapshots, readVm, type Snapshot } from "../pve/guests/vms.ts";
-import { freeVm } from "./power.ts";
+import { unlockVm } from "./power.ts";
 import type { TestbedHost, TestVm, VmState } from "./vms.ts";
 import { type RecordedDevice, readSnapshotMark, snapshotText } from "./vms.ts";
 
-/** What is needed to take one VM back to a snapshot. */
-export interface WayBack {
+/** The rollback of one VM to a snapshot. */
+export interface Rollback {
   readonly vm: TestVm;
   readonly to: Snapshot;
   /**
-   * The testbed's own that are newer, newest first: ZFS cannot go back past them
+   * The testbed's newer snapshots, newest first. ZFS cannot roll back past them
    * (docs/facts/proxmox.md#virtual-machines).
    */
   readonly remove: readonly Snapshot[];
 }
 
 /**
- * How to take each VM back to its snapshot. Throws E_TESTBED_SNAPSHOT when it is missing or unfinished, and when there
- * is a newer one that tailmox did not take: it would be lost, or prevent it. Pure.
+ * Throws E_TESTBED_SNAPSHOT if a VM's snapshot is missing or incomplete, or if there is a newer one that tailmox did
+ * not take, which would either be lost or block the rollback.
  */
-export function waysBack(vmStates: readonly VmState[], wanted: string | undefined): WayBack[] {
+export function planRollbacks(vmStates: readonly VmState[], wanted: string | undefined): Rollback[] {
   return vmStates.map(({ vm, snapshots }) => {
     const name = wanted ?? vm.mark.snapshot;
     const to = snapshots.find((snapshot) => snapshot.name === name);
@@ -33,7 +33,7 @@ export function waysBack(vmStates: readonly VmState[], wanted: string | undefine
   });
 }
 
-/** Taken after it, or made from what was taken after it; newest first. */
+/** The snapshots that were taken after `to` or descend from it, newest first. */
 function newerThan(to: Snapshot, all: readonly Snapshot[]): Snapshot[] {
   const newer = new Set<Snapshot>();
   for (const snapshot of all) {
@@ -41,14 +41,13 @@ function newerThan(to: Snapshot, all: readonly Snapshot[]): Snapshot[] {
     if (snapshot === to) continue;
     if (snapshot.time > to.time || parent === to || (parent && newer.has(parent))) newer.add(snapshot);
   }
-  // `all` is in the order of time, and of two in the same second the child was met after its parent.
+  // `all` is sorted by time, and a parent precedes a child that was taken in the same second.
   return [...newer].reverse();
 }
 
-/** Deletes a snapshot. Throws E_QM, E_TESTBED_LOCKED. */
 export async function deleteSnapshot(hypervisor: TestbedHost, vm: TestVm, snapshot: Snapshot): Promise<void> {
   const { host, node } = hypervisor;
-  await freeVm(hypervisor, vm);
+  await unlockVm(hypervisor, vm);
   const id = String(vm.vmid);
   const isThere = async () =>
     (await readSnapshots(host, node, vm.vmid)).some(({ name }) => name === snapshot.name);
@@ -56,7 +55,7 @@ export async function deleteSnapshot(hypervisor: TestbedHost, vm: TestVm, snapsh
   await qm(host, {
     node,
     vmid: vm.vmid,
-    // Parts of an interrupted one may be missing already.
+    // An interrupted snapshot may already lack some of its parts.
     words: ["delsnapshot", id, snapshot.name, ...(snapshot.unfinished ? ["--force", "1"] : [])],
     what: `delete the snapshot ${snapshot.name} of VM ${vm.vmid}`,
     undo: "none: the snapshot is deleted permanently",
@@ -66,7 +65,7 @@ export async function deleteSnapshot(hypervisor: TestbedHost, vm: TestVm, snapsh
   });
 }
 
-/** Takes a snapshot, unless the testbed's own of that name is there. Throws E_QM, E_TESTBED_*. */
+/** Takes a snapshot, unless the testbed already has a complete one of that name. */
 export async function takeSnapshot(
   hypervisor: TestbedHost,
   vm: TestVm,
@@ -74,7 +73,7 @@ export async function takeSnapshot(
   device: RecordedDevice | undefined,
 ): Promise<void> {
   const { host, node } = hypervisor;
-  await freeVm(hypervisor, vm);
+  await unlockVm(hypervisor, vm);
   const find = async () => (await readSnapshots(host, node, vm.vmid)).find((one) => one.name === name);
   const present = await find();
   if (present && !readSnapshotMark(present.description, vm.mark)) throw foreignName(vm, name);
@@ -94,10 +93,10 @@ export async function takeSnapshot(
   });
 }
 
-/** Rolls a VM back; a running one is stopped hard by it. Throws E_QM, E_TESTBED_LOCKED. */
-export async function rollBack(hypervisor: TestbedHost, { vm, to }: WayBack): Promise<void> {
+/** Rolls a VM back, which powers it off if it is running. */
+export async function rollBack(hypervisor: TestbedHost, { vm, to }: Rollback): Promise<void> {
   const { host, node } = hypervisor;
-  await freeVm(hypervisor, vm);
+  await unlockVm(hypervisor, vm);
   const id = String(vm.vmid);
   await qm(host, {
     node,
@@ -107,7 +106,7 @@ export async function rollBack(hypervisor: TestbedHost, { vm, to }: WayBack): Pr
     undo: "none: the changes since the snapshot are lost",
     timeoutMs: 600_000,
     task: "qmrollback",
-    // A VM that was off and at that snapshot already looks the same afterwards: its task decides.
+    // A stopped VM that was already at this snapshot looks the same afterwards, so the task's result decides.
     isDone: async () => {
       const { lock, parent } = await readVm(host, node, vm.vmid);
       return lock === undefined && parent === to.name;

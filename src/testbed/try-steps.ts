@@ -10,22 +10,21 @@ import { readMembership } from "../pve/membership.ts";
 import { PUBLISHES_HOSTNAME } from "../pve/web-interface.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
-import { assertNoForeignDevices, taggedPeers } from "./destroy.ts";
+import { assertNoForeignDevices, recordDevice, taggedPeers } from "./devices.ts";
 import { awaitGuest, findSshEndpoint, type Guest, type SshEndpoint } from "./guest.ts";
-import { noteDevice } from "./identity.ts";
-import { atOnce, startVm, stopVm } from "./power.ts";
+import { concurrently, startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
 import { readTestbed, type TestbedHost, type TestVm } from "./vms.ts";
 
-/** What a trial knows about its hosts, by their names. */
+/** What a test run knows about its hosts, by their names. */
 export interface TrialState {
-  /** Connections: new ones after each boot. */
+  /** The connections, which are replaced after each boot. */
   readonly hosts: Map<string, TrialHost>;
-  /** What `up` said. */
+  /** The outcome that `up` reported. */
   readonly outcomes: Map<string, string>;
 }
 
-/** From VMs at their snapshot to a cluster that was checked. */
+/** The steps that lead from freshly reverted VMs to a verified cluster. */
 export function trialSteps(
   hypervisor: TestbedHost,
   options: TryOptions,
@@ -35,7 +34,7 @@ export function trialSteps(
   const always = { check: async () => false };
   const hosts = () => vms.flatMap(({ name }) => trial.get(name) ?? []);
   const enter = async () => {
-    for (const host of await atOnce(vms, (vm) => enterVm(hypervisor, vm, options.bootMs))) {
+    for (const host of await concurrently(vms, (vm) => enterVm(hypervisor, vm, options.bootMs))) {
       trial.set(host.guest.vm.name, host);
     }
   };
@@ -47,7 +46,7 @@ export function trialSteps(
       usually: "usually 5-20 s",
       do: async () => {
         await enter();
-        await atOnce(hosts(), (host) => copyTailmox(hypervisor.host, host, options.executable));
+        await concurrently(hosts(), (host) => copyTailmox(hypervisor.host, host, options.executable));
         await trustEachOther(hosts().map(({ shell }) => shell));
         return `${hosts().length} VMs`;
       },
@@ -59,10 +58,10 @@ export function trialSteps(
       why: `if the tailnet has HTTPS certificates, each VM fetches one; ${PUBLISHES_HOSTNAME}`,
       usually: "usually 20-60 s each",
       do: async () => {
-        const words = ["up", "--staging", ...upFlags(options)] as const;
-        await atOnce(hosts(), async (host) => {
-          await tailmoxIn(host, outcomeJson, words, options.authKey);
-          await noteDevice(hypervisor, { ...host.guest, inside: host.shell });
+        const args = ["up", "--staging", ...upFlags(options)] as const;
+        await concurrently(hosts(), async (host) => {
+          await tailmoxIn(host, outcomeJson, args, options.authKey);
+          await recordDevice(hypervisor, { ...host.guest, inside: host.shell });
         });
         const now = (await readTestbed(hypervisor.host, hypervisor.node)).vms;
         for (const { shell } of hosts()) {
@@ -79,7 +78,7 @@ export function trialSteps(
       usually: "usually 1-2 min",
       do: async () => {
         const now = (await readTestbed(hypervisor.host, hypervisor.node)).vms;
-        await atOnce(vms, async (vm) => {
+        await concurrently(vms, async (vm) => {
           const device = now.find(({ vmid }) => vmid === vm.vmid)?.mark.devices.at(-1);
           await stopVm(hypervisor, vm);
           await takeSnapshot(hypervisor, vm, STAGED, device);
@@ -94,17 +93,17 @@ export function trialSteps(
       name: "up",
       title: `run tailmox up on each VM in turn to form the cluster "${options.clusterName}"`,
       usually: "usually 20-60 s each",
-      do: async (_host, doing) => {
+      do: async (_host, onProgress) => {
         const [first, ...others] = hosts();
         if (!first) return "no VMs";
-        doing(first.guest.vm.name);
+        onProgress(first.guest.vm.name);
         const flags = upFlags({ ...options, authKey: undefined });
         const founder = await tailmoxIn(first, outcomeJson, ["up", "--create", ...flags]);
         outcomes.set(first.guest.vm.name, founder.outcome);
         for (const host of others) {
-          doing(host.guest.vm.name);
-          const words = ["up", "--join", founder.tailnet?.address ?? "", ...flags] as const;
-          outcomes.set(host.guest.vm.name, (await tailmoxIn(host, outcomeJson, words)).outcome);
+          onProgress(host.guest.vm.name);
+          const args = ["up", "--join", founder.tailnet?.address ?? "", ...flags] as const;
+          outcomes.set(host.guest.vm.name, (await tailmoxIn(host, outcomeJson, args)).outcome);
         }
         return [...outcomes].map(([name, outcome]) => `${name} ${outcome}`).join(", ");
       },
@@ -115,7 +114,7 @@ export function trialSteps(
       title: "check the cluster on each VM, and that a second tailmox up has nothing to do",
       usually: "usually 10-30 s",
       do: async () => {
-        const votes = await atOnce(hosts(), (host) => verifyHost(host, vms, options));
+        const votes = await concurrently(hosts(), (host) => verifyHost(host, vms, options));
         return `${votes[0]} on each VM; a second tailmox up has nothing to do`;
       },
     },
@@ -135,8 +134,8 @@ async function enterVm(hypervisor: TestbedHost, vm: TestVm, bootMs: number): Pro
 /** Each host has to see the whole cluster, and a second `up` must have nothing to do. */
 async function verifyHost(host: TrialHost, vms: readonly TestVm[], options: TryOptions): Promise<string> {
   const { name } = host.guest.vm;
-  const place = await readMembership(host.shell);
-  const cluster = place.kind === "member" ? place.cluster : undefined;
+  const membership = await readMembership(host.shell);
+  const cluster = membership.kind === "member" ? membership.cluster : undefined;
   const present = cluster?.members.filter(({ online }) => online).map((member) => member.name) ?? [];
   const missing = vms.filter((vm) => !present.includes(vm.name)).map((vm) => vm.name);
   if (!cluster?.quorate || missing.length > 0 || cluster.name !== options.clusterName) {
@@ -174,7 +173,7 @@ interface TrialOptions {
 export interface TryOptions extends TrialOptions {
   readonly snapshot: string | undefined;
   readonly plane: ControlPlane | undefined;
-  /** This executable, which is tested. */
+  /** The running binary, which is the one under test. */
   readonly executable: { readonly path: string; readonly sha256: string };
   readonly version: string;
   readonly yes: boolean;
@@ -186,7 +185,7 @@ export interface TryOptions extends TrialOptions {
 interface TrialHost {
   readonly guest: Guest;
   readonly endpoint: SshEndpoint;
-  /** Over ssh: the agent cuts off long answers. */
+  /** An SSH connection, because the guest agent truncates long output. */
   readonly shell: Host;
 }
 
@@ -214,19 +213,19 @@ async function copyTailmox(
   );
 }
 
-/** Runs tailmox in a VM with --json, and gives its result. Throws E_TESTBED_TRY with its code and message. */
+/** Runs tailmox in a VM with --json, and returns its result. Throws E_TESTBED_TRY with its error code and message. */
 async function tailmoxIn<T extends z.ZodType>(
   { guest, shell }: TrialHost,
   schema: T,
-  words: readonly [string, ...string[]],
+  args: readonly [string, ...string[]],
   input?: string,
 ): Promise<z.output<T>> {
   const change = {
-    what: `tailmox ${words.join(" ")}, on ${guest.vm.name}`,
+    what: `tailmox ${args.join(" ")}, on ${guest.vm.name}`,
     undo: "tailmox testbed revert (discards all changes in the test VMs)",
   };
   const answer = await shell.change(change, (writer) =>
-    writer.run([PROGRAM, ...words, "--json"], {
+    writer.run([PROGRAM, ...args, "--json"], {
       timeoutMs: 900_000,
       ...(input !== undefined && { input }),
     }),
@@ -235,14 +234,14 @@ async function tailmoxIn<T extends z.ZodType>(
   const result = parsed?.ok ? schema.safeParse(parsed.result) : undefined;
   if (result?.success) return result.data;
   const error = parsed?.error;
-  const said = error ? `${error.what} (${error.code}); ${error.likely}` : answer.stderr.trim().slice(-500);
-  throw new UserError("E_TESTBED_TRY", `tailmox ${words[0]} failed on ${guest.vm.name}`, {
-    likely: redact(said) || `it exited with ${answer.exitCode} and printed nothing`,
+  const reason = error ? `${error.what} (${error.code}); ${error.likely}` : answer.stderr.trim().slice(-500);
+  throw new UserError("E_TESTBED_TRY", `tailmox ${args[0]} failed on ${guest.vm.name}`, {
+    likely: redact(reason) || `it exited with ${answer.exitCode} and printed nothing`,
     fix: `on this host, run: tailmox testbed ssh ${guest.vm.name} -- tail /var/log/tailmox.log`,
   });
 }
 
-/** The flags that every `up` of a trial has; the key goes by standard input. */
+/** The flags of every `up` in a test run. The auth key is passed on standard input. */
 function upFlags({ authKey, loginServer, tag, clusterName }: TrialOptions): string[] {
   return [
     ...["--yes", "--tag", tag, "--cluster-name", clusterName],
@@ -256,79 +255,3 @@ const envelopeJson = z.object({
   result: z.unknown().optional(),
   error: z.object({ code: z.string(), what: z.string(), likely: z.string().default("") }).optional(),
 });
-
-/** A trial run and its outcome: the `result` of `tailmox testbed try --json`. */
-export interface TrialReport {
-  readonly tailmox: string;
-  /** ISO 8601. */
-  readonly began: string;
-  readonly seconds: number;
-  readonly succeeded: boolean;
-  readonly host: { readonly pve: string; readonly kernel: string; readonly storages: readonly string[] };
-  readonly nodes: readonly TrialNode[];
-  readonly phases: readonly TrialPhase[];
-}
-
-export interface TrialNode {
-  readonly name: string;
-  readonly pve: string;
-  readonly kernel: string;
-  readonly tailscale: string;
-  /** The outcome of `up`: created, joined; undefined when it did not get that far. */
-  readonly outcome: string | undefined;
-}
-
-export interface TrialPhase {
-  readonly name: string;
-  readonly seconds: number;
-  readonly ok: boolean;
-  /** The result, or what went wrong with its code. */
-  readonly words: string;
-}
-
-/** The report as Markdown, to be pasted into a bug report: no secrets, no addresses, no names of the tailnet. */
-export function reportMarkdown(report: TrialReport): string {
-  const { tailmox, host, nodes, phases, seconds, began } = report;
-  const failed = phases.find(({ ok }) => !ok);
-  const verdict = report.succeeded
-    ? `${nodes.length} hosts formed a cluster in ${seconds.toFixed(0)} s`
-    : `failed in "${failed?.name ?? "?"}"`;
-  return redact(
-    [
-      `### tailmox testbed try: ${verdict}`,
-      "",
-      `tailmox ${tailmox} on Proxmox VE ${host.pve} (kernel ${host.kernel}), storage ${host.storages.join(", ")}; ${began}`,
-      "",
-      ...table(
-        ["node", "Proxmox VE", "kernel", "Tailscale", "up"],
-        nodes.map(({ name, pve, kernel, tailscale, outcome }) => [
-          name,
-          pve,
-          kernel,
-          tailscale,
-          outcome ?? "-",
-        ]),
-      ),
-      "",
-      ...table(
-        ["phase", "s", "", "result"],
-        phases.map(({ name, seconds: took, ok, words }) => [name, took.toFixed(1), ok ? "ok" : "!!", words]),
-      ),
-    ].join("\n"),
-  );
-}
-
-function table(head: readonly string[], rows: readonly (readonly string[])[]): string[] {
-  const line = (cells: readonly string[]) => `| ${cells.map(cell).join(" | ")} |`;
-  return [line(head), `|${head.map(() => "---|").join("")}`, ...rows.map(line)];
-}
-
-/** Removes URLs, names and addresses of the tailnet, which are private. */
-function cell(text: string): string {
-  return text
-    .replaceAll("|", "\\|")
-    .replaceAll("\n", "<br>")
-    .replaceAll(/\bhttps?:\/\/[^\s<),;]+/g, "[URL]")
-    .replaceAll(/\b[\w-]+\.[\w-]+\.ts\.net\b/g, "[tailnet name]")
-    .replaceAll(/\b100\.\d+\.\d+\.\d+\b/g, "100.x.y.z");
-}

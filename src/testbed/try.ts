@@ -4,39 +4,34 @@ import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
-import { assertNoForeignDevices, taggedByApi, taggedPeers } from "./destroy.ts";
+import { assertNoForeignDevices, taggedByApi, taggedPeers } from "./devices.ts";
+import type { TrialNode, TrialPhase, TrialReport } from "./report.ts";
 import { planRevert, readyVms } from "./revert.ts";
-import { waysBack } from "./snapshots.ts";
-import {
-  type TrialNode,
-  type TrialPhase,
-  type TrialReport,
-  type TrialState,
-  type TryOptions,
-  trialSteps,
-} from "./try-steps.ts";
-import { lookAtVms, type TestbedHost, type TestVm } from "./vms.ts";
+import { planRollbacks } from "./snapshots.ts";
+import { type TrialState, type TryOptions, trialSteps } from "./try-steps.ts";
+import { readVmStates, type TestbedHost, type TestVm } from "./vms.ts";
 
-/** Ready, or undefined for a dry run; `failure` is what the run ended with. */
+/** `report` is undefined for a dry run. `failure` is the error that ended the run, if any. */
 interface TryOutcome {
   readonly report: TrialReport | undefined;
   readonly failure: unknown;
 }
 
 /**
- * The whole acceptance run on real Proxmox: revert, copy this executable, `up --staging`, a snapshot "staged", `up` on
- * all, verify. What fails after the consent is in the report. Throws UserError when it does not start.
+ * The acceptance test on real Proxmox. It reverts the VMs, copies this binary, runs `up --staging`, takes the snapshot
+ * "staged", runs `up` on all VMs, and verifies the cluster. A failure after the consent is returned with the report,
+ * and an earlier one is thrown.
  */
 export async function tryTestbed(hypervisor: TestbedHost, options: TryOptions, ui: Ui): Promise<TryOutcome> {
   const { progress } = ui;
   const phase = progress.phase("Testbed", `checking its VMs, and that no other host has ${options.tag}`);
   const vms = await readyVms(hypervisor, []);
   if (vms.length < 2) throw tooFew(vms);
-  const vmStates = await lookAtVms(hypervisor, vms);
-  const ways = waysBack(vmStates, options.snapshot);
+  const vmStates = await readVmStates(hypervisor, vms);
+  const rollbacks = planRollbacks(vmStates, options.snapshot);
   await assertAlone(hypervisor, options, vms);
   phase.ok(`${vms.map(({ name }) => name).join(", ")}; no other host with ${options.tag} found`);
-  const revert = planRevert(hypervisor, options, vmStates, ways);
+  const revert = planRevert(hypervisor, options, vmStates, rollbacks);
   const state: TrialState = { hosts: new Map(), outcomes: new Map() };
   const steps = [...revert.steps, ...trialSteps(hypervisor, options, vms, state)];
   const title = `Plan for a test run with ${vms.length} VMs on ${hypervisor.node}`;
@@ -68,7 +63,7 @@ export async function tryTestbed(hypervisor: TestbedHost, options: TryOptions, u
   return { report, failure };
 }
 
-/** Asks the API where there are credentials, and tailscaled on this host where it is in the tailnet itself. */
+/** Looks for foreign devices through the API if there are credentials, and through this host's own tailscaled. */
 async function assertAlone(
   hypervisor: TestbedHost,
   { plane, tag }: TryOptions,
@@ -78,18 +73,18 @@ async function assertAlone(
   assertNoForeignDevices(await taggedPeers(hypervisor.host, tag).catch(() => []), vms, tag);
 }
 
-/** The step, which also notes its result and how long it took. */
+/** Wraps a step so that it records its result and its duration. */
 function timed(step: Step, phases: TrialPhase[]): Step {
   return {
     ...step,
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       const since = clock.monotonic();
-      const note = (ok: boolean, words: string) =>
-        phases.push({ name: step.name, seconds: (clock.monotonic() - since) / 1000, ok, words });
+      const note = (ok: boolean, message: string) =>
+        phases.push({ name: step.name, seconds: (clock.monotonic() - since) / 1000, ok, words: message });
       try {
-        const words = await step.do(host, doing);
-        note(true, words);
-        return words;
+        const result = await step.do(host, onProgress);
+        note(true, result);
+        return result;
       } catch (error) {
         note(
           false,

@@ -3,14 +3,14 @@ import type { Argv } from "../host/host.ts";
 import { readPower, readSnapshots } from "../pve/guests/vms.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { findSshEndpoint, type Guest, tryGuest } from "./guest.ts";
-import { atOnce } from "./power.ts";
+import { concurrently } from "./power.ts";
 import { chooseVms, readSnapshotMark, readTestbed, type TestbedHost, type TestVm } from "./vms.ts";
 
 /** The `result` of `tailmox testbed status --json`. */
 export interface TestbedStatus {
   readonly node: string;
   readonly vms: readonly VmStatus[];
-  /** Copies of test VMs, with a copy of the mark: never changed. */
+  /** Clones of test VMs, which have inherited a marker. They are never changed. */
   readonly copies: readonly { readonly vmid: number; readonly name: string }[];
 }
 
@@ -20,22 +20,21 @@ export interface VmStatus {
   readonly stage: TestVm["mark"]["stage"];
   readonly power: string;
   readonly lock?: string;
-  /** What `revert` goes back to. */
+  /** The snapshot to which `revert` rolls back. */
   readonly snapshot: string;
   readonly snapshots: readonly { readonly name: string; readonly own: boolean }[];
-  /** Absent when the VM does not run, or is silent. */
+  /** This is absent if the VM is not running, or does not respond. */
   readonly answersBy?: "agent" | "ssh";
   readonly address?: string;
-  /** Absent when it could not be asked; null when it is in no tailnet. */
+  /** This is absent if the VM could not be asked, and null if it is in no tailnet. */
   readonly tailnet?: { readonly name: string; readonly address: string } | null;
   /** How many tailnet devices it has had. */
   readonly devices: number;
 }
 
-/** The state of each VM of the testbed. Changes nothing. */
 export async function testbedStatus(hypervisor: TestbedHost): Promise<TestbedStatus> {
   const { vms, copies } = await readTestbed(hypervisor.host, hypervisor.node);
-  return { node: hypervisor.node, vms: await atOnce(vms, (vm) => vmStatus(hypervisor, vm)), copies };
+  return { node: hypervisor.node, vms: await concurrently(vms, (vm) => vmStatus(hypervisor, vm)), copies };
 }
 
 async function vmStatus(hypervisor: TestbedHost, vm: TestVm): Promise<VmStatus> {
@@ -66,13 +65,13 @@ async function vmStatus(hypervisor: TestbedHost, vm: TestVm): Promise<VmStatus> 
 export interface InsideResult {
   readonly name: string;
   readonly vmid: number;
-  /** The command's own status; null when it did not end, or the VM was not reached. */
+  /** The command's exit status. It is null if the command did not finish, or the VM was not reached. */
   readonly exitCode: number | null;
   readonly stdout: string;
   readonly stderr: string;
 }
 
-/** Runs a command as root in VMs of the testbed, all at the same time; calls `onEnd` for each. */
+/** Runs a command as root in the test VMs concurrently, and calls `onEnd` as each one finishes. */
 export async function runInside(
   hypervisor: TestbedHost,
   { wanted, argv, timeoutMs }: { wanted: readonly string[]; argv: Argv; timeoutMs: number },
@@ -111,7 +110,7 @@ async function runIn(hypervisor: TestbedHost, vm: TestVm, argv: Argv, timeoutMs:
   };
 }
 
-/** The agent cuts off long output, and stops commands after its timeout: so ssh is used where it works. */
+/** SSH is preferred, because the guest agent truncates long output and stops commands at its timeout. */
 async function bySsh(hypervisor: TestbedHost, guest: Guest) {
   const endpoint = await findSshEndpoint(hypervisor, guest).catch(() => undefined);
   if (!endpoint) return undefined;

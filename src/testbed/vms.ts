@@ -12,31 +12,31 @@ import {
 } from "../pve/guests/vms.ts";
 import { readLocalNode } from "../pve/node.ts";
 
-/** A VM of the testbed: the mark has its number and its UUID. */
+/** A VM whose marker has its own VMID and UUID. */
 export interface TestVm {
   readonly vmid: number;
-  /** Host name inside, by the mark: the name in Proxmox can be changed by anybody. */
+  /** The hostname inside the VM. It comes from the marker, because anybody can change the name in Proxmox. */
   readonly name: string;
   readonly mark: Mark;
-  /** Somebody else made it, and named it for `revert`: its description stays as it is, and `mark` is nowhere written. */
+  /** Set for a VM that somebody else created and named in `revert`. Its `mark` is never written to its description. */
   readonly unmarked?: true;
   readonly config: VmConfig;
 }
 
 export interface Testbed {
   readonly vms: readonly TestVm[];
-  /** VMs with the mark of another VM: copies, which are never changed. */
+  /** Clones that have inherited another VM's marker. They are never changed. */
   readonly copies: readonly { readonly vmid: number; readonly name: string }[];
 }
 
-/** The VMs of this node that belong to the testbed, by name. Throws E_COMMAND_FAILED. */
+/** Reads this node's test VMs, sorted by name. Throws E_COMMAND_FAILED. */
 export async function readTestbed(reader: Reader, node: string): Promise<Testbed> {
   const folder = `/etc/pve/nodes/${node}/qemu-server`;
   const files = (await reader.list(folder)).filter((name) => /^\d+\.conf$/.test(name));
   const vms: TestVm[] = [];
   const copies: { vmid: number; name: string }[] = [];
   for (const file of files) {
-    // Reading each VM of a full host through Proxmox would take a minute: only those with a mark in their file.
+    // Asking Proxmox about every VM of a full host would take a minute, so files without a marker are skipped.
     if (!(await reader.text(`${folder}/${file}`))?.includes(MARK_WORD)) continue;
     const vmid = Number.parseInt(file, 10);
     const config = await readVm(reader, node, vmid);
@@ -48,7 +48,7 @@ export async function readTestbed(reader: Reader, node: string): Promise<Testbed
   return { vms, copies };
 }
 
-/** The VMs that a command is for: those named, or all. Throws E_TESTBED_NONE, E_TESTBED_NODE. */
+/** Returns the named VMs, or all if none is named. Throws E_TESTBED_NONE or E_TESTBED_NODE. */
 export function chooseVms(vms: readonly TestVm[], wanted: readonly string[]): readonly TestVm[] {
   if (vms.length === 0) throw noTestbed();
   if (wanted.length === 0) return vms;
@@ -62,14 +62,14 @@ export function chooseVms(vms: readonly TestVm[], wanted: readonly string[]): re
   });
 }
 
-/** By its name or its number. */
-export function isCalled({ name, vmid }: Pick<TestVm, "name" | "vmid">, word: string): boolean {
-  return name === word || String(vmid) === word;
+/** Whether `wanted` is the VM's name or its VMID. */
+export function isCalled({ name, vmid }: Pick<TestVm, "name" | "vmid">, wanted: string): boolean {
+  return name === wanted || String(vmid) === wanted;
 }
 
 /**
- * The same VM as it is now. Read before every change: somebody may have replaced the VM between two steps. Throws
- * E_TESTBED_NODE when it is no longer the testbed's.
+ * Reads a VM again, and throws E_TESTBED_NODE if it is no longer part of the testbed. It is called before every change,
+ * because somebody may have replaced the VM between two steps.
  */
 export async function stillOurs(reader: Reader, node: string, vm: TestVm): Promise<TestVm> {
   const config = await readVm(reader, node, vm.vmid);
@@ -82,7 +82,7 @@ export async function stillOurs(reader: Reader, node: string, vm: TestVm): Promi
   });
 }
 
-/** Changes the mark in the VM's description, and checks it. Throws E_QM, E_TESTBED_NODE. */
+/** Changes the marker in the VM's description, and verifies it. Throws E_QM or E_TESTBED_NODE. */
 export async function updateMark(
   { host, node }: TestbedHost,
   vm: TestVm,
@@ -97,7 +97,7 @@ export async function updateMark(
     undo: "tailmox testbed destroy (deletes the test VMs)",
   };
   await host.change(change, (writer) =>
-    // qm reads its arguments by the locale: without UTF-8 people's umlauts there become question marks.
+    // qm decodes its arguments by the locale. Without UTF-8, accented letters in the description would be lost.
     writer.run(["qm", "set", String(vm.vmid), "--description", text], {
       timeoutMs: 60_000,
       env: { LC_ALL: "C.UTF-8" },
@@ -116,15 +116,13 @@ function sameMark(a: Mark | undefined, b: Mark | undefined): boolean {
   return JSON.stringify(a) === JSON.stringify(b);
 }
 
-/** A VM with its power state and its snapshots. */
 export interface VmState {
   readonly vm: TestVm;
   readonly power: Power;
   readonly snapshots: readonly Snapshot[];
 }
 
-/** Power and snapshots of VMs. Throws E_COMMAND_FAILED. */
-export async function lookAtVms({ host, node }: TestbedHost, vms: readonly TestVm[]): Promise<VmState[]> {
+export async function readVmStates({ host, node }: TestbedHost, vms: readonly TestVm[]): Promise<VmState[]> {
   return Promise.all(
     vms.map(async (vm) => {
       const [power, snapshots] = await Promise.all([
@@ -152,56 +150,57 @@ export function noTestbed(): UserError {
 export const READY_SNAPSHOT = "ready-for-testing";
 
 /**
- * Marks a VM as part of the testbed; it is in the VM's description, so that both exist or neither. Clones and rollbacks
- * copy descriptions, so a mark counts only on the VM that it names (docs/testbed.md#how-test-vms-are-identified).
+ * The marker that identifies a test VM. It is stored in the VM's description, so that neither exists without the other.
+ * Clones and rollbacks copy descriptions, so a marker counts only on the VM that it names
+ * (docs/testbed.md#how-test-vms-are-identified).
  */
 export interface Mark {
   readonly vmid: number;
-  /** Of the VM's smbios1 setting; null until a clone has its own. */
+  /** The UUID in the VM's smbios1 setting. It is null until a clone has its own. */
   readonly uuid: string | null;
-  /** Host name inside. */
+  /** The hostname inside the VM. */
   readonly name: string;
-  /** making: its disk is not complete yet; made: still the same as its template; named: without its snapshot; ready. */
+  /** How far its creation has come. `createTestbed` describes the stages. */
   readonly stage: "making" | "made" | "named" | "ready";
-  /** What `revert` goes back to. */
+  /** The snapshot to which `revert` rolls back. */
   readonly snapshot: string;
   /** The tailnet devices of this VM, newest last. */
   readonly devices: readonly RecordedDevice[];
 }
 
-/** A device of the tailnet that was seen inside the VM. */
+/** A tailnet device that was seen inside the VM. */
 export interface RecordedDevice {
-  /** The control server's own id; another server may have the same one for something else. */
+  /** The control server's ID for it. Another server may use the same ID for a different device. */
   readonly id: string;
   readonly address: string;
   readonly server: string;
 }
 
-/** The mark in a description; undefined when there is none. It may be a copied one. */
+/** Returns the marker in a description, if there is one. It may have been inherited from another VM. */
 export function readMark(description: string): Mark | undefined {
   const line = description.split("\n").find((text) => text.startsWith(HEAD));
   const parsed = line === undefined ? undefined : markJson.safeParse(parseJson(line.slice(HEAD.length)));
   return parsed?.success ? parsed.data : undefined;
 }
 
-/** The description with this mark instead of an older one; what people wrote there stays. */
+/** Puts a marker into a description, replacing an older one and keeping all other text. */
 export function withMark(description: string, mark: Mark): string {
-  const kept = description
+  const otherText = description
     .split("\n")
     .filter((line) => !line.startsWith(HEAD) && line !== NOTE)
     .join("\n")
     .trim();
-  const recent = { ...mark, devices: mark.devices.slice(-LONGEST) };
-  return [...(kept === "" ? [] : [kept, ""]), NOTE, `${HEAD}${JSON.stringify(recent)}`].join("\n");
+  const recent = { ...mark, devices: mark.devices.slice(-MAX_DEVICES) };
+  return [...(otherText === "" ? [] : [otherText, ""]), NOTE, `${HEAD}${JSON.stringify(recent)}`].join("\n");
 }
 
-/** Whether a mark belongs to this VM: a copy has another number or another UUID. */
+/** Whether a marker belongs to this VM. A clone has another VMID or another UUID. */
 export function isOwn(mark: Mark, vmid: number, uuid: string | undefined): boolean {
   if (mark.vmid !== vmid) return false;
   return mark.uuid === null ? mark.stage === "making" : mark.uuid === uuid;
 }
 
-/** The mark with one more device, if it is new. */
+/** Returns the marker with this device as its newest. */
 export function withDevice(mark: Mark, device: RecordedDevice): Mark {
   const others = mark.devices.filter((known) => !sameDevice(known, device));
   return { ...mark, devices: [...others, device] };
@@ -219,12 +218,11 @@ interface SnapshotMark {
   readonly device: RecordedDevice | null;
 }
 
-/** The description of a snapshot. */
 export function snapshotText(mark: SnapshotMark): string {
   return `${HEAD}${JSON.stringify(mark)}`;
 }
 
-/** The mark of a snapshot, undefined when somebody else made it. */
+/** Returns a snapshot's marker, or undefined if the testbed did not take the snapshot. */
 export function readSnapshotMark(description: string, { vmid, uuid }: Mark): SnapshotMark | undefined {
   const text = description.trim();
   const parsed = text.startsWith(HEAD)
@@ -234,13 +232,13 @@ export function readSnapshotMark(description: string, { vmid, uuid }: Mark): Sna
   return parsed.data;
 }
 
-/** In the file of every VM with a mark, however Proxmox encodes the rest. */
+/** This word appears in the configuration file of every marked VM, however Proxmox encodes the rest. */
 const MARK_WORD = "tailmox-testbed";
 
 const HEAD = `${MARK_WORD}: `;
 const NOTE = "A test VM: `tailmox testbed revert` throws away what is on it.";
-/** A description holds 8192 characters. */
-const LONGEST = 20;
+/** The number of devices is limited because a description holds only 8192 characters. */
+const MAX_DEVICES = 20;
 
 const deviceJson = z.object({ id: z.string(), address: z.string(), server: z.string() });
 
@@ -264,11 +262,11 @@ export interface TestbedHost {
   readonly host: Host;
   readonly node: string;
   readonly pve: string;
-  /** Runs commands on this host; for VMs they pass `host.other` first. */
+  /** Runs `qm guest exec` on this host. It is wrapped in `host.other`, so changes still pass the gate. */
   readonly carrier: Writer;
 }
 
-/** Throws E_NOT_PVE where there are no VMs of Proxmox to be had. */
+/** Throws E_NOT_PVE on a host without Proxmox VE. */
 export async function openTestbedHost(host: Host, carrier: Writer): Promise<TestbedHost> {
   const node = await readLocalNode(host);
   return { host, node: node.name, pve: node.pve.version, carrier };

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { Writer } from "../../../src/host/host.ts";
 import { agentTransport } from "../../../src/testbed/guest.ts";
 
-/** A carrier whose `qm guest exec` answers so; notes how it was called. */
+/** Returns a transport whose `qm guest exec` gives this answer, and records its calls. */
 function agentThat(stdout: string, exitCode = 0) {
   const calls: (readonly string[])[] = [];
   const run: Writer["run"] = async (argv) => {
@@ -21,7 +21,7 @@ function agentThat(stdout: string, exitCode = 0) {
   return { calls, inside: agentTransport("test1", 201, carrier) };
 }
 
-test("the status is the command's own, although qm ends with 0 whatever it is", async () => {
+test("the exit status is the command's own, although qm always exits with 0", async () => {
   const { inside } = agentThat('{"exited":1,"exitcode":3,"out-data":"a\\n","err-data":"b\\n"}');
   expect(await inside.run(["false"])).toMatchObject({
     exitCode: 3,
@@ -36,7 +36,7 @@ test.each([
   ["one that a signal ended", '{"exited":true,"signal":9}', 0, false],
   ["a silent agent", "", 255, false],
   ["an answer of another form", "pid 17", 0, false],
-])("%s has no exit status", async (_words, stdout, exitCode, timedOut) => {
+])("%s has no exit status", async (_title, stdout, exitCode, timedOut) => {
   const { inside } = agentThat(stdout, exitCode);
   expect(await inside.run(["true"])).toMatchObject({ exitCode: null, timedOut });
 });

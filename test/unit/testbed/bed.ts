@@ -31,18 +31,18 @@ export async function groundOf(fake: FakeProxmox, dryRun = false) {
   return openTestbedHost(host, fake.carrier);
 }
 
-export async function create(fake: FakeProxmox, wishes: Partial<CreateRequest> = {}) {
-  return createTestbed(await groundOf(fake, wishes.dryRun), { ...WISHES, ...wishes }, ui);
+export async function create(fake: FakeProxmox, options: Partial<CreateRequest> = {}) {
+  return createTestbed(await groundOf(fake, options.dryRun), { ...WISHES, ...options }, ui);
 }
 
-export async function revert(fake: FakeProxmox, wishes: Partial<RevertOptions> = {}) {
+export async function revert(fake: FakeProxmox, options: Partial<RevertOptions> = {}) {
   const all = { wanted: [], snapshot: undefined, plane: undefined, yes: true, dryRun: false, bootMs: 300 };
-  return revertTestbed(await groundOf(fake, wishes.dryRun), { ...all, ...wishes }, ui);
+  return revertTestbed(await groundOf(fake, options.dryRun), { ...all, ...options }, ui);
 }
 
 export async function destroy(fake: FakeProxmox) {
-  const wishes = { wanted: [], plane: undefined, yes: true, dryRun: false };
-  return destroyTestbed(await groundOf(fake), wishes, ui);
+  const options = { wanted: [], plane: undefined, yes: true, dryRun: false };
+  return destroyTestbed(await groundOf(fake), options, ui);
 }
 
 let made: Promise<FakeProxmox> | undefined;

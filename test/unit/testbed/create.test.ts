@@ -5,7 +5,7 @@ import { openTestbedHost, readMark } from "../../../src/testbed/vms.ts";
 import { create } from "./bed.ts";
 import { fakeProxmox, TEMPLATE } from "./fake-proxmox.ts";
 
-test("clones become separate hosts with a mark and a snapshot; a second run has nothing to do", async () => {
+test("clones become separate hosts with a marker and a snapshot, and a second run has nothing to do", async () => {
   const fake = fakeProxmox();
   const { outcome, nodes } = await create(fake);
   expect(outcome).toBe("created");
@@ -47,7 +47,7 @@ test("a dry run changes nothing", async () => {
   expect(fake.changes).toEqual([]);
 });
 
-test("a clone that a power cut interrupted is made again, and its lock is removed", async () => {
+test("a clone that a power failure interrupted is created again, and its lock is removed", async () => {
   const fake = fakeProxmox();
   await create(fake, { nodes: 1 });
   const half = fake.vms.get(201);
@@ -64,7 +64,7 @@ test("a clone that a power cut interrupted is made again, and its lock is remove
   expect(fake.changes.slice(0, 3)).toEqual(["qm unlock 201", "qm destroy 201 --purge", "qm clone 9000 201"]);
 });
 
-test("a run that ended before the identities goes on with them", async () => {
+test("a run that was interrupted before the identities resumes there", async () => {
   const fake = fakeProxmox();
   fake.lies.add("snapshot");
   const failed: unknown = await create(fake).catch((error: unknown) => error);
@@ -76,7 +76,7 @@ test("a run that ended before the identities goes on with them", async () => {
   expect(fake.vms.get(202)?.snapshots.length).toBe(1);
 });
 
-test("a clone that ends with 0 and made nothing is an error", async () => {
+test("a clone that exits with 0 but creates nothing is an error", async () => {
   const fake = fakeProxmox();
   fake.lies.add("clone");
   const failed: unknown = await create(fake).catch((error: unknown) => error);
@@ -92,13 +92,13 @@ test.each([
   ["a name that ends nowhere", { prefix: "x".repeat(63) }, "E_TESTBED_NAME"],
   ["a snapshot with a name that Proxmox refuses", { snapshot: "no blanks" }, "E_TESTBED_NAME"],
   ["a storage that a linked clone cannot use", { storage: "other" }, "E_TESTBED_STORAGE"],
-])("%s is refused with nothing changed", async (_words, wishes, code) => {
+])("%s is refused with nothing changed", async (_title, options, code) => {
   const fake = fakeProxmox();
-  expect(await create(fake, wishes).catch((error: unknown) => error)).toMatchObject({ code });
+  expect(await create(fake, options).catch((error: unknown) => error)).toMatchObject({ code });
   expect(fake.changes).toEqual([]);
 });
 
-test("a host without nested virtualisation, room, memory or bridge is refused with nothing changed", async () => {
+test("a host without nested virtualisation, space, memory or bridge is refused with nothing changed", async () => {
   const cases = [
     ["E_TESTBED_NESTED", (fake) => fake.files.set("/sys/module/kvm_intel/parameters/nested", "N\n")],
     ["E_TESTBED_NESTED", (fake) => fake.files.delete("/sys/module/kvm_intel/parameters/nested")],

@@ -24,7 +24,7 @@ function ownSnapshotText(fake: FakeProxmox, vmid: number): string {
   return snapshotText({ vmid, uuid, device: null });
 }
 
-test("every VM goes back to its snapshot and runs; own newer snapshots go first", async () => {
+test("every VM is rolled back and started, after the testbed's newer snapshots are deleted", async () => {
   const fake = await bedOfTwo();
   fake.vms.get(201)?.guest.files.set("/root/rubbish", "x");
   snapshot(fake, 201, "staged", ownSnapshotText(fake, 201));
@@ -35,7 +35,7 @@ test("every VM goes back to its snapshot and runs; own newer snapshots go first"
   expect([201, 202].map((vmid) => fake.vms.get(vmid)?.power)).toEqual(["running", "running"]);
 });
 
-test("a newer snapshot that tailmox did not take stops it before anything is changed, on any VM", async () => {
+test("a newer snapshot that tailmox did not take stops the revert before any VM is changed", async () => {
   const fake = await bedOfTwo();
   snapshot(fake, 202, "mine", "before the upgrade");
   const failed: unknown = await revert(fake).catch((error: unknown) => error);
@@ -43,7 +43,7 @@ test("a newer snapshot that tailmox did not take stops it before anything is cha
   expect(fake.changes).toEqual([]);
 });
 
-test("a snapshot with the mark of another VM does not belong to the testbed", async () => {
+test("a snapshot with the marker of another VM does not belong to the testbed", async () => {
   const fake = await bedOfTwo();
   snapshot(fake, 202, "copied", ownSnapshotText(fake, 201));
   expect(await revert(fake).catch((error: unknown) => error)).toMatchObject({ code: "E_TESTBED_SNAPSHOT" });
@@ -68,7 +68,7 @@ test("a dry run shows what would be lost, and changes nothing", async () => {
   expect(fake.changes).toEqual([]);
 });
 
-test("only the VM that is named goes back", async () => {
+test("only the named VM is rolled back", async () => {
   const fake = await bedOfTwo();
   await revert(fake, { wanted: ["tailmox-test2"] });
   expect(fake.changes.filter((line) => line.includes(" 201"))).toEqual([]);
@@ -77,9 +77,9 @@ test("only the VM that is named goes back", async () => {
   });
 });
 
-test("a VM that tailmox did not make goes back where it is named and was prepared for it", async () => {
+test("a VM that tailmox did not create is rolled back if it is named and was prepared for that", async () => {
   const fake = await bedOfTwo();
-  // Somebody else's, of the fake host: without the snapshot it is nobody's to throw away.
+  // This VM belongs to somebody else and lacks the snapshot, so it must not be rolled back.
   expect(await revert(fake, { wanted: ["105"] }).catch((error: unknown) => error)).toMatchObject({
     code: "E_TESTBED_NODE",
   });
@@ -94,7 +94,7 @@ test("a VM that tailmox did not make goes back where it is named and was prepare
   expect(fake.changes.filter((line) => line.includes("rollback 105"))).toHaveLength(1);
 });
 
-test.each(["paused", "stopped", "running"])("a VM that is %s goes back, too", async (power) => {
+test.each(["paused", "stopped", "running"])("a VM that is %s is rolled back too", async (power) => {
   const fake = await bedOfTwo();
   const vm = fake.vms.get(201);
   if (vm) vm.power = power;
@@ -102,7 +102,7 @@ test.each(["paused", "stopped", "running"])("a VM that is %s goes back, too", as
   expect(vm?.power).toBe("running");
 });
 
-test("a rollback that ends with 0 and did nothing is an error", async () => {
+test("a rollback that exits with 0 but does nothing is an error", async () => {
   const fake = await bedOfTwo();
   snapshot(fake, 201, "staged", ownSnapshotText(fake, 201));
   fake.lies.add("delsnapshot");
@@ -122,7 +122,7 @@ test("the lock of an interrupted task is removed, that of a backup is not", asyn
   expect(fake.changes.filter((line) => / 201/.test(line))).toEqual([]);
 });
 
-test("a VM that answers neither by agent nor by ssh is named", async () => {
+test("the error names a VM that responds to neither the guest agent nor SSH", async () => {
   const fake = await bedOfTwo();
   const vm = fake.vms.get(202);
   if (vm) vm.agent = false;
@@ -133,13 +133,13 @@ test("a VM that answers neither by agent nor by ssh is named", async () => {
   });
 });
 
-test("a copy of a test VM has its mark and is never changed", async () => {
+test("a clone of a test VM inherits its marker, but is never changed", async () => {
   const fake = await bedOfTwo();
   const original = fake.vms.get(201);
   if (!original) throw new Error("no VM 201");
   const conf = { ...original.conf, smbios1: `uuid=${crypto.randomUUID()}` };
   fake.vms.set(300, { ...original, conf });
-  // Restored from a backup under the same number, with another board.
+  // This VM was restored from a backup with the same VMID, but has another UUID.
   const other = fake.vms.get(202);
   if (other) other.conf = { ...other.conf, smbios1: `uuid=${crypto.randomUUID()}` };
   const { vms } = await revert(fake);
@@ -148,14 +148,14 @@ test("a copy of a test VM has its mark and is never changed", async () => {
   expect([...fake.vms.keys()].sort()).toEqual([105, 202, 300, 9000]);
 });
 
-test("destroy takes the testbed's VMs and no others; then there is no testbed", async () => {
+test("destroy deletes the testbed's VMs and no others, and leaves no testbed", async () => {
   const fake = await bedOfTwo();
   await destroy(fake);
   expect([...fake.vms.keys()].sort()).toEqual([105, 9000]);
   expect(await destroy(fake).catch((error: unknown) => error)).toMatchObject({ code: "E_TESTBED_NONE" });
 });
 
-test("devices are deleted by the ids that the VMs had, whatever a rollback does to their marks", async () => {
+test("devices are deleted by their recorded IDs, whatever a rollback does to the markers", async () => {
   const fake = await bedOfTwo();
   const [one, two] = [fake.vms.get(201), fake.vms.get(202)];
   if (!one || !two) throw new Error("no testbed");
@@ -185,11 +185,11 @@ test("devices are deleted by the ids that the VMs had, whatever a rollback does 
   const { removedDevices } = await revert(fake, { plane });
   expect(deleted).toEqual(["n1"]);
   expect(removedDevices).toEqual(["n1"]);
-  // An id that is given out anew must not be taken for this VM's.
+  // An ID that the server reuses must not be taken for this VM's.
   expect(readMark(one.conf.description ?? "")?.devices).toEqual([]);
 });
 
-test("what people wrote into a VM's notes stays, in their letters", async () => {
+test("other text in a VM's notes is kept, including accented letters", async () => {
   const fake = await bedOfTwo();
   const vm = fake.vms.get(201);
   if (!vm) throw new Error("no VM 201");
@@ -202,7 +202,7 @@ test("what people wrote into a VM's notes stays, in their letters", async () => 
   expect(vm.conf.description).toContain("Steht im Büro, gehört Zoë.\n");
 });
 
-test("a VM that was replaced between two steps is left alone, also one that never had a mark", async () => {
+test("a VM that was replaced between two steps is left alone, even if it never had a marker", async () => {
   const fake = await bedOfTwo();
   const { host, node } = await groundOf(fake);
   const [[vm], real] = [(await readTestbed(host, node)).vms, fake.vms.get(201)];

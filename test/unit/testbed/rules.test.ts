@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import type { ControlPlane, Device } from "../../../src/tailnet/api/server.ts";
-import { assertNoForeignDevices, staleTestDevices } from "../../../src/testbed/destroy.ts";
+import { assertNoForeignDevices, staleTestDevices } from "../../../src/testbed/devices.ts";
 import { type Identity, renameInHosts, sharedIdentities } from "../../../src/testbed/identity.ts";
-import { reportMarkdown } from "../../../src/testbed/try-steps.ts";
+import { reportMarkdown } from "../../../src/testbed/report.ts";
 import { isOwn, type Mark, readMark, withDevice, withMark } from "../../../src/testbed/vms.ts";
 
 const UUID = "6a7b2c9e-0000-4000-8000-000000000001";
@@ -15,7 +15,7 @@ const MARK: Mark = {
   devices: [],
 };
 
-test("a mark is found among other text, and replaced there", () => {
+test("a marker is found among other text, and replaced there", () => {
   const first = withMark("My notes.\nTwo lines.", MARK);
   const second = withMark(`${first}\n`, { ...MARK, stage: "named" });
   expect(readMark(second)).toEqual({ ...MARK, stage: "named" });
@@ -25,7 +25,7 @@ test("a mark is found among other text, and replaced there", () => {
   expect(readMark("about tailmox-testbed: nothing")).toBeUndefined();
 });
 
-test("a mark counts only with its number and UUID; without a UUID only while the VM is made", () => {
+test("a marker counts only with its VMID and UUID, and without a UUID only while the VM is being created", () => {
   expect(isOwn(MARK, 201, UUID)).toBe(true);
   expect(isOwn(MARK, 202, UUID)).toBe(false);
   expect(isOwn(MARK, 201, crypto.randomUUID())).toBe(false);
@@ -34,7 +34,7 @@ test("a mark counts only with its number and UUID; without a UUID only while the
   expect(isOwn({ ...MARK, uuid: null, stage: "making" }, 201, UUID)).toBe(true);
 });
 
-test("a mark keeps the last twenty devices, since a description has a limited length", () => {
+test("a marker keeps the last twenty devices, since a description has a limited length", () => {
   let mark = MARK;
   for (let index = 0; index < 30; index++) {
     mark = withDevice(mark, { id: `n${index}`, address: "100.64.0.1", server: "https://x" });
@@ -91,8 +91,8 @@ test("a device is stale only by an id and address that were recorded, and not wh
     ({ id, addresses: [address], external }) as unknown as Device;
   const vm = (vmid: number) => ({ vmid, name: `${vmid}`, mark: MARK, config: undefined as never });
   const histories = [
-    { vm: vm(201), recorded: ["1", "2", "3", "9"].map(recorded), kept: [recorded("2")] },
-    { vm: vm(202), recorded: ["4", "5", "9"].map(recorded), kept: [] },
+    { vm: vm(201), recorded: ["1", "2", "3", "9"].map(recorded), needed: [recorded("2")] },
+    { vm: vm(202), recorded: ["4", "5", "9"].map(recorded), needed: [] },
   ];
   const all = [
     listed("1"),
@@ -110,7 +110,7 @@ test("a device is stale only by an id and address that were recorded, and not wh
   expect(ids({ kind: "headscale", url: "https://y" })).toEqual([]);
 });
 
-test("a tagged host that is not in any mark stops a trial, and is named", () => {
+test("a tagged host that is not in any marker stops a test run, and is named", () => {
   const mark = withDevice(MARK, { id: "n1", address: "100.64.0.1", server: "https://x" });
   const vm = { vmid: 201, name: "test1", mark, config: undefined as never };
   expect(() => assertNoForeignDevices([{ id: "n1", name: "test1" }], [vm], "tag:tailmox-test")).not.toThrow();
