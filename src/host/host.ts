@@ -1,15 +1,12 @@
 import { UserError } from "../errors.ts";
-import { LIST_REBOOT_REASONS, LIST_UPDATES } from "./apt-updates.ts";
-import { clock } from "./clock.ts";
-import { CONTROL_ADDRESSES, TRY_CONNECT } from "./control-server.ts";
-import { gatheredCommands } from "./gather.ts";
-import { uninterrupted } from "./interrupt.ts";
+import type { Change, Gate } from "./gate.ts";
 import { type Journal, redact } from "./log.ts";
-import { FIND_OTHER_COPIES } from "./other-copies.ts";
-import { ASK_DATABASE, FIND_LOST_LOG } from "./pve-database.ts";
-import { READ_GUESTS } from "./read-guests.ts";
+import { assertReading } from "./read-only.ts";
 import type { RunOptions, RunResult } from "./run.ts";
-import { RECEIVE_STREAM, SEND_STREAM } from "./stream-programs.ts";
+import { abridge } from "./script.ts";
+
+export { closedGate, type Gate, openGate } from "./gate.ts";
+export { PROGRAM, READ_PVE, TRY_PORTS, UDP_ECHO } from "./programs.ts";
 
 /** Copies of what tailmox replaces on a host; never pruned. */
 export const BACKUPS = "/var/lib/tailmox/backups";
@@ -92,12 +89,6 @@ export interface Transport extends Writer {
   readonly connections?: Connections;
 }
 
-/** One change in words: for the journal, and for whoever has to take it back by hand. */
-interface Change {
-  readonly what: string;
-  readonly undo: string;
-}
-
 /** A host as the rest of tailmox sees it. Everything that changes it goes through `change`. */
 export interface Host extends Reader {
   change<T>(change: Change, apply: (writer: Writer) => Promise<T>): Promise<T>;
@@ -176,8 +167,7 @@ function summary({ argv, exitCode, stdout, stderr, timedOut, durationMs }: RunRe
   const failed = exitCode !== 0;
   const said = argv.some((word) => PRINTS_FILES.test(word)) ? "" : stdout;
   return {
-    // Of a program in an argument its first line and its last say which one it is.
-    argv: argv.map((word) => word.replace(/\n.*\n/s, " ... ")),
+    argv: argv.map(abridge),
     exit: exitCode,
     ms: Math.round(durationMs),
     ...(timedOut && { timedOut }),
@@ -195,241 +185,3 @@ const PRINTS_FILES = /\bbase64\b|\bunpack\("H\*"/;
 function end(text: string): string {
   return redact(text.slice(-10_000)).slice(-2_000);
 }
-
-/** The one way to a change of any host. */
-export interface Gate {
-  /** How many changes went through. */
-  readonly passed: number;
-  pass<T>(host: string, change: Change, apply: () => Promise<T>): Promise<T>;
-}
-
-/** Lets changes through, and writes each into the journal before it begins and after it ended. */
-export function openGate(journal: Journal): Gate {
-  let passed = 0;
-  return {
-    get passed() {
-      return passed;
-    },
-    async pass(host, change, apply) {
-      const started = clock.monotonic();
-      journal.write({ event: "change", host, what: change.what, undo: change.undo });
-      const ended = (how: object) => {
-        const ms = Math.round(clock.monotonic() - started);
-        journal.write({ event: "changed", host, what: change.what, ms, ...how });
-      };
-      try {
-        passed += 1;
-        const result = await uninterrupted(apply);
-        ended({ ok: true });
-        return result;
-      } catch (error) {
-        ended({ ok: false, error: String(error) });
-        throw error;
-      }
-    },
-  };
-}
-
-/** What `--dry-run` stands behind: nothing passes, whoever asks. */
-export const closedGate: Gate = {
-  passed: 0,
-  async pass(host, change) {
-    throw new UserError("E_INTERNAL", `a dry run was about to change ${host}: ${change.what}`, {
-      likely: "this is a bug in tailmox; the change was blocked",
-      fix: "please report this bug",
-    });
-  },
-};
-
-/**
- * A program for a host on which no tailmox runs: it answers the echoes of one address on those of UDP 5405 to 5412
- * that nothing else holds, for some seconds, and changes nothing. In perl, which every Debian has (perl-base is
- * essential). Words after it: the address to bind, the only one to answer, how many seconds to live. Not on 5405 of a
- * member: a corosync that is alone does not hold it, and has to find it free when somebody joins.
- */
-export const UDP_ECHO = [
-  "perl",
-  "-e",
-  `use strict;
-use IO::Select;
-use IO::Socket::INET;
-my ($own, $asker, $seconds) = @ARGV;
-$SIG{ALRM} = sub { exit 0 };
-alarm $seconds;
-my $sockets = IO::Select->new;
-$| = 1;
-for my $port (5405 .. 5412) {
-  next if $port == 5405 && -e "/etc/corosync/corosync.conf";
-  my $socket = IO::Socket::INET->new(Proto => "udp", LocalAddr => $own, LocalPort => $port) or next;
-  $sockets->add($socket);
-  print "$port\\n";
-}
-exit 0 unless $sockets->count;
-while (my @ready = $sockets->can_read) {
-  for my $socket (@ready) {
-    my $from = $socket->recv(my $text, 1200) or next;
-    my (undef, $address) = sockaddr_in($from);
-    next if inet_ntoa($address) ne $asker;
-    exit 0 if $text =~ /"kind":"bye"/;
-    $socket->send($text, 0, $from) if $text =~ s/"kind":"echo"/"kind":"echoed"/;
-  }
-}`,
-] as const;
-
-/** Says of TCP ports of a host whether they are open, refused or silent: seconds, address, ports. */
-export const TRY_PORTS = [
-  "perl",
-  "-e",
-  `use strict;
-use IO::Handle;
-use IO::Select;
-use Socket;
-my ($seconds, $address, @ports) = @ARGV;
-my $open = IO::Select->new;
-my %port;
-for my $port (@ports) {
-  socket(my $socket, PF_INET, SOCK_STREAM, 0) or die;
-  $socket->blocking(0);
-  if (connect($socket, sockaddr_in($port, inet_aton($address))) || $!{EINPROGRESS}) {
-    $open->add($socket);
-    $port{$socket} = $port;
-  } else {
-    print "$port refused\\n";
-  }
-}
-my $end = time + $seconds;
-while ($open->count && time < $end) {
-  for my $socket ($open->can_write($end - time)) {
-    print "$port{$socket} ", unpack("i", getsockopt($socket, SOL_SOCKET, SO_ERROR)) ? "refused" : "open", "\\n";
-    $open->remove($socket);
-  }
-}
-print "$port{$_} silent\\n" for $open->handles;`,
-] as const;
-
-/**
- * Prints files in hexadecimal digits, each with its path: one command for hundreds of them, since each of its own
- * costs two round trips. In perl, which every Debian has (perl-base is essential). All or nothing: what a failed
- * command printed is kept in the log, and there are passwords among these files.
- */
-export const READ_PVE = [
-  "perl",
-  "-e",
-  `use strict;
-my ($root, @wanted) = @ARGV;
--e "$root/.members" or -e "$root/storage.cfg" or die "$root is not there\\n";
-my $all = "";
-for my $path (map { m{/$} ? map { s{^\\Q$root\\E/}{}r } glob("$root/$_*") : $_ } @wanted) {
-  next unless -f "$root/$path";
-  open(my $file, "<", "$root/$path") or die "$path: $!\\n";
-  local $/;
-  $all .= unpack("H*", <$file> // "") . " $path\\n";
-}
-print $all;`,
-] as const;
-
-/**
- * Throws E_INTERNAL unless the command is one of those that only look. This list is what makes a dry run
- * honest: a command that is not on it can be run only by way of `Host.change`, which a dry run closes.
- */
-function assertReading(argv: readonly string[]): void {
-  const listed = READING.some((words) => words.every((word, index) => argv[index] === word));
-  if (listed) return;
-  const together = gatheredCommands(argv);
-  if (together) {
-    for (const command of together) assertReading(command);
-    return;
-  }
-  throw new UserError("E_INTERNAL", `"${argv.slice(0, 2).join(" ")}" was run as a read-only command`, {
-    likely: "this is a bug in tailmox: the command is not on the list of read-only commands",
-    fix: "please report this bug, and include the log",
-  });
-}
-
-/**
- * Where tailmox stands on a host: where its package puts it. What it copies there itself is taken over by the package,
- * and never stands before it in PATH (docs/decisions.md#packages).
- */
-export const PROGRAM = "/usr/bin/tailmox";
-
-/** The first words of every command that changes nothing, whatever follows them. */
-const READING: readonly Argv[] = [
-  ["base64", "-w0"],
-  ["cat", "--"],
-  ["ceph", "mds", "ok-to-stop"],
-  ["ceph", "mon", "ok-to-stop"],
-  ["ceph", "node", "ls"],
-  ["ceph", "osd", "ok-to-stop"],
-  ["corosync-cmapctl", "-g"],
-  ["corosync-cmapctl", "-m", "stats"],
-  ["corosync-cmapctl", "nodelist."],
-  ["corosync-cmapctl", "quorum.device."],
-  ["corosync-cmapctl", "runtime."],
-  ["corosync-cpgtool"],
-  ["corosync-quorumtool", "-s"],
-  ["corosync-quorumtool", "-siH"],
-  ["df", "--output=avail"],
-  ["dpkg-query", "-W"],
-  ["getent", "ahosts"],
-  ["grep", "-E"],
-  ["id", "-u"],
-  ["ha-manager", "status"],
-  ["ip", "-json", "-6", "route", "show"],
-  ["ip", "-json", "address", "show"],
-  ["ip", "-json", "neigh", "show"],
-  ["ip", "-json", "route", "get"],
-  ["ip", "-json", "route", "show"],
-  ["journalctl", "--no-pager"],
-  ["ping", "-n"],
-  ["sha256sum", "--"],
-  ["pve8to9"],
-  ["pvecm", "nodes"],
-  ["pvecm", "status"],
-  ["pvesh", "get"],
-  ["pveversion"],
-  ["pct", "status"],
-  ["qm", "status"],
-  ["sha256sum"],
-  ["ss", "-Htn"],
-  ["ssh-keyscan"],
-  ["stat", "--dereference"],
-  ["systemctl", "is-active"],
-  ["systemctl", "show"],
-  ["tailscale", "debug", "prefs"],
-  ["tailscale", "ping"],
-  ["tailscale", "serve", "status"],
-  ["tailscale", "status"],
-  ["tailscale", "version"],
-  ["tc", "-json", "qdisc", "show"],
-  ["tail", "-n"],
-  ["timedatectl", "show"],
-  ["true"],
-  ["uname", "-m"],
-  ["uname", "-n"],
-  ["uname", "-r"],
-  ["who"],
-  ["zfs", "diff", "-H"],
-  ["zfs", "holds", "-H"],
-  ["zfs", "list"],
-  ["zfs", "send", "-nP"],
-  [PROGRAM, "--version"],
-  [PROGRAM, "attach"],
-  [PROGRAM, "up", "--dry-run"],
-  // Whole programs: they answer echoes, print files, or fill a line for some seconds, and do nothing else.
-  ASK_DATABASE,
-  CONTROL_ADDRESSES,
-  FIND_LOST_LOG,
-  FIND_OTHER_COPIES,
-  UDP_ECHO,
-  LIST_REBOOT_REASONS,
-  LIST_UPDATES,
-  READ_GUESTS,
-  READ_PVE,
-  RECEIVE_STREAM,
-  SEND_STREAM,
-  TRY_CONNECT,
-  TRY_PORTS,
-  ["xargs", "-P", "64", "-I", "{}", "ping", "-n"],
-  ["xargs", "-P", "64", "-I", "{}", "tailscale", "ping"],
-  ["zgrep"],
-];

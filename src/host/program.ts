@@ -5,8 +5,9 @@ import { gzip } from "node:zlib";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { type Host, PROGRAM, type Reader } from "./host.ts";
-import { FIND_OTHER_COPIES } from "./other-copies.ts";
+import { FIND_OTHER_COPIES } from "./programs.ts";
 import { ownProgram } from "./run.ts";
+import PUT_PROGRAM from "./scripts/put-program.sh" with { type: "text" };
 import { quote } from "./ssh.ts";
 
 /** The executable for a host's processor, on this machine. */
@@ -109,7 +110,7 @@ export async function copyProgram(host: Host, { path }: Program, version: string
   const inputBytes = await packed(path);
   const wanted = `tailmox ${version}`;
   const { exitCode, stdout, stderr } = await host.change(change, (writer) =>
-    writer.run(["sh", "-c", PUT, "tailmox", PROGRAM, wanted], { inputBytes, timeoutMs: COPY_MS }),
+    writer.run(["sh", "-c", PUT_PROGRAM, "tailmox", PROGRAM, wanted], { inputBytes, timeoutMs: COPY_MS }),
   );
   if (exitCode === OTHER_PROGRAM) {
     const says =
@@ -136,14 +137,8 @@ function packed(path: string): Promise<Uint8Array> {
 
 const packing = new Map<string, Promise<Uint8Array>>();
 
+/** The exit status of put-program.sh when the binary does not run or reports another version. */
 const OTHER_PROGRAM = 90;
-
-/** A program that runs cannot be written to, so it is renamed into its place. What breaks off leaves nothing. */
-const PUT = `new="$1.$$"; trap 'rm -f "$new"' EXIT
-gzip -d > "$new" && chmod 755 "$new" && sync "$new" || exit
-says=$(timeout 60 "$new" --version); echo "$says"
-[ "$says" = "$2" ] || exit ${OTHER_PROGRAM}
-mv -f -T "$new" "$1"`;
 
 /** 60 MB at 1 Mbit/s. */
 const COPY_MS = 600_000;

@@ -4,6 +4,7 @@ import { UserError } from "../errors.ts";
 import { bytesOf } from "./bytes.ts";
 import type { Argv, Host, HostKey, Reader, SshLogin, Transport, Writer } from "./host.ts";
 import { type RunResult, run } from "./run.ts";
+import WRITE_FILE from "./scripts/write-file.sh" with { type: "text" };
 import { spawn } from "./spawn.ts";
 
 /**
@@ -176,7 +177,9 @@ export function filesByCommand(
       const unfinished = `${path}.tailmox-${process.pid}`;
       const bytes = typeof content === "string" ? bytesOf(content) : content;
       const size = String(bytes.length);
-      await runOk(["sh", "-c", WRITE, "tailmox", path, unfinished, mode.toString(8), size], bytes);
+      // One command does it all, because each command costs two round trips. It checks the size, because sshd simply
+      // closes the input when the sending host loses power, and a partial file must not replace the old one.
+      await runOk(["sh", "-c", WRITE_FILE, "tailmox", path, unfinished, mode.toString(8), size], bytes);
     },
     remove: async (path) => {
       // With what a run that was killed had not finished of it.
@@ -206,14 +209,6 @@ function isAbsent(path: string, { stderr }: RunResult): boolean {
         /^(cat|ls): /.test(line) && line.includes(path) && /: (No such file or|Not a) directory$/.test(line),
     );
 }
-
-/**
- * At once, since each command of its own costs two round trips. By its size, and not until the input ends: where the
- * host that sends it loses its power, sshd closes the input minutes later, and what had come by then would take the
- * file's place. What is unfinished goes, also that of a full disk.
- */
-const WRITE = `trap 'rm -f "$2"' EXIT
-install -D -m "$3" /dev/null "$2" && head -c "$4" >"$2" && [ "$(stat -c %s "$2")" = "$4" ] && ${MOVE}`;
 
 /** Copies a file of this host to another one by scp, whatever its size; there it appears as a whole. */
 export async function copyFile(

@@ -1,7 +1,7 @@
 import { z } from "zod";
 import type { Gathered, Probe } from "../../host/gather.ts";
 import { line } from "../../host/json.ts";
-import { READ_GUESTS } from "../../host/read-guests.ts";
+import { READ_GUESTS } from "../../host/programs.ts";
 import { parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 

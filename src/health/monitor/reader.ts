@@ -3,9 +3,11 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type Answer, type Gathered, gatherArgv, readGathered } from "../../host/gather.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
+import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
 import { probesFor } from "../../pve/probes.ts";
 import { guestsProbe } from "./guests.ts";
+import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 
 /**
  * Whoever corosync lets in by uidgid.d may also end members and change its settings
@@ -15,20 +17,15 @@ import { guestsProbe } from "./guests.ts";
  */
 export const FACTS_DIR = "/run/tailmox-monitor/facts";
 
-const CONF = "/etc/corosync/corosync.conf";
-
 /** Seconds between two rounds. Starting programs is what it costs: twice as often is twice as much. */
 export const ROUND_S = 60;
-/** The same after a change; and the least between two changes, since a line may come and go all the time. */
-const SOON_S = 15;
-const LEAST_S = 5;
 
 /**
  * What is read in every how many rounds: what takes much CPU, or hardly changes, seldom. Each part has all of those
  * before it, too, so a round writes one file, with one program that asks.
  */
 const PARTS = ["now", "often", "seldom"] as const;
-const EVERY = { often: 2, seldom: 20 } as const;
+type Part = (typeof PARTS)[number];
 
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
@@ -37,10 +34,8 @@ const OFTEN = [
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
   ...["protectUnits", "holds", "holdErrors"],
 ];
-/** Often, too; with the address behind it. */
-const ECHO = ["ping", "-n", "-W", "1", "-c", "6", "-i", "0.1"];
 
-function partOf(probe: string): (typeof PARTS)[number] {
+function partOf(probe: string): Part {
   return NOW.includes(probe) ? "now" : OFTEN.includes(probe) ? "often" : "seldom";
 }
 
@@ -48,9 +43,9 @@ function partOf(probe: string): (typeof PARTS)[number] {
  * corosync's log tells what changes: a link, the members, the configuration
  * (docs/facts/corosync.md#tools-and-log-lines). So it is known at once, and nobody has to ask all the time.
  */
-const NEWS = "link: [0-9]+ is (up|down)|Members\\[|Config reload requested";
+const EVENTS = "link: [0-9]+ is (up|down)|Members\\[|Config reload requested";
 
-/** The reader, for sh: it asks what `status` and `doctor` ask, again and again. */
+/** The text of the reader, which repeatedly runs the probes of `status` and `doctor`. */
 export function readerProgram({
   node,
   address,
@@ -58,63 +53,26 @@ export function readerProgram({
   readonly node: string;
   readonly address: string;
 }): string {
-  const probes = { ...probesFor(node, [], false), guests: guestsProbe(node) };
-  const cases = PARTS.map((name, place) => {
-    const names = PARTS.slice(0, place + 1);
-    const chosen = Object.fromEntries(Object.entries(probes).filter(([key]) => names.includes(partOf(key))));
-    const words = gatherArgv(chosen, "").slice(ASK.length + 1);
-    return `${name}) set -- ${words.map(quote).join(" ")} ;;`;
+  const probes = Object.entries({ ...probesFor(node, [], false), guests: guestsProbe(node) });
+  const gather = gatherArgv({}, "").slice(0, -1);
+  const argsOf = (part: Part) => {
+    const chosen = probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
+    return gatherArgv(Object.fromEntries(chosen), "")
+      .slice(gather.length + 1)
+      .map(quote)
+      .join(" ");
+  };
+  return fillIn(READER_SCRIPT, {
+    FACTS_DIR,
+    ROUND_S,
+    ADDRESS: quote(address),
+    GATHER: gather.map(quote).join(" "),
+    EVENTS: quote(EVENTS),
+    NOW_PROBES: argsOf("now"),
+    OFTEN_PROBES: argsOf("often"),
+    SELDOM_PROBES: argsOf("seldom"),
   });
-  return `# Written by tailmox monitor on: it reads figures of this host for tailmox-monitor.service, and changes nothing.
-cd ${FACTS_DIR} || exit 1
-# Of an earlier start, whose rounds were counted anew.
-rm -f ${PARTS.join(" ")}
-round=0
-look() {
-  part=$1
-  case $part in
-    ${cases.join("\n    ")}
-  esac
-  # Echoes to the other members, as they are now.
-  [ $part = now ] || while read -r key address; do
-    case "$key $address" in
-      "ring0_addr: ${quote(address)}") ;;
-      "ring0_addr: "[0-9]*) set -- "$@" "echo-$address" 5 ${ECHO.length + 1} ${ECHO.join(" ")} "$address" ;;
-    esac
-  done < ${CONF}
-  read -r id < /proc/sys/kernel/random/uuid
-  ${ASK.map(quote).join(" ")} "$round-$id" "$@" > $part.new && mv $part.new $part
-  round=$((round + 1))
 }
-news=
-trap news=1 USR1
-while :; do
-  journalctl --quiet --follow --lines=0 --identifier=corosync --output=cat --grep=${quote(NEWS)} |
-    while read -r line; do kill -USR1 $$; done
-  sleep ${ROUND_S}
-done &
-count=0 soon=
-while :; do
-  next=now
-  [ $((count % ${EVERY.often})) -ne 0 ] && [ -z "$soon" ] || next=often
-  soon=
-  if [ "$news" ]; then
-    # The votes at once: the rest takes some seconds. And all again soon, since one change brings others.
-    news= soon=1 next=often
-    look now
-  fi
-  [ $((count % ${EVERY.seldom})) -ne 0 ] || next=seldom
-  look $next
-  count=$((count + 1))
-  pause=${ROUND_S}
-  [ -z "$soon" ] || { sleep ${LEAST_S}; pause=${SOON_S}; }
-  [ "$news" ] || { sleep $pause & wait $! || kill $!; }
-done
-`;
-}
-
-/** Before the mark. */
-const ASK = gatherArgv({}, "").slice(0, -1);
 
 /**
  * What the reader has left, as one; undefined before its first round. Without the clock of `gather`, which is for others.

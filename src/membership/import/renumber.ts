@@ -5,6 +5,7 @@ import type { Step } from "../../host/step.ts";
 import { editPveFile } from "../../pve/files/config-files.ts";
 import { readPower } from "../../pve/guests/vms.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
+import MOVE_DISKS from "./move-disks.pl" with { type: "text" };
 import { renumberConfig, renumberJobs, renumberUsers, renumberVolume, volumesOf } from "./renumber-config.ts";
 
 /** Another number for a guest of this host. */
@@ -178,75 +179,6 @@ function withoutMark(config: string): string {
 function reserved(from: number): string {
   return `#tailmox is giving this number to VM ${from}, and "tailmox up" finishes it\nlock: create\n`;
 }
-
-/**
- * By Proxmox's own modules, under its locks of both numbers. Words after it: the old number, the new one, then each disk
- * with its new id. Input: the configuration as it was read, with the mark, without, renumbered; what reserves the new
- * number. When a disk cannot be renamed, those before it get their old names back. It goes on when tailmox is killed.
- */
-const MOVE_DISKS = `use strict;
-use PVE::QemuConfig;
-use PVE::QemuServer;
-use PVE::Storage;
-use PVE::Tools;
-my ($from, $to, @disks) = @ARGV;
-my ($read, $marked, $free, $renumbered, $reserved) = split /\\0/, do { local $/; <STDIN> };
-my ($old_file, $new_file) = map { "/etc/pve/qemu-server/$_.conf" } $from, $to;
-my $storages = PVE::Storage::config();
-$SIG{PIPE} = 'IGNORE';
-
-sub exists_now {
-  local $SIG{__WARN__} = sub { };
-  my $size = eval { PVE::Storage::volume_size_info($storages, $_[0]) };
-  return $size;
-}
-
-sub rename_disk {
-  my ($old, $number, $new) = @_;
-  my ($name) = $new =~ m!([^/:]+)$!;
-  PVE::Storage::rename_volume($storages, $old, $number, $name);
-  die "$old was renamed, but $new does not exist\\n" if !exists_now($new);
-}
-
-sub sync_all { system('sync') == 0 or die "sync failed\\n" }
-
-sub move {
-  die "its configuration was changed in the meantime\\n" if PVE::Tools::file_get_contents($old_file) ne $read;
-  die "it is running\\n" if PVE::QemuServer::check_running($from);
-  my $again = -e $new_file;
-  die "VMID $to is already in use\\n" if $again && PVE::Tools::file_get_contents($new_file) ne $reserved;
-  my (@left, @done);
-  while (my ($old, $new) = splice(@disks, 0, 2)) {
-    my ($is_old, $is_new) = (exists_now($old), exists_now($new));
-    die "the disk $new already exists\\n" if $is_new && ($is_old || !$again);
-    die "its disk $old cannot be found\\n" if !$is_old && !$is_new;
-    die "Proxmox cannot rename its disk $old\\n"
-      if $is_old && !PVE::Storage::volume_has_feature($storages, 'rename', $old);
-    push @{$is_old ? \\@left : \\@done}, [$old, $new];
-  }
-  eval {
-    PVE::Tools::file_set_contents($old_file, $marked);
-    PVE::Tools::file_set_contents($new_file, $reserved);
-    sync_all();
-    for my $disk (@left) {
-      rename_disk($disk->[0], $to, $disk->[1]);
-      push @done, $disk;
-    }
-  };
-  if (my $why = $@) {
-    rename_disk($_->[1], $from, $_->[0]) for reverse @done;
-    sync_all();
-    unlink $new_file or -e $new_file and die "$new_file: $!\\n";
-    PVE::Tools::file_set_contents($old_file, $free);
-    die $why;
-  }
-  sync_all();
-  rename "/etc/pve/firewall/$from.fw", "/etc/pve/firewall/$to.fw";
-  PVE::Tools::file_set_contents($new_file, $renumbered);
-}
-
-PVE::QemuConfig->lock_config($from, sub { PVE::QemuConfig->lock_config($to, \\&move) });
-`;
 
 async function must(
   writer: Writer,

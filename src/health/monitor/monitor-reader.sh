@@ -1,0 +1,48 @@
+# Written by tailmox monitor on: it reads figures of this host for tailmox-monitor.service, and changes nothing.
+cd @FACTS_DIR@ || exit 1
+# The files of an earlier start must go, because the rounds are counted from 0 again.
+rm -f now often seldom
+round=0
+look() {
+  part=$1
+  case $part in
+    now) set -- @NOW_PROBES@ ;;
+    often) set -- @OFTEN_PROBES@ ;;
+    seldom) set -- @SELDOM_PROBES@ ;;
+  esac
+  # Ping the nodes that corosync.conf lists now.
+  [ "$part" = now ] || while read -r key address; do
+    case "$key $address" in
+      "ring0_addr: @ADDRESS@") ;;
+      "ring0_addr: "[0-9]*) set -- "$@" "echo-$address" 5 9 ping -n -W 1 -c 6 -i 0.1 "$address" ;;
+    esac
+  done < /etc/corosync/corosync.conf
+  read -r id < /proc/sys/kernel/random/uuid
+  @GATHER@ "$round-$id" "$@" > "$part.new" && mv "$part.new" "$part"
+  round=$((round + 1))
+}
+news=
+trap news=1 USR1
+while :; do
+  journalctl --quiet --follow --lines=0 --identifier=corosync --output=cat --grep=@EVENTS@ |
+    while read -r _; do kill -USR1 $$; done
+  sleep @ROUND_S@
+done &
+count=0 soon=
+while :; do
+  next=now
+  [ $((count % 2)) -ne 0 ] && [ -z "$soon" ] || next=often
+  soon=
+  if [ "$news" ]; then
+    # Read the votes first, because the rest takes seconds. Read everything again soon, because changes come in groups.
+    news='' soon=1 next=often
+    look now
+  fi
+  [ $((count % 20)) -ne 0 ] || next=seldom
+  look $next
+  count=$((count + 1))
+  pause=@ROUND_S@
+  # A flapping link must not cause more than one round in 5 s.
+  [ -z "$soon" ] || { sleep 5; pause=15; }
+  [ "$news" ] || { sleep $pause & wait $! || kill $!; }
+done

@@ -1,0 +1,55 @@
+import { UserError } from "../errors.ts";
+import { clock } from "./clock.ts";
+import { uninterrupted } from "./interrupt.ts";
+import type { Journal } from "./log.ts";
+
+/** Describes a change for the journal, and for anyone who has to revert it by hand. */
+export interface Change {
+  readonly what: string;
+  readonly undo: string;
+}
+
+/** Every change of any host passes through the gate. */
+export interface Gate {
+  /** The number of changes that have passed. */
+  readonly passed: number;
+  pass<T>(host: string, change: Change, apply: () => Promise<T>): Promise<T>;
+}
+
+/** Lets changes pass, and records each one in the journal when it begins and when it ends. */
+export function openGate(journal: Journal): Gate {
+  let passed = 0;
+  return {
+    get passed() {
+      return passed;
+    },
+    async pass(host, change, apply) {
+      const started = clock.monotonic();
+      journal.write({ event: "change", host, what: change.what, undo: change.undo });
+      const ended = (how: object) => {
+        const ms = Math.round(clock.monotonic() - started);
+        journal.write({ event: "changed", host, what: change.what, ms, ...how });
+      };
+      try {
+        passed += 1;
+        const result = await uninterrupted(apply);
+        ended({ ok: true });
+        return result;
+      } catch (error) {
+        ended({ ok: false, error: String(error) });
+        throw error;
+      }
+    },
+  };
+}
+
+/** The gate of a dry run, which refuses every change. */
+export const closedGate: Gate = {
+  passed: 0,
+  async pass(host, change) {
+    throw new UserError("E_INTERNAL", `a dry run was about to change ${host}: ${change.what}`, {
+      likely: "this is a bug in tailmox; the change was blocked",
+      fix: "please report this bug",
+    });
+  },
+};

@@ -1,0 +1,80 @@
+/**
+ * The scripts that change nothing, as commands. They are defined below their users, because the list of read-only
+ * commands has to name each one. The Perl programs need only perl-base, which every Debian system has.
+ */
+import controlAddresses from "./scripts/control-addresses.sh" with { type: "text" };
+import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text" };
+import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
+import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
+import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
+import readGuests from "./scripts/read-guests.pl" with { type: "text" };
+import readPve from "./scripts/read-pve.pl" with { type: "text" };
+import tryConnect from "./scripts/try-connect.pl" with { type: "text" };
+import tryPorts from "./scripts/try-ports.pl" with { type: "text" };
+import udpEcho from "./scripts/udp-echo.pl" with { type: "text" };
+
+/**
+ * The path of tailmox on a host. A binary that tailmox copies to a host goes to the same path as the package's, so
+ * that a later package replaces it and it never shadows the package in PATH (docs/decisions.md#packages).
+ */
+export const PROGRAM = "/usr/bin/tailmox";
+
+/** Prints the addresses of a self-hosted control server, as `getent ahosts` does. Tailscale's own is not looked up. */
+export const CONTROL_ADDRESSES = ["sh", "-c", controlAddresses] as const;
+
+/**
+ * Prints a line for each other executable in PATH that has the same name as its argument: whether it takes precedence
+ * (0 or 1), its path, and its version. A script is not asked for its version, because it could do anything.
+ */
+export const FIND_OTHER_COPIES = ["sh", "-c", findOtherCopies, "tailmox"] as const;
+
+/** Prints the kernels that were installed since this host booted, and the packages that have asked for a reboot. */
+export const LIST_REBOOT_REASONS = ["sh", "-c", listRebootReasons] as const;
+
+/**
+ * Prints what `apt-get dist-upgrade` would do with the repositories as they are now. It fetches their lists into a copy,
+ * and so changes nothing. A repository that fails is an error, because its updates would be missed silently.
+ *
+ * Before the simulation it prints "Unfinished PACKAGE" for what dpkg has left half installed, "Offered VERSION" for each
+ * pve-manager in a repository, and the sizes. Unfinished packages may have unmet dependencies, and apt simulates
+ * nothing then unless it may fix them (docs/facts/proxmox.md#reboots).
+ */
+export const LIST_UPDATES = ["sh", "-c", listUpdates] as const;
+
+/**
+ * Prints "guest ID NAME" and "backup ID SECONDS ok|failed|running KIND|ARCHIVE". Arguments: a node's directory in
+ * /etc/pve, and the directory of vzdump's logs.
+ */
+export const READ_GUESTS = ["perl", "-e", readGuests] as const;
+
+/**
+ * Prints files in hexadecimal, each followed by its path. One command reads hundreds of files, because each separate
+ * command costs two round trips. It prints nothing unless it has read them all, because some of them hold passwords.
+ * Arguments: the root directory, then paths below it.
+ */
+export const READ_PVE = ["perl", "-e", readPve] as const;
+
+/**
+ * Accepts one TCP stream, and prints how many bytes have arrived at what time. Arguments: the address and port to bind,
+ * the only peer to accept, and its lifetime in seconds.
+ */
+export const RECEIVE_STREAM = ["perl", "-e", measureStream, "receive"] as const;
+
+/**
+ * Sends a TCP stream as fast as the link allows. Arguments: the address and port, the seconds to keep trying to connect,
+ * the seconds to send, the most bytes to send, and the milliseconds by which the round-trip time may grow.
+ */
+export const SEND_STREAM = ["perl", "-e", measureStream, "send"] as const;
+
+/** Exits with 0 if a name resolves and a new TCP connection to it opens. Arguments: the name and the port. */
+export const TRY_CONNECT = ["perl", "-e", tryConnect, "--"] as const;
+
+/** Prints "PORT open|refused|silent" for TCP ports of another host. Arguments: the seconds to wait, the address, the ports. */
+export const TRY_PORTS = ["perl", "-e", tryPorts] as const;
+
+/**
+ * Answers UDP echoes on a host where tailmox is not running, on each free port from 5405 to 5412. Arguments: the address
+ * to bind, the only address to answer, and its lifetime in seconds. On a cluster node it leaves port 5405 alone: a
+ * corosync without peers has not bound that port, and needs it as soon as another node joins.
+ */
+export const UDP_ECHO = ["perl", "-e", udpEcho] as const;
