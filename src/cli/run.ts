@@ -4,8 +4,9 @@ import { interrupted, outliveTerminal, type StopPlace, stopBetweenChanges } from
 import { localTransport } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { poll } from "../host/run.ts";
+import { lockRun } from "../host/run-lock.ts";
+import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { Ask, ShownPlan } from "../host/ui.ts";
-import { APPLY_UNIT, leaveSession, leftoversOf, lockRun } from "../host/unit.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtemp, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { lockRun } from "../../../src/host/unit.ts";
+import { lockRun } from "../../../src/host/run-lock.ts";
 
 let folder: string;
 
