@@ -1,3 +1,4 @@
+import { quote } from "../host/ssh.ts";
 import { OLD_COMMANDS, OLD_FLAGS } from "./aliases.ts";
 import type { Command, CommandGroup, Flag } from "./command.ts";
 
@@ -77,6 +78,16 @@ function normalizeFlags(
   const end = rest.findIndex((one, position) => position > 0 && !isRisk(one));
   const count = end < 0 ? rest.length : end;
   return [`${flag}=${rest.slice(0, count).join(",")}`, ...next(count)];
+}
+
+/** The command line as the user typed it, without the program's name, for advice that repeats it. */
+export function typedCommand(): string {
+  return process.argv.slice(2).map(quote).join(" ");
+}
+
+/** VMIDs may be separated by spaces or commas, so "100,101 104" names three. */
+export function parseVmids(args: readonly string[]): string[] {
+  return args.flatMap((arg) => arg.split(",").filter(Boolean));
 }
 
 /** One letter is missing, extra or wrong, or two neighbours are swapped. Short names are too close to host names. */

@@ -2,6 +2,7 @@ import { z } from "zod";
 import { messageOf, UserError } from "../errors.ts";
 import { keyLines, readGiven } from "../host/given-file.ts";
 import { keepSecret } from "../host/log.ts";
+import { isNodeName } from "../pve/node.ts";
 import type { Flag, Flags, Given } from "./command.ts";
 
 /** A time such as 500ms, 90s, 10m, 12h or 7d, between two others; in ms. */
@@ -20,6 +21,14 @@ function inMs(text: string): number {
   const [, number, unit = ""] = DURATION.exec(text) ?? [];
   return Number(number) * (UNITS[unit] ?? Number.NaN);
 }
+
+/** The names that pvecm accepts for a cluster (docs/facts/proxmox.md#create). */
+export const clusterName = z
+  .string()
+  .refine(
+    (name) => isNodeName(name) && name.length <= 15,
+    "1 to 15 letters, digits and hyphens, with no hyphen at either end",
+  );
 
 /** The explanation of a risk; with `name` if people know it under another name than the code does. */
 type RiskHelp = string | { readonly name: string; readonly help: string };

@@ -4,11 +4,13 @@ import { promisify } from "node:util";
 import { gzip } from "node:zlib";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
+import { VERSION } from "../version.ts";
 import { type Host, PROGRAM, type Reader } from "./host.ts";
 import { FIND_OTHER_COPIES } from "./programs.ts";
 import { ownProgram } from "./run.ts";
 import PUT_PROGRAM from "./scripts/put-program.sh" with { type: "text" };
 import { quote } from "./ssh.ts";
+import type { Step } from "./step.ts";
 
 /** The executable for a host's processor, on this machine. */
 export interface Program {
@@ -71,6 +73,29 @@ export async function hasProgram(host: Reader, { sha256 }: Program): Promise<boo
 export async function newerThere(host: Reader, own: string): Promise<string | undefined> {
   const there = await versionThere(host);
   return there !== undefined && Bun.semver.order(there, own) > 0 ? there : undefined;
+}
+
+/** Whether the host has this version of tailmox or a newer one. */
+export async function hasCurrentProgram(host: Reader): Promise<boolean> {
+  const version = await versionThere(host);
+  return version !== undefined && Bun.semver.order(version, VERSION) >= 0;
+}
+
+/** Returns the step that installs this version of tailmox on a host, unless that is unnecessary. */
+export async function programSteps(host: Host): Promise<Step[]> {
+  if (await hasCurrentProgram(host)) return [];
+  const program = await programFor(host);
+  const step: Step = {
+    name: "tailmox",
+    title: `install this version of tailmox on ${host.name} as ${PROGRAM}`,
+    usually: "usually under 1 min",
+    check: async () => false,
+    do: async () => {
+      await copyProgram(host, program, VERSION);
+      return `installed ${VERSION} on ${host.name}`;
+    },
+  };
+  return [step];
 }
 
 /** Of the tailmox on a host; undefined where it has none that runs. */

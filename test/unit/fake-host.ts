@@ -1,5 +1,6 @@
 import { type Argv, READ_PVE, type Writer } from "../../src/host/host.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
+import { fakeChangePve } from "./pve/files/fake-change-pve.ts";
 
 /** A host of answers in memory, for what a real one would take a lab: it notes everything that changes it. */
 export interface FakeHost {
@@ -33,6 +34,13 @@ export function fakeHost(
     const line = argv.join(" ");
     const answer = Object.entries(answers).find(([words]) => line.startsWith(words))?.[1];
     const base = { argv, timedOut: false, durationMs: 1, stdout: "", stderr: "", exitCode: 0 };
+    const pve = answer === undefined ? fakeChangePve(argv, options?.input, held) : undefined;
+    if (pve) {
+      const lines = pve.paths.map((path) => `write ${path}`);
+      changes.push(...lines);
+      const failure = lines.map((one) => react(one, held, answers)).find(Boolean);
+      return { ...base, exitCode: pve.exitCode, stdout: pve.stdout, ...failure };
+    }
     if (answer === undefined) {
       changes.push(`run ${line}`);
       moveFiles(argv, options?.input ?? "", held);

@@ -1,0 +1,71 @@
+import { UserError } from "../errors.ts";
+import type { Host } from "./host.ts";
+import { type Journal, noJournal } from "./log.ts";
+import { PROGRAM } from "./programs.ts";
+import { type Failure, runOrThrow } from "./run.ts";
+import { installUnit, removeUnit, unitFile, unitPath } from "./unit.ts";
+
+/** A unit that runs `tailmox COMMAND --service`, also after a reboot, until its work is done. */
+export interface Service {
+  readonly unit: string;
+  readonly command: string;
+  readonly description: string;
+}
+
+function unitText({ command, description }: Service): string {
+  return `# Written by tailmox ${command}. It removes itself when its work is done.
+[Unit]
+Description=${description} (tailmox ${command})
+After=pve-cluster.service tailscaled.service zfs.target
+ConditionPathExists=${PROGRAM}
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+ExecStart=${PROGRAM} ${command} --service
+Environment=HOME=/root
+Restart=on-failure
+RestartSec=10
+Nice=10
+
+[Install]
+WantedBy=multi-user.target
+`;
+}
+
+export async function startService(host: Host, service: Service): Promise<void> {
+  const { unit } = service;
+  const file = unitFile(unit, unitText(service));
+  await host.change({ what: `start ${unit}`, undo: `systemctl disable --now ${unit}` }, (writer) =>
+    installUnit(writer, { files: [file], enable: [file], start: [unit], failure }),
+  );
+}
+
+export async function stopService(host: Host, { unit }: Service): Promise<void> {
+  await host.change({ what: `stop ${unit}`, undo: `systemctl start ${unit}` }, async (writer) => {
+    if ((await writer.text(unitPath(unit))) !== undefined)
+      await runOrThrow(writer, ["systemctl", "stop", unit], failure);
+  });
+}
+
+/** The service calls this itself, so it is not stopped. */
+export async function removeService(host: Host, { unit, command }: Service): Promise<void> {
+  await host.change({ what: `remove ${unit}`, undo: `tailmox ${command}` }, (writer) =>
+    removeUnit(writer, { disable: [unit], keepRunning: true, files: [unitPath(unit)] }),
+  );
+}
+
+/** Prints each change to systemd's journal, except those that a service repeats all day. */
+export const serviceJournal: Journal = {
+  ...noJournal,
+  write({ event, host, what }) {
+    if (event === "change" && !/^write |^sh -c |if it runs$/.test(String(what)))
+      console.log(`${host}: ${what}`);
+  },
+};
+
+const failure: Failure = (command, likely) =>
+  new UserError("E_COPY_FAILED", `${command} failed`, {
+    likely,
+    fix: "on the affected node: systemctl status 'tailmox-*'; then run the same command again",
+  });
