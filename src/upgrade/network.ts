@@ -11,8 +11,8 @@ import {
   parseControlAddresses,
   selfHosted,
 } from "../pve/guests/boot-needs.ts";
+import { macsOf } from "../pve/guests/config.ts";
 import { type GuestSetup, isSet } from "../pve/guests/guests.ts";
-import { parseGuest } from "../pve/guests/vms.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
@@ -53,9 +53,9 @@ export async function findNeededGuests(
     controlAddresses,
     guests,
   });
-  const routers = running.flatMap(({ id, title, settings }) => {
+  const routers = running.flatMap(({ id, title, name, settings }) => {
     if (own.some((guest) => guest.id === id && guest.isRouter)) return [];
-    const macs = new Map(parseGuest(id, guests.get(id) ?? ""));
+    const macs = new Map(macsOf(id, { name, settings }));
     const user = facts.members.find(({ line }) => macs.has(line.router?.toLowerCase() ?? ""));
     if (user) return [{ id, reason: `guest ${id} is the gateway of ${user.name}`, isRouter: true }];
     // The MAC address of a passed-through card is in no configuration, so only the guest's name can tell.

@@ -16,7 +16,7 @@ describeLab("tailmox remove", () => {
     for (const host of ["pve1", "pve2", "pve3"]) expect((await fixture.up(host)).exitCode).toBe(0);
     await waitForVotes(fixture.plan, fixture.plan.hosts, { quorate: true, votes: 3 });
     await fixture.sh("pve3", LIVED_IN);
-    await fixture.sh("pve1", REPLICA);
+    await fixture.sh("pve1", SHARED_VOLUME);
     await fixture.keep("lived-in");
     await crashHost(fixture.plan, fixture.host("pve3"));
     await waitForVotes(fixture.plan, staying(), { quorate: true, votes: 2 });
@@ -112,11 +112,11 @@ describeLab("tailmox remove", () => {
 });
 
 /**
- * On pve3: a guest with a replicated disk, and one whose disk is nowhere else. HA leaves the first where it is: what it
+ * On pve3: a guest with a disk on shared storage, and one whose disk is nowhere else. HA leaves the first where it is: what it
  * takes over itself is a matter of test/real/.
  */
 const LIVED_IN = `set -e
-printf '\\ndir: tank\\n\\tpath /srv/tank\\n\\tcontent images\\n\\tnodes pve1,pve3\\n\\ndir: own3\\n\\tpath /srv/own3\\n\\tcontent images\\n\\tnodes pve3\\n\\n' >> /etc/pve/storage.cfg
+printf '\\ndir: tank\\n\\tpath /srv/tank\\n\\tcontent images\\n\\tshared 1\\n\\tnodes pve1,pve3\\n\\ndir: own3\\n\\tpath /srv/own3\\n\\tcontent images\\n\\tnodes pve3\\n\\n' >> /etc/pve/storage.cfg
 qm create 300 --name web ${STARTABLE} --scsi0 tank:1
 qm create 301 --name alone ${STARTABLE} --scsi0 own3:1
 qm create 302 --name sink ${STARTABLE}
@@ -128,8 +128,8 @@ printf 'vm: 300\\n\\tstate ignored\\n\\nvm: 302\\n\\tstate started\\n\\n' > /etc
 printf 'node-affinity: near\\n\\tnodes pve2:2,pve3\\n\\tresources vm:300,vm:302\\n\\n' > /etc/pve/ha/rules.cfg
 sync`;
 
-/** On pve1: the volume that a replication would have made there; the stand-in keeps a record of each besides. */
-const REPLICA = `set -e -o pipefail
+/** On pve1: the volume that a really shared storage would show there too, and the record that the mock keeps of it. */
+const SHARED_VOLUME = `set -e -o pipefail
 ssh -o BatchMode=yes -o HostKeyAlias=pve3 -o UserKnownHostsFile=/etc/pve/nodes/pve3/ssh_known_hosts root@pve3 \\
   'tar -cSC / srv/tank $(cd /; ls -d var/lib/lab-pve/volumes/tank 2>/dev/null)' | tar -xSC /
 sync`;

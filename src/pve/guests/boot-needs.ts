@@ -2,7 +2,8 @@ import { CONTROL_ADDRESSES } from "../../host/control-server.ts";
 import type { Probe } from "../../host/gather.ts";
 import { type Network, parseGateways, parseNeighbours, parseResolvers } from "../../host/network.ts";
 import { guestsOnTheWay } from "../underlay.ts";
-import { parseGuest } from "./vms.ts";
+import { macsOf, parseGuestConfig } from "./config.ts";
+import { configFolders } from "./guest.ts";
 
 /** What a node needs to join the tailnet after a boot, and the guests that might provide it. */
 export interface BootNeeds extends Pick<Network, "gateways" | "resolvers" | "neighbours"> {
@@ -27,27 +28,30 @@ export interface NeededGuest {
  */
 export function neededGuests(needs: BootNeeds): NeededGuest[] {
   const { gateways, neighbours, controlUrl, controlAddresses, guests } = needs;
-  const all = [...guests].map(([id, config]) => ({ id, config, macs: new Map(parseGuest(id, config)) }));
+  const all = [...guests].map(([id, text]) => {
+    const config = parseGuestConfig(text);
+    return { id, name: config.name ?? "", macs: new Map(macsOf(id, config)) };
+  });
   const isGuest = (address: string) => all.some(({ macs }) => macs.has(neighbours.get(address) ?? ""));
   // One DNS server elsewhere is enough.
   const resolvers = needs.resolvers.every(isGuest) ? needs.resolvers : [];
-  return all.flatMap(({ id, config, macs }) => {
+  return all.flatMap(({ id, name, macs }) => {
     const [reason] = guestsOnTheWay({ gateways, resolvers, controlAddresses }, neighbours, macs);
     const isRouter = gateways.some((address) => macs.has(neighbours.get(address) ?? ""));
     if (reason !== undefined) return [{ id, reason, isRouter }];
     // Behind a port forward or a reverse proxy, the server's address is not the guest's.
-    const name = /^(?:name|hostname):[ \t]*(headscale)(?:\.[\w.-]+)?$/im.exec(config.split(/^\[/m)[0] ?? "");
-    return name && controlUrl !== "" ? [{ id, reason: `guest ${id} is named headscale`, isRouter }] : [];
+    const isControlServer = controlUrl !== "" && /^headscale(?:\.|$)/i.test(name);
+    return isControlServer ? [{ id, reason: `guest ${id} is named headscale`, isRouter }] : [];
   });
 }
 
 /** What `status`, `doctor` and the monitor ask a node for this, beyond its routes, neighbours and preferences. */
 export function bootNeedsProbes(node: string) {
-  const folders = ["qemu-server", "lxc"].map((kind) => `/etc/pve/nodes/${node}/${kind}`);
+  const folders = configFolders(node);
   return {
     resolver: { argv: ["cat", "--", "/etc/resolv.conf"], seconds: 5 },
     controlAddresses: { argv: CONTROL_ADDRESSES, seconds: 3 },
-    // Only these lines, because a configuration may contain passwords and the monitor passes on what it reads.
+    // Only these lines are read, because a configuration may contain passwords and the monitor passes on what it reads.
     guestCards: { argv: ["grep", "-E", "-r", "^(net[0-9]+:|name:|hostname:|\\[)", ...folders], seconds: 5 },
   } as const satisfies Record<string, Probe>;
 }

@@ -1,156 +1,169 @@
+import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import { guestTitle } from "../../guests/replication/volumes.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { disksOf, isShared } from "../../membership/remove/stranded-guests.ts";
-import { ask } from "../ask.ts";
+import { ask, pveshGet } from "../ask.ts";
 import { must } from "../files/config-files.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
-import { parseSections, type Section, setting } from "../files/section-file.ts";
-import type { ClusterConfig, Nodes } from "../nodes.ts";
-import { ownerOf } from "../nodes.ts";
+import { listRunning } from "../membership.ts";
+import type { Nodes } from "../nodes.ts";
+import { parseGuestConfig, volumeRole } from "./config.ts";
+import { byBootOrder, configPath, type GuestId, type GuestSetup, readSetup } from "./guest.ts";
+import { endedWell, listTasks } from "./qm.ts";
 
-/** What a guest needs of the host that runs it. */
-export interface GuestSetup {
-  readonly id: string;
-  readonly title: string;
-  readonly home: string;
-  readonly tool: "qm" | "pct";
-  /** Without snapshots, and without what is pending. */
-  readonly settings: ReadonlyMap<string, string>;
-  readonly memoryBytes: number;
-  readonly disks: readonly GuestDisk[];
-  /** Of the ZFS storages that it names anywhere. */
-  readonly pools: readonly string[];
-  /** The state that HA is to keep it in; undefined where HA leaves it alone. */
-  readonly ha: string | undefined;
+export { isSet, startupOf } from "./config.ts";
+export { byBootOrder, configPath, type GuestSetup, readSetup, setupOf } from "./guest.ts";
+
+/**
+ * The VMs and containers of a cluster. `node` is always the node that owns the guest, except in `reassign`. An operation
+ * that runs `qm` or `pct` throws E_GUEST_FAILED, and one that changes something is one change.
+ */
+export interface Guests {
+  /** Throws E_COPY_GUEST if there is no such guest. */
+  read(id: string): Promise<GuestSetup>;
+  /** The guests of a node in boot order, including its templates. With `ids`, only those among them. */
+  list(node: string, ids?: readonly string[]): Promise<GuestSetup[]>;
+  /** The guests that run on a node, in boot order. */
+  listRunning(node: Reader): Promise<GuestSetup[]>;
+  isRunning(node: Reader, guest: GuestId): Promise<boolean>;
+  /** Whether Proxmox's task list has a successful start of the guest since the node booted. */
+  wasStartedSinceBoot(node: Reader, guest: GuestId): Promise<boolean>;
+  /** It may fail with a timeout although the guest starts, so ask `isRunning` afterwards. */
+  start(node: Host, guest: GuestId): Promise<void>;
+  /** Powers the guest off without asking it. */
+  stop(node: Host, guest: GuestId): Promise<void>;
+  /** Asks the guest to shut down. With `force`, Proxmox powers it off when the time is over. */
+  shutdown(node: Host, guest: GuestId, options: { timeoutS: number; force?: boolean }): Promise<void>;
+  unlock(node: Host, guest: GuestId): Promise<void>;
+  ejectCd(node: Host, guest: GuestId, slot: string): Promise<void>;
+  /** Migrates a guest that is off. */
+  migrate(node: Host, guest: GuestId, target: string): Promise<void>;
+  migrateLive(node: Host, guest: GuestId, target: string, limitMbit: number | undefined): Promise<void>;
+  /** Whether the configuration has the lock of a migration, in the directory of any of these nodes. */
+  isMigrating(guest: GuestId, nodes: readonly string[]): Promise<boolean>;
+  /** Makes `node` the guest's owner by moving its configuration, and nothing else. Throws E_PVE_WRITE. */
+  reassign(node: Host, guest: GuestSetup): Promise<void>;
+  /** Whether a guest now belongs to this node. It waits briefly, because the list of guests lags by up to a second. */
+  hasArrived(id: string, node: string): Promise<boolean>;
+  /** Whether a container runs a command, or a VM's guest agent answers. It never throws. */
+  responds(node: Host, guest: GuestId): Promise<boolean>;
+  /** Whether a running VM has written to one of its drives. Writes to its EFI variables do not count. */
+  hasWritten(node: Reader, guest: GuestId): Promise<boolean>;
 }
 
-interface GuestDisk {
-  readonly volid: string;
-  readonly storage: Section | undefined;
-  readonly isShared: boolean;
-  /** Undefined where it is not on a host's own ZFS. */
-  readonly dataset: string | undefined;
-}
+/** No migration is expected to take longer. */
+export const MIGRATION_MS = 12 * 3_600_000;
 
-/** Throws E_COPY_GUEST. */
-export async function readSetup(cluster: ClusterConfig, id: string): Promise<GuestSetup> {
-  const home = ownerOf(cluster, id);
-  const paths = [
-    configPath({ id, tool: "qm" }, home),
-    configPath({ id, tool: "pct" }, home),
-    "/etc/pve/ha/resources.cfg",
-  ];
-  const [vm, container = "", resources = ""] = await Promise.all(
-    paths.map((path) => cluster.here.text(path)),
-  );
-  const resource = parseSections(resources).find((one) => one.id === id);
-  const state = resource && (setting(resource, "state") ?? "started");
-  const ha = state === "ignored" ? undefined : state;
-  return setupOf({ id, home, ha, tool: vm === undefined ? "pct" : "qm" }, vm ?? container, cluster.storages);
-}
-
-export function setupOf(
-  known: Pick<GuestSetup, "id" | "home" | "tool" | "ha">,
-  config: string,
-  storages: readonly Section[],
-): GuestSetup {
-  const lines = (config.split(/^\[/m)[0] ?? "").matchAll(/^([a-z][\w.-]*):[ \t]*(.*\S)/gm);
-  const settings = new Map([...lines].map(([, key = "", value = ""]) => [key, value]));
-  const own = storages.filter((one) => one.type === "zfspool" && !isShared(one));
-  const named = [...config.matchAll(/^\w+:(?:.*[ ,=])?([\w.-]+):[a-z]+-\d+-/gm)].map(([, id]) => id);
-  const disks = disksOf(config).map((volid): GuestDisk => {
-    const storage = storages.find(({ id }) => id === volid.split(":")[0]);
-    const pool = storage && own.includes(storage) ? setting(storage, "pool") : undefined;
-    return {
-      volid,
-      storage,
-      isShared: storage !== undefined && isShared(storage),
-      dataset: pool && `${pool}/${volid.split(/[:/]/).at(-1)}`,
-    };
-  });
+export function openGuests(nodes: Nodes): Guests {
+  const { here } = nodes;
+  const list: Guests["list"] = async (node, ids) => {
+    const config = await nodes.config();
+    const own = (ids ?? [...config.homes.keys()]).filter((id) => config.homes.get(id) === node);
+    return (await Promise.all(own.map((id) => readSetup(config, id)))).sort(byBootOrder);
+  };
   return {
-    ...known,
-    title: guestTitle(known.id, config),
-    settings,
-    memoryBytes: Number(/\d+/.exec(settings.get("memory") ?? "")?.[0] ?? 512) * 2 ** 20,
-    disks,
-    pools: [
-      ...new Set(own.filter(({ id }) => named.includes(id)).flatMap((one) => setting(one, "pool") ?? [])),
-    ],
+    read: async (id) => readSetup(await nodes.config(), id),
+    list,
+    async listRunning(node) {
+      const candidates = await list(node.name, await listRunning(node));
+      const runs = await Promise.all(candidates.map((guest) => isRunning(node, guest)));
+      return candidates.filter((_, index) => runs[index]);
+    },
+    isRunning,
+    wasStartedSinceBoot,
+    start: (node, { tool, id }) => order(node, [tool, "start", id]),
+    stop: (node, { tool, id }) => order(node, [tool, "stop", id]),
+    shutdown(node, { tool, id }, { timeoutS, force }) {
+      const argv = [tool, "shutdown", id, "--timeout", String(timeoutS)] as const;
+      return force
+        ? order(node, [...argv, "--forceStop", "1"], timeoutS * 1_000 + 300_000)
+        : order(node, argv);
+    },
+    unlock: (node, { tool, id }) => order(node, [tool, "unlock", id]),
+    ejectCd: (node, { tool, id }, slot) => order(node, [tool, "set", id, `--${slot}`, "none,media=cdrom"]),
+    migrate: (node, { tool, id }, target) => order(node, [tool, "migrate", id, target], MIGRATION_MS),
+    migrateLive(node, { id }, target, limitMbit) {
+      // Proxmox takes the limit in KiB/s.
+      const limit =
+        limitMbit === undefined ? [] : ["--bwlimit", String(Math.round((limitMbit * 125_000) / 1024))];
+      return order(
+        node,
+        ["qm", "migrate", id, target, "--online", "--with-local-disks", ...limit],
+        MIGRATION_MS,
+      );
+    },
+    async isMigrating(guest, names) {
+      const texts = await Promise.all(names.map((name) => here.text(configPath(guest, name))));
+      return texts.some((text = "") => parseGuestConfig(text).settings.get("lock") === "migrate");
+    },
+    reassign: handTo,
+    hasArrived: (id, node) => hasArrived(here, id, node),
+    responds: (node, { tool, id }) =>
+      order(
+        node,
+        tool === "pct" ? ["pct", "exec", id, "--", "true"] : ["qm", "guest", "cmd", id, "ping"],
+      ).then(
+        () => true,
+        () => false,
+      ),
+    hasWritten,
   };
 }
 
-export function configPath({ id, tool }: Pick<GuestSetup, "id" | "tool">, node: string): string {
-  return `/etc/pve/nodes/${node}/${tool === "qm" ? "qemu-server" : "lxc"}/${id}.conf`;
-}
-
-/** Also of `agent: enabled=1,type=isa`. */
-export function isSet({ settings }: GuestSetup, key: string): boolean {
-  return /(?:^|,)(?:enabled=)?(?:1|on|yes|true)(?:,|$)/i.test(settings.get(key) ?? "");
-}
-
-/** Of `startup: order=2,up=30`. Those without an order come last. */
-export function startupOf({ settings }: GuestSetup): { readonly order: number; readonly upMs: number } {
-  const text = settings.get("startup") ?? "";
-  const order = Number(/(?:^|,)(?:order=)?(\d+)/.exec(text)?.[1] ?? Number.MAX_SAFE_INTEGER);
-  return { order, upMs: Number(/up=(\d+)/.exec(text)?.[1] ?? 0) * 1000 };
-}
-
-export function byBootOrder(one: GuestSetup, other: GuestSetup): number {
-  return startupOf(one).order - startupOf(other).order || Number(one.id) - Number(other.id);
-}
-
-/** Throws E_GUEST_FAILED where the host does not say. */
-export async function isRunning(
-  host: Reader,
-  { id, tool }: Pick<GuestSetup, "id" | "tool">,
-): Promise<boolean> {
-  const { stdout, stderr } = await ask(host, [tool, "status", id]);
+export async function isRunning(node: Reader, { id, tool }: GuestId): Promise<boolean> {
+  const { stdout, stderr } = await ask(node, [tool, "status", id]);
   const state = /^status: (\w+)/m.exec(stdout)?.[1];
-  if (state === undefined) throw failed(host, [tool, "status", id], stderr);
+  if (state === undefined) throw failed(node, [tool, "status", id], stderr);
   return state !== "stopped";
 }
 
-/** One of Proxmox's commands about a guest, as one change. Throws E_GUEST_FAILED. */
-export async function order(host: Host, argv: Argv, timeoutMs = 600_000): Promise<void> {
-  const { exitCode, stdout, stderr } = await host.change(
+async function wasStartedSinceBoot(node: Reader, { id, tool }: GuestId): Promise<boolean> {
+  const booted = ["systemctl", "show", "--property=UserspaceTimestamp", "--timestamp=unix"] as const;
+  const since = /=@(\d+)$/m.exec((await node.run(booted, { timeoutMs: 20_000 })).stdout)?.[1];
+  if (since === undefined) return false;
+  const type = tool === "qm" ? "qmstart" : "vzstart";
+  const starts = await listTasks(node, node.name, type, Number(since), ["--vmid", id]);
+  return starts.some(({ status = "" }) => endedWell(status));
+}
+
+/** Runs one of Proxmox's commands about a guest, as one change. Throws E_GUEST_FAILED. */
+export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promise<void> {
+  const { exitCode, stdout, stderr } = await node.change(
     { what: argv.join(" "), undo: "see tailmox help failover" },
     (writer) => writer.run(argv, { timeoutMs }),
   );
-  // A migration tells its reason in its log, and ends with "migration aborted".
-  if (exitCode !== 0) throw failed(host, argv, /ERROR: (.*)/.exec(stdout)?.[1] ?? (stderr.trim() || stdout));
+  // A migration prints the reason in its log, and then ends with a mere "migration aborted".
+  if (exitCode !== 0) throw failed(node, argv, /ERROR: (.*)/.exec(stdout)?.[1] ?? (stderr.trim() || stdout));
 }
 
-/** From then on the guest is that member's. Throws E_PVE_WRITE. */
-export async function handTo(host: Host, guest: GuestSetup): Promise<void> {
-  const [from, to] = [configPath(guest, guest.home), configPath(guest, host.name)];
-  await host.change(
+export async function handTo(node: Host, guest: GuestSetup): Promise<void> {
+  const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
+  await node.change(
     { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
     (writer) => must(writer, ["mv", "-T", from, to]),
   );
 }
 
-/** Whether a guest has come to a member. The list of guests shows that up to a second late. */
-export async function hasArrived(here: Reader, id: string, name: string): Promise<boolean> {
-  const isThere = async () => (await readGuestNumbers(here)).get(id) === name || undefined;
+export async function hasArrived(here: Reader, id: string, node: string): Promise<boolean> {
+  const isThere = async () => (await readGuestNumbers(here)).get(id) === node || undefined;
   return (await poll(5_000, 200, isThere)) === true;
 }
 
-function failed({ name }: Reader, argv: Argv, said: string): UserError {
+async function hasWritten(node: Reader, { id }: GuestId): Promise<boolean> {
+  const { blockstat } = await pveshGet(node, statusJson, `/nodes/${node.name}/qemu/${id}/status/current`);
+  return Object.entries(blockstat).some(
+    ([slot, stats]) => volumeRole(slot) === "drive" && stats.wr_bytes > 0,
+  );
+}
+
+const statusJson = z.object({
+  blockstat: z.record(z.string(), z.object({ wr_bytes: z.coerce.number().default(0) })).default({}),
+});
+
+function failed({ name }: Reader, argv: Argv, output: string): UserError {
   return new UserError("E_GUEST_FAILED", `${argv.slice(0, 3).join(" ")} failed on ${name}`, {
-    likely: lastLines(said, 3) || "it timed out",
+    likely: lastLines(output, 3) || "it timed out",
     fix: `correct the cause, then run the same command again. The task history of ${name} has the details`,
   });
-}
-
-/** The VMs and containers of a cluster. */
-export interface Guests {
-  read(id: string): Promise<GuestSetup>;
-}
-
-export function openGuests(nodes: Nodes): Guests {
-  return { read: async (id) => readSetup(await nodes.config(), id) };
 }

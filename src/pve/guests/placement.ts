@@ -1,31 +1,40 @@
-import { size } from "../../format.ts";
-import { jobsOf } from "../../guests/failover/records.ts";
-import { lastSyncMs } from "../../guests/replication/compare.ts";
-import type { Reader } from "../../host/host.ts";
-import { isFor, lister } from "../../membership/remove/stranded-guests.ts";
-import { setting } from "../files/section-file.ts";
-import type { ClusterConfig } from "../nodes.ts";
-import { targetOf } from "../state/failovers.ts";
-import { type Datasets, readDatasets } from "../zfs/zfs.ts";
-import { byBootOrder, type GuestSetup, isSet } from "./guests.ts";
+/**
+ * Decides where a guest can run without its own node. `rankNodes` is the one rule for whether a node has a guest's
+ * disks, and whose replica is the newest. `placeGuests` adds what is needed to start the guest now, for `failover`.
+ * `remove` starts nothing, and uses the ranking alone (stranded.ts).
+ */
 
-/** What a member has for the guests that it was asked about. */
-export interface Capacity {
+import { size } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import type { ClusterConfig } from "../nodes.ts";
+import { jobsOf } from "../replication/jobs.ts";
+import { type Datasets, readDatasets } from "../zfs/datasets.ts";
+import { lastSyncMs } from "../zfs/names.ts";
+import { isoImagesOf, isSet, networkCardsOf } from "./config.ts";
+import { byBootOrder, type GuestSetup } from "./guest.ts";
+import { isAvailableOn, listVolumes } from "./storage.ts";
+
+/** The volumes that a node has of the guests that it was asked about. */
+export interface Inventory {
   readonly name: string;
-  readonly freeBytes: number;
-  readonly interfaces: readonly string[];
   readonly datasets: Datasets;
-  /** Disks on shared storages, and images of CDs. */
+  /** The ids of disks on shared storages, and of ISO images. */
   readonly volumes: ReadonlySet<string>;
 }
 
+/** The same with what else a guest needs in order to start there. */
+export interface Capacity extends Inventory {
+  readonly freeBytes: number;
+  readonly interfaces: readonly string[];
+}
+
+/** A storage that the node cannot list counts as one without the volumes, so no guest is started on it. */
 export async function readCapacity(host: Reader, guests: readonly GuestSetup[]): Promise<Capacity> {
   const disks = guests.flatMap((guest) => guest.disks);
-  const list = lister(new Map([[host.name, host]]));
-  const wanted = [
-    ...disks.filter(({ isShared }) => isShared).map(({ volid }) => volid),
-    ...guests.flatMap((guest) => [...cdsOf(guest).values()]),
-  ];
+  const storageIds = new Set([
+    ...disks.flatMap(({ isShared, storage }) => (isShared && storage?.id) || []),
+    ...guests.flatMap(isoImagesOf).flatMap(({ storageId }) => storageId ?? []),
+  ]);
   const [memory = "", arc = "", interfaces, datasets, listed] = await Promise.all([
     host.text("/proc/meminfo"),
     host.text("/proc/spl/kstat/zfs/arcstats"),
@@ -34,13 +43,13 @@ export async function readCapacity(host: Reader, guests: readonly GuestSetup[]):
       host,
       disks.flatMap(({ dataset }) => dataset ?? []),
     ),
-    Promise.all(wanted.map((volid) => list(host.name, volid.split(":")[0] ?? ""))),
+    Promise.all([...storageIds].map((id) => listVolumes(host, host.name, id))),
   ]);
   const volumes = new Set(listed.flatMap((some) => (typeof some === "string" ? [] : [...some])));
   return { name: host.name, freeBytes: freeMemory(memory, arc), interfaces, datasets, volumes };
 }
 
-/** Linux counts ZFS's cache as used, though it shrinks to `c_min` when guests need the memory. */
+/** Linux counts ZFS's cache as used, although it shrinks to `c_min` when guests need the memory. */
 export function freeMemory(meminfo: string, arcstats: string): number {
   const arc = (name: string) => Number(new RegExp(`^${name} +\\d +(\\d+)`, "m").exec(arcstats)?.[1] ?? 0);
   return (
@@ -48,114 +57,136 @@ export function freeMemory(meminfo: string, arcstats: string): number {
   );
 }
 
-/** Images by slot. */
-function cdsOf({ settings }: GuestSetup): Map<string, string> {
-  const found = [...settings].map(
-    ([slot, value]) => [slot, /^(?:file=)?([\w.-]+:iso\/[^,]+).*media=cdrom/.exec(value)?.[1] ?? ""] as const,
+/** The nodes on which a job keeps a replica of the guest. A job that is being removed keeps none. */
+export function replicaNodes({ jobs }: Pick<ClusterConfig, "jobs">, { id, home }: GuestSetup): string[] {
+  return jobsOf({ jobs, homes: new Map([[id, home]]) }, id).flatMap((job) =>
+    job.isBeingRemoved ? [] : job.target,
   );
-  return new Map(found.filter(([, volid]) => volid !== ""));
 }
 
-/** Slots whose image the member lacks: with that in its drive a VM does not start. */
-export function missingCds(guest: GuestSetup, { volumes }: Capacity): string[] {
-  return [...cdsOf(guest)].filter(([, volid]) => !volumes.has(volid)).map(([slot]) => slot);
+/** What one node has of a guest's disks. */
+interface Candidate<T> {
+  readonly node: T;
+  /** The ids of the disks that it does not have. */
+  readonly missing: readonly string[];
+  /** The last sync of the replica that is furthest behind. It is undefined if no disk there is a replica. */
+  readonly syncedMs: number | undefined;
+  /** Its replicas are from different replication runs. */
+  readonly isMixed: boolean;
 }
 
-/** Why a guest cannot run on a member, whatever its disks. */
-export function obstacle(guest: GuestSetup, room: Capacity): string | undefined {
+/**
+ * Returns the best node first: the one that lacks the fewest disks, and then the one with the newest replica, because
+ * replication continues from the guest's new node and overwrites all other replicas. Equal nodes keep their order.
+ *
+ * A shared disk counts if the node sees it. A dataset counts if a job replicates to the node and one of its runs has
+ * arrived: without a job it may be a leftover with the same name, and without a run it is half of an initial sync.
+ */
+export function rankNodes<T extends Inventory>(
+  cluster: Pick<ClusterConfig, "jobs">,
+  guest: GuestSetup,
+  nodes: readonly T[],
+): Candidate<T>[] {
+  const targets = replicaNodes(cluster, guest);
+  const candidates = nodes.map((node) => {
+    const times: number[] = [];
+    const missing: string[] = [];
+    for (const { volid, storage, isShared, dataset = "" } of guest.disks) {
+      const ms = targets.includes(node.name) ? lastSyncMs(node.datasets.get(dataset)) : 0;
+      const isThere = isShared ? node.volumes.has(volid) : ms > 0;
+      if (!storage || !isAvailableOn(storage, node.name) || !isThere) missing.push(volid);
+      else if (!isShared) times.push(ms);
+    }
+    const syncedMs = times.length > 0 ? Math.min(...times) : undefined;
+    return { node, missing, syncedMs, isMixed: new Set(times).size > 1 };
+  });
+  return candidates.sort(
+    (a, b) => a.missing.length - b.missing.length || (b.syncedMs ?? 0) - (a.syncedMs ?? 0),
+  );
+}
+
+/** The drives whose ISO image the node does not have. A VM does not start until they are emptied. */
+export function missingCds(guest: GuestSetup, { volumes }: Inventory): string[] {
+  return isoImagesOf(guest).flatMap(({ slot, volid }) => (volumes.has(volid) ? [] : slot));
+}
+
+/** Why a guest cannot run on a node, apart from its disks. */
+export function obstacle(guest: GuestSetup, node: Capacity, overcommit = false): string | undefined {
+  const card = networkCardsOf(guest).find(({ bridge }) => bridge && !node.interfaces.includes(bridge));
+  if (card) return `${node.name} has no bridge ${card.bridge}`;
   for (const [key, value] of guest.settings) {
-    const bridge = /^net\d+$/.test(key) ? /(?:^|,)bridge=([^,]+)/.exec(value)?.[1] : undefined;
-    if (bridge !== undefined && !room.interfaces.includes(bridge))
-      return `${room.name} has no bridge ${bridge}`;
-    // At the same address another host may have its network card, or its disks.
+    // On another node, the same address may belong to that node's network card or disk controller.
     if (/^(?:hostpci|usb|dev)\d+$/.test(key) && !/mapping=|spice/.test(value))
       return `${key} is a local device of ${guest.home}`;
   }
-  if (guest.memoryBytes <= room.freeBytes) return undefined;
+  if (overcommit || guest.memoryBytes <= node.freeBytes) return undefined;
   return (
     `it needs ${size(guest.memoryBytes)} of memory, ` +
-    `but ${room.name} has only ${size(Math.max(0, room.freeBytes))} free (override with --accept-risk memory)`
+    `but ${node.name} has only ${size(Math.max(0, node.freeBytes))} free (override with --accept-risk memory)`
   );
 }
 
 export interface Placed {
   readonly guest: GuestSetup;
+  /** The node on which it starts. */
+  readonly node: string;
+  /** Use `node`. This goes with its last user. */
   readonly room: Capacity;
-  /** Of the disk that is furthest behind; undefined where it needs no copy. */
+  /** The last sync of the replica that is furthest behind, or undefined if the guest needs no replica. */
   readonly copiedMs: number | undefined;
-  /** What whoever agrees has to know. */
+  /** What the user must know before agreeing. */
   readonly remarks: readonly string[];
 }
 
+/** A guest that stays where it is. */
 export interface Left {
   readonly guest: GuestSetup;
   readonly why: string;
 }
 
-/** Each guest goes to its newest copy that has room. Those that start at boot choose first, in their order. */
+/**
+ * Gives each guest the best node that can start it; among equals, the one with the most free memory. The guests that
+ * start at boot choose first, in their boot order.
+ */
 export function placeGuests(
   cluster: Pick<ClusterConfig, "jobs">,
   guests: readonly GuestSetup[],
-  given: readonly Capacity[],
+  capacities: readonly Capacity[],
   overcommit: boolean,
 ): { readonly placed: Placed[]; readonly left: Left[] } {
-  const rooms = given.map((room) => ({ ...room }));
+  const nodes = capacities.map((node) => ({ ...node }));
   const placed: Placed[] = [];
   const left: Left[] = [];
   const first = (guest: GuestSetup) => Number(isSet(guest, "onboot"));
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
-    const targets = jobsOf(cluster, guest.id)
-      .filter((job) => setting(job, "remove_job") === undefined)
-      .map((job) => targetOf(job, guest.home));
-    const offers = rooms
-      .map((room) => ({ room, ...copyIn(room, guest, targets.includes(room.name)) }))
-      .sort(
-        (a, b) =>
-          a.missing.length - b.missing.length ||
-          (b.oldestMs ?? 0) - (a.oldestMs ?? 0) ||
-          b.room.freeBytes - a.room.freeBytes,
-      );
-    const whyNot = ({ room, missing }: (typeof offers)[number]) =>
+    const byFreeMemory = nodes.toSorted((a, b) => b.freeBytes - a.freeBytes);
+    const candidates = rankNodes(cluster, guest, byFreeMemory);
+    const whyNot = ({ node, missing }: Candidate<Capacity>) =>
       missing.length > 0
         ? `no reachable node has a replica of ${missing.join(", ")}`
-        : obstacle(guest, overcommit ? { ...room, freeBytes: guest.memoryBytes } : room);
-    const [best] = offers;
-    const chosen = offers.find((offer) => whyNot(offer) === undefined);
+        : obstacle(guest, node, overcommit);
+    const [best] = candidates;
+    const chosen = candidates.find((candidate) => whyNot(candidate) === undefined);
     if (!best || !chosen) {
       left.push({ guest, why: (best && whyNot(best)) ?? "no other node is reachable" });
       continue;
     }
-    const { room, oldestMs, isMixed } = chosen;
-    const silent = targets.filter((target) => !rooms.some(({ name }) => name === target));
+    const { node, syncedMs, isMixed } = chosen;
+    const unreachable = replicaNodes(cluster, guest).filter(
+      (name) => !nodes.some((one) => one.name === name),
+    );
     const remarks = [
-      ...(best.oldestMs === oldestMs ? [] : [`${best.room.name} has a newer replica, but ${whyNot(best)}`]),
-      ...silent.map((name) => `${name} may have a newer replica, but is unreachable`),
+      ...(best.syncedMs === syncedMs ? [] : [`${best.node.name} has a newer replica, but ${whyNot(best)}`]),
+      ...unreachable.map((name) => `${name} may have a newer replica, but is unreachable`),
       ...(isMixed
         ? ["its last replication run was interrupted, so its disks are from different points in time"]
         : []),
-      ...missingCds(guest, room).map(
-        (slot) => `the CD in ${slot} will be ejected, because ${room.name} does not have the ISO image`,
+      ...missingCds(guest, node).map(
+        (slot) => `the CD in ${slot} will be ejected, because ${node.name} does not have the ISO image`,
       ),
     ];
-    room.freeBytes -= guest.memoryBytes;
-    placed.push({ guest, room, copiedMs: oldestMs, remarks });
+    node.freeBytes -= guest.memoryBytes;
+    placed.push({ guest, node: node.name, room: node, copiedMs: syncedMs, remarks });
   }
   return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };
-}
-
-/** Without a job a volume of that name may be a leftover of another time. */
-function copyIn(room: Capacity, { disks }: GuestSetup, hasJob: boolean) {
-  const times: number[] = [];
-  const missing: string[] = [];
-  for (const { volid, storage, isShared, dataset = "" } of disks) {
-    const ms = hasJob ? lastSyncMs(room.datasets.get(dataset)) : 0;
-    if (!storage || !isFor(room.name, storage) || (isShared ? !room.volumes.has(volid) : ms === 0))
-      missing.push(volid);
-    else if (!isShared) times.push(ms);
-  }
-  return {
-    missing,
-    oldestMs: times.length > 0 ? Math.min(...times) : undefined,
-    isMixed: new Set(times).size > 1,
-  };
 }

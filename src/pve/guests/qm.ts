@@ -7,28 +7,28 @@ import { poll } from "../../host/run.ts";
 import { runInUnit } from "../../host/unit.ts";
 import { pveshGet } from "../ask.ts";
 
-/** A change of a VM by `qm`. */
+/** A change of a VM through `qm`. */
 interface QmWork {
   readonly node: string;
   readonly vmid: number;
-  /** What comes after `qm`. */
+  /** The arguments of `qm`. */
   readonly words: readonly [string, ...string[]];
-  /** For the journal. */
+  /** `what` and `undo` go into the journal. */
   readonly what: string;
   readonly undo: string;
   readonly timeoutMs: number;
-  /** The task that qm starts, such as qmclone; undefined where it works without one. */
+  /** The task that qm starts, such as qmclone, if it starts one. */
   readonly task?: string;
-  /** The VM that the task is listed under, where it is not the one that changes: a clone's is its template. */
+  /** The VMID under which the task is listed, if it is not `vmid`. A clone's task is listed under its template. */
   readonly taskOf?: number;
-  /** Whether it is done, by looking: an exit status of 0 proves nothing (docs/facts/proxmox.md#exit-codes-lie). */
+  /** Checks the result, because an exit status of 0 proves nothing (docs/facts/proxmox.md#exit-codes-lie). */
   readonly isDone: () => Promise<boolean>;
   readonly onOutput?: (stdout: string) => void;
 }
 
 /**
- * Runs `qm` as a unit of its own, so that it goes on if this program or its terminal ends. It is done when its task
- * says so and the result is there. Throws E_QM with Proxmox's message.
+ * Runs `qm` in a unit of its own, so that it continues if tailmox or its terminal ends. It has succeeded when its task
+ * reports no error and the result is visible. Throws E_QM with Proxmox's message.
  */
 export async function qm(host: Host, work: QmWork): Promise<void> {
   const { vmid, words, what, undo, timeoutMs } = work;
@@ -37,21 +37,23 @@ export async function qm(host: Host, work: QmWork): Promise<void> {
     const ended = await runInUnit(writer, ["qm", ...words], {
       unit: `tailmox-qm-${vmid}-${words[0]}-${process.pid}`,
       timeoutMs,
-      // The VM itself, and a task that still works: half a rollback is worse than a late one.
+      // The VM itself must survive the unit. So must a running task, because half a rollback is worse than a late one.
       leaveChildren: true,
       ...(work.onOutput && { onOutput: work.onOutput }),
     });
     const task = await taskStatus(writer, work, since).catch(() => undefined);
     if (!isBad(task) && (await seenSoon(work.isDone))) return;
-    const said = isBad(task) ? task : ended.stderr.trim() || lastLines(ended.stdout);
+    const reason = isBad(task) ? task : ended.stderr.trim() || lastLines(ended.stdout);
     throw new UserError("E_QM", `qm ${words[0]} failed for VM ${vmid}`, {
-      likely: ended.timedOut ? `it was stopped after ${timeoutMs / 1000} s` : said || "it reported no error",
+      likely: ended.timedOut
+        ? `it was stopped after ${timeoutMs / 1000} s`
+        : reason || "it reported no error",
       fix: `on ${work.node}, check pvenode task list --vmid ${vmid}, then run the same command again to resume`,
     });
   });
 }
 
-/** Tasks that run on this node. That of a clone has the number of what is cloned. */
+/** The tasks that are running on a node. A clone's task has the VMID of its template. */
 export async function runningTasks(reader: Reader, node: string): Promise<Task[]> {
   const tasks = await pveshGet(reader, z.array(taskJson), `/nodes/${node}/tasks`, ["--source", "active"]);
   return tasks
@@ -62,7 +64,7 @@ export async function runningTasks(reader: Reader, node: string): Promise<Task[]
 interface Task {
   readonly upid: string;
   readonly type: string;
-  /** Not a number when the task belongs to no VM. */
+  /** It is NaN if the task belongs to no VM. */
   readonly vmid: number;
 }
 
@@ -72,17 +74,17 @@ async function seenSoon(isDone: () => Promise<boolean>): Promise<boolean> {
   return seen === true;
 }
 
-/** An unknown status does not count: then the result decides. */
+/** An unknown status is not a failure, because the result decides then. */
 function isBad(status: string | undefined): status is string {
   return status !== undefined && !endedWell(status);
 }
 
-/** Of a task's status. */
+/** Whether a task's status means success. */
 export function endedWell(status: string): boolean {
   return /^(?:OK$|WARNINGS)/.test(status);
 }
 
-/** How the task ended, by the status of its UPID; undefined when there is none, or it does not say. */
+/** The exit status of the task, or undefined if there is no task or it has none. */
 async function taskStatus(reader: Reader, work: QmWork, since: number): Promise<string | undefined> {
   if (work.task === undefined) return undefined;
   const tasks = await listTasks(reader, work.node, work.task, since);
@@ -93,7 +95,7 @@ async function taskStatus(reader: Reader, work: QmWork, since: number): Promise<
   return (await pveshGet(reader, statusJson, path)).exitstatus;
 }
 
-/** The last tasks of one type on a node, since a time of its clock in seconds. */
+/** The last tasks of one type on a node. `since` is in seconds since 1970, by that node's clock. */
 export function listTasks(
   reader: Reader,
   node: string,

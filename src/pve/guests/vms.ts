@@ -1,15 +1,27 @@
+/** Virtual machines as Proxmox's API describes them. It works on a host that is in no cluster, too. */
+
 import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
+import {
+  disksOf,
+  type GuestVolume,
+  isSet,
+  macsOf,
+  memoryBytesOf,
+  networkCardsOf,
+  parseGuestConfig,
+  volumesOf,
+} from "./config.ts";
+import { readConfigFiles } from "./guest.ts";
 
-/** A virtual machine of this node, as lists show it. */
 export interface VmRow {
   readonly vmid: number;
   readonly name: string;
 }
 
 /**
- * "paused" stands for a VM that has memory and does not run; other words are Proxmox's own
+ * A "paused" VM holds its memory but does not run. Any other value is Proxmox's own
  * (docs/facts/proxmox.md#virtual-machines).
  */
 export type Power = "running" | "stopped" | "paused" | (string & {});
@@ -17,10 +29,10 @@ export type Power = "running" | "stopped" | "paused" | (string & {});
 export interface VmConfig {
   readonly name: string;
   readonly description: string;
-  /** Of the simulated board; a clone gets one of its own, undefined when none is set. */
+  /** The UUID of the virtual mainboard, if one is set. A clone gets its own. */
   readonly uuid: string | undefined;
   readonly template: boolean;
-  /** Why Proxmox, or an interrupted task, holds it. */
+  /** The kind of task that has locked the VM. An interrupted task leaves its lock behind. */
   readonly lock: string | undefined;
   /** The snapshot that it is based on. */
   readonly parent: string | undefined;
@@ -45,7 +57,7 @@ export interface Snapshot {
   /** Seconds since 1970. */
   readonly time: number;
   readonly description: string;
-  /** Interrupted while it was made or removed. */
+  /** Its creation or removal was interrupted. */
   readonly unfinished: boolean;
 }
 
@@ -58,24 +70,24 @@ export async function listVms(reader: Reader, node: string): Promise<VmRow[]> {
 /** The configuration of a VM. Throws E_COMMAND_FAILED when there is none. */
 export async function readVm(reader: Reader, node: string, vmid: number): Promise<VmConfig> {
   const raw = await pveshGet(reader, z.record(z.string(), z.unknown()), `/nodes/${node}/qemu/${vmid}/config`);
-  const words = new Map<string, string>();
+  const settings = new Map<string, string>();
   for (const [key, value] of Object.entries(raw)) {
-    if (typeof value === "string" || typeof value === "number") words.set(key, String(value));
+    if (typeof value === "string" || typeof value === "number") settings.set(key, String(value));
   }
-  const slots = [...words].filter(([key]) => /^(?:scsi|virtio|sata|ide|efidisk|tpmstate)\d+$/.test(key));
+  const config = { settings };
   return {
-    name: words.get("name") ?? "",
-    description: words.get("description") ?? "",
-    uuid: /(?:^|,)uuid=([0-9a-fA-F-]{36})/.exec(words.get("smbios1") ?? "")?.[1]?.toLowerCase(),
-    template: words.get("template") === "1",
-    lock: words.get("lock"),
-    parent: words.get("parent"),
-    memoryMiB: Number.parseInt((words.get("memory") ?? "512").replace("current=", ""), 10),
-    cpu: (words.get("cpu") ?? "").split(",")[0]?.replace("cputype=", "") ?? "",
-    agent: /^(?:enabled=)?1/.test(words.get("agent") ?? ""),
-    disks: slots.flatMap(([slot, value]) => disk(slot, value)),
-    unused: [...words].filter(([key]) => /^unused\d+$/.test(key)).map(([, volume]) => volume),
-    nets: [...words].filter(([key]) => /^net\d+$/.test(key)).flatMap(([, value]) => net(value)),
+    name: settings.get("name") ?? "",
+    description: settings.get("description") ?? "",
+    uuid: /(?:^|,)uuid=([0-9a-fA-F-]{36})/.exec(settings.get("smbios1") ?? "")?.[1]?.toLowerCase(),
+    template: isSet(config, "template"),
+    lock: settings.get("lock"),
+    parent: settings.get("parent"),
+    memoryMiB: memoryBytesOf(config) / 2 ** 20,
+    cpu: (settings.get("cpu") ?? "").split(",")[0]?.replace("cputype=", "") ?? "",
+    agent: isSet(config, "agent"),
+    disks: disksOf(config).flatMap(toDisk),
+    unused: volumesOf(config).flatMap(({ role, volid }) => (role === "unused" ? volid : [])),
+    nets: networkCardsOf(config).flatMap(({ bridge, mac = "" }) => (bridge ? { bridge, mac } : [])),
   };
 }
 
@@ -89,7 +101,7 @@ export async function readPower(reader: Reader, node: string, vmid: number): Pro
   return status === "running" ? (qmpstatus ?? status) : status;
 }
 
-/** The snapshots of a VM, oldest first; what Proxmox calls "current" is none. Throws E_COMMAND_FAILED. */
+/** The snapshots of a VM, oldest first, without Proxmox's entry "current". Throws E_COMMAND_FAILED. */
 export async function readSnapshots(reader: Reader, node: string, vmid: number): Promise<Snapshot[]> {
   const all = await pveshGet(reader, z.array(snapshotJson), `/nodes/${node}/qemu/${vmid}/snapshot`);
   return all
@@ -116,50 +128,17 @@ const snapshotJson = z.object({
   snapstate: z.unknown().optional(),
 });
 
-/** "local-zfs:vm-101-disk-0,size=32G"; a CD-ROM and an empty drive are none. */
-function disk(slot: string, value: string): Disk[] {
-  const [volume = "", ...options] = value.split(",");
-  const storage = volume.split(":")[0] ?? "";
-  if (!volume.includes(":") || options.includes("media=cdrom")) return [];
-  const [, number = "0", unit = ""] = /^size=(\d+)([KMGT]?)$/.exec(options.find(isSize) ?? "") ?? [];
-  return [{ slot, storage, gib: (Number(number) * (UNITS[unit] ?? 1)) / 2 ** 30 }];
-}
-
-function isSize(option: string): boolean {
-  return option.startsWith("size=");
+/** A device of the node that is passed through is on no storage, and is left out. */
+function toDisk({ slot, storageId, options }: GuestVolume): Disk[] {
+  if (storageId === undefined) return [];
+  const [, number = "0", unit = ""] = /^(\d+)([KMGT]?)$/.exec(options.get("size") ?? "") ?? [];
+  return [{ slot, storage: storageId, gib: (Number(number) * (UNITS[unit] ?? 1)) / 2 ** 30 }];
 }
 
 const UNITS: Readonly<Record<string, number>> = { "": 1, K: 2 ** 10, M: 2 ** 20, G: 2 ** 30, T: 2 ** 40 };
 
-/** "virtio=BC:24:11:00:00:01,bridge=vmbr0". */
-function net(value: string): { bridge: string; mac: string }[] {
-  const mac = /(?:^|,)\w+=((?:[0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2})/.exec(value)?.[1];
-  const bridge = /(?:^|,)bridge=([^,]+)/.exec(value)?.[1];
-  return bridge === undefined ? [] : [{ bridge, mac: (mac ?? "").toLowerCase() }];
-}
-
-/** The network cards of a node's guests: each MAC in lower case, with the guest in words. */
+/** The MAC addresses of a node's guests in lower case, each with its guest's title. */
 export async function readGuestMacs(reader: Reader, node: string): Promise<Map<string, string>> {
-  const folders = ["qemu-server", "lxc"].map((kind) => `/etc/pve/nodes/${node}/${kind}`);
-  const found = await Promise.all(
-    folders.map(async (folder) => {
-      const names = (await reader.list(folder)).filter((name) => /^\d+\.conf$/.test(name));
-      return Promise.all(
-        names.map(async (name) =>
-          parseGuest(name.slice(0, -5), (await reader.text(`${folder}/${name}`)) ?? ""),
-        ),
-      );
-    }),
-  );
-  return new Map(found.flat(2));
-}
-
-/** MACs in a guest's configuration, without those of its snapshots, which are in sections below. */
-export function parseGuest(id: string, text: string): [string, string][] {
-  const current = text.split(/^\[/m)[0] ?? "";
-  const name = /^(?:name|hostname):[ \t]*(\S+)/m.exec(current)?.[1];
-  const words = name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
-  const cards = [...current.matchAll(/^net\d+:.*$/gm)].map(([line]) => line);
-  const macs = cards.flatMap((line) => line.match(/[0-9a-f]{2}(?::[0-9a-f]{2}){5}/gi) ?? []);
-  return macs.map((mac) => [mac.toLowerCase(), words]);
+  const files = await readConfigFiles(reader, node);
+  return new Map(files.flatMap(({ id, text }) => macsOf(id, parseGuestConfig(text))));
 }

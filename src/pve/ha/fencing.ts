@@ -4,21 +4,15 @@
  * therefore turns the failure of one node into an outage of the others.
  */
 
-import { parseSections } from "../files/section-file.ts";
 import { majorityOf } from "../quorum.ts";
 import type { ClusterNode } from "../types.ts";
 
-export const HA_RESOURCES = "/etc/pve/ha/resources.cfg";
+export { HA_RESOURCES, hasHaResources } from "./resources.ts";
 
 /** A node, or the QDevice. */
 type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
 
-/** Whether the text of HA_RESOURCES has a guest other than those that are about to leave HA. */
-export function hasHaResources(text: string | undefined, leaving: ReadonlySet<string> = new Set()): boolean {
-  return parseSections(text ?? "").some(({ id }) => !leaving.has(id));
-}
-
-/** Completes "With HA, ...". Undefined if any one of the voters that are online can fail safely. */
+/** Completes "With HA, ...". It is undefined if any one of the voters that are online can fail safely. */
 export function fencingDanger(
   voters: readonly Voter[],
   quorum = majorityOf(votesOf(voters)),

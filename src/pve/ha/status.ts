@@ -4,25 +4,26 @@ import { poll } from "../../host/run.ts";
 import { ask } from "../ask.ts";
 
 /** What `ha-manager status` says. */
-interface HaStatus {
+export interface HaStatus {
   readonly quorate: boolean;
-  /** The member that leads HA; undefined where it has been silent for 30 s, or HA has nothing to do. */
+  /** It is undefined if the master has been silent for 30 s, or if HA has nothing to do. */
   readonly master: string | undefined;
-  /** undefined on releases whose HA cannot be disarmed. */
+  /** It is undefined on releases whose HA cannot be disarmed. */
   readonly fencing: "armed" | "standby" | "disarming" | "disarmed" | undefined;
-  readonly members: readonly HaMember[];
+  readonly nodes: readonly HaNode[];
   readonly services: readonly HaService[];
 }
 
-interface HaMember {
+/** The local resource manager of one node. */
+interface HaNode {
   readonly node: string;
-  /** Such as "active", "idle" or "disarm mode"; "old timestamp - dead?" where it is silent. */
+  /** Such as "active", "idle" or "disarm mode", and "old timestamp - dead?" if it is silent. */
   readonly state: string;
-  /** A watchdog resets it when it loses its quorum. */
+  /** A watchdog reboots the node if it loses quorum. */
   readonly isGuarded: boolean;
 }
 
-interface HaService {
+export interface HaService {
   /** Such as "vm:300". */
   readonly sid: string;
   readonly node: string;
@@ -30,22 +31,22 @@ interface HaService {
   readonly state: string;
 }
 
-/** Asks until HA answers: for some seconds after a restart of pve-cluster it cannot. Throws E_HA_UNKNOWN. */
+/** It retries, because HA cannot answer for some seconds after a restart of pve-cluster. Throws E_HA_UNKNOWN. */
 export async function readHaStatus(reader: Reader): Promise<HaStatus> {
-  let said = "";
+  let lastError = "";
   const status = await poll(30_000, 1_000, async () => {
     const { stdout, stderr } = await ask(reader, ["ha-manager", "status"]);
-    said = stderr.trim();
+    lastError = stderr.trim();
     return parseHaStatus(stdout);
   });
   if (status) return status;
   throw new UserError("E_HA_UNKNOWN", `could not read the HA status on ${reader.name}`, {
-    likely: said || "ha-manager status printed nothing",
+    likely: lastError || "ha-manager status printed nothing",
     fix: `on ${reader.name}, check systemctl status pve-cluster and ha-manager status, then run the same command again`,
   });
 }
 
-/** undefined for another text: that HA does not answer never means that it is not used. */
+/** Returns undefined for any other text, because a missing answer never means that HA is not used. */
 export function parseHaStatus(text: string): HaStatus | undefined {
   const quorum = /^quorum (.*)$/m.exec(text)?.[1];
   if (quorum === undefined) return undefined;
@@ -54,8 +55,8 @@ export function parseHaStatus(text: string): HaStatus | undefined {
     quorate: quorum === "OK",
     master: /^master (\S+) \(active,/m.exec(text)?.[1],
     fencing: STATES.find((state) => state === fencing),
-    members: [...text.matchAll(/^lrm (\S+) \((.+?)(?:, (.*))?\)$/gm)].map(
-      // Older releases do not name the watchdog: who is active has it.
+    nodes: [...text.matchAll(/^lrm (\S+) \((.+?)(?:, (.*))?\)$/gm)].map(
+      // Older releases do not mention the watchdog, but every active node has one.
       ([, node = "", state = "", rest = ""]) => ({
         node,
         state,
@@ -71,8 +72,8 @@ export function parseHaStatus(text: string): HaStatus | undefined {
 const STATES = ["armed", "standby", "disarming", "disarmed"] as const;
 
 /**
- * The services of a dead host that HA still has to take over; none where it has finished with it. What is switched off
- * in HA stays where it is. Source: pve-ha-manager, `PVE/HA/Manager.pm`.
+ * The services on a node that HA would recover if the node failed. Those that are disabled, ignored or in error stay
+ * where they are (pve-ha-manager, `PVE/HA/Manager.pm`).
  */
 export function leftToHa({ services }: HaStatus, node: string): HaService[] {
   return services.filter((service) => service.node === node && !LEFT_ALONE.includes(service.state));
@@ -80,11 +81,11 @@ export function leftToHa({ services }: HaStatus, node: string): HaService[] {
 
 const LEFT_ALONE = ["disabled", "ignored", "not found", "error"];
 
-/** Waits until a member that lives leads HA, where it has anything to do: a dead leader is replaced after 2 min. */
-export async function untilHaIsLed(reader: Reader, dead?: string): Promise<HaStatus> {
+/** Waits until HA has a master other than the `failed` node, or has no services. A failed master is replaced after 2 min. */
+export async function untilHaIsLed(reader: Reader, failed?: string): Promise<HaStatus> {
   const led = await poll(LED_MS, 3_000, async () => {
     const status = await readHaStatus(reader);
-    const isLed = status.master !== undefined && status.master !== dead;
+    const isLed = status.master !== undefined && status.master !== failed;
     return isLed || status.services.length === 0 ? status : undefined;
   });
   if (led) return led;

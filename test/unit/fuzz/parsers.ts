@@ -22,7 +22,7 @@ import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import { parseGuest } from "../../../src/pve/guests/vms.ts";
+import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { editHosts, editTemplate, readBlock, resolveIn } from "../../../src/pve/hosts-file.ts";
 import { parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts";
@@ -100,7 +100,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
   ],
   "a guest's configuration": [
     "name: opnsense\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0\n[snap]\n",
-    (text) => parseGuest("1", text),
+    (text) => allVolumesOf(parseGuestConfig(text)),
   ],
   "storage.cfg and user.cfg": [
     "nfs: nas\n\tserver 10.0.0.5:22, x\nuser:root@pam:1:0:::::\n",

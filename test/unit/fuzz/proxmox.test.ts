@@ -4,7 +4,7 @@ import type { Reader } from "../../../src/host/host.ts";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
 import { mergePve } from "../../../src/membership/import/merge.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import { parseGuest } from "../../../src/pve/guests/vms.ts";
+import { macsOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { describeCluster, parseMembers, parsePvecmStatus, readCreated } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
@@ -65,7 +65,8 @@ test("Proxmox's files and the words of its tools are read without a fault", asyn
     fc.asyncProperty(
       fc.oneof(anyText(guest, firewall, files, join, journal), anyJsonLike(created)),
       async (text) => {
-        for (const [mac] of parseGuest("100", text)) expect(mac).toMatch(/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/);
+        for (const [mac] of macsOf("100", parseGuestConfig(text)))
+          expect(mac).toMatch(/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/);
         parseFirewall(text);
         isFirewallOn(text);
         const files = new Map(Object.keys(ownConfig({ node: "pve3" })).map((path) => [path, text]));

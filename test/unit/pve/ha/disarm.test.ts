@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { closedGate, openGate, openHost } from "../../../src/host/host.ts";
-import { noJournal } from "../../../src/host/log.ts";
-import { withHaDisarmed } from "../../../src/pve/ha/ha.ts";
-import { parseHaStatus } from "../../../src/pve/ha/status.ts";
-import { freeHa, HA_MEMORY } from "../../../src/pve/ha/stuck.ts";
-import { type Failure, fakeHost } from "../fake-host.ts";
-import { confOf } from "../health/cluster-of.ts";
+import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { withHaDisarmed } from "../../../../src/pve/ha/ha.ts";
+import { parseHaStatus } from "../../../../src/pve/ha/status.ts";
+import { freeHa, HA_MEMORY } from "../../../../src/pve/ha/stuck.ts";
+import { type Failure, fakeHost } from "../../fake-host.ts";
+import { confOf } from "../../health/cluster-of.ts";
 
 const RESOURCES = { "/etc/pve/ha/resources.cfg": "vm: 100\n" };
 const NOTE = "/etc/pve/tailmox-ha-disarmed";
@@ -17,7 +17,7 @@ test("HA is disarmed for a change, and armed again after it", async () => {
   expect(await host.text(NOTE)).toBeUndefined();
 });
 
-test("it is armed again when the change fails, whose error is the one that counts", async () => {
+test("HA is armed again if the change fails, and the change's error is reported", async () => {
   const { host, told } = member(RESOURCES);
   const change = withHaDisarmed(host, quiet, async () => {
     throw new Error("no quorum");
@@ -27,7 +27,7 @@ test("it is armed again when the change fails, whose error is the one that count
   expect(told).toEqual(["disarm-ha freeze", "arm-ha"]);
 });
 
-test("a cluster without HA, and one whose HA cannot be disarmed, is changed without a word to it", async () => {
+test("HA gets no command if it is unused or cannot be disarmed", async () => {
   const unused = member({});
   await withHaDisarmed(unused.host, quiet, async () => void unused.told.push("the change"));
   expect(unused.told).toEqual(["the change"]);
@@ -36,7 +36,7 @@ test("a cluster without HA, and one whose HA cannot be disarmed, is changed with
   expect(older.told).toEqual(["the change"]);
 });
 
-test("a member on Proxmox VE 8 is not waited for: it cannot follow", async () => {
+test("a node with Proxmox VE 8 is not waited for, because it cannot disarm", async () => {
   const { transport, changes } = fakeHost(RESOURCES, {
     "ha-manager status": `${ARMED}lrm pve2 (active, Tue Dec 22 01:32:57 2026)\n`,
     "pvesh get /nodes/pve2/version": '{"version":"8.4.21"}',
@@ -62,7 +62,7 @@ test("a dry run arms and disarms nothing", () => {
   expect(withHaDisarmed(host, quiet, async () => undefined)).rejects.toThrow("dry run");
 });
 
-test("a status that is late is no unused HA: corosync is left alone", async () => {
+test("a status that times out does not count as unused HA, and corosync is not changed", async () => {
   const { host, told } = member(RESOURCES, { exitCode: null, stderr: "", timedOut: true });
   const change = withHaDisarmed(host, quiet, async () => void told.push("the change"));
   expect(change).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
@@ -79,7 +79,7 @@ test("HA that cannot be disarmed now keeps corosync from being changed, and is a
   expect(await host.text(NOTE)).toBeUndefined();
 });
 
-test("watchdogs run before HA's leader does, and after the last resource is gone", async () => {
+test("HA is also disarmed before it has a master, and after its last resource is gone", async () => {
   const first = member(
     RESOURCES,
     "quorum OK\nfencing standby (CRM watchdog standby)\nservice vm:100 (pve1, queued)\n",
@@ -90,7 +90,7 @@ test("watchdogs run before HA's leader does, and after the last resource is gone
   for (const { told } of [first, last]) expect(told).toEqual(["disarm-ha freeze", "the change", "arm-ha"]);
 });
 
-test("HA that looks for a guest on a removed host is freed of it, and goes on looking after it", async () => {
+test("a service that HA expects on a removed node is reset, and stays managed", async () => {
   const resources = "vm: 250\n\tstate started\n\nvm: 310\n\tstate stopped\n\tcomment web\n\n";
   const { transport } = fakeHost(
     {
@@ -112,12 +112,12 @@ test("HA that looks for a guest on a removed host is freed of it, and goes on lo
   expect(await transport.text("/etc/pve/ha/resources.cfg")).toBe(resources);
 });
 
-test("what HA says is read with its leader, its watchdogs and its services", () => {
+test("the status is parsed into the master, the watchdogs and the services", () => {
   expect(parseHaStatus(MASTER_DIED)).toEqual({
     quorate: true,
     master: undefined,
     fencing: "standby",
-    members: [
+    nodes: [
       { node: "pve1", state: "active", isGuarded: true },
       { node: "pve2", state: "idle", isGuarded: false },
       { node: "pve3", state: "unable to read lrm status", isGuarded: false },
@@ -133,7 +133,7 @@ test("what HA says is read with its leader, its watchdogs and its services", () 
   expect(parseHaStatus(older)).toMatchObject({
     master: "pve2",
     fencing: undefined,
-    members: [{ isGuarded: true }],
+    nodes: [{ isGuarded: true }],
   });
   expect(parseHaStatus("quorum No quorum on node 'pve2'!\n")?.quorate).toBe(false);
   expect(parseHaStatus("")).toBeUndefined();

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { cloneConfig } from "../../../src/guests/failover/test-failover.ts";
-import { whyNotLive } from "../../../src/guests/migrate/plan.ts";
-import { parseSections } from "../../../src/pve/files/section-file.ts";
-import { type GuestSetup, setupOf } from "../../../src/pve/guests/guests.ts";
-import { type Capacity, freeMemory, placeGuests } from "../../../src/pve/guests/placement.ts";
-import type { Dataset } from "../../../src/pve/zfs/zfs.ts";
+import { cloneConfig } from "../../../../src/guests/failover/test-failover.ts";
+import { whyNotLive } from "../../../../src/guests/migrate/plan.ts";
+import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { type GuestSetup, setupOf } from "../../../../src/pve/guests/guest.ts";
+import { type Capacity, freeMemory, placeGuests } from "../../../../src/pve/guests/placement.ts";
+import type { Dataset } from "../../../../src/pve/zfs/zfs.ts";
 
 const STORAGES = parseSections(
   "zfspool: zfs\n\tpool p\n\nnfs: nas\n\tserver nas\n\nlvmthin: lvm\n\tvgname pve\n",
@@ -16,8 +16,8 @@ function vm(id: string, more = "", tool: GuestSetup["tool"] = "qm"): GuestSetup 
   return setupOf({ id, home: "a", tool, ha: undefined }, config, STORAGES);
 }
 
-/** `runs`: when the copy of each guest's disk was made; 0 for half a first copy. */
-function room(name: string, runs: Readonly<Record<string, number>>, more: Partial<Capacity> = {}): Capacity {
+/** `runs`: the last sync of each guest's disk, or 0 for half an initial sync. */
+function node(name: string, runs: Readonly<Record<string, number>>, more: Partial<Capacity> = {}): Capacity {
   const datasets = Object.entries(runs).map(([id, time]): Dataset => {
     const snapshot = {
       name: `__replicate_${id}-0_${time}__`,
@@ -36,47 +36,47 @@ function room(name: string, runs: Readonly<Record<string, number>>, more: Partia
 }
 
 /** Each guest has jobs to b and c. */
-function place(guests: readonly GuestSetup[], rooms: readonly Capacity[], overcommit = false): string[] {
+function place(guests: readonly GuestSetup[], nodes: readonly Capacity[], overcommit = false): string[] {
   const jobs = guests.map(({ id }) => `local: ${id}-0\n\ttarget b\n\nlocal: ${id}-1\n\ttarget c\n\n`);
-  const { placed, left } = placeGuests({ jobs: parseSections(jobs.join("")) }, guests, rooms, overcommit);
+  const { placed, left } = placeGuests({ jobs: parseSections(jobs.join("")) }, guests, nodes, overcommit);
   return [
-    ...placed.map(({ guest, room, remarks }) => [`${guest.id} on ${room.name}`, ...remarks].join("; ")),
+    ...placed.map(({ guest, node, remarks }) => [`${guest.id} on ${node}`, ...remarks].join("; ")),
     ...left.map(({ guest, why }) => `${guest.id}: ${why}`),
   ];
 }
 
-test("a guest goes to its newest copy that can run it, and what it misses is said", () => {
-  expect(place([vm("1")], [room("b", { 1: 10 }), room("c", { 1: 20 })])).toEqual(["1 on c"]);
+test("a guest goes to the newest replica whose node can run it, with remarks about what it loses", () => {
+  expect(place([vm("1")], [node("b", { 1: 10 }), node("c", { 1: 20 })])).toEqual(["1 on c"]);
   expect(
     place(
       [vm("1", "net0: virtio,bridge=vmbr0")],
-      [room("b", { 1: 10 }), room("c", { 1: 20 }, { interfaces: [] })],
+      [node("b", { 1: 10 }), node("c", { 1: 20 }, { interfaces: [] })],
     ),
   ).toEqual(["1 on b; c has a newer replica, but c has no bridge vmbr0"]);
-  expect(place([vm("1", "ide2: local:iso/x.iso,media=cdrom")], [room("b", { 1: 10 })])).toEqual([
+  expect(place([vm("1", "ide2: local:iso/x.iso,media=cdrom")], [node("b", { 1: 10 })])).toEqual([
     "1 on b; c may have a newer replica, but is unreachable; the CD in ide2 will be ejected, because b does not have the ISO image",
   ]);
 });
 
 test.each([
-  ["half a first copy", vm("1"), room("b", { 1: 0 }), "a replica of zfs:vm-1-disk-0"],
-  ["a leftover without a job", vm("1"), room("d", { 1: 10 }), "a replica of zfs:vm-1-disk-0"],
+  ["half an initial sync", vm("1"), node("b", { 1: 0 }), "a replica of zfs:vm-1-disk-0"],
+  ["a leftover without a job", vm("1"), node("d", { 1: 10 }), "a replica of zfs:vm-1-disk-0"],
   [
     "a second disk on LVM",
     vm("1", "scsi1: lvm:vm-1-disk-0"),
-    room("b", { 1: 10 }),
+    node("b", { 1: 10 }),
     "a replica of lvm:vm-1-disk-0",
   ],
   [
-    "a NAS in the lost house",
+    "a NAS at the failed site",
     vm("1", "scsi1: nas:1/d.raw"),
-    room("b", { 1: 10 }),
+    node("b", { 1: 10 }),
     "a replica of nas:1/d.raw",
   ],
   [
-    "a device of the lost host",
+    "a device of the failed node",
     vm("1", "hostpci0: 01:00"),
-    room("b", { 1: 10 }),
+    node("b", { 1: 10 }),
     "hostpci0 is a local device of a",
   ],
 ])("it does not start with %s", (_, guest, only, why) => {
@@ -85,16 +85,16 @@ test.each([
 
 test("memory goes to those that start first, unless the risk is accepted", () => {
   const guests = [vm("1"), vm("2", "onboot: 1"), vm("3", "onboot: 1\nstartup: order=1,up=30")];
-  const rooms = [room("b", { 1: 9, 2: 9, 3: 9 }, { freeBytes: 2.5 * GIB }), room("c", {})];
-  expect(place(guests, rooms)).toEqual([
+  const nodes = [node("b", { 1: 9, 2: 9, 3: 9 }, { freeBytes: 2.5 * GIB }), node("c", {})];
+  expect(place(guests, nodes)).toEqual([
     "3 on b",
     "2 on b",
     expect.stringContaining("1: it needs 1.1 GB of memory"),
   ]);
-  expect(place(guests, rooms, true)).toEqual(["3 on b", "1 on b", "2 on b"]);
+  expect(place(guests, nodes, true)).toEqual(["3 on b", "1 on b", "2 on b"]);
 });
 
-test("ZFS's cache counts as free, down to its least", () => {
+test("ZFS's cache counts as free memory, down to its minimum", () => {
   expect(freeMemory("MemFree: 1 kB\nMemAvailable:   2 kB\n", "c_min   4   1000\nsize   4   5000\n")).toBe(
     6048,
   );

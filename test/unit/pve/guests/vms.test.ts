@@ -1,15 +1,15 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, openHost, type Reader } from "../../../src/host/host.ts";
-import { noJournal } from "../../../src/host/log.ts";
-import { runningTasks } from "../../../src/pve/guests/qm.ts";
-import { listVms, readGuestMacs, readPower, readSnapshots, readVm } from "../../../src/pve/guests/vms.ts";
-import { readCreateFacts } from "../../../src/testbed/plan.ts";
-import { RELEASES, recordedHost } from "../../recordings/recorded.ts";
+import { closedGate, openHost, type Reader } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { runningTasks } from "../../../../src/pve/guests/qm.ts";
+import { listVms, readGuestMacs, readPower, readSnapshots, readVm } from "../../../../src/pve/guests/vms.ts";
+import { readCreateFacts } from "../../../../src/testbed/plan.ts";
+import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
 describe.each(RELEASES)("guests of %s", (release) => {
   const host = recordedHost(`${release}/standalone-guests`);
 
-  test("a VM that runs, with its snapshot", async () => {
+  test("a running VM is read with its snapshot", async () => {
     expect((await listVms(host, "pve3")).toSorted((a, b) => a.vmid - b.vmid)).toEqual([
       { vmid: 100, name: "web" },
       { vmid: 103, name: "template" },
@@ -32,7 +32,7 @@ describe.each(RELEASES)("guests of %s", (release) => {
     expect(await runningTasks(host, "pve3")).toEqual([]);
   });
 
-  test("a template, and the room for clones of it", async () => {
+  test("a template is read with the size of its disks", async () => {
     const carrier = { ...host, write: never, remove: never };
     const onlyLooking = openHost(carrier, closedGate, noJournal);
     const testbed = { host: onlyLooking, node: "pve3", pve: release, carrier, ssh: never };
@@ -44,12 +44,12 @@ describe.each(RELEASES)("guests of %s", (release) => {
     expect(facts.freeMemoryMiB).toBeGreaterThan(100);
   });
 
-  test("network cards by their guests", async () => {
+  test("MAC addresses are mapped to their guests", async () => {
     const { nets } = await readVm(host, "pve3", 100);
     expect([...(await readGuestMacs(host, "pve3"))]).toEqual([[nets[0]?.mac ?? "", "guest 100 (web)"]]);
   });
 
-  test("a lock is seen, and a VM that is not there is no empty one", async () => {
+  test("a lock is reported, and a missing VM is an error", async () => {
     expect((await readVm(recordedHost(`${release}/locked`), "pve1", 105)).lock).toBe("backup");
     const missing = readPower(recordedHost(`${release}/refused`), "pve3", 999);
     expect(missing).rejects.toMatchObject({
@@ -73,7 +73,7 @@ function answering(answer: unknown, exitCode = 0): Reader {
   };
 }
 
-test("of a VM with much in it all is read from Proxmox's own spelling of it", async () => {
+test("a VM with many settings is read in Proxmox's own notation", async () => {
   const config = {
     name: "t1",
     memory: "current=4096",

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { openGate, openHost } from "../../../src/host/host.ts";
-import { noJournal } from "../../../src/host/log.ts";
-import { withHaDisarmed } from "../../../src/pve/ha/ha.ts";
-import { parseHaStatus } from "../../../src/pve/ha/status.ts";
-import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
-import { fakeHost } from "../fake-host.ts";
+import { openGate, openHost } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { withHaDisarmed } from "../../../../src/pve/ha/ha.ts";
+import { parseHaStatus } from "../../../../src/pve/ha/status.ts";
+import { RELEASES, recorded, recordedHost } from "../../../recordings/recorded.ts";
+import { fakeHost } from "../../fake-host.ts";
 
 /** What is said to HA around a change, on a host whose HA answers as it was recorded. */
 async function toldIn(state: string): Promise<string[]> {
@@ -40,12 +40,12 @@ describe.each(RELEASES)("HA of %s", (release) => {
     expect(await toldIn(`${release}/three-members`)).toEqual(["the change"]);
   });
 
-  test("says who leads it, whom a watchdog resets, and where it has no quorum", async () => {
+  test("reports its master, the nodes with a watchdog, and a lack of quorum", async () => {
     const status = (state: string) =>
       parseHaStatus(recorded(`${release}/${state}`, "ha-manager status").stdout);
     const inUse = status("in-use");
     expect(inUse).toMatchObject({ quorate: true, fencing: release === "pve8" ? undefined : "armed" });
-    expect(inUse?.members.some(({ node, isGuarded }) => isGuarded && node === inUse.services[0]?.node)).toBe(
+    expect(inUse?.nodes.some(({ node, isGuarded }) => isGuarded && node === inUse.services[0]?.node)).toBe(
       true,
     );
     expect(inUse?.master).toMatch(/^pve\d$/);

@@ -1,0 +1,168 @@
+/**
+ * The format of a guest's configuration file: lines of "key: value", followed by a section in brackets for each
+ * snapshot and for pending changes. This is the only parser of it, and the only list of the keys that name volumes
+ * (qemu-server, `PVE/QemuServer/Drive.pm`; pve-container, `PVE/LXC/Config.pm`).
+ */
+
+export type Settings = ReadonlyMap<string, string>;
+
+export interface GuestConfig {
+  /** The name of a VM or the host name of a container. */
+  readonly name: string | undefined;
+  /** The current settings, without those of snapshots and without pending changes. */
+  readonly settings: Settings;
+  /** The other sections by their heading, such as a snapshot's name, "PENDING" or "special:cloudinit". */
+  readonly sections: ReadonlyMap<string, Settings>;
+}
+
+export function parseGuestConfig(text: string): GuestConfig {
+  const settings = new Map<string, string>();
+  const sections = new Map<string, Map<string, string>>();
+  let current = settings;
+  for (const line of text.split("\n")) {
+    const heading = /^\[([^\]]*)/.exec(line)?.[1];
+    const [, key, value] = /^([a-z][\w.-]*):[ \t]*(.*\S)/.exec(line) ?? [];
+    if (heading !== undefined) {
+      current = sections.get(heading) ?? new Map();
+      sections.set(heading, current);
+    } else if (key !== undefined && value !== undefined) current.set(key, value);
+  }
+  // The name ends up in messages, so it is cut at the first character that Proxmox does not allow in it.
+  const name = /^[\w.-]+/.exec(settings.get("name") ?? settings.get("hostname") ?? "")?.[0];
+  return { name, settings, sections };
+}
+
+/** Such as "guest 104 (photos)". */
+export function guestTitle(id: string, { name }: Pick<GuestConfig, "name">): string {
+  return name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
+}
+
+/** The names of the guest's snapshots. Pending changes and special sections are not snapshots. */
+export function snapshotNames({ sections }: GuestConfig): string[] {
+  return [...sections.keys()].filter((heading) => /^(?!PENDING$)[\w-]+$/i.test(heading));
+}
+
+/** Whether a switch is on. It also understands the form `agent: enabled=1,type=isa`. */
+export function isSet({ settings }: Pick<GuestConfig, "settings">, key: string): boolean {
+  return /(?:^|,)(?:enabled=)?(?:1|on|yes|true)(?:,|$)/i.test(settings.get(key) ?? "");
+}
+
+/** Reads `startup: order=2,up=30,down=60`. Guests without an order start last. */
+export function startupOf({ settings }: Pick<GuestConfig, "settings">) {
+  const text = settings.get("startup") ?? "";
+  return {
+    order: Number(/(?:^|,)(?:order=)?(\d+)/.exec(text)?.[1] ?? Number.MAX_SAFE_INTEGER),
+    /** The pause after its start. */
+    upMs: Number(/up=(\d+)/.exec(text)?.[1] ?? 0) * 1000,
+    /** How long Proxmox waits for its shutdown. */
+    downS: Number(/down=(\d+)/.exec(text)?.[1] ?? 180),
+  };
+}
+
+export function memoryBytesOf({ settings }: Pick<GuestConfig, "settings">): number {
+  return Number(/\d+/.exec(settings.get("memory") ?? "")?.[0] ?? 512) * 2 ** 20;
+}
+
+/** The network cards of a VM or a container. The MAC address is in lower case. */
+export function networkCardsOf({ settings }: Pick<GuestConfig, "settings">) {
+  return [...settings]
+    .filter(([key]) => /^net\d+$/.test(key))
+    .map(([, value]) => ({
+      bridge: /(?:^|,)bridge=([^,]+)/.exec(value)?.[1],
+      mac: /[0-9a-f]{2}(?::[0-9a-f]{2}){5}/i.exec(value)?.[0].toLowerCase(),
+    }));
+}
+
+/** The MAC addresses of a guest, each with the guest's title. */
+export function macsOf(id: string, config: Pick<GuestConfig, "name" | "settings">): [string, string][] {
+  return networkCardsOf(config).flatMap(({ mac }) => (mac ? [[mac, guestTitle(id, config)]] : []));
+}
+
+/**
+ * What the volume under a key is for. A "drive" is on one of a VM's buses, "firmware" holds its EFI variables or its
+ * TPM state, a "mount" belongs to a container, and "memory" is the saved state of a snapshot or a hibernated VM.
+ */
+const VOLUME_KEYS = [
+  // Proxmox reads "cdrom" as an alias of "ide2".
+  ["drive", /^(?:(?:ide|sata|scsi|virtio)\d+|cdrom)$/],
+  ["firmware", /^(?:efidisk|tpmstate)\d+$/],
+  ["mount", /^(?:rootfs|mp\d+)$/],
+  ["unused", /^unused\d+$/],
+  ["memory", /^vmstate$/],
+] as const;
+
+type VolumeRole = (typeof VOLUME_KEYS)[number][0];
+
+/** Returns undefined for a key that names no volume. */
+export function volumeRole(key: string): VolumeRole | undefined {
+  return VOLUME_KEYS.find(([, pattern]) => pattern.test(key))?.[0];
+}
+
+/** A setting that names a volume, such as `scsi0: local-zfs:vm-101-disk-0,size=32G`. */
+export interface GuestVolume {
+  /** The setting's key. */
+  readonly slot: string;
+  readonly role: VolumeRole;
+  /** "STORAGE:NAME", or the path of a device or a directory of the node. */
+  readonly volid: string;
+  /** Undefined for a path. */
+  readonly storageId: string | undefined;
+  readonly options: ReadonlyMap<string, string>;
+  /** An ISO image, or the drive that cloud-init generates. */
+  readonly isCdrom: boolean;
+}
+
+/** The volumes that the current settings name. An empty drive names none. */
+export function volumesOf({ settings }: Pick<GuestConfig, "settings">): GuestVolume[] {
+  return [...settings].flatMap(([slot, value]) => {
+    const role = volumeRole(slot);
+    const parts = value.split(",");
+    const volid = parts.map((part) => VOLUME_PART.exec(part)?.[2]).find(Boolean);
+    if (role === undefined || volid === undefined || volid === "none") return [];
+    const options = new Map(
+      parts.map((part) => [part.split("=")[0] ?? "", part.slice(part.indexOf("=") + 1)]),
+    );
+    const isCdrom = slot === "cdrom" || options.get("media") === "cdrom";
+    return [{ slot, role, volid, storageId: /^([\w.-]+):/.exec(volid)?.[1], options, isCdrom }];
+  });
+}
+
+/** The volume is the part without a key, or has the key "file" in a VM and "volume" in a container. */
+const VOLUME_PART = /^(file=|volume=|(?=[^=]*$))(.+)$/;
+
+/** The volumes of all sections. One that snapshots name too is listed once for each of them. */
+export function allVolumesOf(config: GuestConfig): GuestVolume[] {
+  return [config.settings, ...config.sections.values()].flatMap((settings) => volumesOf({ settings }));
+}
+
+/**
+ * The volumes without which the guest cannot start. A path that is marked as shared is not among them, because Proxmox
+ * assumes that every node has it.
+ */
+export function disksOf(config: Pick<GuestConfig, "settings">): GuestVolume[] {
+  return volumesOf(config).filter(
+    ({ role, volid, options, isCdrom }) =>
+      role !== "unused" &&
+      role !== "memory" &&
+      !isCdrom &&
+      !(volid.startsWith("/") && isSet({ settings: options }, "shared")),
+  );
+}
+
+/** The ISO images in a VM's drives. */
+export function isoImagesOf(config: Pick<GuestConfig, "settings">): GuestVolume[] {
+  return volumesOf(config).filter(({ volid }) => /^[\w.-]+:iso\//.test(volid));
+}
+
+/** Replaces the id of each volume, in all sections of a configuration's text. Every other byte stays. */
+export function replaceVolumes(text: string, replace: (volid: string) => string): string {
+  return text.replace(/^([a-z]+\d*)(:[ \t]*)(.*)$/gm, (line, key: string, gap: string, value: string) => {
+    if (volumeRole(key) === undefined) return line;
+    const parts = value
+      .split(",")
+      .map((part) =>
+        part.replace(VOLUME_PART, (_, prefix: string, volid: string) => prefix + replace(volid)),
+      );
+    return `${key}${gap}${parts.join(",")}`;
+  });
+}

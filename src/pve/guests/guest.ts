@@ -1,0 +1,104 @@
+import type { Reader } from "../../host/host.ts";
+import type { Section } from "../files/section-file.ts";
+import { HA_RESOURCES, requestedState } from "../ha/resources.ts";
+import { type ClusterConfig, ownerOf } from "../nodes.ts";
+import {
+  allVolumesOf,
+  disksOf,
+  type GuestConfig,
+  guestTitle,
+  memoryBytesOf,
+  parseGuestConfig,
+  startupOf,
+} from "./config.ts";
+import { datasetOf, isShared, storageOf, zfsPoolOf } from "./storage.ts";
+
+/** A guest's configuration, together with what the cluster's other files say about it. */
+export interface GuestSetup extends GuestConfig {
+  readonly id: string;
+  /** Such as "guest 104 (photos)". */
+  readonly title: string;
+  /** The node that owns the guest. */
+  readonly home: string;
+  readonly tool: "qm" | "pct";
+  readonly memoryBytes: number;
+  /** The volumes without which it cannot start. */
+  readonly disks: readonly GuestDisk[];
+  /** The datasets of the ZFS storages on which it has any volume, including unused ones and those of snapshots. */
+  readonly pools: readonly string[];
+  /** The state that is requested from HA, or undefined if HA does not manage the guest. */
+  readonly ha: string | undefined;
+}
+
+interface GuestDisk {
+  readonly slot: string;
+  readonly volid: string;
+  readonly storage: Section | undefined;
+  readonly isShared: boolean;
+  /** Undefined if the disk is not on a node's own ZFS. */
+  readonly dataset: string | undefined;
+}
+
+/** Enough to name a guest in a command or a path. */
+export type GuestId = Pick<GuestSetup, "id" | "tool">;
+
+const FOLDERS = { qm: "qemu-server", pct: "lxc" } as const;
+
+export function configPath({ id, tool }: GuestId, node: string): string {
+  return `/etc/pve/nodes/${node}/${FOLDERS[tool]}/${id}.conf`;
+}
+
+/** The directories with the configurations of a node's VMs and containers. */
+export function configFolders(node: string): string[] {
+  return Object.values(FOLDERS).map((folder) => `/etc/pve/nodes/${node}/${folder}`);
+}
+
+/** Throws E_COPY_GUEST if there is no such guest. */
+export async function readSetup(cluster: ClusterConfig, id: string): Promise<GuestSetup> {
+  const home = ownerOf(cluster, id);
+  const paths = [configPath({ id, tool: "qm" }, home), configPath({ id, tool: "pct" }, home), HA_RESOURCES];
+  const [vm, container = "", resources = ""] = await Promise.all(
+    paths.map((path) => cluster.here.text(path)),
+  );
+  const ha = requestedState(resources, id);
+  return setupOf({ id, home, ha, tool: vm === undefined ? "pct" : "qm" }, vm ?? container, cluster.storages);
+}
+
+export function setupOf(
+  known: Pick<GuestSetup, "id" | "home" | "tool" | "ha">,
+  text: string,
+  storages: readonly Section[],
+): GuestSetup {
+  const config = parseGuestConfig(text);
+  const disks = disksOf(config).map(({ slot, volid }): GuestDisk => {
+    const storage = storageOf(storages, volid);
+    const dataset = datasetOf(storage, volid);
+    return { slot, volid, storage, isShared: storage !== undefined && isShared(storage), dataset };
+  });
+  const used = allVolumesOf(config).map(({ storageId }) => storageId);
+  const pools = storages.flatMap((storage) => (used.includes(storage.id) && zfsPoolOf(storage)) || []);
+  return {
+    ...known,
+    ...config,
+    title: guestTitle(known.id, config),
+    memoryBytes: memoryBytesOf(config),
+    disks,
+    pools: [...new Set(pools)],
+  };
+}
+
+/** The configuration files in a node's directory, VMs first. It also works on a host that is in no cluster. */
+export async function readConfigFiles(reader: Reader, node: string): Promise<(GuestId & { text: string })[]> {
+  const found = (["qm", "pct"] as const).map(async (tool) => {
+    const names = await reader.list(`/etc/pve/nodes/${node}/${FOLDERS[tool]}`);
+    const ids = names.flatMap((name) => /^(\d+)\.conf$/.exec(name)?.[1] ?? []);
+    return Promise.all(
+      ids.map(async (id) => ({ id, tool, text: (await reader.text(configPath({ id, tool }, node))) ?? "" })),
+    );
+  });
+  return (await Promise.all(found)).flat();
+}
+
+export function byBootOrder(one: GuestSetup, other: GuestSetup): number {
+  return startupOf(one).order - startupOf(other).order || Number(one.id) - Number(other.id);
+}

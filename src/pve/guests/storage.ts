@@ -1,0 +1,58 @@
+/** What an entry of /etc/pve/storage.cfg means for the volumes on it (pve-storage, `PVE/Storage/Plugin.pm`). */
+
+import { z } from "zod";
+import { reasonOf } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import { pveshGet } from "../ask.ts";
+import { isOn, listOf, type Section, setting } from "../files/section-file.ts";
+
+/** Proxmox treats these types as shared whatever the entry says. "glusterfs" exists up to Proxmox VE 8. */
+const SHARED_TYPES = "cephfs cifs drbd glusterfs iscsi iscsidirect nfs pbs rbd zfs".split(" ");
+
+/** Whether all nodes that have the storage see the same volumes on it. */
+export function isShared(storage: Section): boolean {
+  return SHARED_TYPES.includes(storage.type ?? "") || isOn(storage, "shared");
+}
+
+/** Whether the storage is configured for a node, even if it is disabled. One without a node list is for all nodes. */
+export function isConfiguredFor(storage: Section, node: string): boolean {
+  const nodes = listOf(setting(storage, "nodes"));
+  return nodes.length === 0 || nodes.includes(node);
+}
+
+/** Whether a guest on this node may use the storage. */
+export function isAvailableOn(storage: Section, node: string): boolean {
+  return !isOn(storage, "disable") && isConfiguredFor(storage, node);
+}
+
+/** Returns undefined for a path, and for a storage that is not configured. */
+export function storageOf(storages: readonly Section[], volid: string): Section | undefined {
+  return storages.find(({ id }) => id === volid.split(":")[0]);
+}
+
+/** The dataset of a storage on each node's own ZFS, which is the only kind that Proxmox replicates. */
+export function zfsPoolOf(storage: Section | undefined): string | undefined {
+  return storage?.type === "zfspool" && !isShared(storage) ? setting(storage, "pool") : undefined;
+}
+
+/** The dataset of a volume on such a storage. It has the same name on every node. */
+export function datasetOf(storage: Section | undefined, volid: string): string | undefined {
+  const pool = zfsPoolOf(storage);
+  return pool && `${pool}/${volumeName(volid)}`;
+}
+
+/** The last part of a volume's id. The id of a linked clone has its base before a slash, but its dataset does not. */
+export function volumeName(volid: string): string {
+  return volid.split(/[:/]/).at(-1) ?? "";
+}
+
+/** The ids of all volumes that a node sees on a storage, or the reason why it could not list them. */
+export async function listVolumes(
+  host: Reader,
+  node: string,
+  storageId: string,
+): Promise<ReadonlySet<string> | string> {
+  const path = `/nodes/${node}/storage/${storageId}/content`;
+  const volumes = await pveshGet(host, z.array(z.object({ volid: z.string() })), path).catch(reasonOf);
+  return typeof volumes === "string" ? volumes : new Set(volumes.map(({ volid }) => volid));
+}

@@ -1,0 +1,41 @@
+import type { Reader, Writer } from "../../host/host.ts";
+import { editPveFile } from "../files/config-files.ts";
+import { editSections, parseSections, setting } from "../files/section-file.ts";
+
+/** The guests that HA manages, each with the state that is requested for it. */
+export const HA_RESOURCES = "/etc/pve/ha/resources.cfg";
+
+/** Whether HA has any resource. It starts no program, and also works without quorum. */
+export async function usesHa(reader: Pick<Reader, "text">): Promise<boolean> {
+  return ((await reader.text(HA_RESOURCES)) ?? "").trim() !== "";
+}
+
+/** Whether the text of HA_RESOURCES has a guest other than those that are about to leave HA. */
+export function hasHaResources(text: string | undefined, leaving: ReadonlySet<string> = new Set()): boolean {
+  return parseSections(text ?? "").some(({ id }) => !leaving.has(id));
+}
+
+/** The state that the text of HA_RESOURCES requests for a guest, or undefined if HA leaves the guest alone. */
+export function requestedState(text: string, vmid: string): string | undefined {
+  const resource = parseSections(text).find(({ id }) => id === vmid);
+  const state = resource && (setting(resource, "state") ?? "started");
+  return state === "ignored" ? undefined : state;
+}
+
+/**
+ * Sets the requested state of resources by VMID, all in one write; null restores the default. With `onlyIf`, a resource
+ * in any other state is left alone, because somebody else has changed it.
+ */
+export async function setHaStates(
+  writer: Writer,
+  states: ReadonlyMap<string, string | null>,
+  onlyIf?: string,
+): Promise<void> {
+  await editPveFile(writer, { path: HA_RESOURCES, lock: "domain-ha" }, (text) =>
+    editSections(text, (resource) => {
+      const state = states.get(resource.id);
+      const isExpected = onlyIf === undefined || setting(resource, "state") === onlyIf;
+      return state !== undefined && isExpected ? { state } : {};
+    }),
+  );
+}
