@@ -1,8 +1,13 @@
 import { describe, expect, test } from "bun:test";
-import { readFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
+import { hostChanges } from "../../scripts/host-changes.ts";
+import { runOk } from "../../src/host/run.ts";
+import { FILES } from "../../src/pve/state/registry.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/pve/state/units.ts";
 import { type Features, formatNeed, type Need, needsOf } from "../../src/tailnet/policy/needs.ts";
 
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
@@ -52,16 +57,18 @@ describe("docs/ports.md", async () => {
 describe("docs/host-changes.md", async () => {
   const page = await read("docs/host-changes.md");
   const files = [...new Glob("src/**/*.{ts,sh,pl}").scanSync(projectDir)];
-  const sources = (await Promise.all(files.map(read))).join("\n");
-  const code = sources.replace(/^\s*(?:\/?\*|\/\/|#).*$/gm, "");
+  const texts = await Promise.all(files.map(read));
+  const sources = texts.filter((_, index) => !/state\/(?:registry|units)\.ts$/.test(files[index] ?? ""));
+  const code = sources.join("\n").replace(/^\s*(?:\/?\*|\/\/|#).*$/gm, "");
 
   /** Names of units, files, snapshots and interfaces, up to a placeholder or the end of the stem. */
   const NAME = /\btailmox(?:-[a-z]+)+(?:\.(?:service|timer|path|json))?/g;
   const PATH = /\/(?:etc|var|run|mnt)\/[\w./-]*tailmox(?:[\w./-]*\w)?/g;
   /** Release files, temporary files of the build and of `support`, and the testbed's default names. */
   const NOT_ON_HOSTS = ["tailmox-linux", "tailmox-page", "tailmox-support", "tailmox-test"];
-  /** The page describes these directories as a whole, and lists units by their names. */
-  const WHOLE = /^\/run\/tailmox(?:-monitor)?\/|^\/var\/lib\/tailmox\/(?:backups|guard)\/|\.service$/;
+  /** Parent directories, units, and files that are deleted at once. */
+  const UNDECLARED =
+    /^\/(?:etc|var\/lib)\/tailmox$|\.service$|^\/etc\/pve\/tailmox-(?:verify|write|quorum)$|^\/var\/tmp\/|^\/mnt\//;
 
   test("names everything that the code calls tailmox-NAME", () => {
     const names = matches(code, NAME).filter((name) => !NOT_ON_HOSTS.includes(name));
@@ -69,10 +76,29 @@ describe("docs/host-changes.md", async () => {
     expect(names.filter((name) => !page.includes(name))).toEqual([]);
   });
 
-  test("names every path of tailmox's own that the code uses", () => {
-    const paths = matches(code, PATH).filter((path) => !WHOLE.test(path));
+  test("has the tables that the registry gives (npm run docs writes them)", () => {
+    expect(page).toBe(hostChanges());
+  });
+
+  test("the registry declares every unit that the code names", () => {
+    const declared = [...PERMANENT_UNITS, ...TEMPORARY_UNITS].flatMap(({ names }) => names);
+    const units = matches(code, NAME).filter((name) => /\.(?:service|timer|path)$/.test(name));
+    expect(units).toContain("tailmox-protect.service");
+    expect(units.filter((unit) => !declared.includes(unit))).toEqual([]);
+  });
+
+  test("the registry declares every path of tailmox's own that the code uses", () => {
+    const declared = FILES.flatMap(({ names }) => names).map((name) => name.replace(/\/[A-Z]+.*|\.\*$/, ""));
+    const isDeclared = (path: string) => declared.some((name) => `${path}/`.startsWith(`${name}/`));
+    const paths = matches(code, PATH).filter((path) => !UNDECLARED.test(path));
     expect(paths).toContain("/etc/pve/tailmox-lan.json");
-    expect(paths.filter((path) => !page.includes(path))).toEqual([]);
+    expect(paths.filter((path) => !isDeclared(path))).toEqual([]);
+  });
+
+  test("every state file is defined in src/pve/state, and is in the registry", async () => {
+    const defining = files.filter((_, index) => /^\s+records: ["`]/m.test(texts[index] ?? ""));
+    expect(defining.filter((file) => !file.startsWith("src/pve/state/"))).toEqual([]);
+    expect(FILES.filter(({ state }) => state).length).toBe(code.match(/^\s+records: ["`]/gm)?.length ?? 0);
   });
 
   test("names no unit or file that the code does not have", () => {
@@ -86,6 +112,21 @@ describe("docs/host-changes.md", async () => {
     expect(stems).toContain("tailmox-house");
     expect(stems.filter((stem) => !code.includes(stem))).toEqual([]);
   });
+});
+
+test("packaging/postrm deletes exactly the files that the registry gives to apt purge", async () => {
+  const root = await mkdtemp(join(tmpdir(), "postrm-"));
+  try {
+    const paths = FILES.flatMap(({ names }) => names);
+    for (const path of paths) await Bun.write(join(root, path), "");
+    for (const action of ["remove", "purge"])
+      await runOk(["sh", join(projectDir, "packaging/postrm"), action], { env: { DPKG_ROOT: root } });
+    const exists = await Promise.all(paths.map((path) => Bun.file(join(root, path)).exists()));
+    const purged = FILES.filter(({ apt }) => apt === "purge").flatMap(({ names }) => names);
+    expect(paths.filter((_, index) => !exists[index])).toEqual(purged);
+  } finally {
+    await rm(root, { recursive: true });
+  }
 });
 
 function matches(text: string, pattern: RegExp): string[] {

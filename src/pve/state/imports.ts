@@ -1,18 +1,19 @@
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import type { PveChange } from "../files/write.ts";
-import { storageOfSecret } from "../files/pve-files.ts";
 import { parseCorosyncConf } from "../corosync/conf.ts";
+import { storageOfSecret } from "../files/pve-files.ts";
+import type { PveChange } from "../files/write.ts";
+import { writeState } from "./access.ts";
 import { AUTHORITY } from "./left-cluster.ts";
 
-const FOLDER = "/var/lib/tailmox";
-/** What was put into a cluster for this host, until it is a member or all of it was taken back. */
-export const IMPORT_RECORD = `${FOLDER}/brought-along.json`;
+const DIRECTORY = "/var/lib/tailmox";
+/** It records what was imported into a cluster from this host, until the host has joined or all of it was reverted. */
+export const IMPORT_RECORD = `${DIRECTORY}/brought-along.json`;
 
 const recordJson = z.object({
   cluster: z.string(),
-  /** The certificate of its authority, which no other cluster has; not in the records of earlier versions. */
+  /** The certificate of the cluster's authority, which identifies it. Records of earlier releases do not have it. */
   authority: z.string().optional(),
   node: z.string(),
   changes: z.array(
@@ -22,36 +23,38 @@ const recordJson = z.object({
         .transform(({ path, was, is }): PveChange => ({ path, was, is })),
     ),
   ),
-  /** Ids of storages here, and in the cluster. */
+  /** Each storage's ID on this host, and its ID in the cluster. */
   storages: z.array(z.tuple([z.string(), z.string()])),
-  /** Seconds since 1970, by the clock that names Proxmox's dumps. */
+  /** Seconds since 1970, by the clock from which Proxmox names its database dumps. */
   at: z.number(),
 });
 
-type Brought = z.output<typeof recordJson>;
+type Imported = z.output<typeof recordJson>;
 
-export interface ImportRecord extends Brought {
+export interface ImportRecord extends Imported {
   readonly file: string;
 }
 
+export const IMPORT_STATE = importState(IMPORT_RECORD);
+
 /** Throws E_STATE_FILE. */
 export async function readRecord(reader: Reader, file = IMPORT_RECORD): Promise<ImportRecord | undefined> {
-  const record = await readState(reader, broughtState(file));
+  const record = await readState(reader, importState(file));
   return record && { ...record, file };
 }
 
-/** Of the join that is under way, and of earlier ones into clusters that could not be reached since. */
+/** The records of the present join, and of earlier joins to clusters that have been unreachable since. */
 export async function readRecords(reader: Reader): Promise<ImportRecord[]> {
   const records = await Promise.all((await importStates(reader)).map(({ path }) => readRecord(reader, path)));
   return records.flatMap((record) => record ?? []);
 }
 
-export async function importStates(reader: Reader): Promise<StateFile<Brought>[]> {
-  const files = (await reader.list(FOLDER)).filter((name) => /^brought-along(-\d+)?\.json$/.test(name));
-  return files.map((name) => broughtState(`${FOLDER}/${name}`));
+export async function importStates(reader: Reader): Promise<StateFile<Imported>[]> {
+  const files = (await reader.list(DIRECTORY)).filter((name) => /^brought-along(-\d+)?\.json$/.test(name));
+  return files.map((name) => importState(`${DIRECTORY}/${name}`));
 }
 
-function broughtState(path: string): StateFile<Brought> {
+function importState(path: string): StateFile<Imported> {
   return {
     path,
     schema: recordJson,
@@ -62,56 +65,53 @@ function broughtState(path: string): StateFile<Brought> {
   };
 }
 
-export async function writeRecord(host: Host, record: Brought): Promise<void> {
+export async function writeRecord(host: Host, record: Imported): Promise<void> {
   await setAside(host);
   await host.change({ what: "record what is imported into the cluster", undo: "nothing" }, (writer) =>
-    writer.write(IMPORT_RECORD, JSON.stringify(record), 0o600),
+    writeState(writer, IMPORT_STATE, record),
   );
 }
 
-/** What an earlier join has left somewhere is no part of this one, and is not forgotten either. */
+/** Renames the record of an earlier join, so that it is neither taken for that of the next join nor lost. */
 export async function setAside(host: Host): Promise<void> {
   const old = await readRecord(host);
   if (!old) return;
   const { file, ...record } = old;
   await host.change({ what: `keep ${file} under another name`, undo: "nothing" }, async (writer) => {
-    await writer.write(besides(record), JSON.stringify(record), 0o600);
+    await writeState(writer, importState(asidePath(record)), record);
     await writer.remove(file);
   });
 }
 
-/** Where the next join leaves it. */
-function besides({ at }: Pick<Brought, "at">): string {
-  return `${FOLDER}/brought-along-${at}.json`;
+function asidePath({ at }: Pick<Imported, "at">): string {
+  return `${DIRECTORY}/brought-along-${at}.json`;
 }
 
 export async function forgetRecord(host: Host, { file }: Pick<ImportRecord, "file">): Promise<void> {
   await host.change({ what: `remove ${file}`, undo: "nothing" }, (writer) => writer.remove(file));
 }
 
-/** The first of these hosts that is in the cluster to which a record belongs. */
-export async function memberFor<Member extends Reader>(
+/** The first of these hosts that is a node of the record's cluster. */
+export async function memberFor<Node extends Reader>(
   { cluster, authority }: ImportRecord,
-  members: readonly Member[],
-): Promise<Member | undefined> {
-  for (const member of members) {
-    const conf = parseCorosyncConf(
-      (await member.text("/etc/pve/corosync.conf").catch(() => undefined)) ?? "",
-    );
+  nodes: readonly Node[],
+): Promise<Node | undefined> {
+  for (const node of nodes) {
+    const conf = parseCorosyncConf((await node.text("/etc/pve/corosync.conf").catch(() => undefined)) ?? "");
     if (conf?.clusterName !== cluster) continue;
-    if (authority === undefined || (await member.text(AUTHORITY)) === authority) return member;
+    if (authority === undefined || (await node.text(AUTHORITY)) === authority) return node;
   }
   return undefined;
 }
 
-/** What a cluster still has of this host, for somebody who cannot have it taken out from here. */
+/** Tells the user what an unreachable cluster still has of this host, and how to remove it by hand. */
 export function formatOwed(record: ImportRecord): string {
   const storages = record.storages.map(([, id]) => id);
   const secrets = [...new Set(record.changes.flat().flatMap((change) => secretsIn(change, storages)))];
   const change = secrets.length === 0 ? "" : ` Change the secrets that they contain: ${secrets.join(", ")}.`;
   return (
     `"${record.cluster}" still has settings from an interrupted join of this host, and is unreachable from here.${change} ` +
-    `To clean up, run tailmox remove ${record.node} on one of its nodes, then delete the record on this host: rm ${besides(record)}`
+    `To clean up, run tailmox remove ${record.node} on one of its nodes, then delete the record on this host: rm ${asidePath(record)}`
   );
 }
 

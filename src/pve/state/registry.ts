@@ -1,0 +1,291 @@
+/**
+ * The registry declares every file and unit that tailmox leaves on a host, and what removes it. `leave`, `undo`,
+ * `support` and the tables of docs/host-changes.md are derived from it. test/static/reference-pages.test.ts fails if the
+ * code names a path or a unit that is missing here, or if packaging/postrm disagrees.
+ */
+
+import type { StateFile } from "../../host/state-file.ts";
+import { BANDWIDTH_STATE } from "./bandwidth.ts";
+import { CREATED_STATE } from "./created.ts";
+import { FAILOVERS_STATE } from "./failovers.ts";
+import { HOLDS_STATE } from "./holds.ts";
+import { IMPORT_STATE } from "./imports.ts";
+import { QUEUE_STATE } from "./initial-syncs.ts";
+import { ARMED_STATE, REPORT_STATE } from "./join-guard.ts";
+import { LAN_STATE } from "./lan-move.ts";
+import { LEAVE_STATE } from "./leave.ts";
+import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
+import { migrationState } from "./migration.ts";
+import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
+import { TUNE_STATE } from "./tune.ts";
+import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
+
+/** Files or units that are created and removed together. */
+export interface Installed {
+  /**
+   * Absolute paths or unit names. A word in capitals is a placeholder, and a directory includes its contents. Paths below
+   * /etc/pve are cluster-wide, and all others belong to one node.
+   */
+  readonly names: readonly string[];
+  /** This and the next two fields are Markdown for the manual. */
+  readonly purpose: string;
+  readonly createdBy: string;
+  /** What removes it, apart from `leave`, `undo` and apt. */
+  readonly removedBy?: string;
+  /** "delete" makes the command delete it. "step" means that a dedicated step of the command removes it. */
+  readonly leave?: "delete" | "step";
+  /** As for `leave`. It deletes cluster-wide files only on a host that is in no cluster. */
+  readonly undo?: "delete" | "step";
+  /** Whether `apt remove` or only `apt purge` deletes it. */
+  readonly apt?: "remove" | "purge";
+  /** The state file among these paths, with its schema. It has the version STATE_VERSION. */
+  readonly state?: StateFile<unknown>;
+  /** Why recorded data in these files cannot carry a version. */
+  readonly unversioned?: string;
+  /** `tailmox support` includes the state file, or else the first path. It must contain no secrets and no settings of users. */
+  readonly isShareable?: true;
+}
+
+const READ_BY_SCRIPT =
+  "An installed script, which may be of an earlier release, takes every line for an entry.";
+
+export const FILES: readonly Installed[] = [
+  {
+    names: ["/etc/pve/tailmox-lan.json"],
+    purpose: "The nodes' LAN addresses, and the state of a move to or from the tailnet",
+    createdBy: "`up`, on a LAN cluster",
+    removedBy: "`up --to-lan`",
+    leave: "delete",
+    undo: "delete",
+    state: LAN_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-tune.json"],
+    purpose: "The timeouts before the last change, and its confirmation",
+    createdBy: "`tune`",
+    leave: "delete",
+    undo: "delete",
+    state: TUNE_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-bandwidth.json"],
+    purpose: "Each node's link rates, and the previous migration setting",
+    createdBy: "`bandwidth measure`, `bandwidth apply`",
+    leave: "delete",
+    undo: "delete",
+    state: BANDWIDTH_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-spare-hosts"],
+    purpose: "The nodes that may be offline",
+    createdBy: "`away`",
+    removedBy: "`back`, for the last such node",
+    leave: "delete",
+    undo: "delete",
+    state: PLANNED_ABSENCE_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-takeovers.json"],
+    purpose: "Unfinished failovers, saved data, and the results of test failovers",
+    createdBy: "`failover` and its services",
+    removedBy: "tailmox, once it lists nothing",
+    leave: "delete",
+    state: FAILOVERS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-moves/VMID.json"],
+    purpose: "A note that the guest should be running after its migration",
+    createdBy: "`migrate`",
+    removedBy: "`migrate`, when the guest runs",
+    leave: "delete",
+    state: migrationState("VMID"),
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-upgrade.json"],
+    purpose: "The node that is being updated, and its guests",
+    createdBy: "`upgrade`",
+    removedBy: "`upgrade`, when it has finished",
+    leave: "delete",
+    state: UPGRADE_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-ha-disarmed"],
+    purpose: "A note that tailmox disarmed HA",
+    createdBy: "Commands that change corosync",
+    removedBy: "tailmox, when HA is armed again",
+    leave: "delete",
+    unversioned: "Only its presence is read.",
+    isShareable: true,
+  },
+  {
+    names: ["/var/log/tailmox.log"],
+    purpose:
+      "The log of commands. It is rotated at 5 MB, and three older files are kept. Purging the package keeps it.",
+    createdBy: "Commands that change something",
+  },
+  {
+    names: ["/etc/tailmox/house", "/var/lib/tailmox/house.sh"],
+    purpose: "The addresses and the script of the LAN fallback",
+    createdBy: "`up`",
+    removedBy: "`up --to-lan`",
+    undo: "step",
+    unversioned: READ_BY_SCRIPT,
+  },
+  {
+    names: ["/etc/tailmox/monitor-webhooks", "/etc/tailmox/monitor-heartbeat"],
+    purpose: "The alert URLs, readable only by root",
+    createdBy: "`monitor on`",
+    removedBy: "`monitor off --purge`",
+    undo: "step",
+    apt: "purge",
+    unversioned: "The monitor takes every line for a URL.",
+  },
+  {
+    names: ["/var/lib/tailmox-monitor", "/var/lib/private/tailmox-monitor"],
+    purpose: "The monitor's history. The first path is a link to the second.",
+    createdBy: "`monitor on`",
+    removedBy: "`monitor off --purge`",
+    undo: "step",
+    apt: "purge",
+  },
+  {
+    names: ["/var/lib/tailmox/monitor-reader.sh"],
+    purpose: "The script that collects the status",
+    createdBy: "`monitor on`",
+    removedBy: "`monitor off`",
+    leave: "step",
+    undo: "step",
+    apt: "remove",
+  },
+  {
+    names: ["/var/lib/tailmox/protect.sh", "/var/lib/tailmox/replicated"],
+    purpose: "The script that takes ZFS holds, and its list of pools and guests",
+    createdBy: "With `tailmox-protect.service`",
+    undo: "step",
+    apt: "remove",
+    unversioned: READ_BY_SCRIPT,
+  },
+  {
+    names: ["/var/lib/tailmox/bandwidth.sh"],
+    purpose: "The traffic shaping script",
+    createdBy: "`bandwidth apply`",
+    removedBy: "`bandwidth undo`",
+    undo: "step",
+  },
+  {
+    names: ["/var/lib/tailmox/web"],
+    purpose: "Tailscale's certificate and its private key",
+    createdBy: "`up --web cert`",
+    undo: "step",
+  },
+  {
+    names: ["/var/lib/tailmox/tune/ID"],
+    purpose: "The old and new `corosync.conf`, and the rollback script",
+    createdBy: "`tune`",
+  },
+  {
+    names: ["/var/lib/tailmox/guard", "/var/lib/pve-cluster/config.db.tailmox"],
+    purpose: "Copies of the binary and the database for rolling back a join",
+    createdBy: "`up`",
+    removedBy: "The end of the join",
+    state: ARMED_STATE,
+  },
+  {
+    names: ["/var/lib/tailmox/guard-report.json"],
+    purpose: "The result of an automatic rollback",
+    createdBy: "`tailmox-guard.service`",
+    removedBy: "The next `up`",
+    state: REPORT_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/brought-along.json", "/var/lib/tailmox/brought-along-TIME.json"],
+    purpose: "What an unfinished join has imported into a cluster",
+    createdBy: "`up`",
+    removedBy: "The end or the rollback of the join",
+    state: IMPORT_STATE,
+  },
+  {
+    names: ["/var/lib/tailmox/created.json"],
+    purpose: "A note that tailmox created the cluster",
+    createdBy: "`up`",
+    leave: "delete",
+    state: CREATED_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/leaving.json"],
+    purpose: "The state of an unfinished `leave`",
+    createdBy: "`leave`",
+    leave: "step",
+    state: LEAVE_STATE,
+  },
+  {
+    names: ["/var/lib/tailmox/left-cluster.json"],
+    purpose: "The former cluster's settings, for a later rejoin",
+    createdBy: "`leave`",
+    state: LEFT_CLUSTER_STATE,
+  },
+  {
+    names: ["/var/lib/tailmox/copies.json"],
+    purpose: "The queue of initial syncs",
+    createdBy: "`replicate`, `migrate`",
+    removedBy: "tailmox, when the queue is empty",
+    state: QUEUE_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/kernel-trial.json"],
+    purpose: "The kernel pins that tailmox has set",
+    createdBy: "`upgrade`",
+    removedBy: "`upgrade`, with the pins",
+    state: TRIAL_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/yields-to"],
+    purpose: "The state of an unfinished split brain recovery",
+    createdBy: "`recover --keep`",
+    removedBy: "`recover`, when it has finished",
+    unversioned: "Earlier releases take its whole text for a node and a directory.",
+    isShareable: true,
+  },
+  {
+    names: [
+      "/run/tailmox",
+      "/run/tailmox-monitor",
+      "/run/tailmox-bandwidth.*",
+      "/run/tailmox-newest-conf",
+      "/run/lock/tailmox-keys",
+    ],
+    purpose: "Locks, sockets and runtime state",
+    createdBy: "Commands and services",
+    removedBy: "A reboot",
+    state: HOLDS_STATE,
+    unversioned:
+      "Except for holds.json, these are read by scripts, or only describe a run for tailmox attach.",
+    isShareable: true,
+  },
+  {
+    names: [
+      "/etc/systemd/system/corosync.service.d/tailmox.conf",
+      "/etc/systemd/system/corosync.service.d/tailmox-newest-conf",
+    ],
+    purpose: "[The corosync drop-in](#the-corosync-drop-in) and its script",
+    createdBy: "`up`",
+    removedBy: "`up --to-lan`",
+    undo: "step",
+  },
+  {
+    names: ["/var/lib/tailmox/backups"],
+    purpose: "[Configuration backups](#configuration-backups)",
+    createdBy: "Commands that replace configuration",
+  },
+];

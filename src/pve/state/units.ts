@@ -1,0 +1,135 @@
+import type { Installed } from "./registry.ts";
+
+/** The part of the registry with the units that stay in /etc/systemd/system. */
+export const PERMANENT_UNITS: readonly Installed[] = [
+  {
+    names: ["tailmox-protect.service"],
+    purpose:
+      "Puts ZFS holds on replicated volumes at boot, after a loss of quorum and after a failover. It starts before sshd.",
+    createdBy: "`up`, `replicate`, `failover` and `doctor --fix`, on nodes with ZFS",
+    undo: "step",
+    apt: "remove",
+  },
+  {
+    names: ["tailmox-compare.service"],
+    purpose:
+      "Compares held volumes with each guest's current node and releases the holds. It runs only while there are holds, and it stops a guest that also runs on its current node.",
+    createdBy: "The same commands",
+    undo: "step",
+    apt: "remove",
+  },
+  {
+    names: ["tailmox-house.service"],
+    purpose:
+      "Provides the [LAN fallback](how-it-works.md#when-a-site-loses-its-internet-connection) by temporarily adding the LAN as link 1 to the local `corosync.conf`.",
+    createdBy: "`up`, on nodes behind the same router",
+    removedBy: "`up --to-lan`",
+    undo: "step",
+  },
+  {
+    names: ["tailmox-bandwidth.service", "tailmox-bandwidth.path"],
+    purpose: "Apply traffic shaping whenever tailscaled starts or `corosync.conf` changes.",
+    createdBy: "`bandwidth apply`, on all nodes",
+    removedBy: "`bandwidth undo`",
+    undo: "step",
+  },
+  {
+    names: ["tailmox-monitor.service"],
+    purpose: "Serves the dashboard and sends alerts, as an unprivileged user.",
+    createdBy: "`monitor on`",
+    removedBy: "`monitor off`",
+    leave: "step",
+    undo: "step",
+    apt: "remove",
+  },
+  {
+    names: ["tailmox-monitor-reader.service"],
+    purpose: "Collects the node's status for the monitor, as root.",
+    createdBy: "`monitor on`",
+    removedBy: "`monitor off`",
+    leave: "step",
+    undo: "step",
+    apt: "remove",
+  },
+  {
+    names: ["tailmox-certificate.timer", "tailmox-certificate.service", "tailmox-certificate-set.service"],
+    purpose: "Renew the web interface's certificate and restart pveproxy with it.",
+    createdBy: "`up --web cert`",
+    undo: "step",
+  },
+];
+
+/** The part of the registry with the units that exist only while an operation is unfinished. The first five survive a reboot. */
+export const TEMPORARY_UNITS: readonly Installed[] = [
+  {
+    names: ["tailmox-guard.service", "tailmox-guard.timer", "tailmox-guard-boot.timer"],
+    purpose: "Roll back a join that does not succeed.",
+    createdBy: "`up`",
+  },
+  {
+    names: ["tailmox-tune.service"],
+    purpose: "Restores the old corosync timeouts unless the new ones are confirmed.",
+    createdBy: "`tune`, or a join that changes the timeouts",
+  },
+  {
+    names: ["tailmox-arm-ha.service"],
+    purpose: "Arms HA again after 10 minutes if tailmox disarmed it and was interrupted.",
+    createdBy: "Commands that change corosync while HA is in use",
+  },
+  { names: ["tailmox-copy.service"], purpose: "Sends initial syncs.", createdBy: "`replicate`, `migrate`" },
+  {
+    names: ["tailmox-takeover.service"],
+    purpose: "Waits for a failed node and saves its unreplicated changes.",
+    createdBy: "`failover`, `tailmox-compare.service`",
+  },
+  {
+    names: ["tailmox-apply-PID.scope"],
+    purpose: "Keeps a command running when its terminal closes.",
+    createdBy: "Commands that change a host",
+  },
+  {
+    names: ["tailmox-create-PID.service", "tailmox-join-PID.service"],
+    purpose: "Run `pvecm create` and `pvecm add`.",
+    createdBy: "`up`",
+  },
+  {
+    names: ["tailmox-join-lock.service"],
+    purpose: "Lets only one join or similar change run at a time.",
+    createdBy: "`up` and other commands that change the cluster",
+  },
+  {
+    names: ["tailmox-admit-ID.timer"],
+    purpose: "Revokes the temporary SSH key of a joining host.",
+    createdBy: "`admit`, `up`",
+  },
+  {
+    names: ["tailmox-pmxcfs.service"],
+    purpose: "Runs `/etc/pve` in local mode while a cluster of one node is dissolved.",
+    createdBy: "`up`",
+  },
+  {
+    names: ["tailmox-take-over.service"],
+    purpose: "Replaces the configuration on the discarded side of a split brain.",
+    createdBy: "`recover --keep`",
+  },
+  {
+    names: ["tailmox-bandwidth-guard.timer"],
+    purpose: "Removes new traffic shaping after 90 s unless it is confirmed.",
+    createdBy: "`bandwidth apply`",
+  },
+  {
+    names: ["tailmox-restart-VMID.service"],
+    purpose: "Starts a guest again that powers off within 6 hours after its migration was given up.",
+    createdBy: "`migrate`",
+  },
+  {
+    names: ["tailmox-upgrade.service", "tailmox-reboot.timer"],
+    purpose: "Run apt, and reboot the node.",
+    createdBy: "`upgrade`",
+  },
+  {
+    names: ["tailmox-qm-VMID-COMMAND-PID.service"],
+    purpose: "Runs a long `qm` command.",
+    createdBy: "`testbed`",
+  },
+];
