@@ -5,9 +5,9 @@ import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
 import { formatGuard } from "../pve/state/join-guard.ts";
+import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "../pve/votes.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
-import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "./checks/votes.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 

@@ -7,7 +7,7 @@ import type { Ha } from "./ha/ha.ts";
 import { openHa } from "./ha/ha.ts";
 import { type Inspection, type InspectOptions, inspectCluster } from "./inspect.ts";
 import { type LockOptions, withLock } from "./lock.ts";
-import { noCluster, readMembership } from "./membership.ts";
+import { isOnline, noCluster, readMembership } from "./membership.ts";
 import type { Nodes } from "./nodes.ts";
 import { openNodes } from "./nodes.ts";
 import type { Replication } from "./replication/replication.ts";
@@ -22,6 +22,8 @@ export interface Cluster extends Nodes {
   membership(): Promise<Membership>;
   /** Like `membership`, but throws E_NO_CLUSTER on a standalone host. */
   status(): Promise<ClusterStatus>;
+  /** Whether this node is in contact with another one. It only reads a file, so it is cheap enough to poll. */
+  isOnline(node: string): Promise<boolean>;
   /**
    * The thorough view: what every node reports about itself. It costs one round trip per node, and works while /etc/pve
    * hangs. Returns undefined on a standalone host.
@@ -50,6 +52,7 @@ export function openCluster(here: Host): Cluster {
       if (membership.kind === "member") return membership.cluster;
       throw noCluster(await nodes.ownName());
     },
+    isOnline: (node) => isOnline(here, node),
     inspect: (options) => inspectCluster(here, options),
     withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),
     corosync: openCorosyncConfig(here),

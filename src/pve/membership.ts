@@ -218,6 +218,11 @@ function pveDown(host: string): UserError {
   });
 }
 
+/** Whether pmxcfs on this node lists the other node as online. It starts no program. */
+export async function isOnline(reader: Reader, node: string): Promise<boolean> {
+  return parseMembers((await reader.text("/etc/pve/.members")) ?? "")?.nodes.get(node)?.online === true;
+}
+
 /** `/etc/pve/.members`: what this node's pmxcfs knows of the others. */
 interface Members {
   readonly nodeName: string;

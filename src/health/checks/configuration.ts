@@ -5,6 +5,7 @@ import { parseSettingsFile, type TotemSettings } from "../../links/forecast/time
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { describeGivenUp } from "../../pve/pmxcfs.ts";
 import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import { configVersionOf, newestConf } from "../../pve/votes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 import { removed } from "./names.ts";
 
@@ -114,8 +115,8 @@ function oldConf(facts: ClusterFacts): Finding[] {
         level: isInRing(member, facts) ? "danger" : "broken",
         members: [member.name],
         what:
-          `${member.name} has an outdated corosync.conf: version ${versionOf(member.conf)}, ` +
-          `while the other nodes have ${versionOf(newest)}`,
+          `${member.name} has an outdated corosync.conf: version ${configVersionOf(member.conf)}, ` +
+          `while the other nodes have ${configVersionOf(newest)}`,
         why: "Its corosync exits as soon as it contacts the other nodes. With unlucky timing, that freezes /etc/pve on all nodes.",
         fix: "tailmox doctor --fix",
         ...(repair && { repair }),
@@ -127,13 +128,13 @@ function oldConf(facts: ClusterFacts): Finding[] {
 function otherConf(facts: ClusterFacts): Finding[] {
   const newest = newestConf(facts);
   const [running, ...differing] = new Set(facts.members.map(({ conf }) => conf));
-  if (newest !== undefined && differing.length === 0 && versionOf(running) > versionOf(newest)) {
+  if (newest !== undefined && differing.length === 0 && configVersionOf(running) > configVersionOf(newest)) {
     return [
       {
         id: "other-conf",
         level: "danger",
         members: facts.members.map(({ name }) => name),
-        what: `all nodes have version ${versionOf(running)} of corosync.conf, but /etc/pve has ${versionOf(newest)}`,
+        what: `all nodes have version ${configVersionOf(running)} of corosync.conf, but /etc/pve has ${configVersionOf(newest)}`,
         why: "A power failure right after a change can cause this. The next join or removal would start from the old file.",
         fix: `on one node: cp ${CONF} /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`,
       },
@@ -194,18 +195,6 @@ function otherKey(facts: ClusterFacts): Finding[] {
     });
 }
 
-/** What the quorate members have; without a quorum the highest version that is known. */
-export function newestConf({ members }: ClusterFacts): string | undefined {
-  const quorate = members.filter(({ quorum }) => quorum?.quorate);
-  const judges = quorate.length > 0 ? quorate : members;
-  // Theirs in /etc/pve is the master. It is the same for all, where it can be read.
-  const texts = judges.flatMap(({ masterConf, conf }) => masterConf ?? conf ?? []);
-  return texts.reduce<string | undefined>(
-    (best, text) => (best === undefined || versionOf(text) > versionOf(best) ? text : best),
-    undefined,
-  );
-}
-
 /** The timers that the cluster's file asks for; undefined where it has links or keys that tailmox does not know. */
 export function settingsOf(members: ClusterFacts["members"]): TotemSettings | undefined {
   const conf = members.map(({ masterConf }) => masterConf).find((text) => text !== undefined);
@@ -218,11 +207,7 @@ export function settingsOf(members: ClusterFacts["members"]): TotemSettings | un
 }
 
 function isOlder({ conf }: NodeFacts, facts: ClusterFacts): boolean {
-  return conf !== undefined && versionOf(conf) < versionOf(newestConf(facts));
-}
-
-function versionOf(text: string | undefined): number {
-  return parseCorosyncConf(text ?? "")?.configVersion ?? 0;
+  return conf !== undefined && configVersionOf(conf) < configVersionOf(newestConf(facts));
 }
 
 /** Others hear it. */

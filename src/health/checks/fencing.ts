@@ -1,7 +1,7 @@
 import { FENCING_REASON, fencingDanger, fencingFix } from "../../pve/ha/fencing.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
+import { plannedOffline, qdeviceHost, votesOf } from "../../pve/votes.ts";
 import type { Finding } from "../finding.ts";
-import { plannedOffline, qdeviceHost, votesOf } from "./votes.ts";
 
 /** HA is in use, and the cluster has no vote to spare. While a node has failed, that failure is the finding instead. */
 export function haWithoutSpareVote(facts: ClusterFacts): Finding[] {

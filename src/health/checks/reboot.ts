@@ -2,9 +2,9 @@ import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { neededGuests } from "../../pve/guests/boot-needs.ts";
 import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import { votesOf } from "../../pve/votes.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
-import { votesOf } from "./votes.ts";
 
 /** Whether each node would come back from a reboot, and whether `tailmox upgrade` has left one half way. */
 export const rebootChecks: readonly Check[] = [unfinishedUpgrade, routerGuests, controlServer];

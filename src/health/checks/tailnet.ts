@@ -1,10 +1,10 @@
 import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
 import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import { votesOf } from "../../pve/votes.ts";
 import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
-import { votesOf } from "./votes.ts";
 
 /** Tailscale on the members, as far as it carries the cluster. */
 export const tailnetChecks: readonly Check[] = [

@@ -1,11 +1,19 @@
-import { UserError } from "../../errors.ts";
-import { parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
-import type { PvecmStatus } from "../../pve/membership.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
-import { type Spare, spareOf, spareSentence } from "../../pve/quorum.ts";
+import { spareSentence } from "../../pve/quorum.ts";
+import {
+  assertNotShutOut,
+  describeShutOut,
+  newestConf,
+  plannedOffline,
+  qdeviceHost,
+  spareVotes,
+  votesOf,
+  whoMayFail,
+} from "../../pve/votes.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
-import { corosyncRepair, newestConf } from "./configuration.ts";
+import { corosyncRepair } from "./configuration.ts";
 
 /** Who is there, and whether that is a majority. */
 export const voteChecks: readonly Check[] = [
@@ -125,39 +133,12 @@ const SERVICES = {
   pvescheduler: "No scheduled backups or replication runs start on that node.",
 };
 
-/**
- * This host hears no member, and those that run do not let its root in: as after `tailmox remove`. Only its own look tells
- * so, and only the others know for certain: they do the same while none of them has its /etc/pve.
- */
-function shutOut({ members }: ClusterFacts): Finding[] {
-  const own = members.find(({ here }) => here);
-  const others = members.filter(({ here }) => !here);
-  const closed = others.filter(({ silent }) => silent === "shut out").map(({ name }) => name);
-  const [first] = closed;
-  const hearsOthers = others.some(({ id, silent }) => !silent || own?.quorum?.presentIds.includes(id));
-  if (!own || hearsOthers || first === undefined) return [];
-  return [
-    {
-      id: "shut-out",
-      level: "broken",
-      members: [own.name],
-      what:
-        `${own.name} was probably removed from the cluster: it sees no other node, ` +
-        `and ${closed.join(" and ")} ${closed.length === 1 ? "rejects" : "reject"} its root SSH key`,
-      why: `Its guests may now be running on another node. If ${own.name} is given quorum, they can run on two nodes at once.`,
-      fix:
-        `on ${first}: tailmox doctor. If it confirms that ${own.name} was removed, run on ${own.name}: ` +
-        "tailmox leave --accept-risk no-contact",
-    },
-  ];
-}
-
-/** Throws E_NODE_ALIVE on a host that the others seem to have removed: it must not go on alone. */
-export function assertNotShutOut(facts: ClusterFacts): void {
-  const [finding] = shutOut(facts);
-  if (!finding) return;
-  const likely = "it was removed while it was offline, and its guests may now be running on other nodes";
-  throw new UserError("E_NODE_ALIVE", finding.what, { likely, fix: finding.fix });
+function shutOut(facts: ClusterFacts): Finding[] {
+  const found = describeShutOut(facts);
+  if (!found) return [];
+  const { name, what, fix } = found;
+  const why = `Its guests may now be running on another node. If ${name} is given quorum, they can run on two nodes at once.`;
+  return [{ id: "shut-out", level: "broken", members: [name], what, why, fix }];
 }
 
 function away(facts: ClusterFacts): Finding[] {
@@ -175,17 +156,6 @@ function away(facts: ClusterFacts): Finding[] {
       why: votes.quorate ? `The remaining nodes have quorum. ${others}` : "Its vote is missing.",
       ...awayWords(member, votes.quorate),
     }));
-}
-
-/** Members that are off, and may be (`tailmox away`); nobody where the others have no quorum without them. */
-export function plannedOffline(facts: ClusterFacts): NodeFacts[] {
-  const votes = votesOf(facts);
-  if (!votes?.quorate) return [];
-  const isThere = ({ id }: NodeFacts) => votes.presentIds.includes(id);
-  const spare = new Set(facts.members.filter(isThere).flatMap(({ spareHosts }) => spareHosts));
-  // As for joins (src/pve/membership.ts): a host whose sshd answers is not off.
-  const isOff = ({ silent }: NodeFacts) => silent !== undefined && silent !== "shut out";
-  return facts.members.filter((member) => !isThere(member) && isOff(member) && spare.has(member.address));
 }
 
 /** Behind the votes; "" where nobody is. */
@@ -287,70 +257,4 @@ function thirdVote(facts: ClusterFacts): Finding[] {
   ];
 }
 
-/** Whose corosync-qnetd has a vote; undefined where there is none. */
-export function qdeviceHost(facts: ClusterFacts): string | undefined {
-  return qdeviceAddress(newestConf(facts) ?? "");
-}
-
-/**
- * The votes as the part of the cluster that may write counts them, by the newest ring: some members notice a change
- * later than others. Undefined where no corosync answered.
- */
-export function votesOf(facts: ClusterFacts): PvecmStatus | undefined {
-  const known = facts.members.flatMap(({ quorum }) => quorum ?? []);
-  const [newest] = known.sort(
-    (a, b) =>
-      Number(b.quorate) - Number(a.quorate) || ringNumber(b) - ringNumber(a) || b.totalVotes - a.totalVotes,
-  );
-  // A third vote may not arrive on each of them: then there are no more to spare than that one has.
-  const fewest = known.findLast(
-    ({ ringId, quorate }) => ringId === newest?.ringId && quorate === newest.quorate,
-  );
-  return fewest && withoutUnheard(fewest, facts);
-}
-
-/**
- * corosync counts a host that is off until its token and its patience are over: 22 s with the timers of `tailmox up`
- * (docs/facts/corosync.md#outages). Its links know it after 8.
- */
-function withoutUnheard(votes: PvecmStatus, { members }: ClusterFacts): PvecmStatus {
-  const present = members.filter(({ id }) => votes.presentIds.includes(id));
-  const gone = present.filter(({ id, silent }) => {
-    const others = present.filter((other) => other.id !== id);
-    const isUnheard = others.every(
-      ({ links }) => links?.get(id)?.connected === false && !links.get(id)?.hasSecond,
-    );
-    return silent !== undefined && others.length > 0 && isUnheard;
-  });
-  if (gone.length === 0) return votes;
-  const totalVotes = gone.reduce((sum, { id }) => sum - (votes.votes.get(id) ?? 1), votes.totalVotes);
-  return {
-    ...votes,
-    totalVotes,
-    quorate: votes.quorate && totalVotes >= votes.neededVotes,
-    presentIds: votes.presentIds.filter((id) => !gone.some((member) => member.id === id)),
-  };
-}
-
-/** It only grows; the ring's id has it behind the lowest node id, in hex (docs/facts/corosync.md#ring-and-node-ids). */
-function ringNumber({ ringId }: PvecmStatus): number {
-  return Number.parseInt(ringId.split(".")[1] ?? "0", 16);
-}
-
-/** How many votes can go before nothing can be changed; below 0: how many are missing. */
-export function spareVotes({ quorate, totalVotes, neededVotes }: PvecmStatus): number {
-  const spare = totalVotes - neededVotes;
-  // Other rules than the count may have a say: a tie that is broken, or members that all have to come first.
-  return quorate ? Math.max(0, spare) : Math.min(-1, spare);
-}
-
-/** Which hosts can. */
-export function whoMayFail(facts: ClusterFacts, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
-  const names = new Map(facts.members.map(({ id, name }) => [id, name]));
-  const third = qdeviceHost(facts) ?? "the QDevice";
-  const present = [...presentIds, ...(votes.get(0) ? [0] : [])];
-  return spareOf(
-    present.map((id) => ({ name: names.get(id) ?? third, votes: votes.get(id) ?? 1 })),
-    neededVotes,
-  );
-}
+export { assertNotShutOut, plannedOffline, spareVotes, votesOf, whoMayFail };

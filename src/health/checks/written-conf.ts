@@ -1,8 +1,8 @@
 import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import { majorityOf } from "../../pve/quorum.ts";
+import { newestConf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
-import { newestConf } from "./configuration.ts";
 
 /** What people write into corosync.conf by hand, and what corosync makes of it. */
 export const writtenConfChecks: readonly Check[] = [sameIds, tieKeys, strayKeys];
