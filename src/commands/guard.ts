@@ -5,7 +5,7 @@ import { UserError } from "../errors.ts";
 import { openGate, openHost } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
 import { noJournal, openJournal } from "../host/log.ts";
-import { runGuard } from "../membership/rollback/join-guard.ts";
+import { runGuard } from "../membership/rollback/service.ts";
 import { notAsBefore } from "../pve/state/join-guard.ts";
 
 /**

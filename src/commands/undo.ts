@@ -39,11 +39,11 @@ Examples:
 
 function closing({ node, outcome, uninstall }: UndoResult, tailscale: boolean): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
-  const words =
+  const summary =
     outcome === "undone"
       ? `tailmox's changes to ${node} have been reverted.`
       : `Nothing to do: ${node} has no changes to revert.`;
-  const kept = tailscale ? [] : ["To remove Tailscale as well, run: tailmox undo --tailscale"];
+  const hint = tailscale ? [] : ["To remove Tailscale as well, run: tailmox undo --tailscale"];
   const last = uninstall === null ? [] : [`To remove tailmox itself, run: ${uninstall}`];
-  return ["", words, "Configuration backups are kept in /var/lib/tailmox/backups.", ...kept, ...last];
+  return ["", summary, "Configuration backups are kept in /var/lib/tailmox/backups.", ...hint, ...last];
 }

@@ -154,11 +154,11 @@ Examples:
     assertRoot();
     const text = flags.passwordFile === undefined ? "" : await readSecretFile(flags.passwordFile);
     const passwords = parsePasswords(text, flags.join);
-    return changeHere("tailmox up", flags, async (place) => {
-      const { host, screen: progress, gate, journal, ask } = place;
+    return changeHere("tailmox up", flags, async (context) => {
+      const { host, screen: progress, gate, journal, ask } = context;
       const here = await ownHost(gate, journal);
       const ui = { progress, gate, journal, ask };
-      if (flags.toLan) return toLanEnd(await moveBackToLan(here, flags, ui));
+      if (flags.toLan) return toLanResult(await moveBackToLan(here, flags, ui));
       const options = {
         ...flags,
         version: VERSION,
@@ -172,22 +172,22 @@ Examples:
         joinTimeoutMs: flags.joinTimeout,
       };
       const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
-      const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: typedAgain(flags) }, ui));
+      const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, ui));
       if (moved && !moved.isDone) return plannedMove(moved.own);
-      const fits = (member: Reader, mesh: Mesh) => fitTimers(place, member, mesh);
+      const fits = (member: Reader, mesh: Mesh) => fitTimers(context, member, mesh);
       const { mesh, ...end } = await up(host, options, { progress, ask, journal, fitTimers: fits });
       const result: UpResult = moved ? { ...end, outcome: "changed", changed: true } : end;
-      const cluster = ringOf(result);
-      const timers = cluster && (await lookAtTimers(place, { mesh, node: result.node, cluster }));
-      const line =
-        cluster && result.outcome === "joined" ? await thinLine(place, { node: result.node, cluster }) : [];
+      const cluster = tunableCluster(result);
+      const timers = cluster && (await lookAtTimers(context, { mesh, node: result.node, cluster }));
+      const bandwidth =
+        cluster && result.outcome === "joined" ? await thinLine(context, { node: result.node, cluster }) : [];
       return {
         outcome: result.outcome,
         result: {
           ...result,
           ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }),
         },
-        lines: closing(result, [...(timers?.lines ?? []), ...line], journal, Boolean(moved)),
+        lines: closing(result, [...(timers?.lines ?? []), ...bandwidth], journal, Boolean(moved)),
       };
     });
   },
@@ -199,14 +199,14 @@ function plannedMove({ node, facts }: LocalFacts): Done {
   return { outcome: result.outcome, result, lines: ["", "Dry run: nothing was changed."] };
 }
 
-function toLanEnd(result: ToLanResult): Done {
-  const words = {
+function toLanResult(result: ToLanResult): Done {
+  const messages = {
     changed:
       "The cluster runs on its LAN again. To revert the remaining changes, run on each node: tailmox undo",
     "nothing to do": "Nothing to do: the cluster already runs on its LAN.",
     "dry run": "Dry run: nothing was changed.",
   };
-  return { outcome: result.outcome, result, lines: ["", ...wrap(words[result.outcome], "", "")] };
+  return { outcome: result.outcome, result, lines: ["", ...wrap(messages[result.outcome], "", "")] };
 }
 
 /** Runs `up HOST...` from this machine, which need not be a Proxmox host. Each host keeps its own log. */
@@ -236,7 +236,7 @@ async function upOnAll(
     targets,
     authKey,
     version: VERSION,
-    flags: typedAgain(flags),
+    flags: formatFlags(flags),
     upMs: loginTimeout + wait + joinTimeout + 5 * 60_000,
   };
   return changeHere(
@@ -244,7 +244,7 @@ async function upOnAll(
     { ...flags, logFile },
     async ({ host, screen, journal, ask }) => {
       const ui = { progress: screen, together: screen.together, journal, ask };
-      return seatEnd(await upFromController(host, connections, options, ui), flags.dryRun);
+      return controllerResult(await upFromController(host, connections, options, ui), flags.dryRun);
     },
     { isTailnetOnly: true },
   );
@@ -257,7 +257,7 @@ const NOT_PASSED: readonly string[] = [
 ];
 
 /** Turns parsed flags back into arguments for `tailmox up` on another host. */
-export function typedAgain(flags: Partial<Given<typeof upFlags>>): string[] {
+export function formatFlags(flags: Partial<Given<typeof upFlags>>): string[] {
   return Object.entries(flags).flatMap(([name, value]) => {
     const [word = ""] = upFlags[name as keyof typeof upFlags][0].split(" ");
     if (NOT_PASSED.includes(name) || value === undefined || value === false) return [];
@@ -268,9 +268,9 @@ export function typedAgain(flags: Partial<Given<typeof upFlags>>): string[] {
   });
 }
 
-function seatEnd({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
+function controllerResult({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
   const failed = hosts.flatMap(({ host, error }) => (error ? [{ host, error }] : []));
-  const isOld = hosts.every(({ outcome }) => outcome === "nothing to do");
+  const isUnchanged = hosts.every(({ outcome }) => outcome === "nothing to do");
   const reasons = failed.flatMap(({ host, error }) => [
     "",
     ...wrap(`${host}: ${error.message}`, "!! ", "   "),
@@ -279,7 +279,7 @@ function seatEnd({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
   ]);
   const all = failed.map(({ host }) => host).join(", ");
   return {
-    outcome: failed.length > 0 ? "failed" : isOld ? "nothing to do" : "changed",
+    outcome: failed.length > 0 ? "failed" : isUnchanged ? "nothing to do" : "changed",
     result: {
       cluster: cluster ?? null,
       hosts: hosts.map(({ error, ...host }) => ({
@@ -289,7 +289,11 @@ function seatEnd({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
         }),
       })),
     },
-    lines: ["", ...(dryRun ? ["Dry run: nothing was changed."] : reached(hosts, cluster, isOld)), ...reasons],
+    lines: [
+      "",
+      ...(dryRun ? ["Dry run: nothing was changed."] : summarize(hosts, cluster, isUnchanged)),
+      ...reasons,
+    ],
     failure:
       failed.length === 0
         ? undefined
@@ -304,10 +308,10 @@ function seatEnd({ hosts, cluster }: ControllerResult, dryRun: boolean): Done {
   };
 }
 
-function reached(
+function summarize(
   hosts: ControllerResult["hosts"],
   cluster: ControllerResult["cluster"],
-  isOld: boolean,
+  isUnchanged: boolean,
 ): readonly string[] {
   const staged = hosts.filter(({ outcome }) => outcome === "staged").map(({ host }) => host);
   if (staged.length > 0)
@@ -317,7 +321,7 @@ function reached(
   const size = counted(members.length, "node");
   const all = members.map((member) => member.name).join(", ");
   return [
-    ...wrap(`${isOld ? "Nothing to do: " : ""}"${name}" has ${size}: ${all}.`, "", ""),
+    ...wrap(`${isUnchanged ? "Nothing to do: " : ""}"${name}" has ${size}: ${all}.`, "", ""),
     `Web interface: https://${members[0]?.link0}:8006`,
     "Next, on any node: tailmox status",
   ];
@@ -326,7 +330,7 @@ function reached(
 /**
  * Returns the cluster if its timeouts can be checked, which needs several nodes and none of them offline on purpose.
  */
-function ringOf({ outcome, cluster }: UpResult): ClusterStatus | undefined {
+function tunableCluster({ outcome, cluster }: UpResult): ClusterStatus | undefined {
   if (outcome === "dry run" || outcome === "staged" || !cluster) return undefined;
   return cluster.members.length > 1 && awayIn(cluster).length === 0 ? cluster : undefined;
 }
@@ -339,7 +343,7 @@ function closing(result: UpResult, timers: readonly string[], { path }: Journal,
     return ["", `${node} is in the tailnet, ${where}.`, `Next: tailmox up${log}`];
   }
   if (outcome === "dry run" || !cluster) return ["", "Dry run: nothing was changed."];
-  const words: Record<Exclude<UpResult["outcome"], "dry run" | "staged">, string> = {
+  const messages: Record<Exclude<UpResult["outcome"], "dry run" | "staged">, string> = {
     "nothing to do": `Nothing to do: ${node} is already in the cluster "${cluster.name}".`,
     changed: isMoved
       ? `"${cluster.name}" runs over the tailnet.`
@@ -349,7 +353,7 @@ function closing(result: UpResult, timers: readonly string[], { path }: Journal,
   };
   const next = outcome === "created" || isMoved ? "tailmox up on the next host" : "tailmox status";
   const url = web?.url ?? (tailnet && `https://${tailnet.address}:8006`) ?? "";
-  const about = timers.flatMap((line) => wrap(line, "", ""));
+  const about = timers.flatMap((bandwidth) => wrap(bandwidth, "", ""));
   if (outcome === "joined") about.push("For alerts and a dashboard: tailmox monitor on");
-  return ["", words[outcome], `Web interface: ${url}`, ...about, `Next: ${next}${log}`];
+  return ["", messages[outcome], `Web interface: ${url}`, ...about, `Next: ${next}${log}`];
 }

@@ -55,7 +55,7 @@ test("the walk through up in the contributing guide has all its phases, in order
     ([, file]) => file,
   );
   const list = await read("src/membership/up/up.ts");
-  const body = list.slice(list.indexOf("async function goThrough"));
+  const body = list.slice(list.indexOf("async function runPhases"));
   // Files of which it takes only types are no phases.
   const phases = [...list.matchAll(/^import \{([^}]+)\} from "\.\/(.+)";/gm)].map(([, names = "", file]) => ({
     file: `src/membership/up/${file}`,

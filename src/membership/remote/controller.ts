@@ -7,19 +7,19 @@ import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isSameCluster } from "../up/decide.ts";
-import { formCluster } from "./form.ts";
+import { formCluster } from "./form-cluster.ts";
 import {
+  type Controller,
   type ControllerOptions,
   type ControllerResult,
+  type ControllerUi,
+  createController,
   type InTailnet,
-  makeSeat,
   namesOf,
   planFor,
   planOf,
+  type RemoteHost,
   runOn,
-  type Seat,
-  type Seated,
-  type SeatUi,
 } from "./hosts.ts";
 import { upThere } from "./remote-up.ts";
 import { type Connections, needsPerson, type Target } from "./ssh.ts";
@@ -32,51 +32,56 @@ export async function upFromController(
   here: Host,
   connections: Connections,
   options: ControllerOptions,
-  ui: SeatUi,
+  ui: ControllerUi,
 ): Promise<ControllerResult> {
-  const seat = makeSeat(options, ui);
-  const hosts = await reachAll(seat, here, connections);
+  const controller = createController(options, ui);
+  const hosts = await reachAll(controller, here, connections);
   ui.progress.note(...(await Promise.all(hosts.map(({ host }) => otherCopies(host)))).flat());
   assertOneCluster(hosts);
-  const ready = await putTailmox(seat, hosts);
-  const inTailnet = await joinTailnet(seat, ready);
-  if (!options.staging) await formCluster(seat, inTailnet);
-  else if (!options.dryRun) for (const { name } of inTailnet) seat.end(name, "staged");
-  const members = hosts.filter(({ name }) => !["failed", "dry run"].includes(seat.endOf(name).outcome));
-  const places = await Promise.all(members.map(({ host }) => readMembership(host).catch(() => undefined)));
-  const cluster = places.flatMap((place) => (place?.kind === "member" ? [place.cluster] : []))[0];
-  return { hosts: seat.ends(), cluster };
+  const ready = await installTailmox(controller, hosts);
+  const inTailnet = await joinTailnet(controller, ready);
+  if (!options.staging) await formCluster(controller, inTailnet);
+  else if (!options.dryRun) for (const { name } of inTailnet) controller.end(name, "staged");
+  const members = hosts.filter(({ name }) => !["failed", "dry run"].includes(controller.endOf(name).outcome));
+  const memberships = await Promise.all(
+    members.map(({ host }) => readMembership(host).catch(() => undefined)),
+  );
+  const cluster = memberships.flatMap((membership) =>
+    membership?.kind === "member" ? [membership.cluster] : [],
+  )[0];
+  return { hosts: controller.ends(), cluster };
 }
 
 /** Logs in to all hosts at once, and then one by one to those for which ssh has to prompt the user. */
-async function reachAll(seat: Seat, here: Host, connections: Connections): Promise<Seated[]> {
-  const { options, ui } = seat;
+async function reachAll(controller: Controller, here: Host, connections: Connections): Promise<RemoteHost[]> {
+  const { options, ui } = controller;
   const asking: Target[] = [];
-  const look = async (target: Target, line: Phase): Promise<readonly [Seated, string]> => {
+  const inspect = async (target: Target, phase: Phase): Promise<readonly [RemoteHost, string]> => {
     const host = here.other(await connections.open(target));
     // An earlier run may still be going on there. It has to finish first, because facts read during a join are
     // unreliable.
-    line.update("waiting for any running tailmox command");
+    phase.update("waiting for any running tailmox command");
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: options.upMs });
-    line.update("checking this host");
+    phase.update("checking this host");
     const node = await readLocalNode(host);
-    const [place, address] = [await readMembership(host), await tailnetAddress(host, options.tag)];
+    const [membership, address] = [await readMembership(host), await tailnetAddress(host, options.tag)];
     const program = await programFor(host);
     const isReady = await hasProgram(host, program);
-    const is = place.kind === "member" ? `in "${place.cluster.name}"` : formatMembership(place);
-    const words = `${node.name}, Proxmox VE ${node.pve.version}, ${is}`;
-    return [{ name: target.name, host, node, place, address, program, isReady }, words];
+    const is =
+      membership.kind === "member" ? `in "${membership.cluster.name}"` : formatMembership(membership);
+    const message = `${node.name}, Proxmox VE ${node.pve.version}, ${is}`;
+    return [{ name: target.name, host, node, membership, address, program, isReady }, message];
   };
-  const reached = await seat.onAll<Target, Seated | undefined>(
+  const reached = await controller.onAll<Target, RemoteHost | undefined>(
     options.targets,
     "logging in",
-    async (target, line) => {
+    async (target, phase) => {
       try {
-        return await look(target, line);
+        return await inspect(target, phase);
       } catch (error) {
         if (!ui.ask || !needsPerson(error)) throw error;
         asking.push(target);
-        line.absent("SSH needs your input");
+        phase.absent("SSH needs your input");
         return [undefined, ""];
       }
     },
@@ -86,7 +91,7 @@ async function reachAll(seat: Seat, here: Host, connections: Connections): Promi
     await connections.ask(target);
   }
   // The connections are open now.
-  const all = [...reached, ...(await seat.onAll(asking, "logging in", look))];
+  const all = [...reached, ...(await controller.onAll(asking, "logging in", inspect))];
   return options.targets.flatMap(({ name }) => all.find((one) => one?.name === name) ?? []);
 }
 
@@ -98,12 +103,14 @@ async function tailnetAddress(host: Host, tag: string): Promise<string | undefin
 }
 
 /** Refuses hosts from two clusters, because it is unclear which is meant. A provisional cluster does not count. */
-function assertOneCluster(hosts: readonly Seated[]): void {
-  const firm = hosts.flatMap(({ name, place }) =>
-    place.kind === "member" && !place.cluster.provisional ? [{ name, cluster: place.cluster }] : [],
+function assertOneCluster(hosts: readonly RemoteHost[]): void {
+  const established = hosts.flatMap(({ name, membership }) =>
+    membership.kind === "member" && !membership.cluster.provisional
+      ? [{ name, cluster: membership.cluster }]
+      : [],
   );
-  const [first] = firm;
-  const other = first && firm.find(({ cluster }) => !isSameCluster(cluster, first.cluster));
+  const [first] = established;
+  const other = first && established.find(({ cluster }) => !isSameCluster(cluster, first.cluster));
   if (!first || !other) return;
   throw new UserError("E_SEVERAL_CLUSTERS", `${first.name} and ${other.name} are in different clusters`, {
     likely: `"${first.cluster.name}" and "${other.cluster.name}"; Proxmox cannot merge two clusters`,
@@ -111,8 +118,8 @@ function assertOneCluster(hosts: readonly Seated[]): void {
   });
 }
 
-async function putTailmox(seat: Seat, hosts: readonly Seated[]): Promise<Seated[]> {
-  const { options, ui } = seat;
+async function installTailmox(controller: Controller, hosts: readonly RemoteHost[]): Promise<RemoteHost[]> {
+  const { options, ui } = controller;
   const without = hosts.filter(({ isReady }) => !isReady);
   if (without.length === 0) return [...hosts];
   const names = namesOf(without);
@@ -133,11 +140,11 @@ async function putTailmox(seat: Seat, hosts: readonly Seated[]): Promise<Seated[
     question: `Continue with ${names}?`,
   };
   if (!(await agreed(plan, options, ui))) {
-    for (const { name } of without) seat.end(name, "dry run");
+    for (const { name } of without) controller.end(name, "dry run");
     ui.progress.note(`The remaining steps for ${names} can be planned only after tailmox is installed.`);
     return hosts.filter(({ isReady }) => isReady);
   }
-  const copied = await seat.onAll(without, "copying tailmox", async (one) => {
+  const copied = await controller.onAll(without, "copying tailmox", async (one) => {
     await copyProgram(one.host, one.program, options.version);
     return [one, `tailmox ${options.version} installed`];
   });
@@ -145,22 +152,22 @@ async function putTailmox(seat: Seat, hosts: readonly Seated[]): Promise<Seated[
 }
 
 /** Installs Tailscale and logs in, concurrently on all hosts that need it. */
-async function joinTailnet(seat: Seat, hosts: readonly Seated[]): Promise<InTailnet[]> {
-  const { options, ui } = seat;
-  const isIn = (one: Seated): one is InTailnet => one.address !== undefined;
+async function joinTailnet(controller: Controller, hosts: readonly RemoteHost[]): Promise<InTailnet[]> {
+  const { options, ui } = controller;
+  const isIn = (one: RemoteHost): one is InTailnet => one.address !== undefined;
   const lacking = hosts.filter((one) => options.staging || !isIn(one));
   const flags = [...options.flags, "--staging", ...(options.staging ? [] : ["--web=none"])];
-  const planned = await seat.onAll(lacking, "checking Tailscale", async (one, line) => {
-    const end = await planOf(seat, one, line, flags);
+  const planned = await controller.onAll(lacking, "checking Tailscale", async (one, phase) => {
+    const end = await planOf(controller, one, phase, flags);
     return [{ ...one, end }, end.plans.length === 0 ? "nothing to do" : "changes planned"];
   });
   const changing = planned.filter((one) => one.end.plans.length > 0 || !isIn(one));
   if (changing.length > 0 && !(await agreed(planFor(changing), options, ui))) {
-    for (const { name } of changing) seat.end(name, "dry run");
+    for (const { name } of changing) controller.end(name, "dry run");
     return hosts.filter(isIn);
   }
-  const joined = await seat.onAll(changing, "Tailscale", async (one, line) => {
-    await upThere(one.host, runOn(seat, one, line, flags));
+  const joined = await controller.onAll(changing, "Tailscale", async (one, phase) => {
+    await upThere(one.host, runOn(controller, one, phase, flags));
     const address = await tailnetAddress(one.host, options.tag);
     if (address !== undefined) return [{ ...one, address }, `in the tailnet, ${address}`];
     throw new UserError("E_TAILSCALE_DOWN", `${one.name} has no address in the tailnet`, {
@@ -169,7 +176,7 @@ async function joinTailnet(seat: Seat, hosts: readonly Seated[]): Promise<InTail
     });
   });
   return hosts.flatMap((one) => {
-    if (seat.endOf(one.name).outcome === "failed") return [];
+    if (controller.endOf(one.name).outcome === "failed") return [];
     return joined.find(({ name }) => name === one.name) ?? (isIn(one) ? one : []);
   });
 }

@@ -5,7 +5,7 @@ import type { Program } from "../../host/program.ts";
 import type { Phase, ShownPlan, Together, Ui } from "../../host/ui.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
-import { planThere, type RemoteEnd, type RemoteRun } from "./remote-up.ts";
+import { planThere, type RemoteResult, type RemoteRun } from "./remote-up.ts";
 import type { Target } from "./ssh.ts";
 
 export interface ControllerOptions {
@@ -23,7 +23,7 @@ export interface ControllerOptions {
 }
 
 /** The outcome for one host. It is part of the output of --json. */
-interface HostEnd {
+interface HostResult {
   /** The host as the user named it. */
   readonly host: string;
   readonly outcome: "nothing to do" | "changed" | "created" | "joined" | "staged" | "dry run" | "failed";
@@ -31,19 +31,19 @@ interface HostEnd {
 }
 
 export interface ControllerResult {
-  readonly hosts: readonly HostEnd[];
+  readonly hosts: readonly HostResult[];
   /** Undefined if none of the hosts is in a cluster. */
   readonly cluster: ClusterStatus | undefined;
 }
 
-export type SeatUi = Ui & Together;
+export type ControllerUi = Ui & Together;
 
 /** One of the listed hosts, with a root connection to it. */
-export interface Seated {
+export interface RemoteHost {
   readonly name: string;
   readonly host: Host;
   readonly node: LocalNode;
-  readonly place: Membership;
+  readonly membership: Membership;
   readonly program: Program;
   /** Whether it already has the same tailmox binary as the controller. */
   readonly isReady: boolean;
@@ -51,30 +51,30 @@ export interface Seated {
   readonly address: string | undefined;
 }
 
-export type InTailnet = Seated & { readonly address: string };
+export type InTailnet = RemoteHost & { readonly address: string };
 
-export interface Seat {
+export interface Controller {
   readonly options: ControllerOptions;
-  readonly ui: SeatUi;
-  end(name: string, outcome: HostEnd["outcome"]): void;
+  readonly ui: ControllerUi;
+  end(name: string, outcome: HostResult["outcome"]): void;
   fail(name: string, error: unknown): void;
-  endOf(name: string): HostEnd;
-  ends(): HostEnd[];
+  endOf(name: string): HostResult;
+  ends(): HostResult[];
   /** The warnings that have been shown, each with the name of its host. */
-  readonly told: Set<string>;
+  readonly shownWarnings: Set<string>;
   /**
    * Runs `work` on several hosts at once, with a progress line for each. Returns the results of those that succeeded.
    */
   onAll<H extends { readonly name: string }, T>(
     hosts: readonly H[],
-    doing: string,
-    work: (host: H, line: Phase) => Promise<readonly [result: T, words: string]>,
+    onProgress: string,
+    work: (host: H, phase: Phase) => Promise<readonly [result: T, message: string]>,
   ): Promise<T[]>;
 }
 
-export function makeSeat(options: ControllerOptions, ui: SeatUi): Seat {
-  const ends = new Map<string, HostEnd>();
-  const endOf = (host: string): HostEnd => ends.get(host) ?? { host, outcome: "nothing to do" };
+export function createController(options: ControllerOptions, ui: ControllerUi): Controller {
+  const ends = new Map<string, HostResult>();
+  const endOf = (host: string): HostResult => ends.get(host) ?? { host, outcome: "nothing to do" };
   const fail = (host: string, cause: unknown) => {
     const error =
       cause instanceof UserError
@@ -92,24 +92,24 @@ export function makeSeat(options: ControllerOptions, ui: SeatUi): Seat {
     fail,
     end: (host, outcome) => ends.set(host, { host, outcome }),
     endOf,
-    told: new Set(),
+    shownWarnings: new Set(),
     ends: () => options.targets.map(({ name }) => endOf(name)),
-    async onAll(hosts, doing, work) {
+    async onAll(hosts, onProgress, work) {
       if (hosts.length === 0) return [];
       assertNotStopped();
       const lines = ui.together(
         hosts.map(({ name }) => name),
-        doing,
+        onProgress,
       );
       const results = await Promise.all(
         hosts.map(async (host, index) => {
-          const line = lines[index] ?? NO_LINE;
+          const phase = lines[index] ?? NO_LINE;
           try {
-            const [result, words] = await work(host, line);
-            line.ok(words);
+            const [result, message] = await work(host, phase);
+            phase.ok(message);
             return [result];
           } catch (error) {
-            line.warn(messageOf(error));
+            phase.warn(messageOf(error));
             fail(host.name, error);
             return [];
           }
@@ -121,31 +121,37 @@ export function makeSeat(options: ControllerOptions, ui: SeatUi): Seat {
   };
 }
 
-const still = () => undefined;
-const NO_LINE: Phase = { update: still, ok: still, absent: still, warn: still, pause: still };
+const ignore = () => undefined;
+const NO_LINE: Phase = { update: ignore, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
 
 /** Returns the plan of `tailmox up` on a host, without the warnings that have already been shown. */
 export async function planOf(
-  seat: Seat,
-  one: Seated,
-  line: Phase,
+  controller: Controller,
+  one: RemoteHost,
+  phase: Phase,
   flags: readonly string[],
-): Promise<RemoteEnd> {
-  const end = await planThere(one.host, runOn(seat, one, line, flags));
-  const warnings = end.warnings.filter((words) => !seat.told.has(`${one.name}: ${words}`));
-  for (const words of warnings) seat.told.add(`${one.name}: ${words}`);
+): Promise<RemoteResult> {
+  const end = await planThere(one.host, runOn(controller, one, phase, flags));
+  const warnings = end.warnings.filter((message) => !controller.shownWarnings.has(`${one.name}: ${message}`));
+  for (const message of warnings) controller.shownWarnings.add(`${one.name}: ${message}`);
   return { ...end, warnings };
 }
 
-export function runOn(seat: Seat, { name }: Seated, line: Phase, flags: readonly string[]): RemoteRun {
-  const { authKey, upMs } = seat.options;
-  const visit: RemoteRun["visit"] = (words, url) => seat.ui.progress.visit(`${name}: ${words}`, url);
-  return { flags, authKey, timeoutMs: upMs, doing: line.update, visit };
+export function runOn(
+  controller: Controller,
+  { name }: RemoteHost,
+  phase: Phase,
+  flags: readonly string[],
+): RemoteRun {
+  const { authKey, upMs } = controller.options;
+  const visit: RemoteRun["visit"] = (message, url) =>
+    controller.ui.progress.visit(`${name}: ${message}`, url);
+  return { flags, authKey, timeoutMs: upMs, doing: phase.update, visit };
 }
 
 interface Planned {
   readonly name: string;
-  readonly end: Pick<RemoteEnd, "plans" | "warnings">;
+  readonly end: Pick<RemoteResult, "plans" | "warnings">;
 }
 
 /** Merges the plans of several hosts. A line that all share appears once, and any other names its hosts. */

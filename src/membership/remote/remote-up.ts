@@ -15,30 +15,30 @@ export interface RemoteRun {
   readonly authKey: string | undefined;
   readonly timeoutMs: number;
   /** Receives the host's progress messages. */
-  readonly doing: (words: string) => void;
+  readonly doing: (message: string) => void;
   /** Shows a URL that somebody has to open. */
-  readonly visit: (words: string, url: string) => void;
+  readonly visit: (message: string, url: string) => void;
 }
 
 /** The result of `tailmox up --json` on a host. */
-export interface RemoteEnd {
+export interface RemoteResult {
   readonly outcome: string;
   readonly plans: readonly ShownPlan[];
   readonly warnings: readonly string[];
 }
 
 /** Runs `tailmox up --dry-run` on a host, and rethrows its error. */
-export function planThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
-  return untilSaid(host, run, (options) => host.run(argvOf("--dry-run", run), options));
+export function planThere(host: Host, run: RemoteRun): Promise<RemoteResult> {
+  return runUntilAnswered(host, run, (options) => host.run(argvOf("--dry-run", run), options));
 }
 
 /**
  * Runs `tailmox up --yes` on a host, and rethrows its error. The run continues there if the connection is lost. In that
  * case, and if another run is in progress, this waits for it to end and then runs the command again.
  */
-export function upThere(host: Host, run: RemoteRun): Promise<RemoteEnd> {
+export function upThere(host: Host, run: RemoteRun): Promise<RemoteResult> {
   const change = { what: `run tailmox up on ${host.name}`, undo: `tailmox undo on ${host.name}` };
-  return untilSaid(host, run, (options) =>
+  return runUntilAnswered(host, run, (options) =>
     host.change(change, (writer) => writer.run(argvOf("--yes", run), options)),
   );
 }
@@ -50,27 +50,27 @@ function argvOf(how: "--dry-run" | "--yes", { flags, authKey }: RemoteRun): Argv
 
 type Attempt = (options: Parameters<Host["run"]>[1]) => Promise<RunResult>;
 
-async function untilSaid(host: Host, run: RemoteRun, attempt: Attempt): Promise<RemoteEnd> {
+async function runUntilAnswered(host: Host, run: RemoteRun, attempt: Attempt): Promise<RemoteResult> {
   const deadline = clock.monotonic() + run.timeoutMs;
   const leftMs = () => Math.max(1_000, Math.ceil(deadline - clock.monotonic()));
   for (let lost = 0; ; ) {
     assertNotStopped();
     const input = run.authKey === undefined ? {} : { input: run.authKey };
     const result = await attempt({ ...input, timeoutMs: leftMs(), onStderr: listen(run) });
-    const said = answer.safeParse(parseJson(result.stdout)).data;
-    if (said?.ok) {
-      const { plans = [], warnings = [] } = said.dryRun ?? {};
-      return { outcome: said.result.outcome, plans, warnings };
+    const reply = answer.safeParse(parseJson(result.stdout)).data;
+    if (reply?.ok) {
+      const { plans = [], warnings = [] } = reply.dryRun ?? {};
+      return { outcome: reply.result.outcome, plans, warnings };
     }
-    const isBusy = said?.error.code === "E_RUN_LOCKED";
-    if (said && !isBusy) throw asError(said.error);
-    if (!said) lost += 1;
+    const isBusy = reply?.error.code === "E_RUN_LOCKED";
+    if (reply && !isBusy) throw asError(reply.error);
+    if (!reply) lost += 1;
     // The exit code is null if ssh itself was killed.
-    const isLost = !said && [SSH_FAILED, null].includes(result.exitCode);
-    if (result.timedOut || (!said && !isLost) || lost > MOST_LOST) {
-      throw unheard(host.name, result);
+    const isLost = !reply && [SSH_FAILED, null].includes(result.exitCode);
+    if (result.timedOut || (!reply && !isLost) || lost > MOST_LOST) {
+      throw resultUnknown(host.name, result);
     }
-    if (said && clock.monotonic() >= deadline) throw asError(said.error);
+    if (reply && clock.monotonic() >= deadline) throw asError(reply.error);
     run.doing(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
     await clock.sleep(AGAIN_MS);
     // `attach` exits when the run that it follows ends.
@@ -83,7 +83,7 @@ const SSH_FAILED = 255;
 const MOST_LOST = 5;
 const AGAIN_MS = 3_000;
 
-function unheard(name: string, { stderr, timedOut, durationMs }: RunResult): UserError {
+function resultUnknown(name: string, { stderr, timedOut, durationMs }: RunResult): UserError {
   const late = `it did not finish within ${Math.round(durationMs / 60_000)} min`;
   return new UserError("E_SEAT_LOST", `the result of tailmox up on ${name} is unknown`, {
     // tailmox indents its progress messages, so the other lines come from ssh.
@@ -113,23 +113,26 @@ function asError({ code, what, likely, fix }: Record<"code" | "what" | "likely" 
 }
 
 /** Parses the progress messages and URLs that `--json --verbose` writes to standard error (src/cli/run.ts). */
-export function listen({ doing, visit }: Pick<RemoteRun, "doing" | "visit">): (text: string) => void {
+export function listen({
+  doing: onProgress,
+  visit,
+}: Pick<RemoteRun, "doing" | "visit">): (text: string) => void {
   let rest = "";
   let note: string[] = [];
   return (more) => {
-    const lines = (rest + more).split("\n").map((line) => line.slice(0, LONGEST_LINE));
+    const lines = (rest + more).split("\n").map((phase) => phase.slice(0, LONGEST_LINE));
     rest = lines.pop() ?? "";
-    for (const line of lines) {
-      const now = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(line)?.[1];
-      const noted = /^ {6}(\S.*)$/.exec(line)?.[1];
-      if (now !== undefined) doing(now.replace(/ \(usually [^)]*\)?$/, ""));
+    for (const phase of lines) {
+      const now = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(phase)?.[1];
+      const noted = /^ {6}(\S.*)$/.exec(phase)?.[1];
+      if (now !== undefined) onProgress(now.replace(/ \(usually [^)]*\)?$/, ""));
       if (noted !== undefined && /^https?:\/\/[!-~]{1,1000}$/.test(noted)) {
         visit(note.join(" ").replace(/:$/, ""), noted);
         note = [];
       } else if (noted !== undefined) {
         // Only the lines directly above a URL describe it.
         note = /^(ran|asked|change): /.test(noted) ? [] : [...note, noted].slice(-MOST_LINES);
-      } else if (line !== "") {
+      } else if (phase !== "") {
         note = [];
       }
     }

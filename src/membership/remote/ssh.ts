@@ -20,8 +20,8 @@ export interface Target {
 }
 
 /** Throws E_USAGE for an argument that ssh would read as an option, and for a host that is listed twice. */
-export function parseTargets(words: readonly string[]): Target[] {
-  const targets = words.map(parseTarget);
+export function parseTargets(message: readonly string[]): Target[] {
+  const targets = message.map(parseTarget);
   const twice = targets.find(({ name }, index) => targets.findIndex((one) => one.name === name) !== index);
   if (twice) throw badTarget(`${twice.name} is listed twice`);
   return targets;
@@ -71,26 +71,26 @@ export interface Connections {
 export function makeConnections(): Connections {
   // OpenSSH on Windows cannot share connections, so each command logs in with a key there. The directory's name is
   // short, because the path of a socket is limited.
-  const folder = process.platform === "win32" ? undefined : mkdtempSync("/tmp/tailmox-");
+  const directory = process.platform === "win32" ? undefined : mkdtempSync("/tmp/tailmox-");
   const opened: Target[] = [];
-  if (folder !== undefined) process.once("exit", () => endAll(folder));
+  if (directory !== undefined) process.once("exit", () => closeAll(directory));
   const optionsFor = ({ name }: Target) => [
     ...OPTIONS,
-    ...(folder === undefined
+    ...(directory === undefined
       ? []
       : [
           "ControlMaster=auto",
           "ControlPersist=120",
-          `ControlPath=${join(folder, socketName(name, opened))}`,
+          `ControlPath=${join(directory, socketName(name, opened))}`,
         ]),
   ];
-  const argvTo = (target: Target, more: readonly string[], line: string): Argv => [
+  const argvTo = (target: Target, more: readonly string[], phase: string): Argv => [
     "ssh",
     "-T",
     ...[...more, ...optionsFor(target)].flatMap((option) => ["-o", option]),
     ...destinationOf(target),
     "--",
-    line,
+    phase,
   ];
   const bySsh =
     (target: Target): Writer["run"] =>
@@ -106,7 +106,7 @@ export function makeConnections(): Connections {
       if (await isThisHost(target)) return asRoot(target, (argv, options) => run(argv, options), true);
       const there = bySsh(target);
       const hello = assertPresent(await there(["true"], { timeoutMs: LOGIN_MS }), "openssh-client");
-      if (hello.exitCode !== 0) throw notIn(target, hello);
+      if (hello.exitCode !== 0) throw loginFailed(target, hello);
       return asRoot(target, there, false);
     },
     async ask(target) {
@@ -132,12 +132,12 @@ const LOGIN_MS = 60_000;
 const PERSON_MS = 300_000;
 
 /** This runs in an exit handler, also after Ctrl-C, so it has to be synchronous. */
-function endAll(folder: string): void {
-  for (const socket of readdirSync(folder)) {
-    const argv = ["ssh", "-O", "exit", "-o", `ControlPath=${join(folder, socket)}`, "host"];
+function closeAll(directory: string): void {
+  for (const socket of readdirSync(directory)) {
+    const argv = ["ssh", "-O", "exit", "-o", `ControlPath=${join(directory, socket)}`, "host"];
     Bun.spawnSync(argv, { stdio: ["ignore", "ignore", "ignore"], timeout: 2_000 });
   }
-  rmSync(folder, { recursive: true, force: true });
+  rmSync(directory, { recursive: true, force: true });
 }
 
 function socketName(name: string, opened: readonly Target[]): string {
@@ -153,7 +153,7 @@ export function needsPerson(error: unknown): boolean {
   );
 }
 
-function notIn(target: Target, { stderr, timedOut }: RunResult): UserError {
+function loginFailed(target: Target, { stderr, timedOut }: RunResult): UserError {
   const late = `no response within ${LOGIN_MS / 1000} s`;
   return new UserError("E_SEAT_LOGIN", `cannot log in to ${target.name} over SSH`, {
     likely: lastLines(stderr, 2) || (timedOut ? late : "ssh gave no reason"),

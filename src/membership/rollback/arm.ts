@@ -36,10 +36,10 @@ export interface GuardSpec {
  * nothing is armed.
  */
 export async function armGuard(writer: Writer, spec: GuardSpec, now = new Date(clock.now())): Promise<Armed> {
-  const folder = `${BACKUPS}/join-${now.toISOString().replace(/[:.]/g, "-")}`;
-  const copies = await makeBackups(writer, folder);
+  const directory = `${BACKUPS}/join-${now.toISOString().replace(/[:.]/g, "-")}`;
+  const copies = await makeBackups(writer, directory);
   try {
-    return await arm(writer, spec, { copies: folder, ...copies }, now);
+    return await arm(writer, spec, { copies: directory, ...copies }, now);
   } catch (error) {
     await disarmGuard(writer).catch(() => undefined);
     throw error;
@@ -55,7 +55,7 @@ async function arm(
   const joinTimeoutS = Math.ceil(spec.joinTimeoutMs / 1000);
   await writer.remove(REPORT_FILE);
   await readyDatabase(writer, copies.copies);
-  const units = guardUnits(await keepProgram(writer, spec.program), joinTimeoutS);
+  const units = guardUnits(await copyBinary(writer, spec.program), joinTimeoutS);
   for (const [name, text] of units) await writer.write(`${UNIT_DIR}/${name}`, text, 0o644);
   const armed: Armed = {
     node: spec.node,
@@ -81,17 +81,17 @@ async function arm(
  * Copies the binary, because the one that is running may be on a USB stick, or be replaced by an upgrade. If /var is
  * mounted with noexec, the installed binary is used instead. A test run makes sure that the rollback can start it.
  */
-async function keepProgram(writer: Writer, [file, ...script]: GuardSpec["program"]): Promise<string[]> {
-  const copy = `${GUARD_DIR}/tailmox`;
-  await must(writer, ["install", "-D", "-m", "0700", file, copy]);
-  const stays = /^\/(usr|opt)\//.test(file);
-  for (const program of stays ? [copy, file] : [copy]) {
+async function copyBinary(writer: Writer, [file, ...script]: GuardSpec["program"]): Promise<string[]> {
+  const binary = `${GUARD_DIR}/tailmox`;
+  await must(writer, ["install", "-D", "-m", "0700", file, binary]);
+  const isInstalled = /^\/(usr|opt)\//.test(file);
+  for (const program of isInstalled ? [binary, file] : [binary]) {
     const { exitCode } = await writer.run([program, ...script, "--version"], { timeoutMs: 30_000 });
     if (exitCode === 0) return [program, ...script];
   }
   throw new UserError(
     "E_GUARD",
-    `the join was not started, because it could not be rolled back: ${copy} cannot be executed`,
+    `the join was not started, because it could not be rolled back: ${binary} cannot be executed`,
     {
       likely: "/var is mounted with noexec",
       fix: `install -m 0755 ${file} ${PROGRAM}; then run ${PROGRAM} up`,

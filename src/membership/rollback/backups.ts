@@ -6,7 +6,7 @@ import { COPY_DATABASE, DATABASE, LOST_LOG } from "../../host/pve-database.ts";
 import { orFail } from "../../host/run.ts";
 
 /** The paths outside /etc/pve that a join replaces (measured: docs/facts/proxmox.md#what-a-join-replaces). */
-const REPLACED = [
+const REPLACED_BY_JOIN = [
   "/etc/corosync",
   "/var/lib/corosync",
   "/root/.ssh/authorized_keys",
@@ -25,7 +25,7 @@ const ROOT_KEYS = "/root/.ssh/authorized_keys";
 /** Flushes what a join or a restore has changed to disk, which Proxmox's tools do not do. */
 export const SYNC: Argv = ["sync", "--file-system", "/etc/corosync", "/var/lib/pve-cluster", "/root/.ssh"];
 
-interface Copies {
+interface BackupContents {
   readonly saved: string[];
   readonly absent: string[];
 }
@@ -35,26 +35,26 @@ interface Copies {
  * /etc/pve as an archive, and the files outside it. The backup is on disk when this returns. If it throws E_GUARD,
  * nothing else has been changed.
  */
-export async function makeBackups(writer: Writer, folder: string): Promise<Copies> {
-  await must(writer, ["install", "-d", "-m", "0700", folder, `${folder}/files`]);
-  await copyDatabase(writer, folder);
-  const copies: Copies = { saved: [], absent: [] };
-  for (const path of REPLACED) {
+export async function makeBackups(writer: Writer, directory: string): Promise<BackupContents> {
+  await must(writer, ["install", "-d", "-m", "0700", directory, `${directory}/files`]);
+  await copyDatabase(writer, directory);
+  const contents: BackupContents = { saved: [], absent: [] };
+  for (const path of REPLACED_BY_JOIN) {
     if (!(await isThere(writer, path))) {
-      copies.absent.push(path);
+      contents.absent.push(path);
       continue;
     }
-    const copy = backupOf(folder, path);
-    await must(writer, ["install", "-d", dirname(copy)]);
-    await must(writer, ["cp", "-a", "-T", "--", path, copy]);
-    if (!(await isSame(writer, copy, path)))
+    const backup = backupOf(directory, path);
+    await must(writer, ["install", "-d", dirname(backup)]);
+    await must(writer, ["cp", "-a", "-T", "--", path, backup]);
+    if (!(await isSame(writer, backup, path)))
       throw failed(`the backup of ${path} differs from the original`, "the file changed during the backup");
-    copies.saved.push(path);
+    contents.saved.push(path);
   }
-  await writer.write(`${folder}/authorized_keys`, (await writer.text(ROOT_KEYS)) ?? "", 0o600);
-  await writer.write(`${folder}/digests`, await digestPve(writer), 0o600);
-  await must(writer, ["sync", "--file-system", folder]);
-  return copies;
+  await writer.write(`${directory}/authorized_keys`, (await writer.text(ROOT_KEYS)) ?? "", 0o600);
+  await writer.write(`${directory}/digests`, await digestPve(writer), 0o600);
+  await must(writer, ["sync", "--file-system", directory]);
+  return contents;
 }
 
 /**
@@ -65,8 +65,8 @@ export async function isThere(reader: Reader, path: string): Promise<boolean> {
   return (await reader.list(dirname(path))).includes(basename(path));
 }
 
-export function backupOf(folder: string, path: string): string {
-  return `${folder}/files${path}`;
+export function backupOf(directory: string, path: string): string {
+  return `${directory}/files${path}`;
 }
 
 /** Compares files, links or whole directories. Anything unreadable counts as different. */
@@ -76,18 +76,21 @@ export async function isSame(writer: Writer, one: string, other: string): Promis
 }
 
 /** Copies the backup's database to READY_DATABASE, unless it is already there. Throws E_GUARD. */
-export async function readyDatabase(writer: Writer, folder: string): Promise<void> {
-  const copy = `${folder}/config.db`;
-  if (await isSame(writer, copy, READY_DATABASE)) return;
-  await must(writer, ["install", "-m", "0600", copy, READY_DATABASE]);
+export async function readyDatabase(writer: Writer, directory: string): Promise<void> {
+  const backup = `${directory}/config.db`;
+  if (await isSame(writer, backup, READY_DATABASE)) return;
+  await must(writer, ["install", "-m", "0600", backup, READY_DATABASE]);
   await must(writer, ["sync", READY_DATABASE, dirname(READY_DATABASE)]);
 }
 
 /** Returns the output of sha256sum for the regular files in /etc/pve, sorted by name. */
 export async function digestPve(writer: Writer): Promise<string> {
-  const { stdout } = await writer.run(["find", "/etc/pve", ...WRITTEN, "-exec", "sha256sum", "{}", "+"], {
-    timeoutMs: 60_000,
-  });
+  const { stdout } = await writer.run(
+    ["find", "/etc/pve", ...REGULAR_FILES, "-exec", "sha256sum", "{}", "+"],
+    {
+      timeoutMs: 60_000,
+    },
+  );
   const lines = stdout.split("\n").filter(Boolean);
   return `${lines.sort((a, b) => a.slice(64).localeCompare(b.slice(64))).join("\n")}\n`;
 }
@@ -96,7 +99,7 @@ export async function digestPve(writer: Writer): Promise<string> {
  * These arguments for find leave out the files that pmxcfs generates, which begin with a dot, and those that the HA
  * services rewrite every few seconds.
  */
-const WRITTEN = [
+const REGULAR_FILES = [
   "-xdev",
   "-type",
   "f",
@@ -111,9 +114,9 @@ const WRITTEN = [
   "manager_status*",
 ];
 
-async function copyDatabase(writer: Writer, folder: string): Promise<void> {
-  const copy = `${folder}/config.db`;
-  const { exitCode, stderr } = await writer.run([...COPY_DATABASE, copy], { timeoutMs: 120_000 });
+async function copyDatabase(writer: Writer, directory: string): Promise<void> {
+  const backup = `${directory}/config.db`;
+  const { exitCode, stderr } = await writer.run([...COPY_DATABASE, backup], { timeoutMs: 120_000 });
   if (exitCode === LOST_LOG) {
     throw new UserError(
       "E_GUARD",
@@ -125,7 +128,7 @@ async function copyDatabase(writer: Writer, folder: string): Promise<void> {
     );
   }
   if (exitCode !== 0) throw failed("the database behind /etc/pve could not be copied", stderr);
-  await archivePve(writer, `${folder}/etc-pve.tar`);
+  await archivePve(writer, `${directory}/etc-pve.tar`);
 }
 
 /** Writes /etc/pve into a tar archive that only root can read. Throws E_GUARD. */

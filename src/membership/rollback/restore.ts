@@ -8,7 +8,7 @@ import { parseMembers } from "../../pve/membership.ts";
 import { type Armed, BOOT_ID } from "../../pve/state/join-guard.ts";
 import { backupOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SYNC } from "./backups.ts";
 
-type Copies = Pick<Armed, "copies" | "saved" | "absent">;
+type Backup = Pick<Armed, "copies" | "saved" | "absent">;
 
 interface Restored {
   /** The number of files in /etc/pve that match the backup. */
@@ -32,7 +32,7 @@ export async function restoreHost(writer: Writer, armed: Armed): Promise<Restore
   await must(writer, ["systemctl", "start", "pve-cluster"]);
   await untilMounted(writer, armed.node);
   const before = (await writer.text(`${armed.copies}/digests`)) ?? "";
-  const { files, differing } = compare(before, await digestPve(writer));
+  const { files, differing } = compareDigests(before, await digestPve(writer));
   const outside = await differingOutside(writer, armed);
   const trouble = await reloadSshd(writer);
   // The restart makes the web interface present the old certificate again.
@@ -48,9 +48,9 @@ export async function restoreHost(writer: Writer, armed: Armed): Promise<Restore
  * Reverts a join that ended before it replaced /etc/pve. By then pvecm has already changed root's SSH files and sshd's
  * configuration (PermitRootLogin yes). Throws E_GUARD.
  */
-export async function restoreOutside(writer: Writer, copies: Copies): Promise<Omit<Restored, "files">> {
+export async function restoreOutside(writer: Writer, copies: Backup): Promise<Omit<Restored, "files">> {
   if ((await differingOutside(writer, copies)).length === 0) return { differing: [] };
-  await putBackOutside(writer, copies);
+  await restoreOtherFiles(writer, copies);
   const trouble = await reloadSshd(writer);
   return {
     differing: await differingOutside(writer, copies),
@@ -59,7 +59,7 @@ export async function restoreOutside(writer: Writer, copies: Copies): Promise<Om
 }
 
 /** Returns the paths outside /etc/pve that differ from the backup. */
-export async function differingOutside(writer: Writer, { copies, saved, absent }: Copies): Promise<string[]> {
+export async function differingOutside(writer: Writer, { copies, saved, absent }: Backup): Promise<string[]> {
   const differing: string[] = [];
   for (const path of saved) if (!(await isSame(writer, backupOf(copies, path), path))) differing.push(path);
   for (const path of absent) if (await isThere(writer, path)) differing.push(path);
@@ -102,20 +102,20 @@ export async function isOff(reader: Reader, unit: string): Promise<boolean> {
  * Restores the database behind /etc/pve and the other backed-up files. pmxcfs and corosync must be stopped. Nothing is
  * removed before its replacement is ready. Throws E_GUARD.
  */
-export async function putBack(writer: Writer, copies: Copies): Promise<void> {
+export async function putBack(writer: Writer, copies: Backup): Promise<void> {
   await readyDatabase(writer, copies.copies);
   await must(writer, ["rm", "-f", "--", `${DATABASE}-wal`, `${DATABASE}-shm`]);
   await must(writer, ["mv", "-f", "-T", "--", READY_DATABASE, DATABASE]);
-  await putBackOutside(writer, copies);
+  await restoreOtherFiles(writer, copies);
 }
 
-async function putBackOutside(writer: Writer, { copies, saved, absent }: Copies): Promise<void> {
+async function restoreOtherFiles(writer: Writer, { copies, saved, absent }: Backup): Promise<void> {
   for (const path of saved) {
-    const copy = backupOf(copies, path);
-    if (await isSame(writer, copy, path)) continue;
+    const backup = backupOf(copies, path);
+    if (await isSame(writer, backup, path)) continue;
     const ready = `${path}.tailmox`;
     await must(writer, ["rm", "-rf", "--", ready]);
-    await must(writer, ["cp", "-a", "-T", "--", copy, ready]);
+    await must(writer, ["cp", "-a", "-T", "--", backup, ready]);
     await must(writer, ["sync", "--file-system", dirname(path)]);
     // A rename can replace a file or a link, but not a directory that has entries.
     if ((await writer.list(path)).length > 0) await must(writer, ["rm", "-rf", "--", path]);
@@ -135,7 +135,7 @@ async function untilMounted(writer: Writer, node: string): Promise<void> {
 }
 
 /** Compares two outputs of sha256sum. */
-export function compare(before: string, after: string): Restored {
+export function compareDigests(before: string, after: string): Restored {
   const [old, now] = [before, after].map(
     (text) =>
       new Map(

@@ -20,15 +20,15 @@ export async function acceptKey(
   const { stdout } = await writer.run(["date", "+%s"], { timeoutMs: 20_000 });
   const now = new Date(Number(stdout) * 1000);
   const grant = { ...who, id: randomBytes(4).toString("hex"), until: new Date(now.getTime() + forMs) };
-  await arm(writer, grant.id, forMs);
-  const trouble = await edit(writer, 20_000, (text) => [
-    ...(text.includes(mark(grant.id)) ? [] : [adding(grantLine(grant))]),
-    ...expiredGrants(text, now).map(withoutGrant),
+  await startRevokeTimer(writer, grant.id, forMs);
+  const lastError = await edit(writer, 20_000, (text) => [
+    ...(text.includes(mark(grant.id)) ? [] : [appendLine(grantLine(grant))]),
+    ...expiredGrants(text, now).map(deleteGrant),
   ]);
-  if (trouble === undefined && (await writer.text(ROOT_KEYS))?.includes(mark(grant.id))) return grant;
+  if (lastError === undefined && (await writer.text(ROOT_KEYS))?.includes(mark(grant.id))) return grant;
   await withdrawKey(writer, grant, { joined: false });
-  if (trouble !== undefined) {
-    throw new UserError("E_ADMIT_KEY", `the key could not be written to ${CLUSTER_KEYS}: ${trouble}`, {
+  if (lastError !== undefined) {
+    throw new UserError("E_ADMIT_KEY", `the key could not be written to ${CLUSTER_KEYS}: ${lastError}`, {
       likely: "/etc/pve is read-only because the node has no quorum",
       fix: `check pvecm status on ${writer.name}, then try again`,
     });
@@ -49,12 +49,12 @@ export async function withdrawKey(
   { id, key }: Grant,
   { joined }: { joined: false | { readonly node: string } },
 ): Promise<void> {
-  const trouble = await edit(writer, WRITABLE_MS, (text) => [
-    ...(joined && !hasOwnLine(text, key) ? [adding(`${key} root@${joined.node}`)] : []),
-    ...(text.includes(mark(id)) ? [withoutGrant(id)] : []),
+  const lastError = await edit(writer, WRITABLE_MS, (text) => [
+    ...(joined && !hasOwnLine(text, key) ? [appendLine(`${key} root@${joined.node}`)] : []),
+    ...(text.includes(mark(id)) ? [deleteGrant(id)] : []),
   ]);
-  if (trouble !== undefined) {
-    throw new UserError("E_ADMIT_KEY", `the key is still in ${CLUSTER_KEYS}: ${trouble}`, {
+  if (lastError !== undefined) {
+    throw new UserError("E_ADMIT_KEY", `the key is still in ${CLUSTER_KEYS}: ${lastError}`, {
       likely: "/etc/pve is read-only because the node has no quorum",
       fix: `none needed: sshd rejects the key once it expires, and a timer on ${writer.name} removes it (systemctl list-timers "${unit(id)}*")`,
     });
@@ -73,16 +73,16 @@ export async function withdrawRootKey(
 ): Promise<void> {
   const own = await readRootKey(writer);
   const others = (await writer.list("/etc/pve/nodes")).filter((name) => name !== node);
-  const trouble = await edit(writer, WRITABLE_MS, (text) => {
+  const lastError = await edit(writer, WRITABLE_MS, (text) => {
     const owners = ownersOf(text, key);
     const isNeeded = own === key || owners.some((owner) => others.includes(owner));
     return owners.length === 0 || isNeeded ? [] : [`\\|^${key} root@[^ ]*$|d`];
   });
-  if (trouble !== undefined) throw keyStays(node, trouble);
+  if (lastError !== undefined) throw keyNotRemoved(node, lastError);
 }
 
-function keyStays(node: string, trouble: string): UserError {
-  return new UserError("E_ADMIT_KEY", `${node}'s key is still in ${CLUSTER_KEYS}: ${trouble}`, {
+function keyNotRemoved(node: string, lastError: string): UserError {
+  return new UserError("E_ADMIT_KEY", `${node}'s key is still in ${CLUSTER_KEYS}: ${lastError}`, {
     likely: "/etc/pve is read-only because the node has no quorum",
     fix: `on a node that has quorum, remove the line that ends with root@${node} from ${CLUSTER_KEYS}`,
   });
@@ -94,10 +94,10 @@ export async function readClusterKeys(reader: Pick<Reader, "text">): Promise<str
 
 /** Removes every line that authorizes root of a node that has left. Throws E_ADMIT_KEY. */
 export async function forgetRootKey(writer: Writer, going: GoingRoot): Promise<void> {
-  const trouble = await edit(writer, WRITABLE_MS, (text) =>
+  const lastError = await edit(writer, WRITABLE_MS, (text) =>
     keysOfNode(text, going).flatMap((key) => [`\\,${key} ,d`, `\\,${key}$,d`]),
   );
-  if (trouble !== undefined) throw keyStays(going.node, trouble);
+  if (lastError !== undefined) throw keyNotRemoved(going.node, lastError);
 }
 
 /**
@@ -105,7 +105,7 @@ export async function forgetRootKey(writer: Writer, going: GoingRoot): Promise<v
  * rolled back. That function does nothing if the key was already accepted, or if that is unknown, because an
  * administrator may have added it.
  */
-export async function keyForgetter(
+export async function prepareKeyRevocation(
   host: Reader,
   member: Host | undefined,
   node: string,
@@ -149,7 +149,7 @@ export async function readRootKey(reader: Pick<Reader, "text">): Promise<string 
 }
 
 /** Reports whether a permanent line accepts the key. */
-export async function keyIsKept(reader: Pick<Reader, "text">, key: string): Promise<boolean> {
+export async function isKeyPermanent(reader: Pick<Reader, "text">, key: string): Promise<boolean> {
   return hasOwnLine((await reader.text(CLUSTER_KEYS).catch(() => undefined)) ?? "", key);
 }
 
@@ -163,27 +163,27 @@ const WRITABLE_MS = 60_000;
 async function edit(
   writer: Writer,
   ms: number,
-  leftToDo: (text: string) => readonly string[],
+  pendingEdits: (text: string) => readonly string[],
 ): Promise<string | undefined> {
-  let trouble = "the change does not persist";
-  const look = async () => leftToDo((await writer.text(CLUSTER_KEYS)) ?? "");
+  let lastError = "the change does not persist";
+  const readPending = async () => pendingEdits((await writer.text(CLUSTER_KEYS)) ?? "");
   const done = await poll(ms, 1_000, async () => {
     try {
-      const expressions = (await look()).flatMap((one) => ["-e", one]);
+      const expressions = (await readPending()).flatMap((one) => ["-e", one]);
       if (expressions.length === 0) return true;
-      const { exitCode, stderr } = await writer.run(editing(expressions), { timeoutMs: 20_000 });
-      if (exitCode !== 0) trouble = stderr.trim() || "sed gave no reason";
-      return (await look()).length === 0 ? true : undefined;
+      const { exitCode, stderr } = await writer.run(sedCommand(expressions), { timeoutMs: 20_000 });
+      if (exitCode !== 0) lastError = stderr.trim() || "sed gave no reason";
+      return (await readPending()).length === 0 ? true : undefined;
     } catch (error) {
-      trouble = messageOf(error);
+      lastError = messageOf(error);
       return undefined;
     }
   });
-  return done ? undefined : trouble;
+  return done ? undefined : lastError;
 }
 
 /** The lock serializes edits on this node. Otherwise one sed could write back lines that another has just removed. */
-function editing(expressions: readonly string[]): Argv {
+function sedCommand(expressions: readonly string[]): Argv {
   return ["flock", "/run/lock/tailmox-keys", "sed", "-i", ...expressions, CLUSTER_KEYS];
 }
 
@@ -191,11 +191,11 @@ function editing(expressions: readonly string[]): Argv {
  * Returns a sed expression that appends a line. It must come before any deletion, because sed skips the remaining
  * expressions once it has deleted the last line.
  */
-function adding(line: string): string {
+function appendLine(line: string): string {
   return `$a ${line}`;
 }
 
-function withoutGrant(id: string): string {
+function deleteGrant(id: string): string {
   return `/ ${mark(id)}$/d`;
 }
 
@@ -206,7 +206,7 @@ function unit(id: string): string {
 /**
  * Starts the timer that revokes a grant 30 s after it expires. The timer's service retries while /etc/pve is read-only.
  */
-async function arm(writer: Writer, id: string, forMs: number): Promise<void> {
+async function startRevokeTimer(writer: Writer, id: string, forMs: number): Promise<void> {
   const seconds = Math.ceil(forMs / 1000) + 30;
   const argv: Argv = [
     ...(["systemd-run", "--quiet", "--collect", `--unit=${unit(id)}`] as const),
@@ -214,7 +214,7 @@ async function arm(writer: Writer, id: string, forMs: number): Promise<void> {
     ...["--property=Restart=on-failure", "--property=RestartSec=10"],
     "--description=Takes the key of a host away that tailmox admit let in",
     "--",
-    ...editing(["-e", withoutGrant(id)]),
+    ...sedCommand(["-e", deleteGrant(id)]),
   ];
   const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 20_000 });
   if (exitCode === 0) return;

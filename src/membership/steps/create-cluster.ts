@@ -39,9 +39,11 @@ export function createCluster(spec: CreateSpec): Step {
     why: WHY_TIMEOUTS,
     usually: "usually 5 s",
     check: async (host) => isQuorateIn(await readMembership(host), clusterName),
-    do: (host, doing) => {
+    do: (host, onProgress) => {
       const holder = { name: node, address, work: "is creating this cluster" };
-      return withClusterLock(host, holder, { waitMs: 30_000, doing }, () => create(host, spec, doing));
+      return withClusterLock(host, holder, { waitMs: 30_000, doing: onProgress }, () =>
+        create(host, spec, onProgress),
+      );
     },
   };
 }
@@ -49,7 +51,7 @@ export function createCluster(spec: CreateSpec): Step {
 async function create(
   host: Host,
   { node, clusterName, address, assertStillFirst }: CreateSpec,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<string> {
   await untilProxmoxAnswers(host);
   await assertStillFirst();
@@ -70,11 +72,11 @@ async function create(
       return output;
     },
   );
-  doing("waiting for quorum");
+  onProgress("waiting for quorum");
   // pvecm exits with 0 even if it fails, so only the resulting state counts.
-  const end = await poll(30_000, 500, () => placeAfterCreate(host, clusterName));
+  const end = await poll(30_000, 500, () => membershipAfterCreate(host, clusterName));
   const done = end?.kind === "member";
-  const timers = done ? await setFoundersTimers(host) : "";
+  const timers = done ? await trySetTimeouts(host) : "";
   await host.change({ what: "flush the changes to disk", undo: "nothing" }, async (writer) => {
     // pvecm creates the key first. If it stayed, the next run would refuse it as a leftover of an earlier cluster.
     if (end?.kind === "standalone") await writer.remove(AUTHKEY);
@@ -92,20 +94,24 @@ function pvecmCreate(clusterName: string, address: string): Argv {
 }
 
 /** Returns the membership once the host is either standalone or quorate in the new cluster. */
-async function placeAfterCreate(host: Host, clusterName: string): Promise<Membership | undefined> {
+async function membershipAfterCreate(host: Host, clusterName: string): Promise<Membership | undefined> {
   // /etc/pve is missing while pmxcfs restarts.
-  const place = await readMembership(host).catch(() => undefined);
-  return place && (place.kind === "standalone" || isQuorateIn(place, clusterName)) ? place : undefined;
+  const membership = await readMembership(host).catch(() => undefined);
+  return membership && (membership.kind === "standalone" || isQuorateIn(membership, clusterName))
+    ? membership
+    : undefined;
 }
 
-function isQuorateIn(place: Membership, clusterName: string): boolean {
-  return place.kind === "member" && place.cluster.name === clusterName && place.cluster.quorate;
+function isQuorateIn(membership: Membership, clusterName: string): boolean {
+  return (
+    membership.kind === "member" && membership.cluster.name === clusterName && membership.cluster.quorate
+  );
 }
 
 function failed(clusterName: string, output: string): UserError {
-  const words = lastLines(output, 4);
+  const message = lastLines(output, 4);
   return new UserError("E_CREATE_FAILED", `the cluster "${clusterName}" was not created, or has no quorum`, {
-    likely: words || "pvecm printed nothing",
+    likely: message || "pvecm printed nothing",
     fix: "check journalctl -u corosync -u pve-cluster; to start over, see tailmox help recovery",
   });
 }
@@ -114,24 +120,24 @@ function failed(clusterName: string, output: string): UserError {
  * Replaces the lost key of a single-node cluster. `pvecm create` does not flush the key to disk, so a power failure can
  * leave the file empty, and corosync then fails to start (seen in the lab). No other node has the old key.
  */
-export function foundersKey(cluster: ClusterStatus): Step {
+export function repairCorosyncKey(cluster: ClusterStatus): Step {
   return {
     name: "corosync key",
     title: "generate a new corosync key, because a power failure left the key file empty",
     why: "corosync cannot start without a key, and no other node depends on the old one",
     usually: "usually 5 s",
     check: async (host) => !(await lacksKey(host, cluster)),
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       await host.change({ what: `write ${AUTHKEY}`, undo: "nothing" }, async (writer) => {
         await writer.run(["corosync-keygen"], { timeoutMs: 30_000 });
         await syncDisk(writer);
         await writer.run(["systemctl", "reset-failed", "corosync"]);
         await writer.run(["systemctl", "restart", "corosync"], { timeoutMs: 90_000 });
       });
-      doing("waiting for quorum");
+      onProgress("waiting for quorum");
       const quorate = await poll(30_000, 500, async () => {
-        const place = await readMembership(host).catch(() => undefined);
-        return place?.kind === "member" && place.cluster.quorate ? true : undefined;
+        const membership = await readMembership(host).catch(() => undefined);
+        return membership?.kind === "member" && membership.cluster.quorate ? true : undefined;
       });
       if (quorate) return "generated; the cluster is quorate";
       throw new UserError(
@@ -148,29 +154,29 @@ export function foundersKey(cluster: ClusterStatus): Step {
 
 /** Reports whether `up` created this single-node cluster and its key never reached the disk. */
 async function lacksKey(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
-  if (!(await isOwnFoundation(reader, cluster))) return false;
+  if (!(await wasCreatedByUp(reader, cluster))) return false;
   const { stdout } = await reader.run(["stat", "--dereference", "--format=%s", AUTHKEY]);
   return stdout.trim() === "0";
 }
 
-async function isOwnFoundation(reader: Reader, { name, members }: ClusterStatus): Promise<boolean> {
+async function wasCreatedByUp(reader: Reader, { name, members }: ClusterStatus): Promise<boolean> {
   return members.length === 1 && (await readCreated(reader))?.cluster === name;
 }
 
 const AUTHKEY = "/etc/corosync/authkey";
 
 /** How long to retry while corosync.conf is locked, and after any other error. */
-interface CreateTimeouts {
+interface RetryLimits {
   readonly lockMs: number;
-  readonly restMs: number;
+  readonly otherMs: number;
 }
 
 /** /etc/pve becomes writable a moment after corosync has quorum. */
-const REST_MS = 20_000;
+const RETRY_MS = 20_000;
 /** pmxcfs releases a lock 120 s after its holder has died. */
 const LOCK_MS = 150_000;
 
-interface FoundersTimersSpec {
+interface InitialTimeoutsSpec {
   readonly name: string;
   readonly address: string;
   readonly waitMs: number;
@@ -178,21 +184,21 @@ interface FoundersTimersSpec {
 }
 
 /** Sets the timeouts if an earlier run was interrupted after `pvecm create`. */
-export function foundersTimers(
-  { name, address, waitMs, cluster }: FoundersTimersSpec,
-  patience: CreateTimeouts = { lockMs: LOCK_MS, restMs: REST_MS },
+export function setInitialTimeouts(
+  { name, address, waitMs, cluster }: InitialTimeoutsSpec,
+  timeouts: RetryLimits = { lockMs: LOCK_MS, otherMs: RETRY_MS },
 ): Step {
   return {
     name: "corosync timeouts",
     title: "set corosync timeouts for a WAN, which an earlier run did not complete",
     why: WHY_TIMEOUTS,
     usually: "usually 1 s; 2 min if a power failure left corosync.conf locked",
-    check: async (host) => !(await lacksTimers(host, cluster)),
-    do: (host, doing) => {
+    check: async (host) => !(await lacksTimeouts(host, cluster)),
+    do: (host, onProgress) => {
       const holder = { name, address, work: "is setting the corosync timeouts" };
-      return withClusterLock(host, holder, { waitMs, doing }, async () => {
-        const trouble = await publishPatiently(host, patience, doing);
-        if (trouble !== undefined) throw trouble;
+      return withClusterLock(host, holder, { waitMs, doing: onProgress }, async () => {
+        const lastError = await publishWithRetries(host, timeouts, onProgress);
+        if (lastError !== undefined) throw lastError;
         return "set";
       });
     },
@@ -200,37 +206,37 @@ export function foundersTimers(
 }
 
 /** Reports whether `up` created this single-node cluster and was interrupted before it set the timeouts. */
-async function lacksTimers(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
-  return (await isOwnFoundation(reader, cluster)) && (await hasProxmoxTimers(reader));
+async function lacksTimeouts(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
+  return (await wasCreatedByUp(reader, cluster)) && (await hasDefaultTimeouts(reader));
 }
 
 /** The caller holds the cluster lock. A failure leaves a working cluster, so it is returned as text for the result. */
-async function setFoundersTimers(host: Host): Promise<string> {
-  const trouble = await publishPatiently(host, { lockMs: REST_MS, restMs: REST_MS }, () => undefined);
-  if (trouble === undefined) return "";
-  return `, but still has the default corosync timeouts (${messageOf(trouble)})`;
+async function trySetTimeouts(host: Host): Promise<string> {
+  const lastError = await publishWithRetries(host, { lockMs: RETRY_MS, otherMs: RETRY_MS }, () => undefined);
+  if (lastError === undefined) return "";
+  return `, but still has the default corosync timeouts (${messageOf(lastError)})`;
 }
 
 /** Retries until it succeeds or the time is up, and returns the last error in that case. */
-async function publishPatiently(
+async function publishWithRetries(
   host: Host,
-  { lockMs, restMs }: CreateTimeouts,
-  doing: (words: string) => void,
+  { lockMs, otherMs }: RetryLimits,
+  onProgress: (message: string) => void,
 ): Promise<unknown> {
   const begun = clock.monotonic();
   for (;;) {
-    const trouble = await publishFoundersTimers(host).then(
+    const lastError = await publishTimeouts(host).then(
       () => undefined,
       (error: unknown) => error,
     );
-    const isLock = trouble instanceof UserError && trouble.code === "E_TUNE_UNDERWAY";
-    if (trouble === undefined || clock.monotonic() - begun >= (isLock ? lockMs : restMs)) return trouble;
-    if (isLock) doing("waiting for the lock on corosync.conf; a stale lock expires after 2 min");
+    const isLock = lastError instanceof UserError && lastError.code === "E_TUNE_UNDERWAY";
+    if (lastError === undefined || clock.monotonic() - begun >= (isLock ? lockMs : otherMs)) return lastError;
+    if (isLock) onProgress("waiting for the lock on corosync.conf; a stale lock expires after 2 min");
     await clock.sleep(1_000);
   }
 }
 
-async function publishFoundersTimers(host: Host): Promise<void> {
+async function publishTimeouts(host: Host): Promise<void> {
   const old = (await host.text(MASTER_CONF)) ?? "";
   const { texts } = tuneTexts(old, settingsEdit(FOUNDERS_SETTINGS));
   await publishConf(host, old, texts.new, {
@@ -240,7 +246,7 @@ async function publishFoundersTimers(host: Host): Promise<void> {
 }
 
 /** Proxmox may write `token_coefficient`, but never `token` (docs/facts/proxmox.md#create). */
-async function hasProxmoxTimers(reader: Pick<Reader, "text">): Promise<boolean> {
+async function hasDefaultTimeouts(reader: Pick<Reader, "text">): Promise<boolean> {
   const text = await reader.text(MASTER_CONF);
   return text !== undefined && !/^\s*token:/m.test(text);
 }

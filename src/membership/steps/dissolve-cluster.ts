@@ -10,7 +10,7 @@ import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import type { Armed } from "../../pve/state/join-guard.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { digestPve, makeBackups } from "../rollback/backups.ts";
-import { compare, endUnits, putBack } from "../rollback/restore.ts";
+import { compareDigests, endUnits, putBack } from "../rollback/restore.ts";
 
 interface DissolveSpec {
   readonly node: string;
@@ -32,18 +32,18 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
     why: "tailmox up created it within the last hour, and another cluster exists; the rest of /etc/pve is kept",
     usually: "usually 10-20 s",
     check: async (host) => (await readMembership(host)).kind === "standalone",
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       const holder = { name: node, address, work: "is dissolving this cluster" };
-      return withClusterLock(host, holder, { waitMs, doing }, async () => {
+      return withClusterLock(host, holder, { waitMs, doing: onProgress }, async () => {
         await assertAlone(host, cluster);
         const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help recovery" };
         return await host.change(change, async (writer) => {
-          doing("backing up the configuration");
-          const folder = `${BACKUPS}/dissolve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-          const copies = { copies: folder, ...(await makeBackups(writer, folder)) };
+          onProgress("backing up the configuration");
+          const directory = `${BACKUPS}/dissolve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
+          const copies = { copies: directory, ...(await makeBackups(writer, directory)) };
           const created = await readCreated(writer);
-          if (created) await noteCreated(writer, { ...created, dissolving: folder });
-          return becomeStandalone(writer, copies, doing);
+          if (created) await noteCreated(writer, { ...created, dissolving: directory });
+          return becomeStandalone(writer, copies, onProgress);
         });
       });
     },
@@ -51,17 +51,17 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
 }
 
 /** Resumes a run that was interrupted while it dissolved this host's cluster. */
-export function finishDissolving(folder: string): Step {
+export function finishDissolving(directory: string): Step {
   return {
     name: "dissolve",
     title: "finish dissolving this host's single-node cluster",
     why: "an earlier run of tailmox up was interrupted",
     usually: "usually 10-20 s",
     check: async () => false,
-    do: (host, doing) =>
+    do: (host, onProgress) =>
       host.change(
         { what: "finish dissolving this host's cluster", undo: "tailmox help recovery" },
-        (writer) => becomeStandalone(writer, { copies: folder, saved: [], absent: [] }, doing),
+        (writer) => becomeStandalone(writer, { copies: directory, saved: [], absent: [] }, onProgress),
       ),
   };
 }
@@ -73,31 +73,32 @@ export function finishDissolving(folder: string): Step {
 export async function unfinishedDissolving(host: Host): Promise<string | undefined> {
   const created = await readCreated(host);
   if (created?.dissolving === undefined) return undefined;
-  const place = await readMembership(host).catch(() => undefined);
-  if (place?.kind === "member" && place.cluster.quorate) return undefined;
-  return (await hasOthers(host)) ? undefined : created.dissolving;
+  const membership = await readMembership(host).catch(() => undefined);
+  if (membership?.kind === "member" && membership.cluster.quorate) return undefined;
+  return (await hasOtherNodes(host)) ? undefined : created.dissolving;
 }
 
 /** Reads corosync's local file, which is available even without /etc/pve. */
-async function hasOthers(host: Host): Promise<boolean> {
+async function hasOtherNodes(host: Host): Promise<boolean> {
   const conf = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "");
   return (conf?.nodes.length ?? 0) > 1;
 }
 
 async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
-  const place = await readMembership(host);
-  if (place.kind === "member" && place.cluster.name === name && place.cluster.provisional) return;
+  const membership = await readMembership(host);
+  if (membership.kind === "member" && membership.cluster.name === name && membership.cluster.provisional)
+    return;
   const now =
-    place.kind === "standalone"
+    membership.kind === "standalone"
       ? "this host is standalone"
-      : `its nodes are ${place.cluster.members.map((member) => member.name).join(", ")}`;
+      : `its nodes are ${membership.cluster.members.map((member) => member.name).join(", ")}`;
   throw new UserError("E_CLUSTER_CHANGED", `"${name}" has changed and will not be dissolved: ${now}`, {
     likely: "another host joined it in the meantime, or guests were created",
     fix: "run tailmox up again",
   });
 }
 
-type Copies = Pick<Armed, "copies" | "saved" | "absent">;
+type Backup = Pick<Armed, "copies" | "saved" | "absent">;
 
 /**
  * Makes the last node of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster. If a step
@@ -105,25 +106,25 @@ type Copies = Pick<Armed, "copies" | "saved" | "absent">;
  */
 async function becomeStandalone(
   writer: Writer,
-  copies: Copies,
-  doing: (words: string) => void,
+  copies: Backup,
+  onProgress: (message: string) => void,
 ): Promise<string> {
   const before = (await writer.text(`${copies.copies}/digests`)) ?? "";
   try {
-    doing("stopping corosync and pve-cluster");
+    onProgress("stopping corosync and pve-cluster");
     await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
-    await withoutCluster(writer);
-    doing("starting pve-cluster");
+    await removeClusterFiles(writer);
+    onProgress("starting pve-cluster");
     await must(writer, ["systemctl", "start", "pve-cluster"]);
     await untilStandalone(writer);
   } catch (error) {
-    throw await backAgain(writer, copies, error);
+    throw await rollBack(writer, copies, error);
   }
   const rings = await ringState(writer);
   if (rings.length > 0) await must(writer, ["rm", "-f", "--", ...rings]);
-  const { files, differing } = compare(before, await digestPve(writer));
+  const { files, differing } = compareDigests(before, await digestPve(writer));
   const others = differing.filter((name) => !/\/corosync\.conf(\.new)?$/.test(name));
-  doing("generating a certificate");
+  onProgress("generating a certificate");
   await untilProxmoxAnswers(writer);
   await must(writer, ["pvecm", "updatecerts", "--force"]);
   await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
@@ -137,7 +138,7 @@ async function becomeStandalone(
  * Removes the cluster's files. In local mode, pmxcfs allows that without quorum. It runs as a unit, so that tailmox can
  * verify that it has stopped.
  */
-async function withoutCluster(writer: Writer): Promise<void> {
+async function removeClusterFiles(writer: Writer): Promise<void> {
   const start = [
     "systemd-run",
     "--quiet",
@@ -146,7 +147,7 @@ async function withoutCluster(writer: Writer): Promise<void> {
     `--unit=${LOCAL_UNIT}`,
   ] as const;
   await must(writer, [...start, "--", "pmxcfs", "-l"]);
-  await until(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
+  await untilMembersFile(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
   await writer.remove("/etc/pve/corosync.conf");
   await must(writer, [
     "rm",
@@ -155,7 +156,7 @@ async function withoutCluster(writer: Writer): Promise<void> {
     ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`),
   ]);
   await endUnits(writer, [LOCAL_UNIT]);
-  await until(writer, "/etc/pve is still mounted", (text) => text === undefined);
+  await untilMembersFile(writer, "/etc/pve is still mounted", (text) => text === undefined);
 }
 
 const LOCAL_UNIT = "tailmox-pmxcfs.service";
@@ -167,14 +168,14 @@ export async function ringState(writer: Writer): Promise<string[]> {
 
 export async function untilStandalone(writer: Writer): Promise<void> {
   const done = await poll(30_000, 300, async () => {
-    const place = await readMembership(writer).catch(() => undefined);
-    return place?.kind === "standalone" ? true : undefined;
+    const membership = await readMembership(writer).catch(() => undefined);
+    return membership?.kind === "standalone" ? true : undefined;
   });
   if (!done) throw new Error("the host is still not standalone after 30 s");
 }
 
 /** Tries to restore the backup, and returns an error that describes the resulting state. */
-async function backAgain(writer: Writer, copies: Copies, cause: unknown): Promise<UserError> {
+async function rollBack(writer: Writer, copies: Backup, cause: unknown): Promise<UserError> {
   const failed = reasonOf(cause);
   // A resumed run has no list of the saved files, so the user has to restore the backup.
   const back =
@@ -193,13 +194,13 @@ async function backAgain(writer: Writer, copies: Copies, cause: unknown): Promis
 }
 
 /** Returns undefined if the single-node cluster is quorate again, and otherwise the problem. */
-async function restore(writer: Writer, copies: Copies): Promise<string | undefined> {
+async function restore(writer: Writer, copies: Backup): Promise<string | undefined> {
   await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
   await putBack(writer, copies);
   await must(writer, ["systemctl", "start", "corosync", "pve-cluster"]);
   const member = await poll(30_000, 500, async () => {
-    const place = await readMembership(writer).catch(() => undefined);
-    return place?.kind === "member" && place.cluster.quorate ? true : undefined;
+    const membership = await readMembership(writer).catch(() => undefined);
+    return membership?.kind === "member" && membership.cluster.quorate ? true : undefined;
   });
   if (!member) return "it has no quorum after 30 s";
   const created = await readCreated(writer);
@@ -207,16 +208,16 @@ async function restore(writer: Writer, copies: Copies): Promise<string | undefin
   return undefined;
 }
 
-async function until(
+async function untilMembersFile(
   writer: Writer,
-  late: string,
-  holds: (text: string | undefined) => boolean,
+  timeoutMessage: string,
+  isDone: (text: string | undefined) => boolean,
 ): Promise<void> {
   const done = await poll(15_000, 200, async () => {
     const text = await writer.text("/etc/pve/.members").catch(() => undefined);
-    return holds(text) ? true : undefined;
+    return isDone(text) ? true : undefined;
   });
-  if (!done) throw new Error(late);
+  if (!done) throw new Error(timeoutMessage);
 }
 
 const must = orFail(

@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import { HOSTS_TEMPLATE } from "../../host/cloud-init.ts";
+import { HOSTS_TEMPLATE, readHostsManager } from "../../host/cloud-init.ts";
 import { BACKUPS, type Host, type Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import {
@@ -30,12 +30,12 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
       : { title: `point ${node} to ${address} in ${HOSTS}${now}` }),
     usually: "usually under 1 s",
     check: async (host) => {
-      const text = (await host.text(HOSTS)) ?? "";
+      const text = await readHosts(host);
       return text === editHosts(text, entries);
     },
     do: async (host) => {
-      await writeHosts(host, (await host.text(HOSTS)) ?? "", entries);
-      const [first] = resolveIn((await host.text(HOSTS)) ?? "", node);
+      await writeHosts(host, await readHosts(host), entries);
+      const [first] = resolveIn(await readHosts(host), node);
       return first === undefined ? `${node} does not resolve` : `${node} resolves to ${first}`;
     },
   };
@@ -48,6 +48,23 @@ export async function writeHosts(host: Host, before: string, entries: readonly H
     await writer.write(backup, before, 0o600);
     await writer.write(HOSTS, editHosts(before, entries), 0o644);
   });
+}
+
+/** Updates /etc/hosts, and the template from which cloud-init regenerates it at every boot. */
+export async function distributeNames(
+  host: Host,
+  namesFor: (text: string) => readonly HostsEntry[],
+): Promise<void> {
+  const [text, manager] = await Promise.all([readHosts(host), readHostsManager(host)]);
+  const entries = namesFor(text);
+  if (editHosts(text, entries) !== text) await writeHosts(host, text, entries);
+  if (manager.kind !== "template") return;
+  const template = hostsTemplate({ entries });
+  if (!(await template.check(host))) await template.do(host, () => undefined);
+}
+
+export async function readHosts(host: Reader): Promise<string> {
+  return (await host.text(HOSTS)) ?? "";
 }
 
 const HOSTS = "/etc/hosts";
@@ -114,7 +131,7 @@ interface RestoredHosts {
  * without them.
  */
 export async function planRestoredHosts(reader: Reader, node: string): Promise<RestoredHosts | undefined> {
-  const now = (await reader.text(HOSTS)) ?? "";
+  const now = await readHosts(reader);
   const text = undoHosts(now, (await savedHosts(reader)) ?? "");
   if (text === undefined) return undefined;
   const [address] = resolveIn(text, node);

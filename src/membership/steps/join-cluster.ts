@@ -28,10 +28,10 @@ import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../pve/state/join-g
 import type { ClusterNode, ClusterStatus, RingPosition } from "../../pve/types.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
-import { AFTER_QUORUM_MS, finishJoin, isQuorateNode, keepIfTakenIn } from "../rollback/join-guard.ts";
-import { isListed, type UndoSpec, undoJoin } from "../rollback/undo-join.ts";
+import { isListed, type UndoSpec, undoJoin } from "../rollback/failed-join.ts";
+import { AFTER_QUORUM_MS, commitIfJoined, finishJoin, isQuorateNode } from "../rollback/service.ts";
 import { isSameCluster } from "../up/decide.ts";
-import { acceptKey, keyForgetter, readRootKey, withdrawKey } from "./authorize.ts";
+import { acceptKey, prepareKeyRevocation, readRootKey, withdrawKey } from "./authorize.ts";
 
 export interface JoinSpec {
   readonly cluster: ClusterStatus;
@@ -45,15 +45,15 @@ export interface JoinSpec {
   readonly others?: readonly Host[];
   readonly timeoutMs: number;
   /** Asks that node for the state of the cluster after a failed join. */
-  readonly askMember: () => Promise<ClusterStatus | undefined>;
+  readonly readCluster: () => Promise<ClusterStatus | undefined>;
   /** Removes this host from the cluster's node list, through that node. */
-  readonly takeOut: () => Promise<void>;
+  readonly removeFromCluster: () => Promise<void>;
   /** The lock is already held. This step releases it only if the join fails. */
-  readonly turn: Pick<JoinLock, "release" | "members">;
+  readonly lock: Pick<JoinLock, "release" | "members">;
   /** The node ID that gives the shortest ring. Without it, Proxmox chooses one. */
-  readonly ringPlace?: RingPosition;
+  readonly ringPosition?: RingPosition;
   /** Names the imported guests in the step's title, such as "guests 100, 101". */
-  readonly brings?: string | undefined;
+  readonly importedGuests?: string | undefined;
 }
 
 /** The systemd unit in which pvecm runs. Each run of tailmox has its own. */
@@ -61,50 +61,54 @@ export const JOIN_UNIT = `tailmox-join-${process.pid}`;
 
 /** Runs `pvecm add` with a deadline, and rolls back if it fails. Source: docs/facts/proxmox.md#join. */
 export function joinCluster(spec: JoinSpec): Step {
-  const { cluster, through, ringPlace, brings } = spec;
-  const place = ringPlace ? ` (node ID ${ringPlace.nodeid})` : "";
+  const { cluster, through, ringPosition, importedGuests } = spec;
+  const nodeId = ringPosition ? ` (node ID ${ringPosition.nodeid})` : "";
   return {
     name: `join through ${through.name}`,
-    title: `join "${cluster.name}" through ${through.name}${place}${brings === undefined ? "" : `, importing ${brings}`}`,
-    ...(ringPlace?.why !== undefined && { why: ringPlace.why }),
+    title: `join "${cluster.name}" through ${through.name}${nodeId}${importedGuests === undefined ? "" : `, importing ${importedGuests}`}`,
+    ...(ringPosition?.why !== undefined && { why: ringPosition.why }),
     usually: "usually 10-20 s",
     check: async (host) => {
-      const place = await readMembership(host);
+      const membership = await readMembership(host);
       // The host's own single-node cluster, which an earlier step dissolves, may have the same name.
-      return place.kind === "member" && isSameCluster(place.cluster, cluster) && place.cluster.quorate;
+      return (
+        membership.kind === "member" &&
+        isSameCluster(membership.cluster, cluster) &&
+        membership.cluster.quorate
+      );
     },
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       // The join and its rollback are one change, so that Ctrl-C cannot stop them halfway.
       const change = { what: `join "${cluster.name}"`, undo: "systemctl start tailmox-guard" };
       return await host
-        .change(change, () => join(host, spec, doing))
+        .change(change, () => join(host, spec, onProgress))
         .catch(async (error: unknown) => {
           // If the release fails, the lock expires by itself.
-          await spec.turn.release().catch(() => undefined);
+          await spec.lock.release().catch(() => undefined);
           throw error;
         });
     },
   };
 }
 
-async function join(host: Host, spec: JoinSpec, doing: (words: string) => void): Promise<string> {
+async function join(host: Host, spec: JoinSpec, onProgress: (message: string) => void): Promise<string> {
   const { through, hostKey, address, node, member, timeoutMs } = spec;
   await untilProxmoxAnswers(host);
-  const key = await host.change({ what: "ensure root has an SSH key", undo: "nothing" }, ownKey);
-  const forgetKey = await keyForgetter(host, member, node);
-  const letIn = { what: `accept the root key of ${node}`, undo: "a timer removes it automatically" };
+  const key = await host.change({ what: "ensure root has an SSH key", undo: "nothing" }, ensureRootKey);
+  const revokeKey = await prepareKeyRevocation(host, member, node);
+  const authorize = { what: `accept the root key of ${node}`, undo: "a timer removes it automatically" };
   const forMs = timeoutMs + 600_000;
-  const grant = await member.change(letIn, (there) => acceptKey(there, { address, key, forMs }));
+  const grant = await member.change(authorize, (there) => acceptKey(there, { address, key, forMs }));
   let joined: { readonly node: string } | false = false;
   try {
-    const guests = await importIntoCluster(host, member, spec, doing);
+    const guests = await importIntoCluster(host, member, spec, onProgress);
     const result = await host.change(
       { what: `pvecm add ${through.address}`, undo: "systemctl start tailmox-guard" },
       async (writer) => {
         await trustHostKey(writer, through.address, hostKey);
         await freezeServices(writer);
-        const result = await add(writer, { ...spec, force: guests.length > 0 }, doing).finally(() =>
-          thawServices(writer),
+        const result = await runPvecmAdd(writer, { ...spec, force: guests.length > 0 }, onProgress).finally(
+          () => thawServices(writer),
         );
         await syncDisk(writer);
         return result;
@@ -114,15 +118,15 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
     // pvecm exits with 0 even if it fails, so only its last line counts (docs/facts/proxmox.md#join). A quorate node
     // that lacks only its certificate is completed instead of being rolled back.
     if (!output.added && !(await isQuorateNode(host))) {
-      throw await explain(host, { ...spec, forgetKey }, result, output, doing);
+      throw await rollBack(host, { ...spec, revokeKey }, result, output, onProgress);
     }
     joined = { node };
-    return `joined${await carryKeys(host)}`;
+    return `joined${await importRootKeys(host)}`;
   } finally {
     // This comes after the rollback, because /etc/pve may be read-only while the cluster still counts this host's vote.
     // If it fails, the grant's timer removes the key.
-    const takeAway = { what: `take the root key of ${node} away`, undo: "nothing" };
-    await member.change(takeAway, (there) => withdrawKey(there, grant, { joined })).catch(() => undefined);
+    const revoke = { what: `take the root key of ${node} away`, undo: "nothing" };
+    await member.change(revoke, (there) => withdrawKey(there, grant, { joined })).catch(() => undefined);
   }
 }
 
@@ -130,7 +134,7 @@ async function join(host: Host, spec: JoinSpec, doing: (words: string) => void):
  * Returns the key with which pvecm logs in. Proxmox creates it at boot; if it is missing, this creates it in the same
  * way (docs/facts/proxmox.md#create).
  */
-async function ownKey(writer: Writer): Promise<string> {
+async function ensureRootKey(writer: Writer): Promise<string> {
   const before = await readRootKey(writer);
   if (before !== undefined) return before;
   const made = await writer.run(["ssh-keygen", "-q", "-t", "rsa", "-b", "4096", "-N", "", "-f", ROOT_KEY]);
@@ -145,13 +149,13 @@ async function ownKey(writer: Writer): Promise<string> {
 const ROOT_KEY = "/root/.ssh/id_rsa";
 
 /** Without `force`, Proxmox refuses a host that has guests. Their VMIDs have been reserved in the cluster by now. */
-async function add(
+async function runPvecmAdd(
   writer: Writer,
   spec: JoinSpec & { readonly force: boolean },
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<UnitResult> {
   const { through, address, force } = spec;
-  const nodeid = spec.ringPlace && idNow(spec.ringPlace.nodeid, spec.turn.members());
+  const nodeid = spec.ringPosition && freeNodeId(spec.ringPosition.nodeid, spec.lock.members());
   const argv: Argv = [
     "pvecm",
     "add",
@@ -166,8 +170,8 @@ async function add(
     unit: JOIN_UNIT,
     timeoutMs: spec.timeoutMs,
     moreMs: (stdout) => (readJoinOutput(stdout).quorate ? AFTER_QUORUM_MS : 0),
-    afterwards: (output) => [...THAW, ...keepIfTakenIn(output)],
-    onOutput: (stdout) => doing(readJoinOutput(stdout).stage),
+    afterwards: (output) => [...THAW, ...commitIfJoined(output)],
+    onOutput: (stdout) => onProgress(readJoinOutput(stdout).stage),
   });
 }
 
@@ -175,7 +179,7 @@ async function add(
  * Returns the planned node ID, unless another host has taken it since. Proxmox accepts a duplicate ID, which can bring
  * the whole cluster down (docs/facts/proxmox.md#never-do-this). `members` must have been read under the lock.
  */
-function idNow(planned: number, members: readonly ClusterNode[]): number | undefined {
+function freeNodeId(planned: number, members: readonly ClusterNode[]): number | undefined {
   return members.some(({ id }) => id === planned) ? idAtTheEnd(members) : planned;
 }
 
@@ -192,7 +196,7 @@ async function trustHostKey(writer: Writer, address: string, { type, key }: Host
 const KNOWN_HOSTS = "/root/.ssh/known_hosts";
 
 /** Completes the join, and imports root's previous authorized keys from the backup. */
-async function carryKeys(host: Host): Promise<string> {
+async function importRootKeys(host: Host): Promise<string> {
   const armed = await readArmed(host);
   if (!armed) return "";
   const change = { what: "carry root's authorized keys over", undo: "edit /etc/pve/priv/authorized_keys" };
@@ -201,24 +205,24 @@ async function carryKeys(host: Host): Promise<string> {
 }
 
 /** Rolls back the join, and returns an error that names the failed stage and the resulting state. */
-async function explain(
+async function rollBack(
   host: Host,
-  spec: JoinSpec & Pick<UndoSpec, "forgetKey">,
+  spec: JoinSpec & Pick<UndoSpec, "revokeKey">,
   result: UnitResult,
   output: JoinOutput,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<UserError> {
-  doing(`stopped at "${output.stage}"; rolling back`);
+  onProgress(`stopped at "${output.stage}"; rolling back`);
   const undone = await undoJoin(host, { ...spec, unit: JOIN_UNIT });
   // If the host may still be a node, its guests must stay in the cluster.
-  const inCluster = undone.left === undefined ? await revertImport(host, [spec.member]) : undefined;
+  const inCluster = undone.manualFix === undefined ? await revertImport(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;
-  const now = `${undone.left === undefined ? "Rolled back: " : ""}${undone.words}${there}`;
-  const fix = undone.left ?? "fix the cause, then run tailmox up again";
-  const said = output.complaints.slice(-6).join("\n");
+  const now = `${undone.manualFix === undefined ? "Rolled back: " : ""}${undone.message}${there}`;
+  const fix = undone.manualFix ?? "fix the cause, then run tailmox up again";
+  const complaints = output.complaints.slice(-6).join("\n");
   if (!result.timedOut) {
     return new UserError("E_JOIN_FAILED", `the join through ${spec.through.name} failed\n${now}`, {
-      likely: said || `pvecm stopped at "${output.stage}" without giving a reason`,
+      likely: complaints || `pvecm stopped at "${output.stage}" without giving a reason`,
       fix,
     });
   }
@@ -229,7 +233,9 @@ async function explain(
     `the join did not get past "${output.stage}" within ${after} and was aborted\n${now}`,
     {
       likely:
-        output.stage === "waiting for quorum" ? dropped : said || `${spec.through.name} did not respond`,
+        output.stage === "waiting for quorum"
+          ? dropped
+          : complaints || `${spec.through.name} did not respond`,
       fix,
     },
   );
@@ -238,7 +244,7 @@ async function explain(
 /** Prevents other hosts from joining the same cluster at the same time. */
 export interface JoinLock {
   /** Waits for the lock, and then for all votes. Throws if either takes too long. */
-  take(doing: (words: string) => void): Promise<void>;
+  take(onProgress: (message: string) => void): Promise<void>;
   /** Returns the nodes as they were read under the lock, or none before it is taken. */
   members(): readonly ClusterNode[];
   /** Does nothing if the lock is not held. */
@@ -246,7 +252,7 @@ export interface JoinLock {
 }
 
 /** Takes the lock and arms the rollback, which restores this host unless it becomes a quorate node in time. */
-export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
+export function armGuardStep(spec: GuardSpec, lock: JoinLock): Step {
   const firesAfterMs = spec.joinTimeoutMs + AFTER_TIMEOUT_S * 1000;
   return {
     name: "automatic rollback",
@@ -255,15 +261,15 @@ export function armGuardStep(spec: GuardSpec, turn: JoinLock): Step {
     usually: "usually 2 s",
     // The backup is always made again, because an older one would restore an outdated configuration.
     check: async () => false,
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       // The lock is taken before the rollback's timer starts, because another host's join may take minutes.
-      await turn.take(doing);
-      doing("backing up the configuration");
+      await lock.take(onProgress);
+      onProgress("backing up the configuration");
       const change = { what: "arm the automatic rollback", undo: "systemctl start tailmox-guard" };
       const armed = await host
         .change(change, (writer) => armGuard(writer, spec))
         .catch(async (error: unknown) => {
-          await turn.release();
+          await lock.release();
           throw error;
         });
       return `armed, due at ${new Date(armed.firesAt).toTimeString().slice(0, 8)}`;
@@ -277,10 +283,10 @@ interface OwnEntrySpec {
   readonly address: string;
   readonly cluster: ClusterStatus;
   readonly through: { readonly name: string };
-  readonly askMember: () => Promise<ClusterStatus | undefined>;
-  readonly takeOut: () => Promise<void>;
+  readonly readCluster: () => Promise<ClusterStatus | undefined>;
+  readonly removeFromCluster: () => Promise<void>;
   /** Limits the root key that the earlier join left in the cluster. */
-  readonly forgetKey: () => Promise<void>;
+  readonly revokeKey: () => Promise<void>;
 }
 
 /**
@@ -288,26 +294,26 @@ interface OwnEntrySpec {
  * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#removing-a-node.
  */
 export function removeOwnEntry(spec: OwnEntrySpec): Step {
-  const { node, cluster, through, askMember, takeOut, forgetKey } = spec;
+  const { node, cluster, through, readCluster, removeFromCluster, revokeKey } = spec;
   return {
     name: "stale node entry",
     title: `remove ${node} from the node list of "${cluster.name}", through ${through.name}`,
     why: "an earlier join was rolled back on this host, but the cluster still counts its vote",
     usually: "usually 2 s",
     check: async () => {
-      const now = await askMember();
+      const now = await readCluster();
       return now !== undefined && !isListed(now, spec);
     },
-    do: async (_, doing) => {
-      await takeOut();
-      doing("waiting for the cluster");
+    do: async (_, onProgress) => {
+      await removeFromCluster();
+      onProgress("waiting for the cluster");
       let now: ClusterStatus | undefined;
       const done = await poll(20_000, 500, async () => {
-        now = await askMember().catch(() => undefined);
+        now = await readCluster().catch(() => undefined);
         return now?.quorate && !isListed(now, spec) ? true : undefined;
       });
       if (done && now) {
-        await forgetKey();
+        await revokeKey();
         return `removed; "${cluster.name}" is ${votesOf(now)}`;
       }
       throw new UserError("E_DELNODE", `${through.name} still lists ${node}, or is not quorate`, {

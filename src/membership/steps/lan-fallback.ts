@@ -7,7 +7,7 @@ import type { Step } from "../../host/step.ts";
 import lanFallback from "./lan-fallback.sh" with { type: "text" };
 
 /** A node with its tailnet address, and a root connection if it is reachable. */
-interface HouseMember {
+interface SiteNode {
   readonly name: string;
   readonly address: string;
   readonly shell: Host | undefined;
@@ -17,19 +17,19 @@ interface HouseMember {
  * Plans the step that gives nodes on the same LAN each other's LAN addresses, and the service that uses them while the
  * tailnet is down. Returns undefined if nothing has to change, as when every node is at a different site.
  */
-export async function planLanFallbacks(members: readonly HouseMember[]): Promise<Step | undefined> {
-  const housed = await Promise.all(
-    members.map(async (member): Promise<HouseMember & LanFallback> => {
+export async function planLanFallbacks(members: readonly SiteNode[]): Promise<Step | undefined> {
+  const withLans = await Promise.all(
+    members.map(async (member): Promise<SiteNode & LanFallback> => {
       const lan = member.shell ? await readHomeLan(member.shell).catch(() => "unknown" as const) : "unknown";
       return { ...member, lan };
     }),
   );
   const wanted = await Promise.all(
-    housed.map(async (member) => {
+    withLans.map(async (member) => {
       const { shell, name, lan } = member;
       if (!shell || lan === "unknown") return [];
       const before = (await shell.text(LAN_FALLBACK_FILE)) ?? "";
-      const text = formatLanFallback(member, housed, before);
+      const text = formatLanFallback(member, withLans, before);
       return text === before && (text === "" || (await isInstalled(shell))) ? [] : [{ shell, name, text }];
     }),
   );
@@ -62,14 +62,14 @@ async function isInstalled(host: Reader): Promise<boolean> {
     host.text(UNIT_PATH),
     host.run(["systemctl", "is-active", UNIT], { timeoutMs: 10_000 }),
   ]);
-  return script === HOUSE_SCRIPT && unit === SERVICE && state.exitCode === 0;
+  return script === LAN_FALLBACK_SCRIPT && unit === SERVICE && state.exitCode === 0;
 }
 
 function install(host: Host, text: string): Promise<void> {
   const change = { what: `start ${UNIT}`, undo: `systemctl disable --now ${UNIT}` };
   return host.change(change, async (writer) => {
     await writer.write(LAN_FALLBACK_FILE, text, 0o644);
-    await writer.write(SCRIPT_PATH, HOUSE_SCRIPT, 0o644);
+    await writer.write(SCRIPT_PATH, LAN_FALLBACK_SCRIPT, 0o644);
     await writer.write(UNIT_PATH, SERVICE, 0o644);
     await must(writer, ["systemctl", "daemon-reload"]);
     await must(writer, ["systemctl", "enable", "--quiet", UNIT]);
@@ -136,4 +136,4 @@ WantedBy=multi-user.target
  * It runs permanently, because a node that still has its tailnet must cooperate with one that has booted without it.
  * The installed file is compared with this text, so any edit makes `up` install it again.
  */
-export const HOUSE_SCRIPT = lanFallback;
+export const LAN_FALLBACK_SCRIPT = lanFallback;

@@ -22,7 +22,7 @@ interface LoginSpec {
   /** Without a server, Tailscale's own control server is used. */
   readonly loginServer: string | undefined;
   readonly tag: string;
-  readonly patience: LoginTimeouts;
+  readonly timeouts: LoginTimeouts;
 }
 
 /** Logs in with an auth key or a link, and applies the settings that a cluster needs from the start. */
@@ -37,13 +37,13 @@ export function logIn(spec: LoginSpec): Step {
       const facts = await readTailnet(host);
       return facts.kind === "answers" && facts.status.state === "Running";
     },
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       const status = await host.change(
         { what: "log in to the tailnet", undo: "tailscale logout" },
         async (writer) => {
           const { authKey } = spec;
-          if (authKey === undefined) return loginByLink(host, writer, spec, doing);
-          return withKeyFile(authKey, (keyFile) => loginByKey(host, writer, spec, keyFile, doing));
+          if (authKey === undefined) return loginByLink(host, writer, spec, onProgress);
+          return withKeyFile(authKey, (keyFile) => loginByKey(host, writer, spec, keyFile, onProgress));
         },
       );
       await host.change(
@@ -63,12 +63,15 @@ async function loginByLink(
   host: Host,
   writer: Writer,
   spec: LoginSpec,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<TailnetStatus> {
-  doing("requesting a login link");
+  onProgress("requesting a login link");
   const flags = loginFlags(spec, { askForTag: true });
-  assertLoggedIn(await tailscaleUp(writer, flags, { ...spec, byLink: true }, spec.patience, doing), spec);
-  return running(host);
+  assertLoggedIn(
+    await tailscaleUp(writer, flags, { ...spec, byLink: true }, spec.timeouts, onProgress),
+    spec,
+  );
+  return untilRunning(host);
 }
 
 /**
@@ -81,27 +84,27 @@ async function loginByKey(
   writer: Writer,
   spec: LoginSpec,
   keyFile: string,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<TailnetStatus> {
   const attempt = (how: { askForTag: boolean; again?: boolean }) => {
     const flags = [`--auth-key=file:${keyFile}`, ...loginFlags(spec, how)];
-    return tailscaleUp(writer, flags, { ...spec, byLink: false }, spec.patience, doing);
+    return tailscaleUp(writer, flags, { ...spec, byLink: false }, spec.timeouts, onProgress);
   };
   const askFirst = spec.loginServer === undefined;
-  doing("logging in");
+  onProgress("logging in");
   const first = await attempt({ askForTag: askFirst });
   if (first.kind === "tags refused" && askFirst) {
-    doing("logging in with the key's own tags");
+    onProgress("logging in with the key's own tags");
     assertLoggedIn(await attempt({ askForTag: false }), spec);
   } else {
     assertLoggedIn(first, spec);
   }
-  const status = await running(host);
+  const status = await untilRunning(host);
   if (status.self.tags.includes(spec.tag) || askFirst) return status;
-  doing(`requesting ${spec.tag}`);
+  onProgress(`requesting ${spec.tag}`);
   // The login is only seconds old, so repeating it cannot disconnect anybody.
   const second = await attempt({ askForTag: true, again: true });
-  return second.kind === "ok" ? await running(host) : status;
+  return second.kind === "ok" ? await untilRunning(host) : status;
 }
 
 function loginFlags(
@@ -119,15 +122,15 @@ function loginFlags(
   ];
 }
 
-function assertLoggedIn(answer: LoginAnswer, { loginServer, patience }: LoginSpec): void {
+function assertLoggedIn(answer: LoginAnswer, { loginServer, timeouts }: LoginSpec): void {
   if (answer.kind === "ok") return;
   if (answer.kind === "nobody came" && answer.waitingFor !== "control server") {
-    throw answer.waitingFor === "login" ? notOpened(patience) : notApproved(loginServer, patience);
+    throw answer.waitingFor === "login" ? notOpened(timeouts) : notApproved(loginServer, timeouts);
   }
-  const words =
+  const message =
     answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.words;
   throw new UserError("E_LOGIN_FAILED", `the login to ${loginServer ?? "Tailscale"} failed`, {
-    likely: lastLines(words, 3) || "tailscale up gave no reason",
+    likely: lastLines(message, 3) || "tailscale up gave no reason",
     fix: FIXES[answer.kind],
   });
 }
@@ -147,7 +150,7 @@ function notOpened({ personMs }: LoginTimeouts): UserError {
   });
 }
 
-async function running(host: Host): Promise<TailnetStatus> {
+async function untilRunning(host: Host): Promise<TailnetStatus> {
   const status = await poll(30_000, 500, async () => {
     const facts = await readTailnet(host);
     const isUp = facts.kind === "answers" && facts.status.state === "Running" && facts.status.self.address;
@@ -196,7 +199,7 @@ interface LoginTimeouts {
   /** How long to wait for somebody to open the login link or approve the host. */
   readonly personMs: number;
   /** Shows a URL that somebody has to open. */
-  readonly visit: (words: string, url: string) => void;
+  readonly visit: (message: string, url: string) => void;
 }
 
 /**
@@ -221,22 +224,24 @@ async function attemptOnce(
   writer: Writer,
   flags: readonly string[],
   spec: { readonly byLink: boolean; readonly loginServer: string | undefined },
-  patience: LoginTimeouts,
-  doing: (words: string) => void,
+  timeouts: LoginTimeouts,
+  onProgress: (message: string) => void,
 ): Promise<LoginAnswer> {
-  const first = await bounded(writer, flags, spec, patience, doing);
+  const first = await runWithTimeouts(writer, flags, spec, timeouts, onProgress);
   const others = unmentionedFlags(first.stderr, [...flags, "--timeout"]);
   const { exitCode, stderr, waitingFor } =
-    others.length === 0 ? first : await bounded(writer, [...flags, ...others], spec, patience, doing);
+    others.length === 0
+      ? first
+      : await runWithTimeouts(writer, [...flags, ...others], spec, timeouts, onProgress);
   return waitingFor === undefined ? readLoginAnswer(exitCode, stderr) : { kind: "nobody came", waitingFor };
 }
 
-async function bounded(
+async function runWithTimeouts(
   writer: Writer,
   flags: readonly string[],
   { byLink, loginServer }: { byLink: boolean; loginServer: string | undefined },
   { personMs, visit }: LoginTimeouts,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<Pick<RunResult, "exitCode" | "stderr"> & { waitingFor?: WaitingFor }> {
   // The command also gets its own timeout, so that it does not run forever if tailmox dies.
   const longestMs = Math.max(personMs, SERVER_MS) + 5_000;
@@ -249,14 +254,14 @@ async function bounded(
   for (;;) {
     const result = await Promise.race([ending, clock.sleep(500).then(() => undefined)]);
     if (result) return result;
-    const now = await whatFor(writer, byLink, loginServer);
+    const now = await readWaitingFor(writer, byLink, loginServer);
     if (now.waitingFor !== waitingFor) since = clock.monotonic();
     waitingFor = now.waitingFor;
     if (now.url !== shown && now.url !== "") {
       shown = now.url;
-      visit(`${WORDS[waitingFor]} (within ${timeSpan(personMs)})`, now.url);
+      visit(`${INSTRUCTIONS[waitingFor]} (within ${timeSpan(personMs)})`, now.url);
     }
-    if (waitingFor !== "control server") doing(DOING[waitingFor]);
+    if (waitingFor !== "control server") onProgress(PROGRESS[waitingFor]);
     const late = clock.monotonic() - since > (waitingFor === "control server" ? SERVER_MS : personMs);
     if (!late && !stopAsked()) continue;
     ended.abort();
@@ -273,16 +278,16 @@ async function untilApproved(
   { personMs, visit }: LoginTimeouts,
 ): Promise<boolean> {
   const deadline = clock.monotonic() + personMs;
-  visit(`${WORDS.approval} (within ${timeSpan(personMs)})`, adminPage(loginServer));
+  visit(`${INSTRUCTIONS.approval} (within ${timeSpan(personMs)})`, adminPage(loginServer));
   while (clock.monotonic() < deadline) {
     if (stopAsked()) throw stopped();
-    if ((await whatFor(reader, false, loginServer)).waitingFor !== "approval") return true;
+    if ((await readWaitingFor(reader, false, loginServer)).waitingFor !== "approval") return true;
     await clock.sleep(500);
   }
   return false;
 }
 
-async function whatFor(
+async function readWaitingFor(
   reader: Reader,
   byLink: boolean,
   loginServer: string | undefined,
@@ -300,13 +305,13 @@ async function whatFor(
 
 const SERVER_MS = 60_000;
 
-const WORDS: Record<WaitingFor, string> = {
+const INSTRUCTIONS: Record<WaitingFor, string> = {
   login: "Open this page and log in",
   approval: "A tailnet administrator must approve this host",
   "control server": "",
 };
 
-const DOING: Record<Exclude<WaitingFor, "control server">, string> = {
+const PROGRESS: Record<Exclude<WaitingFor, "control server">, string> = {
   login: "waiting for you to open the login link",
   approval: "waiting for an administrator's approval",
 };
@@ -319,7 +324,7 @@ function stopped(): UserError {
 }
 
 /** Waits for a tailnet administrator to approve a host that is already logged in. It changes nothing. */
-export function awaitApproval(loginServer: string | undefined, patience: LoginTimeouts): Step {
+export function awaitApproval(loginServer: string | undefined, timeouts: LoginTimeouts): Step {
   return {
     name: "approval",
     title: "wait for a tailnet administrator to approve this host",
@@ -329,10 +334,10 @@ export function awaitApproval(loginServer: string | undefined, patience: LoginTi
       const facts = await readTailnet(host);
       return facts.kind === "answers" && facts.status.state !== "NeedsMachineAuth";
     },
-    do: async (host, doing) => {
-      doing("waiting for an administrator's approval");
-      if (await untilApproved(host, loginServer, patience)) return "approved";
-      throw notApproved(loginServer, patience);
+    do: async (host, onProgress) => {
+      onProgress("waiting for an administrator's approval");
+      if (await untilApproved(host, loginServer, timeouts)) return "approved";
+      throw notApproved(loginServer, timeouts);
     },
   };
 }

@@ -1,17 +1,16 @@
 import { messageOf } from "../../errors.ts";
-import { readHostsManager } from "../../host/cloud-init.ts";
-import { BACKUPS, type Host, type Reader } from "../../host/host.ts";
+import { BACKUPS, type Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { editHosts, type HostsEntry, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
+import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { counted } from "../import/format.ts";
-import { hostsTemplate, writeHosts } from "./hosts-file.ts";
+import { distributeNames, readHosts } from "./hosts-file.ts";
 import type { JoinLock } from "./join-cluster.ts";
 
-interface NamesEverywhereSpec {
+interface NodeNamesSpec {
   readonly node: string;
   readonly dnsName: string;
   readonly address: string;
@@ -19,14 +18,14 @@ interface NamesEverywhereSpec {
   readonly lackedBy?: readonly string[] | undefined;
   readonly reach: ReachNode;
   /** After a join the lock is still held, so that two joining hosts do not edit the same file at once. */
-  readonly turn: Pick<JoinLock, "release">;
+  readonly lock: Pick<JoinLock, "release">;
 }
 
 /** Returns a root connection to a node, or the reason why there is none. */
 export type ReachNode = (member: ClusterNode) => Promise<Host | string>;
 
 /** Adds this host's name to /etc/hosts on every node, and the names of all nodes on this host. */
-export function namesEverywhere(spec: NamesEverywhereSpec): Step {
+export function updateNodeNames(spec: NodeNamesSpec): Step {
   return {
     name: "node names",
     title: `add ${spec.node} to /etc/hosts on ${spec.lackedBy?.join(", ") ?? "the other nodes"}`,
@@ -36,23 +35,23 @@ export function namesEverywhere(spec: NamesEverywhereSpec): Step {
       try {
         return await host.change(
           { what: "update /etc/hosts on all nodes", undo: `the backups in ${BACKUPS}` },
-          () => spread(host, spec),
+          () => updateAllNodes(host, spec),
         );
       } finally {
-        await spec.turn.release().catch(() => undefined);
+        await spec.lock.release().catch(() => undefined);
       }
     },
   };
 }
 
-async function spread(host: Host, { node, dnsName, address, reach }: NamesEverywhereSpec): Promise<string> {
+async function updateAllNodes(host: Host, { node, dnsName, address, reach }: NodeNamesSpec): Promise<string> {
   const members = await membersOf(host);
   await distributeNames(host, () => namesOfAll({ name: node, address, dnsName }, members));
   const others = members.filter(({ name }) => !sameName(name, node));
   const missed = await Promise.all(
     others.map(async (member) => {
-      const trouble = await nameOn(member, members, reach);
-      return trouble === undefined ? [] : [`${member.name} (${trouble})`];
+      const lastError = await updateNode(member, members, reach);
+      return lastError === undefined ? [] : [`${member.name} (${lastError})`];
     }),
   );
   const left = missed.flat();
@@ -63,14 +62,14 @@ async function spread(host: Host, { node, dnsName, address, reach }: NamesEveryw
 async function membersOf(host: Host): Promise<readonly ClusterNode[]> {
   // pmxcfs has just been restarted, and may need a moment.
   const members = await poll(10_000, 500, async () => {
-    const place = await readMembership(host).catch(() => undefined);
-    return place?.kind === "member" ? place.cluster.members : undefined;
+    const membership = await readMembership(host).catch(() => undefined);
+    return membership?.kind === "member" ? membership.cluster.members : undefined;
   });
   return members ?? [];
 }
 
 /** Returns undefined on success, and otherwise the reason. */
-async function nameOn(
+async function updateNode(
   member: ClusterNode,
   members: readonly ClusterNode[],
   reach: ReachNode,
@@ -93,7 +92,7 @@ async function nameOn(
  * Returns the other nodes whose /etc/hosts is incomplete, because a run was interrupted after its join or could not
  * reach them. Unreachable nodes are not included.
  */
-export async function whoLacksNames(
+export async function findNodesLackingNames(
   node: string,
   members: readonly ClusterNode[],
   reach: ReachNode,
@@ -111,7 +110,7 @@ async function lacksNames(
   reach: ReachNode,
 ): Promise<boolean> {
   const shell = await reach(member);
-  const text = typeof shell === "string" ? undefined : await hostsOf(shell).catch(() => undefined);
+  const text = typeof shell === "string" ? undefined : await readHosts(shell).catch(() => undefined);
   return text !== undefined && editHosts(text, namesForNode(text, member, members)) !== text;
 }
 
@@ -124,19 +123,4 @@ export function distributeNodeNames(
   return distributeNames(shell, (text) => namesForNode(text, member, members));
 }
 
-/** Updates /etc/hosts, and the template from which cloud-init regenerates it at every boot. */
-export async function distributeNames(
-  host: Host,
-  namesFor: (text: string) => readonly HostsEntry[],
-): Promise<void> {
-  const [text, manager] = await Promise.all([hostsOf(host), readHostsManager(host)]);
-  const entries = namesFor(text);
-  if (editHosts(text, entries) !== text) await writeHosts(host, text, entries);
-  if (manager.kind !== "template") return;
-  const template = hostsTemplate({ entries });
-  if (!(await template.check(host))) await template.do(host, () => undefined);
-}
-
-async function hostsOf(host: Reader): Promise<string> {
-  return (await host.text("/etc/hosts")) ?? "";
-}
+export { distributeNames };

@@ -26,11 +26,11 @@ export function offerService(name: ServiceName): Step {
       // The command's message about approval is based on outdated information, and it may exit with 0 without doing
       // anything (docs/facts/tailscale.md#serve).
       if (await isOffered(host, name)) return "advertised";
-      const words = result.timedOut
+      const message = result.timedOut
         ? `tailscale serve did not finish within ${LONGEST_MS / 1000} s`
         : result.stderr.trim();
       throw new UserError("E_WEB_FAILED", `Tailscale is not advertising ${service}`, {
-        likely: words || result.stdout.trim() || "tailscale serve gave no reason",
+        likely: message || result.stdout.trim() || "tailscale serve gave no reason",
         fix: "check tailscale serve status --json, then run tailmox up again, or omit --service",
       });
     },

@@ -7,7 +7,7 @@ import { type HostsEntry, namesOfAll, resolveIn } from "../../pve/hosts-file.ts"
 import { readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { distributeNames } from "./names-everywhere.ts";
+import { distributeNames } from "./hosts-file.ts";
 
 /** The entries that belong in a host's /etc/hosts. */
 interface OwnName {
@@ -28,12 +28,12 @@ export function ownNameBack({ self, members, runs }: OwnName): Step {
     title: `point ${name} to ${address} in /etc/hosts${runs ? "" : ", and start pve-cluster"}`,
     usually: "usually 5-10 s",
     check: async (host) => (await hasOwnName(host, name)) && (await isMounted(host)),
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       await distributeNames(host, () => namesOfAll(self, members));
       if (await isMounted(host)) return `${name} resolves to ${address}`;
       const published = await publishAddress({ node: name, address, renewCertificate: false }).do(
         host,
-        doing,
+        onProgress,
       );
       const others = await host.change(
         { what: "start the services that failed without /etc/pve", undo: "-" },

@@ -18,8 +18,8 @@ export function installTailscale(codename: Codename): Step {
     title: "install Tailscale from pkgs.tailscale.com with apt",
     usually: "usually 10-30 s",
     check: async (host) => (await readTailnet(host)).kind !== "not installed",
-    do: async (host, doing) => {
-      doing("fetching the repository's signing key");
+    do: async (host, onProgress) => {
+      onProgress("fetching the repository's signing key");
       const keyring = await fetchKeyring(codename);
       await host.change(
         { what: "add Tailscale's apt repository", undo: `rm ${KEYRING_PATH} ${LIST_PATH}` },
@@ -33,9 +33,9 @@ export function installTailscale(codename: Codename): Step {
           what: "install the package tailscale",
           undo: "apt-get purge tailscale tailscale-archive-keyring (deletes this host's tailnet identity)",
         },
-        (writer) => installPackage(writer, doing),
+        (writer) => installPackage(writer, onProgress),
       );
-      doing("waiting for tailscaled");
+      onProgress("waiting for tailscaled");
       return `Tailscale ${await runningVersion(host)} installed`;
     },
   };
@@ -49,8 +49,8 @@ export function removePackage(host: Host): Promise<void> {
   });
 }
 
-async function installPackage(writer: Writer, doing: (words: string) => void): Promise<void> {
-  doing("updating the package list");
+async function installPackage(writer: Writer, onProgress: (args: string) => void): Promise<void> {
+  onProgress("updating the package list");
   // Only this repository is updated, because Proxmox's enterprise repository fails without a subscription.
   await apt(writer, [
     "update",
@@ -61,13 +61,13 @@ async function installPackage(writer: Writer, doing: (words: string) => void): P
     "-o",
     "APT::Get::List-Cleanup=0",
   ]);
-  doing("installing the package");
+  onProgress("installing the package");
   await apt(writer, ["install", "-y", "tailscale", "tailscale-archive-keyring"]);
 }
 
-async function apt(writer: Writer, words: readonly string[]): Promise<void> {
+async function apt(writer: Writer, args: readonly string[]): Promise<void> {
   // Another apt, such as unattended-upgrades, may hold the lock for a while.
-  const argv: Argv = ["apt-get", "-o", "DPkg::Lock::Timeout=120", ...words];
+  const argv: Argv = ["apt-get", "-o", "DPkg::Lock::Timeout=120", ...args];
   const result = await writer.run(argv, {
     timeoutMs: 420_000,
     env: { DEBIAN_FRONTEND: "noninteractive", LC_ALL: "C" },
@@ -77,8 +77,8 @@ async function apt(writer: Writer, words: readonly string[]): Promise<void> {
     .split("\n")
     .filter((line) => /^(?:E|W|Err)[: ]/.test(line));
   // apt-get update exits with 0 even if a repository is unreachable.
-  if (result.exitCode === 0 && !(words[0] === "update" && broken.length > 0)) return;
-  throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${words[0]} failed`, {
+  if (result.exitCode === 0 && !(args[0] === "update" && broken.length > 0)) return;
+  throw new UserError("E_TAILSCALE_INSTALL", `apt-get ${args[0]} failed`, {
     likely: broken.slice(-3).join("\n") || result.stderr.trim() || "apt printed nothing",
     fix: "run apt-get manually on this host and fix the errors that it reports, then run the tailmox command again",
   });

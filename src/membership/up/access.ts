@@ -12,7 +12,7 @@ import type { Decision } from "./decide.ts";
 
 type Named = Pick<KnownPeer["peer"], "name" | "address">;
 
-interface About {
+interface NodeIdentity {
   readonly node: string;
   /** The addresses to which the node's name resolves now. */
   readonly resolvesTo: readonly string[];
@@ -23,9 +23,9 @@ interface About {
  * node's name resolves to its tailnet address. A join is checked against the cluster's rules, and a new cluster against
  * this host's own.
  */
-export async function assertWayIn(
+export async function assertNoLockout(
   host: Host,
-  about: About,
+  identity: NodeIdentity,
   decision: Decision,
   known: readonly KnownPeer[],
 ): Promise<void> {
@@ -41,7 +41,7 @@ export async function assertWayIn(
   await assertNotLockedOut(
     host,
     source,
-    about,
+    identity,
     peers,
     decision.kind === "join" ? decision.through.name : undefined,
   );
@@ -51,15 +51,15 @@ export async function assertWayIn(
 export async function assertNotLockedOut(
   host: Host,
   source: Reader,
-  about: About,
+  identity: NodeIdentity,
   peers: readonly Named[],
   member: string | undefined,
 ): Promise<void> {
   const [cluster, own, tailnet, sessions] = await Promise.all([
     firewallFile(source, "/etc/pve/firewall/cluster.fw"),
-    firewallFile(source, `/etc/pve/nodes/${about.node}/host.fw`),
+    firewallFile(source, `/etc/pve/nodes/${identity.node}/host.fw`),
     readTailnet(host),
-    readSessions(host, about, peers),
+    readSessions(host, identity, peers),
   ]);
   const tailscaleFirst = tailnet.kind === "answers" && tailnet.prefs.filtersPackets;
   const out = lockedOut({ cluster, host: own, tailscaleFirst }, sessions);
@@ -70,12 +70,16 @@ async function firewallFile(reader: Reader, path: string) {
   return parseFirewall((await reader.text(path)) ?? "");
 }
 
-async function readSessions(host: Host, about: About, peers: readonly Named[]): Promise<AdminSession[]> {
-  const [lans, people] = await Promise.all([readLans(host), readAdministrators(host)]);
-  const lan = await ownLan(host, lans, about.resolvesTo);
+async function readSessions(
+  host: Host,
+  identity: NodeIdentity,
+  peers: readonly Named[],
+): Promise<AdminSession[]> {
+  const [lans, administrators] = await Promise.all([readLans(host), readAdministrators(host)]);
+  const lan = await ownLan(host, lans, identity.resolvesTo);
   const sessions = [
     ...(lan ? [{ who: "this host's LAN", from: lan.network }] : []),
-    ...people.map((from) => ({ who: "a logged-in administrator", from })),
+    ...administrators.map((from) => ({ who: "a logged-in administrator", from })),
     ...peers.map(({ name, address }) => ({ who: name, from: address })),
   ];
   return sessions.filter(({ from }, index) => sessions.findIndex((other) => other.from === from) === index);

@@ -14,7 +14,7 @@ import { isWhole } from "../../pve/planned-absence.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
-import { acceptKey, keyIsKept, withdrawKey } from "../steps/authorize.ts";
+import { acceptKey, isKeyPermanent, withdrawKey } from "../steps/authorize.ts";
 
 export interface AdmitOptions {
   readonly tag: string;
@@ -45,17 +45,17 @@ export interface AdmitResult {
 export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<AdmitResult> {
   const phase = ui.progress.phase("Host", "checking this node");
   const own = await readLocalNode(host);
-  const [place, tailnet] = await Promise.all([readMembership(host), readTailnet(host)]);
+  const [membership, tailnet] = await Promise.all([readMembership(host), readTailnet(host)]);
   const { address } = assertFit(tailnet, { tag: options.tag, loginServer: undefined });
-  if (place.kind !== "member" || !place.cluster.quorate) throw noMember(own.name);
-  phase.ok(`${own.name}, ${formatMembership(place)}`);
+  if (membership.kind !== "member" || !membership.cluster.quorate) throw notQuorate(own.name);
+  phase.ok(`${own.name}, ${formatMembership(membership)}`);
   const { tag, version } = options;
   const beacon = await startBeacon(host, { node: own.name, pve: own.pve.version, version, address, tag });
   beacon.tell({ admits: true });
   try {
-    const { cluster } = place;
-    const look = () => readApplicants(host, { tag, cluster }, beacon.askFacts);
-    const applicant = await findApplicant(look, cluster, options, ui);
+    const { cluster } = membership;
+    const inspect = () => readApplicants(host, { tag, cluster }, beacon.askFacts);
+    const applicant = await findApplicant(inspect, cluster, options, ui);
     const admitted = {
       name: applicant.name,
       address: applicant.address,
@@ -63,7 +63,7 @@ export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<
       fingerprint: applicant.fingerprint,
     };
     if (options.dryRun) return { node: own.name, outcome: "dry run", admitted, cluster };
-    const joined = await letIn(host, applicant, beacon, options, ui);
+    const joined = await authorizeAndWatch(host, applicant, beacon, options, ui);
     return { node: own.name, outcome: "joined", admitted, cluster: joined };
   } finally {
     beacon.close();
@@ -75,7 +75,7 @@ export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<
  * block other hosts.
  */
 export async function findApplicant(
-  look: () => Promise<Seen>,
+  inspect: () => Promise<Requests>,
   cluster: ClusterStatus,
   options: AdmitOptions,
   ui: Ui,
@@ -87,8 +87,8 @@ export async function findApplicant(
   const deadline = clock.monotonic() + options.waitMs;
   const refused = new Set<string>();
   for (;;) {
-    const seen = await look();
-    const asking = seen.applicants.filter(({ address }) => !refused.has(address));
+    const requests = await inspect();
+    const asking = requests.applicants.filter(({ address }) => !refused.has(address));
     const applicant = asking.find((one) => isWanted(options, one));
     if (applicant) {
       phase.ok(`${applicant.name} is asking to join (${describe(applicant)})`);
@@ -107,7 +107,11 @@ export async function findApplicant(
       );
     } else if (clock.monotonic() >= deadline) {
       phase.warn(refused.size === 0 ? "no host asked to join" : "no other host asked to join");
-      throw nobody(refused.size === 0 ? wanted : "another host", { ...seen, applicants: asking }, options);
+      throw noRequest(
+        refused.size === 0 ? wanted : "another host",
+        { ...requests, applicants: asking },
+        options,
+      );
     } else {
       await clock.sleep(1_000);
     }
@@ -134,7 +138,7 @@ function planFor(applicant: Applicant, cluster: ClusterStatus, { waitMs }: Admit
 }
 
 /** Accepting and removing the key are one change, so the key is removed even if Ctrl-C ends the wait. */
-function letIn(
+function authorizeAndWatch(
   host: Host,
   applicant: Applicant,
   beacon: Beacon,
@@ -154,13 +158,13 @@ function letIn(
     try {
       end = await watchJoin(applicant, {
         untilMs: waitMs,
-        look: async () => {
-          const place = await readMembership(host).catch(() => undefined);
-          return place?.kind === "member" ? place.cluster : undefined;
+        inspect: async () => {
+          const membership = await readMembership(host).catch(() => undefined);
+          return membership?.kind === "member" ? membership.cluster : undefined;
         },
-        keyIsKept: () => keyIsKept(host, key),
+        isKeyPermanent: () => isKeyPermanent(host, key),
         ask: beacon.askFacts,
-        doing: phase.update,
+        onProgress: phase.update,
       });
     } finally {
       beacon.tell({ admitted: undefined });
@@ -182,14 +186,18 @@ function isWanted({ peer, fingerprint }: AdmitOptions, applicant: Applicant): bo
   return isNamed && (fingerprint === undefined || fingerprint === applicant.fingerprint);
 }
 
-function noMember(node: string): UserError {
+function notQuorate(node: string): UserError {
   return new UserError("E_ADMIT_NO_MEMBER", `${node} is not in a quorate cluster`, {
     likely: "tailmox up has not run on this host yet, or too many nodes are offline",
     fix: "run tailmox admit on a cluster node that has quorum; pvecm status shows whether it does",
   });
 }
 
-function nobody(wanted: string, { applicants, silent }: Seen, { tag, waitMs }: AdmitOptions): UserError {
+function noRequest(
+  wanted: string,
+  { applicants, silent }: Requests,
+  { tag, waitMs }: AdmitOptions,
+): UserError {
   const others = [
     ...applicants.map(
       (one) =>
@@ -197,9 +205,9 @@ function nobody(wanted: string, { applicants, silent }: Seen, { tag, waitMs }: A
     ),
     ...(silent.length > 0 ? [`visible: ${silent.join(", ")}`] : []),
   ];
-  const seen = others.length === 0 ? `no other host with ${tag} is visible` : others.join("; ");
+  const requests = others.length === 0 ? `no other host with ${tag} is visible` : others.join("; ");
   return new UserError("E_ADMIT_NOBODY", `${wanted} did not ask to join within ${timeSpan(waitMs)}`, {
-    likely: `tailmox up is not running on the new host, or UDP 5405-5412 is blocked; ${seen}`,
+    likely: `tailmox up is not running on the new host, or UDP 5405-5412 is blocked; ${requests}`,
     fix: "run tailmox up on the new host while tailmox admit is waiting on this node; tailmox check HOST tests the network between them",
   });
 }
@@ -232,7 +240,7 @@ export interface Applicant {
   readonly fingerprint: string;
 }
 
-interface Seen {
+interface Requests {
   readonly applicants: readonly Applicant[];
   /** The tagged hosts that are neither in the cluster nor asking to join. */
   readonly silent: readonly string[];
@@ -243,7 +251,7 @@ async function readApplicants(
   host: Host,
   { tag, cluster }: { tag: string; cluster: ClusterStatus },
   ask: (address: string) => Promise<BeaconAnswer>,
-): Promise<Seen> {
+): Promise<Requests> {
   const facts = await readTailnet(host);
   const peers = facts.kind === "answers" ? withTag(facts.status.peers, tag) : [];
   const others = peers.flatMap(({ name, address }) =>
@@ -265,8 +273,8 @@ function applicantOf(
   { facts }: BeaconAnswer,
 ): Applicant | undefined {
   if (facts?.rootKey === undefined) return undefined;
-  const { node, pve, tailmox, place, rootKey: key } = facts;
-  const guests = place?.kind === "standalone" ? place.guests : undefined;
+  const { node, pve, tailmox, place: membership, rootKey: key } = facts;
+  const guests = membership?.kind === "standalone" ? membership.guests : undefined;
   return { name, address, node, pve, tailmox, guests, key, fingerprint: fingerprint(key) };
 }
 
@@ -281,11 +289,11 @@ export type JoinEnd =
 interface Watch {
   readonly untilMs: number;
   /** Reads the cluster's state on this node. Returns undefined while it is unavailable. */
-  readonly look: () => Promise<ClusterStatus | undefined>;
+  readonly inspect: () => Promise<ClusterStatus | undefined>;
   /** Reports whether pvecm has added the host's key to the cluster permanently, which is its last step. */
-  readonly keyIsKept: () => Promise<boolean>;
+  readonly isKeyPermanent: () => Promise<boolean>;
   readonly ask: (address: string) => Promise<BeaconAnswer>;
-  readonly doing: (words: string) => void;
+  readonly onProgress: (formatJoinProgress: string) => void;
   readonly everyMs?: number;
 }
 
@@ -295,19 +303,19 @@ export async function watchJoin({ node, address }: Applicant, watch: Watch): Pro
   let refusals = 0;
   let listed = false;
   for (;;) {
-    const [cluster, answer] = await Promise.all([watch.look(), watch.ask(address)]);
+    const [cluster, answer] = await Promise.all([watch.inspect(), watch.ask(address)]);
     const member = cluster?.members.find(({ link0 }) => link0 === address);
     listed = cluster ? member !== undefined : listed;
     // A refusal shows that the host is up and that tailmox has exited there. Silence proves nothing.
     refusals = isRefused(answer) ? refusals + 1 : 0;
     const isOver = refusals >= REFUSALS;
-    if (cluster && member?.online && isWhole(cluster) && (isOver || (await watch.keyIsKept()))) {
+    if (cluster && member?.online && isWhole(cluster) && (isOver || (await watch.isKeyPermanent()))) {
       return { kind: "joined", cluster };
     }
     if (isOver) return { kind: "given up", listed };
     if (stopAsked()) return { kind: "stopped", listed };
     if (clock.monotonic() >= deadline) return { kind: "time over", listed };
-    watch.doing(words(node, cluster, listed));
+    watch.onProgress(formatJoinProgress(node, cluster, listed));
     await clock.sleep(watch.everyMs ?? 2_000);
   }
 }
@@ -320,7 +328,7 @@ function isRefused({ echoes }: BeaconAnswer): boolean {
   return all.includes("refused") && !all.includes("echoed");
 }
 
-function words(node: string, cluster: ClusterStatus | undefined, listed: boolean): string {
+function formatJoinProgress(node: string, cluster: ClusterStatus | undefined, listed: boolean): string {
   if (!cluster) return "waiting for the cluster to respond";
   if (!listed) return `waiting for ${node} to join`;
   return `${node} was added, ${cluster.presentVotes} of ${cluster.expectedVotes} votes`;

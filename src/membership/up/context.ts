@@ -71,7 +71,7 @@ export function selfIn({ own, tailnet }: Pick<UpContext, "own" | "tailnet">): Ho
 /** The state of this host before anything is changed. */
 export interface LocalFacts {
   readonly node: LocalNode;
-  readonly place: Membership;
+  readonly membership: Membership;
   readonly facts: HostFacts;
 }
 
@@ -109,7 +109,7 @@ export interface KnownPeer {
   readonly reach: Reach;
   readonly contact: Contact;
   /** Its measurement of the links to the other nodes of its cluster, if that has been started. */
-  readonly around?: Promise<HostProbe | undefined>;
+  readonly peerLinks?: Promise<HostProbe | undefined>;
 }
 
 /** The risks that `up` takes only with --accept-risk NAME. */

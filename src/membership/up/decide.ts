@@ -86,15 +86,15 @@ export type Refusal =
   | { readonly why: "peers unreachable"; readonly peers: readonly Peer[] };
 
 /** Decides what `up` does, as a pure function of the facts. A peer that did not respond never counts as standalone. */
-export function decide(own: LocalHost, peers: readonly Peer[], wishes: DecideOptions): Decision {
-  if (own.place.kind === "member") return asMember(own, own.place.cluster, peers, wishes);
-  if (wishes.join !== undefined) return joinNamed(own, peers, wishes.join);
+export function decide(own: LocalHost, peers: readonly Peer[], options: DecideOptions): Decision {
+  if (own.place.kind === "member") return asMember(own, own.place.cluster, peers, options);
+  if (options.join !== undefined) return joinNamed(own, peers, options.join);
   // A cluster that only one host claims to have does not block a cluster that several hosts confirm.
-  const confirmed = staying(clustersOf(peers.filter((peer) => isConfirmed(peer, peers))));
-  const clusters = confirmed.length > 0 ? confirmed : staying(clustersOf(peers));
+  const confirmed = survivingClusters(clustersOf(peers.filter((peer) => isConfirmed(peer, peers))));
+  const clusters = confirmed.length > 0 ? confirmed : survivingClusters(clustersOf(peers));
   if (clusters.length > 1) return refuse({ why: "several clusters", clusters });
   const [cluster] = clusters;
-  return cluster ? joinOrRefuse(own, peers, cluster, wishes) : electFounder(own, own.place, peers, wishes);
+  return cluster ? joinOrRefuse(own, peers, cluster, options) : electFounder(own, own.place, peers, options);
 }
 
 /** Returns the tailnet address of the founder that this decision elects, if any. */
@@ -107,13 +107,13 @@ function asMember(
   own: LocalHost,
   cluster: ClusterStatus,
   peers: readonly Peer[],
-  wishes: DecideOptions,
+  options: DecideOptions,
 ): Decision {
   const elsewhere = linkElsewhere(own, cluster);
   if (elsewhere) return refuse(elsewhere);
   const settled = { kind: "already member", cluster } as const;
-  if (wishes.join !== undefined) {
-    const named = findPeer(peers, wishes.join);
+  if (options.join !== undefined) {
+    const named = findPeer(peers, options.join);
     if (named?.verdict.kind !== "member" || isSameCluster(named.verdict.cluster, cluster)) return settled;
     const other = named.verdict.cluster;
     if (!cluster.provisional) return refuse({ why: "other cluster", own: cluster, other });
@@ -123,7 +123,7 @@ function asMember(
   // This host does not give up its own cluster for one that only a single host reports.
   const believed = peers.filter((peer) => isConfirmed(peer, peers));
   const others = clustersOf(believed).filter((other) => !isSameCluster(other, cluster));
-  const clusters = staying([cluster, ...others]);
+  const clusters = survivingClusters([cluster, ...others]);
   const [other] = clusters;
   if (!other || clusters.includes(cluster)) return settled;
   if (clusters.length > 1) return refuse({ why: "several clusters", clusters });
@@ -159,9 +159,9 @@ export function byGuests(a: Standalone, b: Standalone): number {
  */
 function electFounder(
   own: LocalHost,
-  place: Standalone,
+  membership: Standalone,
   peers: readonly Peer[],
-  { create: insists = false, without: names = [] }: DecideOptions,
+  { create: isForced = false, without: names = [] }: DecideOptions,
 ): Decision {
   const stray = names.find((name) => findPeer(peers, name) === undefined);
   if (stray !== undefined) return refuse({ why: "peer not found", wanted: stray });
@@ -171,24 +171,24 @@ function electFounder(
   const voters = peers.filter((peer) => !without.includes(peer));
   const unknown = voters.filter((peer) => !isKnown(peer));
   if (unknown.length > 0) return refuse({ why: "peers unknown", peers: unknown });
-  const [founder] = [{ name: own.node, address: own.address, place }, ...voters.map(candidate)].sort(
-    (a, b) => byGuests(a.place, b.place) || compareAddresses(a.address, b.address),
+  const [founder] = [{ name: own.node, address: own.address, membership }, ...voters.map(candidate)].sort(
+    (a, b) => byGuests(a.membership, b.membership) || compareAddresses(a.address, b.address),
   );
   const isOwn = founder === undefined || founder.address === own.address;
-  const why = founder?.place.running
+  const why = founder?.membership.running
     ? "it has the most running guests"
-    : founder?.place.guests
+    : founder?.membership.guests
       ? "it has the most guests"
       : "it has the lowest tailnet address";
   const elected: Founder = isOwn ? { name: own.node, address: own.address } : founderOf(founder);
   const dissent = voters.filter(({ elects }) => elects !== undefined && elects !== elected.address);
-  const waits = !isOwn && !insists;
+  const waits = !isOwn && !isForced;
   // A host that waits for the founder does not need to reach the other hosts yet.
   const matter = waits ? voters.filter(({ address }) => address === elected.address) : voters;
   const unreachable = matter.filter((peer) => !isReached(peer));
   if (unreachable.length > 0) return refuse({ why: "peers unreachable", peers: unreachable });
   if (waits) return { kind: "not founder", founder: elected, why, dissent };
-  if (dissent.length > 0 && !insists) return refuse({ why: "other founder", founder: elected, dissent });
+  if (dissent.length > 0 && !isForced) return refuse({ why: "other founder", founder: elected, dissent });
   const create = { kind: "create", alone: peers.length === 0, without } as const;
   if (!isOwn) return { ...create, why: "--create was given" };
   return { ...create, why: create.alone ? "no other host is visible" : why };
@@ -207,8 +207,8 @@ function founderOf({ name, address }: Founder): Founder {
 }
 
 function candidate({ name, address, verdict }: Peer) {
-  const place: Standalone = verdict.kind === "standalone" ? verdict : { kind: "standalone", guests: 0 };
-  return { name, address, place };
+  const membership: Standalone = verdict.kind === "standalone" ? verdict : { kind: "standalone", guests: 0 };
+  return { name, address, membership };
 }
 
 type Standalone = Extract<Membership, { kind: "standalone" }>;
@@ -233,16 +233,16 @@ function joinOrRefuse(
   }
   const refusal = listed
     ? ({ why: "name taken", cluster, listed } as const)
-    : (objection(own, cluster) ??
+    : (clusterRefusal(own, cluster) ??
       (unattended && !named ? unconfirmed(members, peers, cluster) : undefined) ??
-      wayBarred(members, there));
+      connectivityRefusal(members, there));
   if (refusal) return refuse(refusal);
   if (!through) return refuse({ why: "peers unknown", peers: members });
   return { kind: "join", cluster, through, confirmed: named !== undefined || isConfirmed(through, peers) };
 }
 
 /** Returns the property of the cluster or of this host that prevents a join, if any. */
-function objection(own: LocalHost, cluster: ClusterStatus): Refusal | undefined {
+function clusterRefusal(own: LocalHost, cluster: ClusterStatus): Refusal | undefined {
   const { links = 1 } = cluster;
   if (cluster.qdevice) return { why: "qdevice", cluster };
   if (own.ceph) return { why: "ceph", cluster };
@@ -265,15 +265,15 @@ function unconfirmed(
 }
 
 /** Refuses a join if a node is invisible or unreachable. */
-function wayBarred(members: readonly Peer[], cluster: ClusterStatus): Refusal | undefined {
+function connectivityRefusal(members: readonly Peer[], cluster: ClusterStatus): Refusal | undefined {
   const foreign = cluster.members.filter(({ link0 }) => !members.some(({ address }) => address === link0));
   const links = foreign.map(({ link0 }) => link0);
   // The peer that reported this cluster is visible, so even its own link 0 is not on the tailnet.
   if (members.length === 0) return { why: "lan cluster", cluster, links };
   if (foreign.length > 0) return { why: "link0 elsewhere", cluster, links };
   // The cluster lock is on the first node, and both the lock and a rollback need SSH.
-  const keeper = members.find(({ address }) => address === cluster.members[0]?.link0);
-  const barred = keeper && !keeper.shell ? keeper : undefined;
+  const lockNode = members.find(({ address }) => address === cluster.members[0]?.link0);
+  const barred = lockNode && !lockNode.shell ? lockNode : undefined;
   // A check that is merely unproven may pass once this host can log in.
   const unreachable = members.filter(({ obstacles, unproven }) =>
     obstacles.some((one) => !(barred && unproven.includes(one))),
@@ -307,7 +307,7 @@ function linkElsewhere(
 export function clustersOf(peers: readonly Peer[]): ClusterStatus[] {
   const clusters: ClusterStatus[] = [];
   const reports = peers.flatMap(({ verdict }) => (verdict.kind === "member" ? [verdict.cluster] : []));
-  for (const cluster of reports.sort(byWorth)) {
+  for (const cluster of reports.sort(byReliability)) {
     if (!clusters.some((other) => isSameCluster(cluster, other))) clusters.push(cluster);
   }
   return clusters;
@@ -325,15 +325,15 @@ export function isSameCluster(a: ClusterStatus, b: ClusterStatus): boolean {
  * Returns the clusters that are not to be dissolved. A provisional cluster yields to any established one. If all are
  * provisional, the one with the lowest address stays, so hosts that see the same clusters agree.
  */
-function staying(clusters: readonly ClusterStatus[]): ClusterStatus[] {
-  const firm = clusters.filter(({ provisional }) => !provisional);
-  if (firm.length > 0) return firm;
+function survivingClusters(clusters: readonly ClusterStatus[]): ClusterStatus[] {
+  const established = clusters.filter(({ provisional }) => !provisional);
+  if (established.length > 0) return established;
   const address = ({ members }: ClusterStatus) => members[0]?.link0 ?? "";
   return [...clusters].sort((a, b) => compareAddresses(address(a), address(b))).slice(0, 1);
 }
 
 /** Sorts reports from a quorate partition first, and then those that say whether the cluster is provisional. */
-function byWorth(a: ClusterStatus, b: ClusterStatus): number {
+function byReliability(a: ClusterStatus, b: ClusterStatus): number {
   const worth = ({ quorate, provisional }: ClusterStatus) =>
     (quorate ? 2 : 0) + (provisional === undefined ? 0 : 1);
   return worth(b) - worth(a);

@@ -5,11 +5,11 @@ import type { Merge } from "../import/merge.ts";
 import { type Renumbering, whyNotRenumbered } from "../import/renumber.ts";
 import type { KnownPeer, UpContext } from "./context.ts";
 import type { Decision } from "./decide.ts";
-import { contactOf, shellsBeside } from "./peers.ts";
+import { contactOf, otherShells } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
 
 /** What a joining host imports into the cluster. */
-interface Brings {
+interface ImportPlan {
   readonly merge: Merge;
   readonly renumberings: readonly Renumbering[];
   /** Describes what earlier joins have left in other clusters. */
@@ -21,21 +21,21 @@ export async function planGuests(
   { host, own, options }: UpContext,
   { cluster, through }: Extract<Decision, { kind: "join" }>,
   known: readonly KnownPeer[],
-): Promise<Brings> {
+): Promise<ImportPlan> {
   const { shell } = contactOf(through, known).contact;
   if (!shell) throw noShell(through);
   const node = own.node.name;
-  const others = shellsBeside(shell, known);
+  const others = otherShells(shell, known);
   const { merge, clashes, numbers, owed } = await planMerge(host, shell, { node, cluster, others });
   if (!options.renumber) assertNoClash(clashes, cluster.name);
   const taken = [...numbers, ...merge.guests.map(({ id }) => id)];
-  const renumberings = await freeNumbers(host, node, clashes, taken);
+  const renumberings = await assignFreeVmids(host, node, clashes, taken);
   await assertIdle(host, node, merge);
   return { merge, renumberings, owed };
 }
 
 /** Assigns the lowest unused VMIDs. Throws E_GUESTS if a guest cannot be renumbered now. */
-async function freeNumbers(
+async function assignFreeVmids(
   host: Host,
   node: string,
   clashes: readonly Clash[],

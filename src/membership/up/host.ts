@@ -15,7 +15,7 @@ import { guestsOnTheWay, inProvidersNat } from "../../pve/underlay.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isFirewallOn } from "../import/firewall-settings.ts";
 import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./context.ts";
-import { finishEarlier, tellGuardNews } from "./resume.ts";
+import { checkEarlierJoin, finishInterruptedRun } from "./resume.ts";
 
 /** Phase 1: finishes an interrupted run, inspects this host, and refuses risks that were not accepted. */
 export async function checkHost(
@@ -23,8 +23,8 @@ export async function checkHost(
   options: UpOptions,
   ui: UpUi,
 ): Promise<{ readonly own: LocalFacts; readonly hasFinishedEarlier: boolean }> {
-  await tellGuardNews(host, options, ui.progress);
-  const hasFinishedEarlier = await finishEarlier(host, options, ui);
+  await checkEarlierJoin(host, options, ui.progress);
+  const hasFinishedEarlier = await finishInterruptedRun(host, options, ui);
   const own = await readLocalHost(host, ui.progress);
   ui.journal.write({ event: "host", ...own.facts });
   assertLocalRisks(own, options, ui.progress);
@@ -35,23 +35,23 @@ export async function checkHost(
 export async function readLocalHost(host: Host, progress: Progress): Promise<LocalFacts> {
   const phase = progress.phase("Host", "checking this host");
   const node = await readLocalNode(host);
-  const place = await readMembership(host);
-  const members = place.kind === "member" ? place.cluster.members : [];
+  const membership = await readMembership(host);
+  const members = membership.kind === "member" ? membership.cluster.members : [];
   const [facts, leftovers, hasGivenUp] = await Promise.all([
-    readHostFacts(host, node.name, place),
-    place.kind === "member" ? [] : readLeftovers(host, node.name),
+    readHostFacts(host, node.name, membership),
+    membership.kind === "member" ? [] : readLeftovers(host, node.name),
     readGivenUp(host, members.find(({ name }) => sameName(name, node.name))?.id),
   ]);
-  if (leftovers.length > 0) throw onceClustered(leftovers);
-  if (place.kind === "standalone") assertRoom(facts.freeBytes);
+  if (leftovers.length > 0) throw leftoversError(leftovers);
+  if (membership.kind === "standalone") assertFreeSpace(facts.freeBytes);
   if (hasGivenUp) throw gaveUp("E_PVE_DOWN", node.name);
-  const membership =
-    place.kind === "member"
-      ? `in "${place.cluster.name}"`
-      : `${formatGuestCount(place.guests)}, not in a cluster`;
-  phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${membership}`);
+  const summary =
+    membership.kind === "member"
+      ? `in "${membership.cluster.name}"`
+      : `${formatGuestCount(membership.guests)}, not in a cluster`;
+  phase.ok(`${node.name}, Proxmox VE ${node.pve.version}, ${summary}`);
   if (facts.clock === "not synchronised") progress.note(CLOCK_DRIFTS);
-  return { node, place, facts };
+  return { node, membership, facts };
 }
 
 const CLOCK_DRIFTS =
@@ -64,7 +64,7 @@ const CLOCK_DRIFTS =
  */
 const LEAST_FREE_BYTES = 300e6;
 
-function assertRoom(freeBytes: number | undefined): void {
+function assertFreeSpace(freeBytes: number | undefined): void {
   if (freeBytes === undefined || freeBytes >= LEAST_FREE_BYTES) return;
   throw new UserError("E_DISK_FULL", `only ${Math.floor(freeBytes / 1e6)} MB are free in /var/lib`, {
     likely: "packages, logs or backups have filled the disk; tailmox needs up to 300 MB to back up /etc/pve",
@@ -72,7 +72,7 @@ function assertRoom(freeBytes: number | undefined): void {
   });
 }
 
-function onceClustered(leftovers: readonly string[]): UserError {
+function leftoversError(leftovers: readonly string[]): UserError {
   return new UserError(
     "E_ONCE_CLUSTERED",
     `this host still has files from an earlier cluster: ${leftovers.join(", ")}`,
@@ -89,10 +89,14 @@ type Options = Pick<UpOptions, "acceptRisks" | "staging" | "dryRun">;
  * Throws E_RISK if this host's network makes clustering dangerous and the risk was not accepted. It only warns in a dry
  * run, and on a host that is already in a cluster.
  */
-export function assertLocalRisks({ facts, place }: LocalFacts, options: Options, progress: Progress): void {
+export function assertLocalRisks(
+  { facts, membership }: LocalFacts,
+  options: Options,
+  progress: Progress,
+): void {
   const risks = ownRisks(facts).filter(({ name }) => !options.staging || name === "cgnat");
   const [open] = risks.filter(({ name }) => !options.acceptRisks.includes(name));
-  if (!open || options.dryRun || place.kind === "member") {
+  if (!open || options.dryRun || membership.kind === "member") {
     for (const { seen, means } of risks) progress.note(`!! ${seen}: ${means}.`);
     return;
   }
@@ -147,7 +151,7 @@ const ROUTER_GUEST = {
   fix: "use a router and a DNS server that are not guests of this host",
 } as const;
 
-async function readHostFacts(reader: Reader, node: string, place: Membership): Promise<HostFacts> {
+async function readHostFacts(reader: Reader, node: string, membership: Membership): Promise<HostFacts> {
   const pve = async (path: string) => (await reader.text(`/etc/pve/${path}`)) ?? "";
   const [resolvesTo, storages, resources, ceph, firewall, clock, freeBytes, network, macs, tailnet] =
     await Promise.all([
@@ -165,10 +169,10 @@ async function readHostFacts(reader: Reader, node: string, place: Membership): P
   const neighbours = macs.size === 0 ? network.neighbours : await pingedNeighbours(reader, network);
   return {
     resolvesTo,
-    guests: place.kind === "standalone" ? place.guests : undefined,
+    guests: membership.kind === "standalone" ? membership.guests : undefined,
     storages: names(storages),
     haResources: names(resources),
-    qdevice: place.kind === "member" && place.cluster.qdevice,
+    qdevice: membership.kind === "member" && membership.cluster.qdevice,
     ceph: ceph !== undefined,
     firewall: isFirewallOn(firewall),
     clock,

@@ -31,15 +31,20 @@ export function joinLockOn(
   { waitMs, settleMs = SETTLE_MS }: { waitMs: number; settleMs?: number },
 ): JoinLock {
   const [first] = cluster.members;
-  const keeper = known.find(({ address }) => address === first?.link0);
+  const lockNode = known.find(({ address }) => address === first?.link0);
   let lock: HeldLock | undefined;
   let members: ClusterStatus["members"] = [];
   const joinLock: JoinLock = {
-    take: async (doing) => {
-      if (!keeper?.shell) throw noShell(keeper ?? { name: first?.name ?? "?", address: first?.link0 ?? "?" });
-      lock = await takeClusterLock(keeper.shell, { ...self, work: "is joining" }, { waitMs, doing });
+    take: async (onProgress) => {
+      if (!lockNode?.shell)
+        throw noShell(lockNode ?? { name: first?.name ?? "?", address: first?.link0 ?? "?" });
+      lock = await takeClusterLock(
+        lockNode.shell,
+        { ...self, work: "is joining" },
+        { waitMs, doing: onProgress },
+      );
       try {
-        const now = await completeCluster(cluster, keeper, settleMs);
+        const now = await completeCluster(cluster, lockNode, settleMs);
         const refusal = cannotDoWithout(now, "join");
         if (refusal) throw refusal;
         assertNameFree(now, self);
@@ -64,17 +69,17 @@ const SETTLE_MS = 15_000;
 
 async function completeCluster(
   cluster: ClusterStatus,
-  keeper: KnownMember,
+  lockNode: KnownMember,
   settleMs: number,
 ): Promise<ClusterStatus> {
   let now: ClusterStatus | undefined;
   const isComplete = await poll(settleMs, 1_000, async () => {
-    now = await keeper.ask().catch(() => undefined);
+    now = await lockNode.ask().catch(() => undefined);
     return now && isWhole(now) ? true : undefined;
   });
   if (!now || !isSameCluster(now, cluster)) {
-    const words = now ? `is now in "${now.name}"` : "does not respond, or is no longer in a cluster";
-    throw new UserError("E_CLUSTER_CHANGED", `${keeper.name} ${words}`, {
+    const state = now ? `is now in "${now.name}"` : "does not respond, or is no longer in a cluster";
+    throw new UserError("E_CLUSTER_CHANGED", `${lockNode.name} ${state}`, {
       likely: `"${cluster.name}" was dissolved so that its node could join another cluster`,
       fix: "run tailmox up again",
     });

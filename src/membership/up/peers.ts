@@ -18,7 +18,7 @@ import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { counted } from "../import/format.ts";
 import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";
-import { startMemberProbe } from "./ring.ts";
+import { startMemberProbe } from "./forecast.ts";
 
 /** Starts the beacon that answers other hosts on which `up` is running. */
 export function answerPeers({
@@ -36,21 +36,21 @@ export function answerPeers({
  * peers from an earlier round. A node skips this unless --join was given or its cluster is still provisional. It
  * changes nothing.
  */
-export async function meetPeers(
+export async function discoverPeers(
   context: UpContext,
   before: readonly KnownPeer[] = [],
 ): Promise<readonly KnownPeer[]> {
   const { own, options, ui } = context;
-  if (own.place.kind === "standalone" || options.join !== undefined) return lookAround(context, before);
-  if (!own.place.cluster.provisional) return [];
-  return lookAround(
+  if (own.membership.kind === "standalone" || options.join !== undefined) return surveyPeers(context, before);
+  if (!own.membership.cluster.provisional) return [];
+  return surveyPeers(
     { ...context, options: { ...options, peerWaitMs: 0 }, ui: { ...ui, ask: undefined } },
     before,
   );
 }
 
-async function lookAround(
-  { host, own: { node, place }, tailnet, options, ui }: UpContext,
+async function surveyPeers(
+  { host, own: { node, membership }, tailnet, options, ui }: UpContext,
   before: readonly KnownPeer[],
 ): Promise<KnownPeer[]> {
   const { progress, beacon } = ui;
@@ -61,7 +61,7 @@ async function lookAround(
   const all = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
   const asked = all.filter((one) => !isOffOnPurpose(one, all));
   const there = seen.filter((peer) => asked.some((one) => one.address === peer.address));
-  const own = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
+  const own = { node: node.name, pve: node.pve.version, address, place: membership, tag: options.tag };
   const phase = progress.phase(
     "Network",
     `testing ports and MTU to ${counted(there.length, "peer")} (usually 2-4 s)`,
@@ -128,7 +128,7 @@ async function askAgain(
   );
   const open = await openFellowMembers(asked);
   return describePeers(
-    open.map((one, index) => ({ ...one, reach: known[index]?.reach, around: known[index]?.around })),
+    open.map((one, index) => ({ ...one, reach: known[index]?.reach, peerLinks: known[index]?.peerLinks })),
     options,
   );
 }
@@ -140,11 +140,11 @@ async function askAgain(
 function describePeers(
   asked: readonly (AskedPeer & {
     readonly reach: Reach | undefined;
-    readonly around?: KnownPeer["around"];
+    readonly peerLinks?: KnownPeer["peerLinks"];
   })[],
   { acceptRisks }: Pick<UpOptions, "acceptRisks">,
 ): KnownPeer[] {
-  const known = asked.flatMap(({ reach, around, ...one }) => {
+  const known = asked.flatMap(({ reach, peerLinks, ...one }) => {
     if (!reach) return [];
     const { shell, hostKey, noShell, password, facts } = one.contact;
     const { unproven, warnings } = reach;
@@ -161,13 +161,13 @@ function describePeers(
       ...(hostKey && { hostKey: fingerprint(`${hostKey.type} ${hostKey.key}`) }),
       ...(facts?.elects !== undefined && { elects: facts.elects }),
     };
-    return [{ peer, reach, contact: one.contact, ...(around && { around }) }];
+    return [{ peer, reach, contact: one.contact, ...(peerLinks && { peerLinks }) }];
   });
   const completed = completeMemberships(known.map(({ peer }) => peer));
   return known.map((one, index) => ({ ...one, peer: completed[index] ?? one.peer }));
 }
 
-interface Look {
+interface RefreshOptions {
   /** Asks only the peers at these addresses, instead of all. */
   readonly only?: readonly string[];
   /** Repeats the network tests for peers that failed them. A new peer is always tested. */
@@ -175,10 +175,10 @@ interface Look {
 }
 
 /** Returns the current state of the peers, without any output. */
-export async function lookAgain(
+export async function refreshPeers(
   context: UpContext,
   known: readonly KnownPeer[],
-  { only, retry = false }: Look = {},
+  { only, retry = false }: RefreshOptions = {},
 ): Promise<KnownPeer[]> {
   const { host, own, tailnet, options, ui } = context;
   const facts = await readTailnet(host);
@@ -190,13 +190,13 @@ export async function lookAgain(
   }
   const now: LocalTailnet = { ...tailnet, status: facts.status, prefs: facts.prefs };
   const silent: UpUi = { ...ui, ask: undefined, progress: quiet(ui.progress) };
-  return lookAround({ host, own, tailnet: now, options: { ...options, peerWaitMs: 0 }, ui: silent }, known);
+  return surveyPeers({ host, own, tailnet: now, options: { ...options, peerWaitMs: 0 }, ui: silent }, known);
 }
 
 function quiet(progress: Progress): Progress {
-  const still = () => undefined;
-  const phase = { update: still, ok: still, absent: still, warn: still, pause: still };
-  return { ...progress, phase: () => phase, note: still };
+  const ignore = () => undefined;
+  const phase = { update: ignore, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
+  return { ...progress, phase: () => phase, note: ignore };
 }
 
 /** Returns the connection and test results for a peer that a decision names. */
@@ -210,7 +210,7 @@ export function contactOf(peer: Peer, known: readonly KnownPeer[]): KnownPeer {
 }
 
 /** Returns the root connections to all peers except `through`. */
-export function shellsBeside(through: Host, known: readonly KnownPeer[]): Host[] {
+export function otherShells(through: Host, known: readonly KnownPeer[]): Host[] {
   return known.flatMap(({ contact: { shell } }) => (shell && shell !== through ? [shell] : []));
 }
 

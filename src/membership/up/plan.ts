@@ -17,37 +17,37 @@ import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import { type Renumbering, renumberGuests } from "../import/renumber.ts";
 import { corosyncOrder } from "../steps/corosync-order.ts";
-import { createCluster, foundersKey, foundersTimers } from "../steps/create-cluster.ts";
+import { createCluster, repairCorosyncKey, setInitialTimeouts } from "../steps/create-cluster.ts";
 import { dissolveCluster } from "../steps/dissolve-cluster.ts";
 import { type HostsFileSpec, hostsFile, hostsTemplate } from "../steps/hosts-file.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
-import { namesEverywhere, whoLacksNames } from "../steps/names-everywhere.ts";
+import { findNodesLackingNames, updateNodeNames } from "../steps/names-everywhere.ts";
 import { offerService } from "../steps/offer-service.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./context.ts";
+import { assertNoOtherCluster } from "./create-or-join.ts";
 import type { Decision } from "./decide.ts";
-import { assertNobodyElse } from "./decision.ts";
+import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { joinLockOn, NO_LOCK } from "./join-lock.ts";
-import { contactOf, shellOn, shellsBeside } from "./peers.ts";
+import { contactOf, otherShells, shellOn } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
-import { forecastWords, type JoinPreview } from "./ring.ts";
 import {
   aloneRisk,
+  consequencesOf,
   firewallRisk,
   hasHostsTemplate,
   joinFencingWarnings,
-  lossesOf,
   storageRisks,
 } from "./warnings.ts";
 import type { WebPlan } from "./web.ts";
 
-interface Found {
+interface Findings {
   readonly known: readonly KnownPeer[];
   /** Set if this host joins. */
   readonly join?: JoinPreview | undefined;
   /** Set if this node's address has changed. */
-  readonly move?: Step | undefined;
+  readonly addressChange?: Step | undefined;
   readonly settings: readonly Step[];
   readonly web: WebPlan;
 }
@@ -61,16 +61,20 @@ interface UpPlan extends Plan {
 }
 
 /** Phase 7: combines all remaining work into one plan. It changes nothing. */
-export async function planAll(context: UpContext, decision: PlannedDecision, found: Found): Promise<UpPlan> {
+export async function planAll(
+  context: UpContext,
+  decision: PlannedDecision,
+  found: Findings,
+): Promise<UpPlan> {
   const { host, ui } = context;
   const { known, join, settings, web } = found;
   const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
   const membership = await planMembership(context, decision, found);
   const first = [...settings, ...membership.steps];
-  const last = await missingOf(host, [
+  const last = await pendingSteps(host, [
     ...web.steps,
     web.service && offerService(web.service),
-    decision.kind === "create" ? undefined : await planHouse(context, decision.cluster, known),
+    decision.kind === "create" ? undefined : await planSiteFallback(context, decision.cluster, known),
     ...(await protectionSteps([host])),
     join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
   ]);
@@ -84,24 +88,32 @@ export async function planAll(context: UpContext, decision: PlannedDecision, fou
 }
 
 /** Returns the steps that are not done yet. */
-async function missingOf(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
+async function pendingSteps(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
   const all = steps.flatMap((step) => step ?? []);
-  const holds = await Promise.all(all.map((step) => step.check(host)));
-  return all.filter((_, index) => !holds[index]);
+  const isDone = await Promise.all(all.map((step) => step.check(host)));
+  return all.filter((_, index) => !isDone[index]);
 }
 
 /** Plans the steps that make this host a node or complete its setup, with their consequences and risks. */
 async function planMembership(
   context: UpContext,
   decision: PlannedDecision,
-  { known, join, move }: Found,
+  { known, join, addressChange }: Findings,
 ): Promise<Plan> {
   const { host, own, options } = context;
   const self = selfIn(context);
-  const brings = decision.kind === "join" ? await planGuests(context, decision, known) : undefined;
-  const need = { host, self, known, options, ringPlace: join?.ringPlace, ...brings, move };
-  const assertStillFirst = () => assertNobodyElse(context, known);
-  const steps = await planSteps(decision, { ...need, assertStillFirst });
+  const imports = decision.kind === "join" ? await planGuests(context, decision, known) : undefined;
+  const input = {
+    host,
+    self,
+    known,
+    options,
+    ringPosition: join?.ringPosition,
+    ...imports,
+    addressChange,
+  };
+  const assertStillFirst = () => assertNoOtherCluster(context, known);
+  const steps = await planSteps(decision, { ...input, assertStillFirst });
   const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (creates the cluster: ${decision.why})` : ""}`;
   if (steps.length === 0) return { title, steps, losses: [] };
   // An existing node has the cluster's storages, which were checked when the cluster was formed.
@@ -109,18 +121,18 @@ async function planMembership(
   const members = decision.kind === "join" ? decision.cluster.members : [];
   const named = [
     ...(isRenamed ? await storageRisks(host, namesOfAll(self, members)) : []),
-    ...(brings && decision.kind === "join" ? firewallRisk(brings.merge, decision.cluster.name) : []),
+    ...(imports && decision.kind === "join" ? firewallRisk(imports.merge, decision.cluster.name) : []),
   ];
   const isAccepted = ({ name }: (typeof named)[number]) => options.acceptRisks.includes(name);
   const isMeant = decision.kind !== "create" || !decision.alone || options.create;
-  const owed = brings?.owed ?? (decision.kind === "create" ? (await readRecords(host)).map(formatOwed) : []);
+  const owed = imports?.owed ?? (decision.kind === "create" ? (await readRecords(host)).map(formatOwed) : []);
   return {
     title,
     steps,
-    forecast: join && forecastWords(join),
+    forecast: join && formatForecast(join),
     losses: [
-      ...(decision.kind === "join" && !decision.confirmed ? [claimWords(decision.through)] : []),
-      ...(await lossesOf(host, decision, brings?.merge, bringsWords(need))),
+      ...(decision.kind === "join" && !decision.confirmed ? [unconfirmedWarning(decision.through)] : []),
+      ...(await consequencesOf(host, decision, imports?.merge, formatImportedGuests(input))),
       ...formatAway(awayIn({ members })),
       ...owed,
       ...(decision.kind === "join"
@@ -131,7 +143,7 @@ async function planMembership(
           )
         : []),
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
-      ...(move ? oldDevice(self) : []),
+      ...(addressChange ? oldDeviceWarning(self) : []),
     ],
     risks: [
       ...named.filter((risk) => !isAccepted(risk)).map(({ error }) => error),
@@ -141,7 +153,7 @@ async function planMembership(
 }
 
 /** Plans the LAN fallback for all nodes that share a LAN, even if this host is not one of them. */
-async function planHouse(
+async function planSiteFallback(
   context: UpContext,
   { members }: ClusterStatus,
   known: readonly KnownPeer[],
@@ -162,7 +174,7 @@ async function planHouse(
 }
 
 /** A host that logs in again gets a different tailnet name as long as its old device exists. */
-function oldDevice({ name, dnsName }: { readonly name: string; readonly dnsName: string }): string[] {
+function oldDeviceWarning({ name, dnsName }: { readonly name: string; readonly dnsName: string }): string[] {
   const [label = name] = dnsName.split(".");
   if (sameName(label, name)) return [];
   return [
@@ -171,7 +183,7 @@ function oldDevice({ name, dnsName }: { readonly name: string; readonly dnsName:
   ];
 }
 
-function claimWords({ name, address, hostKey = "" }: Peer): string {
+function unconfirmedWarning({ name, address, hostKey = "" }: Peer): string {
   return (
     `No other node confirms that ${name} (${address}) is in this cluster. Check its SSH host key: ${hostKey} ` +
     `(to compare, run on ${name}: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub)`
@@ -180,100 +192,100 @@ function claimWords({ name, address, hostKey = "" }: Peer): string {
 
 type PlannedDecision = Extract<Decision, { kind: "create" | "join" | "already member" }>;
 
-interface PlanNeed {
+interface PlanInput {
   readonly host: Host;
   /** This host's name and address, as the other nodes will know them. */
   readonly self: HostsEntry;
   readonly known: readonly KnownPeer[];
   readonly options: Pick<UpOptions, "clusterName" | "waitMs" | "joinTimeoutMs">;
   /** The position of a joining host in the ring. */
-  readonly ringPlace?: RingPosition | undefined;
+  readonly ringPosition?: RingPosition | undefined;
   /** What a join imports, and the guests that are renumbered before it. */
   readonly merge?: Merge | undefined;
   readonly renumberings?: readonly Renumbering[] | undefined;
   /** Set if this node's address has changed. */
-  readonly move?: Step | undefined;
+  readonly addressChange?: Step | undefined;
   /** Throws E_CLUSTER_CHANGED if another host has created a cluster in the meantime. */
   readonly assertStillFirst: () => Promise<void>;
 }
 
 /** Returns the steps for a decision that are not done yet, in order. */
-export async function planSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {
-  return missingOf(need.host, await allSteps(decision, need));
+export async function planSteps(decision: PlannedDecision, input: PlanInput): Promise<Step[]> {
+  return pendingSteps(input.host, await allSteps(decision, input));
 }
 
-async function allSteps(decision: PlannedDecision, need: PlanNeed): Promise<Step[]> {
-  const { host, self, known, options } = need;
+async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<Step[]> {
+  const { host, self, known, options } = input;
   const { name: node, address } = self;
   const reach = shellOn(host, known);
   if (decision.kind === "already member") {
     const { cluster } = decision;
-    const lackedBy = await whoLacksNames(node, cluster.members, reach);
+    const lackedBy = await findNodesLackingNames(node, cluster.members, reach);
     const published = cluster.members.find(({ name }) => sameName(name, node))?.published;
     return [
       corosyncOrder(),
-      ...(need.move ? [need.move] : []),
-      foundersKey(cluster),
-      foundersTimers({ ...self, cluster, waitMs: options.waitMs }),
+      ...(input.addressChange ? [input.addressChange] : []),
+      repairCorosyncKey(cluster),
+      setInitialTimeouts({ ...self, cluster, waitMs: options.waitMs }),
       hostsFile(await hostsSpec(host, self, cluster.members)),
       // In a cluster that was created manually, a node often advertises its LAN address.
       ...(published === undefined || published === address
         ? []
         : [publishAddress({ node, address, renewCertificate: true })]),
-      namesEverywhere({ ...self, node, lackedBy, reach, turn: NO_LOCK }),
+      updateNodeNames({ ...self, node, lackedBy, reach, lock: NO_LOCK }),
     ];
   }
   if (decision.kind === "create") {
     const { clusterName } = options;
     return [
       corosyncOrder(),
-      ...(await ownName(host, self, [])),
+      ...(await hostsSteps(host, self, [])),
       publishAddress({ node, address, renewCertificate: true }),
-      createCluster({ node, address, clusterName, assertStillFirst: need.assertStillFirst }),
+      createCluster({ node, address, clusterName, assertStillFirst: input.assertStillFirst }),
     ];
   }
   const { cluster, through, leaves } = decision;
   const { shell, hostKey, ask } = contactOf(through, known).contact;
   if (!shell || !hostKey) throw noShell(through);
   const contacts = known.map(({ peer, contact }) => ({ name: peer.name, address: peer.address, ...contact }));
-  const turn = joinLockOn(self, cluster, contacts, options);
+  const lock = joinLockOn(self, cluster, contacts, options);
   const { joinTimeoutMs } = options;
   return [
     corosyncOrder(),
     ...(leaves ? [dissolveCluster({ node, address, cluster: leaves, waitMs: options.waitMs })] : []),
-    ...(await ownName(host, self, cluster.members)),
-    ...(need.renumberings?.length ? [renumberGuests(node, need.renumberings)] : []),
+    ...(await hostsSteps(host, self, cluster.members)),
+    ...(input.renumberings?.length ? [renumberGuests(node, input.renumberings)] : []),
     // The join creates a new certificate anyway (docs/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
     armGuardStep(
       { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
-      turn,
+      lock,
     ),
     joinCluster({
-      ...{ cluster, through, node, address, hostKey, turn },
-      ...(need.ringPlace && { ringPlace: need.ringPlace }),
-      brings: bringsWords(need),
+      ...{ cluster, through, node, address, hostKey, lock },
+      ...(input.ringPosition && { ringPosition: input.ringPosition }),
+      importedGuests: formatImportedGuests(input),
       member: shell,
-      others: shellsBeside(shell, known),
-      askMember: ask,
-      takeOut: () => removeNode(shell, self),
+      others: otherShells(shell, known),
+      readCluster: ask,
+      removeFromCluster: () => removeNode(shell, self),
       timeoutMs: joinTimeoutMs,
     }),
-    namesEverywhere({ ...self, node, reach, turn }),
+    updateNodeNames({ ...self, node, reach, lock }),
   ];
 }
 
 /** Lists the imported guests by the VMIDs that they will have. */
-function bringsWords({
+function formatImportedGuests({
   merge,
   renumberings = [],
-}: Pick<PlanNeed, "merge" | "renumberings">): string | undefined {
+}: Pick<PlanInput, "merge" | "renumberings">): string | undefined {
   const numberOf = (id: string) => renumberings.find(({ from }) => `${from}` === id)?.to ?? id;
   return guestList((merge?.guests ?? []).map(({ id }) => `${numberOf(id)}`));
 }
 
 /** Returns the steps that add all node names to /etc/hosts and to cloud-init's template. */
-async function ownName(host: Host, self: HostsEntry, members: readonly ClusterNode[]): Promise<Step[]> {
+async function hostsSteps(host: Host, self: HostsEntry, members: readonly ClusterNode[]): Promise<Step[]> {
   const spec = await hostsSpec(host, self, members);
   if (!(await hasHostsTemplate(host))) return [hostsFile(spec)];
   const entries = readBlock(editHosts(spec.text, spec.entries)) ?? spec.entries;

@@ -20,10 +20,10 @@ export function refusalError(
       },
     );
   }
-  return wordsFor(decision.refusal, options.tag);
+  return errorFor(decision.refusal, options.tag);
 }
 
-function wordsFor(refusal: Refusal, tag: string): UserError {
+function errorFor(refusal: Refusal, tag: string): UserError {
   switch (refusal.why) {
     case "ceph":
     case "name taken":
@@ -67,7 +67,7 @@ function wordsFor(refusal: Refusal, tag: string): UserError {
       });
     case "other cluster":
       return new UserError("E_ALREADY_CLUSTERED", `this host is already in "${refusal.own.name}"`, {
-        likely: `--join names a node of another cluster, ${describe(refusal.other)}`,
+        likely: `--join names a node of another cluster, ${formatCluster(refusal.other)}`,
         fix: "to switch clusters, run tailmox leave on this node, then run the same command again",
       });
     case "peer not found":
@@ -88,7 +88,7 @@ function wordsFor(refusal: Refusal, tag: string): UserError {
       return unknown(refusal.peers);
     case "several clusters":
       return new UserError("E_SEVERAL_CLUSTERS", "the other hosts are in different clusters", {
-        likely: refusal.clusters.map(describe).join("; "),
+        likely: refusal.clusters.map(formatCluster).join("; "),
         fix: "choose a cluster by naming one of its nodes: tailmox up --join NODE",
       });
     case "peers unreachable":
@@ -100,7 +100,7 @@ function unknown(peers: readonly Peer[]): UserError {
   const names = peers.map(({ name }) => name).join(", ");
   const tried = peers.flatMap(({ address, verdict }) =>
     verdict.kind === "unknown"
-      ? verdict.tried.map((words) => words.replace(`root@${address}: `, "").replace(/\.$/, ""))
+      ? verdict.tried.map((message) => message.replace(`root@${address}: `, "").replace(/\.$/, ""))
       : ["neither the root SSH key nor a password was accepted"],
   );
   const isSilent = peers.every(({ verdict }) => verdict.kind === "unknown");
@@ -160,7 +160,7 @@ export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
   switch (refusal.why) {
     case "ceph":
       return new UserError("E_CEPH", "this host has a Ceph configuration, which a join would replace", {
-        likely: `/etc/pve/ceph.conf would be replaced by that of ${describe(refusal.cluster)}`,
+        likely: `/etc/pve/ceph.conf would be replaced by that of ${formatCluster(refusal.cluster)}`,
         fix: "if this host no longer uses Ceph, permanently delete its Ceph data and configuration with pveceph purge, then run tailmox up again",
       });
     case "name taken":
@@ -232,14 +232,14 @@ function nameTaken({ cluster, listed }: Extract<JoinRefusal, { why: "name taken"
       fix: "rename this host (https://pve.proxmox.com/wiki/Renaming_a_PVE_node), then run tailmox up again",
     });
   }
-  const keeper = cluster.members.find((member) => member.online)?.name ?? "a cluster node";
+  const onlineNode = cluster.members.find((member) => member.online)?.name ?? "a cluster node";
   return new UserError(
     "E_NAME_TAKEN",
     `"${cluster.name}" still lists the old ${name} (${link0}), which is offline`,
     {
       likely: "this host was reinstalled with the same name",
       fix:
-        `1. On ${keeper}, remove the old node permanently: tailmox remove ${name} (replicated guests move to other nodes; guests whose disks exist only there are lost). ` +
+        `1. On ${onlineNode}, remove the old node permanently: tailmox remove ${name} (replicated guests move to other nodes; guests whose disks exist only there are lost). ` +
         `2. On this host, run tailmox up again. If the old ${name} is a different host that is only offline, rename this host instead`,
     },
   );
@@ -269,7 +269,7 @@ function unconfirmed({ name, address, hostKey }: Peer, cluster: ClusterStatus): 
 }
 
 /** Formats a cluster like `"tailmox" (pve1, pve2)`. */
-export function describe(cluster: ClusterStatus): string {
+export function formatCluster(cluster: ClusterStatus): string {
   return `"${cluster.name}" (${cluster.members.map(({ name }) => name).join(", ")})`;
 }
 

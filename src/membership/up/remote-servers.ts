@@ -35,10 +35,10 @@ export function inStorages(text: string): RemoteServer[] {
 /** Finds the servers of devices such as `nas:/export` and `//nas/share`. */
 export function inFstab(text: string): RemoteServer[] {
   return text.split("\n").flatMap((line) => {
-    const [device = "", folder = ""] = line.trim().split(/\s+/);
+    const [device = "", directory = ""] = line.trim().split(/\s+/);
     if (device.startsWith("#")) return [];
     const server = /^\/\/([^/]+)\//.exec(device)?.[1] ?? /^([^/:=\s]+):\//.exec(device)?.[1];
-    return server === undefined ? [] : [{ what: `mount ${folder}`, server }];
+    return server === undefined ? [] : [{ what: `mount ${directory}`, server }];
   });
 }
 

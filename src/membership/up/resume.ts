@@ -16,8 +16,8 @@ import {
 } from "../../pve/state/join-guard.ts";
 import { finishRenumbering, unfinishedRenumbering } from "../import/renumber.ts";
 import { disarmGuard } from "../rollback/arm.ts";
-import { finishJoin, isQuorateNode, isUntouched } from "../rollback/join-guard.ts";
 import { isOff } from "../rollback/restore.ts";
+import { finishJoin, isQuorateNode, isUntouched } from "../rollback/service.ts";
 import { finishDissolving, unfinishedDissolving } from "../steps/dissolve-cluster.ts";
 import { ownNameBack, readLostName } from "../steps/own-name.ts";
 import type { UpOptions, UpUi } from "./context.ts";
@@ -28,11 +28,11 @@ type Options = Pick<UpOptions, "dryRun">;
  * Reports what the automatic rollback of an earlier join did. Throws E_GUARD_ARMED while that join is unfinished,
  * because it may still succeed, and nothing else may change the host until then.
  */
-export async function tellGuardNews(host: Host, { dryRun }: Options, progress: Progress): Promise<void> {
+export async function checkEarlierJoin(host: Host, { dryRun }: Options, progress: Progress): Promise<void> {
   const report = await readReport(host);
   const armed = await readArmed(host);
   if (report) {
-    progress.note(...newsOf(report));
+    progress.note(...formatReport(report));
     // A failure is shown until it is fixed.
     if (!dryRun && report.outcome !== "failed") {
       const change = { what: "delete the report of the automatic rollback", undo: "nothing" };
@@ -94,11 +94,11 @@ async function removeIdleGuard(host: Host, armed: Armed, dryRun: boolean): Promi
   );
 }
 
-function newsOf(report: GuardReport): string[] {
+function formatReport(report: GuardReport): string[] {
   const { outcome, node, cluster, at, copies, trouble } = report;
   const when = `${at.slice(0, 19).replace("T", " ")} UTC`;
-  const wrong = notAsBefore(report);
-  const rest = wrong === undefined ? "" : `; ${wrong} (backup: ${copies})`;
+  const differences = notAsBefore(report);
+  const rest = differences === undefined ? "" : `; ${differences} (backup: ${copies})`;
   switch (outcome) {
     case "kept":
       return [];
@@ -117,15 +117,15 @@ function newsOf(report: GuardReport): string[] {
 /**
  * Finishes the interrupted operations that prevent this host from being inspected. Returns whether it changed anything.
  */
-export async function finishEarlier(
+export async function finishInterruptedRun(
   host: Host,
   options: Pick<UpOptions, "dryRun" | "yes">,
   ui: UpUi,
 ): Promise<boolean> {
   let isDone = false;
   // Each is tried only once, because one that its step does not finish would otherwise repeat forever.
-  for (const look of [leftDissolving, withoutName, leftRenumbering]) {
-    const plan = await look(host);
+  for (const findPlan of [planUnfinishedDissolve, planMissingName, planUnfinishedRenumbering]) {
+    const plan = await findPlan(host);
     if (!plan) continue;
     if (!(await agreed(plan, options, ui))) return isDone;
     await applySteps(host, plan.steps, ui.progress);
@@ -134,24 +134,26 @@ export async function finishEarlier(
   return isDone;
 }
 
-const BEGUN = "Plan: finish an interrupted run";
+const RESUME_TITLE = "Plan: finish an interrupted run";
 
-async function leftDissolving(host: Host): Promise<Plan | undefined> {
+async function planUnfinishedDissolve(host: Host): Promise<Plan | undefined> {
   const copies = await unfinishedDissolving(host);
-  return copies === undefined ? undefined : { title: BEGUN, steps: [finishDissolving(copies)], losses: [] };
+  return copies === undefined
+    ? undefined
+    : { title: RESUME_TITLE, steps: [finishDissolving(copies)], losses: [] };
 }
 
-async function withoutName(host: Host): Promise<Plan | undefined> {
+async function planMissingName(host: Host): Promise<Plan | undefined> {
   const lost = await readLostName(host);
   if (!lost) return undefined;
   const title = `Plan: /etc/hosts has no address for ${lost.self.name}, so pve-cluster cannot start`;
   return { title, steps: [ownNameBack(lost)], losses: [] };
 }
 
-async function leftRenumbering(host: Host): Promise<Plan | undefined> {
+async function planUnfinishedRenumbering(host: Host): Promise<Plan | undefined> {
   const { name } = await readLocalNode(host);
   const guests = await unfinishedRenumbering(host, name);
   return guests.length === 0
     ? undefined
-    : { title: BEGUN, steps: [finishRenumbering(name, guests)], losses: [] };
+    : { title: RESUME_TITLE, steps: [finishRenumbering(name, guests)], losses: [] };
 }

@@ -26,7 +26,7 @@ export async function planSettings(
   const steps: Step[] = [];
   for (const setting of hurtfulSettings(prefs)) {
     const off = `tailscale set --${setting.name}=false`;
-    const cutOff = mayLoseSsh ? [] : await whoIsCutOff(host, setting, address);
+    const cutOff = mayLoseSsh ? [] : await affectedSessions(host, setting, address);
     const needs = await dependentsOf(host, setting, status);
     if (cutOff.length + needs.length === 0) {
       steps.push(changeSetting(setting, { mayLoseSsh }));
@@ -47,7 +47,7 @@ export async function planSettings(
 }
 
 /** Describes the sessions that disabling a setting would disconnect. Only `ssh` and `accept-routes` can do that. */
-async function whoIsCutOff(host: Host, { name }: HurtfulSetting, address: string): Promise<string[]> {
+async function affectedSessions(host: Host, { name }: HurtfulSetting, address: string): Promise<string[]> {
   if (name === "ssh") return (await isTailnetSession(host, address)) ? ["your own session"] : [];
   if (name !== "accept-routes") return [];
   return (await sessionsBySubnetRoute(host)).map((from) => `the session from ${from}`);
@@ -67,7 +67,7 @@ async function throughSubnetRoute(host: Host): Promise<string[]> {
     servers.map(async (one) => {
       const address = await addressOf(host, one.server);
       if (address === undefined || !(await isBySubnetRoute(host, address))) return [];
-      return [words(one, `${address} is reached through a subnet route`)];
+      return [formatDependency(one, `${address} is reached through a subnet route`)];
     }),
   );
   return found.flat();
@@ -81,7 +81,7 @@ async function throughMagicDns(host: Host, { self, peers }: TailnetStatus): Prom
   return (await readRemoteServers(host))
     .filter(({ server }) => !isIPv4(server) && (server.endsWith(domain) || short.has(server)))
     .filter(({ server }) => resolveIn(hosts, server).length === 0)
-    .map((one) => words(one, "only MagicDNS resolves this name"));
+    .map((one) => formatDependency(one, "only MagicDNS resolves this name"));
 }
 
 async function addressOf(host: Host, server: string): Promise<string | undefined> {
@@ -90,7 +90,7 @@ async function addressOf(host: Host, server: string): Promise<string | undefined
   return stdout.split(/\s+/).find(isIPv4);
 }
 
-function words({ what, server }: RemoteServer, why: string): string {
+function formatDependency({ what, server }: RemoteServer, why: string): string {
   return `${what} (${server}: ${why})`;
 }
 
@@ -119,9 +119,9 @@ export async function isTailnetSession(
 
 /** Returns the addresses of administrators who are connected through the tunnel, and depend on Tailscale. */
 export async function sessionsThroughTunnel(reader: Reader): Promise<string[]> {
-  const people = await readAdministrators(reader);
-  const through = await Promise.all(people.map((address) => isThroughTunnel(reader, address)));
-  return people.filter((_, index) => through[index]);
+  const administrators = await readAdministrators(reader);
+  const through = await Promise.all(administrators.map((address) => isThroughTunnel(reader, address)));
+  return administrators.filter((_, index) => through[index]);
 }
 
 /** Returns the addresses of administrators who are behind a subnet router, and depend on accept-routes. */

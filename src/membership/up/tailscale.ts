@@ -28,7 +28,7 @@ export async function joinTailnet(
   let facts = await settledTailnet(host);
   const steps = planTailnet(facts, node, options, ui);
   if (steps.length > 0) {
-    phase.absent(missingWords(facts));
+    phase.absent(formatState(facts));
     const plan = { title: `Plan for ${node.name}: Tailscale`, steps, losses: [] };
     if (!(await agreed(plan, options, ui))) return undefined;
     await applySteps(host, steps, progress);
@@ -59,10 +59,10 @@ function planTailnet(
   options: UpOptions,
   { progress }: UpUi,
 ): Step[] {
-  const patience = { personMs: options.loginTimeoutMs, visit: progress.visit };
-  const login = () => logIn({ ...options, authKey: usableKey(options), patience });
+  const timeouts = { personMs: options.loginTimeoutMs, visit: progress.visit };
+  const login = () => logIn({ ...options, authKey: usableKey(options), timeouts });
   if (facts.kind === "not installed") return [installTailscale(codename), login()];
-  if (facts.kind === "daemon down") return [startTailscaled(), whereMissing(login()), resumeTailscale()];
+  if (facts.kind === "daemon down") return [startTailscaled(), unlessLoggedIn(login()), resumeTailscale()];
   switch (facts.status.state) {
     case "Stopped":
       return [resumeTailscale()];
@@ -70,7 +70,7 @@ function planTailnet(
     case "NoState":
       return [login()];
     case "NeedsMachineAuth":
-      return [awaitApproval(facts.prefs.loginServer || undefined, patience)];
+      return [awaitApproval(facts.prefs.loginServer || undefined, timeouts)];
     default:
       return hurtfulSettings(facts.prefs)
         .filter(({ name }) => name === "shields-up")
@@ -79,7 +79,7 @@ function planTailnet(
 }
 
 /** Whether a stopped daemon is logged in is known only once it runs, so the step has to check again. */
-function whereMissing(login: Step): Step {
+function unlessLoggedIn(login: Step): Step {
   return {
     ...login,
     title: `${login.title}, if it is not logged in already`,
@@ -102,7 +102,7 @@ function usableKey({ authKey: key, loginServer, tag }: UpOptions): string | unde
   });
 }
 
-function missingWords(facts: TailnetFacts): string {
+function formatState(facts: TailnetFacts): string {
   switch (facts.kind) {
     case "not installed":
       return "not installed";

@@ -56,11 +56,11 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
   const { progress } = ui;
   const phase = progress.phase("Host", "looking for changes made by tailmox");
   const node = await readLocalNode(host);
-  const place = await readMembership(host);
-  if (place.kind === "member" && (await readLanState(host, node.name)) !== "on lan") {
-    throw isMember(node.name, place.cluster.name, (await readLanRecord(host)) !== undefined);
+  const membership = await readMembership(host);
+  if (membership.kind === "member" && (await readLanState(host, node.name)) !== "on lan") {
+    throw stillInCluster(node.name, membership.cluster.name, (await readLanRecord(host)) !== undefined);
   }
-  const where = place.kind === "member" ? "in a LAN cluster" : "not in a cluster";
+  const where = membership.kind === "member" ? "in a LAN cluster" : "not in a cluster";
   const steps = await planUndo(host, node, await readTailnet(host), options);
   phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
   const about = { node: node.name, uninstall: await uninstallCommand(host) };
@@ -84,32 +84,32 @@ async function planUndo(
   const publish = address && publishAddress({ node: node.name, address, renewCertificate: true });
   // The drop-in is removed last. If only it remains, an undo was interrupted, possibly before Proxmox advertised the
   // old address again.
-  const isCut = !hosts && hasOrder && publish && !(await publish.check(host));
+  const wasInterrupted = !hosts && hasOrder && publish && !(await publish.check(host));
   return [
     // This comes first, because it refuses while a ZFS hold is still needed.
-    ...((await hasProtection(host)) ? [undoing(PROTECTION, removeProtection)] : []),
+    ...((await hasProtection(host)) ? [revertStep(PROTECTION, removeProtection)] : []),
     ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
-    ...((await host.text(SHAPER)) === undefined ? [] : [undoing(BANDWIDTH, unshape)]),
+    ...((await host.text(SHAPER)) === undefined ? [] : [revertStep(BANDWIDTH, unshape)]),
     ...(await undoWeb(host, node.name, tailnet)),
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
-    ...((await hasTemplateLines(host)) ? [undoing(TEMPLATE, cleanTemplate)] : []),
-    ...(publish && (hosts || isCut) ? [publish] : []),
-    ...((await hasLanFallback(host)) ? [undoing(HOUSE, removeLanFallback)] : []),
-    ...(hasOrder ? [undoing(DROP_IN, removeDropIn)] : []),
+    ...((await hasTemplateLines(host)) ? [revertStep(TEMPLATE, cleanTemplate)] : []),
+    ...(publish && (hosts || wasInterrupted) ? [publish] : []),
+    ...((await hasLanFallback(host)) ? [revertStep(LAN_FALLBACK, removeLanFallback)] : []),
+    ...(hasOrder ? [revertStep(DROP_IN, removeDropIn)] : []),
     ...(await undoTailscale(host, node, tailnet, options)),
   ];
 }
 
 /** Makes a step that reverts one change. It is planned only if that change is present, so it needs no check. */
-function undoing(
-  words: Pick<Step, "name" | "title" | "why" | "usually">,
-  takeBack: (host: Host) => Promise<void>,
+function revertStep(
+  description: Pick<Step, "name" | "title" | "why" | "usually">,
+  revert: (host: Host) => Promise<void>,
 ): Step {
   return {
-    ...words,
+    ...description,
     check: async () => false,
     do: async (host) => {
-      await takeBack(host);
+      await revert(host);
       return "done";
     },
   };
@@ -124,14 +124,14 @@ async function undoTailscale(
 ): Promise<Step[]> {
   if (tailnet.kind === "not installed") {
     const ours = (await host.text(LIST_PATH)) === sourcesList(codename);
-    return ours ? [undoing(REPOSITORY, removeList)] : [];
+    return ours ? [revertStep(REPOSITORY, removeList)] : [];
   }
   if (!options.tailscale) return [];
   const address = tailnet.kind === "answers" ? (tailnet.status.self.address ?? "") : "";
   const isCutOff = async () =>
     (await isTailnetSession(host, address)) || (await sessionsThroughTunnel(host)).length > 0;
   if (!options.acceptRisks.includes("lose-ssh") && (await isCutOff())) throw losesSsh();
-  return [undoing(TAILSCALE, removeTailscale)];
+  return [revertStep(TAILSCALE, removeTailscale)];
 }
 
 async function removeTailscale(host: Host): Promise<void> {
@@ -157,7 +157,7 @@ const DROP_IN = {
   title: "remove the systemd drop-in that starts corosync after tailscaled",
   usually: "usually 1 s",
 };
-const HOUSE = {
+const LAN_FALLBACK = {
   name: "LAN fallback",
   title: "remove the service that lets corosync use the LAN while the tailnet is down",
   usually: "usually 1 s",
@@ -184,7 +184,7 @@ const TAILSCALE = {
   usually: "usually 5-10 s",
 };
 
-function isMember(node: string, cluster: string, wasMoved: boolean): UserError {
+function stillInCluster(node: string, cluster: string, wasMoved: boolean): UserError {
   return new UserError("E_UNDO_MEMBER", `${node} is still in the cluster "${cluster}"`, {
     likely: "tailmox undo cannot run on a node whose cluster uses the tailnet",
     fix: `on this node, run tailmox leave${wasMoved ? " (or tailmox up --to-lan, to move the whole cluster back to its LAN)" : ""}, then tailmox undo`,
@@ -209,14 +209,14 @@ async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise
   const dnsName = self?.dnsName ?? "";
   const serves = self !== undefined && (await askPort443(host, dnsName))?.kind === "web page";
   const isSet = (await readProxyCertificate(host, node)) === "tailmox";
-  const isKept = (await host.text(CERTIFICATE.cert)) !== undefined;
+  const hasFiles = (await host.text(CERTIFICATE.cert)) !== undefined;
   const offered = self === undefined ? [] : await askOwnServices(host, dnsName);
   return [
-    ...offered.map((service) => undoing(offeredWords(service), (own) => withdrawService(own, service))),
-    ...(serves ? [undoing(SERVE, stopServing)] : []),
-    ...((await hasRenewal(host)) ? [undoing(RENEWAL, stopRenewing)] : []),
-    ...(isSet ? [undoing(SET, (own) => unsetCertificate(own, node))] : []),
-    ...(isKept ? [undoing(KEPT, removeCertificate)] : []),
+    ...offered.map((service) => revertStep(describeService(service), (own) => withdrawService(own, service))),
+    ...(serves ? [revertStep(SERVE, stopServing)] : []),
+    ...((await hasRenewal(host)) ? [revertStep(RENEWAL, stopRenewing)] : []),
+    ...(isSet ? [revertStep(PROXY_CERTIFICATE, (own) => unsetCertificate(own, node))] : []),
+    ...(hasFiles ? [revertStep(CERTIFICATE_FILES, removeCertificate)] : []),
   ];
 }
 
@@ -225,7 +225,7 @@ const SERVE = {
   title: "stop serving the web interface on port 443 of the tailnet (tailscale serve --https=443 off)",
   usually: "usually 1 s",
 };
-const offeredWords = (service: string) => ({
+const describeService = (service: string) => ({
   name: "Service",
   title: `stop serving ${service} (tailscale serve clear ${service})`,
   usually: "usually 1 s",
@@ -235,13 +235,13 @@ const RENEWAL = {
   title: "remove the timer that renews the certificate",
   usually: "usually 1 s",
 };
-const SET = {
+const PROXY_CERTIFICATE = {
   name: "certificate",
   title:
     "switch back to the default Proxmox certificate, and delete the Tailscale certificate (pvenode cert delete)",
   usually: "usually 2 s",
 };
-const KEPT = {
+const CERTIFICATE_FILES = {
   name: "certificate files",
   title: "remove the Tailscale certificate and key from /var/lib/tailmox",
   usually: "usually under 1 s",

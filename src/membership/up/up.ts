@@ -6,11 +6,11 @@ import type { Beacon } from "../../links/discovery/beacon.ts";
 import type { Mesh } from "../../links/forecast/mesh.ts";
 import type { ClusterStatus, Finding, Membership } from "../../pve/types.ts";
 import type { HostFacts, KnownPeer, UpContext, UpOptions, UpUi } from "./context.ts";
-import { clearOwnEntry, decideWhatToDo, lookForOtherCluster } from "./decision.ts";
+import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or-join.ts";
+import { forecastJoin, forecastResult } from "./forecast.ts";
 import { checkHost } from "./host.ts";
-import { answerPeers, meetPeers } from "./peers.ts";
+import { answerPeers, discoverPeers } from "./peers.ts";
 import { planAll } from "./plan.ts";
-import { forecastJoin, forecastResult } from "./ring.ts";
 import type { OfferedService } from "./service.ts";
 import { joinTailnet } from "./tailscale.ts";
 import { verify } from "./verify.ts";
@@ -42,13 +42,13 @@ export interface UpResult {
 }
 
 /** Adds the measured links of the joined cluster, which `tune` can reuse. */
-interface UpEnd extends Omit<UpResult, "changed"> {
+interface UpOutcome extends Omit<UpResult, "changed"> {
   readonly mesh?: Mesh | undefined;
 }
 
 /** Makes this host a node of a cluster. The phases start again if another host changes the cluster in the meantime. */
-export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEnd & UpResult> {
-  const met: Met = { known: [], beacon: undefined, before: undefined };
+export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpOutcome & UpResult> {
+  const state: RoundState = { known: [], beacon: undefined, before: undefined };
   let hasPlan = false;
   const plan: UpUi["progress"]["plan"] = (...shown) => {
     hasPlan = true;
@@ -56,22 +56,22 @@ export async function up(host: Host, options: UpOptions, ui: UpUi): Promise<UpEn
   };
   for (let round = 1; ; round++) {
     try {
-      const end = await goThrough(host, options, { ...ui, progress: { ...ui.progress, plan } }, met);
-      if (end !== "look anew") return withChanged(end, hasPlan);
-      if (round >= MOST_ROUNDS) throw restless();
+      const end = await runPhases(host, options, { ...ui, progress: { ...ui.progress, plan } }, state);
+      if (end !== "start over") return withChanged(end, hasPlan);
+      if (round >= MOST_ROUNDS) throw keepsChanging();
     } catch (error) {
-      const isNews = error instanceof UserError && error.code === "E_CLUSTER_CHANGED";
-      if (!isNews || round >= MOST_ROUNDS) throw error;
+      const hasChanged = error instanceof UserError && error.code === "E_CLUSTER_CHANGED";
+      if (!hasChanged || round >= MOST_ROUNDS) throw error;
       ui.progress.note(`!! ${error.message}. Checking again.`);
     } finally {
-      met.beacon?.close();
-      met.beacon = undefined;
+      state.beacon?.close();
+      state.beacon = undefined;
     }
   }
 }
 
 /** Any plan counts as a change, including that for Tailscale and those of earlier rounds. */
-function withChanged(end: UpEnd, hasPlan: boolean): UpEnd & UpResult {
+function withChanged(end: UpOutcome, hasPlan: boolean): UpOutcome & UpResult {
   const outcome = end.outcome === "nothing to do" && hasPlan ? "changed" : end.outcome;
   return { ...end, outcome, changed: hasPlan || outcome === "changed" };
 }
@@ -79,7 +79,7 @@ function withChanged(end: UpEnd, hasPlan: boolean): UpEnd & UpResult {
 /** Each extra round means that another host was faster. After this many, the user should take a look. */
 const MOST_ROUNDS = 5;
 
-function restless(): UserError {
+function keepsChanging(): UserError {
   return new UserError("E_CLUSTER_CHANGED", "the cluster changed every time this host was about to join", {
     likely: "other hosts are creating or joining clusters at the same time",
     fix: "wait until they have finished, then run tailmox up again",
@@ -87,7 +87,7 @@ function restless(): UserError {
 }
 
 /** The state that one round passes to the next. */
-interface Met {
+interface RoundState {
   /** The peers as they were last seen, with their connections. */
   known: readonly KnownPeer[];
   beacon: Beacon | undefined;
@@ -96,12 +96,17 @@ interface Met {
 }
 
 /** Runs all phases once. A normal run has at most two plans: one to join the tailnet, and one for everything else. */
-async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Promise<UpEnd | "look anew"> {
+async function runPhases(
+  host: Host,
+  options: UpOptions,
+  ui: UpUi,
+  state: RoundState,
+): Promise<UpOutcome | "start over"> {
   const { progress } = ui;
 
   // 1. Host.
   const { own, hasFinishedEarlier } = await checkHost(host, options, ui);
-  met.before ??= own.place;
+  state.before ??= own.membership;
   const about = { node: own.node.name, pve: own.node.pve.version, host: own.facts };
 
   // 2. Tailscale.
@@ -120,16 +125,16 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
   if (options.staging) return stage(alone, found, [...settings, ...web.steps], web.web);
 
   // 4. Peers.
-  met.beacon = await answerPeers(alone);
-  const context: UpContext = { ...alone, ui: { ...ui, beacon: met.beacon } };
-  met.known = await meetPeers(context, met.known);
+  state.beacon = await answerPeers(alone);
+  const context: UpContext = { ...alone, ui: { ...ui, beacon: state.beacon } };
+  state.known = await discoverPeers(context, state.known);
 
   // 5. Decision: create, join or stay.
-  const { decision, known, move } = await decideWhatToDo(context, met.known);
-  met.known = known;
+  const { decision, known, addressChange } = await decideWhatToDo(context, state.known);
+  state.known = known;
   const seen = { ...found, web: web.web, peers: known.map(summary) };
   if (decision.kind === "own entry") {
-    return (await clearOwnEntry(context, decision, known)) ? "look anew" : { ...seen, outcome: "dry run" };
+    return (await clearOwnEntry(context, decision, known)) ? "start over" : { ...seen, outcome: "dry run" };
   }
 
   // 6. Forecast.
@@ -137,21 +142,21 @@ async function goThrough(host: Host, options: UpOptions, ui: UpUi, met: Met): Pr
   const foreseen = { ...seen, ...(join && { forecast: forecastResult(join) }) };
 
   // 7. Plan, consent, and the steps that make this host a node.
-  const plan = await planAll(context, decision, { known, join, move, settings, web });
+  const plan = await planAll(context, decision, { known, join, addressChange, settings, web });
   const { steps, changesMembership: changed } = plan;
   if (steps.length > 0 && !(await agreed(plan, options, ui))) return { ...foreseen, outcome: "dry run" };
   if (changed && decision.kind !== "already member") {
-    await met.beacon.makeRoom({ runsHere: decision.kind === "join" && decision.leaves !== undefined });
+    await state.beacon.makeRoom({ runsHere: decision.kind === "join" && decision.leaves !== undefined });
   }
   await applySteps(host, plan.first, progress, steps);
-  const better = decision.kind === "create" ? await lookForOtherCluster(context, known) : undefined;
+  const better = decision.kind === "create" ? await checkForOtherCluster(context, known) : undefined;
   if (better) {
-    met.known = better;
-    return "look anew";
+    state.known = better;
+    return "start over";
   }
 
   // 8. Verify, and the steps that need a working cluster.
-  const cluster = await verify(context, { known, changed, before: met.before });
+  const cluster = await verify(context, { known, changed, before: state.before });
   const shown = await showWeb(context, web, await applySteps(host, plan.last, progress, steps));
   const rest = steps.length > 0 || hasFinishedEarlier ? "changed" : "nothing to do";
   return {
@@ -167,15 +172,15 @@ const OUTCOMES = { create: "created", join: "joined", "already member": "changed
 
 /** Ends a run with --staging, which sets up only Tailscale and the certificate. */
 async function stage(
-  { host, own: { place }, options, ui }: UpContext,
-  found: Omit<UpEnd, "outcome" | "peers">,
+  { host, own: { membership }, options, ui }: UpContext,
+  found: Omit<UpOutcome, "outcome" | "peers">,
   steps: readonly Step[],
   web: Web,
-): Promise<UpEnd> {
+): Promise<UpOutcome> {
   const plan = { title: `Plan for ${found.node}`, steps, losses: [] };
   const isAgreed = steps.length === 0 ? !options.dryRun : await agreed(plan, options, ui);
   if (isAgreed) await applySteps(host, steps, ui.progress);
-  const cluster = place.kind === "member" && { cluster: place.cluster };
+  const cluster = membership.kind === "member" && { cluster: membership.cluster };
   return { ...found, outcome: isAgreed ? "staged" : "dry run", web, peers: [], ...cluster };
 }
 

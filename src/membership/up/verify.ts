@@ -54,8 +54,8 @@ export async function verifyMember(
   const phase = progress.phase("Verify", "checking the cluster (usually 1-5 s)");
   let cluster: ClusterStatus | undefined;
   const isHealthy = await poll(waitMs, 500, async () => {
-    const place = await readMembership(host).catch(() => undefined);
-    cluster = place?.kind === "member" ? place.cluster : undefined;
+    const membership = await readMembership(host).catch(() => undefined);
+    cluster = membership?.kind === "member" ? membership.cluster : undefined;
     return cluster && problemsOf(cluster, node, address).length === 0 ? true : undefined;
   });
   if (!isHealthy || !cluster) {

@@ -5,10 +5,10 @@ import { fingerprint } from "../../host/ssh.ts";
 import type { Beacon } from "../../links/discovery/beacon.ts";
 import { lockHolder } from "../../pve/lock.ts";
 import { readRootKey } from "../steps/authorize.ts";
+import { type Awaited, awaitedBy } from "./awaited.ts";
 import type { KnownPeer, UpContext } from "./context.ts";
 import type { Decision } from "./decide.ts";
-import { lookAgain } from "./peers.ts";
-import { type Awaited, awaitedBy } from "./wait-for.ts";
+import { refreshPeers } from "./peers.ts";
 
 interface Decided {
   readonly decision: Decision;
@@ -32,7 +32,7 @@ export async function decideWithOthers(
     const awaited = withoutLock(awaitedBy(decision), known);
     if (!awaited) return { decision, known };
     const leftMs = () => deadline - clock.monotonic();
-    if (leftMs() <= 0 || (awaited.kind === "join" && (await joiner(awaited, known)) === undefined)) {
+    if (leftMs() <= 0 || (awaited.kind === "join" && (await readLockHolder(awaited, known)) === undefined)) {
       return { decision, known };
     }
     const differs = (now: readonly KnownPeer[]) => key(decide(now)) !== key(decision);
@@ -41,14 +41,14 @@ export async function decideWithOthers(
     const changed =
       settled ?? (awaited.kind === "admission" ? await awaitAdmission(context, known, leftMs()) : undefined);
     if (!changed) return { decision, known };
-    known = await lookAgain(context, changed, { retry: true });
+    known = await refreshPeers(context, changed, { retry: true });
   }
 }
 
 /** A restart of pve-cluster with a new certificate takes 5 to 10 s. */
 const UNSETTLED_MS = 20_000;
 /** On a slow machine, with five hosts starting at once, a single check can take all of UNSETTLED_MS. */
-const LEAST_LOOKS = 3;
+const MIN_CHECKS = 3;
 const ASK_EVERY_MS = 3_000;
 
 type Awaitable = Exclude<Awaited, { kind: "admission" }>;
@@ -62,36 +62,36 @@ async function waitFor(
   differs: (known: readonly KnownPeer[]) => boolean,
 ): Promise<readonly KnownPeer[] | undefined> {
   const since = clock.monotonic();
-  const [windowMs, leastLooks] = timeFor(awaited, ms);
-  const phase = context.ui.progress.phase("Waiting", words(awaited, windowMs));
+  const [windowMs, minChecks] = timeFor(awaited, ms);
+  const phase = context.ui.progress.phase("Waiting", formatWaiting(awaited, windowMs));
   let now = known;
-  for (let looks = 1; ; looks++) {
-    if (awaited.kind === "unsettled") now = await lookAgain(context, now, { retry: true });
+  for (let checks = 1; ; checks++) {
+    if (awaited.kind === "unsettled") now = await refreshPeers(context, now, { retry: true });
     // Every fifth check asks all peers, because another one may be faster than the awaited one.
-    else now = await lookAgain(context, now, looks % 5 === 0 ? {} : { only: awaited.addresses });
-    const other = awaited.kind === "join" ? await joiner(awaited, now) : undefined;
+    else now = await refreshPeers(context, now, checks % 5 === 0 ? {} : { only: awaited.addresses });
+    const other = awaited.kind === "join" ? await readLockHolder(awaited, now) : undefined;
     // If the other join has ended and votes are still missing, the next decision reports that.
     if (differs(now) || (awaited.kind === "join" && other === undefined)) {
-      phase.ok(done(awaited, now));
+      phase.ok(formatDone(awaited, now));
       return now;
     }
     if (other !== undefined) phase.update(`${other}, waiting for it`);
     const waitedMs = clock.monotonic() - since;
-    if (waitedMs >= ms || (waitedMs >= windowMs && looks >= leastLooks)) break;
+    if (waitedMs >= ms || (waitedMs >= windowMs && checks >= minChecks)) break;
     await clock.sleep(ASK_EVERY_MS);
   }
   const seconds = Math.round((clock.monotonic() - since) / 1000);
-  phase.warn(`gave up after ${seconds} s: ${stillMissing(awaited)}`);
+  phase.warn(`gave up after ${seconds} s: ${formatTimeout(awaited)}`);
   return undefined;
 }
 
 /** Returns how long to wait, and the minimum number of checks. */
 function timeFor(awaited: Awaitable, ms: number): readonly [number, number] {
   if (awaited.kind !== "unsettled") return [ms, 1];
-  return awaited.once ? [0, 1] : [Math.min(ms, UNSETTLED_MS), LEAST_LOOKS];
+  return awaited.once ? [0, 1] : [Math.min(ms, UNSETTLED_MS), MIN_CHECKS];
 }
 
-function words(awaited: Awaitable, ms: number): string {
+function formatWaiting(awaited: Awaitable, ms: number): string {
   const most = `for up to ${timeSpan(ms)}`;
   switch (awaited.kind) {
     case "founder":
@@ -103,10 +103,10 @@ function words(awaited: Awaitable, ms: number): string {
   }
 }
 
-function done(awaited: Awaitable, known: readonly KnownPeer[]): string {
+function formatDone(awaited: Awaitable, known: readonly KnownPeer[]): string {
   switch (awaited.kind) {
     case "founder":
-      return keeperOf(awaited, known)?.peer.verdict.kind === "member"
+      return awaitedPeer(awaited, known)?.peer.verdict.kind === "member"
         ? `${awaited.name} has created the cluster`
         : `${awaited.name} no longer needs to create the cluster`;
     case "join":
@@ -116,7 +116,7 @@ function done(awaited: Awaitable, known: readonly KnownPeer[]): string {
   }
 }
 
-function stillMissing(awaited: Awaitable): string {
+function formatTimeout(awaited: Awaitable): string {
   switch (awaited.kind) {
     case "founder":
       return `${awaited.name} has not created the cluster`;
@@ -129,18 +129,18 @@ function stillMissing(awaited: Awaitable): string {
 
 /** If the lock cannot be read, the missing votes may still belong to a joining host, so the cluster is asked again. */
 function withoutLock(awaited: Awaited | undefined, known: readonly KnownPeer[]): Awaited | undefined {
-  if (awaited?.kind !== "join" || keeperOf(awaited, known)?.contact.shell) return awaited;
+  if (awaited?.kind !== "join" || awaitedPeer(awaited, known)?.contact.shell) return awaited;
   const { addresses } = awaited;
   return { kind: "unsettled", names: [`"${awaited.cluster}"`], addresses };
 }
 
 /** Returns the holder of the cluster's lock, if any. */
-async function joiner(awaited: Awaited, known: readonly KnownPeer[]): Promise<string | undefined> {
-  const shell = keeperOf(awaited, known)?.contact.shell;
+async function readLockHolder(awaited: Awaited, known: readonly KnownPeer[]): Promise<string | undefined> {
+  const shell = awaitedPeer(awaited, known)?.contact.shell;
   return shell && lockHolder(shell).catch(() => undefined);
 }
 
-function keeperOf(
+function awaitedPeer(
   { addresses }: Pick<Awaited, "addresses">,
   known: readonly KnownPeer[],
 ): KnownPeer | undefined {
@@ -175,21 +175,21 @@ export async function awaitAdmission(
   try {
     const deadline = clock.monotonic() + ms;
     while (clock.monotonic() < deadline && !stopAsked()) {
-      const news = await readNews(beacon, known, tailnet.address);
+      const news = await pollBeacons(beacon, known, tailnet.address);
       if (news === "answered") {
         phase.ok("other hosts have responded");
-        return lookAgain(context, known, { retry: true });
+        return refreshPeers(context, known, { retry: true });
       }
       if (news === "admitted") {
         phase.update("authorized; logging in");
-        const now = await lookAgain(context, known, { retry: true });
+        const now = await refreshPeers(context, known, { retry: true });
         if (now.some(({ contact }) => contact.shell)) {
           phase.ok("authorized");
           return now;
         }
         await clock.sleep(LOG_IN_EVERY_MS);
       }
-      await clock.sleep(LOOK_EVERY_MS);
+      await clock.sleep(CHECK_EVERY_MS);
     }
     phase.warn("this host was not authorized in time");
     return undefined;
@@ -198,7 +198,7 @@ export async function awaitAdmission(
   }
 }
 
-const LOOK_EVERY_MS = 1_000;
+const CHECK_EVERY_MS = 1_000;
 /** The pause between logins if the host is authorized but SSH still fails. */
 const LOG_IN_EVERY_MS = 10_000;
 
@@ -220,7 +220,7 @@ function whereToAdmit(known: readonly KnownPeer[]): string {
  * its membership. The host logs in only after that, because sshd on Debian 13 blocks an address after a few failed
  * logins (sshd_config(5), PerSourcePenalties).
  */
-async function readNews(
+async function pollBeacons(
   beacon: Beacon,
   known: readonly KnownPeer[],
   own: string,

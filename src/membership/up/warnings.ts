@@ -6,13 +6,13 @@ import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fenc
 import type { HostsEntry } from "../../pve/hosts-file.ts";
 import { type ClusterStatus, type Peer, sameName } from "../../pve/types.ts";
 import type { Merge } from "../import/merge.ts";
-import { missingKeys } from "../rollback/join-guard.ts";
+import { missingKeys } from "../rollback/service.ts";
 import type { Risk } from "./context.ts";
 import type { Decision } from "./decide.ts";
 import { inStorages, type RemoteServer } from "./remote-servers.ts";
 
 /** Returns the consequences that are shown below the plan. `merge` and `guests` describe what a join imports. */
-export async function lossesOf(
+export async function consequencesOf(
   host: Host,
   decision: Decision,
   merge: Merge | undefined,
@@ -24,7 +24,7 @@ export async function lossesOf(
   const ownKey = (await host.text("/root/.ssh/id_rsa.pub")) ?? "";
   const keys = missingKeys((await host.text("/root/.ssh/authorized_keys")) ?? "", ownKey).map(keyName);
   return [
-    ...(merge ? mergeWords(merge, guests) : []),
+    ...(merge ? formatMerge(merge, guests) : []),
     ...(keys.length > 0 ? [`These SSH keys will grant root access to every node: ${keys.join(", ")}`] : []),
     ...login,
     MEMBERSHIP,
@@ -42,9 +42,9 @@ export async function joinFencingWarnings(
   return fencingWarnings(usesHa, [...others, { name: joiner, votes: 1, online: true }]);
 }
 
-function mergeWords({ comes, renamed, holds, left }: Merge, guests: string | undefined): string[] {
-  const some = (before: string, words: readonly string[]) =>
-    words.length === 0 ? [] : [`${before}: ${words.join("; ")}.`];
+function formatMerge({ comes, renamed, holds, left }: Merge, guests: string | undefined): string[] {
+  const some = (before: string, message: readonly string[]) =>
+    message.length === 0 ? [] : [`${before}: ${message.join("; ")}.`];
   return [
     ...some("Imported", [...(guests === undefined ? [] : [guests]), ...comes]),
     ...some("Renamed", renamed),
@@ -67,18 +67,18 @@ export function firewallRisk({ firewall }: Merge, cluster: string): NamedRisk[] 
   if (!firewall) return [];
   const { on, guests } = firewall;
   const ids = guests.length === 0 ? "" : ` (guests with rules: ${guests.join(", ")})`;
-  const words = on
+  const message = on
     ? `the firewall is disabled here but enabled in "${cluster}": the cluster's rules will apply to this host after the join${ids}`
     : `the firewall is enabled here but disabled in "${cluster}": after the join, this host and its guests will be unfiltered${ids}`;
-  return risk("firewall-switch", words, {
+  return risk("firewall-switch", message, {
     likely: "the firewall is enabled or disabled for the whole cluster (Datacenter > Firewall > Options)",
     fix: "set this option here as it is in the cluster, and check that everything still works",
   });
 }
 
-function risk(name: Risk, words: string, { likely, fix }: { likely: string; fix: string }): NamedRisk[] {
+function risk(name: Risk, message: string, { likely, fix }: { likely: string; fix: string }): NamedRisk[] {
   const more = `; or accept this risk: --accept-risk ${name}`;
-  return [{ name, error: new UserError("E_RISK", words, { likely, fix: `${fix}${more}` }) }];
+  return [{ name, error: new UserError("E_RISK", message, { likely, fix: `${fix}${more}` }) }];
 }
 
 /** If the tailnet policy hides the peers, this host looks exactly like the first one in its tailnet. */
@@ -102,9 +102,10 @@ const MEMBERSHIP =
   "does not start its guests after a reboot.";
 
 function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
-  const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map((words) =>
-    // ssh ends its messages with a full stop.
-    words.replace(/\.$/, ""),
+  const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map(
+    (message) =>
+      // ssh ends its messages with a full stop.
+      message.replace(/\.$/, ""),
   );
   return (
     `Without ${name} (${address}), as requested: ${seen.join("; ")}. If that host is already in a cluster, ` +

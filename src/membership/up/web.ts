@@ -82,7 +82,7 @@ async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage
     return { web: { kind: "none", reason: choice.why }, steps: [] };
   }
   const { kind } = choice;
-  if (choice.holds) return { web: await verified(phase, kind, page), steps: [] };
+  if (choice.isSetUp) return { web: await verified(phase, kind, page), steps: [] };
   phase.absent("not set up yet");
   // A failure is an error only with an explicit --web. The default must not keep this host out of the cluster.
   const optional = options.web === undefined ? WEB_PAGE : undefined;
@@ -113,12 +113,12 @@ async function showPage(
   if (error) return { kind: "none", reason: `${error.message}: ${error.likely}` };
   if (steps.length === 0 || web.kind === "none") return web;
   // pveproxy's old workers present the old certificate for about 5 s (docs/facts/proxmox.md#certificates).
-  const patience = web.kind === "cert" ? { steadyMs: 15_000 } : {};
+  const timeouts = web.kind === "cert" ? { steadyMs: 15_000 } : {};
   return verified(
     context.ui.progress.phase("Web", "testing the web interface"),
     web.kind,
     selfIn(context),
-    patience,
+    timeouts,
   );
 }
 
@@ -162,7 +162,7 @@ export interface WebFacts {
 }
 
 type WebChoice =
-  | { readonly kind: "serve" | "cert"; readonly holds: boolean }
+  | { readonly kind: "serve" | "cert"; readonly isSetUp: boolean }
   | { readonly kind: "none"; readonly why: string; readonly fix?: string };
 
 /** Chooses the access mode. Without --web, it keeps the current mode, or else uses "serve" if that is possible. */
@@ -183,7 +183,7 @@ function chooseServe({ port443 }: WebFacts): WebChoice {
   if (port443.kind === "foreign") {
     return { kind: "none", why: port443.words, fix: "free port 443, or use --web cert" };
   }
-  return { kind: "serve", holds: port443.kind === "web page" };
+  return { kind: "serve", isSetUp: port443.kind === "web page" };
 }
 
 function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
@@ -201,7 +201,7 @@ function chooseCert({ proxyCertificate, acme, renews }: WebFacts): WebChoice {
       fix: "use --web serve, or remove ACME from the node's configuration (see pvenode config get)",
     };
   }
-  return { kind: "cert", holds: proxyCertificate === "tailmox" && renews };
+  return { kind: "cert", isSetUp: proxyCertificate === "tailmox" && renews };
 }
 
 async function readWeb(host: Host, node: string, { status, address }: LocalTailnet): Promise<WebFacts> {

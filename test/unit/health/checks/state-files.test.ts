@@ -7,7 +7,7 @@ import { type Host, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { readRecord } from "../../../../src/links/tune/tune.ts";
 import { readLeaveFacts } from "../../../../src/membership/leave/facts.ts";
-import { runGuard } from "../../../../src/membership/rollback/join-guard.ts";
+import { runGuard } from "../../../../src/membership/rollback/service.ts";
 import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-cluster.ts";
 import { readMembership } from "../../../../src/pve/membership.ts";
 import { factsOf, probesFor } from "../../../../src/pve/probes.ts";

@@ -2,14 +2,14 @@ import { describe, expect, test } from "bun:test";
 import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { makeScreen } from "../../../../src/cli/screen.ts";
-import { typedAgain } from "../../../../src/commands/up.ts";
+import { formatFlags } from "../../../../src/commands/up.ts";
 import { run } from "../../../../src/host/run.ts";
 import { planFor } from "../../../../src/membership/remote/hosts.ts";
 import { listen } from "../../../../src/membership/remote/remote-up.ts";
 import { destinationOf, makeConnections, parseTargets } from "../../../../src/membership/remote/ssh.ts";
 
-describe("hosts as ssh takes them", () => {
-  test("are called by their name alone", () => {
+describe("HOST arguments", () => {
+  test("are named without the user", () => {
     const words = [
       "root@home.lan",
       "parents",
@@ -71,14 +71,14 @@ describe("hosts as ssh takes them", () => {
   });
 
   test.each(["-oProxyCommand=sh", "root@-x", "a b", "", "root@home.lan,admin@home.lan"])(
-    "are refused where ssh would take them for a flag, or one stands there twice: %s",
+    "are refused if ssh would read them as an option, or if one is listed twice: %s",
     (words) => {
       expect(() => parseTargets(words.split(","))).toThrow(expect.objectContaining({ code: "E_USAGE" }));
     },
   );
 });
 
-test("what goes on there now is heard in pieces as they come, and pages to open with their words", () => {
+test("progress messages and URLs are parsed from output that arrives in pieces", () => {
   const heard: string[] = [];
   const hear = listen({
     doing: (words) => heard.push(words),
@@ -108,14 +108,14 @@ test("what goes on there now is heard in pieces as they come, and pages to open 
   ]);
 });
 
-test("a page to open that no screen could show is none, and does not end this program", () => {
+test("an overlong URL is ignored and does not crash the parser", () => {
   const heard: string[] = [];
   const hear = listen({ doing: () => undefined, visit: (_, url) => heard.push(url) });
   hear(`      https://login.example.com/${"a".repeat(5_000)}\n      https://login.example.com/a/1\n`);
   expect(heard).toEqual(["https://login.example.com/a/1"]);
 });
 
-test("hosts get nothing of the user's own agent, whatever his ssh configuration forwards", async () => {
+test("the user's SSH agent is never forwarded, whatever the SSH configuration says", async () => {
   const folder = await mkdtemp("/tmp/tailmox-seat-");
   const config = join(folder, "config");
   await writeFile(config, "Host *\n  ForwardAgent yes\n  RemoteForward 2222 localhost:22\n");
@@ -141,7 +141,7 @@ test("hosts get nothing of the user's own agent, whatever his ssh configuration 
   await rm(folder, { recursive: true });
 });
 
-test("what several hosts would do stands in one plan, with names where it is not all of them", () => {
+test("the plans of several hosts are merged, and a step that not all share names its hosts", () => {
   const install = { title: "install Tailscale", why: "it is missing" };
   const logIn = { title: "log in" };
   const planned = (name: string, steps: { title: string }[], losses: string[] = []) => ({
@@ -156,12 +156,12 @@ test("what several hosts would do stands in one plan, with names where it is not
   });
 });
 
-test("flags go on to each host as they were typed, but for those that the seat sets itself", () => {
+test("flags are passed on to each host, except for those that the controller sets itself", () => {
   const flags = {
     ...{ loginTimeout: 600_000, tag: "tag:a", acceptRisk: ["cgnat" as const, "storage-name" as const] },
     ...{ without: [], web: undefined, staging: true, yes: true, json: true, authKeyFile: "key" },
   };
-  expect(typedAgain(flags)).toEqual([
+  expect(formatFlags(flags)).toEqual([
     "--login-timeout=600000ms",
     "--tag=tag:a",
     "--accept-risk",
@@ -170,7 +170,7 @@ test("flags go on to each host as they were typed, but for those that the seat s
   ]);
 });
 
-test("hosts that are busy at the same time have a line each, which stays when it is done", () => {
+test("concurrent hosts each have a progress line, which stays when they finish", () => {
   let text = "";
   const screen = makeScreen({ isTTY: true, columns: 80, write: (more) => (text += more) });
   const [home, parents] = screen.together(["home", "parents.example.org"], "logging in");

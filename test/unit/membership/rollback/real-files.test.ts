@@ -8,8 +8,8 @@ import { noJournal } from "../../../../src/host/log.ts";
 import { COPY_DATABASE, DATABASE } from "../../../../src/host/pve-database.ts";
 import { armGuard } from "../../../../src/membership/rollback/arm.ts";
 import { makeBackups, READY_DATABASE } from "../../../../src/membership/rollback/backups.ts";
-import { runGuard } from "../../../../src/membership/rollback/join-guard.ts";
 import { restoreOutside } from "../../../../src/membership/rollback/restore.ts";
+import { runGuard } from "../../../../src/membership/rollback/service.ts";
 import { ARMED_FILE, readReport } from "../../../../src/pve/state/join-guard.ts";
 
 /** Real files below a folder, changed by the real cp, diff, mv and so on; systemd, sshd and the copy of the database are played. */
@@ -98,8 +98,8 @@ async function expectOwnFiles(): Promise<void> {
   expect(await readlink(join(root, "/root/.ssh/authorized_keys"))).toBe("/etc/pve/priv/authorized_keys");
 }
 
-describe("a join that is undone", () => {
-  test("leaves each file outside of /etc/pve as it was, and removes new ones", async () => {
+describe("rolling back a join", () => {
+  test("restores each file outside /etc/pve, and removes new ones", async () => {
     await armGuard(writer, spec);
     await joinHalf();
     expect(await runGuard(host)).toMatchObject({ outcome: "restored", differing: [] });
@@ -109,7 +109,7 @@ describe("a join that is undone", () => {
     expect(ran).toContain("systemctl reload-or-restart ssh");
   });
 
-  test("restores the database on a full disk, too, and the guard is removed without a report", async () => {
+  test("restores the database even on a full disk, and disarms without a report", async () => {
     await armGuard(writer, spec);
     await joinHalf();
     isFull = true;
@@ -127,7 +127,7 @@ describe("a join that is undone", () => {
     expect(ran).not.toContain("systemctl reload-or-restart ssh");
   });
 
-  test("says which files outside of /etc/pve are not as they were", async () => {
+  test("reports the files outside /etc/pve that differ from the backup", async () => {
     await armGuard(writer, spec);
     await joinHalf();
     // Somebody's tool writes its own again, after they were put back.
@@ -142,7 +142,7 @@ describe("a join that is undone", () => {
     expect(done).toMatchObject({ outcome: "restored", differing: [SSHD] });
   });
 
-  test("before it replaced /etc/pve loses the PermitRootLogin that pvecm wrote", async () => {
+  test("reverts pvecm's PermitRootLogin even if /etc/pve was not replaced", async () => {
     const copies = { copies: "/copies", ...(await makeBackups(writer, "/copies")) };
     await put(SSHD, "PermitRootLogin yes\n");
     await put("/root/.ssh/config", "Ciphers aes128-ctr\n");
@@ -152,7 +152,7 @@ describe("a join that is undone", () => {
   });
 });
 
-test("without a complete copy of what the join replaces no guard is armed", async () => {
+test("the rollback is not armed without a complete backup", async () => {
   const damaging: Writer = {
     ...writer,
     run: async (argv, options) => {
@@ -169,7 +169,7 @@ test("without a complete copy of what the join replaces no guard is armed", asyn
   expect(absent).toEqual(["/root/.ssh/config", "/etc/ssh/ssh_known_hosts"]);
 });
 
-test("the guard's program is tested: where /var is noexec it is the installed one, or there is no join", async () => {
+test("if /var is noexec, the rollback uses the installed binary, or the join does not start", async () => {
   const noexec: Writer = {
     ...writer,
     run: (argv, options) =>

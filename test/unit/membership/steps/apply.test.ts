@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
 
-test("Ctrl-C lets the step under way end with all its changes, and begins no other", async () => {
+test("Ctrl-C lets the current step finish all its changes, and starts no other", async () => {
   const child = Bun.spawn([process.execPath, join(import.meta.dir, "fixtures/two-steps.ts")]);
   let text = "";
   for await (const chunk of child.stdout) {

@@ -8,8 +8,8 @@ import {
   acceptKey,
   forgetRootKey,
   grantLine,
-  keyForgetter,
   limitRootKey,
+  prepareKeyRevocation,
   withdrawKey,
   withdrawRootKey,
 } from "../../../../src/membership/steps/authorize.ts";
@@ -36,8 +36,8 @@ afterEach(() => rm(root, { recursive: true, force: true }));
 
 const member = (keys: string) => memberWithKeys(root, keys, { ran, systemdRun: () => exitCode });
 
-describe("a key that is let in", () => {
-  test("is accepted by the member's clock, once that is started which takes it away again", async () => {
+describe("an authorized key", () => {
+  test("expires by the node's clock, and is written only after its revocation timer has started", async () => {
     const pve1 = await member(ADMIN);
     const grant = await acceptKey(pve1, WHO);
     expect(grant.until).toEqual(new Date("2026-11-23T12:10:00Z"));
@@ -51,7 +51,7 @@ describe("a key that is let in", () => {
     expect(await pve1.keys()).toBe(ADMIN);
   });
 
-  test("goes for good, also where the keys of others go at the same moment", async () => {
+  test("is removed even if other keys are removed at the same moment", async () => {
     const pve1 = await member(ADMIN);
     const grants = await Promise.all(Array.from({ length: 12 }, () => acceptKey(pve1, WHO)));
     expect((await pve1.keys()).split("\n")).toHaveLength(1 + 12 + 1);
@@ -59,14 +59,14 @@ describe("a key that is let in", () => {
     expect(await pve1.keys()).toBe(ADMIN);
   });
 
-  test("is not accepted where that cannot be started", async () => {
+  test("is not accepted if its revocation timer cannot be started", async () => {
     const pve1 = await member(ADMIN);
     exitCode = 1;
     await expect(acceptKey(pve1, WHO)).rejects.toMatchObject({ code: "E_ADMIT_KEY", likely: "no bus" });
     expect(await pve1.keys()).toBe(ADMIN);
   });
 
-  test("is taken back where sshd does not read it", async () => {
+  test("is removed again if sshd does not read the cluster's file", async () => {
     const pve1 = await member(ADMIN);
     await pve1.write(ROOT_KEYS, "a plain file\n", 0o600);
     await expect(acceptKey(pve1, WHO)).rejects.toMatchObject({ code: "E_ADMIT_KEY" });
@@ -74,7 +74,7 @@ describe("a key that is let in", () => {
     expect(ran.at(-1)).toMatch(/^systemctl stop tailmox-admit-[0-9a-f]{8}\.timer$/);
   });
 
-  test("takes those with it whose time is over, and no other line", async () => {
+  test("removes expired grants, and no other line", async () => {
     const old = (id: string, hour: number) =>
       `${grantLine({ ...WHO, id, until: new Date(Date.UTC(2026, 10, 23, hour)) })}\n`;
     const pve1 = await member(`${ADMIN}${old("00000001", 13)}${old("00000002", 11)}`);
@@ -82,7 +82,7 @@ describe("a key that is let in", () => {
     expect(await pve1.keys()).toBe(`${ADMIN}${old("00000001", 13)}${grantLine(grant)}\n`);
   });
 
-  test("goes, and after a join stays by a line of its own: pvecm's, or one like it", async () => {
+  test("is revoked, and has a permanent line after a successful join", async () => {
     const cases = [
       { text: "", joined: false, left: ADMIN },
       { text: OWN, joined: { node: "pve3" }, left: `${ADMIN}${OWN}` },
@@ -97,7 +97,7 @@ describe("a key that is let in", () => {
     }
   });
 
-  test("loses no line that pvecm writes meanwhile, nor its own", async () => {
+  test("loses neither its own line nor one that pvecm writes at the same time", async () => {
     const pve1 = await member(ADMIN);
     const other = "ssh-rsa AAAAother root@pve4\n";
     let reads = 0;
@@ -115,22 +115,22 @@ describe("a key that is let in", () => {
   });
 });
 
-describe("the root key of a host that the cluster has forgotten", () => {
+describe("the root key of a host that the cluster no longer lists", () => {
   const forgotten = { key: ROOT_KEY, node: "pve3" };
 
-  test("goes by the line that pvecm wrote, whatever the host was called then", async () => {
+  test("loses the line that pvecm wrote, whatever the host was called then", async () => {
     const pve1 = await member(`${OWN}${ADMIN}${ROOT_KEY} root@old-name\n`);
     await withdrawRootKey(pve1, forgotten);
     expect(await pve1.keys()).toBe(ADMIN);
   });
 
-  test("goes with every line that has it when the node is removed, and no other key does", async () => {
+  test("loses all its lines when the node is removed, and other keys stay", async () => {
     const pve1 = await member(`${OWN}from="10.0.0.3" ${ROOT_KEY} root@template\n${ADMIN}`);
     await forgetRootKey(pve1, { node: "pve3", key: ROOT_KEY, names: ["pve1"], keys: [] });
     expect(await pve1.keys()).toBe(ADMIN);
   });
 
-  test("stays where somebody has accepted it by a line of his own", async () => {
+  test("stays if an administrator has added a line for it", async () => {
     for (const line of [`from="10.0.0.3" ${ROOT_KEY} root@pve3\n`, `${ROOT_KEY} backups of pve3\n`]) {
       const pve1 = await member(ADMIN + line);
       await withdrawRootKey(pve1, forgotten);
@@ -138,7 +138,7 @@ describe("the root key of a host that the cluster has forgotten", () => {
     }
   });
 
-  test("stays where a member has the same, since one disk is a copy of the other", async () => {
+  test("stays if another node has the same key because its disk was cloned", async () => {
     const named = await member(`${ROOT_KEY} root@pve2\n`);
     await named.write("/etc/pve/nodes/pve2/config", "", 0o600);
     await withdrawRootKey(named, forgotten);
@@ -150,22 +150,22 @@ describe("the root key of a host that the cluster has forgotten", () => {
   });
 });
 
-describe("a join that is taken back", () => {
+describe("a join that is rolled back", () => {
   /** The joiner, whose own files are read. */
   const pve3 = fakeHost({ "/root/.ssh/id_rsa.pub": OWN }, {}).transport;
   const open = (transport: Writer) => openHost(transport, openGate(noJournal), noJournal);
 
-  test("leaves the joiner's key where it was accepted before, and else takes it away again", async () => {
+  test("keeps the host's key if it was accepted before, and otherwise removes it", async () => {
     for (const before of [ADMIN, ADMIN + OWN]) {
       const pve1 = await member(before);
-      const forget = await keyForgetter(pve3, open(pve1), "pve3");
+      const forget = await prepareKeyRevocation(pve3, open(pve1), "pve3");
       await pve1.write(CLUSTER_KEYS, ADMIN + OWN, 0o600);
       await forget();
       expect(await pve1.keys()).toBe(before);
     }
   });
 
-  test("by the guard alone leaves it until the next join, for whose time it is accepted then", async () => {
+  test("only on the host leaves the key until the next join, which makes it temporary", async () => {
     const pve1 = await member(`${OWN}${ADMIN}`);
     const back = { node: "pve3", address: "100.64.0.7" };
     await limitRootKey(pve3, open(pve1), back);

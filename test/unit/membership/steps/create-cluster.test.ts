@@ -27,7 +27,7 @@ function create(works: boolean, answers: Answers = {}) {
   return { fake, done: step.do(openHost(fake.transport, openGate(noJournal), noJournal), () => undefined) };
 }
 
-test("a create keeps corosync's key, and one that failed takes it away", async () => {
+test("creating a cluster keeps corosync's key, and a failure removes it", async () => {
   const [good, bad] = [create(true), create(false)];
   await expect(bad.done).rejects.toThrow('the cluster "tailmox" was not created, or has no quorum');
   expect(await good.done).toBe('"tailmox" is quorate, 1 of 1 votes');
@@ -37,7 +37,7 @@ test("a create keeps corosync's key, and one that failed takes it away", async (
   ]);
 });
 
-test("a quorate cluster whose pmxcfs met a full disk is no success", async () => {
+test("a quorate cluster counts as failed if pmxcfs has run into a full disk", async () => {
   const journalctl = "[database] crit: commit transaction failed: database or disk is full#010\n";
   await expect(create(true, { journalctl }).done).rejects.toMatchObject({
     code: "E_CREATE_FAILED",
@@ -45,7 +45,7 @@ test("a quorate cluster whose pmxcfs met a full disk is no success", async () =>
   });
 });
 
-test("with a line in the journal, nobody waits for a pmxcfs to come back to its group", async () => {
+test("if the journal shows that pmxcfs has given up, tailmox does not wait for it", async () => {
   const journalctl = "[database] crit: commit transaction failed: database or disk is full#010\n";
   const { transport } = fakeHost({}, { journalctl, "corosync-cpgtool": group("pve_kvstore_v1") });
   const asked: string[] = [];
@@ -56,7 +56,7 @@ test("with a line in the journal, nobody waits for a pmxcfs to come back to its 
   expect([await readGivenUp({ ...transport, run }, 10), asked]).toEqual([true, ["journalctl"]]);
 });
 
-test("without a line in the journal, a pmxcfs has given up when it stays out of its group", async () => {
+test("without a journal entry, pmxcfs has given up if it stays out of its corosync group", async () => {
   const givenUp = (...looks: string[]) => {
     const { transport } = fakeHost({}, {});
     const run: typeof transport.run = async (argv) => ({

@@ -69,8 +69,8 @@ const cluster: ClusterStatus = {
 };
 const step = dissolveCluster({ node: "pve1", address: "100.64.0.5", cluster, waitMs: 0 });
 
-describe("dissolving a cluster of one", () => {
-  test("keeps the order of a separation, under the own join lock, and forgets the cluster", async () => {
+describe("dissolving a single-node cluster", () => {
+  test("follows the documented order under the cluster lock, and deletes the record of the cluster", async () => {
     const fake = lone();
     expect(await step.check(open(fake))).toBe(false);
     expect(await step.do(open(fake), still)).toContain("standalone");
@@ -99,7 +99,7 @@ describe("dissolving a cluster of one", () => {
     ["that another host joined meanwhile", { "/etc/pve/corosync.conf": twoNodes() }],
     ["with a guest", { "/etc/pve/nodes/pve1/qemu-server/100.conf": "x" }],
     ["that is older than an hour", { "/var/lib/tailmox/created.json": created(Date.now() - 3_700_000) }],
-  ])("leaves one %s alone, and lets the next joiner in", async (_, more) => {
+  ])("refuses a cluster %s, and releases the lock", async (_, more) => {
     const fake = lone(more);
     expect(step.do(open(fake), still)).rejects.toMatchObject({ code: "E_CLUSTER_CHANGED" });
     await Bun.sleep(20);
@@ -107,7 +107,7 @@ describe("dissolving a cluster of one", () => {
     expect(fake.changes).toContain("run systemctl stop tailmox-join-lock.service");
   });
 
-  test("puts the cluster of one back when pve-cluster does not start", async () => {
+  test("restores the cluster if pve-cluster does not start", async () => {
     const fake = lone({}, true);
     const error: unknown = await step.do(open(fake), still).catch((thrown: unknown) => thrown);
     expect(error).toMatchObject({ code: "E_DISSOLVE", likely: expect.stringContaining("it does not start") });
@@ -119,7 +119,7 @@ describe("dissolving a cluster of one", () => {
     expect(await unfinishedDissolving(open(fake))).toBeUndefined();
   });
 
-  test("that was ended in its middle is finished by the next run", async () => {
+  test("is finished by the next run after an interruption", async () => {
     const begun = JSON.stringify({ cluster: "tailmox", by: "tailmox up", at: "x", dissolving: "/copies" });
     const fake = lone({ "/var/lib/tailmox/created.json": begun });
     expect(await unfinishedDissolving(open(fake))).toBeUndefined();
@@ -130,7 +130,7 @@ describe("dissolving a cluster of one", () => {
     expect(fake.changes.join("\n")).toContain("rm -rf -- /etc/corosync/authkey");
   });
 
-  test("is not gone on with where others have joined since, though this one is cut off from them", async () => {
+  test("is not resumed if other hosts have joined since, even while they are unreachable", async () => {
     const begun = JSON.stringify({ cluster: "tailmox", by: "tailmox up", at: "x", dissolving: "/copies" });
     const fake = lone({
       "/var/lib/tailmox/created.json": begun,
@@ -141,7 +141,7 @@ describe("dissolving a cluster of one", () => {
   });
 });
 
-test("a cluster is young for an hour, by its own name, and not with a clock that is ahead", async () => {
+test("a created cluster is young for an hour, only under its own name, and not if its date is in the future", async () => {
   const now = 1_800_000_000_000;
   const young = (at: number, name = "tailmox") => isYoung({ text: async () => created(at) }, name, now);
   expect(await young(now - 3_599_000)).toBe(true);

@@ -11,7 +11,7 @@ import {
 } from "../../../../src/host/lan-fallback-file.ts";
 import { homeLanOf } from "../../../../src/host/network.ts";
 import { run } from "../../../../src/host/run.ts";
-import { HOUSE_SCRIPT } from "../../../../src/membership/steps/lan-fallback.ts";
+import { LAN_FALLBACK_SCRIPT } from "../../../../src/membership/steps/lan-fallback.ts";
 import { knetStats, parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 import { clusterOf, confOf, OFF, votes } from "../../health/cluster-of.ts";
 
@@ -27,15 +27,15 @@ const housed = (id: number, at: LanFallback["lan"]): LanFallback => ({
   lan: at,
 });
 
-describe("a house", () => {
+describe("a site", () => {
   const own = housed(1, lan(1));
 
-  test("is told from another with the same network by its router", () => {
+  test("is distinguished from another with the same network by its router", () => {
     const all = [housed(2, lan(2)), own, housed(3, lan(3, "bb"))];
     expect(all.map((one) => formatLanFallback(one, all, ""))).toEqual([HOUSE, HOUSE, ""]);
   });
 
-  test("keeps a member that is off, and forgets one that was removed", () => {
+  test("keeps a node that is offline, and drops one that was removed", () => {
     expect(formatLanFallback(own, [own, housed(2, "unknown")], HOUSE)).toBe(HOUSE);
     expect(formatLanFallback(own, [own], HOUSE)).toBe("");
   });
@@ -53,7 +53,7 @@ describe("a house", () => {
 });
 
 describe("doctor", () => {
-  test("says that the LAN is used, and not what only follows from it", () => {
+  test("reports that the LAN is in use, and hides the findings that follow from it", () => {
     const conf = `${ON_LAN_MARK}\n${confOf(5)}`;
     const links = knetStats(
       parseCmap("stats.knet.node2.link0.connected (u8) = 0\nstats.knet.node2.link1.connected (u8) = 1\n"),
@@ -62,12 +62,12 @@ describe("doctor", () => {
     expect(found.map(({ id }) => id)).toEqual(["on-lan"]);
   });
 
-  test("says how a move that was cut off goes on", () => {
+  test("explains how to resume an interrupted move", () => {
     const found = diagnose(clusterOf({ pve1: { movingTo: "lan" }, pve2: { silent: "refused" } }));
     expect(found).toMatchObject([{ id: "half-moved", fix: expect.stringContaining("tailmox up --to-lan") }]);
   });
 
-  test("advises where a house with the majority does not know its addresses", () => {
+  test("advises the LAN fallback for a site with a majority that lacks it", () => {
     const found = (noted: string) =>
       diagnose(
         clusterOf({
@@ -81,7 +81,7 @@ describe("doctor", () => {
 });
 
 describe("the service", () => {
-  test("gives corosync the LAN after a minute, and takes it away a minute after the tailnet is back", async () => {
+  test("switches corosync to the LAN after a minute, and back a minute after the tailnet returns", async () => {
     expect(await serve({ seconds: 55 })).toEqual({ conf: confOf(5), reloads: 0 });
     const { conf, reloads } = await serve({ seconds: 90 });
     expect(conf.match(/(?<=ring1_addr: ).*/g)).toEqual(["192.168.1.11", "192.168.1.12", "100.64.0.3"]);
@@ -138,7 +138,7 @@ async function serve(different: Partial<typeof WITHOUT_INTERNET>) {
     }\n`;
   try {
     await Promise.all([writeFile(join(dir, "conf"), world.conf), writeFile(join(dir, "house"), HOUSE)]);
-    const script = HOUSE_SCRIPT.replace("/etc/corosync/corosync.conf", "conf")
+    const script = LAN_FALLBACK_SCRIPT.replace("/etc/corosync/corosync.conf", "conf")
       .replace(LAN_FALLBACK_FILE, "house")
       .replace("/proc/uptime", "uptime");
     expect((await run(["sh", "-c", played + script])).stderr).toBe("");

@@ -45,7 +45,7 @@ function waiting(...states: readonly string[]) {
 
 function ui(personMs: number) {
   const pages: string[] = [];
-  return { pages, patience: { personMs, visit: (_: string, url: string) => pages.push(url) } };
+  return { pages, timeouts: { personMs, visit: (_: string, url: string) => pages.push(url) } };
 }
 
 async function codeOf(doing: Promise<unknown>): Promise<string> {
@@ -55,17 +55,17 @@ async function codeOf(doing: Promise<unknown>): Promise<string> {
 
 const SPEC = { authKey: undefined, loginServer: undefined, tag: "tag:tailmox" };
 
-test("a login without a key shows the link once, asks for the tag, and goes on when somebody has logged in", async () => {
+test("a login without a key shows the link once, requests the tag, and continues after the user has logged in", async () => {
   const pending = status("NeedsLogin", LINK);
   const { host, ups } = waiting(status("NeedsLogin"), pending, pending, status("Running"));
-  const { pages, patience } = ui(20_000);
-  expect(await logIn({ ...SPEC, patience }).do(host, () => {})).toContain("100.64.0.1");
+  const { pages, timeouts } = ui(20_000);
+  expect(await logIn({ ...SPEC, timeouts }).do(host, () => {})).toContain("100.64.0.1");
   expect(pages).toEqual([LINK]);
   expect(ups[0]).toContain("--advertise-tags=tag:tailmox");
 });
 
-test("an auth key stands in no argument, and in no file that a killed login would leave", async () => {
-  const { patience } = ui(1_000);
+test("an auth key appears in no argument, and in no file that a killed login would leave", async () => {
+  const { timeouts } = ui(1_000);
   const fake = fakeHost({}, { "tailscale debug": "{}", "tailscale status": status("Running") });
   const seen: string[] = [];
   const transport: Writer = {
@@ -81,42 +81,42 @@ test("an auth key stands in no argument, and in no file that a killed login woul
     },
   };
   const host = openHost(transport, openGate(noJournal), noJournal);
-  await logIn({ ...SPEC, authKey: "tskey-auth-k1", patience }).do(host, () => {});
+  await logIn({ ...SPEC, authKey: "tskey-auth-k1", timeouts }).do(host, () => {});
   expect(seen).toEqual(["tskey-auth-k1", expect.stringMatching(/^\/dev\/shm\/tailmox-\S+ \(deleted\)$/)]);
 });
 
-test("a login link that nobody opens ends in its time", async () => {
+test("a login link that is not opened times out", async () => {
   const { host } = waiting(status("NeedsLogin", LINK));
-  const { pages, patience } = ui(1_200);
+  const { pages, timeouts } = ui(1_200);
   const started = performance.now();
-  expect(await codeOf(logIn({ ...SPEC, patience }).do(host, () => {}))).toBe("E_LOGIN_TIMEOUT");
+  expect(await codeOf(logIn({ ...SPEC, timeouts }).do(host, () => {}))).toBe("E_LOGIN_TIMEOUT");
   expect(performance.now() - started).toBeLessThan(4_000);
   expect(pages).toEqual([LINK]);
 });
 
-test("a login that needs an approval shows where, and waits for it", async () => {
+test("a login that needs approval shows where to give it, and waits", async () => {
   const needs = status("NeedsMachineAuth");
   const granted = waiting(status("NeedsLogin", LINK), needs, needs, status("Running"));
   const one = ui(20_000);
-  await logIn({ ...SPEC, patience: one.patience }).do(granted.host, () => {});
+  await logIn({ ...SPEC, timeouts: one.timeouts }).do(granted.host, () => {});
   expect(one.pages).toEqual([LINK, "https://login.tailscale.com/admin"]);
   const refused = waiting(needs);
   const two = ui(1_200);
-  expect(await codeOf(logIn({ ...SPEC, patience: two.patience }).do(refused.host, () => {}))).toBe(
+  expect(await codeOf(logIn({ ...SPEC, timeouts: two.timeouts }).do(refused.host, () => {}))).toBe(
     "E_NOT_APPROVED",
   );
 });
 
-test("a host that waits for its approval already is waited for, in its time", async () => {
+test("a host that is already waiting for approval waits until the timeout", async () => {
   const needs = status("NeedsMachineAuth");
-  const { patience, pages } = ui(1_200);
-  const step = awaitApproval("https://hs.example/", patience);
+  const { timeouts, pages } = ui(1_200);
+  const step = awaitApproval("https://hs.example/", timeouts);
   expect(await step.do(waiting(needs, status("Running")).host, () => {})).toBe("approved");
   expect(await codeOf(step.do(waiting(needs).host, () => {}))).toBe("E_NOT_APPROVED");
   expect(pages).toEqual(["https://hs.example/admin", "https://hs.example/admin"]);
 });
 
-test("settings that somebody made before the login are kept", async () => {
+test("settings from before the login are kept", async () => {
   const refusal = `Error: changing settings via 'tailscale up' requires mentioning all
 non-default flags. To proceed, either re-run your command with --reset or
 use the command below to explicitly mention the current value of
@@ -136,9 +136,9 @@ all non-default settings:
       return { ...base, exitCode: refused ? 1 : 0, stderr: refused ? refusal : "" };
     },
   };
-  const { patience } = ui(1_000);
+  const { timeouts } = ui(1_000);
   const host = openHost(transport, openGate(noJournal), noJournal);
-  await logIn({ ...SPEC, patience }).do(host, () => {});
+  await logIn({ ...SPEC, timeouts }).do(host, () => {});
   expect(ups).toHaveLength(2);
   expect(ups[1]).toContain("--hostname=other");
   expect(ups[1]).toContain("--operator=o p");

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { namesEverywhere, whoLacksNames } from "../../../../src/membership/steps/names-everywhere.ts";
+import { findNodesLackingNames, updateNodeNames } from "../../../../src/membership/steps/names-everywhere.ts";
 import { editHosts, namesOfAll } from "../../../../src/pve/hosts-file.ts";
 import { fakeHost } from "../../fake-host.ts";
 
@@ -21,19 +21,19 @@ const own = {
   "/etc/hosts": block("100.64.0.4 pve4.ts.net pve4", "100.64.0.1 pve1"),
 };
 
-test("after a join every member that is reached knows all names, and the lock is given back", async () => {
+test("after a join, every reachable node has all names, and the lock is released", async () => {
   const here = fakeHost(own, { "pvecm status": "" });
   const founder = fakeHost({ "/etc/hosts": block("100.64.0.1 pve1.ts.net pve1") }, {});
   const byHand = fakeHost({ "/etc/hosts": "192.168.1.3 pve3\n" }, {});
   const open = ({ transport }: typeof here) => openHost(transport, openGate(noJournal), noJournal);
   let released = 0;
-  const step = namesEverywhere({
+  const step = updateNodeNames({
     ...{ node: "pve4", dnsName: "pve4.ts.net", address: "100.64.0.4" },
     reach: async ({ name }) => {
       if (name === "pve2") return "ssh as root: no answer";
       return open(name === "pve1" ? founder : byHand);
     },
-    turn: {
+    lock: {
       release: async () => {
         released += 1;
       },
@@ -60,7 +60,7 @@ test("after a join every member that is reached knows all names, and the lock is
   expect(changes).not.toMatch(/systemctl .*pve-cluster/);
 });
 
-test("of the other members those lack names that are online, were asked, and do not have them all", async () => {
+test("a node lacks names only if it is online, can be read, and has an incomplete /etc/hosts", async () => {
   const member = (id: number) => ({ name: `pve${id}`, id, link0: `100.64.0.${id}`, online: id !== 5 });
   const members = [1, 2, 3, 4, 5].map((id) => ({ ...member(id), votes: 1, published: undefined }));
   const all = namesOfAll({ name: "pve1", address: "100.64.0.1", dnsName: "pve1.ts.net" }, members);
@@ -70,7 +70,7 @@ test("of the other members those lack names that are online, were asked, and do 
     ["pve5", ""],
   ]);
   const asked: string[] = [];
-  const lacking = await whoLacksNames("pve4", members, async ({ name }) => {
+  const lacking = await findNodesLackingNames("pve4", members, async ({ name }) => {
     asked.push(name);
     const text = hosts.get(name);
     if (text === undefined) return "ssh as root: no answer";

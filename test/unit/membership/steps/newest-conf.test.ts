@@ -15,24 +15,24 @@ function conf(version: number, ids: readonly number[], name = "tailmox"): string
 
 const ALL = [1, 2, 3];
 
-test("at boot the newest corosync.conf of all members is taken, once", async () => {
+test("at boot, the newest corosync.conf of all nodes is installed, once", async () => {
   const boot = await bootWith(conf(4, ALL), { pve2: conf(5, ALL), pve3: conf(6, ALL) });
   expect(boot).toEqual({ own: conf(6, ALL), said: "took version 6 from pve3\n" });
 });
 
-test("one that is as old, of another cluster, or without this host is not taken", async () => {
+test("a file is ignored if it is not newer, belongs to another cluster, or does not list this host", async () => {
   const own = conf(4, ALL);
   expect(await bootWith(own, { pve2: conf(4, ALL), pve3: conf(9, ALL, "other") })).toEqual({ own, said: "" });
   const removed = { own, said: "this host was removed from the cluster\n" };
   expect(await bootWith(own, { pve2: conf(5, [2, 3]), pve3: conf(5, [2, 3]) })).toEqual(removed);
 });
 
-test("a host that nobody lets in any more does not wait", async () => {
+test("a host that no node accepts any more does not wait", async () => {
   const own = conf(4, ALL);
   expect(await bootWith(own, {})).toEqual({ own, said: "no member lets this host in: was it removed?\n" });
 });
 
-test("nobody waits for members whose ssh key a power cut has taken from /etc/pve", async () => {
+test("the script does not wait for nodes whose SSH host key a power failure has lost", async () => {
   const own = conf(4, ALL);
   const unknown =
     "No ED25519 host key is known for pve2 and you have requested strict checking.\nHost key verification failed.";
@@ -40,7 +40,7 @@ test("nobody waits for members whose ssh key a power cut has taken from /etc/pve
   expect(await bootWith(own, {}, "starting", unknown)).toEqual({ own, said });
 });
 
-test("whoever starts corosync after the boot waits for nobody", async () => {
+test("starting corosync after the boot does not wait", async () => {
   const own = conf(4, ALL);
   expect(await bootWith(own, { pve2: conf(5, ALL) }, "running")).toEqual({ own, said: "" });
 });

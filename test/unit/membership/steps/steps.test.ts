@@ -39,7 +39,7 @@ describe.each([
   ],
   ["corosync's order", corosyncOrder(), removeDropIn],
 ])("%s", (_, step: Step, takeBack: (host: Host) => Promise<void>) => {
-  test("holds after it was done, and is as before after the undo", async () => {
+  test("is done after it has run, and undo restores the previous state", async () => {
     const fake = fakeHost({ "/etc/hosts": "192.168.1.20 pve3.lan pve3 # by the installer\n" }, {});
     const host = open(fake);
     const before = await host.text("/etc/hosts");
@@ -52,7 +52,7 @@ describe.each([
   });
 });
 
-test("there is no renewal for a name that would be a setting of its own in the unit", () => {
+test("a name that could inject a setting into the renewal unit is refused", () => {
   for (const dnsName of ["pve1.ts.net\nExecStart=reboot", "pve1.ts.net --x", "%i", "$HOME"])
     expect(() => renewCertificate({ node: "pve1", dnsName })).toThrow("cannot be used in a systemd unit");
 });
@@ -82,24 +82,24 @@ describe("a login", () => {
     );
   }
   const ups = ({ changes }: FakeHost) => changes.filter((change) => change.startsWith("run tailscale up"));
-  const patience = { personMs: 1_000, visit: () => undefined };
-  const spec = { authKey: "hskey-auth-secret", tag: "tag:tailmox", patience };
+  const timeouts = { personMs: 1_000, visit: () => undefined };
+  const spec = { authKey: "hskey-auth-secret", tag: "tag:tailmox", timeouts };
 
-  test("at another control server lets a tagged key speak for itself", async () => {
+  test("at another control server does not request the tag if the key has it", async () => {
     const fake = server({ carried: true, wish: "refused" });
     await logIn({ ...spec, loginServer: "https://hs.example" }).do(open(fake), still);
     expect(ups(fake)).toHaveLength(1);
     expect(ups(fake)[0]).toContain("--advertise-tags= ");
   });
 
-  test("asks for the tag there when the key brought none", async () => {
+  test("at another control server requests the tag if the key has none", async () => {
     const fake = server({ carried: false, wish: "granted" });
     await logIn({ ...spec, loginServer: "https://hs.example" }).do(open(fake), still);
     expect(ups(fake)).toHaveLength(2);
     expect(ups(fake)[1]).toContain("--advertise-tags=tag:tailmox");
   });
 
-  test("at Tailscale's own asks for the tag first, and goes without when that is refused", async () => {
+  test("at Tailscale requests the tag first, and retries without it if that is refused", async () => {
     const fake = server({ carried: true, wish: "refused" });
     await logIn({ ...spec, loginServer: undefined }).do(open(fake), still);
     expect(ups(fake).map((line) => /--advertise-tags=\S*/.exec(line)?.[0])).toEqual([
@@ -110,7 +110,7 @@ describe("a login", () => {
     ]);
   });
 
-  test("gives the key neither in an argument list nor in a file that a killed run would leave", async () => {
+  test("passes the key neither as an argument nor in a file that a killed run would leave", async () => {
     const fake = fakeHost({}, { "tailscale debug prefs": "{}", "tailscale status": status([]) }, (line) => {
       const path = /--auth-key=file:(\S+)/.exec(line)?.[1];
       if (path === undefined) return undefined;
@@ -125,7 +125,7 @@ describe("a login", () => {
     expect(fake.changes.join("\n")).not.toContain("secret");
   });
 
-  test("has the settings that a cluster needs from the first moment on", async () => {
+  test("has the settings that a cluster needs from the start", async () => {
     const fake = server({ carried: true, wish: "granted" });
     await logIn({ ...spec, loginServer: undefined }).do(open(fake), still);
     for (const flag of ["--accept-dns=false", "--accept-routes=false", "--shields-up=false"]) {
@@ -161,9 +161,9 @@ describe("a join", () => {
     address: "100.64.0.3",
     hostKey: { type: "ssh-ed25519", key: "NEW" },
     timeoutMs: 900,
-    askMember: async () => cluster,
-    takeOut: () => Promise.reject(new Error("nobody asked for that")),
-    turn: { members: () => [], release: async () => undefined },
+    readCluster: async () => cluster,
+    removeFromCluster: () => Promise.reject(new Error("nobody asked for that")),
+    lock: { members: () => [], release: async () => undefined },
   };
   const STANDALONE = {
     "/etc/pve/.members": '{"nodename": "pve3", "version": 1}',
@@ -190,7 +190,7 @@ describe("a join", () => {
     return { fake, given: () => input };
   }
 
-  test("has its root key accepted on the member, from its address alone, and taken away again", async () => {
+  test("has its root key accepted only from its address, and revokes the grant afterwards", async () => {
     const { fake } = joining("successfully added node 'pve3' to cluster.\n");
     let during = "";
     const host = openHost(
@@ -210,7 +210,7 @@ describe("a join", () => {
     expect(await there.keys()).toBe(`${OTHER}ssh-rsa AAAAmine root@pve3\n`);
   });
 
-  test("that fails leaves the member's keys as they were", async () => {
+  test("that fails leaves the cluster's keys unchanged", async () => {
     const { fake } = joining("cluster not ready - no quorum?\n");
     await joinCluster(spec)
       .do(open(fake), still)
@@ -218,7 +218,7 @@ describe("a join", () => {
     expect(await there.keys()).toBe(OTHER);
   });
 
-  test("pins the host key that the tailnet address presents, in place of an older one", async () => {
+  test("replaces an older host key with the one that the node presents", async () => {
     const { fake } = joining("successfully added node 'pve3' to cluster.\n");
     await fake.transport.write(
       "/root/.ssh/known_hosts",
@@ -231,7 +231,7 @@ describe("a join", () => {
     );
   });
 
-  test("that only makes certificates when its time is over gets more of it, and stays in the cluster", async () => {
+  test("that is only creating certificates at its timeout gets more time, and stays in the cluster", async () => {
     const { fake } = joining("waiting for quorum...OK\n(re)generate node files\n", { state: "active" });
     const started = performance.now();
     const run: typeof fake.transport.run = async (argv, options) => {
@@ -255,7 +255,7 @@ describe("a join", () => {
     expect(fake.changes.join("\n")).not.toMatch(/systemctl stop|delnode/);
   });
 
-  test("has systemd note its success, though tailmox may be gone by then", async () => {
+  test("has systemd commit its success, because tailmox may have been killed by then", async () => {
     const { fake } = joining("successfully added node 'pve3' to cluster.\n");
     await joinCluster(spec).do(open(fake), still);
     const line = fake.changes.find((change) => change.startsWith("run systemd-run")) ?? "";
@@ -265,7 +265,7 @@ describe("a join", () => {
     expect(line).toContain("StandardOutput=append:");
   });
 
-  test("that was refused says so though pvecm exits 0, and that nothing of it is left", async () => {
+  test("that was refused fails although pvecm exits with 0, and reports that nothing is left", async () => {
     const { fake } = joining("An error occurred on the cluster node: cluster not ready - no quorum?\n", {
       stderr: "Cluster join aborted!\n",
     });
@@ -284,11 +284,11 @@ describe("a join", () => {
     const own = { name: "pve3", id: 2, link0: "100.64.0.3", votes: 1, published: "", online: false };
     let listed = true;
     return {
-      askMember: async () =>
+      readCluster: async () =>
         listed
           ? { ...cluster, expectedVotes: 2, quorate: false, members: [...cluster.members, own] }
           : cluster,
-      takeOut: async () => {
+      removeFromCluster: async () => {
         order.push("delnode");
         listed = false;
       },
@@ -321,7 +321,7 @@ describe("a join", () => {
     );
   }
 
-  test("that hangs is undone: pvecm, corosync, the member's list, this host, in this order", async () => {
+  test("that hangs is rolled back in this order: pvecm, corosync, the node list, this host", async () => {
     const order: string[] = [];
     const fake = hanging(order);
     const doing = joinCluster({ ...spec, ...member(order) }).do(open(fake), still);
@@ -343,10 +343,10 @@ describe("a join", () => {
     expect(await fake.transport.text(REPORT_FILE)).toBeUndefined();
   });
 
-  test("whose member does not answer any more restores this host alone, and says what comes next", async () => {
+  test("whose node no longer responds restores only this host, and says what to do next", async () => {
     const order: string[] = [];
     const fake = hanging(order);
-    const gone = { ...spec, askMember: () => Promise.reject(new Error("no route")) };
+    const gone = { ...spec, readCluster: () => Promise.reject(new Error("no route")) };
     const error: unknown = await joinCluster(gone)
       .do(open(fake), still)
       .catch((thrown: unknown) => thrown);
@@ -356,7 +356,7 @@ describe("a join", () => {
     expect(order).not.toContain("delnode");
   });
 
-  test("whose corosync does not end is left alone: the cluster must not forget a host that still speaks", async () => {
+  test("whose corosync does not stop is not removed from the cluster", async () => {
     const order: string[] = [];
     const fake = fakeHost(
       { ...STANDALONE, "/etc/corosync/authkey": "x" },

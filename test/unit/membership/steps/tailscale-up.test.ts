@@ -12,17 +12,17 @@ async function logIn(...words: string[]) {
     const stderr = words[ups++] ?? "";
     return stderr === "" ? undefined : { exitCode: 1, stderr };
   });
-  const patience = { personMs: 1_000, visit: () => undefined };
+  const timeouts = { personMs: 1_000, visit: () => undefined };
   const spec = { byLink: false, loginServer: undefined };
-  const { kind } = await tailscaleUp(transport, ["--auth-key=file:/k"], spec, patience, () => undefined);
+  const { kind } = await tailscaleUp(transport, ["--auth-key=file:/k"], spec, timeouts, () => undefined);
   return { kind, ups };
 }
 
-test("a refusal that was meant for the key before is none", async () => {
+test("a stale refusal of the previous key is retried", async () => {
   expect(await logIn(WRONG, "")).toEqual({ kind: "ok", ups: 2 });
 });
 
-test("a key that is refused twice is refused, and what failed otherwise is not tried again", async () => {
+test("a key that is refused twice fails, and other errors are not retried", async () => {
   expect(await logIn(WRONG, WRONG)).toEqual({ kind: "key refused", ups: 2 });
   expect(await logIn("backend error: something else")).toEqual({ kind: "failed", ups: 1 });
 });

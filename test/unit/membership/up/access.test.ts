@@ -15,18 +15,18 @@ function out(cluster: string, { host = "", tailscaleFirst = true } = {}) {
 const ON = "[OPTIONS]\nenable: 1\n";
 
 describe("Proxmox's firewall", () => {
-  test("locks nobody out where it is off, for the datacenter or for this host, or lets all in", () => {
+  test("locks nobody out if it is disabled for the datacenter or this host, or accepts everything", () => {
     expect(out("")).toEqual([]);
     expect(out("[OPTIONS]\nenable: 0\n")).toEqual([]);
     expect(out(ON, { host: "[OPTIONS]\nenable: 0\n" })).toEqual([]);
     expect(out(`${ON}policy_in: ACCEPT\n`)).toEqual([]);
   });
 
-  test("locks out the LAN and the administrator, but not the tailnet, which Tailscale lets in first", () => {
+  test("locks out the LAN and the administrator, but not the tailnet, which Tailscale accepts first", () => {
     expect(out(ON)).toEqual([LAN.who, ADMIN.who]);
   });
 
-  test("lets in what the set management names: networks, addresses, aliases, with comments", () => {
+  test("accepts the networks, addresses and aliases in the set management, with comments", () => {
     const set = `${ON}[ALIASES]\nlan 192.168.0.0/16 # all of it\n[IPSET management] # mine\ndc/LAN\n203.0.113.7\n`;
     expect(out(set)).toEqual([]);
     expect(out(`${ON}[ALIASES]\nlocal_network 192.168.1.0/24\n`)).toEqual([ADMIN.who]);
@@ -39,14 +39,14 @@ describe("Proxmox's firewall", () => {
     expect(out(`${ON}[IPSET management]\n192.168.1.0/25\n203.0.113.7\n`)).toEqual([LAN.who]);
   });
 
-  test("locks out peers, too, where its drops apply to the tunnel", () => {
+  test("also locks out peers if its rules apply to the tunnel", () => {
     const set = `${ON}[IPSET management]\n192.168.1.0/24\n203.0.113.7\n`;
     expect(out(set, { host: "[OPTIONS]\nnftables: 1\n" })).toEqual([PEER.who]);
     expect(out(set, { tailscaleFirst: false })).toEqual([PEER.who]);
     expect(out(`${set}100.64.0.0/10\n`, { tailscaleFirst: false })).toEqual([]);
   });
 
-  test("lets in nobody who is not named, whatever the file says (property)", () => {
+  test("accepts nobody who is not listed, whatever the file contains (property)", () => {
     const word = fc.constantFrom(
       "[OPTIONS]",
       "[IPSET management]",
@@ -71,7 +71,7 @@ describe("Proxmox's firewall", () => {
   });
 });
 
-test("who is logged in is read from the session, from who and from connections, without host names", async () => {
+test("administrators are found through the session, who and open connections, without host names", async () => {
   const who =
     "root     pts/0        2026-11-23 08:48 (203.0.113.7)\nroot     tty1         2026-11-23 08:00\n" +
     "root     pts/1        2026-11-23 08:48 (laptop.lan)\nroot     pts/2        2026-11-23 (fe80::1%vmbr0)\n";
@@ -91,7 +91,7 @@ test("who is logged in is read from the session, from who and from connections, 
   expect(found).toEqual(["198.51.100.4", "203.0.113.7", "fe80::1", "203.0.113.8", "fe80::3"]);
 });
 
-test("a connection with a very long zone name is read at once", () => {
+test("a connection with a very long zone name is parsed quickly", () => {
   const started = performance.now();
   parseSs(`0 0 [fe80::2]:22 [fe80::3${"%x]".repeat(30_000)}y:50024\n`);
   expect(performance.now() - started).toBeLessThan(500);

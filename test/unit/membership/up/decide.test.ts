@@ -4,7 +4,7 @@ import { decide } from "../../../../src/membership/up/decide.ts";
 import type { LocalHost } from "../../../../src/pve/types.ts";
 import { cluster, here, member, own, pair, peer, standalone } from "../../pve/facts.ts";
 
-test("two clusters stop a join, until one is named", () => {
+test("two clusters prevent a join until one is named", () => {
   const other = cluster("tailmox", [["pve7", "100.64.0.7"]]);
   const peers = [
     peer("pve1", "100.64.0.1", member(pair)),
@@ -16,7 +16,7 @@ test("two clusters stop a join, until one is named", () => {
   expect(decide(here, peers, { join: "pve5" })).toMatchObject({ refusal: { why: "peer not found" } });
 });
 
-test("a member has nothing to do, but is not moved to another cluster", () => {
+test("an existing node has nothing to do, and is not moved to another cluster", () => {
   const settled: LocalHost = {
     node: "pve2",
     address: "100.64.0.2",
@@ -31,13 +31,13 @@ test("a member has nothing to do, but is not moved to another cluster", () => {
 test.each([
   ["enrolled anew", "100.64.0.9", "address changed"],
   ["of a cluster on a LAN", "192.168.1.12", "own lan cluster"],
-])("a member %s is told, before anything else", (_, listed, why) => {
+])("a node %s is told so before anything else", (_, listed, why) => {
   const other = cluster("tailmox", [["PVE2", listed]]);
   const settled: LocalHost = { ...own("pve2", "100.64.0.2"), place: { kind: "member", cluster: other } };
   expect(decide(settled, [], {})).toMatchObject({ refusal: { why } });
 });
 
-describe("a provisional cluster of one", () => {
+describe("a provisional single-node cluster", () => {
   const lone = (name: string, address: string, provisional = true) =>
     cluster("tailmox", [[name, address]], { provisional });
   const at = (address: string, provisional = true): LocalHost => ({
@@ -46,13 +46,13 @@ describe("a provisional cluster of one", () => {
   });
   const firm = peer("pve9", "100.64.0.9", member(lone("pve9", "100.64.0.9", false)), { named: true });
 
-  test("gives way to any other cluster", () => {
+  test("yields to any established cluster", () => {
     const decision = decide(at("100.64.0.5"), [firm], {});
     expect(decision).toMatchObject({ kind: "join", through: { name: "pve9" }, leaves: { name: "tailmox" } });
     expect(decide(at("100.64.0.5", false), [firm], {}).kind).toBe("already member");
   });
 
-  test("of two, the one with the higher address gives way, and joiners wait for no word", () => {
+  test("yields if it has the higher address of two, and joining hosts choose the other", () => {
     const [low, high] = ["100.64.0.4", "100.64.0.10"].map((address, index) =>
       peer(`pve${index}`, address, member(lone(`pve${index}`, address)), { named: true }),
     );
@@ -62,7 +62,7 @@ describe("a provisional cluster of one", () => {
     expect(decide(here, [high, low], {})).toMatchObject({ kind: "join", through: low });
   });
 
-  test("stays when nobody else has a cluster, and is not moved to one that cannot be joined", () => {
+  test("stays if there is no other cluster, or if the other cannot be joined", () => {
     expect(decide(at("100.64.0.5"), [peer("pve9", "100.64.0.9", standalone())], {}).kind).toBe(
       "already member",
     );
@@ -72,14 +72,14 @@ describe("a provisional cluster of one", () => {
     expect(decide(at("100.64.0.5"), [one], {})).toMatchObject({ refusal: { why: "no shell" } });
   });
 
-  test("goes where --join says, which one that is older does not", () => {
+  test("follows --join, which an established cluster does not", () => {
     const high = peer("pve9", "100.64.0.9", member(lone("pve9", "100.64.0.9")));
     expect(decide(at("100.64.0.5"), [high], { join: "pve9" })).toMatchObject({ kind: "join", through: high });
     const refused = decide(at("100.64.0.5", false), [high], { join: "pve9" });
     expect(refused).toMatchObject({ refusal: { why: "other cluster" } });
   });
 
-  test("however many there are, all but one give way, and all to the same", () => {
+  test("among any number of them, all but one yield, and all to the same", () => {
     const numbers = fc.uniqueArray(fc.integer({ min: 1, max: 250 }), { minLength: 2, maxLength: 6 });
     fc.assert(
       fc.property(numbers, (all) => {

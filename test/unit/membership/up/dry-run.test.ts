@@ -104,7 +104,7 @@ describe("a dry run", () => {
     expect(host.changes).toEqual([]);
   });
 
-  test("has the plan of the run that follows, which changes the host; after that nothing is left to do", async () => {
+  test("shows the plan of the real run, after which nothing is left to do", async () => {
     const planned = await run(enrolled(), OPTIONS);
     const host = enrolled();
     const done = await run(host, { ...OPTIONS, dryRun: false });
@@ -138,7 +138,7 @@ describe("a dry run", () => {
   });
 });
 
-test("an /etc/hosts without this host's name, by which pve-cluster does not start, gets it back first", async () => {
+test("a missing entry for this host in /etc/hosts, without which pve-cluster cannot start, is restored first", async () => {
   const { "/etc/pve/.members": mounted, ...files } = FILES;
   const failed =
     "pve-guests.service loaded failed failed PVE guests\npvestatd.service loaded failed failed x\n";
@@ -164,7 +164,7 @@ test("an /etc/hosts without this host's name, by which pve-cluster does not star
   expect(host.changes.join("\n")).toMatch(/run systemd-run .*Wants=pve-guests.service pvestatd.service/);
 });
 
-test("a tailscaled that runs only in a container does not count: this host gets its own", async () => {
+test("a tailscaled that runs only in a container does not count as installed", async () => {
   const inContainer = {
     "/proc/4242/comm": "tailscaled\n",
     "/proc/4242/cgroup": "0::/lxc/101/ns/system.slice\n",
@@ -184,7 +184,7 @@ describe("without a terminal", () => {
     expect(host.changes).toEqual([]);
   });
 
-  test("--yes alone does not create where no peer is visible", async () => {
+  test("--yes alone does not create a cluster if no peer is visible", async () => {
     const host = enrolled();
     const refused: unknown = await run(host, { ...OPTIONS, dryRun: false, create: false }).catch(
       (error) => error,
@@ -194,7 +194,7 @@ describe("without a terminal", () => {
   });
 });
 
-test("files of an earlier cluster stop it before anything else", async () => {
+test("files of an earlier cluster are refused before anything else", async () => {
   const host = fakeHost({ ...FILES, "/etc/corosync/authkey": "x" }, PVE);
   const refused: unknown = await run(host, OPTIONS).catch((error) => error);
   expect(refused instanceof UserError && refused.code).toBe("E_ONCE_CLUSTERED");

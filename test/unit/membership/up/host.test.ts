@@ -57,7 +57,7 @@ async function look(files: Record<string, string> = {}, answers: Answers = {}) {
 }
 
 describe("this host", () => {
-  test("keeps the upper case of its name, and takes one line", async () => {
+  test("keeps the case of its name, and is reported on one line", async () => {
     const { own, said, judge } = await look();
     expect(said).toEqual(["PVE1, Proxmox VE 9.1.2, no guests, not in a cluster"]);
     expect(own.facts).toMatchObject({ resolvesTo: ["192.168.1.20"], freeBytes: 9e9, providersNat: [] });
@@ -74,7 +74,7 @@ describe("this host", () => {
     expect(said.slice(1)).toEqual([expect.stringContaining("clock is not synchronized")]);
   });
 
-  test("whose tools say nothing is unknown, not wrong", async () => {
+  test("has unknown facts, not wrong ones, if its tools print nothing", async () => {
     const silent = {
       "timedatectl show": "",
       "df --output=avail": "",
@@ -86,14 +86,14 @@ describe("this host", () => {
     expect(judge([])).toBeUndefined();
   });
 
-  test("without room for copies is refused", async () => {
+  test("is refused without space for backups", async () => {
     const refused: unknown = await look({}, { "df --output=avail": "Avail\n20000000\n" }).catch(
       (error) => error,
     );
     expect(refused instanceof UserError && refused.code).toBe("E_DISK_FULL");
   });
 
-  test("whose pmxcfs met a full disk is refused, until that was restarted", async () => {
+  test("is refused if pmxcfs has run into a full disk, until it is restarted", async () => {
     const started = "Started pve-cluster.service - The Proxmox VE cluster filesystem.\n";
     const failed = `${started}[database] crit: commit transaction failed: database or disk is full#010\n`;
     await expect(look({}, { journalctl: failed })).rejects.toMatchObject({
@@ -122,13 +122,13 @@ describe("the risk cgnat", () => {
     },
   );
 
-  test("is a name server there, but not MagicDNS", async () => {
+  test("includes a DNS server in that range, but not MagicDNS", async () => {
     const resolver = (server: string) => look({ "/etc/resolv.conf": `nameserver ${server}\n` });
     expect((await resolver("100.100.1.1")).judge([])?.code).toBe("E_RISK");
     expect((await resolver("100.100.100.100")).judge([])).toBeUndefined();
   });
 
-  test("is none where tailscaled leaves the firewall alone, nor by the host's own tailnet address", async () => {
+  test("does not apply if tailscaled leaves the firewall alone, or to the host's own tailnet address", async () => {
     const status = (CapMap: object) =>
       JSON.stringify({
         Version: "1.102.3",
@@ -147,7 +147,7 @@ describe("the risk cgnat", () => {
 });
 
 describe("the risk router-guest", () => {
-  test("is a gateway whose MAC is a guest's of this very host", async () => {
+  test("is a gateway with the MAC address of one of this host's guests", async () => {
     const { judge, said } = await look(ROUTER);
     expect(judge([])).toMatchObject({
       code: "E_RISK",
@@ -163,7 +163,7 @@ describe("the risk router-guest", () => {
     expect(judge([], { staging: true })).toBeUndefined();
   });
 
-  test("is not the MAC that a guest had in a snapshot, nor another machine's", async () => {
+  test("ignores a guest's MAC address in a snapshot, and those of other machines", async () => {
     const neighbour = (lladdr: string) => ({
       "ip -json neigh": JSON.stringify([{ dst: "192.168.1.1", lladdr }]),
     });
@@ -179,7 +179,7 @@ describe("the risk router-guest", () => {
     expect((await look(files)).judge([])?.message).toContain("guest 101 (dns)");
   });
 
-  test("does not stop a member, which has it already", async () => {
+  test("does not stop a host that is already in a cluster", async () => {
     const { own, said } = await look({ ...ROUTER });
     const member = {
       name: "tailmox",
@@ -191,12 +191,14 @@ describe("the risk router-guest", () => {
     };
     const progress = { ...silentProgress, note: (...lines: readonly string[]) => said.push(...lines) };
     const place = { kind: "member", cluster: member } as const;
-    expect(() => assertLocalRisks({ ...own, place }, { ...OPTIONS, dryRun: false }, progress)).not.toThrow();
+    expect(() =>
+      assertLocalRisks({ ...own, membership: place }, { ...OPTIONS, dryRun: false }, progress),
+    ).not.toThrow();
     expect(said.at(-1)).toContain("guests do not start");
   });
 });
 
-test("the datacenter's firewall is on by its own option alone", () => {
+test("only the datacenter's own option enables its firewall", () => {
   expect(isFirewallOn("[OPTIONS]\n\npolicy_in: DROP\nenable: 1\n\n[RULES]\n")).toBe(true);
   expect(isFirewallOn("[OPTIONS]\nenable: 0\n[RULES]\nenable: 1\n")).toBe(false);
   expect(isFirewallOn("")).toBe(false);

@@ -34,7 +34,7 @@ function lockOn(asked: ClusterStatus | undefined) {
 }
 
 describe("one join at a time", () => {
-  test("takes the lock on the member with the lowest node id, and gives it back", async () => {
+  test("takes the lock on the node with the lowest ID, and releases it", async () => {
     const lock = lockOn(pair);
     await lock.take(still);
     expect(lock.members()).toHaveLength(2);
@@ -44,7 +44,7 @@ describe("one join at a time", () => {
     await lock.release();
   });
 
-  test("without root's ssh to that member there is no join, and no member is asked", async () => {
+  test("without root SSH access to that node, the join is refused before any node is asked", async () => {
     const ask = () => Promise.reject(new Error("asked"));
     const lock = joinLockOn(self, pair, [{ name: "pve1", address: "100.64.0.1", ask }], { waitMs: 0 });
     await expect(lock.take(still)).rejects.toMatchObject({ code: "E_NO_SHELL" });
@@ -60,7 +60,7 @@ describe("one join at a time", () => {
     ["is another one now", { ...pair, name: "other" }, "E_CLUSTER_CHANGED"],
     ["has a member of this host's name since the plan was made", listing("100.64.0.2"), "E_NAME_TAKEN"],
     ["lists this host already", listing("100.64.0.3"), "E_CLUSTER_CHANGED"],
-  ])("a cluster that %s is not joined, and the lock is given back", async (_, asked, code) => {
+  ])("a cluster that %s is not joined, and the lock is released", async (_, asked, code) => {
     await expect(lockOn(asked).take(still)).rejects.toMatchObject({ code });
     expect(await lockHolder(keeper())).toBeUndefined();
   });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { closedGate, type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { unanswered } from "../../../../src/links/discovery/contact.ts";
-import { assertWayIn } from "../../../../src/membership/up/access.ts";
+import { assertNoLockout } from "../../../../src/membership/up/access.ts";
 import type { KnownPeer } from "../../../../src/membership/up/context.ts";
 import type { Decision } from "../../../../src/membership/up/decide.ts";
 import type { Peer } from "../../../../src/pve/types.ts";
@@ -38,19 +38,19 @@ async function stopped(
   peers: readonly KnownPeer[] = [],
   resolvesTo: readonly string[] = ["192.168.1.11"],
 ): Promise<string | undefined> {
-  return assertWayIn(host(own), { node: "pve1", resolvesTo }, decision, peers).then(
+  return assertNoLockout(host(own), { node: "pve1", resolvesTo }, decision, peers).then(
     () => undefined,
     (error: unknown) => String(error),
   );
 }
 
 describe("before the node's name becomes its tailnet address", () => {
-  test("a firewall that is off stops nothing, whatever it would say", async () => {
+  test("a disabled firewall prevents nothing, whatever its rules are", async () => {
     expect(await stopped({})).toBeUndefined();
     expect(await stopped({ [CLUSTER_FW]: MANAGED.replace("enable: 1", "enable: 0") })).toBeUndefined();
   });
 
-  test("one that would lock out the LAN or an administrator stops a create, and the error names them", async () => {
+  test("a firewall that would lock out the LAN or an administrator prevents creating a cluster, and names them", async () => {
     const error = await stopped({ [CLUSTER_FW]: ON });
     expect(error).toContain("this host's LAN (192.168.1.0/24), a logged-in administrator (203.0.113.7)");
     expect(await stopped({ [CLUSTER_FW]: MANAGED })).toBeUndefined();
@@ -76,7 +76,7 @@ describe("before the node's name becomes its tailnet address", () => {
     expect(await stopped({ [CLUSTER_FW]: ON }, open.decision, open.peers)).toBeUndefined();
   });
 
-  test("a member's name does not change, so nothing is checked", async () => {
+  test("an existing node's name does not change, so nothing is checked", async () => {
     const cluster = {
       name: "c",
       quorate: true,

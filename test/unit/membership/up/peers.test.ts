@@ -7,13 +7,13 @@ import { type Answers, fakeHost } from "../../fake-host.ts";
 const PREFS = '{"RouteAll":false,"CorpDNS":false,"ShieldsUp":false,"ControlURL":"https://hs.example"}';
 const TAG = "tag:tailmox";
 
-test("a peer that comes into the map while it is looked for is found", async () => {
+test("a peer that appears in the network map during the wait is found", async () => {
   const looks = [["pve2"], ["pve2", "pve3"]];
   const found = await look(() => looks.shift() ?? ["pve2", "pve3"], 20_000);
   expect(found).toEqual(["pve2", "pve3"]);
 });
 
-test("what is visible when the time is over is what there is", async () => {
+test("the peers that are visible at the timeout are returned", async () => {
   expect(await look(() => ["pve2"], 0)).toEqual(["pve2"]);
 });
 

@@ -20,13 +20,13 @@ const SELF = { name: "pve2", address: "100.64.0.2", dnsName: "pve2.ts.net" };
 const STOCK = "127.0.0.1 localhost\n192.168.1.12 pve2.lan pve2\n";
 
 describe("the plan", () => {
-  test("of a stock host that founds: order, names, address with a new certificate, create", async () => {
+  test("of a founder has the drop-in, the names, the address with a new certificate, and create", async () => {
     const steps = await plan(world({ decision: create }));
     expect(steps.map(({ name }) => name)).toEqual([ORDER, HOSTS, PUBLISH, "create"]);
     expect(steps[2]?.title).toContain("renew the node's certificate");
   });
 
-  test("of a joiner: no certificate of its own, the guard before the join", async () => {
+  test("of a joining host renews no certificate, and arms the rollback before the join", async () => {
     const steps = await plan(world({ decision: join }));
     expect(steps.map(({ name }) => name)).toEqual([
       ...[ORDER, HOSTS, PUBLISH, "automatic rollback", "join through pve1", NAMES],
@@ -34,20 +34,20 @@ describe("the plan", () => {
     expect(steps[2]?.title).not.toContain("certificate");
   });
 
-  test("of a host that has a cluster of one with the same name: dissolved first, and joined all the same", async () => {
+  test("of a host whose own cluster has the same name dissolves that first, and still joins", async () => {
     const steps = await plan(world({ decision: { ...join, leaves: own } }));
     expect(steps.map(({ name }) => name)).toEqual([
       ...[ORDER, "dissolve", HOSTS, PUBLISH, "automatic rollback", "join through pve1", NAMES],
     ]);
   });
 
-  test("publishes right names that pmxcfs has not read yet, without an edit", async () => {
+  test("advertises names that pmxcfs has not read yet, without editing /etc/hosts", async () => {
     const hosts = editHosts(STOCK, namesOfAll(SELF, []));
     const steps = await plan(world({ decision: create, hosts }));
     expect(steps.map(({ name }) => name)).toEqual([ORDER, PUBLISH, "create"]);
   });
 
-  test("of a member: its own names, and pve-cluster is not restarted", async () => {
+  test("of an existing node updates its names without restarting pve-cluster", async () => {
     const steps = await plan(world({ decision: settled, hasOrder: true }));
     expect(steps.map(({ name }) => name)).toEqual([HOSTS]);
   });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { READY_DATABASE } from "../../../../src/membership/rollback/backups.ts";
-import { releaseGuard, tellGuardNews } from "../../../../src/membership/up/resume.ts";
+import { checkEarlierJoin, releaseGuard } from "../../../../src/membership/up/resume.ts";
 import { ARMED_FILE, GUARD_DIR, JOINING_FILE, REPORT_FILE } from "../../../../src/pve/state/join-guard.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 
@@ -33,19 +33,19 @@ async function notesOf(fake: FakeHost, dryRun = false): Promise<string> {
     note: (...more: readonly string[]) => lines.push(...more),
   };
   const host = openHost(fake.transport, dryRun ? closedGate : openGate(noJournal), noJournal);
-  await tellGuardNews(host, { dryRun }, progress);
+  await checkEarlierJoin(host, { dryRun }, progress);
   await releaseGuard(host, { dryRun }, progress);
   return lines.join("\n");
 }
 
-describe("what the guard did", () => {
-  test("is said once", async () => {
+describe("the rollback's report", () => {
+  test("is shown once", async () => {
     const fake = fakeHost({ ...HALF, [REPORT_FILE]: report("restored") }, {});
     expect(await notesOf(fake)).toContain("pve3 was rolled back (2026-11-23 07:03:02 UTC)");
     expect(await notesOf(fake)).toBe("");
   });
 
-  test("is said each time while it has failed, and a dry run keeps the report", async () => {
+  test("is shown every time while the rollback has failed, and a dry run keeps it", async () => {
     const failed = fakeHost({ ...HALF, [REPORT_FILE]: report("failed") }, {});
     expect(await notesOf(failed)).toContain("has not been rolled back yet");
     expect(await notesOf(failed)).toContain("has not been rolled back yet");
@@ -55,8 +55,8 @@ describe("what the guard did", () => {
   });
 });
 
-describe("while a guard is armed", () => {
-  test("nothing else changes a host that is not a quorate member, and the error says when the guard acts", async () => {
+describe("while a rollback is armed", () => {
+  test("a host that is not a quorate node is refused, and the error says when the rollback fires", async () => {
     const soon = fakeHost({ ...HALF, ...JOINING, [ARMED_FILE]: armedUntil("2999-01-01T00:00:00Z") }, BUSY);
     expect(notesOf(soon)).rejects.toMatchObject({
       code: "E_GUARD_ARMED",
@@ -70,7 +70,7 @@ describe("while a guard is armed", () => {
     expect([...soon.changes, ...booted.changes]).toEqual([]);
   });
 
-  test("that an earlier run left before pvecm began, it is removed, and this run starts from the beginning", async () => {
+  test("it is disarmed if the earlier run ended before pvecm began, and this run starts over", async () => {
     const sum = `${"a".repeat(64)}  /etc/pve/storage.cfg\n`;
     const fake = fakeHost(
       { ...HALF, ...JOINING, "/c/digests": sum, [ARMED_FILE]: armedUntil("2999-01-01T00:00:00Z") },
@@ -90,21 +90,21 @@ describe("while a guard is armed", () => {
   const QUORATE = "Quorate: Yes\nExpected votes: 2\nTotal votes: 2\n";
   const ENDED = { "systemctl show": "ActiveState=inactive\n", "corosync-quorumtool": QUORATE };
 
-  test("a quorate member goes on, and removes it", async () => {
+  test("a quorate node continues, and disarms it", async () => {
     const fake = fakeHost(JOINED, ENDED);
     expect(await notesOf(fake)).toContain("backed up in /c");
     expect(await fake.transport.text(ARMED_FILE)).toBeUndefined();
     expect(fake.changes).toContain("run systemctl disable --now tailmox-guard-boot.timer");
   });
 
-  test("a host whose join has succeeded goes on, though its cluster has no quorum now", async () => {
+  test("a host whose join has succeeded continues, even if its cluster has no quorum now", async () => {
     const files = { ...JOINED, "/etc/pve/.members": MEMBER.replace('"quorate": 1', '"quorate": 0') };
     const fake = fakeHost(files, { ...ENDED, "corosync-quorumtool": QUORATE.replace("Yes", "No") });
     await fake.transport.remove(JOINING_FILE);
     expect(await notesOf(fake)).toContain("backed up in /c");
   });
 
-  test("what is left of a guard whose removal was interrupted is removed, too", async () => {
+  test("the leftovers of an interrupted disarming are removed", async () => {
     const left = fakeHost({ "/etc/pve/.members": MEMBER, [`${GUARD_DIR}/tailmox`]: "the program" }, ENDED);
     expect(await notesOf(left)).toBe("");
     expect(left.changes).toContain(`run rm -rf -- ${GUARD_DIR} ${READY_DATABASE}`);
@@ -112,7 +112,7 @@ describe("while a guard is armed", () => {
     expect(await notesOf(none)).toBe("");
   });
 
-  test("a pvecm that goes on without tailmox is waited for: it writes root's keys last", async () => {
+  test("up waits for a pvecm that has outlived tailmox, because it writes root's keys last", async () => {
     const { transport, changes } = fakeHost(JOINED, ENDED);
     const states = ["active", "active", "inactive"];
     const seen: string[] = [];

@@ -46,13 +46,13 @@ async function can(statusText: string, serve = "{}") {
 }
 
 describe("a Service", () => {
-  test("can be offered where the tailnet has certificates and the client knows Services", async () => {
+  test("can be advertised if the tailnet has certificates and the client supports Services", async () => {
     const name = { service: "svc:tailmox", dnsName: "tailmox.tail1.ts.net" };
     expect(await can(status())).toEqual(name);
     expect(await can(status(), serving(WEB_TARGET))).toEqual(name);
   });
 
-  test("is refused before anything changes at headscale, by an old client, and where its port is in use", async () => {
+  test("is refused before any change with Headscale, with an old client, or if its port is in use", async () => {
     expect(await can(status().replace('"https":null', '"x":1'))).toBe("E_NO_SUCH_FEATURE");
     expect(await can(status({}, "1.84.0"))).toBe("E_NO_SUCH_FEATURE");
     expect(await can(status(), serving("http://127.0.0.1:3000"))).toBe("E_WEB_REFUSED");
@@ -66,7 +66,7 @@ describe("a Service", () => {
       { ...OPTIONS, dryRun: false },
     );
 
-  test("is one command", async () => {
+  test("is advertised with one command", async () => {
     const { host, fake } = offeredWith(status());
     // Nothing here says afterwards that it is offered.
     await offerService(NAME)
@@ -84,7 +84,7 @@ describe("a Service", () => {
     return { offered: await showService(host, NAME, progress, 100), said: said.join("\n") };
   };
 
-  test("that was approved says so", async () => {
+  test("is reported as approved", async () => {
     const { offered } = await show(status({ "service-host": [{ "svc:tailmox": ["fd7a::1"] }] }));
     expect(offered).toMatchObject({ approved: true });
   });

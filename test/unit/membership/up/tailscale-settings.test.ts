@@ -46,11 +46,11 @@ async function plan({ prefs, files = {}, acceptRisks = [], connected = "" }: Cas
 }
 
 describe("the settings of an existing login", () => {
-  test("that do not hurt are not mentioned", async () => {
+  test("are not mentioned if they are harmless", async () => {
     expect(await plan({ prefs: {} })).toEqual({ said: "", sets: [] });
   });
 
-  test("are switched off where nothing depends on them", async () => {
+  test("are disabled if nothing depends on them", async () => {
     const prefs = { RouteAll: true, CorpDNS: true, ShieldsUp: true, AutoUpdate: { Apply: true } };
     expect((await plan({ prefs })).sets).toEqual([
       "tailscale set --accept-routes=false",
@@ -60,7 +60,7 @@ describe("the settings of an existing login", () => {
     ]);
   });
 
-  test("stay on where something depends on them, which is named", async () => {
+  test("stay enabled if something depends on them, which is named", async () => {
     const files = { "/etc/pve/storage.cfg": ROUTED };
     const { said, sets } = await plan({ prefs: { RouteAll: true }, files });
     expect(sets).toEqual([]);
@@ -104,7 +104,7 @@ describe("the settings of an existing login", () => {
   });
 });
 
-test("a session through Tailscale SSH is known by the processes above, though sudo hides the environment", async () => {
+test("a Tailscale SSH session is recognized by its parent processes, even if sudo hides the environment", async () => {
   const statuses: Record<string, string> = {
     "/proc/30/status": "Name:\tsudo\nPPid:\t20\n",
     "/proc/20/status": "Name:\tbash\nPPid:\t10\n",

@@ -65,7 +65,7 @@ async function runUndo(
   return { fake, result: await undo(host, options, ui), again: () => undo(host, options, ui) };
 }
 
-test("what up changed is undone; then nothing is left to do", async () => {
+test("undo reverts what up changed, and then has nothing left to do", async () => {
   const { fake, result, again } = await runUndo(CHANGED);
   expect(result.outcome).toBe("undone");
   expect(await fake.transport.text("/etc/hosts")).toBe(BEFORE);
@@ -81,7 +81,7 @@ test("a dry run shows the same steps and changes nothing", async () => {
   expect(fake.changes).toEqual([]);
 });
 
-test("Tailscale stays while somebody has the web page open through it, whose shell this may be", async () => {
+test("Tailscale stays while the web interface is open through it, because undo may be running in its shell", async () => {
   const status = { Version: "1", BackendState: "Running", Self: { TailscaleIPs: ["100.64.0.1"] } };
   const more = {
     "tailscale status": JSON.stringify(status),
@@ -121,14 +121,14 @@ test.each<[string, Answers, string | null]>([
   expect((await runUndo(CHANGED, { more })).result.uninstall).toBe(command);
 });
 
-test("a saved file that knows no address for the node is refused before anything changes", async () => {
+test("undo refuses before any change if no backup has an address for the node", async () => {
   const lost = { ...CHANGED, "/etc/hosts": EDITED.replace("192.168.1.11 pve1.lan\n", "") };
   const { "/var/lib/tailmox/backups/hosts-2026-01-01": _, ...files } = lost;
   const refused: unknown = await runUndo(files).catch((error: unknown) => error);
   expect(refused instanceof UserError && refused.code).toBe("E_UNDO_HOSTS");
 });
 
-test("a Service that leads to the web page is withdrawn, one that leads elsewhere stays", async () => {
+test("a Service for the web interface is withdrawn, and any other stays", async () => {
   const serving = (label: string, proxy: string) => ({
     TCP: { "443": { HTTPS: true } },
     Web: { [`${label}.ts.net:443`]: { Handlers: { "/": { Proxy: proxy } } } },
@@ -151,7 +151,7 @@ test("a Service that leads to the web page is withdrawn, one that leads elsewher
   expect(fake.changes).toEqual(["run tailscale serve clear svc:tailmox"]);
 });
 
-test("cloud-init's template is as it was", async () => {
+test("cloud-init's template is restored", async () => {
   const before = "127.0.1.1 {{fqdn}} {{hostname}}\n127.0.0.1 localhost\n";
   const [, block = ""] = EDITED.split("192.168.1.11 pve1.lan\n");
   const files = {

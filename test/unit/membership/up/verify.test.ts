@@ -50,7 +50,7 @@ function recorded(): { lines: string[]; progress: Progress } {
 }
 
 describe("verify", () => {
-  test("writes a file, reads it on the members that a shell reaches, and removes it", async () => {
+  test("writes a file, reads it on the connected nodes, and removes it", async () => {
     const here = fakeHost(FILES, { "pvecm status": STATUS });
     const met = [
       known("pve1", "100.64.0.1"),
@@ -66,7 +66,7 @@ describe("verify", () => {
     ]);
   });
 
-  test("says that it may not end where /etc/pve cannot be written", async () => {
+  test("warns that the command may hang if /etc/pve cannot be written", async () => {
     const here = fakeHost(FILES, { "pvecm status": STATUS });
     const write = () => Promise.reject(new Error("no answer after 30 s"));
     const stuck = openHost({ ...here.transport, write }, openGate(noJournal), noJournal);
@@ -91,7 +91,7 @@ describe("verify", () => {
   });
 });
 
-test("a member that does not see the file is distinguished from one that cannot be asked", async () => {
+test("a node that does not see the file is distinguished from one that cannot be asked", async () => {
   const here = fakeHost({}, {});
   const blind: Reader = { ...sees(here, "pve1"), text: async () => "" };
   const silent: Reader = {

@@ -14,10 +14,10 @@ async function notesFor(reach: typeof WELL): Promise<string> {
   const progress = { ...silentProgress, note: (...lines: readonly string[]) => notes.push(...lines) };
   const beacon = { tell: () => undefined } as Partial<Beacon> as Beacon;
   const { transport } = fakeHost({ "/root/.ssh/id_rsa.pub": "ssh-rsa AAAAB3 root@pve2\n" }, {});
-  const place: Membership = { kind: "standalone", guests: 0 };
+  const membership: Membership = { kind: "standalone", guests: 0 };
   const context = {
     host: openHost(transport, closedGate, noJournal),
-    own: { place },
+    own: { membership },
     tailnet: { address: "100.64.0.2" },
     options: OPTIONS,
     ui: { progress, beacon, ask: undefined, journal: noJournal },
@@ -26,7 +26,7 @@ async function notesFor(reach: typeof WELL): Promise<string> {
   return notes.join("\n");
 }
 
-test("a host waits to be let in when tailmox on the peer has answered only in the preflight", async () => {
+test("a host waits for authorization even if the peer's tailmox answered only in the network test", async () => {
   const facts = { node: "pve1", tailmox: "0.1.0", pve: "9.1.2" };
   expect(await notesFor({ ...WELL, beacon: { echoes: new Map(), facts } })).toContain("run tailmox admit on");
   expect(await notesFor(WELL)).toBe("");

@@ -27,7 +27,7 @@ async function codeOf(doing: Promise<unknown>): Promise<string | undefined> {
   return error instanceof UserError ? error.code : String(error);
 }
 
-describe("a storage that names a node by its name", () => {
+describe("a storage whose server is a node's name", () => {
   const risksOf = async (storages: string) => {
     const { host } = hostWith({ "/etc/pve/storage.cfg": storages });
     return (await storageRisks(host, ENTRIES)).map(({ name, error }) => [name, error.code]);
@@ -38,7 +38,7 @@ describe("a storage that names a node by its name", () => {
     expect(await risksOf(named)).toEqual([["storage-name", "E_RISK"]]);
   });
 
-  test("does not count where the server is an address, the LAN's name, or another host", async () => {
+  test("is no risk if the server is an address, the LAN name, or another host", async () => {
     for (const server of ["192.168.1.20", "pve1.lan", "pve10", "nas.pve1"]) {
       expect(await risksOf(`nfs: nas\n\tserver ${server}\n`)).toEqual([]);
     }
@@ -58,7 +58,7 @@ describe("cloud-init", () => {
     expect(await manager(off)).toEqual({ kind: "nobody" });
   });
 
-  test("does what the last setting says: of the image, its drop-ins, then the instance", async () => {
+  test("follows the last setting, in the order image, drop-ins, instance", async () => {
     const files = { [CFG]: "manage_etc_hosts: false\n", [HOSTS_TEMPLATE]: "x\n" };
     const instance = { "/var/lib/cloud/instance/cloud-config.txt": "manage_etc_hosts: True\n" };
     expect(await manager({ ...files, ...instance })).toEqual({ kind: "template", text: "x\n" });
@@ -78,7 +78,7 @@ describe("cloud-init", () => {
     },
   );
 
-  test("has its template edited, backed up, and put back byte for byte", async () => {
+  test("has its template edited, backed up, and restored byte for byte", async () => {
     const before = "## template:jinja\n127.0.1.1 {{fqdn}} {{hostname}}\n127.0.0.1 localhost\n";
     const { fake, host } = hostWith({ [HOSTS_TEMPLATE]: before });
     const step = hostsTemplate({ entries: ENTRIES });

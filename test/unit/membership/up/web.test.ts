@@ -11,19 +11,19 @@ const FACTS: WebFacts = {
 };
 const FOREIGN = { kind: "foreign", words: "nginx" } as const;
 
-describe("the web page", () => {
-  test("is served where the tailnet can, and that holds once it is", () => {
-    expect(chooseWeb(FACTS, undefined)).toEqual({ kind: "serve", holds: false });
+describe("the web interface", () => {
+  test("is served if the tailnet supports it, and then counts as set up", () => {
+    expect(chooseWeb(FACTS, undefined)).toEqual({ kind: "serve", isSetUp: false });
     expect(chooseWeb({ ...FACTS, port443: { kind: "web page" } }, undefined)).toEqual({
       kind: "serve",
-      holds: true,
+      isSetUp: true,
     });
   });
 
-  test("stays with the certificate that an earlier run set", () => {
+  test("keeps the certificate that an earlier run installed", () => {
     const set: WebFacts = { ...FACTS, proxyCertificate: "tailmox", renews: true };
-    expect(chooseWeb(set, undefined)).toEqual({ kind: "cert", holds: true });
-    expect(chooseWeb({ ...set, renews: false }, undefined)).toEqual({ kind: "cert", holds: false });
+    expect(chooseWeb(set, undefined)).toEqual({ kind: "cert", isSetUp: true });
+    expect(chooseWeb({ ...set, renews: false }, undefined)).toEqual({ kind: "cert", isSetUp: false });
   });
 
   test.each([
@@ -40,13 +40,13 @@ describe("the web page", () => {
     });
   });
 
-  test("by serve is not hindered by pveproxy's own certificate or ACME, nor by certificate by port 443", () => {
+  test("can be served despite a custom certificate or ACME, and can use a certificate despite port 443", () => {
     const own: WebFacts = { ...FACTS, proxyCertificate: "foreign", acme: true };
     expect(chooseWeb(own, undefined).kind).toBe("serve");
     expect(chooseWeb({ ...FACTS, port443: FOREIGN }, "cert").kind).toBe("cert");
   });
 
-  test("is none when it is not wanted, whatever could be", () => {
+  test("is not set up with --web none", () => {
     expect(chooseWeb(FACTS, "none").kind).toBe("none");
   });
 });

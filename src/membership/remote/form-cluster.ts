@@ -7,20 +7,26 @@ import { readMembership } from "../../pve/membership.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, readRootKey, withdrawKey } from "../steps/authorize.ts";
 import { byGuests } from "../up/decide.ts";
-import { type InTailnet, planFor, planOf, runOn, type Seat, type Seated } from "./hosts.ts";
-import { type RemoteEnd, upThere } from "./remote-up.ts";
+import { type Controller, type InTailnet, planFor, planOf, type RemoteHost, runOn } from "./hosts.ts";
+import { type RemoteResult, upThere } from "./remote-up.ts";
 
 /** Updates the existing nodes, or creates a cluster if there are none, and then joins the other hosts one by one. */
-export async function formCluster(seat: Seat, hosts: readonly InTailnet[]): Promise<void> {
-  const firm = hosts.filter(({ place }) => place.kind === "member" && !place.cluster.provisional);
-  const members = firm.length > 0 ? firm : hosts.filter(({ place }) => place.kind === "member").slice(0, 1);
-  const [through] = members.length > 0 ? await renewMembers(seat, members) : await found(seat, hosts);
+export async function formCluster(controller: Controller, hosts: readonly InTailnet[]): Promise<void> {
+  const established = hosts.filter(
+    ({ membership }) => membership.kind === "member" && !membership.cluster.provisional,
+  );
+  const members =
+    established.length > 0
+      ? established
+      : hosts.filter(({ membership }) => membership.kind === "member").slice(0, 1);
+  const [through] =
+    members.length > 0 ? await updateNodes(controller, members) : await createCluster(controller, hosts);
   const rest = hosts.filter((one) => !members.includes(one) && one.name !== through?.name);
   for (const one of rest) {
-    if (seat.endOf(one.name).outcome === "failed") continue;
+    if (controller.endOf(one.name).outcome === "failed") continue;
     assertNotStopped();
-    if (through) await joinThrough(seat, through, one);
-    else seat.fail(one.name, noMember(one.name));
+    if (through) await joinThrough(controller, through, one);
+    else controller.fail(one.name, noMember(one.name));
   }
 }
 
@@ -32,48 +38,50 @@ function noMember(name: string): UserError {
 }
 
 /** Runs `up` on the existing nodes, which usually have nothing to do. Returns those on which it succeeded. */
-async function renewMembers(seat: Seat, members: readonly InTailnet[]): Promise<InTailnet[]> {
-  const planned = await seat.onAll(members, "checking this node", async (one, line) => {
-    const end = await planOf(seat, one, line, seat.options.flags);
+async function updateNodes(controller: Controller, members: readonly InTailnet[]): Promise<InTailnet[]> {
+  const planned = await controller.onAll(members, "checking this node", async (one, phase) => {
+    const end = await planOf(controller, one, phase, controller.options.flags);
     return [{ one, end }, end.plans.length === 0 ? "nothing to do" : "changes planned"];
   });
-  const well: InTailnet[] = [];
+  const healthy: InTailnet[] = [];
   for (const { one, end } of planned) {
-    const isWell = end.plans.length === 0 || (await apply(seat, one, end, seat.options.flags));
-    if (isWell || seat.options.dryRun) well.push(one);
+    const isHealthy = end.plans.length === 0 || (await apply(controller, one, end, controller.options.flags));
+    if (isHealthy || controller.options.dryRun) healthy.push(one);
   }
-  return well;
+  return healthy;
 }
 
 /** Creates the cluster on the host that `up` would elect for its guests, or else on the first one listed. */
-async function found(seat: Seat, hosts: readonly InTailnet[]): Promise<InTailnet[]> {
-  const alone = hosts.flatMap((one) => (one.place.kind === "standalone" ? [{ one, place: one.place }] : []));
-  for (const { one } of alone.sort((a, b) => byGuests(a.place, b.place))) {
+async function createCluster(controller: Controller, hosts: readonly InTailnet[]): Promise<InTailnet[]> {
+  const alone = hosts.flatMap((one) =>
+    one.membership.kind === "standalone" ? [{ one, membership: one.membership }] : [],
+  );
+  for (const { one } of alone.sort((a, b) => byGuests(a.membership, b.membership))) {
     assertNotStopped();
     const others = hosts.filter((other) => other !== one).map(({ address }) => address);
     const visible = await visibleFrom(one.host, others);
     // The controller has seen that these hosts are standalone, so the founder does not need an answer from them.
     const without = visible.length === 0 ? [] : ["--without", ...visible];
-    const flags = [...seat.options.flags, "--create", ...without];
-    const end = await planOn(seat, one, "planning", flags);
+    const flags = [...controller.options.flags, "--create", ...without];
+    const end = await planOn(controller, one, "planning", flags);
     if (!end) continue;
-    const isKnown = (line: string) =>
-      line.startsWith("Without ") && visible.some((address) => line.includes(`(${address})`));
+    const isKnown = (phase: string) =>
+      phase.startsWith("Without ") && visible.some((address) => phase.includes(`(${address})`));
     const plans = end.plans.map((plan) => ({
       ...plan,
-      losses: plan.losses.filter((line) => !isKnown(line)),
+      losses: plan.losses.filter((phase) => !isKnown(phase)),
     }));
-    const isMade = await apply(seat, one, { ...end, plans }, flags, () => assertAlone(hosts));
+    const isMade = await apply(controller, one, { ...end, plans }, flags, () => assertAlone(hosts));
     // A failed attempt may still have created a cluster, so no other host may try.
-    return isMade || seat.options.dryRun ? [one] : [];
+    return isMade || controller.options.dryRun ? [one] : [];
   }
   return [];
 }
 
 /** Somebody may have added one of the hosts to a cluster while the user was reading the plan. */
-async function assertAlone(hosts: readonly Seated[]): Promise<void> {
-  const places = await Promise.all(hosts.map(({ host }) => readMembership(host)));
-  const member = hosts[places.findIndex(({ kind }) => kind === "member")];
+async function assertAlone(hosts: readonly RemoteHost[]): Promise<void> {
+  const memberships = await Promise.all(hosts.map(({ host }) => readMembership(host)));
+  const member = hosts[memberships.findIndex(({ kind }) => kind === "member")];
   if (!member) return;
   throw new UserError("E_CLUSTER_CHANGED", `${member.name} has joined a cluster in the meantime`, {
     likely: "someone ran tailmox up or created a cluster on that host",
@@ -94,13 +102,13 @@ async function visibleFrom(host: Host, addresses: readonly string[]): Promise<st
 }
 
 /** Joins a host without a password, by accepting its root key on a node for the duration of the join. */
-async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promise<void> {
-  const { options, ui } = seat;
+async function joinThrough(controller: Controller, member: InTailnet, one: InTailnet): Promise<void> {
+  const { options, ui } = controller;
   const title = `join the cluster of ${member.name}`;
   if (options.dryRun) {
     const why = "the full plan is available only after the cluster has authorized this host's SSH key";
     ui.progress.plan(`Plan for ${one.name}`, [{ title, why }], []);
-    return seat.end(one.name, "dry run");
+    return controller.end(one.name, "dry run");
   }
   try {
     const key = await readRootKey(one.host);
@@ -113,11 +121,11 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
       const grant = await acceptKey(writer, { address: one.address, key, forMs });
       let isIn = false;
       try {
-        const end = await planOn(seat, one, title, flags);
-        isIn = end !== undefined && (await apply(seat, one, end, flags));
+        const end = await planOn(controller, one, title, flags);
+        isIn = end !== undefined && (await apply(controller, one, end, flags));
       } finally {
         // If the result is unknown, the host may still be joining, so the key is left to expire.
-        if (seat.endOf(one.name).error?.code !== "E_SEAT_LOST") {
+        if (controller.endOf(one.name).error?.code !== "E_SEAT_LOST") {
           const joined = isIn && { node: one.node.name };
           await withdrawKey(writer, grant, { joined }).catch((error: unknown) =>
             ui.progress.note(`!! ${reasonOf(error)}`),
@@ -126,7 +134,7 @@ async function joinThrough(seat: Seat, member: InTailnet, one: InTailnet): Promi
       }
     });
   } catch (error) {
-    seat.fail(one.name, error);
+    controller.fail(one.name, error);
   }
 }
 
@@ -141,13 +149,13 @@ function noKey(name: string): UserError {
 }
 
 async function planOn(
-  seat: Seat,
+  controller: Controller,
   one: InTailnet,
-  doing: string,
+  onProgress: string,
   flags: readonly string[],
-): Promise<RemoteEnd | undefined> {
-  const [end] = await seat.onAll([one], doing, async (_, line) => {
-    const end = await planOf(seat, one, line, flags);
+): Promise<RemoteResult | undefined> {
+  const [end] = await controller.onAll([one], onProgress, async (_, phase) => {
+    const end = await planOf(controller, one, phase, flags);
     return [end, "changes planned"];
   });
   return end;
@@ -155,31 +163,31 @@ async function planOn(
 
 /** Shows a host's plan, asks for consent, and applies it there. Returns false unless that succeeded. */
 async function apply(
-  seat: Seat,
+  controller: Controller,
   one: InTailnet,
-  { plans, warnings }: RemoteEnd,
+  { plans, warnings }: RemoteResult,
   flags: readonly string[],
   assertStill: () => Promise<void> = async () => undefined,
 ): Promise<boolean> {
-  const { options, ui } = seat;
+  const { options, ui } = controller;
   try {
     if (!(await agreed(planFor([{ name: one.name, end: { plans, warnings } }]), options, ui))) {
-      seat.end(one.name, "dry run");
+      controller.end(one.name, "dry run");
       return false;
     }
   } catch (error) {
     // Declining the plan affects only this host.
     if (!ui.ask) throw error;
-    seat.fail(one.name, error);
+    controller.fail(one.name, error);
     return false;
   }
-  const [outcome] = await seat.onAll([one], "tailmox up", async (_, line) => {
+  const [outcome] = await controller.onAll([one], "tailmox up", async (_, phase) => {
     await assertStill();
-    const { outcome } = await upThere(one.host, runOn(seat, one, line, flags));
+    const { outcome } = await upThere(one.host, runOn(controller, one, phase, flags));
     return [outcome, OUTCOMES.find(([name]) => name === outcome)?.[1] ?? outcome];
   });
   if (outcome === undefined) return false;
-  seat.end(one.name, OUTCOMES.find(([name]) => name === outcome)?.[0] ?? "changed");
+  controller.end(one.name, OUTCOMES.find(([name]) => name === outcome)?.[0] ?? "changed");
   return true;
 }
 

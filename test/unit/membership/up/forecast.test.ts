@@ -11,10 +11,10 @@ import type { Risk } from "../../../../src/membership/up/context.ts";
 import {
   assertNotRed,
   forecastResult,
-  forecastWords,
+  formatForecast,
   previewJoin,
   startMemberProbe,
-} from "../../../../src/membership/up/ring.ts";
+} from "../../../../src/membership/up/forecast.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { known, WELL } from "./known-peer.ts";
 import { OPTIONS, silentProgress } from "./options.ts";
@@ -119,43 +119,43 @@ function echoes(address: string, ms: number): string[] {
 }
 
 describe("a join", () => {
-  test("is forecast with the timers in force, in two short sentences while all is well", async () => {
+  test("is forecast with the current timeouts, in two short sentences if all is well", async () => {
     const context = await preview();
-    expect(forecastWords(context)).toBe(
+    expect(formatForecast(context)).toBe(
       "With 3 nodes, one may fail. A configuration change takes about 0.3 s.",
     );
     expect(forecastResult(context)).toMatchObject({ verdict: "green", rotationMs: 135, fewestProbes: 20 });
     expect(() => assertNotRed(context, { ...OPTIONS, dryRun: false })).not.toThrow();
   });
 
-  test("of a second host says that both are needed", async () => {
-    const words = forecastWords(await preview({ members: 1 }));
+  test("of a second host warns that both nodes are needed for quorum", async () => {
+    const words = formatForecast(await preview({ members: 1 }));
     expect(words).toStartWith("With 2 nodes, the cluster loses quorum while either is offline");
   });
 
-  test("says how long to measure where few probes leave much open", async () => {
-    const words = forecastWords(await preview({ timers: PROXMOX_DEFAULTS["pve-9"] }));
+  test("recommends a longer measurement if there are too few probes", async () => {
+    const words = formatForecast(await preview({ timers: PROXMOX_DEFAULTS["pve-9"] }));
     expect(words).toStartWith("Forecast: amber: ");
     expect(words).toMatch(/For a more precise measurement: tailmox latency --duration \d+m$/);
   });
 
-  test("is placed in the ring by the same round trips, and packets count for both ways", async () => {
+  test("is placed in the ring by the same round-trip times, and one MTU counts for both directions", async () => {
     const near = { "pve1 pve3": 2, "pve3 pve1": 2 };
-    const { ringPlace, mesh } = await preview({ members: 3, between: near });
-    expect(ringPlace.why).toContain("for the shortest ring");
-    expect(mesh?.hosts.map(({ nodeid }) => nodeid)).toEqual([10, 20, 30, ringPlace.nodeid]);
+    const { ringPosition, mesh } = await preview({ members: 3, between: near });
+    expect(ringPosition.why).toContain("for the shortest ring");
+    expect(mesh?.hosts.map(({ nodeid }) => nodeid)).toEqual([10, 20, 30, ringPosition.nodeid]);
     expect(mesh?.links.flat().flatMap((link) => (link ? [link.mtu] : []))).toEqual(Array(12).fill(1280));
   });
 });
 
-describe("what the members have measured before a join was decided", () => {
-  test("is not measured again", async () => {
+describe("a measurement that the nodes began before the decision", () => {
+  test("is not repeated", async () => {
     const context = await preview({ members: 3, ahead: true });
     expect(context.pinging).toBe(3);
     expect(context.mesh).toEqual((await preview({ members: 3 })).mesh);
   });
 
-  test("is measured again where another host has joined since", async () => {
+  test("is repeated if another host has joined since", async () => {
     const context = await preview({ members: 3, ahead: true, joined: true });
     // What the new one itself sees of the others is whole.
     expect(context.pinging).toBe(3 + 2);
@@ -175,7 +175,7 @@ describe("a join that is forecast red", () => {
     }
   };
 
-  test("is refused, with the timers that would do as the fix", async () => {
+  test("is refused, with tuning as the fix", async () => {
     expect(await refusal([], false)).toMatchObject({
       code: "E_RISK",
       message: expect.stringContaining("red"),
@@ -186,52 +186,52 @@ describe("a join that is forecast red", () => {
     });
   });
 
-  test("goes on where that risk is accepted, and a dry run shows it", async () => {
+  test("continues if that risk is accepted, and a dry run shows it", async () => {
     expect(await refusal(["forecast-red"], false)).toBeUndefined();
     expect(await refusal([], true)).toBeUndefined();
-    expect(forecastWords(await red())).toStartWith("Forecast: red: ");
+    expect(formatForecast(await red())).toStartWith("Forecast: red: ");
   });
 
-  test("by an outage that HA does not wait for is red only with HA", async () => {
+  test("because of an outage longer than HA tolerates is red only with HA", async () => {
     const timers = { ...FOUNDERS_SETTINGS, token: 20_000 };
     expect(forecastResult(await preview({ timers })).verdict).toBe("amber");
     expect(forecastResult(await preview({ timers, resources: "vm: 100\n" })).verdict).toBe("red");
   });
 });
 
-describe("what is not known of a join", () => {
-  test("is said of a pair that nobody measured, and there is no forecast", async () => {
+describe("there is no forecast", () => {
+  test("if a pair of nodes was not measured", async () => {
     const context = await preview({ members: 3, shells: ["pve1"] });
     expect(context.mesh).toBeUndefined();
-    expect(forecastWords(context)).toBe(
+    expect(formatForecast(context)).toBe(
       "Forecast: unknown. Not every link was measured. The matrix has no measurement between pve2 and pve3.",
     );
-    expect(context.ringPlace.why).toBe(
+    expect(context.ringPosition.why).toBe(
       "placed last in the ring, because the latency between pve2 and pve3 is unknown",
     );
   });
 
-  test("is said where no member shows its corosync.conf", async () => {
-    const words = forecastWords(await preview({ members: 1, shells: [] }));
+  test("if corosync.conf cannot be read from any node", async () => {
+    const words = formatForecast(await preview({ members: 1, shells: [] }));
     expect(words).toBe("Forecast: unknown. corosync.conf could not be read from any node.");
   });
 });
 
-describe("two members between which no echo passes", () => {
+describe("two nodes that cannot ping each other", () => {
   const silence = { "pve1 pve2": undefined, "pve2 pve1": undefined };
 
-  test("are named, and stop the join, where corosync does not hear the other either", async () => {
+  test("are named, and prevent the join, if corosync has no link between them either", async () => {
     const error = await preview({ between: silence, knet: "down" }).catch((thrown: unknown) => thrown);
     expect(error).toMatchObject({ code: "E_DEAD_PAIR", message: expect.stringContaining("pve1 and pve2") });
   });
 
-  test("are as far apart as corosync says, where that hears", async () => {
+  test("get corosync's latency if it has a link", async () => {
     const { mesh } = await preview({ between: silence });
     expect(mesh?.links[0]?.[1]).toMatchObject({ rttMs: 80 });
   });
 
-  test("are unknown where corosync tells nothing", async () => {
-    const words = forecastWords(await preview({ between: silence, knet: "not told" }));
+  test("are unknown if corosync reports nothing", async () => {
+    const words = formatForecast(await preview({ between: silence, knet: "not told" }));
     expect(words).toContain("The matrix has no measurement between pve1 and pve2");
   });
 });

@@ -1,22 +1,22 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { decide } from "../../../src/membership/up/decide.ts";
-import { here, own, peer, SILENT, standalone, unknown } from "./facts.ts";
+import { decide } from "../../../../src/membership/up/decide.ts";
+import { here, own, peer, SILENT, standalone, unknown } from "../../pve/facts.ts";
 
-describe("who founds the cluster", () => {
-  test("the lowest tailnet address, compared as a number and not as text", () => {
+describe("the founder of the cluster", () => {
+  test("has the lowest tailnet address, compared as a number", () => {
     const host = own("pve9", "100.64.0.9");
     expect(decide(host, [peer("pve10", "100.64.0.10", standalone())], {}).kind).toBe("create");
     const other = decide(own("pve10", "100.64.0.10"), [peer("pve9", "100.64.0.9", standalone())], {});
     expect(other).toMatchObject({ kind: "not founder", founder: { name: "pve9" } });
   });
 
-  test("the one host with guests, whatever its address", () => {
+  test("is the only host with guests, whatever its address", () => {
     const decision = decide(own("pve3", "100.64.0.3", 2), [peer("pve1", "100.64.0.1", standalone())], {});
     expect(decision.kind).toBe("create");
   });
 
-  test("of several hosts with guests the one with most that run, then with most", () => {
+  test("has the most running guests, or else the most guests", () => {
     const host = own("pve3", "100.64.0.3", 2);
     expect(decide(host, [peer("pve1", "100.64.0.1", standalone(1))], {}).kind).toBe("create");
     const busy = { kind: "standalone", guests: 1, running: 1 } as const;
@@ -27,19 +27,19 @@ describe("who founds the cluster", () => {
     });
   });
 
-  test("a host that insists, though another would be elected", () => {
+  test("is a host with --create, even if another would be elected", () => {
     const peers = [peer("pve1", "100.64.0.1", standalone())];
     expect(decide(here, peers, { create: true })).toMatchObject({ kind: "create", alone: false });
   });
 
-  test("nobody while one peer is unknown, and insisting does not help", () => {
+  test("is nobody while a peer is unknown, even with --create", () => {
     const peers = [peer("pve9", "100.64.0.9", standalone()), peer("pve8", "100.64.0.8", unknown)];
     for (const create of [true, false]) {
       expect(decide(here, peers, { create })).toMatchObject({ refusal: { why: "peers unknown" } });
     }
   });
 
-  test("passes over an unknown peer, or one that no way leads to, only when it is named", () => {
+  test("ignores an unknown or unreachable peer only if --without names it", () => {
     const peers = [
       peer("pve1", "100.64.0.1", unknown),
       peer("pve2", "100.64.0.2", standalone(), { obstacles: [SILENT] }),
@@ -52,13 +52,13 @@ describe("who founds the cluster", () => {
     expect(decision).toMatchObject({ kind: "create", alone: false, without: peers });
   });
 
-  test("does not pass over a peer that answers: it elects, too", () => {
+  test("does not ignore a peer that responds, because that peer elects too", () => {
     const peers = [peer("pve1", "100.64.0.1", standalone())];
     expect(decide(here, peers, { without: ["pve1"] }).kind).toBe("not founder");
     expect(decide(here, peers, { without: ["pve7"] })).toMatchObject({ refusal: { why: "peer not found" } });
   });
 
-  test("nobody while a peer that sees others would elect another one, unless this host insists", () => {
+  test("is nobody while a peer would elect another host, except with --create", () => {
     const peers = [peer("pve4", "100.64.0.4", standalone(), { elects: "100.64.0.2" })];
     const refused = { why: "other founder", founder: { name: "pve3" }, dissent: peers };
     expect(decide(here, peers, {})).toMatchObject({ refusal: refused });
@@ -67,11 +67,11 @@ describe("who founds the cluster", () => {
     expect(decide(here, agreeing, {}).kind).toBe("create");
   });
 
-  test("a host alone is told that it is", () => {
+  test("is told if it is alone", () => {
     expect(decide(here, [], {})).toMatchObject({ kind: "create", alone: true });
   });
 
-  test("all hosts that see the same elect the same", () => {
+  test("is the same for all hosts that see the same peers", () => {
     const hosts = fc.uniqueArray(fc.tuple(fc.integer({ min: 1, max: 250 }), fc.integer({ min: 0, max: 2 })), {
       selector: ([number]) => number,
       minLength: 1,

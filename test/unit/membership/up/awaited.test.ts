@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import type { Refusal } from "../../../src/membership/up/decide.ts";
-import { awaitedBy } from "../../../src/membership/up/wait-for.ts";
-import type { ClusterStatus, Peer, PeerMembership } from "../../../src/pve/types.ts";
+import { awaitedBy } from "../../../../src/membership/up/awaited.ts";
+import type { Refusal } from "../../../../src/membership/up/decide.ts";
+import type { ClusterStatus, Peer, PeerMembership } from "../../../../src/pve/types.ts";
 
 const peer = (verdict: PeerMembership): Peer => ({
   ...{ name: "pve1", address: "100.64.0.1", verdict, rttMs: 20, answered: true, named: false, shell: false },
@@ -19,7 +19,7 @@ const cluster: ClusterStatus = {
 };
 const refused = (refusal: Refusal) => awaitedBy({ kind: "refused", refusal });
 
-test("the founder is waited for, and a join that is under way", () => {
+test("up waits for the founder, and for a join in progress", () => {
   const founder = { name: "pve1", address: "100.64.0.1" };
   expect(awaitedBy({ kind: "not founder", founder, why: "", dissent: [] })).toMatchObject({
     kind: "founder",
@@ -30,7 +30,7 @@ test("the founder is waited for, and a join that is under way", () => {
   });
 });
 
-test("a cluster whose only member does not count itself is about to start", () => {
+test("a cluster whose only node does not count its own vote is about to start", () => {
   const starting = { ...cluster, expectedVotes: 1, presentVotes: 0 };
   expect(refused({ why: "cluster not whole", cluster: starting })).toEqual({
     kind: "unsettled",
@@ -39,7 +39,7 @@ test("a cluster whose only member does not count itself is about to start", () =
   });
 });
 
-test("somebody has to let this host in, where a password may not lead in a moment later", () => {
+test("up waits for authorization, after a retry if the password may still work", () => {
   const member = peer({ kind: "member", cluster });
   expect(refused({ why: "no shell", peer: member })).toEqual({
     kind: "admission",
@@ -60,7 +60,7 @@ test("a peer that may be in the middle of a change is asked again, but not after
   expect(refused({ why: "peers unreachable", peers: [busy] })).toMatchObject({ kind: "unsettled" });
 });
 
-test("a peer that is switched off is not waited for, and one that falls silent is tried once more", () => {
+test("up does not wait for a peer that is powered off, and asks a silent one once more", () => {
   const online = { check: "online", code: "E_PEER_UNREACHABLE", what: "", likely: "", fix: "" } as const;
   const off = { ...wrong, obstacles: [online] };
   const silent = { ...busy, obstacles: [online] };
@@ -68,7 +68,7 @@ test("a peer that is switched off is not waited for, and one that falls silent i
   expect(refused({ why: "peers unknown", peers: [silent] })).toMatchObject({ kind: "unsettled", once: true });
 });
 
-test("nothing else gets better by waiting", () => {
+test("up waits for nothing else", () => {
   expect(refused({ why: "qdevice", cluster })).toBeUndefined();
   expect(refused({ why: "several clusters", clusters: [] })).toBeUndefined();
   expect(awaitedBy({ kind: "already member", cluster })).toBeUndefined();

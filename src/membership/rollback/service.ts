@@ -29,7 +29,7 @@ export async function runGuard(host: Host): Promise<GuardReport | undefined> {
   if (!armed) return undefined;
   const change = { what: `run the automatic rollback of the join to "${armed.cluster}"`, undo: "tailmox up" };
   return host.change(change, async (writer) => {
-    const done = await keepOrRestore(writer, armed).catch(async (error: unknown) => {
+    const outcome = await keepOrRestore(writer, armed).catch(async (error: unknown) => {
       const trouble = reasonOf(error);
       await report(writer, armed, { outcome: "failed", files: 0, differing: [], trouble });
       throw error;
@@ -37,13 +37,13 @@ export async function runGuard(host: Host): Promise<GuardReport | undefined> {
     // Disarm before anything else can fail, so that a healthy host is not restored a second time.
     await disarmGuard(writer);
     await removeUnitFiles(writer, armed.unit);
-    return report(writer, armed, done);
+    return report(writer, armed, outcome);
   });
 }
 
-type Done = Pick<GuardReport, "outcome" | "files" | "differing" | "trouble">;
+type Outcome = Pick<GuardReport, "outcome" | "files" | "differing" | "trouble">;
 
-async function keepOrRestore(writer: Writer, armed: Armed): Promise<Done> {
+async function keepOrRestore(writer: Writer, armed: Armed): Promise<Outcome> {
   // Once the join has succeeded, a missing quorum is no reason to restore: the other node may just be rebooting.
   if (!(await isJoining(writer)) || (await isQuorateNode(writer))) {
     await finishJoin(writer, armed);
@@ -58,8 +58,12 @@ async function keepOrRestore(writer: Writer, armed: Armed): Promise<Done> {
 }
 
 /** Writes the report for the next run of tailmox, if it can. */
-async function report(writer: Writer, { node, cluster, copies }: Armed, done: Done): Promise<GuardReport> {
-  const text: GuardReport = { node, cluster, copies, at: new Date(clock.now()).toISOString(), ...done };
+async function report(
+  writer: Writer,
+  { node, cluster, copies }: Armed,
+  outcome: Outcome,
+): Promise<GuardReport> {
+  const text: GuardReport = { node, cluster, copies, at: new Date(clock.now()).toISOString(), ...outcome };
   try {
     // If the write fails, an older report must not be mistaken for this one.
     await writer.remove(REPORT_FILE);
@@ -82,14 +86,18 @@ export const AFTER_QUORUM_MS = 120_000;
  * These commands commit the join, after which the rollback restores nothing. They flush the join's changes first,
  * because a host whose corosync.conf is empty after a power failure still needs the rollback.
  */
-const KEEP: readonly Argv[] = [SYNC, ["rm", "-f", "--", JOINING_FILE], ["sync", "--file-system", GUARD_DIR]];
+const COMMIT_JOIN: readonly Argv[] = [
+  SYNC,
+  ["rm", "-f", "--", JOINING_FILE],
+  ["sync", "--file-system", GUARD_DIR],
+];
 
 /**
  * Returns the commands that systemd runs after pvecm, each only if the previous one succeeded. They commit a successful
  * join even if tailmox has been killed. Only pvecm's last line shows success (docs/facts/proxmox.md#join).
  */
-export function keepIfTakenIn(outputOfPvecm: string): readonly Argv[] {
-  return [["grep", "--quiet", "^successfully added node ", outputOfPvecm], ...KEEP];
+export function commitIfJoined(outputOfPvecm: string): readonly Argv[] {
+  return [["grep", "--quiet", "^successfully added node ", outputOfPvecm], ...COMMIT_JOIN];
 }
 
 /** Reports whether both corosync and pmxcfs see this host in a quorate cluster. */
@@ -107,18 +115,18 @@ export async function isQuorateNode(reader: Reader): Promise<boolean> {
  */
 export async function finishJoin(writer: Writer, armed: Armed): Promise<number> {
   await poll(AFTER_QUORUM_MS, 500, async () => (await isOff(writer, armed.unit)) || undefined);
-  const cutOff = await isJoining(writer);
-  if (cutOff) for (const argv of KEEP) await writer.run(argv, { timeoutMs: 60_000 });
+  const wasInterrupted = await isJoining(writer);
+  if (wasInterrupted) for (const argv of COMMIT_JOIN) await writer.run(argv, { timeoutMs: 60_000 });
   await endUnits(writer, [armed.unit]);
   const certificate = await writer.text(`/etc/pve/nodes/${armed.node}/pve-ssl.pem`);
-  if (cutOff || certificate === undefined) {
-    const made = await writer.run(["pvecm", "updatecerts", "--force"], { timeoutMs: PROXMOX_MS });
-    if (made.exitCode !== 0) throw unfinished(armed, "it has no certificate yet", made.stderr.trim());
+  if (wasInterrupted || certificate === undefined) {
+    const result = await writer.run(["pvecm", "updatecerts", "--force"], { timeoutMs: PROXMOX_MS });
+    if (result.exitCode !== 0) throw unfinished(armed, "it has no certificate yet", result.stderr.trim());
     await writer.run(["systemctl", "restart", "pvedaemon", "pveproxy"], { timeoutMs: 60_000 });
   }
   const before = (await writer.text(`${armed.copies}/authorized_keys`)) ?? "";
   let added = 0;
-  let trouble = "";
+  let lastError = "";
   // This is retried, because a file that another node has just replaced is stale for a second, and /etc/pve stays
   // read-only for about 5 s after quorum returns (docs/facts/proxmox.md#delays-and-stale-names).
   const areAdded = await poll(15_000, 1_000, async () => {
@@ -130,11 +138,11 @@ export async function finishJoin(writer: Writer, armed: Armed): Promise<number> 
       const text = now === "" || now.endsWith("\n") ? now : `${now}\n`;
       await writer.write(CLUSTER_KEYS, `${text}${missing.join("\n")}\n`, 0o600);
     } catch (error) {
-      trouble = messageOf(error);
+      lastError = messageOf(error);
     }
     return undefined;
   });
-  if (!areAdded) throw unfinished(armed, "root's previous SSH keys have not been imported yet", trouble);
+  if (!areAdded) throw unfinished(armed, "root's previous SSH keys have not been imported yet", lastError);
   return added;
 }
 

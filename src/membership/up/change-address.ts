@@ -14,13 +14,13 @@ import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.
 import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { Refusal } from "./decide.ts";
 
-interface Move {
+interface AddressChange {
   readonly step: Step;
   /** The cluster as it will be, with this node at its new address. */
   readonly cluster: ClusterStatus;
 }
 
-interface MoveSpec {
+interface AddressChangeSpec {
   readonly node: string;
   readonly refusal: Extract<Refusal, { why: "address changed" }>;
   readonly reach: ReachNode;
@@ -32,35 +32,35 @@ interface MoveSpec {
  * E_CLUSTER_NOT_WHOLE if a node would miss the change, or if the others lack quorum. Source:
  * docs/facts/proxmox.md#corosync-conf.
  */
-export async function planMove({ node, refusal, reach }: MoveSpec): Promise<Move> {
+export async function planAddressChange({ node, refusal, reach }: AddressChangeSpec): Promise<AddressChange> {
   const { cluster: own, listed, now } = refusal;
   const isOther = ({ name }: ClusterNode) => !sameName(name, node);
-  if ((own.links ?? 1) > 1) throw notNow(refusal, "the cluster has more than one corosync link");
+  if ((own.links ?? 1) > 1) throw refused(refusal, "the cluster has more than one corosync link");
   const first = (await Promise.all(own.members.filter(isOther).map(reach))).find(isHost);
-  const place = first && (await readMembership(first));
-  if (place?.kind !== "member") throw notNow(refusal, "no other node is reachable over SSH");
+  const membership = first && (await readMembership(first));
+  if (membership?.kind !== "member") throw refused(refusal, "no other node is reachable over SSH");
   // Nodes may have joined or left since this one was cut off.
-  const seen = place.cluster;
+  const seen = membership.cluster;
   const staying = seen.members.filter(isOther);
   const hosts = (await Promise.all(staying.map(reach))).filter(isHost);
-  const [keeper] = hosts;
-  const away = staying.filter(({ name, online }) => !online || !hosts.some((host) => host.name === name));
+  const [lockNode] = hosts;
+  const missing = staying.filter(({ name, online }) => !online || !hosts.some((host) => host.name === name));
   // In a two-node cluster, neither node can have quorum now, so the other one may proceed without it.
-  if (!keeper || away.length > 0 || (!seen.quorate && staying.length > 1)) {
-    throw notNow(
+  if (!lockNode || missing.length > 0 || (!seen.quorate && staying.length > 1)) {
+    throw refused(
       refusal,
-      away.length > 0
-        ? `offline or unreachable: ${away.map(({ name }) => name).join(", ")}`
+      missing.length > 0
+        ? `offline or unreachable: ${missing.map(({ name }) => name).join(", ")}`
         : "the other nodes have no quorum",
     );
   }
   const before = own.members.find(({ name }) => sameName(name, node));
-  if (!before) throw notNow(refusal, `${node} is missing from its own corosync.conf`);
+  if (!before) throw refused(refusal, `${node} is missing from its own corosync.conf`);
   const moved: ClusterNode = { ...before, link0: now, published: listed };
   const members = [...staying, moved];
   return {
     cluster: { ...seen, members },
-    step: moveStep({ node: before.name, old: listed, now, hosts, keeper }),
+    step: addressChangeStep({ node: before.name, old: listed, now, hosts, lockNode }),
   };
 }
 
@@ -68,35 +68,35 @@ function isHost(shell: Host | string): shell is Host {
   return typeof shell !== "string";
 }
 
-interface MoveParts {
+interface Participants {
   readonly node: string;
   readonly old: string;
   readonly now: string;
   /** The other nodes. The first holds the lock, and corosync.conf is edited there. */
   readonly hosts: readonly Host[];
-  readonly keeper: Host;
+  readonly lockNode: Host;
 }
 
-function moveStep(parts: MoveParts): Step {
-  const { node, old, now, hosts, keeper } = parts;
+function addressChangeStep(parts: Participants): Step {
+  const { node, old, now, hosts, lockNode } = parts;
   return {
     name: "new address",
     title: `change the cluster address of ${node} from ${old} to ${now}`,
     why: "the node is removed from corosync.conf and added again; the other nodes are not restarted",
     usually: "usually 15 s, with HA 45 s",
     check: async () => false,
-    do: async (here, doing) => {
+    do: async (here, onProgress) => {
       const holder = { name: node, address: now, work: "is changing its address" };
-      await withClusterLock(keeper, holder, { waitMs: 120_000, doing }, () =>
-        withHaDisarmed(keeper, doing, async () => {
+      await withClusterLock(lockNode, holder, { waitMs: 120_000, doing: onProgress }, () =>
+        withHaDisarmed(lockNode, onProgress, async () => {
           // The others cannot reach this node. Stopping corosync makes sure that its vote counts nowhere during the
           // change.
           await here.change({ what: "stop corosync", undo: "systemctl start corosync" }, (writer) =>
             must(writer, ["systemctl", "stop", "corosync"]),
           );
-          await relist(here, parts, doing);
-          doing("starting corosync with the new node list");
-          await takeList(here, keeper);
+          await replaceNodeEntry(here, parts, onProgress);
+          onProgress("starting corosync with the new node list");
+          await rejoin(here, lockNode);
         }),
       );
       return `active on ${hosts.length + 1} nodes`;
@@ -107,8 +107,12 @@ function moveStep(parts: MoveParts): Step {
 /**
  * Can resume an interrupted run, because this node's own file still has its section after the cluster's has lost it.
  */
-async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing: (words: string) => void) {
-  const read = async () => (await keeper.text(MASTER_CONF)) ?? "";
+async function replaceNodeEntry(
+  here: Host,
+  { node, now, hosts, lockNode }: Participants,
+  onProgress: (message: string) => void,
+) {
+  const read = async () => (await lockNode.text(MASTER_CONF)) ?? "";
   const addressIn = (text: string) =>
     parseCorosyncConf(text)
       ?.nodes.find(({ name }) => name === node)
@@ -119,28 +123,28 @@ async function relist(here: Host, { node, now, hosts, keeper }: MoveParts, doing
   if (section === undefined)
     throw failed(`${node} is missing from every node list`, "corosync.conf was edited in the meantime");
   const publish = async (from: string, to: string, what: string) => {
-    await expectOwnVote(keeper);
-    await untilConfUnlocked(keeper, doing);
-    await publishConf(keeper, from, to, { what, undo: `tailmox up on ${node}` });
+    await lowerExpectedVotes(lockNode);
+    await untilConfUnlocked(lockNode, onProgress);
+    await publishConf(lockNode, from, to, { what, undo: `tailmox up on ${node}` });
   };
   if (addressIn(text) !== undefined) {
-    doing("removing the old address from the node list");
+    onProgress("removing the old address from the node list");
     await publish(text, withoutNode(text, node), `without ${node}`);
     text = await read();
-    await untilInForce(hosts, text);
+    await untilLoaded(hosts, text);
   }
-  doing("adding the new address to the node list");
+  onProgress("adding the new address to the node list");
   const added = withNode(text, section, now);
   await publish(text, added, `${node} at ${now}`);
-  await untilInForce(hosts, added);
+  await untilLoaded(hosts, added);
 }
 
 /** In a two-node cluster, the other node needs `pvecm expected 1`. That is safe, because corosync is stopped here. */
-async function expectOwnVote(keeper: Host): Promise<void> {
-  const status = parsePvecmStatus((await ask(keeper, ["pvecm", "status"])).stdout);
+async function lowerExpectedVotes(lockNode: Host): Promise<void> {
+  const status = parsePvecmStatus((await ask(lockNode, ["pvecm", "status"])).stdout);
   if (!status || status.quorate || status.totalVotes !== 1 || status.expectedVotes !== 2) return;
   const change = { what: "pvecm expected 1", undo: "pvecm expected 2" };
-  await keeper.change(change, async (writer) => {
+  await lockNode.change(change, async (writer) => {
     await must(writer, ["pvecm", "expected", "1"]);
     // pmxcfs takes a few seconds to notice that there is quorum.
     const probe = "/etc/pve/tailmox-quorum";
@@ -152,7 +156,7 @@ async function expectOwnVote(keeper: Host): Promise<void> {
   });
 }
 
-async function untilInForce(hosts: readonly Host[], text: string): Promise<void> {
+async function untilLoaded(hosts: readonly Host[], text: string): Promise<void> {
   const version = String(parseCorosyncConf(text)?.configVersion);
   const late = await Promise.all(
     hosts.map(async (host) => {
@@ -174,10 +178,10 @@ async function untilInForce(hosts: readonly Host[], text: string): Promise<void>
 }
 
 /** Starts corosync with the cluster's node list. The local /etc/pve catches up once the node has rejoined. */
-async function takeList(here: Host, keeper: Host): Promise<void> {
-  const text = await keeper.text(LOCAL_CONF);
+async function rejoin(here: Host, lockNode: Host): Promise<void> {
+  const text = await lockNode.text(LOCAL_CONF);
   if (text === undefined)
-    throw failed(`${keeper.name} has no ${LOCAL_CONF}`, "it has left the cluster in the meantime");
+    throw failed(`${lockNode.name} has no ${LOCAL_CONF}`, "it has left the cluster in the meantime");
   await here.change(
     { what: `replace ${LOCAL_CONF} with the cluster's version`, undo: "tailmox up" },
     async (writer) => {
@@ -202,7 +206,7 @@ function failed(what: string, likely: string): UserError {
   });
 }
 
-function notNow({ cluster, listed, now }: MoveSpec["refusal"], likely: string): UserError {
+function refused({ cluster, listed, now }: AddressChangeSpec["refusal"], likely: string): UserError {
   return new UserError(
     "E_CLUSTER_NOT_WHOLE",
     `this node's tailnet address is now ${now}, but "${cluster.name}" expects ${listed}; the address can be changed only while all other nodes are online`,

@@ -1,8 +1,13 @@
 import { describe, expect, test } from "bun:test";
-import { run } from "../../../src/host/run.ts";
-import { fingerprint } from "../../../src/host/ssh.ts";
-import { expiredGrants, type Grant, grantLine, hasOwnLine } from "../../../src/membership/steps/authorize.ts";
-import { ROOT_KEY } from "../links/discovery/facts.ts";
+import { run } from "../../../../src/host/run.ts";
+import { fingerprint } from "../../../../src/host/ssh.ts";
+import {
+  expiredGrants,
+  type Grant,
+  grantLine,
+  hasOwnLine,
+} from "../../../../src/membership/steps/authorize.ts";
+import { ROOT_KEY } from "../../links/discovery/facts.ts";
 
 const GRANT: Grant = {
   id: "0a1b2c3d",

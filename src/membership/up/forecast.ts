@@ -18,7 +18,7 @@ import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } fro
 
 /** The position in the ring and the forecast for a planned join. */
 export interface JoinPreview {
-  readonly ringPlace: RingPosition;
+  readonly ringPosition: RingPosition;
   /** Which nodes may then fail while all others are online. */
   readonly spare: Spare;
   /** Undefined if a link could not be measured. */
@@ -52,11 +52,11 @@ export async function previewJoin(
     measureJoinLinks(withoutAway(cluster), self, known, ui),
     readTimers(memberShell(cluster, known)),
   ]);
-  const measured = meshOrWhy(matrix);
-  const place = ringPosition(cluster.members, self.name, rttIn(matrix));
+  const measured = meshOrReason(matrix);
+  const membership = ringPosition(cluster.members, self.name, rttIn(matrix));
   const spare = spareWith(cluster, self);
   if (typeof measured === "string") {
-    return { ringPlace: place, spare, mesh: undefined, forecast: measured };
+    return { ringPosition: membership, spare, mesh: undefined, forecast: measured };
   }
   const [away] = awayIn(cluster);
   // With a node offline, the measured links can prove that the result is bad, but not that it is good.
@@ -64,15 +64,15 @@ export async function previewJoin(
     const forecast = forecastOf(measured, timers);
     const isRed = typeof forecast !== "string" && forecast.verdict.colour === "red";
     const unknown = `The links to ${away.name} cannot be measured while it is offline.`;
-    return { ringPlace: place, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
+    return { ringPosition: membership, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
   }
   const hosts = measured.hosts.map((host) =>
-    host.name === self.name ? { ...host, nodeid: place.nodeid } : host,
+    host.name === self.name ? { ...host, nodeid: membership.nodeid } : host,
   );
   const mesh = { ...measured, hosts };
   const forecast = forecastOf(mesh, timers);
   ui.journal.write({ event: "forecast", ...(typeof forecast === "string" ? { forecast } : forecast) });
-  return { ringPlace: place, spare, mesh, forecast };
+  return { ringPosition: membership, spare, mesh, forecast };
 }
 
 /** Proxmox gives a new node one vote. Existing nodes may have been given more. */
@@ -81,7 +81,7 @@ function spareWith({ members }: ClusterStatus, { name }: Joiner): Spare {
   return spareOf(voters, majorityOf(voters.reduce((sum, { votes }) => sum + votes, 0)));
 }
 
-function meshOrWhy(matrix: LatencyMatrix): Mesh | string {
+function meshOrReason(matrix: LatencyMatrix): Mesh | string {
   try {
     return fullMesh(matrix);
   } catch (error) {
@@ -95,8 +95,8 @@ function meshOrWhy(matrix: LatencyMatrix): Mesh | string {
 }
 
 function rttIn({ hosts, links }: LatencyMatrix) {
-  const place = (name: string) => hosts.findIndex((host) => host.name === name);
-  return (a: string, b: string) => links[place(a)]?.[place(b)]?.rttMs;
+  const membership = (name: string) => hosts.findIndex((host) => host.name === name);
+  return (a: string, b: string) => links[membership(a)]?.[membership(b)]?.rttMs;
 }
 
 function memberShell({ members }: ClusterStatus, known: readonly KnownPeer[]): Reader | undefined {
@@ -193,9 +193,9 @@ async function membersLinks(
     members.map(async (from): Promise<MeasuredLink[]> => {
       const one = known.find(({ peer }) => peer.address === from.link0);
       const others = members.filter((other) => other !== from);
-      const begun = await one?.around;
-      const isComplete = others.every(({ link0 }) => begun?.byAddress.has(link0));
-      const probe = isComplete ? begun : await (one && probeMembers(one, others));
+      const earlierProbe = await one?.peerLinks;
+      const isComplete = others.every(({ link0 }) => earlierProbe?.byAddress.has(link0));
+      const probe = isComplete ? earlierProbe : await (one && probeMembers(one, others));
       return probe ? others.flatMap((to) => linkIn(probe, from.name, to)) : [];
     }),
   );
@@ -207,7 +207,7 @@ export function startMemberProbe(one: KnownPeer): KnownPeer {
   const { address, verdict } = one.peer;
   if (verdict.kind !== "member") return one;
   const others = withoutAway(verdict.cluster).members.filter(({ link0 }) => link0 !== address);
-  return others.length === 0 ? one : { ...one, around: probeMembers(one, others) };
+  return others.length === 0 ? one : { ...one, peerLinks: probeMembers(one, others) };
 }
 
 /**
@@ -249,7 +249,7 @@ function linkFrom(
 }
 
 /** Formats the forecast that is shown below the plan. It gives detailed figures only if there is a problem. */
-export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" | "spare">): string {
+export function formatForecast({ forecast, spare }: Pick<JoinPreview, "forecast" | "spare">): string {
   if (typeof forecast === "string") return `Forecast: unknown. ${forecast}`;
   const { hosts, verdict, figures, changes, wanted } = forecast;
   const reasons = verdict.reasons.map(({ text }) => text).join("; ");
@@ -257,7 +257,7 @@ export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" 
   return [
     ...(reasons === "" ? [] : [`Forecast: ${verdict.colour}: ${reasons}.`]),
     // `changes` is missing if no ring can form at all.
-    ...(changes ? [lossWords(hosts, spare)] : []),
+    ...(changes ? [formatFaultTolerance(hosts, spare)] : []),
     ...(changes && changeS !== "0.0" ? [`A configuration change takes about ${changeS} s.`] : []),
     ...(reasons !== "" && wanted
       ? [`For a more precise measurement: tailmox latency --duration ${wanted.minutes}m`]
@@ -265,7 +265,7 @@ export function forecastWords({ forecast, spare }: Pick<JoinPreview, "forecast" 
   ].join(" ");
 }
 
-function lossWords(hosts: number, spare: Spare): string {
+function formatFaultTolerance(hosts: number, spare: Spare): string {
   if (hosts === 2 && spare.needed.length === 0) {
     return "With 2 nodes, the cluster loses quorum while either is offline (see tailmox help qdevice).";
   }

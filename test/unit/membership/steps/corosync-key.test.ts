@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { foundersKey } from "../../../../src/membership/steps/create-cluster.ts";
+import { repairCorosyncKey } from "../../../../src/membership/steps/create-cluster.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 
@@ -21,9 +21,9 @@ function host(size: string, files: Record<string, string> = { "/var/lib/tailmox/
 }
 
 const holds = (size: string, files?: Record<string, string>, among = cluster) =>
-  foundersKey(among).check(host(size, files).host);
+  repairCorosyncKey(among).check(host(size, files).host);
 
-test("an empty key is replaced only where up made this cluster of one", async () => {
+test("an empty corosync key is replaced only in a single-node cluster that up created", async () => {
   expect(await holds("0\n")).toBe(false);
   expect(await holds("256\n")).toBe(true);
   expect(await holds("")).toBe(true);

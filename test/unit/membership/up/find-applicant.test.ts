@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
-import { noJournal } from "../../../src/host/log.ts";
-import { type AdmitOptions, type Applicant, findApplicant } from "../../../src/membership/up/admit.ts";
-import { clusterOf, ROOT_KEY } from "../links/discovery/facts.ts";
-import { silentProgress } from "./up/options.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { type AdmitOptions, type Applicant, findApplicant } from "../../../../src/membership/up/admit.ts";
+import { clusterOf, ROOT_KEY } from "../../links/discovery/facts.ts";
+import { silentProgress } from "./options.ts";
 
 const OPTIONS: AdmitOptions = {
   tag: "tag:tailmox",
@@ -44,8 +44,8 @@ async function found(options: Partial<AdmitOptions>, yesTo: string | undefined) 
   return { result, asked };
 }
 
-describe("who is let in", () => {
-  test("is the next one after a no, and the refused address is not shown again, whatever its key", async () => {
+describe("the host that admit authorizes", () => {
+  test("is the next one after a refusal, and the refused address is not shown again with any key", async () => {
     const questions = ["Authorize pushy to join?", "Authorize pve3 to join?"];
     expect(await found({}, "pve3")).toEqual({ result: "pve3", asked: questions });
     const nobody = await found({}, "nobody");
@@ -53,7 +53,7 @@ describe("who is let in", () => {
     expect(nobody.result).toMatchObject({ code: "E_ADMIT_NOBODY" });
   });
 
-  test("is the one that was named, by address or by key, without a question where --yes is given", async () => {
+  test("is the one named by address or key, without a question if --yes is given", async () => {
     expect(await found({ yes: true, peer: "100.64.0.3" }, undefined)).toEqual({ result: "pve3", asked: [] });
     const byKey = { yes: true, fingerprint: meant.fingerprint };
     expect(await found(byKey, undefined)).toEqual({ result: "pve3", asked: [] });
@@ -69,7 +69,7 @@ describe("who is let in", () => {
     });
   });
 
-  test("is no host without a terminal and without --yes", async () => {
+  test("is none without a terminal and without --yes", async () => {
     const { result } = await found({ peer: "pve3" }, undefined);
     expect(result).toMatchObject({
       code: "E_NOT_AGREED",

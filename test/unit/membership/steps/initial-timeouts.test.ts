@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { foundersTimers } from "../../../../src/membership/steps/create-cluster.ts";
+import { setInitialTimeouts } from "../../../../src/membership/steps/create-cluster.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 
@@ -20,17 +20,17 @@ const SELF = { name: "pve1", address: "100.64.0.1", waitMs: 0 };
 
 async function lacks(files: Record<string, string>, among = cluster): Promise<boolean> {
   const host = openHost(fakeHost(files, {}).transport, openGate(noJournal), noJournal);
-  return !(await foundersTimers({ ...SELF, cluster: among }).check(host));
+  return !(await setInitialTimeouts({ ...SELF, cluster: among }).check(host));
 }
 
-test("a cluster of one that up made, with Proxmox's timers, lacks its own: that run was cut off", async () => {
+test("a single-node cluster that up created gets WAN timeouts if it still has the defaults", async () => {
   const files = { "/etc/pve/corosync.conf": CONF, "/var/lib/tailmox/created.json": made };
   expect(await lacks(files)).toBe(true);
   const tuned = { ...files, "/etc/pve/corosync.conf": CONF.replace("token_", "token: 10000\n  token_") };
   expect(await lacks(tuned)).toBe(false);
 });
 
-test("the timers of a cluster that somebody else made, or that has others in it, are left alone", async () => {
+test("the timeouts of a cluster that was created manually, or that has other nodes, are left alone", async () => {
   expect(await lacks({ "/etc/pve/corosync.conf": CONF })).toBe(false);
   const other = made.replace('"tailmox"', '"other"');
   expect(await lacks({ "/etc/pve/corosync.conf": CONF, "/var/lib/tailmox/created.json": other })).toBe(false);
@@ -38,12 +38,12 @@ test("the timers of a cluster that somebody else made, or that has others in it,
   expect(await lacks(files, { ...cluster, members: [...cluster.members, ...cluster.members] })).toBe(false);
 });
 
-test("what is no lock is not waited for as long as a lock is, and fails with its own reason", async () => {
+test("an error other than a held lock is retried only briefly, and is then reported", async () => {
   const { transport } = fakeHost(
     { "/etc/pve/corosync.conf": CONF },
     { "mkdir -p": "", "mkdir /etc": "", rmdir: "", dd: { exitCode: 1, stderr: "Permission denied" } },
   );
-  const { do: setTimers } = foundersTimers({ ...SELF, cluster }, { lockMs: 150_000, restMs: 0 });
+  const { do: setTimers } = setInitialTimeouts({ ...SELF, cluster }, { lockMs: 150_000, otherMs: 0 });
   const host = openHost(transport, openGate(noJournal), noJournal);
   expect(await setTimers(host, () => undefined).catch((error: unknown) => error)).toMatchObject({
     code: "E_TUNE_WRITE",

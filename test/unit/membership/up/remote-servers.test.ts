@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { inFstab, inStorages, readRemoteServers } from "../../../src/membership/up/remote-servers.ts";
+import { inFstab, inStorages, readRemoteServers } from "../../../../src/membership/up/remote-servers.ts";
 
-test("the servers of storages, mounts and the resolver are found by what needs them", async () => {
+test("the servers of storages, mounts and the resolver are listed with what uses them", async () => {
   const files: Record<string, string> = {
     "/etc/pve/storage.cfg": `dir: local
 \tpath /var/lib/vz
@@ -48,7 +48,7 @@ files.example:/export /mnt/files nfs defaults 0 0
   ]);
 });
 
-test("any other text names no server that is empty, and nothing throws", () => {
+test("arbitrary text yields no empty server, and never throws", () => {
   fc.assert(
     fc.property(fc.string(), (text) => {
       for (const { server } of [...inStorages(text), ...inFstab(text)]) expect(server).not.toBe("");

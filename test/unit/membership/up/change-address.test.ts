@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { planMove } from "../../../../src/membership/up/move.ts";
+import { planAddressChange } from "../../../../src/membership/up/change-address.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { readMembership } from "../../../../src/pve/membership.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
@@ -11,13 +11,13 @@ const [OLD, NEW] = ["100.64.0.3", "100.64.0.9"];
 const CONF = "/etc/corosync/corosync.conf";
 const MASTER = "/etc/pve/corosync.conf";
 
-test("a new address is told to the others, and this host starts with their list", async () => {
+test("the other nodes get the new address, and this node starts with their list", async () => {
   const world = cluster();
   await move(world);
   expectMoved(world, await listOf(world.here));
 });
 
-test("a run that is ended after any of its changes comes to the same end in a second one", async () => {
+test("a run that is killed after any change reaches the same result when it is repeated", async () => {
   const whole = cluster();
   await move(whole);
   const count = whole.changed.length;
@@ -39,7 +39,7 @@ test("a run that is ended after any of its changes comes to the same end in a se
   }
 }, 120_000);
 
-test("nothing is changed while another member is away, or cannot be reached", async () => {
+test("nothing is changed while another node is offline or unreachable", async () => {
   const away = cluster({ present: [1] });
   await expect(move(away)).rejects.toMatchObject({ code: "E_CLUSTER_NOT_WHOLE" });
   const silent = cluster();
@@ -104,7 +104,7 @@ async function move(
     const found = others[name];
     return found && !unreached.includes(name) ? open(found) : "does not answer";
   };
-  const { step, cluster } = await planMove({ node: "pve3", refusal, reach });
+  const { step, cluster } = await planAddressChange({ node: "pve3", refusal, reach });
   expect(cluster.members.find(({ name }) => name === "pve3")?.link0).toBe(NEW);
   await step.do(host, () => undefined);
 }

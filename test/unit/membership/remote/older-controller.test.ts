@@ -5,7 +5,7 @@ import { ensureExecutable } from "../../../../scripts/build.ts";
 import { run } from "../../../../src/host/run.ts";
 import { fakeSsh } from "../../../install/fake-ssh.ts";
 
-test("the plan says where a newer tailmox would be replaced by this one, and not where an older one is", async () => {
+test("the plan warns if a newer tailmox would be replaced, but not for an older one", async () => {
   const folder = await mkdtemp("/tmp/tailmox-older-");
   try {
     await fakeSsh(folder);

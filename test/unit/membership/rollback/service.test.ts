@@ -5,8 +5,8 @@ import { noJournal } from "../../../../src/host/log.ts";
 import { COPY_DATABASE, LOST_LOG } from "../../../../src/host/pve-database.ts";
 import { APPLY_UNIT } from "../../../../src/host/unit.ts";
 import { armGuard, type GuardSpec, guardUnits } from "../../../../src/membership/rollback/arm.ts";
-import { missingKeys, runGuard } from "../../../../src/membership/rollback/join-guard.ts";
-import { compare } from "../../../../src/membership/rollback/restore.ts";
+import { compareDigests } from "../../../../src/membership/rollback/restore.ts";
+import { missingKeys, runGuard } from "../../../../src/membership/rollback/service.ts";
 import {
   ARMED_FILE,
   BOOT_ID,
@@ -59,15 +59,15 @@ async function armed(answers: Answers = {}, begun = true) {
   return { fake, host, copies, since: () => fake.changes.slice(earlier) };
 }
 
-describe("the guard's units", () => {
+describe("the rollback's units", () => {
   const units = guardUnits(["/var/lib/tailmox/guard/tailmox"], 120);
 
-  test("fire 60 s after the join's own time, and 120 s after a boot", () => {
+  test("fire 60 s after the join's timeout, and 120 s after a boot", () => {
     expect(units.get("tailmox-guard.timer")).toContain("\nOnActiveSec=180\n");
     expect(units.get("tailmox-guard-boot.timer")).toContain("\nOnBootSec=120\n");
   });
 
-  test("need no network, and only the boot's timer is enabled", () => {
+  test("need no network, and only the boot timer is enabled", () => {
     for (const text of units.values()) expect(text).not.toMatch(/network|tailscale/);
     expect([...units].filter(([, text]) => text.includes("[Install]")).map(([name]) => name)).toEqual([
       "tailmox-guard-boot.timer",
@@ -76,7 +76,7 @@ describe("the guard's units", () => {
 });
 
 describe("arming", () => {
-  test("copies first, then writes its orders, then starts the timer", async () => {
+  test("makes the backup, then writes the state file, then starts the timer", async () => {
     const { fake, copies } = await armed();
     const at = (words: string) => fake.changes.findIndex((change) => change.includes(words));
     const places = [
@@ -91,7 +91,7 @@ describe("arming", () => {
     expect(await readArmed(fake.transport)).toMatchObject({ firesAt: "2026-11-23T07:03:00.000Z" });
   });
 
-  test("with a damaged copy of the database arms nothing", async () => {
+  test("arms nothing if the database's backup is damaged", async () => {
     const damaged = { exitCode: 1, stderr: "the copy of the database is no good: *** in database main ***" };
     const fake = fakeHost(ALONE, { ...TOOLS, [COPY_DATABASE.join(" ")]: damaged });
     expect(armGuard(fake.transport, SPEC, NOW)).rejects.toMatchObject({ code: "E_GUARD" });
@@ -101,21 +101,21 @@ describe("arming", () => {
   });
 });
 
-test("where a copy would be old, nothing is armed until pve-cluster was restarted", async () => {
+test("arms nothing if the backup would be outdated, until pve-cluster is restarted", async () => {
   const lost = { exitCode: LOST_LOG, stderr: "pmxcfs writes into a log that was deleted" };
   const fake = fakeHost(ALONE, { ...TOOLS, [COPY_DATABASE.join(" ")]: lost });
   const refused = await armGuard(fake.transport, SPEC, NOW).catch((error: unknown) => error);
   expect(refused).toMatchObject({ code: "E_GUARD", fix: expect.stringContaining("tailmox doctor --fix") });
 });
 
-describe("the guard", () => {
-  test("without anything to guard does nothing", async () => {
+describe("the automatic rollback", () => {
+  test("does nothing if it is not armed", async () => {
     const fake = fakeHost(ALONE, {});
     expect(await runGuard(openHost(fake.transport, openGate(noJournal), noJournal))).toBeUndefined();
     expect(fake.changes).toEqual([]);
   });
 
-  test("restores a host that is not a quorate member: stops the run and pvecm, then corosync, then changes files", async () => {
+  test("restores a host that is not a quorate node: it stops the run and pvecm, then corosync, then changes files", async () => {
     const { fake, host, since } = await armed();
     expect(await runGuard(host)).toMatchObject({ outcome: "restored", files: 1, differing: [] });
     const at = (words: string) => since().findIndex((change) => change.includes(words));
@@ -140,7 +140,7 @@ describe("the guard", () => {
     expect(since().join("\n")).not.toContain(APPLY_UNIT);
   });
 
-  test("changes nothing on a host that pvecm had not changed: later edits must stay", async () => {
+  test("does not restore a host that pvecm has not changed, so later edits are kept", async () => {
     const { fake, host, since } = await armed({ find: `${SUM}  /etc/pve/storage.cfg\n` }, false);
     expect(await runGuard(host)).toMatchObject({ outcome: "untouched" });
     expect(since().join("\n")).not.toMatch(/stop pve-cluster|mv -f/);
@@ -153,7 +153,7 @@ describe("the guard", () => {
     expect(await runGuard(host)).toMatchObject({ outcome: "restored" });
   });
 
-  test("of release 0.1 guards an open join, and deletes nothing that it has a copy of", async () => {
+  test("of release 0.1 covers an unfinished join, and deletes no file that it has backed up", async () => {
     const { fake, host, copies, since } = await armed();
     await fake.transport.remove(JOINING_FILE);
     await fake.transport.write(`${copies}/files/etc/ssh/sshd_config`, "Port 22\n", 0o644);
@@ -173,7 +173,7 @@ describe("the guard", () => {
     expect(deleted.join("\n")).not.toMatch(/sshd_config(?!\.tailmox)/);
   });
 
-  test("reports files that are not as they were", async () => {
+  test("reports files that differ from the backup", async () => {
     const { host, fake } = await armed();
     await fake.transport.write(
       "/var/lib/tailmox/backups/join-2026-11-23T07-00-00-000Z/digests",
@@ -183,7 +183,7 @@ describe("the guard", () => {
     expect(await runGuard(host)).toMatchObject({ files: 1, differing: ["/etc/pve/user.cfg"] });
   });
 
-  test("leaves a quorate member as it is, adds root's keys to the cluster, and removes itself", async () => {
+  test("leaves a quorate node as it is, adds root's keys to the cluster, and removes itself", async () => {
     const { fake, host, since } = await armed({ "corosync-quorumtool": QUORATE });
     await fake.transport.write("/etc/pve/.members", MEMBER, 0o400);
     await fake.transport.write("/etc/pve/nodes/pve3/pve-ssl.pem", "PEM", 0o640);
@@ -229,7 +229,7 @@ describe("the guard", () => {
     expect(since().join("\n")).not.toContain("updatecerts");
   });
 
-  test("makes the missing certificate of a member whose join was interrupted after the quorum", async () => {
+  test("creates the missing certificate of a node whose join was interrupted after quorum", async () => {
     const { fake, host, since } = await armed({ "corosync-quorumtool": QUORATE });
     await fake.transport.write("/etc/pve/.members", MEMBER, 0o400);
     expect(await runGuard(host)).toMatchObject({ outcome: "kept" });
@@ -264,15 +264,17 @@ describe("comparing digests", () => {
   const list = (files: readonly string[], sum: string) =>
     files.map((name) => `${sum}  /etc/pve/${name}\n`).join("");
 
-  test("finds nothing between equal lists, and everything between lists of other sums", () => {
+  test("finds no difference between equal lists, and reports every file whose sum differs", () => {
     fc.assert(
       fc.property(names, (files) => {
-        expect(compare(list(files, SUM), list([...files].reverse(), SUM))).toEqual({
+        expect(compareDigests(list(files, SUM), list([...files].reverse(), SUM))).toEqual({
           files: files.length,
           differing: [],
         });
-        expect(compare(list(files, SUM), list(files, "b".repeat(64))).differing).toHaveLength(files.length);
-        expect(compare(list(files, SUM), "").differing).toHaveLength(files.length);
+        expect(compareDigests(list(files, SUM), list(files, "b".repeat(64))).differing).toHaveLength(
+          files.length,
+        );
+        expect(compareDigests(list(files, SUM), "").differing).toHaveLength(files.length);
       }),
     );
   });

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
-import { completeMemberships } from "../../../src/links/discovery/claims.ts";
-import { decide } from "../../../src/membership/up/decide.ts";
-import { refusalError } from "../../../src/membership/up/refusal-messages.ts";
-import { cluster, here, member, own, pair, peer, SILENT, unknown } from "./facts.ts";
+import { completeMemberships } from "../../../../src/links/discovery/claims.ts";
+import { decide } from "../../../../src/membership/up/decide.ts";
+import { refusalError } from "../../../../src/membership/up/refusal-messages.ts";
+import { cluster, here, member, own, pair, peer, SILENT, unknown } from "../../pve/facts.ts";
 
 describe("joining", () => {
-  test("goes through the nearest member that lets this host in", () => {
+  test("goes through the nearest node that this host can log in to", () => {
     const peers = [
       peer("pve1", "100.64.0.1", member(pair), { rttMs: 90 }),
       peer("pve2", "100.64.0.2", member(pair), { rttMs: 20 }),
@@ -13,7 +13,7 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ kind: "join", through: { name: "pve2" } });
   });
 
-  test("a member that did not answer itself, but stands in the other's node list, counts as answered", () => {
+  test("accepts a silent node that another node lists", () => {
     const peers = completeMemberships([
       peer("pve1", "100.64.0.1", member(pair)),
       peer("pve2", "100.64.0.2", unknown, { answered: false, shell: false }),
@@ -21,7 +21,7 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ kind: "join", through: { name: "pve1" } });
   });
 
-  test("an unknown host that is no member does not stop it", () => {
+  test("is not prevented by an unknown host outside the cluster", () => {
     const one = cluster("tailmox", [["pve1", "100.64.0.1"]]);
     const peers = [peer("pve1", "100.64.0.1", member(one)), peer("pve7", "100.64.0.7", unknown)];
     expect(decide(here, peers, {}).kind).toBe("join");
@@ -39,7 +39,7 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ kind: "refused", refusal: { why } });
   });
 
-  test("is refused to a taken name, and past an unreachable member", () => {
+  test("is refused if the name is taken or a node is unreachable", () => {
     const peers = [peer("pve1", "100.64.0.1", member(pair)), peer("pve2", "100.64.0.2", member(pair))];
     expect(decide(own("pve3", "100.64.0.3", 1), peers, {}).kind).toBe("join");
     expect(decide(own("PVE1", "100.64.0.3"), peers, {})).toMatchObject({ refusal: { why: "name taken" } });
@@ -50,7 +50,7 @@ describe("joining", () => {
     expect(decide(here, cut, {})).toMatchObject({ refusal: { why: "peers unreachable" } });
   });
 
-  test("begins with the own entry that an undone join left, whatever the votes are", () => {
+  test("first removes the entry that a rolled-back join left, whatever the votes are", () => {
     const left = cluster(
       "tailmox",
       [
@@ -67,7 +67,7 @@ describe("joining", () => {
     expect(decide(here, nobody, {})).toMatchObject({ refusal: { why: "peers unknown" } });
   });
 
-  test("of a host that was installed anew names the two steps, and no removal while the other one runs", () => {
+  test("of a reinstalled host names both steps, and advises no removal while the other host is online", () => {
     const yard = cluster("yard", [
       ["attic", "100.64.0.11"],
       ["barn", "100.64.0.12"],
@@ -87,7 +87,7 @@ describe("joining", () => {
     expect(refusal(true)?.fix).toStartWith("rename this host");
   });
 
-  test("is refused to a host with Ceph, which may found a cluster all the same", () => {
+  test("is refused for a host with Ceph, which may still create a cluster", () => {
     const ceph = { ...here, ceph: true };
     expect(
       decide(ceph, [peer("pve1", "100.64.0.1", member(pair)), peer("pve2", "100.64.0.2", member(pair))], {}),
@@ -106,7 +106,7 @@ describe("joining", () => {
     });
   });
 
-  test("is refused past a member that is hidden, and to a cluster with a second link", () => {
+  test("is refused if a node is hidden, or if the cluster has a second link", () => {
     const seen = [peer("pve1", "100.64.0.1", member(pair))];
     expect(decide(here, seen, {})).toMatchObject({
       refusal: { why: "link0 elsewhere", links: ["100.64.0.2"] },
@@ -122,7 +122,7 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ refusal: { why: "half moved" } });
   });
 
-  test("is refused without a shell on the member with the lowest node id, whatever lets this host in", () => {
+  test("is refused without SSH access to the node with the lowest ID", () => {
     const [lowest, other] = [
       peer("pve1", "100.64.0.1", member(pair), { shell: false, noShell: "ssh as root: Permission denied" }),
       peer("pve2", "100.64.0.2", member(pair)),
@@ -130,7 +130,7 @@ describe("joining", () => {
     expect(decide(here, [lowest, other], {})).toMatchObject({ refusal: { why: "no shell", peer: lowest } });
   });
 
-  test("goes through a member with a shell rather than a nearer one without", () => {
+  test("prefers a node with SSH access to a nearer one without", () => {
     const peers = [
       peer("pve1", "100.64.0.1", member(pair), { rttMs: 90 }),
       peer("pve2", "100.64.0.2", member(pair), { rttMs: 20, shell: false }),
@@ -138,7 +138,7 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ kind: "join", through: { name: "pve1" } });
   });
 
-  test("is not confirmed while only that host itself says that it is a member", () => {
+  test("is unconfirmed while only the node itself reports its cluster", () => {
     const one = cluster("tailmox", [["pve1", "100.64.0.1"]]);
     const alone = peer("pve1", "100.64.0.1", member(one));
     expect(decide(here, [alone], {})).toMatchObject({ kind: "join", confirmed: false });
@@ -153,7 +153,7 @@ describe("joining", () => {
     expect(decide(here, told, {})).toMatchObject({ kind: "join", confirmed: false });
   });
 
-  test("is not kept from a cluster whose members confirm each other by a host that claims another one", () => {
+  test("a confirmed cluster is not prevented by a host that claims another one", () => {
     const claim = cluster("tailmox", [["evil", "100.64.0.66"]]);
     const peers = [
       peer("evil", "100.64.0.66", member(claim), { rttMs: 1 }),
@@ -163,7 +163,7 @@ describe("joining", () => {
     expect(decide(here, peers, {})).toMatchObject({ kind: "join", cluster: pair, confirmed: true });
   });
 
-  test("does not make a fresh founder give up its cluster for one that a single host claims", () => {
+  test("does not make a new founder give up its cluster for one that a single host claims", () => {
     const own = cluster("tailmox", [["pve3", "100.64.0.3"]], { provisional: true });
     const claim = cluster("tailmox", [["evil", "100.64.0.1"]]);
     const evil = peer("evil", "100.64.0.1", member(claim));

@@ -9,12 +9,12 @@ import type { ClusterStatus, Peer } from "../../pve/types.ts";
 import { revertImport } from "../import/import.ts";
 import { limitRootKey } from "../steps/authorize.ts";
 import { removeOwnEntry } from "../steps/join-cluster.ts";
-import { assertWayIn } from "./access.ts";
+import { assertNoLockout } from "./access.ts";
+import { planAddressChange } from "./change-address.ts";
 import type { KnownPeer, UpContext } from "./context.ts";
 import { clustersOf, type Decision, decide, electedBy, isSameCluster } from "./decide.ts";
-import { planMove } from "./move.ts";
-import { contactOf, lookAgain, shellOn } from "./peers.ts";
-import { describe, noShell, refusalError } from "./refusal-messages.ts";
+import { contactOf, refreshPeers, shellOn } from "./peers.ts";
+import { formatCluster, noShell, refusalError } from "./refusal-messages.ts";
 import { decideWithOthers } from "./wait.ts";
 
 interface Chosen {
@@ -22,32 +22,32 @@ interface Chosen {
   /** The state of the peers after any waiting. */
   readonly known: readonly KnownPeer[];
   /** If this node's tailnet address has changed, the step that updates it in the cluster. */
-  readonly move?: Step;
+  readonly addressChange?: Step;
 }
 
 /**
  * Phase 5: waits for the hosts that go first, and decides whether to create, join or stay. Throws if none of these is
  * possible. It changes nothing.
  */
-export async function decideWhatToDo(context: UpContext, met: readonly KnownPeer[]): Promise<Chosen> {
+export async function decideWhatToDo(context: UpContext, peersBefore: readonly KnownPeer[]): Promise<Chosen> {
   const { host, own, options } = context;
   const node = own.node.name;
-  const { decision, known } = await decideWithOthers(context, met, await decider(context));
+  const { decision, known } = await decideWithOthers(context, peersBefore, await bindDecision(context));
   if (decision.kind === "refused" && decision.refusal.why === "address changed") {
-    const { step, cluster } = await planMove({
+    const { step, cluster } = await planAddressChange({
       node,
       refusal: decision.refusal,
       reach: shellOn(host, known),
     });
-    return { decision: { kind: "already member", cluster }, known, move: step };
+    return { decision: { kind: "already member", cluster }, known, addressChange: step };
   }
   if (decision.kind === "refused" || decision.kind === "not founder") throw refusalError(decision, options);
-  await assertWayIn(host, { node, resolvesTo: own.facts.resolvesTo }, decision, known);
+  await assertNoLockout(host, { node, resolvesTo: own.facts.resolvesTo }, decision, known);
   return { decision, known };
 }
 
 /** Binds `decide` to this host's facts. Each decision also announces the elected founder to the peers. */
-async function decider({
+async function bindDecision({
   host,
   own,
   tailnet,
@@ -55,7 +55,7 @@ async function decider({
   ui,
 }: UpContext): Promise<(known: readonly KnownPeer[]) => Decision> {
   const ceph = (await host.text("/etc/pve/ceph.conf")) !== undefined;
-  const self = { node: own.node.name, address: tailnet.address, place: own.place, ceph };
+  const self = { node: own.node.name, address: tailnet.address, place: own.membership, ceph };
   const { create, without, join } = options;
   const unattended = options.yes && !options.dryRun;
   return (known: readonly KnownPeer[]) => {
@@ -81,16 +81,16 @@ export async function clearOwnEntry(
   known: readonly KnownPeer[],
 ): Promise<boolean> {
   const node = own.node.name;
-  const { ask: askMember, shell } = contactOf(through, known).contact;
+  const { ask: readCluster, shell } = contactOf(through, known).contact;
   if (!shell) throw noShell(through);
   const { address } = tailnet;
   const step = removeOwnEntry({
-    ...{ node, address, cluster, through, askMember },
-    takeOut: async () => {
+    ...{ node, address, cluster, through, readCluster },
+    removeFromCluster: async () => {
       await removeNode(shell, { name: node, address });
       await revertImport(host, [shell]);
     },
-    forgetKey: () => limitRootKey(host, shell, { node, address }),
+    revokeKey: () => limitRootKey(host, shell, { node, address }),
   });
   const plan = { title: `Plan for ${node}: clean up after an earlier join`, steps: [step], losses: [] };
   if (!(await agreed(plan, options, ui))) return false;
@@ -99,11 +99,11 @@ export async function clearOwnEntry(
 }
 
 /** Throws E_CLUSTER_CHANGED if another host has created a cluster since the plan was made. */
-export async function assertNobodyElse(context: UpContext, known: readonly KnownPeer[]): Promise<void> {
-  const now = await lookAgain(context, known);
+export async function assertNoOtherCluster(context: UpContext, known: readonly KnownPeer[]): Promise<void> {
+  const now = await refreshPeers(context, known);
   const [other] = clustersOf(now.map(({ peer }) => peer));
   if (!other) return;
-  throw new UserError("E_CLUSTER_CHANGED", `another host has created ${describe(other)}`, {
+  throw new UserError("E_CLUSTER_CHANGED", `another host has created ${formatCluster(other)}`, {
     likely: "tailmox up is running on that host at the same time",
     fix: "run tailmox up again",
   });
@@ -113,17 +113,17 @@ export async function assertNobodyElse(context: UpContext, known: readonly Known
  * Checks whether another host created a cluster at the same time as this one. Returns the peers if this host has to
  * join that cluster. A host that would win the election is given a moment to report its cluster.
  */
-export async function lookForOtherCluster(
+export async function checkForOtherCluster(
   before: UpContext,
-  met: readonly KnownPeer[],
+  peersBefore: readonly KnownPeer[],
 ): Promise<readonly KnownPeer[] | undefined> {
-  const place = await readMembership(before.host);
-  const context = { ...before, own: { ...before.own, place } };
-  const rule = await decider(context);
+  const membership = await readMembership(before.host);
+  const context = { ...before, own: { ...before.own, membership } };
+  const rule = await bindDecision(context);
   const phase = before.ui.progress.phase("Duplicates", "checking that no other host has created a cluster");
-  let known = met;
+  let known = peersBefore;
   const decision = await poll(FOUNDING_MS, 3_000, async () => {
-    known = await lookAgain(context, known);
+    known = await refreshPeers(context, known);
     const decision = rule(known);
     const others = known.filter(({ peer }) => mayCreate(peer, context.tailnet.address));
     return decision.kind !== "already member" || others.length === 0 ? decision : undefined;
@@ -135,16 +135,17 @@ export async function lookForOtherCluster(
   }
   if (decision?.kind === "join" || decision?.kind === "own entry") {
     phase.warn(
-      `another host created ${describe(decision.cluster)} at the same time; this host will join it instead`,
+      `another host created ${formatCluster(decision.cluster)} at the same time; this host will join it instead`,
     );
     return known;
   }
-  const isOwn = (one: ClusterStatus) => place.kind === "member" && isSameCluster(one, place.cluster);
+  const isOwn = (one: ClusterStatus) =>
+    membership.kind === "member" && isSameCluster(one, membership.cluster);
   const other = clustersOf(known.map(({ peer }) => peer)).find((one) => !isOwn(one));
   // Only its single node reports that cluster, which is not enough to dissolve this host's own.
   if (other)
     phase.warn(
-      `another cluster exists, ${describe(other)}; to join it, run: tailmox up --join ${other.members[0]?.name}`,
+      `another cluster exists, ${formatCluster(other)}; to join it, run: tailmox up --join ${other.members[0]?.name}`,
     );
   else phase.ok("no other host has created a cluster");
   return undefined;

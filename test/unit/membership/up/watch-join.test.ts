@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
-import type { Echo } from "../../../src/links/discovery/beacon-client.ts";
-import { type Applicant, type JoinEnd, watchJoin } from "../../../src/membership/up/admit.ts";
-import type { ClusterStatus } from "../../../src/pve/types.ts";
-import { clusterOf, ROOT_KEY } from "../links/discovery/facts.ts";
+import type { Echo } from "../../../../src/links/discovery/beacon-client.ts";
+import { type Applicant, type JoinEnd, watchJoin } from "../../../../src/membership/up/admit.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
+import { clusterOf, ROOT_KEY } from "../../links/discovery/facts.ts";
 
 const APPLICANT: Applicant = {
   name: "pve3",
@@ -18,10 +18,10 @@ const APPLICANT: Applicant = {
 interface Moment {
   readonly cluster?: ClusterStatus;
   readonly echo: Echo;
-  readonly keyIsKept?: boolean;
+  readonly isKeyPermanent?: boolean;
 }
 
-describe("a join that is let in", () => {
+describe("an authorized join", () => {
   test("has succeeded when its vote is there and pvecm has written its key", async () => {
     const half = { ...clusterOf(3), quorate: false, presentVotes: 2 };
     const end = await watched([
@@ -29,23 +29,23 @@ describe("a join that is let in", () => {
       { echo: "echoed" },
       { cluster: half, echo: "echoed" },
       { cluster: clusterOf(3), echo: "echoed" },
-      { cluster: clusterOf(3), echo: "echoed", keyIsKept: true },
+      { cluster: clusterOf(3), echo: "echoed", isKeyPermanent: true },
     ]);
     expect(end).toEqual({ kind: "joined", cluster: clusterOf(3) });
   });
 
-  test("has succeeded, too, when tailmox there has ended and its vote is there", async () => {
+  test("has also succeeded when tailmox has exited there and its vote is present", async () => {
     const moment: Moment = { cluster: clusterOf(3), echo: "refused" };
     expect((await watched([moment, moment, moment])).kind).toBe("joined");
   });
 
-  test("has failed when tailmox there has ended and it is not a member: refused three times, not once", async () => {
+  test("has failed after three refusals if the host is not a node, but not after one", async () => {
     const gone: Moment = { cluster: clusterOf(2), echo: "refused" };
     const there: Moment = { cluster: clusterOf(2), echo: "echoed" };
     expect(await watched([gone, gone, there, gone, gone, gone])).toEqual({ kind: "given up", listed: false });
   });
 
-  test("goes on while the host is silent, until the time is over; an entry that is left is reported", async () => {
+  test("is watched until the timeout while the host is silent, and a leftover entry is reported", async () => {
     const silent: Moment = {
       cluster: { ...clusterOf(3), quorate: false, presentVotes: 2 },
       echo: "silent",
@@ -61,12 +61,12 @@ async function watched(moments: readonly Moment[], untilMs = 60_000): Promise<Jo
   return watchJoin(APPLICANT, {
     untilMs,
     everyMs: 5,
-    look: async () => {
+    inspect: async () => {
       index += 1;
       return now()?.cluster;
     },
-    keyIsKept: async () => now()?.keyIsKept ?? false,
+    isKeyPermanent: async () => now()?.isKeyPermanent ?? false,
     ask: async () => ({ echoes: new Map([[5406, now()?.echo ?? "silent"]]) }),
-    doing: () => undefined,
+    onProgress: () => undefined,
   });
 }
