@@ -1,29 +1,33 @@
 import { resolve } from "node:path";
 import { z } from "zod";
+import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { listCopies, listLines } from "../guests/replication/list.ts";
-import { findCopies, foundLines, planCopies } from "../guests/replication/plan.ts";
-import { planStop } from "../guests/replication/remove.ts";
-import { planByDisk, planFromDisk } from "../guests/replication/seed.ts";
-import { serve } from "../guests/replication/service.ts";
-import { serviceJournal } from "../guests/replication/unit.ts";
+import { listLines, listReplicas } from "../guests/replication/list.ts";
+import {
+  type Applied,
+  importSeed,
+  removeReplicas,
+  replicateGuests,
+} from "../guests/replication/replicate.ts";
+import { runSyncService } from "../guests/replication/service.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
+import { serviceJournal } from "../host/service.ts";
 import { quote } from "../host/ssh.ts";
-import { applySteps, type Plan } from "../host/step.ts";
-import { agreed } from "../host/ui.ts";
-import type { ClusterConfig } from "../pve/nodes.ts";
-import { readClusterConfig } from "../pve/nodes.ts";
-import { longestPauseMs } from "../pve/replication/state.ts";
+import { openCluster } from "../pve/cluster.ts";
+import { longestPauseMs } from "../pve/replication/schedule.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 
-/** Only what Proxmox takes for sure: it is asked days later, when nobody watches. */
+/**
+ * Only forms that Proxmox certainly accepts are allowed, because it may see the schedule days later, when nobody
+ * watches.
+ */
 const SCHEDULE =
   /^(?:(?:(?:mon|tue|wed|thu|fri|sat|sun)(?:,|\.\.| ))+(?<= ))?(?:[\d*][\d*,./]*:)?[\d*][\d*,./]*$/;
 
@@ -39,7 +43,7 @@ const folder = z
   .min(1)
   .transform((path) => resolve(path));
 
-const copyFlags = {
+const replicateFlags = {
   all: ["--all", "instead of VMIDs: all guests that are not on NODE"],
   only: [
     "--window <HOURS>",
@@ -67,13 +71,13 @@ const copyFlags = {
   service: ["--service", ""],
   ...changeFlags,
 } as const satisfies Flags;
-type CopyFlags = Given<typeof copyFlags>;
+type ReplicateFlags = Given<typeof replicateFlags>;
 
 export const replicateCommand = defineCommand({
   name: "replicate",
   summary: "Replicate guests to another node, or list the replicas.",
   args: "[VMID... NODE]",
-  flags: copyFlags,
+  flags: replicateFlags,
   help: `The initial sync runs in the background, and resumes after a network outage or
 a reboot. Proxmox's storage replication then keeps the replica up to date. Both
 nodes need ZFS. Replication is not a backup: deletions are replicated as well.
@@ -92,9 +96,10 @@ Examples:
   async run(flags, args) {
     const mode = modeOf(flags, args);
     assertRoot();
-    if (mode === "service") await serve(await ownHost(openGate(serviceJournal), noJournal));
+    if (mode === "service")
+      await runSyncService(openCluster(await ownHost(openGate(serviceJournal), noJournal)));
     else if (mode === "list") await list(flags);
-    else return changeHere("tailmox replicate", flags, (place) => changeCopies(flags, args, place));
+    else return changeHere("tailmox replicate", flags, (context) => change(flags, args, context));
     return 0;
   },
 });
@@ -108,13 +113,13 @@ const MODES = {
 } as const;
 
 /** Throws E_USAGE. */
-function modeOf(flags: CopyFlags, args: readonly string[]): keyof typeof MODES | "list" {
+function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MODES | "list" {
   const given = Object.values(MODES)
     .flat()
     .filter((name) => flags[name]);
   if (given.length + args.length === 0) return "list";
   const mode = (["service", "fromDisk", "stop"] as const).find((name) => flags[name]) ?? "start";
-  const word = (name: (typeof given)[number]) => copyFlags[name][0].split(" ")[0];
+  const word = (name: (typeof given)[number]) => replicateFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)
     throw usage(
@@ -135,18 +140,9 @@ function usage(what: string): UserError {
   });
 }
 
-/** "100,101 104" names three. */
-export function guestNumbers(words: readonly string[]): string[] {
-  return words.flatMap((word) => word.split(",").filter(Boolean));
-}
-
-export function typedCommand(): string {
-  return process.argv.slice(2).map(quote).join(" ");
-}
-
-async function list(flags: CopyFlags): Promise<void> {
+async function list(flags: ReplicateFlags): Promise<void> {
   const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
-  const guests = await listCopies(await readClusterConfig(here));
+  const guests = await listReplicas(openCluster(here));
   console.log(
     flags.json
       ? envelope({ ok: true, result: { guests } })
@@ -154,81 +150,47 @@ async function list(flags: CopyFlags): Promise<void> {
   );
 }
 
-async function changeCopies(flags: CopyFlags, args: readonly string[], place: CommandContext): Promise<Done> {
-  const { screen, journal, ask, gate } = place;
-  const cluster = await readClusterConfig(await ownHost(gate, journal));
-  const { plan, outcome, closing, result } = await intend(cluster, flags, args, place);
-  const done = (outcome: string, ...lines: string[]) => ({
-    outcome,
-    result: { outcome, ...result },
-    lines: ["", ...lines],
-  });
-  if (plan.steps.length === 0) return done("nothing to do", ...plan.losses, "Nothing to do.");
-  const command = typedCommand();
-  if (!(await agreed({ ...plan, command }, flags, { progress: screen, journal, ask })))
-    return done("dry run", "Dry run: nothing was changed.");
-  await applySteps(cluster.here, plan.steps, screen);
-  return done(outcome, ...closing);
-}
-
-/** A plan, and what to say when it is done. */
-interface Intent {
-  readonly plan: Plan;
-  readonly outcome: string;
-  readonly closing: readonly string[];
-  readonly result?: object;
-}
-
-async function intend(
-  cluster: ClusterConfig,
-  flags: CopyFlags,
+async function change(
+  flags: ReplicateFlags,
   args: readonly string[],
-  { screen }: CommandContext,
-): Promise<Intent> {
-  const { here, homes } = cluster;
-  const goesOn = [
-    "The initial sync continues in the background, so you can log out.",
-    "To see its progress: tailmox replicate",
-  ];
-  if (flags.fromDisk)
-    return { plan: await planFromDisk(cluster, flags.fromDisk), outcome: "queued", closing: goesOn };
+  context: CommandContext,
+): Promise<Done> {
+  const { screen, journal, ask, gate } = context;
+  const cluster = openCluster(await ownHost(gate, journal));
+  const ui = { progress: screen, journal, ask };
+  const { fromDisk: seedFrom, byDisk: seedTo } = flags;
   const target = args.at(-1) ?? "";
-  const guests = flags.all ? "all" : guestNumbers(args.slice(0, -1));
-  if (flags.stop) {
-    return {
-      plan: await planStop(cluster, guests, target, flags.keep),
-      outcome: "stopped",
-      closing: ["To list the replicas: tailmox replicate"],
-    };
-  }
-  const request = { ...flags, guests, target } as const;
-  // A disk takes the guests of the host that it is plugged into.
-  const among =
-    flags.all && flags.byDisk ? new Map([...homes].filter(([, home]) => home === here.name)) : homes;
-  const phase = screen.phase("Guests", "checking their disks on both nodes");
-  const found = await findCopies({ ...cluster, homes: among }, request);
-  phase[found.skipped.length > 0 ? "warn" : "ok"](`${found.planned.length} to replicate`);
-  screen.note(...foundLines(found));
-  const result = {
-    target,
-    guests: found.planned.map(({ copy: { guest, leftBytes, mbit } }) => ({ guest, bytes: leftBytes, mbit })),
-    copied: found.whole.map(({ guest }) => guest.id),
-    skipped: found.skipped,
-  };
-  if (flags.byDisk) {
-    const closing = [
-      `Unmount the disk, and take it to ${target}.`,
-      `Mount it there, and run: tailmox replicate --seed-from ${quote(flags.byDisk)}`,
-    ];
-    return {
-      plan: await planByDisk(cluster, found, request, flags.byDisk),
-      outcome: "written",
-      closing,
-      result,
-    };
-  }
-  const plan = await planCopies(found, request);
-  if (found.planned.length === 0)
-    return { plan, outcome: "changed", closing: ["To list the replicas: tailmox replicate"], result };
-  return { plan, outcome: "queued", closing: goesOn, result };
+  const guests = flags.all ? "all" : parseVmids(args.slice(0, -1));
+  const options = { ...flags, command: typedCommand(), guests, target } as const;
+  const applied = await (seedFrom
+    ? importSeed(cluster, { ...options, seedFrom }, ui)
+    : flags.stop
+      ? removeReplicas(cluster, options, ui)
+      : replicateGuests(cluster, { ...options, window: flags.only, seedTo }, ui));
+  const { outcome, details } = applied;
+  return { outcome, result: { outcome, ...details }, lines: ["", ...closingLines(applied, target, seedTo)] };
 }
+
+function closingLines({ outcome, warnings }: Applied, target: string, seedTo = ""): string[] {
+  switch (outcome) {
+    case "nothing to do":
+      return [...warnings, "Nothing to do."];
+    case "dry run":
+      return ["Dry run: nothing was changed."];
+    case "queued":
+      return [
+        "The initial sync continues in the background, so you can log out.",
+        "To see its progress: tailmox replicate",
+      ];
+    case "written":
+      return [
+        `Unmount the disk, and take it to ${target}.`,
+        `Mount it there, and run: tailmox replicate --seed-from ${quote(seedTo)}`,
+      ];
+    default:
+      return ["To list the replicas: tailmox replicate"];
+  }
+}
+
+// DEPRECATED: everything below goes when its last user has moved.
+export { parseVmids as guestNumbers, typedCommand };

@@ -4,7 +4,7 @@ import { writeFile } from "node:fs/promises";
 import { isAbsolute } from "node:path";
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
+import { clusterName, duration, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
 import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
@@ -24,7 +24,6 @@ import { tryTestbed } from "../testbed/try.ts";
 import { openTestbedHost, READY_SNAPSHOT, type TestbedHost, vmCount } from "../testbed/vms.ts";
 import { VERSION } from "../version.ts";
 import { TESTBED_HELP, testbedUseCommands } from "./testbed-use.ts";
-import { clusterName } from "./up.ts";
 
 const testbedFlags = {
   bootTimeout: [

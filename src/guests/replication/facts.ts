@@ -1,85 +1,83 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
-import type { Host } from "../../host/host.ts";
-import { type Section, setting } from "../../pve/files/section-file.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { ownerOf, reach } from "../../pve/nodes.ts";
-import { parseReplicationState, REPLICATION_STATE } from "../../pve/replication/state.ts";
-import type { InitialSync } from "../../pve/state/initial-syncs.ts";
-import { type Dataset, type Datasets, readDatasets } from "../../pve/zfs/zfs.ts";
-import { type Guest, guestOf, noStorage, type Volume } from "./volumes.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { openCluster } from "../../pve/cluster.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
+import { type ClusterConfig, ownerOf, type PveNode } from "../../pve/nodes.ts";
+import { findJob, type ReplicaId, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
+import { jobSnapshot } from "../../pve/zfs/names.ts";
+import { noStorage, type ReplicatedGuest, replicatedGuest, type Volume } from "./volumes.ts";
 
-export type Pair = Pick<InitialSync, "guest" | "target">;
-
-export function isSame(one: Pair, other: Pair): boolean {
-  return one.guest === other.guest && one.target === other.target;
-}
-
-export function jobOf({ jobs }: ClusterConfig, { guest, target }: Pair): Section | undefined {
-  return jobs.find((job) => job.id.startsWith(`${guest}-`) && setting(job, "target") === target);
-}
-
-/** Throws E_COPY_GUEST or E_COPY_STORAGE. */
-export async function readGuest(cluster: ClusterConfig, { guest, target }: Pair): Promise<Guest> {
-  const home = ownerOf(cluster, guest);
-  if (home === target) {
-    throw new UserError("E_COPY_GUEST", `guest ${guest} is already on ${target}`, {
-      likely: "NODE must be the node for the replica, not the node that has the guest",
-      fix: "name another node",
-    });
-  }
-  const read = (kind: string) => cluster.here.text(`/etc/pve/nodes/${home}/${kind}/${guest}.conf`);
-  return guestOf(guest, (await read("qemu-server")) ?? (await read("lxc")) ?? "", cluster.storages, target);
-}
-
-export interface Disk extends Volume {
-  readonly here: Dataset;
-  readonly there: Dataset | undefined;
-}
-
-/** A guest, and what another member has of it. */
-export interface CopyFacts {
-  readonly guest: Guest;
-  readonly source: Host;
+/** A guest, and what another node has of it. */
+export interface ReplicaFacts {
+  readonly guest: ReplicatedGuest;
+  readonly source: PveNode;
   readonly target: PveNode;
-  readonly job: Section | undefined;
-  /** When that job's last good run began, in seconds since 1970; 0 for never. */
+  readonly job: ReplicationJob | undefined;
+  /** When the job's last good run began, in seconds since 1970. It is 0 if there was none. */
   readonly lastSync: number;
-  /** Those that still need a first copy: the snapshot of that run is not on both sides with one guid. */
+  /** The disks that need an initial sync, because the two nodes do not share the snapshot of that run. */
   readonly disks: readonly Disk[];
   readonly onSource: Datasets;
   readonly onTarget: Datasets;
 }
 
-/** Throws what `readGuest` and `reach` throw. */
-export async function readReplicaFacts(cluster: ClusterConfig, pair: Pair): Promise<CopyFacts> {
-  const guest = await readGuest(cluster, pair);
+export interface Disk extends Volume {
+  /** The dataset on the guest's node. */
+  readonly volume: Dataset;
+  /** The dataset of the same name on the target, which has yet to be shown to be a replica. */
+  readonly replica: Dataset | undefined;
+}
+
+/** Throws what `readReplicatedGuest` and `cluster.node` throw. */
+export async function readReplica(
+  cluster: Cluster,
+  config: ClusterConfig,
+  id: ReplicaId,
+): Promise<ReplicaFacts> {
+  const guest = await readReplicatedGuest(config, id);
   const [source, target] = await Promise.all([
-    reach(cluster, ownerOf(cluster, guest.id)),
-    reach(cluster, pair.target),
+    cluster.node(ownerOf(config, guest.id)),
+    cluster.node(id.target),
   ]);
   const names = guest.volumes.map(({ dataset }) => dataset);
-  const onSource = await readDatasets(source, names);
+  const onSource = await source.zfs.datasets(names);
   const origins = names.flatMap((name) => onSource.get(name)?.origin?.split("@")[0] ?? []);
-  const [onTarget, state = ""] = await Promise.all([
-    readDatasets(target, [...names, ...origins]),
-    source.text(REPLICATION_STATE),
+  const job = findJob(config, id);
+  const [onTarget, state] = await Promise.all([
+    target.zfs.datasets([...names, ...origins]),
+    job && cluster.replication.state(source, id),
   ]);
-  const job = jobOf(cluster, pair);
-  const lastSync = (job && parseReplicationState(state).find((one) => isSame(one, pair))?.last_sync) ?? 0;
+  const lastSync = state?.last_sync ?? 0;
   const disks = guest.volumes.flatMap(({ storage, dataset }): Disk[] => {
-    const [here, there] = [onSource.get(dataset), onTarget.get(dataset)];
+    const [volume, replica] = [onSource.get(dataset), onTarget.get(dataset)];
     if (!onTarget.has(dirname(dataset))) throw noStorage(target.name, storage, dirname(dataset));
-    if (!here) throw noVolume(guest, source.name, dataset);
-    const last = `${dataset}@__replicate_${job?.id}_${lastSync}__`;
-    return lastSync > 0 && isOnBoth({ onSource, onTarget }, last) ? [] : [{ storage, dataset, here, there }];
+    if (!volume) throw noVolume(guest, source.name, dataset);
+    const isSynced =
+      job && lastSync > 0 && isOnBoth({ onSource, onTarget }, `${dataset}@${jobSnapshot(job.id, lastSync)}`);
+    return isSynced ? [] : [{ storage, dataset, volume, replica }];
   });
   return { guest, source, target, job, lastSync, disks, onSource, onTarget };
 }
 
-/** Of "DATASET@NAME": with one guid. */
+/** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated to that target. */
+export async function readReplicatedGuest(
+  config: ClusterConfig,
+  { guest, target }: ReplicaId,
+): Promise<ReplicatedGuest> {
+  if (ownerOf(config, guest) === target) {
+    throw new UserError("E_COPY_GUEST", `guest ${guest} is already on ${target}`, {
+      likely: "NODE must be the node for the replica, not the node that has the guest",
+      fix: "name another node",
+    });
+  }
+  return replicatedGuest(await readSetup(config, guest), config.storages, target);
+}
+
+/** Whether both nodes have the snapshot "DATASET@NAME", with the same GUID. */
 export function isOnBoth(
-  { onSource, onTarget }: Pick<CopyFacts, "onSource" | "onTarget">,
+  { onSource, onTarget }: Pick<ReplicaFacts, "onSource" | "onTarget">,
   snapshot: string,
 ): boolean {
   const [dataset = "", name] = snapshot.split("@");
@@ -87,9 +85,14 @@ export function isOnBoth(
   return guidIn(onSource) !== undefined && guidIn(onSource) === guidIn(onTarget);
 }
 
-function noVolume({ title }: Guest, host: string, dataset: string): UserError {
-  return new UserError("E_COPY_STORAGE", `${dataset}, a disk of ${title}, does not exist on ${host}`, {
+function noVolume({ title }: ReplicatedGuest, node: string, dataset: string): UserError {
+  return new UserError("E_COPY_STORAGE", `${dataset}, a disk of ${title}, does not exist on ${node}`, {
     likely: "its pool is not imported, or the guest's configuration refers to a deleted disk",
-    fix: `on ${host}: zfs list ${dataset}`,
+    fix: `on ${node}: zfs list ${dataset}`,
   });
 }
+
+// DEPRECATED: everything below goes when its last user has moved.
+export { findJob as jobOf, isSameReplica as isSame } from "../../pve/replication/jobs.ts";
+export const readReplicaFacts = (config: ClusterConfig, id: ReplicaId) =>
+  readReplica(openCluster(config.here), config, id);

@@ -1,103 +1,78 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { isOn } from "../../pve/files/section-file.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { openCluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
+import { commonSnapshot } from "../../pve/zfs/compare.ts";
 import { isChangedByMount } from "../../pve/zfs/datasets.ts";
-import { change } from "../../pve/zfs/zfs.ts";
-import { commonSnapshot } from "./compare.ts";
-import { type CopyFacts, readReplicaFacts } from "./facts.ts";
-import { baseName, dropSnapshots, ownPrefix, ownSnapshots, release } from "./snapshots.ts";
+import { initialSyncPrefix, jobSnapshot } from "../../pve/zfs/names.ts";
+import { type ReplicaFacts, readReplica } from "./facts.ts";
+import { dropSnapshots, ownSnapshots } from "./snapshots.ts";
 
-/** It carries only what was written since our last snapshot. */
-const RUN_MS = 12 * 3_600_000;
-
-/** Disabled, so that it does not run before its base has the right name. */
-export async function createJob(
-  { jobs }: ClusterConfig,
-  { source, target, guest }: CopyFacts,
-): Promise<void> {
-  let number = 0;
-  while (jobs.some(({ id }) => id === `${guest.id}-${number}`)) number += 1;
-  await change(source, ["pvesr", "create-local-job", `${guest.id}-${number}`, target.name, "--disable", "1"]);
-}
-
-/** A job that runs beside a first copy fails, and may roll it back. */
-export async function pauseJob({ source, job }: CopyFacts): Promise<void> {
-  if (job && !isOn(job, "disable")) await change(source, ["pvesr", "disable", job.id]);
+/** Disables the guest's job. A run during an initial sync would fail, and might roll back what has been received. */
+export async function pauseJob(cluster: Cluster, { source, job }: ReplicaFacts): Promise<void> {
+  if (job?.isEnabled) await cluster.replication.disable(source, job.id);
 }
 
 /**
- * Gives our newest snapshot the name that the job looks for first. Else it would prefer the guest's last own snapshot,
- * and send all since then a second time (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * Gives the initial sync's newest snapshot the name that the job looks for first. Otherwise the job would prefer the
+ * guest's last own snapshot, and send everything since then again (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
-export async function nameBase(facts: CopyFacts, job: string): Promise<void> {
+export async function nameBase(facts: ReplicaFacts, job: string): Promise<void> {
   const { source, target, disks } = facts;
-  const base = baseName(job);
+  const base = jobSnapshot(job, 0);
   for (const disk of disks) {
     const newest = ownSnapshots(facts, disk).at(-1);
-    for (const [host, side] of [
-      [target, disk.there],
-      [source, disk.here],
+    for (const [node, side] of [
+      [target, disk.replica],
+      [source, disk.volume],
     ] as const) {
       const snapshot = side?.snapshots.find(({ guid }) => guid === newest?.guid);
       if (!snapshot || snapshot.name === base) continue;
       if (side?.snapshots.some(({ name }) => name === base))
-        await dropSnapshots(host, [disk.dataset], [base]);
-      await release(host, disk.dataset, snapshot);
-      await change(host, ["zfs", "rename", `${disk.dataset}@${snapshot.name}`, `${disk.dataset}@${base}`]);
+        await dropSnapshots(node, [disk.dataset], [base]);
+      await node.zfs.releaseHeld(disk.dataset, [snapshot]);
+      await node.zfs.rename(`${disk.dataset}@${snapshot.name}`, `${disk.dataset}@${base}`);
     }
   }
 }
 
-/** The job can go on from what is there. */
-export function hasBases({ disks }: CopyFacts): boolean {
-  return disks.every(({ here, there }) => commonSnapshot(here, there) && there?.token === undefined);
+/** Whether the job can continue from what the target has. */
+export function hasBases({ disks }: ReplicaFacts): boolean {
+  return disks.every(
+    ({ volume, replica }) => commonSnapshot(volume, replica) && replica?.token === undefined,
+  );
 }
 
-/** For `pvesr update`. Proxmox counts in MB/s, and takes no less than 1. */
-export function jobSettings({ schedule, limitMbit }: Pick<InitialSync, "schedule" | "limitMbit">): string[] {
-  return [
-    ...(schedule === undefined ? [] : ["--schedule", schedule]),
-    ...(limitMbit === undefined ? [] : ["--rate", String(Math.max(1, limitMbit / 8))]),
-  ];
-}
-
-/** Not ended with whoever asks for it: a run that is killed may leave the guest's file systems frozen. */
-export async function runJob(source: Host, job: string): Promise<void> {
-  await change(source, ["pvesr", "run", "--id", job], {
-    timeoutMs: RUN_MS,
-    wrapper: ["systemd-run", "--quiet", "--collect", "--scope"],
-  });
-}
-
-/** Runs the job, checks what it did, and only then deletes our snapshots. Throws E_COPY_FAILED. */
+/** Enables and runs the job, verifies its result, and only then deletes our snapshots. Throws E_COPY_FAILED. */
 export async function handOver(
-  cluster: ClusterConfig,
-  facts: CopyFacts,
+  cluster: Cluster,
+  config: ClusterConfig,
+  { source, target, onSource, onTarget }: ReplicaFacts,
   job: string,
-  copy: InitialSync,
+  sync: InitialSync,
 ): Promise<void> {
-  const { source, target, onSource, onTarget } = facts;
-  await change(source, ["pvesr", "update", job, "--delete", "disable", ...jobSettings(copy)]);
-  await runJob(source, job);
-  const [wrong] = (await readReplicaFacts(cluster, copy)).disks;
-  if (wrong) {
+  const { schedule, limitMbit, datasets } = sync;
+  await cluster.replication.update(source, job, { enable: true, schedule, limitMbit });
+  await cluster.replication.run(source, job);
+  const [unsynced] = (await readReplica(cluster, config, sync)).disks;
+  if (unsynced) {
     throw new UserError(
       "E_COPY_FAILED",
-      `replication job ${job} ran, but its snapshot of ${wrong.dataset} is missing on ${target.name}`,
+      `replication job ${job} ran, but its snapshot of ${unsynced.dataset} is missing on ${target.name}`,
       {
         likely: "another replication run interfered, or Proxmox skips this disk",
         fix: `on ${source.name}: pvesr run --id ${job} --verbose`,
       },
     );
   }
-  // The job overwrites whatever a mount changes.
-  for (const name of copy.datasets.filter((one) => isChangedByMount(onSource.get(one)) && onTarget.has(one)))
-    await change(target, ["zfs", "inherit", "-S", "canmount", name]);
-  await Promise.all(
-    [source, target].map((host) =>
-      dropSnapshots(host, copy.datasets, [ownPrefix(target.name), baseName(job)]),
-    ),
-  );
+  // The replica may be mounted from now on, because the job overwrites whatever a mount changes.
+  for (const name of datasets.filter((one) => isChangedByMount(onSource.get(one)) && onTarget.has(one)))
+    await target.zfs.revertToReceived(name, "canmount");
+  const prefixes = [initialSyncPrefix(target.name), jobSnapshot(job, 0)];
+  await Promise.all([source, target].map((node) => dropSnapshots(node, datasets, prefixes)));
 }
+
+// DEPRECATED: everything below goes when its last user has moved.
+export const runJob = (source: Host, job: string) => openCluster(source).replication.run(source, job);

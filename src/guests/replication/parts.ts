@@ -5,12 +5,14 @@ import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import WRITE_SEED_PART from "./write-seed-part.sh" with { type: "text" };
 
-/** A stream lies in a folder, in parts that FAT32 can hold. Each is named by its place and its checksum. */
+/**
+ * On a seed disk, a stream is a directory of parts that FAT32 can hold. Each is named by its index and its checksum.
+ */
 const PART_BYTES = 64 * 2 ** 20;
-/** Their names, a line each. Written last. */
+/** This file lists the parts, one on each line. It is written last, so it marks the stream as complete. */
 const INDEX = "parts";
 
-/** Parts that an earlier run wrote are not written again. Throws E_COPY_FAILED. */
+/** Writes a stream to a directory, skipping the parts that an earlier run has written. Throws E_COPY_FAILED. */
 export async function writeParts(
   writer: Writer,
   folder: string,
@@ -40,29 +42,29 @@ async function put(writer: Writer, path: string, inputBytes: Uint8Array): Promis
   });
 }
 
-export async function isWhole(reader: Reader, folder: string): Promise<boolean> {
+export async function isComplete(reader: Reader, folder: string): Promise<boolean> {
   return (await reader.list(folder)).includes(INDEX);
 }
 
-/** The stream again. At a part that is damaged or missing it throws what `damaged` gives. */
+/** Reads a stream back. At a part that is damaged or missing, it throws what `damaged` returns. */
 export async function* readParts(
   folder: string,
   damaged: (path: string) => Promise<UserError>,
 ): AsyncGenerator<Uint8Array> {
   const names = (await readFile(join(folder, INDEX), "latin1")).trim().split("\n");
-  for (const [place, name] of names.entries()) {
+  for (const [index, name] of names.entries()) {
     if (!/^\d+-[0-9a-f]+$/.test(name)) throw await damaged(join(folder, INDEX));
     const part = await readFile(join(folder, name)).catch(() => undefined);
-    if (!part || nameOf(place, part) !== name) throw await damaged(join(folder, name));
+    if (!part || nameOf(index, part) !== name) throw await damaged(join(folder, name));
     yield part;
   }
 }
 
-function nameOf(place: number, part: Uint8Array): string {
-  return `${String(place).padStart(6, "0")}-${createHash("sha256").update(part).digest("hex").slice(0, 16)}`;
+function nameOf(index: number, part: Uint8Array): string {
+  return `${String(index).padStart(6, "0")}-${createHash("sha256").update(part).digest("hex").slice(0, 16)}`;
 }
 
-/** All in one buffer: a part is good only until the next one is asked for. */
+/** All parts share one buffer, so each is valid only until the next one is requested. */
 async function* inParts(stream: AsyncIterable<Uint8Array>, partBytes: number): AsyncGenerator<Uint8Array> {
   const part = new Uint8Array(partBytes);
   let filled = 0;

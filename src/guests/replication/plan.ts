@@ -1,106 +1,112 @@
+import type { Section } from "../../pve/files/section-file.ts";
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { type Host, PROGRAM } from "../../host/host.ts";
-import { copyProgram, programFor } from "../../host/program.ts";
+import { type Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { setting } from "../../pve/files/section-file.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { openCluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { addressOf, reach } from "../../pve/nodes.ts";
-import { longestPauseMs } from "../../pve/replication/state.ts";
+import { addressOf } from "../../pve/nodes.ts";
+import type { ReplicationJob } from "../../pve/replication/jobs.ts";
+import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
+import type { JobSettings } from "../../pve/replication/replication.ts";
+import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
+import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { readNodeUplink, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
 import { between, formatRate } from "../../pve/uplinks.ts";
-import { hasCurrentProgram, protectionSteps } from "../../pve/zfs/protection.ts";
-import { change } from "../../pve/zfs/zfs.ts";
-import { VERSION } from "../../version.ts";
-import { type CopyFacts, isSame, readReplicaFacts } from "./facts.ts";
-import { jobSettings } from "./hand-over.ts";
+import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { enqueue, readQueue } from "./queue.ts";
 import {
   assertCapacity,
-  assertOnlyCopies,
+  assertOnlyReplicas,
   assertStaysEncrypted,
+  assertTargetCapacity,
   missingTemplates,
-  needsOf,
   snapshotNeeds,
 } from "./refusals.ts";
 import { missingBytes } from "./snapshots.ts";
 
-export interface Request extends Pick<InitialSync, "target" | "only" | "limitMbit" | "schedule"> {
+export interface SyncRequest extends Pick<InitialSync, "target" | "limitMbit" | "schedule"> {
+  /** The hours during which data may be sent, such as "23:00-07:00". */
+  readonly window?: string | undefined;
   readonly guests: readonly string[] | "all";
 }
 
-export interface Planned {
-  readonly facts: CopyFacts;
-  readonly copy: InitialSync;
+export interface PlannedSync {
+  readonly facts: ReplicaFacts;
+  readonly sync: InitialSync;
 }
 
-export interface Found {
-  /** Templates before their clones. */
-  readonly planned: readonly Planned[];
-  /** Guests whose copy Proxmox keeps already. */
-  readonly whole: readonly CopyFacts[];
-  /** With "all": those that cannot be copied. */
+export interface Findings {
+  /** The guests that need an initial sync. Templates come before their clones. */
+  readonly planned: readonly PlannedSync[];
+  /** The guests whose replicas Proxmox already keeps up to date. */
+  readonly replicated: readonly ReplicaFacts[];
+  /** The guests that cannot be replicated. They are skipped only if all guests were requested. */
   readonly skipped: readonly { readonly guest: string; readonly why: string }[];
 }
 
-/** Share of a line's rate that a copy gets (docs/evidence/README.md). */
-const SHARE = 0.83;
+/** The share of a link's rate that an initial sync gets (docs/evidence/README.md). */
+const USABLE_SHARE = 0.83;
 
-/** Changes nothing. Throws the E_COPY_ errors, E_BANDWIDTH_UNKNOWN, and what `reach` throws. */
-export async function findCopies(cluster: ClusterConfig, request: Request): Promise<Found> {
+/** Checks the requested guests on both nodes. Throws E_COPY_*, E_BANDWIDTH_UNKNOWN, and what `cluster.node` throws. */
+export async function findSyncs(
+  cluster: Cluster,
+  config: ClusterConfig,
+  request: SyncRequest,
+): Promise<Findings> {
   const { guests, target } = request;
-  addressOf(cluster, target);
-  await reach(cluster, target);
-  const planned: Planned[] = [];
-  const whole: CopyFacts[] = [];
-  const skipped: Found["skipped"][number][] = [];
+  addressOf(config, target);
+  await cluster.node(target);
+  const planned: PlannedSync[] = [];
+  const replicated: ReplicaFacts[] = [];
+  const skipped: Findings["skipped"][number][] = [];
   const add = async (guest: string): Promise<void> => {
-    if ([...planned.map(({ facts }) => facts), ...whole].some((one) => one.guest.id === guest)) return;
-    const facts = await readReplicaFacts(cluster, { guest, target });
-    const queued = (await readQueue(facts.source)).find((one) => isSame(one, { guest, target }));
+    if ([...planned.map(({ facts }) => facts), ...replicated].some((one) => one.guest.id === guest)) return;
+    const facts = await readReplica(cluster, config, { guest, target });
+    const queued = (await readQueue(facts.source)).find((one) => isSameReplica(one, { guest, target }));
     if (facts.disks.length === 0 && !queued) {
-      whole.push(facts);
+      replicated.push(facts);
       return;
     }
-    const copy = await firstCopyOf(facts, request, queued);
-    assertOnlyCopies(facts, copy);
+    const sync = await initialSyncOf(facts, request, queued);
+    assertOnlyReplicas(facts, sync);
     await assertStaysEncrypted(facts);
     assertCapacity(facts.source.name, facts.onSource, snapshotNeeds(facts.disks));
     for (const template of missingTemplates(facts)) await add(template);
-    planned.push({ facts, copy });
+    planned.push({ facts, sync });
   };
-  for (const guest of guests === "all" ? cluster.homes.keys() : guests) {
-    if (guests === "all" && cluster.homes.get(guest) === target) continue;
+  for (const guest of guests === "all" ? config.homes.keys() : guests) {
+    if (guests === "all" && config.homes.get(guest) === target) continue;
     await add(guest).catch((error: unknown) => {
       if (guests !== "all" || !(error instanceof UserError) || error.code === "E_BANDWIDTH_UNKNOWN")
         throw error;
       skipped.push({ guest, why: error.message });
     });
   }
-  const onTarget = new Map(planned.flatMap(({ facts }) => [...facts.onTarget]));
-  assertCapacity(
+  assertTargetCapacity(
     target,
-    onTarget,
-    planned.flatMap(({ facts }) => needsOf(facts)),
+    planned.map(({ facts }) => facts),
   );
-  return { planned, whole, skipped };
+  return { planned, replicated, skipped };
 }
 
-/** Its settings are those of this request alone, also where it is queued already. */
-async function firstCopyOf(
-  facts: CopyFacts,
-  request: Request,
+/** The entry takes its settings from this request alone, even if it is already queued with others. */
+async function initialSyncOf(
+  facts: ReplicaFacts,
+  request: SyncRequest,
   queued: InitialSync | undefined,
 ): Promise<InitialSync> {
-  const { target, only, limitMbit, schedule } = request;
-  const leftBytes = facts.disks.reduce((sum, disk) => sum + missingBytes(disk), 0);
+  const { target, window, limitMbit, schedule } = request;
+  const leftBytes = missingBytes(...facts.disks);
   return {
     guest: facts.guest.id,
     target,
-    only,
+    only: window,
     limitMbit,
     schedule,
     askedMs: queued?.askedMs ?? clock.now(),
@@ -113,11 +119,12 @@ async function firstCopyOf(
   };
 }
 
-async function expectedMbit(source: Host, { target, limitMbit }: Request): Promise<number> {
-  const [lines, { shaping }] = await Promise.all([readUplinks(source), readNodeUplink(source, "")]);
-  const line = between(source.name, target, lines);
-  if (limitMbit !== undefined) return Math.min(limitMbit, SHARE * (line ?? Number.POSITIVE_INFINITY));
-  if (line !== undefined && shaping === "ours") return SHARE * line;
+async function expectedMbit(source: Host, { target, limitMbit }: SyncRequest): Promise<number> {
+  const [uplinks, { shaping }] = await Promise.all([readUplinks(source), readNodeUplink(source, "")]);
+  const linkMbit = between(source.name, target, uplinks);
+  if (limitMbit !== undefined)
+    return Math.min(limitMbit, USABLE_SHARE * (linkMbit ?? Number.POSITIVE_INFINITY));
+  if (linkMbit !== undefined && shaping === "ours") return USABLE_SHARE * linkMbit;
   throw new UserError(
     "E_BANDWIDTH_UNKNOWN",
     `the initial sync could saturate the uplink of ${source.name} and slow down the cluster`,
@@ -128,9 +135,13 @@ async function expectedMbit(source: Host, { target, limitMbit }: Request): Promi
   );
 }
 
-/** Over the line. */
-export async function planCopies({ planned, whole }: Found, request: Request): Promise<Plan> {
-  const nodes = [...planned.map(({ facts }) => facts), ...whole].flatMap(({ source, target }) => [
+/** Plans the initial syncs over the network, and the new settings of the guests that are already replicated. */
+export async function planSyncs(
+  cluster: Cluster,
+  { planned, replicated }: Pick<Findings, "planned" | "replicated">,
+  request: SyncRequest,
+): Promise<Plan> {
+  const nodes = [...planned.map(({ facts }) => facts), ...replicated].flatMap(({ source, target }) => [
     source,
     target,
   ]);
@@ -139,101 +150,83 @@ export async function planCopies({ planned, whole }: Found, request: Request): P
     const own = planned.filter(({ facts }) => facts.source.name === source.name);
     steps.push(queueStep(source, own, request));
   }
-  const settings = jobSettings(request);
-  for (const { source, job } of settings.length > 0 ? whole : []) {
-    if (job) steps.push(settingsStep(source, job.id, settings));
+  const settings = { schedule: request.schedule, limitMbit: request.limitMbit };
+  for (const { source, job } of updateArgs(settings).length > 0 ? replicated : []) {
+    if (job) steps.push(settingsStep(cluster, source, job.id, settings));
   }
-  const isOnlySettings = planned.length === 0 && whole.length > 0;
-  const losses = isOnlySettings ? rateRemarks(request.limitMbit) : remarks(planned, request);
+  const isOnlySettings = planned.length === 0 && replicated.length > 0;
+  const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned, request);
   return { title: "Plan", steps, losses };
 }
 
-export function sourcesOf(planned: readonly Planned[]): Host[] {
+export function sourcesOf(planned: readonly PlannedSync[]): Host[] {
   return [...new Map(planned.map(({ facts: { source } }) => [source.name, source])).values()];
 }
 
-/** The service is tailmox itself, on the guest's host. */
-export async function programSteps(source: Host): Promise<Step[]> {
-  if (await hasCurrentProgram(source)) return [];
-  const program = await programFor(source);
-  const step: Step = {
-    name: "tailmox",
-    title: `install this version of tailmox on ${source.name} as ${PROGRAM}`,
-    usually: "usually under 1 min",
-    check: async () => false,
-    do: async () => {
-      await copyProgram(source, program, VERSION);
-      return `installed ${VERSION} on ${source.name}`;
-    },
-  };
-  return [step];
-}
-
-function queueStep(source: Host, own: readonly Planned[], { target, only }: Request): Step {
-  const copies = own.map(({ copy }) => copy);
-  const bytes = copies.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
-  const mbit = Math.min(...copies.map((copy) => copy.mbit));
-  const time = formatDuration(sendingMs(bytes, mbit), only);
+function queueStep(source: Host, own: readonly PlannedSync[], { target, window }: SyncRequest): Step {
+  const syncs = own.map(({ sync }) => sync);
+  const bytes = syncs.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
+  const mbit = Math.min(...syncs.map((sync) => sync.mbit));
+  const time = formatDuration(sendingMs(bytes, mbit), window);
   return {
     name: "initial sync",
     title: `send ${size(bytes)} from ${source.name} to ${target} at ${formatRate(mbit)}: ${time}`,
     usually: "usually 2 s",
     check: async () => false,
     do: async () => {
-      await enqueue(source, copies);
+      await enqueue(source, syncs);
       return `queued on ${source.name}`;
     },
   };
 }
 
-function settingsStep(source: Host, job: string, settings: readonly string[]): Step {
+function settingsStep(cluster: Cluster, source: Host, job: string, settings: JobSettings): Step {
   return {
     name: `job ${job}`,
-    title: `pvesr update ${job} ${settings.join(" ")}`,
+    title: `pvesr update ${job} ${updateArgs(settings).join(" ")}`,
     usually: "usually 3 s",
     check: async () => false,
     do: async () => {
-      await change(source, ["pvesr", "update", job, ...settings]);
+      await cluster.replication.update(source, job, settings);
       return "updated";
     },
   };
 }
 
-/** What was seen, a line for each guest and pool. */
-export function foundLines({ planned, whole, skipped }: Found): string[] {
-  const diskWords = ({ disks }: CopyFacts) =>
+/** Returns one line for each guest and each storage. */
+export function describeFindings({ planned, replicated, skipped }: Findings): string[] {
+  const formatDisks = ({ disks }: ReplicaFacts) =>
     disks.map((disk) => `${disk.storage}:${basename(disk.dataset)} ${size(missingBytes(disk))}`).join(", ");
-  const room = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
+  const freeSpace = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
     disks.map(({ storage, dataset }) => {
       const free = size(onTarget.get(dirname(dataset))?.available ?? 0);
       return [storage, `storage ${storage} on ${target.name} has ${free} free`] as const;
     }),
   );
   return [
-    ...planned.map(({ facts }) => `${facts.guest.title}: ${diskWords(facts) || "all data has been sent"}`),
-    ...whole.map(
+    ...planned.map(({ facts }) => `${facts.guest.title}: ${formatDisks(facts) || "all data has been sent"}`),
+    ...replicated.map(
       ({ guest, job, lastSync }) =>
         `${guest.title}: already replicated by job ${job?.id}, last sync ${longTime(clock.now() - lastSync * 1000)} ago`,
     ),
-    ...new Map(room).values(),
+    ...new Map(freeSpace).values(),
     ...skipped.map(({ guest, why }) => `!! guest ${guest} is skipped: ${why}`),
   ];
 }
 
-/** Source: docs/facts/proxmox.md#migration-and-replication. */
-function rateRemarks(limitMbit: number | undefined): string[] {
-  if (limitMbit === undefined || limitMbit >= 8) return [];
+function rateNotes(limitMbit: number | undefined): string[] {
+  if (limitMbit === undefined || limitMbit >= MIN_LIMIT_MBIT) return [];
   return [
     `!! Scheduled replication runs will use up to 8 Mbit/s, not ${formatRate(limitMbit)}: Proxmox has no lower limit. ` +
       "On a slower link, run tailmox bandwidth apply, so that they do not delay corosync.",
   ];
 }
 
-/** What holds however the first copy travels. */
-export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Request): string[] {
+/** The notes that apply both to a sync over the network and to a seed disk. */
+export function syncNotes(planned: readonly PlannedSync[], { schedule, limitMbit }: SyncRequest): string[] {
   if (planned.length === 0) return [];
   const schedules = new Set(
-    planned.map(({ facts: { job } }) => schedule ?? (job && setting(job, "schedule")) ?? "*/15"),
+    planned.map(({ facts: { job } }) => schedule ?? job?.schedule ?? DEFAULT_SCHEDULE),
   );
   const ages = [...schedules].map((one) => {
     const ms = longestPauseMs(one);
@@ -241,13 +234,13 @@ export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Re
       ? `on the schedule "${one}"`
       : `at least every ${longTime(ms)} (schedule "${one}")`;
   });
-  const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ copy }) => copy.mbit))));
+  const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ sync }) => sync.mbit))));
   return [
     `After the initial sync, Proxmox updates the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
       (schedule === undefined
         ? ' To change the schedule, add --schedule, such as "*/5" (every 5 min) or "2:30" (daily).'
         : ""),
-    ...rateRemarks(limitMbit),
+    ...rateNotes(limitMbit),
     "The guests keep running. Until the initial sync is complete, do not migrate, restore or delete them, " +
       "and do not delete their snapshots.",
     ...planned.flatMap(({ facts: { job } }) =>
@@ -257,4 +250,27 @@ export function remarks(planned: readonly Planned[], { schedule, limitMbit }: Re
       guest.leftOut.map((disk) => `!! A disk of ${guest.title} is not replicated: ${disk}.`),
     ),
   ];
+}
+
+// DEPRECATED: everything below goes when its last user has moved.
+export { programSteps } from "../../host/program.ts";
+export type Planned = PlannedSync & { readonly copy: InitialSync };
+export async function findCopies(config: ClusterConfig, request: SyncRequest) {
+  const { planned, replicated } = await findSyncs(openCluster(config.here), config, request);
+  const old = (facts: ReplicaFacts) => ({
+    ...facts,
+    job: config.jobs.find(({ id }) => id === facts.job?.id) as (Section & ReplicationJob) | undefined,
+  });
+  return {
+    planned: planned.map(({ facts, sync }) => ({ facts: old(facts), sync, copy: sync })),
+    whole: replicated.map(old),
+  };
+}
+export async function planCopies(
+  { planned }: { planned: readonly Planned[]; whole: []; skipped: [] },
+  request: SyncRequest,
+): Promise<Plan> {
+  const [first] = planned;
+  if (!first) return { title: "Plan", steps: [], losses: [] };
+  return planSyncs(openCluster(first.facts.source), { planned, replicated: [] }, request);
 }

@@ -1,10 +1,11 @@
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
+import { removeService, type Service, startService, stopService } from "../../host/service.ts";
 import { readState } from "../../host/state-file.ts";
-import { type InitialSync, QUEUE_FILE, QUEUE_STATE, type Queue } from "../../pve/state/initial-syncs.ts";
-import { isSame } from "./facts.ts";
-import { removeService, type Service, startService, stopService } from "./unit.ts";
+import { isSameReplica } from "../../pve/replication/jobs.ts";
+import { writeState } from "../../pve/state/access.ts";
+import { type InitialSync, QUEUE_FILE, QUEUE_STATE } from "../../pve/state/initial-syncs.ts";
 
 const SERVICE: Service = {
   unit: "tailmox-copy.service",
@@ -12,24 +13,26 @@ const SERVICE: Service = {
   description: "Sends first copies of guests to other members",
 };
 
-/** Throws E_COPY_FAILED where the file is damaged. */
+export const UNDO_SYNC = "tailmox replicate --remove (deletes the replica)";
+
+/** Reads the initial syncs that a node still has to send. Throws E_COPY_FAILED if the file is damaged. */
 export async function readQueue(host: Reader): Promise<InitialSync[]> {
   return (await readState(host, QUEUE_STATE))?.copies ?? [];
 }
 
-/** For the service; all others use `editQueue`. */
-export async function writeQueue(host: Host, copies: InitialSync[]): Promise<void> {
-  const queue: Queue = { schemaVersion: 1, writtenMs: clock.now(), copies };
-  await host.change(
-    { what: `write ${QUEUE_FILE}`, undo: "tailmox replicate --remove (deletes the replica)" },
-    (writer) => writer.write(QUEUE_FILE, `${JSON.stringify(queue)}\n`, 0o600),
+/** Only the service writes the queue directly. Everything else uses `editQueue`. */
+export async function writeQueue(host: Host, queue: InitialSync[]): Promise<void> {
+  await host.change({ what: `write ${QUEUE_FILE}`, undo: UNDO_SYNC }, (writer) =>
+    writeState(writer, QUEUE_STATE, { schemaVersion: 1, writtenMs: clock.now(), copies: queue }),
   );
 }
 
-/** With the service stopped, so that the file has one writer. What it was sending resumes afterwards. */
+/**
+ * Stops the service during the edit, so that the file has only one writer. An interrupted stream resumes afterwards.
+ */
 export async function editQueue(
   host: Host,
-  edit: (copies: InitialSync[]) => Promise<InitialSync[]>,
+  edit: (queue: InitialSync[]) => Promise<InitialSync[]>,
 ): Promise<void> {
   await uninterrupted(async () => {
     await stopService(host, SERVICE);
@@ -41,15 +44,15 @@ export async function editQueue(
   });
 }
 
-/** Those that are queued already keep their place, and what they have done. */
-export async function enqueue(host: Host, asked: readonly InitialSync[]): Promise<void> {
-  await editQueue(host, async (copies) => [
-    ...copies.map((old) => {
-      const copy = asked.find((one) => isSame(one, old));
-      if (!copy) return old;
-      return { ...copy, sent: union(old.sent, copy.sent), datasets: union(old.datasets, copy.datasets) };
+/** Adds syncs to a node's queue. One that is already queued keeps its position and its record of what it has done. */
+export async function enqueue(host: Host, requested: readonly InitialSync[]): Promise<void> {
+  await editQueue(host, async (queue) => [
+    ...queue.map((old) => {
+      const sync = requested.find((one) => isSameReplica(one, old));
+      if (!sync) return old;
+      return { ...sync, sent: union(old.sent, sync.sent), datasets: union(old.datasets, sync.datasets) };
     }),
-    ...asked.filter((one) => !copies.some((old) => isSame(one, old))),
+    ...requested.filter((one) => !queue.some((old) => isSameReplica(one, old))),
   ]);
 }
 
@@ -59,7 +62,7 @@ export function union(some: readonly string[], more: readonly string[]): string[
 
 export async function removeQueue(host: Host): Promise<void> {
   await host.change({ what: `remove ${QUEUE_FILE}`, undo: "tailmox replicate VMID NODE" }, (writer) =>
-    writer.remove(QUEUE_FILE),
+    writeState(writer, QUEUE_STATE, undefined),
   );
   await removeService(host, SERVICE);
 }

@@ -1,31 +1,34 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import { setting } from "../../pve/files/section-file.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
-import type { Datasets } from "../../pve/zfs/zfs.ts";
-import { commonSnapshot, isUnchangedReplica } from "./compare.ts";
-import { type CopyFacts, type Disk, isOnBoth } from "./facts.ts";
+import type { SpaceNeed } from "../../pve/zfs/capacity.ts";
+import { assertCapacity } from "../../pve/zfs/capacity.ts";
+import { commonSnapshot, isUnchangedReplica } from "../../pve/zfs/compare.ts";
+import { type Disk, isOnBoth, type ReplicaFacts } from "./facts.ts";
 import { missingBytes, wasSent } from "./snapshots.ts";
 
-/** Throws E_COPY_IN_THE_WAY where the target has data that Proxmox's job would overwrite or delete. */
-export function assertOnlyCopies(facts: CopyFacts, copy: InitialSync): void {
+/** Throws E_COPY_IN_THE_WAY if the target has data that Proxmox's job would overwrite or delete. */
+export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void {
   const { guest, target, job, disks } = facts;
-  if (job && setting(job, "remove_job") !== undefined) {
+  if (job?.isBeingRemoved) {
     throw new UserError("E_COPY_IN_THE_WAY", `Proxmox is removing replication job ${job.id}`, {
       likely: "the job was deleted, and Proxmox deletes its replica too",
       fix: "wait until pvesr list no longer shows the job, then run the same command again",
     });
   }
-  for (const { dataset, here, there } of disks) {
-    if (!there || (isUnchangedReplica(here, there, wasSent(facts, copy)) && here.origin === there.origin))
+  for (const { dataset, volume, replica } of disks) {
+    if (
+      !replica ||
+      (isUnchangedReplica(volume, replica, wasSent(facts, sync)) && volume.origin === replica.origin)
+    )
       continue;
-    // Reading a container's files there changes their access times.
-    const common = commonSnapshot(there, here);
+    // Merely reading a container's files on the target changes their access times.
+    const common = commonSnapshot(replica, volume);
     const orRollBack =
-      common && there.written > 0 && basename(dataset).startsWith("subvol-")
+      common && replica.written > 0 && basename(dataset).startsWith("subvol-")
         ? `. If it was only mounted or read on ${target.name}, ` +
-          `you can instead permanently discard the ${size(there.written)} of changes there: zfs rollback ${dataset}@${common.name}`
+          `you can instead permanently discard the ${size(replica.written)} of changes there: zfs rollback ${dataset}@${common.name}`
         : "";
     throw new UserError(
       "E_COPY_IN_THE_WAY",
@@ -42,9 +45,9 @@ export function assertOnlyCopies(facts: CopyFacts, copy: InitialSync): void {
   }
 }
 
-/** The templates that a linked clone stands on, and the target lacks. Throws E_COPY_STORAGE for other clones. */
-export function missingTemplates(facts: CopyFacts): string[] {
-  return facts.disks.flatMap(({ dataset, here: { origin } }) => {
+/** The templates of a linked clone that the target lacks. Throws E_COPY_STORAGE for a clone of anything else. */
+export function missingTemplates(facts: ReplicaFacts): string[] {
+  return facts.disks.flatMap(({ dataset, volume: { origin } }) => {
     if (origin === undefined || isOnBoth(facts, origin)) return [];
     const template = /\/base(?:vol)?-(\d+)-[^/]+@__base__$/.exec(origin)?.[1];
     if (template !== undefined && template !== facts.guest.id) return [template];
@@ -55,9 +58,12 @@ export function missingTemplates(facts: CopyFacts): string[] {
   });
 }
 
-/** A copy takes its encryption from the storage that it arrives in. Throws E_COPY_STORAGE. */
-export async function assertStaysEncrypted({ source, target, disks, onTarget }: CopyFacts): Promise<void> {
-  const encrypted = disks.filter(({ here }) => here.key !== undefined);
+/**
+ * Throws E_COPY_STORAGE unless encrypted disks stay encrypted. A replica takes its encryption from the target's
+ * storage.
+ */
+export async function assertStaysEncrypted({ source, target, disks, onTarget }: ReplicaFacts): Promise<void> {
+  const encrypted = disks.filter(({ volume }) => volume.key !== undefined);
   for (const { dataset } of encrypted) {
     const pool = dirname(dataset);
     if (onTarget.get(pool)?.key === "available") continue;
@@ -66,54 +72,32 @@ export async function assertStaysEncrypted({ source, target, disks, onTarget }: 
       fix: `on ${target.name}: zfs load-key ${pool}; or create that dataset again with encryption`,
     });
   }
-  for (const host of encrypted.length > 0 ? [source, target] : []) {
-    const { stdout } = await host.run(["dpkg-query", "-W", "libpve-storage-perl"]);
+  for (const node of encrypted.length > 0 ? [source, target] : []) {
+    const { stdout } = await node.run(["dpkg-query", "-W", "libpve-storage-perl"]);
     if (Bun.semver.satisfies(/\d+\.\d+\.\d+/.exec(stdout)?.[0] ?? "0.0.0", ">=9.1.3")) continue;
-    throw new UserError("E_COPY_STORAGE", `Proxmox on ${host.name} cannot replicate encrypted disks`, {
+    throw new UserError("E_COPY_STORAGE", `Proxmox on ${node.name} cannot replicate encrypted disks`, {
       likely: "that requires libpve-storage-perl 9.1.3 or newer",
-      fix: `upgrade ${host.name} to Proxmox VE 9.2`,
+      fix: `upgrade ${node.name} to Proxmox VE 9.2`,
     });
   }
 }
 
-/** Bytes that a dataset is going to take. */
-export interface Need {
-  readonly dataset: string;
-  readonly bytes: number;
+/** What a new snapshot needs on the source. A volume without thin provisioning reserves its written data again. */
+export function snapshotNeeds(disks: readonly Disk[]): SpaceNeed[] {
+  return disks.map(({ dataset, volume }) => ({ dataset, bytes: Math.min(volume.reserved, volume.written) }));
 }
 
-/** On the target. A volume that is not sparse reserves its whole size beside its snapshots. */
-export function needsOf({ disks }: CopyFacts): Need[] {
-  return disks.map((disk) => ({
-    dataset: disk.dataset,
-    bytes: missingBytes(disk) + Math.max(0, disk.here.reserved - (disk.there?.reserved ?? 0)),
-  }));
+/** Throws E_COPY_ROOM unless the common target of these guests has space for all of them together. */
+export function assertTargetCapacity(target: string, guests: readonly ReplicaFacts[]): void {
+  // A volume without thin provisioning reserves its whole size, in addition to its snapshots.
+  const needs = guests.flatMap(({ disks }) =>
+    disks.map((disk) => ({
+      dataset: disk.dataset,
+      bytes: missingBytes(disk) + Math.max(0, disk.volume.reserved - (disk.replica?.reserved ?? 0)),
+    })),
+  );
+  assertCapacity(target, new Map(guests.flatMap(({ onTarget }) => [...onTarget])), needs);
 }
 
-/** On the source: with a snapshot such a volume reserves anew what it has written. */
-export function snapshotNeeds(disks: readonly Disk[]): Need[] {
-  return disks.map(({ dataset, here }) => ({ dataset, bytes: Math.min(here.reserved, here.written) }));
-}
-
-/** Throws E_COPY_ROOM unless 5 % or 10 GB stay free: a full pool stops the guests of its host. */
-export function assertCapacity(host: string, datasets: Datasets, needs: readonly Need[]): void {
-  const sum = (prefix: string) =>
-    needs
-      .filter(({ dataset }) => dataset.startsWith(`${prefix}/`))
-      .reduce((all, { bytes }) => all + bytes, 0);
-  for (const parent of new Set(needs.map(({ dataset }) => dirname(dataset)))) {
-    const { used = 0, available = 0 } = datasets.get(parent) ?? {};
-    // Storages of one pool share its room.
-    const needed = sum(parent.split("/")[0] ?? "") + Math.min(10e9, 0.05 * (used + available));
-    if (needed <= available) continue;
-    throw new UserError(
-      "E_COPY_ROOM",
-      `${parent} on ${host} has ${size(available)} free, but ${size(needed)} is needed`,
-      {
-        likely:
-          "that figure includes a safety margin, and the space reserved by disks without thin provisioning",
-        fix: `free up space on ${host}; zfs list -o space shows what uses it`,
-      },
-    );
-  }
-}
+// DEPRECATED: everything below goes when its last user has moved.
+export { assertCapacity };

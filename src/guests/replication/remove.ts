@@ -1,73 +1,72 @@
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { addressOf, ownerOf, reach, readClusterConfig } from "../../pve/nodes.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { addressOf, ownerOf, readClusterConfig } from "../../pve/nodes.ts";
+import type { ReplicaId } from "../../pve/replication/jobs.ts";
+import { findJob, isSameReplica, jobsOf } from "../../pve/replication/jobs.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
-import {
-  change,
-  type Dataset,
-  type Datasets,
-  endReceiver,
-  readDatasets,
-  type Snapshot,
-} from "../../pve/zfs/zfs.ts";
-import { commonSnapshot, isUnchangedReplica } from "./compare.ts";
-import { isSame, jobOf, type Pair, readGuest } from "./facts.ts";
+import { commonSnapshot, isUnchangedReplica } from "../../pve/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { initialSyncPrefix, jobPrefix, parseJobSnapshot } from "../../pve/zfs/names.ts";
+import { readReplicatedGuest } from "./facts.ts";
 import { editQueue, readQueue, union } from "./queue.ts";
-import { dropPart, dropSnapshots, ownPrefix, release } from "./snapshots.ts";
+import { dropSnapshots } from "./snapshots.ts";
 
-/** All that there is of one copy. */
-interface Ending extends Pair {
-  readonly source: Host;
+export interface RemoveRequest {
+  readonly guests: readonly string[] | "all";
+  readonly target: string;
+  /** Leaves the replicas where they are, so that the target does not have to be reachable. */
+  readonly keep: boolean;
+}
+
+/** Everything that exists for the replication of one guest to one node. */
+interface Removal extends ReplicaId {
+  readonly source: PveNode;
   readonly queued: InitialSync | undefined;
   readonly job: string | undefined;
   readonly datasets: readonly string[];
 }
 
-/** Ends first copies and jobs, and deletes the copies unless `keep`, which does not need the target. Changes nothing. */
-export async function planStop(
-  cluster: ClusterConfig,
-  guests: readonly string[] | "all",
-  target: string,
-  keep: boolean,
-): Promise<Plan> {
-  addressOf(cluster, target);
-  const endings = await findEndings(cluster, guests, target);
-  const running = endings.filter(({ queued, job }) => queued || job);
+/** Plans to end initial syncs and jobs, and to delete those datasets on the target that are provably replicas. */
+export async function planRemoval(cluster: Cluster, { guests, target, keep }: RemoveRequest): Promise<Plan> {
+  const config = await cluster.config();
+  addressOf(config, target);
+  const removals = await findRemovals(cluster, config, guests, target);
+  const running = removals.filter(({ queued, job }) => queued || job);
   if (keep) {
-    const kept =
+    const note =
       `The replica stays on ${target}, but is no longer updated. ` +
       "The guest keeps the snapshot from which replication could resume; " +
       "that snapshot grows over time and blocks a rollback. --remove without --keep deletes both.";
     return {
       title: "Plan",
-      steps: running.map((one) => stopStep(one, "", () => releaseAll(one))),
-      losses: running.length > 0 ? [kept] : [],
+      steps: running.map((one) => stopStep(cluster, one, "", () => releaseAll(one))),
+      losses: running.length > 0 ? [note] : [],
     };
   }
-  const host = await reach(cluster, target);
+  const targetNode = await cluster.node(target);
   const steps: Step[] = [];
   const losses: string[] = [];
-  const all = endings.flatMap(({ datasets }) => datasets);
-  for (const ending of endings) {
-    const { copies, others, onSource, onTarget } = await sortOut(cluster, ending, host);
-    assertNoClones(ending, copies, onTarget, all);
+  const all = removals.flatMap(({ datasets }) => datasets);
+  for (const removal of removals) {
+    const { replicas, others, onSource, onTarget } = await classify(config, removal, targetNode);
+    assertNoClones(removal, replicas, onTarget, all);
     losses.push(
       ...others.map(
         ({ name }) => `!! ${name} stays on ${target}: it may contain data that exists only there.`,
       ),
     );
-    const isOurs = ({ name }: Snapshot) => name.startsWith(ownPrefix(target));
-    const hasSnapshots = ending.datasets.some((name) => onSource.get(name)?.snapshots.some(isOurs));
-    if (copies.length === 0 && !hasSnapshots && !running.includes(ending)) continue;
-    const names = copies.map(({ name, used }) => `${name} (${size(used)})`).join(", ");
-    const step = stopStep(ending, `, and delete its replica there${names && `: ${names}`}`, () =>
-      deleteCopy(cluster.here, ending, host),
+    const isOurs = ({ name }: Snapshot) => name.startsWith(initialSyncPrefix(target));
+    const hasSnapshots = removal.datasets.some((name) => onSource.get(name)?.snapshots.some(isOurs));
+    if (replicas.length === 0 && !hasSnapshots && !running.includes(removal)) continue;
+    const names = replicas.map(({ name, used }) => `${name} (${size(used)})`).join(", ");
+    const step = stopStep(cluster, removal, `, and delete its replica there${names && `: ${names}`}`, () =>
+      deleteReplicas(cluster, removal, targetNode),
     );
-    // Clones before their templates.
-    if (copies.some(({ origin }) => origin !== undefined)) steps.unshift(step);
+    // Clones are deleted before their templates.
+    if (replicas.some(({ origin }) => origin !== undefined)) steps.unshift(step);
     else steps.push(step);
   }
   if (steps.length > 0)
@@ -75,134 +74,142 @@ export async function planStop(
   return { title: "Plan", steps, losses };
 }
 
-async function findEndings(
-  cluster: ClusterConfig,
-  guests: readonly string[] | "all",
+async function findRemovals(
+  cluster: Cluster,
+  config: ClusterConfig,
+  guests: RemoveRequest["guests"],
   target: string,
-): Promise<Ending[]> {
-  // A first copy stays in the queue of its host when the guest moves away or is deleted.
-  const queues = [...cluster.members.keys()]
+): Promise<Removal[]> {
+  // All queues are searched, because an initial sync stays in its node's queue when the guest is migrated or deleted.
+  const queues = [...config.members.keys()]
     .filter((name) => name !== target)
     .map(async (name) => {
-      const source = await reach(cluster, name).catch(() => undefined);
+      const source = await cluster.node(name).catch(() => undefined);
       return source ? (await readQueue(source)).map((queued) => ({ source, queued })) : [];
     });
   const queue = (await Promise.all(queues)).flat().filter(({ queued }) => queued.target === target);
-  const withJobs = [...cluster.homes.keys()].filter((guest) => jobOf(cluster, { guest, target }));
-  const endings: Ending[] = [];
+  const withJobs = [...config.homes.keys()].filter((guest) => findJob(config, { guest, target }));
+  const removals: Removal[] = [];
   for (const guest of guests === "all"
     ? union(
         withJobs,
         queue.map(({ queued }) => queued.guest),
       )
     : new Set(guests)) {
-    const pair = { guest, target };
-    const { queued, source = await reach(cluster, ownerOf(cluster, guest)) } =
-      queue.find((one) => isSame(one.queued, pair)) ?? {};
-    const job = jobOf(cluster, pair)?.id;
-    const volumes = queued && !job ? [] : (await readGuest(cluster, pair)).volumes;
+    const id = { guest, target };
+    const { queued, source = await cluster.node(ownerOf(config, guest)) } =
+      queue.find((one) => isSameReplica(one.queued, id)) ?? {};
+    const job = findJob(config, id)?.id;
+    const volumes = queued && !job ? [] : (await readReplicatedGuest(config, id)).volumes;
     const datasets = union(
       queued?.datasets ?? [],
       volumes.map(({ dataset }) => dataset),
     );
-    endings.push({ ...pair, source, queued, job, datasets });
+    removals.push({ ...id, source, queued, job, datasets });
   }
-  return endings;
+  return removals;
 }
 
-/** Which datasets on the target may be deleted. */
-async function sortOut({ homes }: ClusterConfig, { guest, source, queued, datasets }: Ending, target: Host) {
+/** Separates the replicas on the target, which may be deleted, from datasets that may have data of their own. */
+async function classify(
+  { homes }: ClusterConfig,
+  { guest, source, queued, datasets }: Removal,
+  target: PveNode,
+) {
   const [onSource, onTarget] = await Promise.all([
-    readDatasets(source, datasets),
-    readDatasets(target, datasets),
+    source.zfs.datasets(datasets),
+    target.zfs.datasets(datasets),
   ]);
   const wasSent = ({ guid }: Snapshot) => queued?.sent.includes(guid) ?? false;
-  const isCopy = (there: Dataset) =>
-    // Of a guest that is there now, whatever can be opened may be its disk.
-    (homes.get(guest) !== target.name || there.snapshots.length === 0) &&
-    isUnchangedReplica(onSource.get(there.name), there, wasSent);
+  const isReplica = (dataset: Dataset) =>
+    // If the guest has moved to the target, any dataset with a complete snapshot may be its disk.
+    (homes.get(guest) !== target.name || dataset.snapshots.length === 0) &&
+    isUnchangedReplica(onSource.get(dataset.name), dataset, wasSent);
   const found = datasets.flatMap((name) => onTarget.get(name) ?? []);
-  return { copies: found.filter(isCopy), others: found.filter((one) => !isCopy(one)), onSource, onTarget };
+  return {
+    replicas: found.filter(isReplica),
+    others: found.filter((one) => !isReplica(one)),
+    onSource,
+    onTarget,
+  };
 }
 
 function assertNoClones(
-  { guest, target }: Pair,
-  copies: readonly Dataset[],
+  { guest, target }: ReplicaId,
+  replicas: readonly Dataset[],
   onTarget: Datasets,
-  going: readonly string[],
+  removed: readonly string[],
 ): void {
   for (const { name, origin } of onTarget.values()) {
-    if (going.includes(name) || !copies.some((copy) => origin?.startsWith(`${copy.name}@`))) continue;
-    const isKept = name.includes("/kept-");
+    if (removed.includes(name) || !replicas.some((replica) => origin?.startsWith(`${replica.name}@`)))
+      continue;
+    const isSavedData = name.includes("/kept-");
     throw new UserError(
       "E_COPY_IN_THE_WAY",
       `${name} on ${target} depends on the replica of guest ${guest}`,
       {
-        likely: isKept
+        likely: isSavedData
           ? "it contains unreplicated changes that were saved after a failover"
           : "it is a linked clone of that guest",
-        fix: `add --keep; or ${isKept ? `permanently delete those unreplicated changes, which exist nowhere else: tailmox failover --unreplicated ${guest} --delete` : "remove the clone's replication too, which deletes its replica"}`,
+        fix: `add --keep; or ${isSavedData ? `permanently delete those unreplicated changes, which exist nowhere else: tailmox failover --unreplicated ${guest} --delete` : "remove the clone's replication too, which deletes its replica"}`,
       },
     );
   }
 }
 
-function stopStep(ending: Ending, words: string, cleanUp: () => Promise<string>): Step {
-  const { guest, target, source, queued, job } = ending;
+function stopStep(
+  cluster: Cluster,
+  removal: Removal,
+  titleSuffix: string,
+  cleanUp: () => Promise<string>,
+): Step {
+  const { guest, target, source, queued, job } = removal;
   const end = async () => {
-    // Read anew: the service may have made one since the plan.
-    const now = jobOf(await readClusterConfig(source), ending);
-    if (now) {
-      // The entry alone: Proxmox's own removal deletes whatever has the disks' names, and later.
-      await change(source, ["pvesr", "delete", now.id, "--force", "1"]);
-      // A run that is under way holds this lock.
-      await change(source, ["mkdir", "-p", LOCKS]);
-      await change(source, ["flock", `${LOCKS}/pve-migrate-${guest}`, "true"]);
-    }
+    // The job is looked up again, because the service on the source may have created it since the plan was made.
+    const current = findJob(await readClusterConfig(source), removal);
+    if (current) await cluster.replication.deleteEntry(source, current);
     return cleanUp();
   };
   return {
     name: `guest ${guest}`,
-    title: `stop replicating guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${words}`,
+    title: `stop replicating guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${titleSuffix}`,
     usually: "usually 10 s",
     check: async () => false,
     do: async () => {
       if (!queued) return end();
       let result = "";
-      await editQueue(source, async (copies) => {
+      await editQueue(source, async (queue) => {
         result = await end();
-        return copies.filter((one) => !isSame(one, ending));
+        return queue.filter((one) => !isSameReplica(one, removal));
       });
       return result;
     },
   };
 }
 
-const LOCKS = "/var/lock/pve-manager";
-
-async function releaseAll({ source, target, datasets }: Ending): Promise<string> {
-  const found = await readDatasets(source, datasets);
+async function releaseAll({ source, target, datasets }: Removal): Promise<string> {
+  const found = await source.zfs.datasets(datasets);
   for (const dataset of datasets) {
-    const own = found.get(dataset)?.snapshots.filter(({ name }) => name.startsWith(ownPrefix(target))) ?? [];
-    for (const snapshot of own) await release(source, dataset, snapshot);
+    const own =
+      found.get(dataset)?.snapshots.filter(({ name }) => name.startsWith(initialSyncPrefix(target))) ?? [];
+    await source.zfs.releaseHeld(dataset, own);
   }
   return `stopped; the replica stays on ${target}`;
 }
 
-async function deleteCopy(here: Host, ending: Ending, target: Host): Promise<string> {
-  const { source, datasets } = ending;
-  for (const dataset of datasets) await endReceiver(target, dataset);
-  const cluster = await readClusterConfig(here);
-  const { copies, others, onSource } = await sortOut(cluster, ending, target);
-  const prefixes = [ownPrefix(target.name), ...(ending.job ? [`__replicate_${ending.job}_`] : [])];
-  for (const there of copies) {
-    // After --keep only the common snapshot still names the job.
-    const volume = onSource.get(there.name);
-    const [prefix, job] =
-      /^__replicate_(\d+-\d+)_/.exec((volume && commonSnapshot(volume, there)?.name) ?? "") ?? [];
-    if (prefix && !cluster.jobs.some(({ id }) => id === job)) prefixes.push(prefix);
-    await dropPart(target, there);
-    if (there.snapshots.length > 0) await change(target, ["zfs", "destroy", "-r", there.name]);
+async function deleteReplicas(cluster: Cluster, removal: Removal, target: PveNode): Promise<string> {
+  const { source, datasets } = removal;
+  for (const dataset of datasets) await target.zfs.endReceiver(dataset);
+  const config = await cluster.config();
+  const { replicas, others, onSource } = await classify(config, removal, target);
+  const prefixes = [initialSyncPrefix(target.name), ...(removal.job ? [jobPrefix(removal.job)] : [])];
+  for (const dataset of replicas) {
+    // After an earlier --keep, only the common snapshot's name still says which job there was.
+    const volume = onSource.get(dataset.name);
+    const job = parseJobSnapshot((volume && commonSnapshot(volume, dataset)?.name) ?? "")?.job;
+    if (job && !jobsOf(config).some(({ id }) => id === job)) prefixes.push(jobPrefix(job));
+    await target.zfs.discardPartial(dataset);
+    if (dataset.snapshots.length > 0) await target.zfs.destroy(dataset.name);
   }
   await dropSnapshots(source, datasets, prefixes);
   const left = others.map(({ name }) => name).join(", ");

@@ -5,45 +5,46 @@ import { size } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { reach } from "../../pve/nodes.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import { commandOf } from "../../pve/state/initial-syncs.ts";
+import type { Stream } from "../../pve/zfs/compare.ts";
+import { paced } from "../../pve/zfs/pipe.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
-import { endReceiver, receiver } from "../../pve/zfs/zfs.ts";
-import type { Stream } from "./compare.ts";
-import { type CopyFacts, type Pair, readReplicaFacts } from "./facts.ts";
+import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { pauseJob } from "./hand-over.ts";
-import { isWhole, readParts, writeParts } from "./parts.ts";
-import { feed, outputOf, paced } from "./pipe.ts";
-import { type Found, type Planned, type Request, remarks, sourcesOf } from "./plan.ts";
-import { enqueue, readQueue } from "./queue.ts";
-import { assertCapacity, assertOnlyCopies, needsOf } from "./refusals.ts";
-import { dropPart, missingBytes, ownSnapshots, streamsOf, takeSnapshot } from "./snapshots.ts";
+import { isComplete, readParts, writeParts } from "./parts.ts";
+import { type PlannedSync, type SyncRequest, sourcesOf, syncNotes } from "./plan.ts";
+import { enqueue, readQueue, UNDO_SYNC } from "./queue.ts";
+import { assertOnlyReplicas, assertTargetCapacity } from "./refusals.ts";
+import { bytesOf, missingBytes, ownSnapshots, streamsOf, takeSnapshot } from "./snapshots.ts";
 
-/** On the guests' host: writes their first copies to a disk. Changes nothing. Throws E_COPY_DISK. */
-export async function planByDisk(
-  cluster: ClusterConfig,
-  { planned }: Found,
-  request: Request,
-  disk: string,
+/** Plans to write the initial syncs to a removable disk on the guests' own node. Throws E_COPY_DISK. */
+export async function planSeedTo(
+  cluster: Cluster,
+  config: ClusterConfig,
+  planned: readonly PlannedSync[],
+  request: SyncRequest,
+  mountPoint: string,
 ): Promise<Plan> {
   const { here } = cluster;
-  for (const { facts } of planned) assertCanBeCarried(here, facts);
-  const [own, root] = await Promise.all([stat(disk).catch(() => undefined), stat("/")]);
+  for (const { facts } of planned) assertCanBeSeeded(here, facts);
+  const [own, root] = await Promise.all([stat(mountPoint).catch(() => undefined), stat("/")]);
   if (!own?.isDirectory() || own.dev === root.dev) {
     throw refusal(
-      `no disk is mounted at ${disk}`,
+      `no disk is mounted at ${mountPoint}`,
       "that path is not a directory, or it is on the system disk",
-      `on ${here.name}: mount DEVICE ${disk}`,
+      `on ${here.name}: mount DEVICE ${mountPoint}`,
     );
   }
-  const { bavail, bsize } = await statfs(disk);
+  const { bavail, bsize } = await statfs(mountPoint);
   let needed = 0;
-  for (const { copy } of planned)
-    needed += Math.max(0, copy.totalBytes - (await bytesIn(folderOf(disk, copy))));
+  for (const { sync } of planned)
+    needed += Math.max(0, sync.totalBytes - (await bytesIn(folderOf(mountPoint, sync))));
   if (needed > bavail * bsize) {
     throw refusal(
-      `${disk} has ${size(bavail * bsize)} free, but ${size(needed)} is needed`,
+      `${mountPoint} has ${size(bavail * bsize)} free, but ${size(needed)} is needed`,
       "the disk is too small for these guests",
       "use a larger disk, or seed fewer guests at a time",
     );
@@ -51,14 +52,14 @@ export async function planByDisk(
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
   const steps = [
     ...(await protectionSteps([here], [here])),
-    ...planned.map((one) => writeStep(cluster, one, disk)),
+    ...planned.map((one) => writeStep(cluster, config, one, mountPoint)),
   ];
   const readable =
     "!! Anyone who has the disk can read the guests' data, unless you have encrypted the disk.";
-  return { title: "Plan", steps, losses: [readable, ...remarks(planned, request)] };
+  return { title: "Plan", steps, losses: [readable, ...syncNotes(planned, request)] };
 }
 
-function assertCanBeCarried(here: Host, { guest, source, disks }: CopyFacts): void {
+function assertCanBeSeeded(here: Host, { guest, source, disks }: ReplicaFacts): void {
   if (source.name !== here.name) {
     throw refusal(
       `${guest.title} is on ${source.name}`,
@@ -66,7 +67,7 @@ function assertCanBeCarried(here: Host, { guest, source, disks }: CopyFacts): vo
       `attach the disk to ${source.name}, and run this command there`,
     );
   }
-  if (disks.some((one) => one.here.key !== undefined)) {
+  if (disks.some((one) => one.volume.key !== undefined)) {
     throw refusal(
       `${guest.title} is encrypted`,
       "its data would be written to the seed disk unencrypted",
@@ -75,27 +76,34 @@ function assertCanBeCarried(here: Host, { guest, source, disks }: CopyFacts): vo
   }
 }
 
-function writeStep(cluster: ClusterConfig, { facts: before, copy }: Planned, disk: string): Step {
+function writeStep(
+  cluster: Cluster,
+  config: ClusterConfig,
+  { facts: before, sync }: PlannedSync,
+  mountPoint: string,
+): Step {
   const { here } = cluster;
   return {
-    name: `guest ${copy.guest}`,
-    title: `write ${before.guest.title} (${size(copy.totalBytes)}) to ${folderOf(disk, copy)}, and verify it`,
+    name: `guest ${sync.guest}`,
+    title: `write ${before.guest.title} (${size(sync.totalBytes)}) to ${folderOf(mountPoint, sync)}, and verify it`,
     usually: "depends on the disk",
     check: async () => false,
-    do: async (_, doing) => {
-      await enqueue(here, [{ ...copy, stage: "by disk" }]);
-      await pauseJob(before);
+    do: async (_, onProgress) => {
+      await enqueue(here, [{ ...sync, stage: "by disk" }]);
+      await pauseJob(cluster, before);
       for (const one of before.disks)
         if (ownSnapshots(before, one).length === 0) await takeSnapshot(before, one);
-      const facts = await readReplicaFacts(cluster, copy);
+      const facts = await readReplica(cluster, config, sync);
       const streams = facts.disks.flatMap((one) => streamsOf(facts, one));
-      await enqueue(here, [{ ...copy, stage: "by disk", sent: streams.map(({ guid }) => guid) }]);
-      const [written, checked] = [counter("written", streams, doing), counter("verified", streams, doing)];
+      await enqueue(here, [{ ...sync, stage: "by disk", sent: streams.map(({ guid }) => guid) }]);
+      const [written, checked] = [
+        counter("written", streams, onProgress),
+        counter("verified", streams, onProgress),
+      ];
       for (const stream of streams) {
-        const folder = folderOf(disk, copy, stream);
+        const folder = folderOf(mountPoint, sync, stream);
         await here.change({ what: `write ${folder}`, undo: `rm -r ${folder}` }, async (writer) => {
-          const output = outputOf({ host: here, argv: ["zfs", "send", ...stream.words] });
-          await writeParts(writer, folder, paced(output, undefined, written));
+          await writeParts(writer, folder, paced(here.zfs.send(stream), undefined, written));
           const damaged = async (path: string) => {
             await writer.remove(path);
             return damage(path, "run the same command again, or use another disk");
@@ -109,46 +117,45 @@ function writeStep(cluster: ClusterConfig, { facts: before, copy }: Planned, dis
 }
 
 /**
- * On the target: reads in what other members have written for it. Names come from their queues and pools, never from the
- * disk. Changes nothing. Throws E_COPY_DISK.
+ * Plans to import a seed disk on the target node. The names of datasets and snapshots come from the other nodes' queues
+ * and pools, and never from the disk. Throws E_COPY_DISK.
  */
-export async function planFromDisk(cluster: ClusterConfig, disk: string): Promise<Plan> {
+export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promise<Plan> {
   const { here } = cluster;
-  const planned: Planned[] = [];
-  const folders = await here.list(join(disk, FOLDER));
-  const homes = [...cluster.homes].filter(([guest]) => folders.includes(`${guest}-to-${here.name}`));
-  for (const name of new Set(homes.map(([, home]) => home))) {
-    for (const copy of await readQueue(await reach(cluster, name))) {
+  const config = await cluster.config();
+  const planned: PlannedSync[] = [];
+  const folders = await here.list(join(mountPoint, FOLDER));
+  const seeded = [...config.homes].filter(([guest]) => folders.includes(`${guest}-to-${here.name}`));
+  for (const name of new Set(seeded.map(([, owner]) => owner))) {
+    for (const sync of await readQueue(await cluster.node(name))) {
       if (
-        copy.stage !== "by disk" ||
-        copy.target !== here.name ||
-        !homes.some(([guest]) => guest === copy.guest)
+        sync.stage !== "by disk" ||
+        sync.target !== here.name ||
+        !seeded.some(([guest]) => guest === sync.guest)
       )
         continue;
-      const facts = await readReplicaFacts(cluster, copy);
-      assertOnlyCopies(facts, copy);
-      planned.push({ facts, copy });
+      const facts = await readReplica(cluster, config, sync);
+      assertOnlyReplicas(facts, sync);
+      planned.push({ facts, sync });
     }
   }
   if (planned.length === 0) {
     const likely =
       "the disk is not mounted there, was written for another node, or has already been imported";
     throw refusal(
-      `${disk} has no seed data that ${here.name} is waiting for`,
+      `${mountPoint} has no seed data that ${here.name} is waiting for`,
       likely,
       "tailmox replicate shows which guests are waiting for a seed disk",
     );
   }
-  const onTarget = new Map(planned.flatMap(({ facts }) => [...facts.onTarget]));
-  assertCapacity(
+  assertTargetCapacity(
     here.name,
-    onTarget,
-    planned.flatMap(({ facts }) => needsOf(facts)),
+    planned.map(({ facts }) => facts),
   );
   const sources = sourcesOf(planned)
     .map(({ name }) => name)
     .join(", ");
-  const steps = await Promise.all(planned.map((one) => readStep(here, one, disk)));
+  const steps = await Promise.all(planned.map((one) => importStep(here, one, mountPoint)));
   return {
     title: "Plan",
     steps: [...(await protectionSteps([here])), ...steps],
@@ -158,41 +165,38 @@ export async function planFromDisk(cluster: ClusterConfig, disk: string): Promis
   };
 }
 
-async function readStep(here: Host, { facts, copy }: Planned, disk: string): Promise<Step> {
+async function importStep(here: PveNode, { facts, sync }: PlannedSync, mountPoint: string): Promise<Step> {
   const streams: Stream[] = [];
   for (const one of facts.disks) {
     for (const stream of streamsOf(facts, one)) {
-      if (!(await isWhole(here, folderOf(disk, copy, stream)))) break;
+      if (!(await isComplete(here, folderOf(mountPoint, sync, stream)))) break;
       streams.push(stream);
     }
   }
   const bytes = bytesOf(streams);
-  const rest = Math.max(0, facts.disks.reduce((sum, one) => sum + missingBytes(one), 0) - bytes);
+  const rest = Math.max(0, missingBytes(...facts.disks) - bytes);
   const damaged = async (path: string) =>
-    damage(path, `the data imported so far is kept. To send the rest over the network: ${commandOf(copy)}`);
+    damage(path, `the data imported so far is kept. To send the rest over the network: ${commandOf(sync)}`);
   return {
-    name: `guest ${copy.guest}`,
+    name: `guest ${sync.guest}`,
     title: `import ${size(bytes)} of ${facts.guest.title}, which leaves ${size(rest)} to send over the network`,
     usually: "depends on the disk",
     check: async () => false,
-    do: async (_, doing) => {
-      // Only `zfs send` can start in the middle of a stream.
+    do: async (_, onProgress) => {
+      // A partly received stream is discarded, because only `zfs send` can start in the middle of one.
       for (const dataset of new Set(streams.map((one) => one.dataset))) {
-        await endReceiver(here, dataset);
-        await dropPart(here, facts.onTarget.get(dataset));
+        await here.zfs.endReceiver(dataset);
+        await here.zfs.discardPartial(facts.onTarget.get(dataset));
       }
-      const read = counter("imported", streams, doing);
+      const read = counter("imported", streams, onProgress);
       for (const stream of streams) {
-        const parts = paced(readParts(folderOf(disk, copy, stream), damaged), undefined, read);
-        await here.change(
-          {
-            what: `receive ${stream.words.at(-1)}`,
-            undo: "tailmox replicate --remove (deletes the replica)",
-          },
-          () => feed({ host: here, argv: receiver(stream.dataset) }, parts),
-        );
+        const parts = paced(readParts(folderOf(mountPoint, sync, stream), damaged), undefined, read);
+        await here.zfs.receive(stream.dataset, parts, {
+          what: `receive ${stream.snapshot}`,
+          undo: UNDO_SYNC,
+        });
       }
-      await enqueue(facts.source, [{ ...copy, stage: "queued", leftBytes: Math.min(rest, copy.totalBytes) }]);
+      await enqueue(facts.source, [{ ...sync, stage: "queued", leftBytes: Math.min(rest, sync.totalBytes) }]);
       return "imported";
     },
   };
@@ -200,8 +204,8 @@ async function readStep(here: Host, { facts, copy }: Planned, disk: string): Pro
 
 const FOLDER = "tailmox-copy";
 
-function folderOf(disk: string, { guest, target }: Pair, stream?: Stream): string {
-  return join(disk, FOLDER, `${guest}-to-${target}`, stream?.guid ?? "");
+function folderOf(mountPoint: string, { guest, target }: ReplicaId, stream?: Stream): string {
+  return join(mountPoint, FOLDER, `${guest}-to-${target}`, stream?.guid ?? "");
 }
 
 async function bytesIn(folder: string): Promise<number> {
@@ -211,22 +215,18 @@ async function bytesIn(folder: string): Promise<number> {
   return paths.reduce((sum, path) => sum + Bun.file(path).size, 0);
 }
 
-function bytesOf(streams: readonly Stream[]): number {
-  return streams.reduce((sum, { bytes }) => sum + bytes, 0);
-}
-
-/** Shows progress, and lets Ctrl-C end a step of hours. */
+/** Returns a callback that reports progress, and that lets Ctrl-C end a step which may take hours. */
 function counter(
   what: string,
   streams: readonly Stream[],
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): (bytes: number) => void {
   let [done, shown] = [0, -1];
   return (bytes) => {
     assertNotStopped();
     done += bytes;
     const percent = Math.min(100, Math.floor((100 * done) / bytesOf(streams)));
-    if (percent !== shown) doing(`${percent} % ${what}`);
+    if (percent !== shown) onProgress(`${percent} % ${what}`);
     shown = percent;
   };
 }

@@ -1,81 +1,80 @@
 import { UserError } from "../../errors.ts";
 import { longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { readClusterConfig } from "../../pve/nodes.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
+import { assertCapacity } from "../../pve/zfs/capacity.ts";
+import type { Stream } from "../../pve/zfs/compare.ts";
 import { isChangedByMount } from "../../pve/zfs/datasets.ts";
-import { readDatasets, receiver, streamSize } from "../../pve/zfs/zfs.ts";
-import type { Stream } from "./compare.ts";
-import type { CopyFacts } from "./facts.ts";
-import { feed, outputOf, paced } from "./pipe.ts";
-import { assertCapacity } from "./refusals.ts";
-import { dropPart } from "./snapshots.ts";
+import { paced } from "../../pve/zfs/pipe.ts";
+import type { ReplicaFacts } from "./facts.ts";
+import { UNDO_SYNC } from "./queue.ts";
 
-/** `zfs send` prints nothing while it walks over blocks that have not changed. */
+/** This is long because `zfs send` prints nothing while it walks over blocks that have not changed. */
 const STALL_MS = 30 * 60_000;
-/** More than the pipes and ssh take in while nothing arrives. */
+/** The pipes and ssh buffer less than this, so sending more proves that data arrives. */
 const BUFFERED_BYTES = 4e6;
-/** Where the last try of each copy began. */
+/** The resume token from which the last attempt of each sync started. */
 const lastTokens = new WeakMap<InitialSync, string | undefined>();
 
 /**
- * Sends one stream, or the rest of it, until it has arrived or the hours for it are over; keeps the figures of `copy` up
- * to date. `laterBytes` come after it. Throws E_MEMBER_UNREACHED, E_COPY_ROOM or E_COPY_FAILED.
+ * Sends one stream, or the rest of it, and keeps the progress in `sync` up to date. It returns early if the time window
+ * closes, the guest moves, or the target leaves the cluster. `laterBytes` is the size of the streams after this one.
+ * Throws E_MEMBER_UNREACHED, E_COPY_ROOM or E_COPY_FAILED.
  */
 export async function send(
-  facts: CopyFacts,
+  cluster: Cluster,
+  { source, target, onSource, onTarget }: ReplicaFacts,
+  sync: InitialSync,
   stream: Stream,
-  copy: InitialSync,
   laterBytes: number,
 ): Promise<void> {
-  const { source, target, onSource, onTarget } = facts;
   const { dataset } = stream;
-  const there = onTarget.get(dataset);
-  const words = there?.token === undefined ? stream.words : ["-t", there.token];
-  const bytes = await streamSize(source, words);
-  if (bytes === undefined) return dropPart(target, there);
-  copy.leftBytes = bytes + laterBytes;
-  copy.totalBytes = Math.max(copy.totalBytes, copy.leftBytes);
+  const token = onTarget.get(dataset)?.token;
+  const remainder = await source.zfs.remainder(stream, token);
+  if (!remainder) return target.zfs.discardPartial(onTarget.get(dataset));
+  const { bytes } = remainder;
+  sync.leftBytes = bytes + laterBytes;
+  sync.totalBytes = Math.max(sync.totalBytes, sync.leftBytes);
   assertCapacity(target.name, onTarget, [{ dataset, bytes }]);
-  // A line that breaks often, but carries something each time, is tried again at once.
-  if (lastTokens.get(copy) !== there?.token) copy.trouble = undefined;
-  lastTokens.set(copy, there?.token);
+  // A link that fails often, but carries something each time, is retried without delay.
+  if (lastTokens.get(sync) !== token) sync.trouble = undefined;
+  lastTokens.set(sync, token);
 
   const startedMs = clock.monotonic();
-  let [passed, movedMs] = [0, startedMs];
-  const count = (more: number) => {
-    passed += more;
-    movedMs = clock.monotonic();
-    copy.leftBytes = Math.max(0, bytes - passed) + laterBytes;
-    if (passed > BUFFERED_BYTES) copy.trouble = undefined;
-    if (passed > 5 * BUFFERED_BYTES) copy.mbit = (passed * 8) / (movedMs - startedMs) / 1000;
+  let [sentBytes, progressMs] = [0, startedMs];
+  const onBytes = (count: number) => {
+    sentBytes += count;
+    progressMs = clock.monotonic();
+    sync.leftBytes = Math.max(0, bytes - sentBytes) + laterBytes;
+    if (sentBytes > BUFFERED_BYTES) sync.trouble = undefined;
+    if (sentBytes > 5 * BUFFERED_BYTES) sync.mbit = (sentBytes * 8) / (progressMs - startedMs) / 1000;
   };
   const stop = new AbortController();
   const check = async () => {
-    const cluster = await readClusterConfig(source).catch(() => undefined);
+    const config = await cluster.config().catch(() => undefined);
     const isPointless =
-      cluster && !(cluster.members.has(target.name) && cluster.homes.get(copy.guest) === source.name);
-    if (isPointless || !isWithin(copy.only, new Date(clock.now()))) return stop.abort();
-    if (clock.monotonic() - movedMs > STALL_MS) throw stalled(dataset);
-    // The guests there take room, too. Whether the line still holds is for the stream's own ssh to say.
-    const now = await readDatasets(target, [dataset]).catch(() => undefined);
-    if (now) assertCapacity(target.name, now, [{ dataset, bytes: Math.max(0, bytes - passed) }]);
+      config && !(config.members.has(target.name) && config.homes.get(sync.guest) === source.name);
+    if (isPointless || !isWithin(sync.only, new Date(clock.now()))) return stop.abort();
+    if (clock.monotonic() - progressMs > STALL_MS) throw stalled(dataset);
+    // The target's own guests use up space too. A failed read is ignored, because the stream notices a dead link itself.
+    const now = await target.zfs.datasets([dataset]).catch(() => undefined);
+    if (now) assertCapacity(target.name, now, [{ dataset, bytes: Math.max(0, bytes - sentBytes) }]);
   };
-  const stopWatching = clock.every(30_000, () => check().catch((error: unknown) => stop.abort(error)));
+  const stopChecking = clock.every(30_000, () => check().catch((error: unknown) => stop.abort(error)));
   const { signal } = stop;
   try {
-    const output = outputOf({ host: source, argv: ["zfs", "send", ...words], signal });
-    const options = isChangedByMount(onSource.get(dataset)) ? ["-o", "canmount=noauto"] : [];
-    const receiving = { host: target, argv: receiver(dataset, options), signal };
-    const what = `${there?.token === undefined ? "receive" : "resume"} ${stream.words.at(-1)}`;
-    await target.change({ what, undo: "tailmox replicate --remove (deletes the replica)" }, () =>
-      feed(receiving, paced(output, copy.limitMbit, count)),
-    );
+    await target.zfs.receive(dataset, paced(source.zfs.send(remainder, signal), sync.limitMbit, onBytes), {
+      what: `${token === undefined ? "receive" : "resume"} ${stream.snapshot}`,
+      undo: UNDO_SYNC,
+      properties: isChangedByMount(onSource.get(dataset)) ? { canmount: "noauto" } : {},
+      signal,
+    });
   } catch (error) {
     if (!signal.aborted) throw error;
     if (signal.reason instanceof UserError) throw signal.reason;
   } finally {
-    stopWatching();
+    stopChecking();
   }
 }
 

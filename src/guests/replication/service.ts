@@ -1,42 +1,41 @@
+/**
+ * The initial sync. Proxmox's own first run cannot resume, so tailmox-copy.service sends the bulk of a guest's data from
+ * the guest's node, and then hands the replica over to a replication job. An entry of the queue has one of four stages:
+ *
+ * - "by disk": it waits until `replicate --seed-from` has imported its seed disk, which makes it "queued".
+ * - "queued": it waits for the entries before it, for its time window, or for a problem to go away.
+ * - "sending": the service performs one `nextAction` after the other, with any existing job disabled. It takes snapshots
+ *   and sends them until little is left, creates a disabled job, and renames the last snapshot for that job.
+ * - "handing over": it enables and runs the job, verifies the result, and deletes its own snapshots and the entry. If the
+ *   job has nothing to build on after all, the entry returns to "sending".
+ *
+ * The service may be killed at any moment, because it derives each action from ZFS and /etc/pve. Before each action it
+ * checks that the target has nothing but what came from the guest, since the job would overwrite anything else.
+ */
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Host } from "../../host/host.ts";
-import { reach, readClusterConfig } from "../../pve/nodes.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { type InitialSync, isWithin } from "../../pve/state/initial-syncs.ts";
-import { endReceiver } from "../../pve/zfs/zfs.ts";
-import { writtenSince } from "./compare.ts";
-import { type CopyFacts, type Disk, readReplicaFacts } from "./facts.ts";
-import { createJob, handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
+import { assertCapacity } from "../../pve/zfs/capacity.ts";
+import { commonSnapshot, extraSnapshots, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
+import type { Dataset } from "../../pve/zfs/datasets.ts";
+import { initialSyncPrefix } from "../../pve/zfs/names.ts";
+import { type Disk, type ReplicaFacts, readReplica } from "./facts.ts";
+import { handOver, hasBases, nameBase, pauseJob } from "./hand-over.ts";
 import { readQueue, removeQueue, union, writeQueue } from "./queue.ts";
-import {
-  assertCapacity,
-  assertOnlyCopies,
-  assertStaysEncrypted,
-  missingTemplates,
-  snapshotNeeds,
-} from "./refusals.ts";
+import { assertOnlyReplicas, assertStaysEncrypted, missingTemplates, snapshotNeeds } from "./refusals.ts";
 import { send } from "./send.ts";
-import {
-  dropPart,
-  dropSnapshots,
-  ownPrefix,
-  ownSnapshots,
-  rewind,
-  streamsOf,
-  takeSnapshot,
-} from "./snapshots.ts";
+import { bytesOf, dropSnapshots, ownSnapshots, streamsOf, takeSnapshot, wasSent } from "./snapshots.ts";
 
+/** Writes the queue to its file. */
 type Save = () => Promise<void>;
 
-/**
- * Works through this host's queue, one stream at a time, and removes its own unit at the end. It may be killed at any
- * moment: what comes next is always read from ZFS and /etc/pve.
- */
-export async function serve(here: Host): Promise<void> {
-  const copies = await readQueue(here);
+/** Works through this node's queue, one stream at a time, and removes its own unit when the queue is empty. */
+export async function runSyncService(cluster: Cluster): Promise<void> {
+  const queue = await readQueue(cluster.here);
   let saving = Promise.resolve();
   const save: Save = () => {
-    const write = () => writeQueue(here, copies);
+    const write = () => writeQueue(cluster.here, queue);
     saving = saving.then(write, write);
     return saving;
   };
@@ -44,130 +43,154 @@ export async function serve(here: Host): Promise<void> {
     save().catch((error: unknown) => console.error(messageOf(error))),
   );
   try {
-    while (copies.length > 0) {
-      if (await advanceFirst(here, copies, save)) continue;
-      // The longer something has lasted, the less often it is tried.
-      const newestMs = Math.max(...copies.map(({ trouble }) => trouble?.sinceMs ?? 0));
+    while (queue.length > 0) {
+      if (await advanceFirst(cluster, queue, save)) continue;
+      // The longer a problem has lasted, the less often the sync is retried.
+      const newestMs = Math.max(...queue.map(({ trouble }) => trouble?.sinceMs ?? 0));
       await clock.sleep(Math.min(60_000, 1_000 + (clock.now() - newestMs) / 5));
     }
   } finally {
     stopHeartbeat();
   }
   await save();
-  await removeQueue(here);
+  await removeQueue(cluster.here);
 }
 
-/** Does the next thing for the first copy that can go on. Gives whether there was one. */
-async function advanceFirst(here: Host, copies: InitialSync[], save: Save): Promise<boolean> {
-  const unreached = new Set<string>();
-  for (const copy of copies) {
-    if (unreached.has(copy.target)) continue;
+/** Advances the first sync that can make progress, and returns whether there was one. */
+async function advanceFirst(cluster: Cluster, queue: InitialSync[], save: Save): Promise<boolean> {
+  const unreachable = new Set<string>();
+  for (const sync of queue) {
+    if (unreachable.has(sync.target)) continue;
     try {
-      const outcome = await advance(here, copy, save);
-      if (outcome === "ended") copies.splice(copies.indexOf(copy), 1);
-      // Also outside its hours: nobody looks then whether it still holds.
-      copy.trouble = undefined;
-      if (outcome !== "waits") return true;
+      const outcome = await advance(cluster, sync, save);
+      if (outcome === "ended") queue.splice(queue.indexOf(sync), 1);
+      // The error is cleared outside the time window too, because nothing checks then whether it still applies.
+      sync.trouble = undefined;
+      if (outcome !== "waiting") return true;
     } catch (error) {
-      if (error instanceof UserError && error.code === "E_MEMBER_UNREACHED") unreached.add(copy.target);
-      noteTrouble(copy, error);
+      if (error instanceof UserError && error.code === "E_MEMBER_UNREACHED") unreachable.add(sync.target);
+      recordError(sync, error);
     } finally {
-      if (copy.stage === "sending") copy.stage = "queued";
+      if (sync.stage === "sending") sync.stage = "queued";
     }
   }
   return false;
 }
 
-function noteTrouble(copy: InitialSync, error: unknown): void {
+function recordError(sync: InitialSync, error: unknown): void {
   const known = error instanceof UserError ? error : undefined;
   const what = known?.code === "E_COPY_FAILED" ? reasonOf(error) : messageOf(error);
-  if (what !== copy.trouble?.what) console.error(`guest ${copy.guest}: ${reasonOf(error)}`);
+  if (what !== sync.trouble?.what) console.error(`guest ${sync.guest}: ${reasonOf(error)}`);
   const fix = known?.code === "E_MEMBER_UNREACHED" ? undefined : (known?.fix ?? "journalctl -u tailmox-copy");
-  copy.trouble = { sinceMs: copy.trouble?.sinceMs ?? clock.now(), what, fix };
+  sync.trouble = { sinceMs: sync.trouble?.sinceMs ?? clock.now(), what, fix };
 }
 
-async function advance(here: Host, copy: InitialSync, save: Save): Promise<"ended" | "waits" | undefined> {
-  const cluster = await readClusterConfig(here);
-  if (!cluster.members.has(copy.target)) {
-    await dropSnapshots(here, copy.datasets, [ownPrefix(copy.target)]);
+async function advance(
+  cluster: Cluster,
+  sync: InitialSync,
+  save: Save,
+): Promise<"advanced" | "waiting" | "ended"> {
+  const { here } = cluster;
+  const config = await cluster.config();
+  if (!config.members.has(sync.target)) {
+    await dropSnapshots(here, sync.datasets, [initialSyncPrefix(sync.target)]);
     console.log(
-      `guest ${copy.guest}: initial sync cancelled, because ${copy.target} is no longer in the cluster`,
+      `guest ${sync.guest}: initial sync cancelled, because ${sync.target} is no longer in the cluster`,
     );
     return "ended";
   }
-  if (cluster.homes.get(copy.guest) !== here.name) throw guestIsGone(here, copy);
-  if (copy.stage === "by disk" || !isWithin(copy.only, new Date(clock.now()))) return "waits";
-  const target = await reach(cluster, copy.target);
-  for (const dataset of copy.datasets) await endReceiver(target, dataset);
-  const facts = await readReplicaFacts(cluster, copy);
+  if (config.homes.get(sync.guest) !== here.name) throw guestIsGone(here.name, sync);
+  if (sync.stage === "by disk" || !isWithin(sync.only, new Date(clock.now()))) return "waiting";
+  const target = await cluster.node(sync.target);
+  for (const dataset of sync.datasets) await target.zfs.endReceiver(dataset);
+  const facts = await readReplica(cluster, config, sync);
   const { job } = facts;
-  assertOnlyCopies(facts, copy);
-  if (job && copy.stage === "handing over" && hasBases(facts)) {
-    await handOver(cluster, facts, job.id, copy);
+  assertOnlyReplicas(facts, sync);
+  if (job && sync.stage === "handing over" && hasBases(facts)) {
+    await handOver(cluster, config, facts, job.id, sync);
     console.log(
-      `guest ${copy.guest}: initial sync to ${copy.target} complete; job ${job.id} keeps the replica up to date`,
+      `guest ${sync.guest}: initial sync to ${sync.target} complete; job ${job.id} keeps the replica up to date`,
     );
     return "ended";
   }
-  copy.stage = "sending";
-  if (await sendMore(facts, copy, save)) return;
-  if (job) {
-    await nameBase(facts, job.id);
-    Object.assign(copy, { stage: "handing over", leftBytes: 0 } satisfies Partial<InitialSync>);
-  } else {
-    await createJob(cluster, facts);
-  }
-}
-
-/** Takes one step towards a whole copy. False where none is left. */
-async function sendMore(facts: CopyFacts, copy: InitialSync, save: Save): Promise<boolean> {
-  const { source, target, disks, onSource } = facts;
+  sync.stage = "sending";
   const [template] = missingTemplates(facts);
-  if (template !== undefined) throw noTemplate(template, copy);
+  if (template !== undefined) throw noTemplate(template, sync);
   await assertStaysEncrypted(facts);
-  await pauseJob(facts);
-  for (const disk of disks) if (await rewind(facts, disk, copy)) return true;
-
-  const [stream, ...later] = disks.flatMap((disk) => streamsOf(facts, disk));
-  const due = disks.filter(
-    (disk) => ownSnapshots(facts, disk).length === 0 || (!stream && isFarAhead(facts, disk)),
+  await pauseJob(cluster, facts);
+  const action = nextAction(facts, sync);
+  // Snapshots and streams are recorded before they exist, because what is not recorded is never cleaned up.
+  sync.datasets = union(
+    sync.datasets,
+    facts.disks.map(({ dataset }) => dataset),
   );
-  // Written down before it is done: what is not written down is never cleaned up.
-  copy.datasets = union(
-    copy.datasets,
-    disks.map(({ dataset }) => dataset),
-  );
-  copy.sent = union(copy.sent, stream ? [stream.guid] : []);
+  if (action.kind === "send") sync.sent = union(sync.sent, [action.stream.guid]);
   await save();
-  if (due.length > 0) {
-    assertCapacity(source.name, onSource, snapshotNeeds(due));
-    for (const disk of due) await takeSnapshot(facts, disk);
-    return true;
-  }
-  if (stream) {
-    await send(
-      facts,
-      stream,
-      copy,
-      later.reduce((sum, { bytes }) => sum + bytes, 0),
-    );
-    return true;
-  }
-  for (const { there } of disks) await dropPart(target, there);
-  return false;
+  await perform(cluster, facts, sync, action);
+  return "advanced";
 }
 
-/** Proxmox's run cannot resume, so it gets only a small rest; unless the guest writes faster than the line carries. */
-function isFarAhead(facts: CopyFacts, disk: Disk): boolean {
+type Action =
+  /** The source has lost snapshots that were sent, so the replica has to go back to one that both still have. */
+  | { readonly kind: "rewind"; readonly volume: Dataset; readonly replica: Dataset }
+  | { readonly kind: "snapshot"; readonly disks: readonly Disk[] }
+  | { readonly kind: "send"; readonly stream: Stream; readonly laterBytes: number }
+  | { readonly kind: "prepare job" };
+
+/** The facts must have passed `assertOnlyReplicas`, because a rewind discards data on the target. */
+function nextAction(facts: ReplicaFacts, sync: InitialSync): Action {
+  for (const { volume, replica } of facts.disks) {
+    if (replica && extraSnapshots(volume, replica).some(wasSent(facts, sync)))
+      return { kind: "rewind", volume, replica };
+  }
+  const [stream, ...later] = facts.disks.flatMap((disk) => streamsOf(facts, disk));
+  const due = facts.disks.filter(
+    (disk) => ownSnapshots(facts, disk).length === 0 || (!stream && needsAnotherRound(facts, disk)),
+  );
+  if (due.length > 0) return { kind: "snapshot", disks: due };
+  return stream ? { kind: "send", stream, laterBytes: bytesOf(later) } : { kind: "prepare job" };
+}
+
+/**
+ * Proxmox's run cannot resume, so it should be left with little to send. The rounds are limited because a guest may
+ * write faster than the link can carry.
+ */
+function needsAnotherRound(facts: ReplicaFacts, disk: Disk): boolean {
   const own = ownSnapshots(facts, disk);
-  return own.length < MOST_ROUNDS && writtenSince(disk.here, own.at(-1)) > SMALL_BYTES;
+  return own.length < MAX_ROUNDS && writtenSince(disk.volume, own.at(-1)) > SMALL_BYTES;
 }
 
-const MOST_ROUNDS = 6;
+const MAX_ROUNDS = 6;
 const SMALL_BYTES = 20e6;
 
-function guestIsGone(here: Host, { guest, target }: InitialSync): UserError {
-  return new UserError("E_COPY_GUEST", `guest ${guest} is no longer on ${here.name}`, {
+async function perform(cluster: Cluster, facts: ReplicaFacts, sync: InitialSync, action: Action): Promise<void> {
+  const { source, target, job } = facts;
+  switch (action.kind) {
+    case "rewind": {
+      const { volume, replica } = action;
+      const common = commonSnapshot(replica, volume);
+      await target.zfs.discardPartial(replica);
+      if (!common) return target.zfs.destroy(replica.name);
+      return target.zfs.rollback(`${replica.name}@${common.name}`, { destroyNewer: true });
+    }
+    case "snapshot":
+      assertCapacity(source.name, facts.onSource, snapshotNeeds(action.disks));
+      for (const disk of action.disks) await takeSnapshot(facts, disk);
+      return;
+    case "send":
+      return send(cluster, facts, sync, action.stream, action.laterBytes);
+    case "prepare job":
+      for (const { replica } of facts.disks) await target.zfs.discardPartial(replica);
+      // The new job is disabled, so that it does not run before its base snapshot has the right name.
+      if (!job) return cluster.replication.create(source, sync);
+      await nameBase(facts, job.id);
+      sync.stage = "handing over";
+      sync.leftBytes = 0;
+  }
+}
+
+function guestIsGone(node: string, { guest, target }: InitialSync): UserError {
+  return new UserError("E_COPY_GUEST", `guest ${guest} is no longer on ${node}`, {
     likely: "it was migrated or deleted",
     fix: `tailmox replicate --remove ${guest} ${target}, which deletes the replica on ${target} unless you add --keep`,
   });

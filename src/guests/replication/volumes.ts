@@ -1,50 +1,52 @@
+import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
-import { isFor, isShared } from "../../membership/remove/stranded-guests.ts";
-import { type Section, setting } from "../../pve/files/section-file.ts";
+import type { Section } from "../../pve/files/section-file.ts";
+import type { GuestVolume } from "../../pve/guests/config.ts";
+import { allVolumesOf, snapshotNames } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { datasetOf, isAvailableOn, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 
 /** What Proxmox replicates of a guest. */
-export interface Guest {
+export interface ReplicatedGuest {
   readonly id: string;
-  /** "guest 104 (photos)". */
+  /** Such as "guest 104 (photos)". */
   readonly title: string;
   readonly volumes: readonly Volume[];
-  /** Its other disks, each with the reason. */
+  /** The disks that are not replicated, each with the reason. */
   readonly leftOut: readonly string[];
-  /** Names of the snapshots that Proxmox knows of. */
+  /** The names of the snapshots that Proxmox knows about. */
   readonly snapshots: readonly string[];
 }
 
 export interface Volume {
   readonly storage: string;
-  /** The same on every member, since they share storage.cfg. */
+  /** The name is the same on every node, because all nodes share storage.cfg. */
   readonly dataset: string;
 }
 
-const DISK = /^((?:scsi|virtio|sata|ide|efidisk|tpmstate|mp|unused)\d+|rootfs|vmstate):[ \t]*(.*\S)/gm;
-
 /**
- * Chooses as Proxmox's job will, from all sections of the configuration
- * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE where that job could not run.
+ * Selects volumes from all sections of the configuration, as Proxmox's job will
+ * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE if that job could not run.
  */
-export function guestOf(id: string, config: string, storages: readonly Section[], target: string): Guest {
-  const title = guestTitle(id, config);
+export function replicatedGuest(
+  setup: GuestSetup,
+  storages: readonly Section[],
+  target: string,
+): ReplicatedGuest {
+  const { id, title } = setup;
   const volumes = new Map<string, Volume>();
   const reasons = new Map<string, string>();
-  for (const [, slot = "", value = ""] of config.matchAll(DISK)) {
-    const options = value.split(",");
-    const volid =
-      options.find((one) => /^(?:file=|volume=|[^=]*$)/.test(one))?.replace(/^\w+=/, "") ?? "none";
-    if (volid === "none" || options.includes("media=cdrom")) continue;
-    const storage = storages.find((one) => one.id === volid.split(":")[0]);
-    // A linked clone's id has its base before a slash; its dataset has not.
-    const volume = volid.split(/[:/]/).at(-1) ?? "";
-    const owner = /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volume)?.[1] ?? id;
-    if (options.some((one) => /^replicate=(?:0|off|no|false)$/i.test(one))) reasons.set(volid, "replicate=0");
+  for (const volume of allVolumesOf(setup).filter(({ isCdrom }) => !isCdrom)) {
+    const { volid, options } = volume;
+    const storage = storageOf(storages, volid);
+    const dataset = datasetOf(storage, volid);
+    const owner = /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volumeName(volid))?.[1] ?? id;
+    if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
     else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
-    else if (storage?.type !== "zfspool") throw notOnZfs({ id, title }, slot, volid);
-    else if (!isFor(target, storage)) throw noStorage(target, storage.id, setting(storage, "pool") ?? "");
-    else volumes.set(volid, { storage: storage.id, dataset: `${setting(storage, "pool")}/${volume}` });
+    else if (!storage || !dataset) throw notOnZfs(setup, volume);
+    else if (!isAvailableOn(storage, target)) throw noStorage(target, storage.id, dirname(dataset));
+    else volumes.set(volid, { storage: storage.id, dataset });
   }
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
   if (volumes.size === 0) {
@@ -53,20 +55,15 @@ export function guestOf(id: string, config: string, storages: readonly Section[]
       fix: `give it a disk on ZFS; or ${BACK_UP}`,
     });
   }
-  // That of vzdump lives only as long as a backup.
-  const snapshots = [...config.matchAll(/^\[(?!vzdump\])([\w-]+)\]/gm)].map(([, one = ""]) => one);
+  // The snapshot "vzdump" exists only during a backup, and "__base__" is that of a template.
+  const snapshots = snapshotNames(setup).filter((name) => name !== "vzdump");
   return { id, title, volumes: [...volumes.values()], leftOut, snapshots: [...snapshots, "__base__"] };
-}
-
-export function guestTitle(id: string, config: string): string {
-  const name = /^(?:name|hostname):[ \t]*([\w.-]+)/m.exec(config.split(/^\[/m)[0] ?? "")?.[1];
-  return name === undefined ? `guest ${id}` : `guest ${id} (${name})`;
 }
 
 const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 
-function notOnZfs({ id, title }: Pick<Guest, "id" | "title">, slot: string, volid: string): UserError {
-  const move = /^(?:mp|rootfs)/.test(slot) ? "pct move-volume" : "qm disk move";
+function notOnZfs({ id, title }: GuestSetup, { slot, role, volid }: GuestVolume): UserError {
+  const move = role === "mount" ? "pct move-volume" : "qm disk move";
   return new UserError("E_COPY_STORAGE", `${slot} of ${title} is not on a ZFS storage: ${volid}`, {
     likely: "Proxmox replicates only disks on ZFS",
     fix: volid.startsWith("/")
@@ -76,12 +73,12 @@ function notOnZfs({ id, title }: Pick<Guest, "id" | "title">, slot: string, voli
   });
 }
 
-export function noStorage(host: string, storage: string, pool: string): UserError {
-  return new UserError("E_COPY_STORAGE", `${host} does not have the ZFS storage "${storage}" (${pool})`, {
+export function noStorage(node: string, storage: string, pool: string): UserError {
+  return new UserError("E_COPY_STORAGE", `${node} does not have the ZFS storage "${storage}" (${pool})`, {
     likely:
       "the node was installed with LVM, the pool is not imported, or the storage is restricted to other nodes",
     fix:
-      `create ${pool} on a spare disk of ${host}, and add ${host} to the storage's nodes (Datacenter > Storage). ` +
+      `create ${pool} on a spare disk of ${node}, and add ${node} to the storage's nodes (Datacenter > Storage). ` +
       "Or use a Proxmox Backup Server at that site",
   });
 }

@@ -1,9 +1,11 @@
 import { z } from "zod";
-import { editFile } from "../../guests/failover/records.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { PROXMOX_MS } from "../ask.ts";
+import { readPveFile } from "../files/pve-files.ts";
 import { editSections, type Section, type SectionEdit } from "../files/section-file.ts";
+import type { TextUpdate } from "../files/write.ts";
+import { updatePveFile } from "../files/write.ts";
 import type { Nodes } from "../nodes.ts";
 import { changeStorage } from "../zfs/command.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
@@ -154,10 +156,12 @@ async function editJobs(
   ids: readonly string[],
   edit: (job: Section) => SectionEdit,
 ): Promise<void> {
-  await editFile(
-    host,
-    "/etc/pve/replication.cfg",
-    `${verb} job ${ids.join(", ")}`,
-    (text) => text && editSections(text, (job) => (ids.includes(job.id) ? edit(job) : {})),
+  const path = "/etc/pve/replication.cfg";
+  const update: TextUpdate = (text) =>
+    text && editSections(text, (job) => (ids.includes(job.id) ? edit(job) : {}));
+  const text = await readPveFile(host, path);
+  if (update(text) === text) return;
+  await host.change({ what: `${verb} job ${ids.join(", ")}`, undo: "see tailmox help failover" }, (writer) =>
+    updatePveFile(writer, path, update),
   );
 }

@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
+import { unreached } from "../ssh.ts";
 
 /** The timeout is long because a busy pool takes minutes to destroy a snapshot. */
 export const ZFS_MS = 600_000;
@@ -34,8 +35,4 @@ export function storageFailure(
     likely,
     fix: `on ${node}: ${argv[0] === "pvesr" ? "pvesr status" : "zpool status; zfs list -t all"}`,
   });
-}
-
-export function unreached(node: string, likely: string): UserError {
-  return new UserError("E_MEMBER_UNREACHED", `${node} is unreachable`, { likely, fix: "tailmox status" });
 }

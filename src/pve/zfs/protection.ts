@@ -1,9 +1,10 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { type Argv, type Host, PROGRAM, type Reader } from "../../host/host.ts";
-import { copyProgram, newerThere, programFor, versionThere } from "../../host/program.ts";
-import { orFail } from "../../host/run.ts";
+import { copyProgram, hasCurrentProgram, programFor, versionThere } from "../../host/program.ts";
+import type { Failure } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";
 import { VERSION } from "../../version.ts";
 import SCRIPT from "./protect.sh" with { type: "text" };
 
@@ -15,9 +16,9 @@ import SCRIPT from "./protect.sh" with { type: "text" };
 
 export const PROTECT_UNIT = "tailmox-protect.service";
 export const COMPARE_UNIT = "tailmox-compare.service";
-/** The datasets of the ZFS storages and the guests with replication jobs, as protect.sh has noted them. */
+/** Here protect.sh records the datasets of the ZFS storages, and the guests that have replication jobs. */
 export const REPLICATED_FILE = "/var/lib/tailmox/replicated";
-/** What ZFS said when protect.sh could not take a hold. */
+/** Here protect.sh records ZFS's error messages when it cannot take a hold. */
 export const HOLD_ERRORS_FILE = "/run/tailmox/hold-errors";
 export const LIST_POOLS: Argv = ["zfs", "list", "-H", "-d0", "-o", "name"];
 
@@ -60,11 +61,8 @@ Restart=on-failure
 RestartSec=10
 `;
 
-const FILES = [
-  [SCRIPT_PATH, SCRIPT],
-  [`/etc/systemd/system/${COMPARE_UNIT}`, COMPARE],
-  [`/etc/systemd/system/${PROTECT_UNIT}`, PROTECT],
-] as const;
+const PROTECT_FILE = unitFile(PROTECT_UNIT, PROTECT);
+const FILES = [{ path: SCRIPT_PATH, text: SCRIPT }, unitFile(COMPARE_UNIT, COMPARE), PROTECT_FILE];
 
 /**
  * Returns a step for each of these nodes that has ZFS and lacks the protection or has an outdated one. If a step fails,
@@ -96,31 +94,27 @@ export function protectionTitle(node: string): string {
 }
 
 async function isProtected(node: Reader): Promise<boolean> {
-  const [state, version = "0.0.0", ...texts] = await Promise.all([
-    node.run(["systemctl", "is-active", PROTECT_UNIT], { timeoutMs: 10_000 }),
+  const [isRunning, version = "0.0.0", hasCurrentFiles] = await Promise.all([
+    isActive(node, PROTECT_UNIT),
     versionThere(node),
-    ...FILES.map(([path]) => node.text(path)),
+    hasFiles(node, FILES),
   ]);
-  const isCurrent = version === VERSION && FILES.every(([, text], index) => texts[index] === text);
   // The files of a newer tailmox are left alone.
-  return state.exitCode === 0 && (isCurrent || Bun.semver.order(version, VERSION) > 0);
-}
-
-/** Whether the node has this version of tailmox or a newer one. */
-export async function hasCurrentProgram(node: Reader): Promise<boolean> {
-  return (await versionThere(node)) === VERSION || (await newerThere(node, VERSION)) !== undefined;
+  return isRunning && ((version === VERSION && hasCurrentFiles) || Bun.semver.order(version, VERSION) > 0);
 }
 
 export async function installProtection(node: Host): Promise<string> {
   if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
-  await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
-    for (const [path, text] of FILES) await writer.write(path, text, 0o644);
-    await must(writer, ["systemctl", "daemon-reload"]);
-    await must(writer, ["systemctl", "enable", "--quiet", PROTECT_UNIT]);
-    // It is needed most at the boot after a power failure.
-    await must(writer, ["sync", "--file-system", SCRIPT_PATH, "/etc/systemd/system"]);
-    await must(writer, ["systemctl", "restart", PROTECT_UNIT]);
-  });
+  await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, (writer) =>
+    // The files are flushed because the protection is needed most at the boot after a power failure.
+    installUnit(writer, {
+      files: FILES,
+      enable: [PROTECT_FILE],
+      flush: [SCRIPT_PATH],
+      restart: [PROTECT_UNIT],
+      failure,
+    }),
+  );
   return `${PROTECT_UNIT} is running on ${node.name}`;
 }
 
@@ -141,10 +135,8 @@ export async function removeProtection(node: Host): Promise<void> {
   });
 }
 
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_COMMAND_FAILED", `${command} failed`, {
-      likely,
-      fix: `check systemctl status ${PROTECT_UNIT}, then run the same command again`,
-    }),
-);
+const failure: Failure = (command, likely) =>
+  new UserError("E_COMMAND_FAILED", `${command} failed`, {
+    likely,
+    fix: `check systemctl status ${PROTECT_UNIT}, then run the same command again`,
+  });

@@ -135,7 +135,7 @@ function propertyArgs(properties: Properties = {}): string[] {
 }
 
 // The exports below go when their last users have moved to `Zfs`.
-export { changeStorage as change, storageFailure as failure, unreached } from "./command.ts";
+export { changeStorage as change, storageFailure as failure } from "./command.ts";
 export { type Dataset, type Datasets, readDatasets, type Snapshot } from "./datasets.ts";
 export const endReceiver = (host: Host, dataset: string) => openZfs(host).endReceiver(dataset);
 export const receiver = (dataset: string, options: readonly string[] = []): Argv => [

@@ -1,27 +1,34 @@
 import { expect, test } from "bun:test";
-import type { CopyFacts } from "../../../../src/guests/replication/facts.ts";
-import { planCopies } from "../../../../src/guests/replication/plan.ts";
+import { jobsOf } from "../../../../src/pve/replication/jobs.ts";
+import type { ReplicaFacts } from "../../../../src/guests/replication/facts.ts";
+import { planSyncs } from "../../../../src/guests/replication/plan.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
-import { openZfs } from "../../../../src/pve/zfs/zfs.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 /** The plan for a new rate on the existing job of guest 100. */
 async function planFor(limitMbit: number) {
-  const source = openHost(fakeHost({}, { "zfs list": "" }).transport, closedGate, noJournal);
-  const facts: CopyFacts = {
+  const source = openCluster(
+    openHost(fakeHost({}, { "zfs list": "" }).transport, closedGate, noJournal),
+  ).here;
+  const facts: ReplicaFacts = {
     guest: { id: "100", title: "guest 100", volumes: [], leftOut: [], snapshots: [] },
     source,
-    target: { ...source, name: "pve2", zfs: openZfs(source) },
-    job: parseSections("local: 100-0\n\ttarget pve2\n")[0],
+    target: { ...source, name: "pve2" },
+    job: jobsOf({ jobs: parseSections("local: 100-0\n\ttarget pve2\n"), homes: new Map() })[0],
     lastSync: 1,
     disks: [],
     onSource: new Map(),
     onTarget: new Map(),
   };
   const request = { guests: ["100"], target: "pve2", limitMbit };
-  const { steps, losses } = await planCopies({ planned: [], whole: [facts], skipped: [] }, request);
+  const { steps, losses } = await planSyncs(
+    openCluster(source),
+    { planned: [], replicated: [facts] },
+    request,
+  );
   return { titles: steps.map(({ title }) => title), losses };
 }
 

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
-import { planStop } from "../../../../src/guests/replication/remove.ts";
+import { planRemoval } from "../../../../src/guests/replication/remove.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { QUEUE_FILE } from "../../../../src/pve/state/initial-syncs.ts";
 import { fakeHost } from "../../fake-host.ts";
@@ -27,14 +28,16 @@ async function stopped(guests: readonly string[] | "all"): Promise<string[]> {
       GUESTS.map((id) => [`/etc/pve/nodes/pve1/qemu-server/${id}.conf`, `scsi0: tank:vm-${id}-disk-0\n`]),
     ),
   };
-  const cluster = {
-    here: openHost(fakeHost(files, {}).transport, closedGate, noJournal),
+  const cluster = openCluster(openHost(fakeHost(files, {}).transport, closedGate, noJournal));
+  const config = async () => ({
+    here: cluster.here,
     members: new Map(Object.entries({ pve1: "100.64.0.1", pve2: "100.64.0.2" })),
     homes: new Map(GUESTS.map((id) => [id, "pve1"])),
     storages: parseSections("zfspool: tank\n\tpool tank\n"),
     jobs: parseSections("local: 100-0\n\ttarget pve2\n"),
-  };
-  return (await planStop(cluster, guests, "pve2", true)).steps.map(({ title }) => title);
+  });
+  const { steps } = await planRemoval({ ...cluster, config }, { guests, target: "pve2", keep: true });
+  return steps.map(({ title }) => title);
 }
 
 const GUESTS = ["100", "101", "102"];

@@ -4,11 +4,11 @@ import { appendFile, mkdtemp, rm, stat } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { UserError } from "../../../../src/errors.ts";
-import { isWhole, readParts, writeParts } from "../../../../src/guests/replication/parts.ts";
-import { feed, outputOf, paced } from "../../../../src/guests/replication/pipe.ts";
+import { isComplete, readParts, writeParts } from "../../../../src/guests/replication/parts.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { feed, outputOf, paced } from "../../../../src/pve/zfs/pipe.ts";
 
 const folder = await mkdtemp(join(tmpdir(), "tailmox-parts-"));
 afterAll(() => rm(folder, { recursive: true }));
@@ -49,7 +49,7 @@ test("parts on a disk are written once, and damage is found", async () => {
     yield bytes.subarray(1_700);
   }
   await expect(writeParts(host, folder, stream(true), 1_000)).rejects.toThrow("cut");
-  expect(await isWhole(host, folder)).toBe(false);
+  expect(await isComplete(host, folder)).toBe(false);
   const first = join(folder, (await host.list(folder))[0] ?? "");
   const { mtimeMs } = await stat(first);
   await writeParts(host, folder, stream(false), 1_000);

@@ -1,11 +1,17 @@
 import { expect, test } from "bun:test";
-import { guestOf } from "../../../../src/guests/replication/volumes.ts";
+import { replicatedGuest } from "../../../../src/guests/replication/volumes.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { setupOf } from "../../../../src/pve/guests/guest.ts";
 
 const STORAGES = parseSections(
   "zfspool: tank\n\tpool tank/vms\n\nzfspool: own\n\tpool own\n\tnodes pve1\n\nzfspool: off\n\tdisable\n\tpool off\n\n" +
     "lvmthin: local-lvm\n\tvgname pve\n\nnfs: nas\n\texport /vms\n",
 );
+
+function replicated(config: string) {
+  const setup = setupOf({ id: "100", home: "pve1", tool: "qm", ha: undefined }, config, STORAGES);
+  return replicatedGuest(setup, STORAGES, "pve2");
+}
 
 test("a guest's volumes are those that Proxmox's job takes", () => {
   const config = `name: photos
@@ -25,7 +31,7 @@ vmstate: tank:vm-100-state-before
 
 [vzdump]
 `;
-  const { title, volumes, leftOut, snapshots } = guestOf("100", config, STORAGES, "pve2");
+  const { title, volumes, leftOut, snapshots } = replicated(config);
   expect(title).toBe("guest 100 (photos)");
   expect(volumes.map(({ dataset }) => dataset)).toEqual(
     ["disk-0", "disk-1", "disk-2", "disk-5", "state-before"].map((name) => `tank/vms/vm-100-${name}`),
@@ -45,8 +51,8 @@ test.each([
   ["scsi0: own:vm-100-disk-0", "add pve2 to the storage's nodes"],
   ["scsi0: off:vm-100-disk-0", "Datacenter > Storage"],
   ["scsi0: nas:100/vm-100-disk-0.raw", "Proxmox Backup Server"],
-])("%s is refused, with a way out", (config, fix) => {
-  expect(() => guestOf("100", config, STORAGES, "pve2")).toThrow(
+])("%s is refused with advice", (config, fix) => {
+  expect(() => replicated(config)).toThrow(
     expect.objectContaining({ code: "E_COPY_STORAGE", fix: expect.stringContaining(fix) }),
   );
 });

@@ -1,0 +1,83 @@
+/** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
+import { applySteps, type Plan } from "../../host/step.ts";
+import { agreed, type Ui } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { describeFindings, findSyncs, planSyncs, type SyncRequest } from "./plan.ts";
+import { planRemoval, type RemoveRequest } from "./remove.ts";
+import { planSeedFrom, planSeedTo } from "./seed.ts";
+
+interface Consent {
+  /** The command line without "tailmox", for the advice on how to confirm the plan. */
+  readonly command: string;
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+}
+
+export interface Applied {
+  readonly outcome: "nothing to do" | "dry run" | "queued" | "changed" | "written" | "stopped";
+  /** The plan's warnings. They have been shown already, unless there was nothing to do. */
+  readonly warnings: readonly string[];
+  /** Further fields of the JSON result. */
+  readonly details?: object;
+}
+
+/**
+ * Queues the initial syncs of guests, which the service in service.ts then performs, or writes them to a seed disk that
+ * is mounted at `seedTo`. For guests that are already replicated, it changes the job's settings.
+ */
+export async function replicateGuests(
+  cluster: Cluster,
+  options: SyncRequest & Consent & { readonly seedTo?: string | undefined },
+  ui: Ui,
+): Promise<Applied> {
+  const { seedTo, target } = options;
+  const config = await cluster.config();
+  // A seed disk takes only the guests of the node to which it is attached.
+  const homes =
+    seedTo && options.guests === "all"
+      ? new Map([...config.homes].filter(([, owner]) => owner === cluster.here.name))
+      : config.homes;
+  const phase = ui.progress.phase("Guests", "checking their disks on both nodes");
+  const findings = await findSyncs(cluster, { ...config, homes }, options);
+  const { planned, replicated, skipped } = findings;
+  phase[skipped.length > 0 ? "warn" : "ok"](`${planned.length} to replicate`);
+  ui.progress.note(...describeFindings(findings));
+  const plan = seedTo
+    ? await planSeedTo(cluster, config, planned, options, seedTo)
+    : await planSyncs(cluster, findings, options);
+  const outcome = seedTo ? "written" : planned.length > 0 ? "queued" : "changed";
+  const details = {
+    target,
+    guests: planned.map(({ sync: { guest, leftBytes, mbit } }) => ({ guest, bytes: leftBytes, mbit })),
+    copied: replicated.map(({ guest }) => guest.id),
+    skipped,
+  };
+  return { ...(await apply(cluster, plan, outcome, options, ui)), details };
+}
+
+/** Imports the seed disk that is mounted at `seedFrom` on the target node, and queues the rest of its syncs. */
+export async function importSeed(
+  cluster: Cluster,
+  options: Consent & { readonly seedFrom: string },
+  ui: Ui,
+): Promise<Applied> {
+  return apply(cluster, await planSeedFrom(cluster, options.seedFrom), "queued", options, ui);
+}
+
+export async function removeReplicas(cluster: Cluster, options: RemoveRequest & Consent, ui: Ui): Promise<Applied> {
+  return apply(cluster, await planRemoval(cluster, options), "stopped", options, ui);
+}
+
+async function apply(
+  cluster: Cluster,
+  plan: Plan,
+  outcome: Applied["outcome"],
+  consent: Consent,
+  ui: Ui,
+): Promise<Applied> {
+  const warnings = plan.losses;
+  if (plan.steps.length === 0) return { outcome: "nothing to do", warnings };
+  if (!(await agreed({ ...plan, command: consent.command }, consent, ui))) return { outcome: "dry run", warnings };
+  await applySteps(cluster.here, plan.steps, ui.progress);
+  return { outcome, warnings };
+}
