@@ -42,6 +42,7 @@ if [ "$installed" ] && [ -z "$older" ] && dpkg --compare-versions "$offered" lt 
   stop "tailmox $installed is installed, and $offered is older. To downgrade, run: sh install.sh --allow-downgrades $from"
 fi
 
+# shellcheck disable=SC2086 # It is one option or empty.
 apt-get install --yes $older "$new/$deb"
 echo
 echo "Next: tailmox up --dry-run     (shows the plan and changes nothing)"

@@ -35,6 +35,7 @@ export const FOR_TESTS: Packages = {
   chromium: "opens the monitoring dashboard in tests",
   lintian: "checks the tailmox package",
   "man-db": "checks the man page",
+  shellcheck: "checks the shell scripts",
   zsh: "tests the shell completion",
   sqlite3: "backs up the mock's database in tests",
 };

@@ -36,6 +36,14 @@ test("files in the directory that the executable is started in have no say", asy
   }
 }, 120_000);
 
+test("the executable contains the text of the shell and Perl scripts", async () => {
+  const bytes = Buffer.from(await Bun.file(await ensureExecutable()).bytes());
+  expect(bytes.includes("sub rename_disk {")).toBe(true);
+  expect(bytes.includes("find-lost-log) lost ;;")).toBe(true);
+  // A file that is embedded as an asset is imported as such a path.
+  expect(bytes.toString("latin1")).not.toMatch(/\$bunfs\/root\/[\w-]+\.(pl|sh)\b/);
+}, 120_000);
+
 test("each commit has a version of its own, and so has what is not committed", async () => {
   const folder = await mkdtemp("/tmp/tailmox-sources-");
   try {
