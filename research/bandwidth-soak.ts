@@ -9,7 +9,7 @@ import { median } from "../lab/measure.ts";
 import { projectDir } from "../lab/paths.ts";
 import type { Fixture } from "../test/scenarios/fixture.ts";
 import { LAB } from "./bandwidth.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 
 const LINES = {
   pve1: { upMbit: 5, downMbit: 20 },

@@ -13,7 +13,7 @@ import {
 } from "../bench/bandwidth.ts";
 import { projectDir } from "../lab/paths.ts";
 import { type Cell, fullLines, isDisturbed } from "./figures/full-lines.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 
 /** Of this study, and of bandwidth-soak. */
 export const LAB = "research-bandwidth";

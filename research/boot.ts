@@ -10,7 +10,7 @@ import { loadScenario } from "../lab/scenarios/load.ts";
 import { startControl, stopControl } from "../lab/tailnet/control.ts";
 import { poll } from "../src/host/run.ts";
 import { inLab } from "./in-lab.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 
 /** What an administrator has to have back after a boot without control server, in seconds. */
 const LONGEST_S = 180;

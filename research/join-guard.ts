@@ -10,7 +10,7 @@ import type { HostPlan, LabPlan } from "../lab/plan.ts";
 import { parseScenario } from "../lab/scenarios/load.ts";
 import { poll } from "../src/host/run.ts";
 import { inLab } from "./in-lab.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 
 const scenario = parseScenario(
   {

@@ -6,18 +6,7 @@ import { progressOnStderr } from "../lab/progress.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
 import { run } from "../src/host/run.ts";
 import { drawFigure } from "./figures/draw.ts";
-
-/** A study that takes too long for `npm test`: runs for minutes, throws when it fails, gives what it measured. */
-export interface Study {
-  readonly summary: string;
-  readonly measure: (say: (line: string) => void, args: readonly string[]) => Promise<Measured>;
-}
-
-/** `broken`: what was claimed and does not hold. The study fails then, and its evidence is written all the same. */
-export interface Measured {
-  readonly broken?: readonly string[];
-  readonly [figure: string]: unknown;
-}
+import type { Study } from "./study.ts";
 
 const STUDIES: Readonly<Record<string, () => Promise<Study>>> = {
   bandwidth: async () => (await import("./bandwidth.ts")).default,

@@ -7,7 +7,7 @@ import { must } from "../lab/machines/must.ts";
 import type { HostPlan, LabPlan } from "../lab/plan.ts";
 import { parseScenario } from "../lab/scenarios/load.ts";
 import { inLab } from "./in-lab.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 
 /** What lies between the hosts: nothing that a cluster with tailmox's timers should notice. */
 const LINE = { jitterMs: 5, loss: 0.002 };

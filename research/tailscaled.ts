@@ -1,7 +1,7 @@
 import { takeDown } from "../lab/down.ts";
 import { tailscaleVersion } from "../lab/tailnet/programs.ts";
 import { type RingOfThree, ringOfThree } from "../test/cluster/tune/ring-of-three.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 import { type Effect, effectOf } from "./tailscaled/effect.ts";
 import { EVENTS, type Event } from "./tailscaled/events.ts";
 

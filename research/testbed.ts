@@ -8,7 +8,7 @@ import type { HostPlan, LabPlan } from "../lab/plan.ts";
 import { loadScenario } from "../lab/scenarios/load.ts";
 import type { RunResult } from "../src/host/run.ts";
 import { inLab } from "./in-lab.ts";
-import type { Study } from "./run.ts";
+import type { Study } from "./study.ts";
 
 const study: Study = {
   summary:

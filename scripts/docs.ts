@@ -14,11 +14,13 @@ import {
 import { TOPICS, titleOf } from "../src/commands/help.ts";
 import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/commands/help-errors.ts";
 import { COMMANDS, makeProgram } from "../src/program.ts";
+import { hostChanges } from "./host-changes.ts";
 
 /** The pages that `npm run docs` writes. */
 export const WRITTEN: Readonly<Record<string, () => string>> = {
   "docs/commands.md": commandReference,
   "docs/errors.md": errorReference,
+  "docs/host-changes.md": hostChanges,
 };
 
 /** The reference of all commands, from the words of their own help. */

@@ -1,5 +1,6 @@
 import { probesFor } from "../../src/pve/probes.ts";
-import type { Words } from "./recorder.ts";
+
+export type Words = readonly [string, ...string[]];
 
 /** What tailmox asks Proxmox and corosync on a host of this name, in every state. */
 export function questions(node: string): Words[] {

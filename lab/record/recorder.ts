@@ -5,11 +5,10 @@ import { hostOf } from "../commands/lab-option.ts";
 import { hostExec } from "../machines/exec.ts";
 import { must } from "../machines/must.ts";
 import type { LabPlan } from "../plan.ts";
+import type { Words } from "./questions.ts";
 import { guestQuestions, questions } from "./questions.ts";
 import { readFiles } from "./read-files.ts";
 import { withoutSecrets } from "./secrets.ts";
-
-export type Words = readonly [string, ...string[]];
 
 /** Writes down, for one state of the lab, what Proxmox's programs answer. */
 export interface Recorder {

@@ -1,5 +1,5 @@
+import type { Words } from "./questions.ts";
 import { get } from "./questions.ts";
-import type { Words } from "./recorder.ts";
 
 /** What is not there, and values that are none: said on pve3, a member with VM 100 and the template 103. */
 export const REFUSED: readonly (string | Words)[] = [

@@ -6,12 +6,11 @@ import { runDir } from "../fabric/namespaces.ts";
 import type { LabPlan } from "../plan.ts";
 import { startDaemon } from "../processes.ts";
 import { CONTROL_PORT, MAGIC_DNS_DOMAIN, STUN_PORT } from "./addresses.ts";
-import type { AuthKeyOptions } from "./auth-key.ts";
 import { tailnetDir } from "./internet.ts";
-import type { TailnetNode } from "./nodes.ts";
 import { DEFAULT_POLICY, HEADSCALE_USER } from "./policy-text.ts";
 import { ensurePrograms } from "./programs.ts";
 import { untilReady } from "./ready.ts";
+import type { AuthKeyOptions, TailnetNode } from "./types.ts";
 
 /** Starts a real headscale with DERP and STUN, one user, and the policy that tailmox needs. */
 export async function startHeadscale(plan: LabPlan): Promise<void> {

@@ -6,10 +6,10 @@ import { runDir } from "../fabric/namespaces.ts";
 import type { LabPlan } from "../plan.ts";
 import { startDaemon } from "../processes.ts";
 import { CONTROL_PORT, MAGIC_DNS_DOMAIN, STUN_PORT } from "./addresses.ts";
-import type { AuthKeyOptions } from "./auth-key.ts";
 import { tailnetDir } from "./internet.ts";
 import { ensurePrograms } from "./programs.ts";
 import { untilReady } from "./ready.ts";
+import type { AuthKeyOptions } from "./types.ts";
 
 /** Starts Tailscale's own test control server with DERP and STUN (lab/tailnet/testcontrol). */
 export async function startHosted(plan: LabPlan): Promise<void> {

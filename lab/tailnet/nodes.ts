@@ -3,17 +3,7 @@ import type { LabPlan } from "../plan.ts";
 import { deleteHeadscaleNode, headscaleNodes } from "./headscale.ts";
 import { changeHostedNode, hostedNodes } from "./hosted.ts";
 import { tailnetKind } from "./login-server.ts";
-
-/** A device of the tailnet, as its control server knows it. */
-export interface TailnetNode {
-  readonly id: string;
-  /** The first label of its name in the tailnet: "pve1", or "pve1-1" when another was there before. */
-  readonly label: string;
-  readonly addresses: readonly string[];
-  readonly tags: readonly string[];
-  /** It polls for maps: the control server's view. */
-  readonly online: boolean;
-}
+import type { TailnetNode } from "./types.ts";
 
 /** All devices of the lab's tailnet. */
 export async function tailnetNodes(plan: LabPlan): Promise<readonly TailnetNode[]> {

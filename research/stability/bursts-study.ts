@@ -1,5 +1,5 @@
 import { programVersions } from "../corosync-cells/versions.ts";
-import type { Study } from "../run.ts";
+import type { Study } from "../study.ts";
 import { measureBursts } from "./bursts.ts";
 import { burstBeside, judgeBursts } from "./judge-silences.ts";
 

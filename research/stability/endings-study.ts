@@ -1,5 +1,5 @@
 import { programVersions } from "../corosync-cells/versions.ts";
-import type { Study } from "../run.ts";
+import type { Study } from "../study.ts";
 import { measureEndings } from "./endings.ts";
 import { judgeEndings } from "./judge-endings.ts";
 

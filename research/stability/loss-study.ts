@@ -1,5 +1,5 @@
 import { programVersions } from "../corosync-cells/versions.ts";
-import type { Study } from "../run.ts";
+import type { Study } from "../study.ts";
 import { judgeLoss } from "./judge-loss.ts";
 import { measureLoss } from "./loss.ts";
 

@@ -1,5 +1,5 @@
 import { programVersions } from "../corosync-cells/versions.ts";
-import type { Study } from "../run.ts";
+import type { Study } from "../study.ts";
 import { judgeOutages, outageBeside } from "./judge-silences.ts";
 import { measureOutages } from "./outages.ts";
 

@@ -2,7 +2,7 @@ import { run } from "../../../src/host/run.ts";
 import { PveError } from "../errors.ts";
 import { exists } from "../node/files.ts";
 import type { PveNode } from "../node/pve-node.ts";
-import type { StorageEntry } from "./storages.ts";
+import type { StorageEntry } from "./volume-files.ts";
 
 /** A host with `zfs: true`. Not the machine that runs unit tests, whose nodes are folders. */
 export function hasZfs(node: PveNode): Promise<boolean> {

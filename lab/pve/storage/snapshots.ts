@@ -2,7 +2,8 @@ import { PveError } from "../errors.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import { deleteContentSnapshot, rollbackContent, snapshotContent } from "./content.ts";
 import { onDataset } from "./datasets.ts";
-import { mustFindStorage, type StorageEntry } from "./storages.ts";
+import { mustFindStorage } from "./storages.ts";
+import type { StorageEntry } from "./volume-files.ts";
 import {
   isThick,
   mustFindVolume,

@@ -5,13 +5,8 @@ import { withClusterLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import type { Params } from "../params/verify.ts";
 import { parseSize } from "./sizes.ts";
+import type { StorageEntry } from "./volume-files.ts";
 import { poolUse } from "./volume-files.ts";
-
-/** A section of storage.cfg: its keys as written. */
-export type StorageEntry = Readonly<Record<string, string>> & {
-  readonly storage: string;
-  readonly type: string;
-};
 
 export interface Space {
   /** Bytes. */

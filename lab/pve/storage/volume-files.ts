@@ -4,7 +4,12 @@ import { PveError } from "../errors.ts";
 import { makeFolder, readText } from "../node/files.ts";
 import { withFileLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
-import type { StorageEntry } from "./storages.ts";
+
+/** A section of storage.cfg: its keys as written. */
+export type StorageEntry = Readonly<Record<string, string>> & {
+  readonly storage: string;
+  readonly type: string;
+};
 
 const volume = z.object({
   name: z.string(),

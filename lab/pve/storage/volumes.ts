@@ -5,7 +5,8 @@ import { exists } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import { copyContent, freeContent, renameContent } from "./content.ts";
 import { onDataset } from "./datasets.ts";
-import { mustFindStorage, type StorageEntry, spaceOf } from "./storages.ts";
+import { mustFindStorage, spaceOf } from "./storages.ts";
+import type { StorageEntry } from "./volume-files.ts";
 import {
   forgetVolume,
   isThick,

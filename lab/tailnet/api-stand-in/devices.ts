@@ -1,6 +1,5 @@
 import { refuse } from "./refuse.ts";
-import type { Asked } from "./server.ts";
-import type { TailnetState } from "./state.ts";
+import type { Asked, TailnetState } from "./state.ts";
 
 /** Devices: all in one answer, deleted one by one (docs/facts/tailscale.md#control-api). */
 export function answerDevices(asked: Asked, state: TailnetState): Response | undefined {

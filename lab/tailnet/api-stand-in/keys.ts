@@ -1,7 +1,6 @@
 import { z } from "zod";
 import { refuse } from "./refuse.ts";
-import type { Asked } from "./server.ts";
-import type { TailnetState } from "./state.ts";
+import type { Asked, TailnetState } from "./state.ts";
 
 /** Auth keys (docs/facts/tailscale.md#control-api, docs/facts/tailscale.md#tags-and-keys). */
 export function answerKeys(asked: Asked, state: TailnetState): Response | undefined {

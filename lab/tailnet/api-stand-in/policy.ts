@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { type ParseError, parse } from "jsonc-parser";
 import { refuse } from "./refuse.ts";
-import type { Asked } from "./server.ts";
+import type { Asked } from "./state.ts";
 import { DEFAULT_POLICY, type TailnetState } from "./state.ts";
 
 /** The policy file: read, validate, write (docs/facts/tailscale.md#policy-by-api). */

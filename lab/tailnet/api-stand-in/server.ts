@@ -4,26 +4,12 @@ import { answerOauth } from "./oauth.ts";
 import { answerPolicy } from "./policy.ts";
 import { refuse } from "./refuse.ts";
 import { answerServices } from "./services.ts";
-import type { TailnetState } from "./state.ts";
+import type { Asked, TailnetState } from "./state.ts";
 
 export interface ApiStandIn {
   readonly url: string;
   readonly state: TailnetState;
   stop(): Promise<void>;
-}
-
-/** One request as the parts of the stand-in see it, past login. */
-export interface Asked {
-  readonly method: string;
-  /** What follows /api/v2/tailnet/-, or /api/v2 for devices; always with a slash. */
-  readonly path: string;
-  readonly query: URLSearchParams;
-  readonly headers: Headers;
-  readonly body: string;
-  /** undefined for the API token of a user. */
-  readonly clientTags: readonly string[] | undefined;
-  /** Answers 403 unless the credential has the scope. */
-  need(scope: string): Response | undefined;
 }
 
 /**

@@ -1,7 +1,6 @@
 import { z } from "zod";
 import { refuse } from "./refuse.ts";
-import type { Asked } from "./server.ts";
-import type { TailnetState } from "./state.ts";
+import type { Asked, TailnetState } from "./state.ts";
 
 /** Services: PUT replaces the whole definition (docs/facts/tailscale.md#services). */
 export function answerServices(asked: Asked, state: TailnetState): Response | undefined {

@@ -1,12 +1,6 @@
 import type { PveNode } from "../../node/pve-node.ts";
-import {
-  contentOf,
-  isHere,
-  mustFindStorage,
-  readStorages,
-  type StorageEntry,
-  spaceOf,
-} from "../../storage/storages.ts";
+import { contentOf, isHere, mustFindStorage, readStorages, spaceOf } from "../../storage/storages.ts";
+import type { StorageEntry } from "../../storage/volume-files.ts";
 import { listVolumes } from "../../storage/volume-files.ts";
 import { volidOf } from "../../storage/volumes.ts";
 import type { Call, Handlers } from "../call.ts";
