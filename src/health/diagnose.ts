@@ -18,7 +18,7 @@ import { writtenConfChecks } from "./checks/written-conf.ts";
 import type { Check, Finding } from "./finding.ts";
 
 /** What can be wrong with a host in no cluster. */
-export const ALONE: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs, unreadableFiles];
+export const STANDALONE_CHECKS: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs, unreadableFiles];
 
 export const CHECKS: readonly Check[] = [
   ...configurationChecks,

@@ -1,6 +1,7 @@
 import type { Host } from "../host/host.ts";
 import { rttFigures } from "../host/ping.ts";
-import { inspectCluster } from "../pve/inspect.ts";
+import { inTailnetRange } from "../ip.ts";
+import type { Cluster } from "../pve/cluster.ts";
 import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
@@ -10,28 +11,30 @@ import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from ".
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
+import { askView } from "./monitor/peers.ts";
+import type { ClusterView } from "./monitor/view.ts";
 
 export interface NodeStatus {
   readonly id: number;
   readonly name: string;
   readonly here: boolean;
-  /** Corosync sees it; null when no corosync answered in time. */
+  /** Whether corosync sees the node. It is null if no corosync answered in time. */
   readonly online: boolean | null;
-  /** It is off, and may be: `tailmox away`. */
+  /** Whether the node is offline and marked with `tailmox away`. */
   readonly offOnPurpose: boolean;
   readonly address: string;
-  /** What Proxmox publishes for it; null when it has not. */
+  /** The address that Proxmox advertises for the node, or null if it has none. */
   readonly published: string | null;
   readonly path: Path;
-  /** Median round trip from here in ms, else corosync's mean; null without an answer. */
+  /** The median round-trip time from this node, or else corosync's mean. It is null if there was no answer. */
   readonly rttMs: number | null;
-  /** Lost share of the echoes, 0..1; null for this host, and where none was sent. */
+  /** The share of pings that were lost, from 0 to 1. It is null for this node, and if none were sent. */
   readonly loss: number | null;
-  /** As knet of this host sees it; null for this host, and where corosync does not say. */
+  /** The state of corosync's link from this node. It is null for this node, and if corosync did not answer. */
   readonly link: "up" | "down" | null;
-  /** Of Proxmox; null when it did not answer in time. */
+  /** The version of Proxmox VE, or null if the node did not answer in time. */
   readonly version: string | null;
-  /** null when it did not answer in time. */
+  /** This is null if the node did not answer in time. */
   readonly tailscale: { readonly version: string; readonly newer: NewerVersion | null } | null;
 }
 
@@ -44,62 +47,90 @@ export interface StatusReport {
     readonly address: string | null;
     readonly version: string | null;
   };
-  /** For a join that has not finished: what its guard does next, and what to do; null when none is armed. */
+  /** What the automatic rollback of an unfinished join will do next, or null if none is armed. */
   readonly guard: string | null;
-  /** Only for a host in no cluster. A member has its findings in `cluster`. */
+  /** Only a standalone host has this field. The findings of a node are in `cluster`. */
   readonly findings?: readonly FindingReport[];
-  /** null when this host is in no cluster, and where an unfinished join has left no configuration. */
+  /** This is null on a standalone host, and if an unfinished join has left no configuration. */
   readonly cluster: {
     readonly name: string;
-    /** This and the votes are null when no corosync answered in time. */
+    /** This field and the vote counts are null if no corosync answered in time. */
     readonly quorate: boolean | null;
     readonly presentVotes: number | null;
     readonly expectedVotes: number | null;
-    /** How many votes may be lost before the rest is no majority. */
+    /** How many votes can be lost without losing quorum. */
     readonly mayLose: number | null;
-    /** How many hosts may fail at once, whichever they are; null as above. */
+    /** How many nodes may fail at once, whichever they are. */
     readonly mayFail: number | null;
-    /** Hosts that may not fail, where any other one may: they have more votes. */
+    /** The nodes that have so many votes that they must stay online, while any other node may fail. */
     readonly mayNotFail: readonly string[];
-    /** The host outside of the cluster that has a vote in it; null where there is none. */
+    /** The address of the QDevice host, or null if there is no QDevice. */
     readonly thirdVote: string | null;
     readonly members: readonly NodeStatus[];
     readonly findings: readonly FindingReport[];
   } | null;
 }
 
-/** Looks at the cluster from this host, all members at once, and gives what came in time. Changes nothing. */
-export async function readStatus(here: Host, withinMs: number): Promise<StatusReport> {
-  const [guard = null, local, seen] = await Promise.all([
+/**
+ * Asks all nodes at once, and reports what they answered within `withinMs`. The versions of a node that answers too
+ * late come from this node's monitor, if it is running. It changes nothing.
+ */
+export async function readStatus(cluster: Cluster, withinMs: number): Promise<StatusReport> {
+  const report = await inspectStatus(cluster, withinMs);
+  const own = report.cluster?.members.find((member) => member.here)?.address ?? "";
+  const isComplete = report.cluster?.members.every(({ version, tailscale }) => version && tailscale) ?? true;
+  const view = isComplete || !inTailnetRange(own) ? undefined : await askView(own, MONITOR_MS);
+  return view ? withVersions(report, view) : report;
+}
+
+/** The monitor is on this node, so it answers at once or not at all. */
+const MONITOR_MS = 300;
+
+/** Fills in the missing versions from the monitor's view. */
+export function withVersions(report: StatusReport, view: Pick<ClusterView, "members">): StatusReport {
+  const members = report.cluster?.members.map((member): NodeStatus => {
+    const known = view.members.find(({ name }) => name === member.name);
+    const version = member.version ?? known?.pve ?? null;
+    const tailscale = known?.tailscale ? { version: known.tailscale, newer: null } : null;
+    return { ...member, version, tailscale: member.tailscale ?? tailscale };
+  });
+  if (!report.cluster || !members) return report;
+  const own = members.find(({ here }) => here)?.version ?? report.pve;
+  return { ...report, pve: own, cluster: { ...report.cluster, members } };
+}
+
+async function inspectStatus(cluster: Cluster, withinMs: number): Promise<StatusReport> {
+  const { here } = cluster;
+  const [guard = null, local, inspection] = await Promise.all([
     formatGuard(here),
     readLocalStateFindings(here),
-    inspectCluster(here, { withinMs }),
+    cluster.inspect({ withinMs }),
   ]);
-  const own = seen?.facts.members.find((member) => member.here);
-  if (!seen || !own) {
-    const alone = await readAlone(here, guard !== null || local.length > 0);
-    return { ...alone, guard, findings: local.map(reportOf), cluster: null };
+  const own = inspection?.facts.members.find((member) => member.here);
+  if (!inspection || !own) {
+    const standalone = await readStandalone(here, guard !== null || local.length > 0);
+    return { ...standalone, guard, findings: local.map(reportOf), cluster: null };
   }
   return {
     node: own.name,
     pve: own.packages.get("pve-manager") ?? "?",
     tailnet: tailnetOf(own.tailnet, lacksTailscale(own) ? "not installed" : "does not answer"),
     guard,
-    cluster: clusterStatus(seen.facts, own, local),
+    cluster: clusterStatus(inspection.facts, own, local),
   };
 }
 
-/** dpkg answered, and does not know it. */
+/** This is true only if dpkg answered. */
 function lacksTailscale({ packages }: NodeFacts): boolean {
   return packages.size > 0 && !packages.has("tailscale");
 }
 
-/** A host in no cluster. Throws where Proxmox does not run here, unless an unfinished run may explain that. */
-async function readAlone(
+/** Throws if Proxmox is not running on this host, unless an unfinished run may explain that. */
+async function readStandalone(
   here: Host,
   isUnfinished: boolean,
 ): Promise<Pick<StatusReport, "node" | "pve" | "tailnet">> {
-  // Where this is no Proxmox host, that is what to say, and not that its file system is away.
+  // On a host without Proxmox, that error takes precedence over the missing /etc/pve.
   const [own, tailnet, failure] = await Promise.all([
     readLocalNode(here),
     readTailnet(here),
@@ -113,8 +144,8 @@ async function readAlone(
   return { node: own.name, pve: own.pve.version, tailnet: tailnetOf(status, tailnet.kind) };
 }
 
-function tailnetOf(status: TailnetStatus | undefined, without: string): StatusReport["tailnet"] {
-  if (!status) return { state: without, address: null, version: null };
+function tailnetOf(status: TailnetStatus | undefined, fallbackState: string): StatusReport["tailnet"] {
+  if (!status) return { state: fallbackState, address: null, version: null };
   return { state: status.state, address: status.self.address ?? null, version: release(status) };
 }
 
@@ -124,7 +155,7 @@ function clusterStatus(
   local: readonly Finding[],
 ): StatusReport["cluster"] {
   const votes = votesOf(facts);
-  const spareHosts = plannedOffline(facts);
+  const plannedOfflineNodes = plannedOffline(facts);
   const spare = votes && whoMayFail(facts, votes);
   return {
     name: facts.name,
@@ -136,16 +167,16 @@ function clusterStatus(
     mayNotFail: spare?.needed ?? [],
     thirdVote: qdeviceHost(facts) ?? null,
     members: facts.members.map((member) => ({
-      ...memberStatus(member, own),
+      ...nodeStatus(member, own),
       online: votes?.presentIds.includes(member.id) ?? null,
-      offOnPurpose: spareHosts.includes(member),
+      offOnPurpose: plannedOfflineNodes.includes(member),
     })),
     findings: diagnose(facts, [...CHECKS, () => local]).map(reportOf),
   };
 }
 
-/** What this host sees of a member, and what that says of itself. */
-function memberStatus(member: NodeFacts, own: NodeFacts): Omit<NodeStatus, "online" | "offOnPurpose"> {
+/** Combines this node's view of another node with what that node reports about itself. */
+function nodeStatus(member: NodeFacts, own: NodeFacts): Omit<NodeStatus, "online" | "offOnPurpose"> {
   const { id, name, here, address, packages, tailnet } = member;
   const echoes = own.echoes.get(id);
   const link = own.links?.get(id);
@@ -161,7 +192,7 @@ function memberStatus(member: NodeFacts, own: NodeFacts): Omit<NodeStatus, "onli
   };
 }
 
-/** Without the commit that it was built from. */
+/** Returns the version without the commit that it was built from. */
 function release({ version }: TailnetStatus): string {
   return version.split("-")[0] ?? version;
 }

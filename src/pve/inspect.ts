@@ -4,7 +4,8 @@ import { gather, type Probe } from "../host/gather.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
-import { type ClusterFacts, factsOf, file, type NodeFacts, type OtherHost, probesFor } from "./probes.ts";
+import { file, probesFor } from "./node-probes.ts";
+import { type ClusterFacts, factsOf, type NodeFacts, type OtherHost } from "./probes.ts";
 import { connect, knownHostsFile, parseKnownHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
 

@@ -7,9 +7,9 @@ import { parseJson } from "../host/json.ts";
 import { parseState, readState, type StateFile, stateError } from "../host/state-file.ts";
 import { ask } from "./ask.ts";
 import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
-import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./planned-absence-file.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
+import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";
 import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
 
 /**

@@ -1,13 +1,13 @@
 import type { Reader } from "../../host/host.ts";
-import { CREATED_STATE } from "../../pve/membership.ts";
+import { type UnreadableFile, unreadable } from "../../pve/probed-state.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
+import { CREATED_STATE } from "../../pve/state/created.ts";
 import { importStates } from "../../pve/state/imports.ts";
 import { ARMED_STATE } from "../../pve/state/join-guard.ts";
 import { LEAVE_STATE } from "../../pve/state/leave.ts";
 import { LEFT_CLUSTER_STATE } from "../../pve/state/left-cluster.ts";
 import { migrationState } from "../../pve/state/migration.ts";
 import type { Finding } from "../finding.ts";
-import { type UnreadableFile, unreadable } from "./state-files.ts";
 
 /** A file in /etc/pve is the same on all nodes, and is reported once. */
 export function unreadableFiles({ members }: ClusterFacts): Finding[] {

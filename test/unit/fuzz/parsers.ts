@@ -1,6 +1,6 @@
-import { clean } from "../../../src/commands/support.ts";
 import { wrap } from "../../../src/format.ts";
 import { readReport } from "../../../src/health/monitor/peers.ts";
+import { clean } from "../../../src/health/support.ts";
 import { parseClockKept } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
 import { parseFreeBytes } from "../../../src/host/free-space.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { doctorLines } from "../../../src/commands/doctor.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
+import { doctorLines } from "../../../src/health/report.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/links/forecast/timers.ts";
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { doctorLines } from "../../../src/commands/doctor.ts";
 import { assertNotShutOut } from "../../../src/health/checks/votes.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
+import { doctorLines } from "../../../src/health/report.ts";
 import { waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { parseUnits } from "../../../src/pve/probes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
-import { statusLines, withVersions } from "../../../src/commands/status.ts";
-import { readStatus } from "../../../src/health/overview.ts";
+import { statusLines } from "../../../src/commands/status.ts";
+import { readStatus, withVersions } from "../../../src/health/overview.ts";
 import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../src/pve/state/join-guard.ts";
 import { healthy } from "../../contract/monitor-page/views.ts";
 import { fakeHost } from "../fake-host.ts";
@@ -21,7 +22,10 @@ async function status(files: Record<string, string>): Promise<string> {
       "tailscale status": { exitCode: 1, stderr: "" },
     },
   );
-  const report = await readStatus(openHost(fake.transport, openGate(noJournal), noJournal), 1_000);
+  const report = await readStatus(
+    openCluster(openHost(fake.transport, openGate(noJournal), noJournal)),
+    1_000,
+  );
   return statusLines(report).join(" ").replace(/\s+/g, " ");
 }
 

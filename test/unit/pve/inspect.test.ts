@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { doctorLines, keeperOfHa } from "../../../src/commands/doctor.ts";
+import { nodeForHa } from "../../../src/health/doctor.ts";
+import { doctorLines } from "../../../src/health/report.ts";
 import { closedGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { inspectCluster, lookAround } from "../../../src/pve/inspect.ts";
@@ -71,7 +72,7 @@ test("HA is told by this member, by another where this one takes no changes, and
   const shell = (name: string) => openHost({ ...fakeHost({}, {}).transport, name }, closedGate, noJournal);
   const shells = new Map(["pve1", "pve2", "pve3"].map((name) => [name, shell(name)]));
   const keeper = (different: Parameters<typeof clusterOf>[0]) =>
-    keeperOfHa({ facts: clusterOf(different), shells })?.name;
+    nodeForHa({ facts: clusterOf(different), shells })?.name;
   expect([{}, { pve1: { hasGivenUp: true } }, { pve3: { pveHangs: true } }].map(keeper)).toEqual([
     "pve1",
     "pve2",

@@ -9,6 +9,7 @@ import { readRecord } from "../../../../src/links/tune/tune.ts";
 import { readLeaveFacts } from "../../../../src/membership/leave/facts.ts";
 import { runGuard } from "../../../../src/membership/rollback/service.ts";
 import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-cluster.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { readMembership } from "../../../../src/pve/membership.ts";
 import { factsOf, probesFor } from "../../../../src/pve/probes.ts";
 import { readUplinks } from "../../../../src/pve/state/bandwidth.ts";
@@ -75,7 +76,7 @@ test.each([...PROBED])("doctor reports a damaged %s once, as a danger", (path) =
 });
 
 test.each([...LOCAL])("status reports a damaged %s instead of failing", async (path) => {
-  const text = statusLines(await readStatus(hostWith({ [path]: "{" }), 1_000)).join(" ");
+  const text = statusLines(await readStatus(openCluster(hostWith({ [path]: "{" })), 1_000)).join(" ");
   expect(text.replace(/\s+/g, " ")).toContain(`!! ${path} is damaged. Fix: `);
   expect(text).not.toContain("Next: tailmox up");
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { clean } from "../../../src/commands/support.ts";
+import { clean } from "../../../src/health/support.ts";
 
 /** `tailscale status --json` of a tailnet that belongs to a person, as far as it names her. */
 const STATUS = `{

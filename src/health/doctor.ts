@@ -1,0 +1,113 @@
+import { UserError } from "../errors.ts";
+import type { Host } from "../host/host.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Ui } from "../host/ui.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { withHaDisarmed } from "../pve/ha/disarm.ts";
+import { type Inspection, inspectHost } from "../pve/inspect.ts";
+import type { ClusterFacts } from "../pve/probes.ts";
+import { votesOf } from "../pve/votes.ts";
+import { readLocalStateFindings } from "./checks/state.ts";
+import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
+import { type Finding, reportOf } from "./finding.ts";
+import { doctorLines, standaloneLines } from "./report.ts";
+
+export interface Diagnosis {
+  /** The worst finding comes first. */
+  readonly findings: readonly Finding[];
+  /** The report for people. */
+  readonly lines: readonly string[];
+  /** The report for --json. */
+  readonly result: object;
+  /** Undefined on a standalone host. */
+  readonly inspection: Inspection | undefined;
+}
+
+/** Inspects every node, waiting at most `withinMs`, and finds what is wrong. It changes nothing. */
+export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promise<Diagnosis> {
+  const [inspection, local] = await Promise.all([
+    cluster.inspect({ withinMs, isThorough: true }),
+    readLocalStateFindings(cluster.here),
+  ]);
+  if (!inspection) {
+    const findings = diagnose(await inspectHost(cluster.here, withinMs), [...STANDALONE_CHECKS, () => local]);
+    const result = { cluster: null, findings: findings.map(reportOf) };
+    return { findings, lines: standaloneLines(findings), result, inspection };
+  }
+  const { facts } = inspection;
+  const findings = diagnose(facts, [...CHECKS, () => local]);
+  return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
+}
+
+interface RepairOptions {
+  /** How long each inspection waits for the nodes. */
+  readonly withinMs: number;
+  readonly dryRun: boolean;
+  readonly yes: boolean;
+  /** Receives the first diagnosis, before the plan is shown. */
+  readonly onDiagnosis?: (diagnosis: Diagnosis) => void;
+}
+
+interface Repaired {
+  readonly outcome: "nothing to do" | "dry run" | "fixed";
+  /** The diagnosis after the repairs, or the first one if nothing was repaired. */
+  readonly diagnosis: Diagnosis;
+  /** The titles of the repairs that were made. */
+  readonly fixed: readonly string[];
+}
+
+/** `tailmox doctor --fix`: diagnoses, asks for consent, applies the safe repairs, and diagnoses again. */
+export async function repairCluster(cluster: Cluster, options: RepairOptions, ui: Ui): Promise<Repaired> {
+  const before = await diagnoseCluster(cluster, options.withinMs);
+  options.onDiagnosis?.(before);
+  const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
+  if (repairs.length === 0) return { outcome: "nothing to do", diagnosis: before, fixed: [] };
+  const { inspection } = before;
+  const haNode = inspection && nodeForHa(inspection);
+  const steps = repairs.map((repair): Step => {
+    const work = () => repair.do((name) => (inspection ? shellOf(name, inspection) : cluster.here));
+    return {
+      ...{ name: repair.title, title: repair.title, usually: repair.usually, check: async () => false },
+      do: (_, onProgress) => (haNode ? withHaDisarmed(haNode, onProgress, work) : work()),
+    };
+  });
+  const plan = { command: "doctor --fix", title: "Plan", steps, losses: [] };
+  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", diagnosis: before, fixed: [] };
+  await applySteps(cluster.here, steps, ui.progress);
+  const diagnosis = await diagnoseCluster(cluster, options.withinMs);
+  return { outcome: "fixed", diagnosis, fixed: repairs.map(({ title }) => title) };
+}
+
+/**
+ * Chooses the node on which HA is disarmed during a repair. It must be able to write to /etc/pve. There is none while
+ * /etc/pve hangs on any node, because every request to HA would hang as well.
+ */
+export function nodeForHa({ facts, shells }: Inspection): Host | undefined {
+  if (facts.members.some(({ waitsForMs, pveHangs }) => waitsForMs !== undefined || pveHangs))
+    return undefined;
+  const able = facts.members.filter((one) => one.quorum?.quorate && one.published && !one.hasGivenUp);
+  const best = able.find(({ here }) => here) ?? able[0];
+  return best && shells.get(best.name);
+}
+
+function shellOf(name: string, { shells }: Inspection): Host {
+  const shell = shells.get(name);
+  if (shell) return shell;
+  throw new UserError("E_MEMBER_UNREACHED", `cannot log in to ${name}`, {
+    likely: "it became unreachable a moment ago",
+    fix: "tailmox doctor",
+  });
+}
+
+function resultOf(facts: ClusterFacts, findings: readonly Finding[]) {
+  const votes = votesOf(facts);
+  return {
+    cluster: facts.name,
+    // null when no corosync answered in time.
+    quorate: votes?.quorate ?? null,
+    votes: votes?.totalVotes ?? null,
+    expectedVotes: votes?.expectedVotes ?? null,
+    members: facts.members.map(({ name, address, isRead }) => ({ name, address, answered: isRead })),
+    findings: findings.map(reportOf),
+  };
+}

@@ -1,0 +1,147 @@
+import type { Probe } from "../host/gather.ts";
+import { LAN_FALLBACK_FILE } from "../host/lan-fallback-file.ts";
+import { TRY_PORTS } from "../host/programs.ts";
+import { FIND_LOST_LOG } from "../host/pve-database.ts";
+import { SHAPER } from "../links/bandwidth/shaper.ts";
+import type { ConfNode } from "./corosync/conf.ts";
+import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "./corosync/files.ts";
+import { QUORUM_QUERY, STATS_QUERY } from "./corosync/runtime.ts";
+import { bootNeedsProbes } from "./guests/boot-needs.ts";
+import { HA_NOTE } from "./ha/disarm.ts";
+import { HA_MEMORY } from "./ha/memory.ts";
+import { HA_RESOURCES } from "./ha/resources.ts";
+import { GUEST_LIST } from "./ha/stuck.ts";
+import { REPLICATION_STATE } from "./replication/state.ts";
+import { BANDWIDTH_FILE } from "./state/bandwidth.ts";
+import { FAILOVER_UNIT, FAILOVERS_FILE } from "./state/failovers.ts";
+import { PROTECTION_PROBES } from "./state/holds.ts";
+import { QUEUE_FILE } from "./state/initial-syncs.ts";
+import { LAN_RECORD } from "./state/lan-move.ts";
+import { PRINT_MIGRATION_RECORDS } from "./state/migration.ts";
+import { PLANNED_ABSENCE_FILE } from "./state/planned-absence.ts";
+import { TUNE_RECORD } from "./state/tune.ts";
+import { UPGRADE_RECORD } from "./state/upgrade.ts";
+
+/**
+ * What each member is asked, and for how long it is waited for. Those come first that `status` has a column for: a busy
+ * host takes long to start all of them.
+ */
+const PROBES = {
+  packages: {
+    argv: ["dpkg-query", "-W", "pve-manager", "corosync", "tailscale"],
+    seconds: 6,
+  },
+  tailnet: { argv: ["tailscale", "status", "--json"], seconds: 6 },
+  quorum: { argv: QUORUM_QUERY, seconds: 6 },
+  // In a container the first program began later than the kernel.
+  uptime: file("/proc/uptime"),
+  init: file("/proc/1/stat"),
+  conf: file(LOCAL_CONF),
+  masterConf: file(MASTER_CONF),
+  members: file("/etc/pve/.members"),
+  key: { argv: ["sha256sum", "--", AUTHKEY], seconds: 6 },
+  units: {
+    argv: [
+      "systemctl",
+      "show",
+      "--property=Id,ActiveState,LoadState",
+      "corosync",
+      "pve-cluster",
+      "pveproxy",
+      "pvescheduler",
+    ],
+    seconds: 6,
+  },
+  stats: { argv: STATS_QUERY, seconds: 6 },
+  group: { argv: ["corosync-cpgtool"], seconds: 6 },
+  pmxcfs: {
+    argv: ["journalctl", "--no-pager", "-b", "-o", "short-unix", "-u", "pve-cluster", "-n", "100"],
+    seconds: 6,
+  },
+  lostLog: { argv: FIND_LOST_LOG, seconds: 6 },
+  hosts: file("/etc/hosts"),
+  prefs: { argv: ["tailscale", "debug", "prefs"], seconds: 6 },
+  unrest: {
+    // Not by its unit: corosync moves itself out of the unit's cgroup where it gets no real-time priority there.
+    argv: [
+      ...["journalctl", "--no-pager", "-t", "corosync", "--since=-1h", "-o", "cat", "-n", "500"],
+      "--grep=link: 0 is down|processor failed",
+    ],
+    seconds: 6,
+  },
+  addresses: { argv: ["ip", "-json", "address", "show"], seconds: 6 },
+  // Not all of the file: it may have the password of a proxy, and the monitor passes on what it reads.
+  datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
+  copies: file(REPLICATION_STATE),
+  firstCopies: file(QUEUE_FILE),
+  takeovers: file(FAILOVERS_FILE),
+  takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
+  ...PROTECTION_PROBES,
+  copyJobs: file("/etc/pve/replication.cfg"),
+  rootKey: file("/root/.ssh/id_rsa.pub"),
+  keysLetIn: file("/etc/pve/priv/authorized_keys"),
+  ha: file(HA_RESOURCES),
+  haNote: file(HA_NOTE),
+  haMemory: file(HA_MEMORY),
+  spareHosts: file(PLANNED_ABSENCE_FILE),
+  house: file(LAN_FALLBACK_FILE),
+  lanRecord: file(LAN_RECORD),
+  moves: { argv: PRINT_MIGRATION_RECORDS, seconds: 5 },
+  tuneRecord: file(TUNE_RECORD),
+  guestList: file(GUEST_LIST),
+  firewall: file("/etc/pve/firewall/cluster.fw"),
+  lines: file(BANDWIDTH_FILE),
+  shaper: file(SHAPER),
+  upgrade: file(UPGRADE_RECORD),
+  shaping: { argv: ["tc", "-json", "qdisc", "show", "dev", "tailscale0"], seconds: 6 },
+  routes: { argv: ["ip", "-json", "route", "show", "default"], seconds: 6 },
+  neighbours: { argv: ["ip", "-json", "neigh", "show"], seconds: 6 },
+} as const satisfies Readonly<Record<string, Probe>>;
+
+/** All that the member of this name is asked; a thorough look takes some 3 s, and leaves lines in logs of sshd. */
+export function probesFor(
+  name: string,
+  others: readonly ConfNode[],
+  isThorough: boolean,
+): Record<string, Probe> {
+  const probes = others.flatMap(({ id, links }) => {
+    const address = links.get(0);
+    return address === undefined ? [] : Object.entries(linkProbes(id, address, isThorough));
+  });
+  return { ...PROBES, ...ownFiles(name), ...bootNeedsProbes(name), ...Object.fromEntries(probes) };
+}
+
+function ownFiles(name: string) {
+  const folder = `/etc/pve/nodes/${name}`;
+  return { certificate: file(`${folder}/pve-ssl.pem`), hostFirewall: file(`${folder}/host.fw`) };
+}
+
+/**
+ * Small echoes for time and loss, and some that fill the packets of a tunnel. The first of each pays for the path. A
+ * few echoes tell the time; for loss there have to be many.
+ */
+function linkProbes(id: number, address: string, isThorough: boolean): Record<string, Probe> {
+  const ping = (...how: readonly string[]): Probe => ({
+    argv: ["ping", "-n", "-W", "1", ...how, address],
+    seconds: 6,
+  });
+  return {
+    [`echo-${id}`]: isThorough ? ping("-c", "41", "-i", "0.05") : ping("-c", "6", "-i", "0.1"),
+    [`big-${id}`]: ping("-c", "4", "-i", "0.2", "-M", "do", "-s", "1252"),
+    ...(isThorough && {
+      [`ports-${id}`]: { argv: [...TRY_PORTS, "4", address, ...PORTS.map(String)], seconds: 6 },
+    }),
+  };
+}
+
+/** sshd and pveproxy, which members need of each other (docs/facts/proxmox.md#ports-and-services). */
+const PORTS = [22, 8006] as const;
+
+export function file(path: string, seconds = 5): Probe {
+  return { argv: ["cat", "--", path], seconds };
+}
+
+export type ProbeName =
+  | keyof typeof PROBES
+  | keyof ReturnType<typeof ownFiles>
+  | keyof ReturnType<typeof bootNeedsProbes>;

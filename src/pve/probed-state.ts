@@ -1,0 +1,73 @@
+import type { UserError } from "../errors.ts";
+import { type StateFile, stateError, usableState } from "../host/state-file.ts";
+import { BANDWIDTH_STATE } from "./state/bandwidth.ts";
+import { FAILOVERS_STATE } from "./state/failovers.ts";
+import { HOLDS_STATE } from "./state/holds.ts";
+import { QUEUE_STATE } from "./state/initial-syncs.ts";
+import { LAN_STATE } from "./state/lan-move.ts";
+import { migrationState, splitMigrationRecords } from "./state/migration.ts";
+import { TUNE_STATE } from "./state/tune.ts";
+import { UPGRADE_STATE } from "./state/upgrade.ts";
+
+/** The state files that every node is asked for, by the name of their probe in node-probes.ts. */
+const PROBED = {
+  lanRecord: LAN_STATE,
+  lines: BANDWIDTH_STATE,
+  tuneRecord: TUNE_STATE,
+  firstCopies: QUEUE_STATE,
+  upgrade: UPGRADE_STATE,
+  takeovers: FAILOVERS_STATE,
+  holds: HOLDS_STATE,
+};
+
+/** One file that tailmox cannot use. */
+export interface UnreadableFile extends Pick<UserError, "message" | "likely" | "fix"> {
+  readonly path: string;
+}
+
+/** `textOf` returns a probe's answer, or undefined if the file is missing. */
+export function unreadableIn(
+  node: string,
+  textOf: (probe: keyof typeof PROBED) => string | undefined,
+): UnreadableFile[] {
+  const probes = Object.keys(PROBED) as (keyof typeof PROBED)[];
+  // See `failoversIn` for the empty file.
+  return probes
+    .filter((probe) => probe !== "takeovers" || textOf(probe) !== "")
+    .flatMap((probe) => unreadable(PROBED[probe], textOf(probe), node));
+}
+
+export function unreadable(
+  file: StateFile<unknown>,
+  text: string | undefined,
+  node?: string,
+): UnreadableFile[] {
+  const error = stateError(file, text, node);
+  return error ? [{ path: file.path, message: error.message, likely: error.likely, fix: error.fix }] : [];
+}
+
+/** A migration after which the guest has not been seen running. */
+export interface UnfinishedMigration {
+  readonly guest: string;
+  /** The node that has the guest now. */
+  readonly node: string;
+  readonly target: string;
+  readonly ageMs: number;
+}
+
+/** Parses the output of PRINT_MIGRATION_RECORDS. Records of guests that no longer exist are ignored. */
+export function migrationsIn(
+  output: string,
+  homes: ReadonlyMap<string, string>,
+  nowMs: number,
+): { readonly unfinished: UnfinishedMigration[]; readonly unreadable: UnreadableFile[] } {
+  const texts = [...splitMigrationRecords(output)];
+  return {
+    unfinished: texts.flatMap(([guest, text]) => {
+      const [file, node] = [migrationState(guest), homes.get(guest)];
+      const record = usableState(file, text);
+      return record && node ? [{ guest, node, target: record.to, ageMs: nowMs - record.startedMs }] : [];
+    }),
+    unreadable: texts.flatMap(([guest, text]) => unreadable(migrationState(guest), text)),
+  };
+}
