@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration, loginFlags, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
+import { clusterName, duration, loginFlags, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere, type Done } from "../cli/run.ts";
 import { serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
@@ -19,7 +19,6 @@ import type { ControllerOptions, ControllerResult } from "../membership/remote/h
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
 import type { LocalFacts, Risk } from "../membership/up/context.ts";
 import { type UpResult, up } from "../membership/up/up.ts";
-import { isNodeName } from "../pve/node.ts";
 import { awayIn } from "../pve/planned-absence.ts";
 import { readLanState } from "../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../pve/types.ts";
@@ -27,13 +26,7 @@ import { VERSION } from "../version.ts";
 import { thinLine } from "./bandwidth.ts";
 import { fitTimers, lookAtTimers } from "./tune.ts";
 
-/** Source: docs/facts/proxmox.md#create. */
-export const clusterName = z
-  .string()
-  .refine(
-    (name) => isNodeName(name) && name.length <= 15,
-    "1 to 15 letters, digits and hyphens, with no hyphen at either end",
-  );
+export { clusterName };
 
 const upFlags = {
   ...loginFlags,

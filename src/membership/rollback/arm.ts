@@ -1,12 +1,15 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { type Argv, BACKUPS, PROGRAM, type Writer } from "../../host/host.ts";
-import { orFail, SYNC_MS } from "../../host/run.ts";
-import { APPLY_UNIT } from "../../host/unit.ts";
+import type { Failure } from "../../host/run.ts";
+import { runOrThrow, SYNC_MS } from "../../host/run.ts";
+import { APPLY_UNIT, installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
+import { writeState } from "../../pve/state/access.ts";
 import {
   AFTER_BOOT_S,
   AFTER_TIMEOUT_S,
   ARMED_FILE,
+  ARMED_STATE,
   type Armed,
   BOOT_ID,
   BOOT_TIMER,
@@ -14,7 +17,7 @@ import {
   GUARD_SERVICE,
   GUARD_TIMER,
   JOINING_FILE,
-  REPORT_FILE,
+  REPORT_STATE,
   RUN_FILE,
   UNIT_DIR,
 } from "../../pve/state/join-guard.ts";
@@ -53,10 +56,11 @@ async function arm(
   now: Date,
 ): Promise<Armed> {
   const joinTimeoutS = Math.ceil(spec.joinTimeoutMs / 1000);
-  await writer.remove(REPORT_FILE);
+  await writeState(writer, REPORT_STATE, undefined);
   await readyDatabase(writer, copies.copies);
   const units = guardUnits(await copyBinary(writer, spec.program), joinTimeoutS);
-  for (const [name, text] of units) await writer.write(`${UNIT_DIR}/${name}`, text, 0o644);
+  // The units are written before the state file, which tells other runs that the rollback is armed.
+  for (const [name, text] of units) await writer.write(unitPath(name), text, 0o644);
   const armed: Armed = {
     node: spec.node,
     cluster: spec.cluster,
@@ -68,12 +72,13 @@ async function arm(
   };
   await writer.write(RUN_FILE, APPLY_UNIT, 0o600);
   await writer.write(JOINING_FILE, "", 0o600);
-  await writer.write(ARMED_FILE, `${JSON.stringify(armed, null, 1)}\n`, 0o600);
-  await must(writer, ["systemctl", "daemon-reload"]);
-  await must(writer, ["systemctl", "enable", BOOT_TIMER]);
-  await must(writer, ["systemctl", "restart", GUARD_TIMER]);
-  // Everything must survive a power failure from here on, including the link that `enable` created.
-  await must(writer, ["sync", "--file-system", GUARD_DIR, UNIT_DIR]);
+  await writeState(writer, ARMED_STATE, armed);
+  await installUnit(writer, {
+    enable: [unitFile(BOOT_TIMER, units.get(BOOT_TIMER) ?? "")],
+    flush: [GUARD_DIR],
+    restart: [GUARD_TIMER],
+    failure: armFailed,
+  });
   return armed;
 }
 
@@ -83,7 +88,7 @@ async function arm(
  */
 async function copyBinary(writer: Writer, [file, ...script]: GuardSpec["program"]): Promise<string[]> {
   const binary = `${GUARD_DIR}/tailmox`;
-  await must(writer, ["install", "-D", "-m", "0700", file, binary]);
+  await runOrThrow(writer, ["install", "-D", "-m", "0700", file, binary], armFailed);
   const isInstalled = /^\/(usr|opt)\//.test(file);
   for (const program of isInstalled ? [binary, file] : [binary]) {
     const { exitCode } = await writer.run([program, ...script, "--version"], { timeoutMs: 30_000 });
@@ -99,13 +104,11 @@ async function copyBinary(writer: Writer, [file, ...script]: GuardSpec["program"
   );
 }
 
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_GUARD", `the join was not started: ${command} failed`, {
-      likely,
-      fix: "check systemctl status and df -h /var/lib, then run tailmox up again",
-    }),
-);
+const armFailed: Failure = (command, likely) =>
+  new UserError("E_GUARD", `the join was not started: ${command} failed`, {
+    likely,
+    fix: "check systemctl status and df -h /var/lib, then run tailmox up again",
+  });
 
 /**
  * /etc/pve is empty for a few seconds while a join replaces it. Proxmox's firewall would remove its rules then, and its
@@ -131,12 +134,10 @@ export const THAW: readonly Argv[] = FROZEN.map((unit) => ["-systemctl", "thaw",
  */
 export async function disarmGuard(writer: Writer): Promise<void> {
   // This comes first: without the file the service does nothing, even if the remaining steps fail.
-  await writer.remove(ARMED_FILE);
+  await writeState(writer, ARMED_STATE, undefined);
   await thawServices(writer);
-  await writer.run(["systemctl", "stop", GUARD_TIMER], { timeoutMs: 30_000 });
-  await writer.run(["systemctl", "disable", "--now", BOOT_TIMER], { timeoutMs: 30_000 });
-  for (const unit of [GUARD_SERVICE, GUARD_TIMER, BOOT_TIMER]) await writer.remove(`${UNIT_DIR}/${unit}`);
-  await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 60_000 });
+  const files = [GUARD_SERVICE, GUARD_TIMER, BOOT_TIMER].map(unitPath);
+  await removeUnit(writer, { stop: [GUARD_TIMER], disable: [BOOT_TIMER], files });
   await writer.run(["rm", "-rf", "--", GUARD_DIR, READY_DATABASE]);
   await writer.run(["sync", "--file-system", UNIT_DIR], { timeoutMs: SYNC_MS });
 }

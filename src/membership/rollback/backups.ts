@@ -3,7 +3,8 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Reader, Writer } from "../../host/host.ts";
 import { COPY_DATABASE, DATABASE, LOST_LOG } from "../../host/pve-database.ts";
-import { orFail } from "../../host/run.ts";
+import type { Failure } from "../../host/run.ts";
+import { runOrThrow } from "../../host/run.ts";
 
 /** The paths outside /etc/pve that a join replaces (measured: docs/facts/proxmox.md#what-a-join-replaces). */
 const REPLACED_BY_JOIN = [
@@ -36,7 +37,7 @@ interface BackupContents {
  * nothing else has been changed.
  */
 export async function makeBackups(writer: Writer, directory: string): Promise<BackupContents> {
-  await must(writer, ["install", "-d", "-m", "0700", directory, `${directory}/files`]);
+  await runOrThrow(writer, ["install", "-d", "-m", "0700", directory, `${directory}/files`], commandFailed);
   await copyDatabase(writer, directory);
   const contents: BackupContents = { saved: [], absent: [] };
   for (const path of REPLACED_BY_JOIN) {
@@ -45,15 +46,15 @@ export async function makeBackups(writer: Writer, directory: string): Promise<Ba
       continue;
     }
     const backup = backupOf(directory, path);
-    await must(writer, ["install", "-d", dirname(backup)]);
-    await must(writer, ["cp", "-a", "-T", "--", path, backup]);
+    await runOrThrow(writer, ["install", "-d", dirname(backup)], commandFailed);
+    await runOrThrow(writer, ["cp", "-a", "-T", "--", path, backup], commandFailed);
     if (!(await isSame(writer, backup, path)))
       throw failed(`the backup of ${path} differs from the original`, "the file changed during the backup");
     contents.saved.push(path);
   }
   await writer.write(`${directory}/authorized_keys`, (await writer.text(ROOT_KEYS)) ?? "", 0o600);
   await writer.write(`${directory}/digests`, await digestPve(writer), 0o600);
-  await must(writer, ["sync", "--file-system", directory]);
+  await runOrThrow(writer, ["sync", "--file-system", directory], commandFailed);
   return contents;
 }
 
@@ -79,8 +80,8 @@ export async function isSame(writer: Writer, one: string, other: string): Promis
 export async function readyDatabase(writer: Writer, directory: string): Promise<void> {
   const backup = `${directory}/config.db`;
   if (await isSame(writer, backup, READY_DATABASE)) return;
-  await must(writer, ["install", "-m", "0600", backup, READY_DATABASE]);
-  await must(writer, ["sync", READY_DATABASE, dirname(READY_DATABASE)]);
+  await runOrThrow(writer, ["install", "-m", "0600", backup, READY_DATABASE], commandFailed);
+  await runOrThrow(writer, ["sync", READY_DATABASE, dirname(READY_DATABASE)], commandFailed);
 }
 
 /** Returns the output of sha256sum for the regular files in /etc/pve, sorted by name. */
@@ -133,7 +134,7 @@ async function copyDatabase(writer: Writer, directory: string): Promise<void> {
 
 /** Writes /etc/pve into a tar archive that only root can read. Throws E_GUARD. */
 export async function archivePve(writer: Writer, archive: string): Promise<void> {
-  await must(writer, ["install", "-D", "-m", "0600", "/dev/null", archive]);
+  await runOrThrow(writer, ["install", "-D", "-m", "0600", "/dev/null", archive], commandFailed);
   const tar = await writer.run([
     "tar",
     "--create",
@@ -145,10 +146,10 @@ export async function archivePve(writer: Writer, archive: string): Promise<void>
   ]);
   // Status 1 means that a file changed while it was read. That is harmless, because restores use the database.
   if (tar.exitCode !== 0 && tar.exitCode !== 1) throw failed("/etc/pve could not be archived", tar.stderr);
-  await must(writer, ["sync", archive]);
+  await runOrThrow(writer, ["sync", archive], commandFailed);
 }
 
-const must = orFail((command, likely) => failed(`${command} failed`, likely));
+const commandFailed: Failure = (command, likely) => failed(`${command} failed`, likely);
 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_GUARD", `nothing was changed, because the configuration backup failed: ${what}`, {

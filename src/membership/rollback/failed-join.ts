@@ -3,11 +3,12 @@ import type { Host } from "../../host/host.ts";
 import { poll, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/discovery/claims.ts";
 import { readMembership } from "../../pve/membership.ts";
+import { writeState } from "../../pve/state/access.ts";
 import {
   GUARD_SERVICE,
   type GuardReport,
   notAsBefore,
-  REPORT_FILE,
+  REPORT_STATE,
   RUN_FILE,
   readArmed,
   readReport,
@@ -146,7 +147,7 @@ async function restoreByService(host: Host, node: string): Promise<Outcome> {
     await writer.remove(RUN_FILE);
     await writer.run(["systemctl", "start", GUARD_SERVICE], { timeoutMs: 330_000 });
     const report = await readReport(writer);
-    if (report?.outcome === "restored") await writer.remove(REPORT_FILE);
+    if (report?.outcome === "restored") await writeState(writer, REPORT_STATE, undefined);
     // The rollback disarms itself only when it has finished. On a full disk, it cannot write a report.
     if (!report && !(await readArmed(writer))) {
       const manualFix = `check what the rollback did: journalctl -u ${GUARD_SERVICE}`;

@@ -2,8 +2,9 @@ import { dirname } from "node:path";
 import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
-import { orFail, poll, SYNC_MS } from "../../host/run.ts";
-import { PROXMOX_MS } from "../../pve/ask.ts";
+import type { Failure } from "../../host/run.ts";
+import { poll, runOrThrow, SYNC_MS } from "../../host/run.ts";
+import { startBootGuests } from "../../pve/guests/start-all.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import { type Armed, BOOT_ID } from "../../pve/state/join-guard.ts";
 import { backupOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SYNC } from "./backups.ts";
@@ -29,7 +30,7 @@ export async function restoreHost(writer: Writer, armed: Armed): Promise<Restore
   await readyDatabase(writer, armed.copies);
   await endUnits(writer, ["pve-cluster", "corosync"]);
   await putBack(writer, armed);
-  await must(writer, ["systemctl", "start", "pve-cluster"]);
+  await runOrThrow(writer, ["systemctl", "start", "pve-cluster"], commandFailed);
   await untilMounted(writer, armed.node);
   const before = (await writer.text(`${armed.copies}/digests`)) ?? "";
   const { files, differing } = compareDigests(before, await digestPve(writer));
@@ -40,7 +41,7 @@ export async function restoreHost(writer: Writer, armed: Armed): Promise<Restore
   await writer.run(SYNC, { timeoutMs: SYNC_MS });
   // If the host has rebooted, /etc/pve had no guests to start at that time. Otherwise they have never stopped.
   if (armed.boot !== undefined && (await writer.text(BOOT_ID)) !== armed.boot)
-    await writer.run(["pvesh", "create", `/nodes/${armed.node}/startall`], { timeoutMs: PROXMOX_MS });
+    await startBootGuests(writer, armed.node);
   return { files, differing: [...outside, ...differing], ...(trouble !== undefined && { trouble }) };
 }
 
@@ -104,8 +105,8 @@ export async function isOff(reader: Reader, unit: string): Promise<boolean> {
  */
 export async function putBack(writer: Writer, copies: Backup): Promise<void> {
   await readyDatabase(writer, copies.copies);
-  await must(writer, ["rm", "-f", "--", `${DATABASE}-wal`, `${DATABASE}-shm`]);
-  await must(writer, ["mv", "-f", "-T", "--", READY_DATABASE, DATABASE]);
+  await runOrThrow(writer, ["rm", "-f", "--", `${DATABASE}-wal`, `${DATABASE}-shm`], commandFailed);
+  await runOrThrow(writer, ["mv", "-f", "-T", "--", READY_DATABASE, DATABASE], commandFailed);
   await restoreOtherFiles(writer, copies);
 }
 
@@ -114,14 +115,15 @@ async function restoreOtherFiles(writer: Writer, { copies, saved, absent }: Back
     const backup = backupOf(copies, path);
     if (await isSame(writer, backup, path)) continue;
     const ready = `${path}.tailmox`;
-    await must(writer, ["rm", "-rf", "--", ready]);
-    await must(writer, ["cp", "-a", "-T", "--", backup, ready]);
-    await must(writer, ["sync", "--file-system", dirname(path)]);
+    await runOrThrow(writer, ["rm", "-rf", "--", ready], commandFailed);
+    await runOrThrow(writer, ["cp", "-a", "-T", "--", backup, ready], commandFailed);
+    await runOrThrow(writer, ["sync", "--file-system", dirname(path)], commandFailed);
     // A rename can replace a file or a link, but not a directory that has entries.
-    if ((await writer.list(path)).length > 0) await must(writer, ["rm", "-rf", "--", path]);
-    await must(writer, ["mv", "-f", "-T", "--", ready, path]);
+    if ((await writer.list(path)).length > 0)
+      await runOrThrow(writer, ["rm", "-rf", "--", path], commandFailed);
+    await runOrThrow(writer, ["mv", "-f", "-T", "--", ready, path], commandFailed);
   }
-  if (absent.length > 0) await must(writer, ["rm", "-rf", "--", ...absent]);
+  if (absent.length > 0) await runOrThrow(writer, ["rm", "-rf", "--", ...absent], commandFailed);
 }
 
 async function untilMounted(writer: Writer, node: string): Promise<void> {
@@ -150,7 +152,8 @@ export function compareDigests(before: string, after: string): Restored {
   return { files: names.size - differing.length, differing };
 }
 
-const must = orFail((command, likely) => failed(`${command} failed while restoring this host`, likely));
+const commandFailed: Failure = (command, likely) =>
+  failed(`${command} failed while restoring this host`, likely);
 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_GUARD", what, {

@@ -3,15 +3,17 @@ import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/unit.ts";
-import { PROXMOX_MS } from "../../pve/ask.ts";
-import { parseMembers, parsePvecmStatus } from "../../pve/membership.ts";
+import { isQuorate } from "../../pve/corosync/runtime.ts";
+import { parseMembers } from "../../pve/membership.ts";
+import { renewCertificate } from "../../pve/pvecm.ts";
+import { writeState } from "../../pve/state/access.ts";
 import {
   type Armed,
   GUARD_DIR,
   type GuardReport,
   isJoining,
   JOINING_FILE,
-  REPORT_FILE,
+  REPORT_STATE,
   RUN_FILE,
   readArmed,
 } from "../../pve/state/join-guard.ts";
@@ -66,8 +68,8 @@ async function report(
   const text: GuardReport = { node, cluster, copies, at: new Date(clock.now()).toISOString(), ...outcome };
   try {
     // If the write fails, an older report must not be mistaken for this one.
-    await writer.remove(REPORT_FILE);
-    await writer.write(REPORT_FILE, `${JSON.stringify(text, null, 1)}\n`, 0o600);
+    await writeState(writer, REPORT_STATE, undefined);
+    await writeState(writer, REPORT_STATE, text);
   } catch {
     // The disk may be full. The service's line in the journal is then the only record.
   }
@@ -102,8 +104,7 @@ export function commitIfJoined(outputOfPvecm: string): readonly Argv[] {
 
 /** Reports whether both corosync and pmxcfs see this host in a quorate cluster. */
 export async function isQuorateNode(reader: Reader): Promise<boolean> {
-  const { stdout } = await reader.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 });
-  if (parsePvecmStatus(stdout)?.quorate !== true) return false;
+  if (!(await isQuorate(reader))) return false;
   const text = await reader.text("/etc/pve/.members").catch(() => undefined);
   return (text === undefined ? undefined : parseMembers(text))?.cluster?.quorate === true;
 }
@@ -120,8 +121,9 @@ export async function finishJoin(writer: Writer, armed: Armed): Promise<number> 
   await endUnits(writer, [armed.unit]);
   const certificate = await writer.text(`/etc/pve/nodes/${armed.node}/pve-ssl.pem`);
   if (wasInterrupted || certificate === undefined) {
-    const result = await writer.run(["pvecm", "updatecerts", "--force"], { timeoutMs: PROXMOX_MS });
-    if (result.exitCode !== 0) throw unfinished(armed, "it has no certificate yet", result.stderr.trim());
+    await renewCertificate(writer, (_command, _likely, { stderr }) =>
+      unfinished(armed, "it has no certificate yet", stderr.trim()),
+    );
     await writer.run(["systemctl", "restart", "pvedaemon", "pveproxy"], { timeoutMs: 60_000 });
   }
   const before = (await writer.text(`${armed.copies}/authorized_keys`)) ?? "";

@@ -2,6 +2,8 @@ import { randomBytes } from "node:crypto";
 import { messageOf, UserError } from "../../errors.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
+import { runTransient } from "../../host/transient.ts";
+import { stopUnit } from "../../host/unit.ts";
 import { type GoingRoot, keysOfNode } from "../root-keys.ts";
 
 /** On every node, /root/.ssh/authorized_keys is a link to this file (docs/facts/proxmox.md#cluster-file-system). */
@@ -59,7 +61,7 @@ export async function withdrawKey(
       fix: `none needed: sshd rejects the key once it expires, and a timer on ${writer.name} removes it (systemctl list-timers "${unit(id)}*")`,
     });
   }
-  await writer.run(["systemctl", "stop", `${unit(id)}.timer`], { timeoutMs: 20_000 });
+  await stopUnit(writer, `${unit(id)}.timer`);
 }
 
 /**
@@ -207,16 +209,14 @@ function unit(id: string): string {
  * Starts the timer that revokes a grant 30 s after it expires. The timer's service retries while /etc/pve is read-only.
  */
 async function startRevokeTimer(writer: Writer, id: string, forMs: number): Promise<void> {
-  const seconds = Math.ceil(forMs / 1000) + 30;
-  const argv: Argv = [
-    ...(["systemd-run", "--quiet", "--collect", `--unit=${unit(id)}`] as const),
-    ...[`--on-active=${seconds}`, "--timer-property=AccuracySec=1s", "--service-type=oneshot"],
-    ...["--property=Restart=on-failure", "--property=RestartSec=10"],
-    "--description=Takes the key of a host away that tailmox admit let in",
-    "--",
-    ...sedCommand(["-e", deleteGrant(id)]),
-  ];
-  const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 20_000 });
+  const { exitCode, stderr } = await runTransient(writer, sedCommand(["-e", deleteGrant(id)]), {
+    unit: unit(id),
+    description: "Takes the key of a host away that tailmox admit let in",
+    type: "oneshot",
+    afterS: Math.ceil(forMs / 1000) + 30,
+    properties: ["Restart=on-failure", "RestartSec=10"],
+    timeoutMs: 20_000,
+  });
   if (exitCode === 0) return;
   throw new UserError(
     "E_ADMIT_KEY",

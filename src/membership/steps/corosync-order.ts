@@ -1,5 +1,6 @@
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
+import { hasFiles, installUnit, removeUnit } from "../../host/unit.ts";
 import newestConf from "./newest-conf.sh" with { type: "text" };
 
 export const DROP_IN_PATH = "/etc/systemd/system/corosync.service.d/tailmox.conf";
@@ -17,27 +18,21 @@ export function corosyncOrder(): Step {
     title: "install a systemd drop-in for corosync",
     why: "at boot, it fetches the newest corosync.conf from the other nodes; at shutdown, corosync stops before Tailscale",
     usually: "usually 1 s",
-    check: async (host) => {
-      const texts = await Promise.all(DROP_IN_FILES.map(([path]) => host.text(path)));
-      return DROP_IN_FILES.every(([, text], index) => texts[index] === text);
-    },
+    check: (host) => hasFiles(host, FILES),
     do: async (host) => {
       const undo = `rm ${DROP_IN_PATH} ${SCRIPT_PATH}`;
-      await host.change({ what: `write ${DROP_IN_PATH}`, undo }, async (writer) => {
-        for (const [path, text] of DROP_IN_FILES) await writer.write(path, text, 0o644);
-        await writer.run(["systemctl", "daemon-reload"]);
-      });
+      await host.change({ what: `write ${DROP_IN_PATH}`, undo }, (writer) =>
+        installUnit(writer, { files: FILES }),
+      );
       return "installed";
     },
   };
 }
 
 export function removeDropIn(host: Host): Promise<void> {
-  return host.change({ what: `remove ${DROP_IN_PATH}`, undo: "tailmox up" }, async (writer) => {
-    await writer.remove(SCRIPT_PATH);
-    await writer.remove(DROP_IN_PATH);
-    await writer.run(["systemctl", "daemon-reload"]);
-  });
+  return host.change({ what: `remove ${DROP_IN_PATH}`, undo: "tailmox up" }, (writer) =>
+    removeUnit(writer, { files: [SCRIPT_PATH, DROP_IN_PATH] }),
+  );
 }
 
 /** Reports whether any version of tailmox has installed the drop-in. */
@@ -81,3 +76,5 @@ export const DROP_IN_FILES = [
   [SCRIPT_PATH, NEWEST_CONF],
   [DROP_IN_PATH, DROP_IN],
 ] as const;
+
+const FILES = DROP_IN_FILES.map(([path, text]) => ({ path, text }));

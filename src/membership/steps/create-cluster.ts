@@ -1,18 +1,23 @@
 import { messageOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import type { Argv, Host, Reader } from "../../host/host.ts";
+import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
+import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit } from "../../host/unit.ts";
 import { FIRST_ID } from "../../links/forecast/ring.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../../links/forecast/timers.ts";
-import { publishConf } from "../../links/tune/publish.ts";
-import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
+import { AUTHKEY, MASTER_CONF } from "../../pve/corosync/files.ts";
+import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
+import { generateAuthKey, restartCorosync } from "../../pve/corosync/runtime.ts";
 import { withClusterLock } from "../../pve/lock.ts";
-import { forgetCreated, noteCreated, readCreated, readMembership } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
+import { createCommand } from "../../pve/pvecm.ts";
+import { writeState } from "../../pve/state/access.ts";
+import { CREATED_STATE } from "../../pve/state/created.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 
 const WHY_TIMEOUTS =
@@ -59,12 +64,12 @@ async function create(
     { what: `pvecm create ${clusterName}`, undo: "tailmox help recovery" },
     async (writer) => {
       // This is recorded first, so that the next run recognizes the cluster if this one is interrupted.
-      await noteCreated(writer, {
+      await writeState(writer, CREATED_STATE, {
         cluster: clusterName,
         by: "tailmox up",
         at: new Date(clock.now()).toISOString(),
       });
-      const output = await runInUnit(writer, pvecmCreate(clusterName, address), {
+      const output = await runInUnit(writer, createCommand(clusterName, address, FIRST_ID), {
         unit: `tailmox-create-${process.pid}`,
         timeoutMs: 60_000,
       });
@@ -80,17 +85,13 @@ async function create(
   await host.change({ what: "flush the changes to disk", undo: "nothing" }, async (writer) => {
     // pvecm creates the key first. If it stayed, the next run would refuse it as a leftover of an earlier cluster.
     if (end?.kind === "standalone") await writer.remove(AUTHKEY);
-    if (!done) await forgetCreated(writer);
+    if (!done) await writeState(writer, CREATED_STATE, undefined);
     await syncDisk(writer);
   });
   // If pmxcfs has given up on corosync, the cluster is quorate but unusable.
   if (await readGivenUp(host, done ? FIRST_ID : undefined)) throw gaveUp("E_CREATE_FAILED", node);
   if (done) return `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
   throw failed(clusterName, `${output.stdout}\n${output.stderr}`);
-}
-
-function pvecmCreate(clusterName: string, address: string): Argv {
-  return ["pvecm", "create", clusterName, "--link0", `address=${address}`, "--nodeid", `${FIRST_ID}`];
 }
 
 /** Returns the membership once the host is either standalone or quorate in the new cluster. */
@@ -129,10 +130,9 @@ export function repairCorosyncKey(cluster: ClusterStatus): Step {
     check: async (host) => !(await lacksKey(host, cluster)),
     do: async (host, onProgress) => {
       await host.change({ what: `write ${AUTHKEY}`, undo: "nothing" }, async (writer) => {
-        await writer.run(["corosync-keygen"], { timeoutMs: 30_000 });
+        await generateAuthKey(writer);
         await syncDisk(writer);
-        await writer.run(["systemctl", "reset-failed", "corosync"]);
-        await writer.run(["systemctl", "restart", "corosync"], { timeoutMs: 90_000 });
+        await restartCorosync(writer);
       });
       onProgress("waiting for quorum");
       const quorate = await poll(30_000, 500, async () => {
@@ -160,10 +160,8 @@ async function lacksKey(reader: Reader, cluster: ClusterStatus): Promise<boolean
 }
 
 async function wasCreatedByUp(reader: Reader, { name, members }: ClusterStatus): Promise<boolean> {
-  return members.length === 1 && (await readCreated(reader))?.cluster === name;
+  return members.length === 1 && (await readState(reader, CREATED_STATE))?.cluster === name;
 }
-
-const AUTHKEY = "/etc/corosync/authkey";
 
 /** How long to retry while corosync.conf is locked, and after any other error. */
 interface RetryLimits {
@@ -239,7 +237,7 @@ async function publishWithRetries(
 async function publishTimeouts(host: Host): Promise<void> {
   const old = (await host.text(MASTER_CONF)) ?? "";
   const { texts } = tuneTexts(old, settingsEdit(FOUNDERS_SETTINGS));
-  await publishConf(host, old, texts.new, {
+  await openCorosyncConfig(host).publish(old, texts.new, {
     what: "corosync timeouts for a WAN",
     undo: "tailmox tune --to pve-9",
   });

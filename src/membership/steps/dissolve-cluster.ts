@@ -1,12 +1,18 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Host, type Writer } from "../../host/host.ts";
-import { orFail, poll } from "../../host/run.ts";
+import type { Failure } from "../../host/run.ts";
+import { poll, runOrThrow } from "../../host/run.ts";
+import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { runTransient } from "../../host/transient.ts";
+import { MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
 import { withClusterLock } from "../../pve/lock.ts";
-import { forgetCreated, noteCreated, readCreated, readMembership } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
+import { renewCertificate } from "../../pve/pvecm.ts";
+import { writeState } from "../../pve/state/access.ts";
+import { CREATED_STATE } from "../../pve/state/created.ts";
 import type { Armed } from "../../pve/state/join-guard.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { digestPve, makeBackups } from "../rollback/backups.ts";
@@ -41,8 +47,8 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
           onProgress("backing up the configuration");
           const directory = `${BACKUPS}/dissolve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
           const copies = { copies: directory, ...(await makeBackups(writer, directory)) };
-          const created = await readCreated(writer);
-          if (created) await noteCreated(writer, { ...created, dissolving: directory });
+          const created = await readState(writer, CREATED_STATE);
+          if (created) await writeState(writer, CREATED_STATE, { ...created, dissolving: directory });
           return becomeStandalone(writer, copies, onProgress);
         });
       });
@@ -71,7 +77,7 @@ export function finishDissolving(directory: string): Step {
  * leaves the same record. In that case the cluster still has quorum, or other hosts have joined it since.
  */
 export async function unfinishedDissolving(host: Host): Promise<string | undefined> {
-  const created = await readCreated(host);
+  const created = await readState(host, CREATED_STATE);
   if (created?.dissolving === undefined) return undefined;
   const membership = await readMembership(host).catch(() => undefined);
   if (membership?.kind === "member" && membership.cluster.quorate) return undefined;
@@ -80,8 +86,7 @@ export async function unfinishedDissolving(host: Host): Promise<string | undefin
 
 /** Reads corosync's local file, which is available even without /etc/pve. */
 async function hasOtherNodes(host: Host): Promise<boolean> {
-  const conf = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "");
-  return (conf?.nodes.length ?? 0) > 1;
+  return (await readNodeList(host)).length > 1;
 }
 
 async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
@@ -115,20 +120,20 @@ async function becomeStandalone(
     await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
     await removeClusterFiles(writer);
     onProgress("starting pve-cluster");
-    await must(writer, ["systemctl", "start", "pve-cluster"]);
+    await runOrThrow(writer, ["systemctl", "start", "pve-cluster"], commandFailed);
     await untilStandalone(writer);
   } catch (error) {
     throw await rollBack(writer, copies, error);
   }
   const rings = await ringState(writer);
-  if (rings.length > 0) await must(writer, ["rm", "-f", "--", ...rings]);
+  if (rings.length > 0) await runOrThrow(writer, ["rm", "-f", "--", ...rings], commandFailed);
   const { files, differing } = compareDigests(before, await digestPve(writer));
   const others = differing.filter((name) => !/\/corosync\.conf(\.new)?$/.test(name));
   onProgress("generating a certificate");
   await untilProxmoxAnswers(writer);
-  await must(writer, ["pvecm", "updatecerts", "--force"]);
-  await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
-  await forgetCreated(writer);
+  await renewCertificate(writer, commandFailed);
+  await runOrThrow(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"], commandFailed);
+  await writeState(writer, CREATED_STATE, undefined);
   await syncDisk(writer);
   const rest = others.length === 0 ? "" : `, changed in the meantime: ${others.join(", ")}`;
   return `standalone, ${files} files in /etc/pve unchanged${rest}`;
@@ -139,22 +144,19 @@ async function becomeStandalone(
  * verify that it has stopped.
  */
 async function removeClusterFiles(writer: Writer): Promise<void> {
-  const start = [
-    "systemd-run",
-    "--quiet",
-    "--collect",
-    "--service-type=forking",
-    `--unit=${LOCAL_UNIT}`,
-  ] as const;
-  await must(writer, [...start, "--", "pmxcfs", "-l"]);
+  await runTransient(writer, ["pmxcfs", "-l"], {
+    unit: LOCAL_UNIT,
+    type: "forking",
+    timeoutMs: 120_000,
+    failure: commandFailed,
+  });
   await untilMembersFile(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
-  await writer.remove("/etc/pve/corosync.conf");
-  await must(writer, [
-    "rm",
-    "-rf",
-    "--",
-    ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`),
-  ]);
+  await writer.remove(MASTER_CONF);
+  await runOrThrow(
+    writer,
+    ["rm", "-rf", "--", ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`)],
+    commandFailed,
+  );
   await endUnits(writer, [LOCAL_UNIT]);
   await untilMembersFile(writer, "/etc/pve is still mounted", (text) => text === undefined);
 }
@@ -197,14 +199,15 @@ async function rollBack(writer: Writer, copies: Backup, cause: unknown): Promise
 async function restore(writer: Writer, copies: Backup): Promise<string | undefined> {
   await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
   await putBack(writer, copies);
-  await must(writer, ["systemctl", "start", "corosync", "pve-cluster"]);
+  await runOrThrow(writer, ["systemctl", "start", "corosync", "pve-cluster"], commandFailed);
   const member = await poll(30_000, 500, async () => {
     const membership = await readMembership(writer).catch(() => undefined);
     return membership?.kind === "member" && membership.cluster.quorate ? true : undefined;
   });
   if (!member) return "it has no quorum after 30 s";
-  const created = await readCreated(writer);
-  if (created) await noteCreated(writer, { cluster: created.cluster, by: created.by, at: created.at });
+  const created = await readState(writer, CREATED_STATE);
+  if (created)
+    await writeState(writer, CREATED_STATE, { cluster: created.cluster, by: created.by, at: created.at });
   return undefined;
 }
 
@@ -220,10 +223,8 @@ async function untilMembersFile(
   if (!done) throw new Error(timeoutMessage);
 }
 
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_DISSOLVE", `${command} failed while dissolving this host's cluster`, {
-      likely,
-      fix: "check journalctl -u pve-cluster, then run tailmox up again",
-    }),
-);
+const commandFailed: Failure = (command, likely) =>
+  new UserError("E_DISSOLVE", `${command} failed while dissolving this host's cluster`, {
+    likely,
+    fix: "check journalctl -u pve-cluster, then run tailmox up again",
+  });

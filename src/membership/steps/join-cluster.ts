@@ -15,7 +15,7 @@
 
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
-import type { Argv, Host, HostKey, Writer } from "../../host/host.ts";
+import type { Host, HostKey, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/unit.ts";
@@ -23,7 +23,7 @@ import { votesOf } from "../../links/discovery/claims.ts";
 import { idAtTheEnd } from "../../links/forecast/ring.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
-import { type JoinOutput, readJoinOutput } from "../../pve/pvecm.ts";
+import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
 import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../pve/state/join-guard.ts";
 import type { ClusterNode, ClusterStatus, RingPosition } from "../../pve/types.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
@@ -156,16 +156,7 @@ async function runPvecmAdd(
 ): Promise<UnitResult> {
   const { through, address, force } = spec;
   const nodeid = spec.ringPosition && freeNodeId(spec.ringPosition.nodeid, spec.lock.members());
-  const argv: Argv = [
-    "pvecm",
-    "add",
-    through.address,
-    "--link0",
-    `address=${address}`,
-    ...(nodeid === undefined ? [] : ["--nodeid", `${nodeid}`]),
-    ...(force ? ["--force", "1"] : []),
-    ...["--use_ssh", "1"],
-  ];
+  const argv = joinCommand({ through: through.address, address, nodeid, force });
   return runInUnit(writer, argv, {
     unit: JOIN_UNIT,
     timeoutMs: spec.timeoutMs,

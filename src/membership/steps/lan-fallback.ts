@@ -2,8 +2,9 @@ import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { formatLanFallback, LAN_FALLBACK_FILE, type LanFallback } from "../../host/lan-fallback-file.ts";
 import { readHomeLan } from "../../host/network.ts";
-import { orFail } from "../../host/run.ts";
+import type { Failure } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { hasFiles, installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
 import lanFallback from "./lan-fallback.sh" with { type: "text" };
 
 /** A node with its tailnet address, and a root connection if it is reachable. */
@@ -57,26 +58,22 @@ export async function planLanFallbacks(members: readonly SiteNode[]): Promise<St
 }
 
 async function isInstalled(host: Reader): Promise<boolean> {
-  const [script, unit, state] = await Promise.all([
-    host.text(SCRIPT_PATH),
-    host.text(UNIT_PATH),
-    host.run(["systemctl", "is-active", UNIT], { timeoutMs: 10_000 }),
-  ]);
-  return script === LAN_FALLBACK_SCRIPT && unit === SERVICE && state.exitCode === 0;
+  const checks = await Promise.all([hasFiles(host, FILES), isActive(host, UNIT)]);
+  return checks.every(Boolean);
 }
 
 function install(host: Host, text: string): Promise<void> {
   const change = { what: `start ${UNIT}`, undo: `systemctl disable --now ${UNIT}` };
-  return host.change(change, async (writer) => {
-    await writer.write(LAN_FALLBACK_FILE, text, 0o644);
-    await writer.write(SCRIPT_PATH, LAN_FALLBACK_SCRIPT, 0o644);
-    await writer.write(UNIT_PATH, SERVICE, 0o644);
-    await must(writer, ["systemctl", "daemon-reload"]);
-    await must(writer, ["systemctl", "enable", "--quiet", UNIT]);
-    // The service is needed at the boot after a power failure, so it must be on disk.
-    await must(writer, ["sync", "--file-system", UNIT_PATH]);
-    await must(writer, ["systemctl", "restart", UNIT]);
-  });
+  const files = [{ path: LAN_FALLBACK_FILE, text }, ...FILES];
+  return host.change(change, (writer) =>
+    installUnit(writer, {
+      files,
+      enable: [SERVICE],
+      flush: [LAN_FALLBACK_FILE],
+      restart: [UNIT],
+      failure: commandFailed,
+    }),
+  );
 }
 
 /** The unit is checked too, because purging an earlier package deleted the configuration and left the unit behind. */
@@ -86,31 +83,28 @@ export async function hasLanFallback(host: Pick<Reader, "text">): Promise<boolea
 }
 
 export function removeLanFallback(host: Host): Promise<void> {
-  return host.change({ what: `remove ${UNIT}`, undo: "tailmox up" }, async (writer) => {
-    await writer.run(["systemctl", "disable", "--quiet", "--now", UNIT], { timeoutMs: 30_000 });
-    // The configuration is removed last, so that an interrupted removal is found and repeated.
-    for (const path of [UNIT_PATH, SCRIPT_PATH, LAN_FALLBACK_FILE]) await writer.remove(path);
-    await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 30_000 });
-  });
+  return host.change({ what: `remove ${UNIT}`, undo: "tailmox up" }, (writer) =>
+    removeUnit(writer, { disable: [UNIT], files: [UNIT_PATH, SCRIPT_PATH, LAN_FALLBACK_FILE] }),
+  );
 }
 
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_COMMAND_FAILED", `${command} failed`, {
-      likely,
-      fix: `check systemctl status ${UNIT}, then run tailmox up again`,
-    }),
-);
+const commandFailed: Failure = (command, likely) =>
+  new UserError("E_COMMAND_FAILED", `${command} failed`, {
+    likely,
+    fix: `check systemctl status ${UNIT}, then run tailmox up again`,
+  });
 
 const UNIT = "tailmox-house.service";
-const UNIT_PATH = `/etc/systemd/system/${UNIT}`;
+const UNIT_PATH = unitPath(UNIT);
 const SCRIPT_PATH = "/var/lib/tailmox/house.sh";
 
 /**
  * The service does not wait for corosync. Without internet, corosync's start takes a minute, and that minute should
  * count towards the script's own delay.
  */
-const SERVICE = `# Written by tailmox.
+const SERVICE = unitFile(
+  UNIT,
+  `# Written by tailmox.
 [Unit]
 Description=tailmox: lets the members of this house use their LAN while the tailnet is gone
 After=network.target
@@ -122,7 +116,8 @@ RestartSec=10
 
 [Install]
 WantedBy=multi-user.target
-`;
+`,
+);
 
 /**
  * This is a shell script, because a node need not have tailmox. It adds the LAN as link 1 of the local corosync, and
@@ -137,3 +132,5 @@ WantedBy=multi-user.target
  * The installed file is compared with this text, so any edit makes `up` install it again.
  */
 export const LAN_FALLBACK_SCRIPT = lanFallback;
+
+const FILES = [{ path: SCRIPT_PATH, text: LAN_FALLBACK_SCRIPT }, SERVICE];

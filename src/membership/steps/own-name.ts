@@ -1,8 +1,9 @@
 import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
+import { runTransient } from "../../host/transient.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
 import { type HostsEntry, namesOfAll, resolveIn } from "../../pve/hosts-file.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
@@ -56,9 +57,7 @@ async function startFailed(writer: Writer): Promise<string[]> {
   if (units.length === 0) return [];
   await writer.run(["systemctl", "reset-failed", ...units], { timeoutMs: 20_000 });
   const wants = units.map((unit) => `${unit}.service`).join(" ");
-  await writer.run(["systemd-run", "--quiet", "--collect", `--property=Wants=${wants}`, "--", "true"], {
-    timeoutMs: 60_000,
-  });
+  await runTransient(writer, ["true"], { properties: [`Wants=${wants}`], timeoutMs: 60_000 });
   return units;
 }
 
@@ -70,7 +69,7 @@ export async function readLostName(host: Reader): Promise<OwnName | undefined> {
   if (await isMounted(host)) return undefined;
   const { name } = await readLocalNode(host);
   if (await hasOwnName(host, name)) return undefined;
-  const nodes = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "")?.nodes ?? [];
+  const nodes = await readNodeList(host);
   const members = nodes.map((node) => ({ name: node.name, link0: node.links.get(0) ?? "" }));
   const tailnet = await readTailnet(host);
   const status = tailnet.kind === "answers" ? tailnet.status.self : undefined;

@@ -1,15 +1,16 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { orFail, poll } from "../../host/run.ts";
+import type { Failure } from "../../host/run.ts";
+import { poll, runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { publishConf, untilConfUnlocked } from "../../links/tune/publish.ts";
-import { LOCAL_CONF, MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { ask } from "../../pve/ask.ts";
-import { parseCmap } from "../../pve/corosync/cmap.ts";
 import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync/conf.ts";
+import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
+import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
+import { readLoadedVersion } from "../../pve/corosync/runtime.ts";
 import { withHaDisarmed } from "../../pve/ha/ha.ts";
 import { withClusterLock } from "../../pve/lock.ts";
-import { parsePvecmStatus, readMembership } from "../../pve/membership.ts";
+import { readMembership } from "../../pve/membership.ts";
+import { expectVotes, readPvecmStatus } from "../../pve/pvecm.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { ReachNode } from "../steps/names-everywhere.ts";
 import type { Refusal } from "./decide.ts";
@@ -92,7 +93,7 @@ function addressChangeStep(parts: Participants): Step {
           // The others cannot reach this node. Stopping corosync makes sure that its vote counts nowhere during the
           // change.
           await here.change({ what: "stop corosync", undo: "systemctl start corosync" }, (writer) =>
-            must(writer, ["systemctl", "stop", "corosync"]),
+            runOrThrow(writer, ["systemctl", "stop", "corosync"], commandFailed),
           );
           await replaceNodeEntry(here, parts, onProgress);
           onProgress("starting corosync with the new node list");
@@ -124,8 +125,9 @@ async function replaceNodeEntry(
     throw failed(`${node} is missing from every node list`, "corosync.conf was edited in the meantime");
   const publish = async (from: string, to: string, what: string) => {
     await lowerExpectedVotes(lockNode);
-    await untilConfUnlocked(lockNode, onProgress);
-    await publishConf(lockNode, from, to, { what, undo: `tailmox up on ${node}` });
+    const config = openCorosyncConfig(lockNode);
+    await config.untilUnlocked(onProgress);
+    await config.publish(from, to, { what, undo: `tailmox up on ${node}` });
   };
   if (addressIn(text) !== undefined) {
     onProgress("removing the old address from the node list");
@@ -141,11 +143,11 @@ async function replaceNodeEntry(
 
 /** In a two-node cluster, the other node needs `pvecm expected 1`. That is safe, because corosync is stopped here. */
 async function lowerExpectedVotes(lockNode: Host): Promise<void> {
-  const status = parsePvecmStatus((await ask(lockNode, ["pvecm", "status"])).stdout);
+  const status = await readPvecmStatus(lockNode);
   if (!status || status.quorate || status.totalVotes !== 1 || status.expectedVotes !== 2) return;
   const change = { what: "pvecm expected 1", undo: "pvecm expected 2" };
   await lockNode.change(change, async (writer) => {
-    await must(writer, ["pvecm", "expected", "1"]);
+    await expectVotes(writer, 1, commandFailed);
     // pmxcfs takes a few seconds to notice that there is quorum.
     const probe = "/etc/pve/tailmox-quorum";
     await poll(20_000, 500, async () => {
@@ -157,14 +159,12 @@ async function lowerExpectedVotes(lockNode: Host): Promise<void> {
 }
 
 async function untilLoaded(hosts: readonly Host[], text: string): Promise<void> {
-  const version = String(parseCorosyncConf(text)?.configVersion);
+  const version = parseCorosyncConf(text)?.configVersion;
   const late = await Promise.all(
     hosts.map(async (host) => {
       const inForce = await poll(30_000, 250, async () => {
-        const { stdout } = await host.run(["corosync-cmapctl", "-g", "totem.config_version"], {
-          timeoutMs: 10_000,
-        });
-        return parseCmap(stdout).get("totem.config_version") === version ? true : undefined;
+        const loaded = await readLoadedVersion(host);
+        return loaded !== undefined && loaded === version ? true : undefined;
       });
       return inForce ? [] : [host.name];
     }),
@@ -187,7 +187,7 @@ async function rejoin(here: Host, lockNode: Host): Promise<void> {
     async (writer) => {
       await writer.write(LOCAL_CONF, text, 0o644);
       await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
-      await must(writer, ["systemctl", "start", "corosync"]);
+      await runOrThrow(writer, ["systemctl", "start", "corosync"], commandFailed);
     },
   );
   const synced = await poll(60_000, 500, async () =>
@@ -197,7 +197,7 @@ async function rejoin(here: Host, lockNode: Host): Promise<void> {
     throw failed("it has not rejoined the other nodes after 60 s", "UDP 5405 is blocked between them");
 }
 
-const must = orFail((command, likely) => failed(`${command} failed`, likely));
+const commandFailed: Failure = (command, likely) => failed(`${command} failed`, likely);
 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_ADDRESS_CHANGED", `this node's new address is not active yet: ${what}`, {

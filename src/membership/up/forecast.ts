@@ -1,5 +1,4 @@
 import { UserError } from "../../errors.ts";
-import { usesHa } from "../../health/checks/data.ts";
 import type { Reader } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { type JoinForecast, joinForecast } from "../../links/forecast/forecast.ts";
@@ -10,7 +9,8 @@ import { parseSettingsFile } from "../../links/forecast/timers.ts";
 import { matrixFile } from "../../links/latency/matrix-file.ts";
 import type { MeasuredLink } from "../../links/latency/measure.ts";
 import { gentlePace, type HostProbe, type PathProbe, probeFrom } from "../../links/latency/probe-host.ts";
-import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
+import { MASTER_CONF } from "../../pve/corosync/files.ts";
+import { usesHa } from "../../pve/ha/resources.ts";
 import { awayIn, withoutAway } from "../../pve/planned-absence.ts";
 import { formatMayFail, majorityOf, type Spare, spareOf } from "../../pve/quorum.ts";
 import type { ClusterStatus, RingPosition } from "../../pve/types.ts";

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { votesOf } from "../../links/discovery/claims.ts";
-import { type HeldLock, type LockHolder, takeClusterLock } from "../../pve/lock.ts";
+import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../pve/lock.ts";
 import { cannotDoWithout, isWhole } from "../../pve/planned-absence.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";
@@ -30,7 +30,7 @@ export function joinLockOn(
   known: readonly KnownMember[],
   { waitMs, settleMs = SETTLE_MS }: { waitMs: number; settleMs?: number },
 ): JoinLock {
-  const [first] = cluster.members;
+  const first = lockNodeOf(cluster.members);
   const lockNode = known.find(({ address }) => address === first?.link0);
   let lock: HeldLock | undefined;
   let members: ClusterStatus["members"] = [];

@@ -3,13 +3,14 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { readLocalNode } from "../../pve/node.ts";
+import { writeState } from "../../pve/state/access.ts";
 import {
   type Armed,
   GUARD_DIR,
   type GuardReport,
   isJoining,
   notAsBefore,
-  REPORT_FILE,
+  REPORT_STATE,
   readArmed,
   readReport,
   whenItFires,
@@ -36,7 +37,7 @@ export async function checkEarlierJoin(host: Host, { dryRun }: Options, progress
     // A failure is shown until it is fixed.
     if (!dryRun && report.outcome !== "failed") {
       const change = { what: "delete the report of the automatic rollback", undo: "nothing" };
-      await host.change(change, (writer) => writer.remove(REPORT_FILE));
+      await host.change(change, (writer) => writeState(writer, REPORT_STATE, undefined));
     }
   }
   // A join that has succeeded is never rolled back. `releaseGuard` does the remaining work.

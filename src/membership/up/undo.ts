@@ -10,6 +10,7 @@ import { resolveIn } from "../../pve/hosts-file.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
+import { planStateUndo } from "../../pve/state/clean-up.ts";
 import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
 import {
@@ -61,21 +62,30 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
     throw stillInCluster(node.name, membership.cluster.name, (await readLanRecord(host)) !== undefined);
   }
   const where = membership.kind === "member" ? "in a LAN cluster" : "not in a cluster";
-  const steps = await planUndo(host, node, await readTailnet(host), options);
+  const records = await planStateUndo(host, { isInCluster: membership.kind === "member" });
+  const steps = await planUndo(host, node, await readTailnet(host), records.steps, options);
   phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
   const about = { node: node.name, uninstall: await uninstallCommand(host) };
   const titles = steps.map(({ title }) => title);
-  if (steps.length === 0) return { ...about, outcome: "nothing to do", steps: [] };
-  const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: [] };
+  if (steps.length === 0) {
+    for (const warning of records.warnings) progress.note(warning);
+    return { ...about, outcome: "nothing to do", steps: [] };
+  }
+  const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: records.warnings };
   if (!(await agreed(plan, options, ui))) return { ...about, outcome: "dry run", steps: titles };
   await applySteps(host, steps, progress);
   return { ...about, outcome: "undone", steps: titles };
 }
 
+/**
+ * `recordSteps` delete the files that the registry marks with `undo: "delete"` (src/pve/state/registry.ts). Every entry
+ * that it marks with `undo: "step"` needs a step here.
+ */
 async function planUndo(
   host: Host,
   node: LocalNode,
   tailnet: TailnetFacts,
+  recordSteps: readonly Step[],
   options: UndoOptions,
 ): Promise<Step[]> {
   const hosts = await planRestoredHosts(host, node.name);
@@ -90,6 +100,7 @@ async function planUndo(
     ...((await hasProtection(host)) ? [revertStep(PROTECTION, removeProtection)] : []),
     ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [revertStep(BANDWIDTH, unshape)]),
+    ...recordSteps,
     ...(await undoWeb(host, node.name, tailnet)),
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
     ...((await hasTemplateLines(host)) ? [revertStep(TEMPLATE, cleanTemplate)] : []),

@@ -1,6 +1,5 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { tryTcp } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import { tryTls, untilSteady } from "../../host/tls.ts";
 import type { Phase } from "../../host/ui.ts";
@@ -219,6 +218,6 @@ async function readWeb(host: Host, node: string, { status, address }: LocalTailn
 async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {
   const port = await askPort443(host, dnsName);
   if (!port) return { kind: "foreign", words: "tailmox cannot parse the output of tailscale serve" };
-  if (port.kind !== "free" || (await tryTcp(address, 443, 2_000)).kind !== "open") return port;
+  if (port.kind !== "free" || (await host.tryTcp(address, 443, 2_000)).kind !== "open") return port;
   return { kind: "foreign", words: "another program on this host uses port 443" };
 }

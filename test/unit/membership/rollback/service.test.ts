@@ -82,7 +82,7 @@ describe("arming", () => {
     const places = [
       `write ${copies}/digests`,
       `write ${ARMED_FILE}`,
-      "enable tailmox-guard-boot.timer",
+      "enable --quiet tailmox-guard-boot.timer",
       "restart tailmox-guard.timer",
     ].map(at);
     expect(places).not.toContain(-1);
@@ -125,7 +125,7 @@ describe("the automatic rollback", () => {
       "mv -f -T -- /var/lib/pve-cluster/config.db.tailmox /var/lib/pve-cluster/config.db",
       "systemctl start pve-cluster",
       `remove ${ARMED_FILE}`,
-      "disable --now tailmox-guard-boot.timer",
+      "disable --quiet --now tailmox-guard-boot.timer",
       `write ${REPORT_FILE}`,
     ].map(at);
     expect(order).not.toContain(-1);

@@ -44,7 +44,7 @@ describe("an authorized key", () => {
     expect(await pve1.keys()).toBe(`${ADMIN}${grantLine(grant)}\n`);
     expect(ran).toHaveLength(1);
     expect(ran[0]).toStartWith(
-      `systemd-run --quiet --collect --unit=tailmox-admit-${grant.id} --on-active=630 `,
+      `systemd-run --quiet --collect --service-type=oneshot --unit=tailmox-admit-${grant.id} --on-active=630 `,
     );
     const [, expression = ""] = / -e (.*) \/etc/.exec(ran[0] ?? "") ?? [];
     await pve1.run(["flock", "/run/lock/test", "sed", "-i", "-e", expression, CLUSTER_KEYS]);

@@ -41,10 +41,14 @@ test("the timeouts of a cluster that was created manually, or that has other nod
 test("an error other than a held lock is retried only briefly, and is then reported", async () => {
   const { transport } = fakeHost(
     { "/etc/pve/corosync.conf": CONF },
-    { "mkdir -p": "", "mkdir /etc": "", rmdir: "", dd: { exitCode: 1, stderr: "Permission denied" } },
+    {},
   );
+  const run: typeof transport.run = async (argv, options) =>
+    argv[0] === "perl"
+      ? { argv, exitCode: 1, stdout: "", stderr: "No space left on device", timedOut: false, durationMs: 1 }
+      : transport.run(argv, options);
   const { do: setTimers } = setInitialTimeouts({ ...SELF, cluster }, { lockMs: 150_000, otherMs: 0 });
-  const host = openHost(transport, openGate(noJournal), noJournal);
+  const host = openHost({ ...transport, run }, openGate(noJournal), noJournal);
   expect(await setTimers(host, () => undefined).catch((error: unknown) => error)).toMatchObject({
     code: "E_TUNE_WRITE",
     likely: "Permission denied",

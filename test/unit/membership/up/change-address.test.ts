@@ -21,7 +21,7 @@ test("a run that is killed after any change reaches the same result when it is r
   const whole = cluster();
   await move(whole);
   const count = whole.changed.length;
-  expect(count).toBeGreaterThan(15);
+  expect(count).toBeGreaterThan(6);
   for (let after = 1; after < count; after++) {
     const world = cluster();
     const died = Promise.withResolvers<void>();

@@ -125,11 +125,7 @@ describe("a dry run", () => {
       ),
       expect.stringMatching(/^run systemctl reset-failed/),
       expect.stringMatching(/^run sync --file-system/),
-      "run mkdir -p /etc/pve/priv/lock",
-      "run mkdir /etc/pve/priv/lock/file-corosync_conf",
-      "run dd of=/etc/pve/corosync.conf.tailmox status=none",
-      "run mv -f -T /etc/pve/corosync.conf.tailmox /etc/pve/corosync.conf",
-      "run rmdir /etc/pve/priv/lock/file-corosync_conf",
+      "write /etc/pve/corosync.conf",
       "run sync --file-system /etc/corosync /var/lib/pve-cluster /root/.ssh",
       "run systemctl stop tailmox-join-lock.service",
     ]);

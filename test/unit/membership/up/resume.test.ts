@@ -94,7 +94,7 @@ describe("while a rollback is armed", () => {
     const fake = fakeHost(JOINED, ENDED);
     expect(await notesOf(fake)).toContain("backed up in /c");
     expect(await fake.transport.text(ARMED_FILE)).toBeUndefined();
-    expect(fake.changes).toContain("run systemctl disable --now tailmox-guard-boot.timer");
+    expect(fake.changes).toContain("run systemctl disable --quiet --now tailmox-guard-boot.timer");
   });
 
   test("a host whose join has succeeded continues, even if its cluster has no quorum now", async () => {

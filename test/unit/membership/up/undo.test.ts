@@ -6,6 +6,7 @@ import { noJournal } from "../../../../src/host/log.ts";
 import { SHAPER } from "../../../../src/links/bandwidth/shaper.ts";
 import { DROP_IN_PATH } from "../../../../src/membership/steps/corosync-order.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
+import { pathsDeletedBy } from "../../../../src/pve/state/clean-up.ts";
 import { LIST_PATH, sourcesList } from "../../../../src/tailnet/cli/login.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "./options.ts";
@@ -161,4 +162,28 @@ test("cloud-init's template is restored", async () => {
   };
   const { fake } = await runUndo(files);
   expect(await fake.transport.text(HOSTS_TEMPLATE)).toBe(before);
+});
+
+test("a node whose cluster uses the tailnet is refused", async () => {
+  const conf =
+    "nodelist {\n  node {\n    name: pve1\n    nodeid: 1\n    ring0_addr: 100.64.0.1\n  }\n}\ntotem {\n  cluster_name: tailmox\n}\n";
+  const cluster = { name: "tailmox", version: 1, nodes: 1, quorate: 1 };
+  const files = {
+    ...CHANGED,
+    "/etc/pve/.members": JSON.stringify({ nodename: "pve1", version: 3, cluster }),
+    "/etc/pve/corosync.conf": conf,
+    "/etc/corosync/corosync.conf": conf,
+  };
+  await expect(runUndo(files)).rejects.toMatchObject({ code: "E_UNDO_MEMBER" });
+});
+
+test("without --yes and without a terminal, undo is refused", async () => {
+  await expect(runUndo(CHANGED, { yes: false })).rejects.toMatchObject({ code: "E_NOT_AGREED" });
+});
+
+test("a standalone host loses every file that the registry marks for deletion by undo", async () => {
+  const paths = pathsDeletedBy("undo");
+  expect(paths).not.toBeEmpty();
+  const { fake } = await runUndo({ ...CLEAN, ...Object.fromEntries(paths.map((path) => [path, "{}\n"])) });
+  for (const path of paths) expect(await fake.transport.text(path)).toBeUndefined();
 });
