@@ -51,6 +51,6 @@ test("an error other than a held lock is retried only briefly, and is then repor
   const host = openHost({ ...transport, run }, openGate(noJournal), noJournal);
   expect(await setTimers(host, () => undefined).catch((error: unknown) => error)).toMatchObject({
     code: "E_TUNE_WRITE",
-    likely: "Permission denied",
+    likely: "No space left on device",
   });
 });
