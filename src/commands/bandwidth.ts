@@ -1,39 +1,24 @@
+import type { Given } from "../cli/command.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { seconds } from "../format.ts";
-import { clock } from "../host/clock.ts";
+import { alignColumns, seconds, wrap } from "../format.ts";
 import { openGate } from "../host/host.ts";
+import { ownHost } from "../host/local.ts";
 import { plain } from "../host/log.ts";
-import { agreed } from "../host/ui.ts";
-import {
-  LIMITS,
-  limitsFor,
-  measureWays,
-  routerOf,
-  timeWrite,
-  waysAmong,
-} from "../links/bandwidth/measure.ts";
-import { getsThrough } from "../links/bandwidth/migration.ts";
-import {
-  type ChangeFlags,
-  dryRun,
-  type Found,
-  lookAtMembers,
-  type MemberRow,
-  memberRows,
-  reachMembers,
-  readMembers,
-  tableOf,
-  ui,
-} from "../links/bandwidth/nodes.ts";
-import { applyLines, undoLines } from "../links/bandwidth/plan.ts";
-import { reachHost } from "../pve/ssh.ts";
-import { readUplinks, writeUplinks } from "../pve/state/bandwidth.ts";
+import type { Ui } from "../host/ui.ts";
+import { slowLinkAdvice } from "../links/bandwidth/after-join.ts";
+import { LIMITS } from "../links/bandwidth/measure.ts";
+import type { BandwidthFacts, NodeRow } from "../links/bandwidth/nodes.ts";
+import { readBandwidthFacts, readOverview } from "../links/bandwidth/nodes.ts";
+import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
+import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { openCluster } from "../pve/cluster.ts";
 import type { ClusterStatus } from "../pve/types.ts";
-import { formatRate, rateFlag, SLOW_MBIT, withGiven, withMeasured } from "../pve/uplinks.ts";
+import { formatRate, rateFlag } from "../pve/uplinks.ts";
 
 const showCommand = defineCommand({
   name: "show",
@@ -45,12 +30,8 @@ const showCommand = defineCommand({
   async run(flags) {
     assertRoot();
     const journal = readOnlyJournal(flags);
-    // Open for one small file in /etc/pve, which is written, timed and removed.
-    const place = { gate: openGate(journal), journal };
-    const { here, roster, reached } = await reachMembers(place);
-    const lines = await readUplinks(here);
-    const members = await readMembers(roster, reached);
-    const result = { writeMs: (await timeWrite(here)) ?? null, members: memberRows(roster, members, lines) };
+    // The gate is open, because one small file in /etc/pve is written, timed and removed.
+    const result = await readOverview(openCluster(await ownHost(openGate(journal), journal)));
     console.log(flags.json ? envelope({ ok: true, result }) : plain(showLines(result).join("\n")));
     return 0;
   },
@@ -85,11 +66,22 @@ Examples:
         fix: "tailmox bandwidth measure --up 40mbit --down 200mbit",
       });
     }
-    return changeHere("tailmox bandwidth measure", flags, async (place) => {
-      const found = await lookAtMembers(place, host);
-      return up !== undefined && down !== undefined
-        ? noteLine(found, host ?? found.here.name, { up, down }, flags, place)
-        : measureLines(found, host, flags, place);
+    return changeBandwidth("measure", flags, host, async (cluster, facts, ui) => {
+      if (up !== undefined && down !== undefined) {
+        const entered = await enterRates(
+          cluster,
+          facts,
+          { name: host ?? cluster.here.name, up, down },
+          flags,
+          ui,
+        );
+        if (!entered) return dryRun();
+        return { outcome: "noted", result: { outcome: "noted", lines: entered.lines }, lines: [NEXT_APPLY] };
+      }
+      const measured = await measureRates(cluster, facts, host, flags, ui);
+      if (!measured) return dryRun();
+      const lines = ["", ...formatTable(measured.members), "", NEXT_APPLY];
+      return { outcome: "measured", result: { outcome: "measured", ...measured }, lines };
     });
   },
 });
@@ -115,9 +107,18 @@ Examples:
   tailmox bandwidth apply`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox bandwidth apply", flags, async (place) => {
-      const found = await lookAtMembers(place);
-      return applyLines(found, flags, place);
+    return changeBandwidth("apply", flags, undefined, async (cluster, facts, ui) => {
+      const result = await applyShaping(cluster, facts, flags, ui);
+      const { outcome, notes } = result;
+      if (outcome === "dry run") return dryRun(notes);
+      const lines =
+        outcome === "nothing to do"
+          ? ["Nothing to do: traffic shaping is active on every node.", ...notes]
+          : [
+              ...notes.flatMap((note) => wrap(`!! ${note}`, "", "   ")),
+              "Traffic shaping is active on every node. To undo: tailmox bandwidth undo",
+            ];
+      return { outcome, result, lines: ["", ...lines] };
     });
   },
 });
@@ -135,9 +136,14 @@ Examples:
   tailmox bandwidth undo`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox bandwidth undo", flags, async (place) => {
-      const found = await lookAtMembers(place);
-      return undoLines(found, flags, place);
+    return changeBandwidth("undo", flags, undefined, async (cluster, facts, ui) => {
+      const outcome = await undoShaping(cluster, facts, flags, ui);
+      if (outcome === "dry run") return dryRun();
+      const closing =
+        outcome === "nothing to do"
+          ? "Nothing to do: tailmox is not shaping traffic on any node."
+          : "Traffic shaping has been removed from all nodes. The recorded rates are kept.";
+      return { outcome, result: { outcome }, lines: ["", closing] };
     });
   },
 });
@@ -155,116 +161,26 @@ Examples:
   tailmox bandwidth apply`,
 };
 
-/**
- * One line for the end of a join, where the way between this host and another member is thin; none where it is wide, or
- * where that cannot be told. Never throws.
- */
-export async function thinLine(
-  { host, journal, screen }: Pick<CommandContext, "host" | "journal" | "screen">,
-  { node, cluster }: { readonly node: string; readonly cluster: ClusterStatus },
-): Promise<string[]> {
-  const own = cluster.members.find(({ name }) => name === node);
-  const other = cluster.members.find(({ name, online }) => name !== node && online);
-  if (!own || !other || !(await getsThrough(other.link0))) return [];
-  const phase = screen.phase(
-    "Bandwidth",
-    `measuring to and from ${other.name}, at most ${SHORT.megabytes} MB each way`,
-  );
-  try {
-    const there = { name: other.name, address: other.link0, here: false };
-    const reached = await reachHost(host, there);
-    if (reached.kind !== "host") throw new Error(reached.why);
-    const ends = [
-      { host, address: own.link0 },
-      { host: reached.host, address: other.link0 },
-    ] as const;
-    const { ways } = await measureWays(
-      host,
-      [ends, [ends[1], ends[0]]],
-      () => undefined,
-      () => SHORT,
-    );
-    const [up = 0, down = 0] = ways.map(({ mbit }) => mbit);
-    phase.ok(`${formatRate(up)} to ${other.name}, ${formatRate(down)} from it`);
-    if (Math.min(up, down) >= SLOW_MBIT) return [];
-    return [
-      "One backup over this link could slow down the whole cluster.",
-      "To prevent that, run tailmox bandwidth measure, then tailmox bandwidth apply.",
-    ];
-  } catch (error) {
-    journal.write({ event: "line", error: String(error) });
-    phase.absent("could not be measured");
-    return [];
-  }
-}
-
-/** Enough to tell a thin line from a wide one, 200 ms away, too. */
-const SHORT = { seconds: 2, megabytes: 16 };
-
-/** What the owner says of a line. */
-async function noteLine(
-  { here, members, lines }: Found,
-  host: string,
-  given: { up: number; down: number },
-  flags: ChangeFlags,
-  place: CommandContext,
-): Promise<Done> {
-  const member = members.find((one) => one.host.name === host);
-  const router = member ? await routerOf(member.host) : null;
-  const noted = withGiven(lines, host, { ...given, time: new Date(clock.now()).toISOString(), router });
-  const words = `${formatRate(given.up)} up and ${formatRate(given.down)} down`;
-  const plan = { command: "bandwidth measure", title: "Plan", losses: [] };
-  const steps = [{ title: `record the bandwidth of ${host} as ${words}` }];
-  if (!(await agreed({ ...plan, steps }, flags, ui(place)))) return dryRun();
-  await writeUplinks(here, noted);
-  return { outcome: "noted", result: { outcome: "noted", lines: noted.lines }, lines: [NEXT_APPLY] };
-}
-
 const NEXT_APPLY = "Next: tailmox bandwidth apply";
 
-async function measureLines(
-  { here, roster, members, lines }: Found,
-  host: string | undefined,
-  flags: ChangeFlags,
-  place: CommandContext,
-): Promise<Done> {
-  const names = members.map((member) => member.host.name);
-  const ways = waysAmong(members, host === undefined ? names : [host]);
-  const limitsOf = (from: string, to: string) => limitsFor(from, to, lines);
-  const total = ways.reduce((sum, [from, to]) => sum + limitsOf(from.host.name, to.host.name).megabytes, 0);
-  const title = `run ${ways.length} test transfers at full speed, for up to ${LIMITS.seconds} s each and at most ${total} MB in total`;
-  const why =
-    "they run one at a time, use 4 MB each on a 10 Mbit/s link, and stop early if they delay corosync";
-  const plan = { command: "bandwidth measure", title: "Plan", steps: [{ title, why }], losses: [] };
-  if (!(await agreed(plan, flags, ui(place)))) return dryRun();
-  const phase = place.screen.phase("Bandwidth", "measuring");
-  const measured = await measureWays(here, ways, phase.update, limitsOf);
-  phase.ok(`${ways.length} directions measured, ${Math.ceil(measured.sentMegabytes)} MB sent`);
-  const routers = await Promise.all(
-    members.map(async (member) => [member.host.name, await routerOf(member.host)] as const),
-  );
-  // Who names a host wants its figures anew, whoever gave them.
-  const { [host ?? ""]: _, ...kept } = lines.lines;
-  const now = { time: new Date(clock.now()).toISOString(), routers: new Map(routers) };
-  const found = withMeasured({ ...lines, lines: kept }, measured.ways, now);
-  await writeUplinks(here, found);
-  const rows = memberRows(roster, new Map(members.map((member) => [member.host.name, member])), found);
-  const result = {
-    outcome: "measured",
-    sentMegabytes: measured.sentMegabytes,
-    members: rows,
-    ways: found.ways,
-  };
-  return { outcome: "measured", result, lines: ["", ...tableOf(rows), "", NEXT_APPLY] };
+function changeBandwidth(
+  command: string,
+  flags: Given<typeof changeFlags>,
+  node: string | undefined,
+  work: (cluster: Cluster, facts: BandwidthFacts, ui: Ui) => Promise<Done>,
+): Promise<number> {
+  return changeHere(`tailmox bandwidth ${command}`, flags, async ({ gate, journal, screen, ask }) => {
+    const cluster = openCluster(await ownHost(gate, journal));
+    return work(cluster, await readBandwidthFacts(cluster, node), { progress: screen, ask, journal });
+  });
 }
 
-function showLines({
-  members,
-  writeMs,
-}: {
-  members: readonly MemberRow[];
-  writeMs: number | null;
-}): string[] {
+function dryRun(notes: readonly string[] = []): Done {
+  const result = { outcome: "dry run", notes };
+  return { outcome: "dry run", result, lines: ["", ...notes, "Dry run: nothing was changed."] };
+}
+
+function showLines({ members, writeMs }: { members: readonly NodeRow[]; writeMs: number | null }): string[] {
   const isKnown = members.every(({ how }) => how !== null);
   const isSet = members.every(({ set }) => set === "shared");
   const next = isKnown ? "tailmox bandwidth apply" : "tailmox bandwidth measure";
@@ -272,5 +188,32 @@ function showLines({
     writeMs === null
       ? "/etc/pve is not writable at the moment."
       : `A change in /etc/pve takes ${seconds(writeMs)}.`;
-  return [...tableOf(members), "", `${write}${isSet ? "" : `  Next: ${next}`}`];
+  return [...formatTable(members), "", `${write}${isSet ? "" : `  Next: ${next}`}`];
+}
+
+function formatTable(rows: readonly NodeRow[]): string[] {
+  const rate = (mbit: number | null) => (mbit === null ? "?" : formatRate(mbit));
+  return alignColumns([
+    ["node", "upload", "download", "source", "traffic shaping"],
+    ...rows.map(({ name, up, down, how, time, set }) => {
+      const known = how === null ? "-" : `${how === "given" ? "entered" : how} ${time?.slice(0, 10)}`;
+      return [name, rate(up), rate(down), known, SHAPING_LABELS.get(set) ?? set];
+    }),
+  ]);
+}
+
+const SHAPING_LABELS: ReadonlyMap<string, string> = new Map([
+  ["shared", "on"],
+  ["nothing", "off"],
+  ["not reached", "unknown (unreachable)"],
+  ["no tc", "off (tc is missing)"],
+  ["outdated", "on, with outdated rates"],
+]);
+
+/** @deprecated Use `slowLinkAdvice`. */
+export function thinLine(
+  { host, journal, screen }: Pick<CommandContext, "host" | "journal" | "screen">,
+  { node, cluster }: { readonly node: string; readonly cluster: ClusterStatus },
+): Promise<string[]> {
+  return slowLinkAdvice(openCluster(host), { node, status: cluster }, { journal, progress: screen });
 }

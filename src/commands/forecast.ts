@@ -1,12 +1,13 @@
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { chooseSettings, hasFastDataUp, matrixFlags, readMesh } from "../cli/matrix-input.ts";
+import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { envelope } from "../cli/report-error.ts";
 import { plain } from "../host/log.ts";
-import { FORECAST_DEFAULTS, type Forecast, forecast, outlookOf } from "../links/forecast/forecast.ts";
-import { type Mesh, nameOf } from "../links/forecast/mesh.ts";
-import { forecastLines, forecastResult, type NodeIds } from "../links/forecast/report.ts";
-import { insertionId, newIdsForBestRing, ringOrder } from "../links/forecast/ring.ts";
+import { FORECAST_DEFAULTS, type Forecast, forecast } from "../links/forecast/forecast.ts";
+import { forecastLines, forecastResult } from "../links/forecast/report.ts";
+import type { NodeIds } from "../links/forecast/ring.ts";
+import { nodeIds } from "../links/forecast/ring.ts";
+import { alternativeTo, chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
 
 /** `tailmox forecast` exits with 0 whatever the verdict is. */
 export const forecastCommand = defineCommand({
@@ -44,22 +45,14 @@ Examples:
   async run({ settings: asked, ha: saidHa, seed, ring: isRing, ...input }) {
     // Invalid settings are rejected before any time is spent on measuring.
     const choice = asked === undefined ? undefined : await chooseSettings(asked);
-    const { mesh, living } = await readMesh(input, "forecast");
-    const settings = asked ?? (living?.isCluster ? "current" : "tuned");
+    const { mesh, measured } = await readMesh(input, "forecast");
+    const settings = asked ?? (measured?.isCluster ? "current" : "tuned");
     const settingsFor = choice ?? (await chooseSettings(settings));
-    const ha = saidHa || living?.ha === true;
-    const options = { ...FORECAST_DEFAULTS, ha, seed, fastDataUp: hasFastDataUp(settings, living) };
+    const ha = saidHa || measured?.ha === true;
+    const options = { ...FORECAST_DEFAULTS, ha, seed, fastDataUp: hasFastDataUp(settings, measured) };
     const judged = forecast(mesh, settingsFor, options);
     const ids = nodeIds(mesh);
-    const name = settings === "tuned" ? "pve-9" : "tuned";
-    const order = ringOrder(mesh);
-    const other = (await chooseSettings(name))(mesh, order);
-    const outlook = outlookOf(mesh, order, other, {
-      ...options,
-      runs: options.runs / 4,
-      fastDataUp: hasFastDataUp(name, living),
-    });
-    const compared = { name, outlook };
+    const compared = await alternativeTo(settings, mesh, options, measured);
     const result = isRing
       ? ringResult(judged.ring, ids)
       : { ...forecastResult(judged, compared, settings, options), ids };
@@ -67,7 +60,7 @@ Examples:
       input.json
         ? envelope({ ok: true, result })
         : plain(
-            forecastLines(judged, ids, compared, { settings, ha, isMeasured: living !== undefined }).join(
+            forecastLines(judged, ids, compared, { settings, ha, isMeasured: measured !== undefined }).join(
               "\n",
             ),
           ),
@@ -78,16 +71,4 @@ Examples:
 
 function ringResult(ring: Forecast["ring"], { planned, changes, joiners }: NodeIds) {
   return { ring, gainMs: ring.rotationMs - ring.best.rotationMs, newIds: changes, joiners, planned };
-}
-
-function nodeIds(mesh: Mesh): NodeIds {
-  const isPlanned = mesh.hosts.every(({ nodeid }) => nodeid === undefined);
-  const joiners = [...mesh.hosts.keys()].filter((index) => mesh.hosts[index]?.nodeid === undefined);
-  return {
-    planned: isPlanned,
-    changes: joiners.length === 0 ? newIdsForBestRing(mesh) : [],
-    joiners: isPlanned
-      ? []
-      : joiners.map((index) => ({ name: nameOf(mesh, index), ...insertionId(mesh, index) })),
-  };
 }

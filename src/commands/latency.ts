@@ -13,6 +13,7 @@ import { oneWayLoss } from "../host/ping.ts";
 import { matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
 import { type MeasuredLink, type Measurement, measure } from "../links/latency/measure.ts";
 import { type Roster, readRoster } from "../links/latency/roster.ts";
+import { openCluster } from "../pve/cluster.ts";
 
 export const latencyCommand = defineCommand({
   name: "latency",
@@ -47,15 +48,15 @@ Examples:
     const { for: durationMs, watch, json, csv, save } = flags;
     if (json && csv) throw bothForms();
     assertRoot();
-    const here = openReadOnlyHost(flags);
-    const roster = await readRoster(here, flags.tag);
+    const cluster = openCluster(openReadOnlyHost(flags));
+    const roster = await readRoster(cluster.here, flags.tag);
     const screen = json || csv ? silentScreen : makeScreen(process.stdout);
     do {
       const { length } = roster.hosts;
       const message = `measuring from ${length} hosts at once (usually ${Math.round(durationMs / 1000) + 3} s)`;
       const phase = screen.phase("Latency", message);
       let done = 0;
-      const measurement = await measure(here, roster, durationMs, (name) => {
+      const measurement = await measure(cluster, roster, durationMs, (name) => {
         done += 1;
         phase.update(`${name} is done, ${done} of ${length}`);
       });

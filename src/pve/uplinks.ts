@@ -1,4 +1,6 @@
 import { z } from "zod";
+import type { Reader } from "../host/host.ts";
+import { parseGateways, parseNeighbours } from "../host/network.ts";
 import { nodeName } from "./membership.ts";
 
 /** Mbit/s on the wire. Below 1 there is no room for corosync beside anything else. */
@@ -127,3 +129,17 @@ export const rateFlag = z
   .refine((mbit) => rate.safeParse(mbit).success, "must be between 1mbit and 100gbit");
 
 const UNITS: Readonly<Record<string, number>> = { k: 0.001, m: 1, g: 1000 };
+
+/** The hardware address of the router by which a host reaches the internet. */
+export async function readRouter(reader: Reader): Promise<string | null> {
+  const ip = async (...words: readonly string[]) =>
+    (await reader.run(["ip", "-json", ...words], { timeoutMs: 10_000 })).stdout;
+  const [routes, neighbours] = await Promise.all([ip("route", "show", "default"), ip("neigh", "show")]);
+  return parseRouter(routes, neighbours);
+}
+
+/** Of `ip -json`; null where there is none, as on a host with a tunnel to its provider. */
+export function parseRouter(routes: string, neighbours: string): string | null {
+  const [gateway = ""] = parseGateways(routes);
+  return hardwareAddress.safeParse(parseNeighbours(neighbours).get(gateway)).data ?? null;
+}

@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { readApply } from "../../src/cli/run-record.ts";
 import { readAnswers } from "../../src/health/monitor/reader.ts";
-import { readRecord } from "../../src/links/tune/tune.ts";
+import { readState } from "../../src/host/state-file.ts";
 import { hasDropIn } from "../../src/membership/steps/corosync-order.ts";
 import { planRestoredHosts } from "../../src/membership/steps/hosts-file.ts";
 import { readCreated } from "../../src/pve/membership.ts";
@@ -11,6 +11,7 @@ import { readUplinks } from "../../src/pve/state/bandwidth.ts";
 import { readRecords } from "../../src/pve/state/imports.ts";
 import { isJoining, readArmed } from "../../src/pve/state/join-guard.ts";
 import { readLeaving } from "../../src/pve/state/leave.ts";
+import { TUNE_STATE } from "../../src/pve/state/tune.ts";
 import { fakeHost } from "./fake-host.ts";
 
 /**
@@ -41,7 +42,7 @@ describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
   });
 
   test("the timers before the last tuning", async () => {
-    const { old } = await readRecord(host);
+    const old = (await readState(host, TUNE_STATE))?.old;
     expect(old).toMatchObject({ totem: { token_retransmits_before_loss_const: 10, knet_mtu: 1200 } });
   });
 

@@ -14,7 +14,7 @@ import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
-import { readNodeUplink, readUplinks } from "../../pve/state/bandwidth.ts";
+import { readShaping, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
 import { between, formatRate } from "../../pve/uplinks.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
@@ -120,7 +120,7 @@ async function initialSyncOf(
 }
 
 async function expectedMbit(source: Host, { target, limitMbit }: SyncRequest): Promise<number> {
-  const [uplinks, { shaping }] = await Promise.all([readUplinks(source), readNodeUplink(source, "")]);
+  const [uplinks, shaping] = await Promise.all([readUplinks(source), readShaping(source)]);
   const linkMbit = between(source.name, target, uplinks);
   if (limitMbit !== undefined)
     return Math.min(limitMbit, USABLE_SHARE * (linkMbit ?? Number.POSITIVE_INFINITY));

@@ -1,8 +1,9 @@
 import { reasonOf } from "../../errors.ts";
 import { milliseconds } from "../../format.ts";
 import { rttFigures } from "../../host/ping.ts";
+import { isShaped } from "../../links/bandwidth/shaper.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
-import { isShared, parseUplinks } from "../../pve/state/bandwidth.ts";
+import { parseUplinks } from "../../pve/state/bandwidth.ts";
 import { NO_UPLINKS, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -53,7 +54,7 @@ function unshared(facts: ClusterFacts): Finding[] {
   // Without the figures nobody can tell.
   if (typeof lines === "string" || lines === NO_UPLINKS) return [];
   if (!asked.some(({ line }) => line.shaping === "ours")) return [];
-  const others = asked.filter(({ name, line }) => !isShared(name, line, lines)).map(({ name }) => name);
+  const others = asked.filter(({ name, line }) => !isShaped(name, line, lines)).map(({ name }) => name);
   if (others.length === 0) return [];
   const unknown = others.filter((name) => lines.lines[name] === undefined);
   const fix =

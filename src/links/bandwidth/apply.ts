@@ -1,27 +1,34 @@
 import { reasonOf, UserError } from "../../errors.ts";
-import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import type { Argv, Host, Writer } from "../../host/host.ts";
+import type { Host, Writer } from "../../host/host.ts";
+import type { Failure } from "../../host/run.ts";
+import { runOrThrow } from "../../host/run.ts";
+import { runTransient } from "../../host/transient.ts";
 import type { StepDisplay } from "../../host/ui.ts";
-import { type NodeUplink, readNodeUplink } from "../../pve/state/bandwidth.ts";
-import { readCorosyncState } from "../tune/nodes.ts";
-import { SHAPER, SHAPER_FILES, SHAPER_PATH_UNIT, SHAPER_UNIT } from "./shaper.ts";
+import { installUnit, removeUnit, stopUnit } from "../../host/unit.ts";
+import { readCorosyncState } from "../../pve/corosync/runtime.ts";
+import { SHAPER } from "../../pve/state/bandwidth.ts";
+import type { NodeUplink } from "./shaper.ts";
+import { readNodeUplink, SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
 
-/** Takes the settings of a host back unless this run comes to its end: its ssh goes through the very same tunnel. */
-const GUARD = "tailmox-bandwidth-guard";
-const GUARD_S = 90;
-/** So long nothing may happen to the ring. */
+// Traffic shaping is switched on in two stages, because a mistake would also cut the SSH connection that could repair it.
+// 1. `start` installs the shaper on a node, sets a timer that stops it again after 90 s, and then starts it.
+// 2. Once corosync has been stable for 10 s, `persist` enables the shaper at boot and cancels the timer.
+// After a failure, the shaper is removed from all nodes that were being changed. If tailmox dies or loses a node, the
+// timer or a reboot ends the shaping there, and the next run starts again because `isPersistent` is false.
+
+const ROLLBACK_UNIT = "tailmox-bandwidth-guard";
+const ROLLBACK_TIMER = `${ROLLBACK_UNIT}.timer`;
+const ROLLBACK_S = 90;
 const WATCH_MS = 10_000;
+const TIMEOUT_MS = 45_000;
 
-/**
- * Shapes the lines of these members, all at the same time, and keeps that when the ring has stood for 10 s. Gives what
- * each host could not do, in words. Throws E_BANDWIDTH_TAKEN_BACK.
- */
-export async function shapeMembers(
-  wanted: readonly { readonly member: NodeUplink; readonly shaper: string }[],
+/** Shapes these nodes concurrently, and returns warnings about what a node could not do. Throws E_BANDWIDTH_TAKEN_BACK. */
+export async function shapeNodes(
+  wanted: readonly { readonly node: NodeUplink; readonly shaper: string }[],
   display: StepDisplay,
 ): Promise<string[]> {
-  const hosts = wanted.map(({ member }) => member.host);
+  const hosts = wanted.map(({ node }) => node.host);
   const before = await Promise.all(hosts.map(readCorosyncState));
   const shaping = display.step(
     "1 of 2",
@@ -29,7 +36,7 @@ export async function shapeMembers(
     "usually 3 s",
   );
   try {
-    const words = await Promise.all(wanted.map(({ member, shaper }) => start(member.host, shaper)));
+    const warnings = await Promise.all(wanted.map(({ node, shaper }) => start(node.host, shaper)));
     shaping.ok("corosync has priority; other traffic shares the rest");
     const watching = display.step(
       "2 of 2",
@@ -37,108 +44,113 @@ export async function shapeMembers(
       `usually ${WATCH_MS / 1000} s`,
     );
     await clock.sleep(WATCH_MS);
-    const [after, lines] = await Promise.all([
+    const [after, uplinks] = await Promise.all([
       Promise.all(hosts.map(readCorosyncState)),
-      Promise.all(wanted.map(({ member: { host, address } }) => readNodeUplink(host, address))),
+      Promise.all(wanted.map(({ node: { host, address } }) => readNodeUplink(host, address))),
     ]);
-    const worse = after.flatMap(({ name, quorate, ringsFormed, linksDown }, place) => [
+    const worse = after.flatMap(({ name, quorate, ringsFormed, linksDown }, index) => [
       ...(quorate ? [] : [`${name} has no quorum`]),
-      ...(ringsFormed === before[place]?.ringsFormed ? [] : [`${name} saw a membership change`]),
+      ...(ringsFormed === before[index]?.ringsFormed ? [] : [`${name} saw a membership change`]),
       ...(linksDown.length === 0 ? [] : [`${name} has a corosync link down`]),
     ]);
-    const unset = lines.filter(({ shaping }, place) => shaping !== "ours" && words[place] === "");
+    const unset = uplinks.filter(({ shaping }, index) => shaping !== "ours" && warnings[index] === "");
     worse.push(
       ...unset.map(({ host }) => `traffic shaping is not active on ${host.name}, and no reason was reported`),
     );
     if (worse[0] !== undefined) throw new Error(worse.join("; "));
-    await Promise.all(hosts.map(keep));
+    await Promise.all(hosts.map(persist));
     watching.ok("stable; traffic shaping will persist across reboots");
-    return words.flatMap((said, place) => (said === "" ? [] : [`${hosts[place]?.name}: ${said}`]));
+    return warnings.flatMap((warning, index) =>
+      warning === "" ? [] : [`${hosts[index]?.name}: ${warning}`],
+    );
   } catch (error) {
-    const left = await unshapeMembers(hosts);
-    throw takenBack(error, left);
+    const left = await unshapeNodes(hosts);
+    throw rolledBack(error, left);
   }
 }
 
-/** Gives what it said: why something of it could not be had there. */
+/** Returns the shaper's output, which names the features that are not available on this node. */
 async function start(host: Host, shaper: string): Promise<string> {
   const change = { what: "start traffic shaping on tailscale0", undo: "tailmox bandwidth undo" };
   return host.change(change, async (writer) => {
-    await Promise.all([
-      writer.write(SHAPER, shaper, 0o755),
-      ...SHAPER_FILES.map(({ path, text }) => writer.write(path, text, 0o644)),
-    ]);
-    await orFail(writer, ["systemctl", "daemon-reload"]);
-    await stopGuard(writer);
-    const guard = [`--unit=${GUARD}`, `--on-active=${GUARD_S}`, "--timer-property=AccuracySec=1s"] as const;
-    await orFail(writer, ["systemd-run", "--quiet", "--collect", ...guard, "sh", SHAPER, "stop"]);
-    const { stdout } = await orFail(writer, ["sh", SHAPER, "start"]);
+    const files = [{ path: SHAPER, text: shaper, mode: 0o755 }, SHAPER_SERVICE, SHAPER_WATCH];
+    await installUnit(writer, { files, timeoutMs: TIMEOUT_MS });
+    await stopUnit(writer, ROLLBACK_TIMER);
+    await runTransient(writer, ["sh", SHAPER, "stop"], {
+      unit: ROLLBACK_UNIT,
+      afterS: ROLLBACK_S,
+      timeoutMs: TIMEOUT_MS,
+      failure: failedOn(writer),
+    });
+    const { stdout } = await runShaper(writer, "start");
     return stdout.trim().split("\n").join("; ");
   });
 }
 
-async function keep(host: Host): Promise<void> {
+async function persist(host: Host): Promise<void> {
   await host.change(
     { what: "enable traffic shaping at boot", undo: "tailmox bandwidth undo" },
     async (writer) => {
-      await orFail(writer, ["systemctl", "enable", "--quiet", SHAPER_UNIT]);
-      await orFail(writer, ["systemctl", "enable", "--quiet", "--now", SHAPER_PATH_UNIT]);
-      await stopGuard(writer);
+      const enable = [SHAPER_SERVICE, SHAPER_WATCH];
+      await installUnit(writer, { enable, start: [SHAPER_WATCH.name], timeoutMs: TIMEOUT_MS });
+      await stopUnit(writer, ROLLBACK_TIMER);
     },
   );
 }
 
-/** Whether an earlier run came to its end there: then no guard takes it back, and it is there after a boot. */
-export async function isKept(host: Host): Promise<boolean> {
-  const { stdout } = await host.run(["systemctl", "is-active", SHAPER_PATH_UNIT, `${GUARD}.timer`], {
+/**
+ * Returns true if an earlier run finished on this node, so that no rollback is pending and the shaping survives a
+ * reboot.
+ */
+export async function isPersistent(host: Host): Promise<boolean> {
+  const { stdout } = await host.run(["systemctl", "is-active", SHAPER_WATCH.name, ROLLBACK_TIMER], {
     timeoutMs: 20_000,
   });
   return stdout.trim() === "active\ninactive";
 }
 
-async function stopGuard(writer: Writer): Promise<void> {
-  await writer.run(["systemctl", "stop", `${GUARD}.timer`], { timeoutMs: 20_000 });
-}
-
-/** Gives the names of hosts where it failed. */
-export async function unshapeMembers(hosts: readonly Host[]): Promise<string[]> {
+/** Returns the names of the nodes where the removal failed. */
+export async function unshapeNodes(hosts: readonly Host[]): Promise<string[]> {
   const done = await Promise.allSettled(hosts.map(unshape));
-  return hosts.filter((_, place) => done[place]?.status === "rejected").map(({ name }) => name);
+  return hosts.filter((_, index) => done[index]?.status === "rejected").map(({ name }) => name);
 }
 
-/** All as before, and no file left. */
+/** Stops the shaper and deletes its files. */
 export function unshape(host: Host): Promise<void> {
   return host.change(
     { what: "remove traffic shaping from tailscale0", undo: "tailmox bandwidth apply" },
     async (writer) => {
-      const units = [SHAPER_UNIT, SHAPER_PATH_UNIT] as const;
-      await writer.run(["systemctl", "disable", "--quiet", "--now", ...units], { timeoutMs: 30_000 });
-      if ((await writer.text(SHAPER)) !== undefined) await orFail(writer, ["sh", SHAPER, "stop"]);
-      for (const { path } of SHAPER_FILES) await writer.remove(path);
-      await writer.remove(SHAPER);
-      await orFail(writer, ["systemctl", "daemon-reload"]);
-      await stopGuard(writer);
+      await removeUnit(writer, {
+        disable: [SHAPER_SERVICE.name, SHAPER_WATCH.name],
+        cleanUp: async () => (await writer.text(SHAPER)) !== undefined && runShaper(writer, "stop"),
+        files: [SHAPER_SERVICE.path, SHAPER_WATCH.path, SHAPER],
+        timeoutMs: 30_000,
+      });
+      await stopUnit(writer, ROLLBACK_TIMER);
     },
   );
 }
 
-function takenBack(cause: unknown, left: readonly string[]): UserError {
+function rolledBack(cause: unknown, left: readonly string[]): UserError {
   const likely =
     left.length === 0
       ? "traffic shaping has been removed from the nodes that were being changed"
-      : `${left.join(", ")} could not be reached; the automatic rollback removes the traffic shaping there within ${GUARD_S} s`;
+      : `${left.join(", ")} could not be reached; the automatic rollback removes the traffic shaping there within ${ROLLBACK_S} s`;
   return new UserError("E_BANDWIDTH_TAKEN_BACK", `traffic shaping was rolled back: ${reasonOf(cause)}`, {
     likely,
-    fix: `check tailmox status, then run journalctl -u ${SHAPER_UNIT} on the affected node`,
+    fix: `check tailmox status, then run journalctl -u ${SHAPER_SERVICE.name} on the affected node`,
     cause,
   });
 }
 
-async function orFail(writer: Writer, argv: Argv) {
-  const result = await writer.run(argv, { timeoutMs: 45_000 });
-  if (result.exitCode === 0) return result;
-  throw new UserError("E_COMMAND_FAILED", `${argv.join(" ")} failed on ${writer.name}`, {
-    likely: lastLines(result.stderr, 3) || "the command printed no error message",
-    fix: `run the command manually on ${writer.name}`,
-  });
+function runShaper(writer: Writer, action: "start" | "stop") {
+  return runOrThrow(writer, ["sh", SHAPER, action], failedOn(writer), { timeoutMs: TIMEOUT_MS });
+}
+
+function failedOn({ name }: Writer): Failure {
+  return (command, likely) =>
+    new UserError("E_COMMAND_FAILED", `${command} failed on ${name}`, {
+      likely,
+      fix: `run the command manually on ${name}`,
+    });
 }

@@ -1,53 +1,23 @@
-import type { changeFlags, Given } from "../../cli/command.ts";
-import type { CommandContext, Done } from "../../cli/run.ts";
 import { UserError } from "../../errors.ts";
-import { alignColumns } from "../../format.ts";
-import type { Gate, Host } from "../../host/host.ts";
-import { ownHost } from "../../host/local.ts";
-import type { Journal } from "../../host/log.ts";
-import { allReached, type Reached, reachHost } from "../../pve/ssh.ts";
-import { isShared, type NodeUplink, readNodeUplink, readUplinks } from "../../pve/state/bandwidth.ts";
-import { formatRate, NO_UPLINKS, onlyOf, type Uplinks } from "../../pve/uplinks.ts";
+import type { Host } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { timeWrite } from "../../pve/files/time-write.ts";
+import { readUplinks } from "../../pve/state/bandwidth.ts";
+import { onlyOf, type Uplinks } from "../../pve/uplinks.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";
+import type { NodeUplink } from "./shaper.ts";
+import { isShaped, readNodeUplink } from "./shaper.ts";
 
-/** Who is a member, and whom root's ssh reaches. Throws E_NOTHING_TO_MEASURE where this host is in no cluster. */
-export async function reachMembers({ gate, journal }: { gate: Gate; journal: Journal }) {
-  const here = await ownHost(gate, journal);
-  const roster = await readRoster(here, "tag:tailmox");
-  if (roster.scope.kind !== "members") {
-    throw new UserError("E_NOTHING_TO_MEASURE", "this host is not in a cluster", {
-      likely: "tailmox up has not been run on this host yet",
-      fix: "run tailmox up on this host",
-    });
-  }
-  const reached = await Promise.all(
-    roster.hosts.map(async (host) => [host.name, await reachHost(here, host)] as const),
-  );
-  return { here, roster, reached: new Map(reached) };
-}
-
-export async function readMembers(
-  { hosts }: Roster,
-  reached: ReadonlyMap<string, Reached>,
-): Promise<ReadonlyMap<string, NodeUplink>> {
-  const read = hosts.map(async ({ name, address }) => {
-    const one = reached.get(name);
-    return one?.kind === "host" ? [[name, await readNodeUplink(one.host, address)] as const] : [];
-  });
-  return new Map((await Promise.all(read)).flat());
-}
-
-/** All that is known before something is changed. */
-export interface Found {
-  readonly here: Host;
+/** What is known before anything is changed. All nodes have been reached. */
+export interface BandwidthFacts {
   readonly roster: Roster;
-  readonly members: readonly NodeUplink[];
-  readonly lines: Uplinks;
+  readonly nodes: readonly NodeUplink[];
+  readonly uplinks: Uplinks;
 }
 
-/** All members, of which none may be missing. Throws E_MEMBER_UNREACHED, and E_USAGE where `wanted` is none. */
-export async function lookAtMembers(place: CommandContext, wanted?: string): Promise<Found> {
-  const { here, roster, reached } = await reachMembers(place);
+/** Throws E_NOTHING_TO_MEASURE, E_MEMBER_UNREACHED, or E_USAGE if `wanted` is not the name of a node. */
+export async function readBandwidthFacts(cluster: Cluster, wanted?: string): Promise<BandwidthFacts> {
+  const roster = await readClusterRoster(cluster);
   const names = roster.hosts.map(({ name }) => name);
   if (wanted !== undefined && !names.includes(wanted)) {
     throw new UserError("E_USAGE", `"${wanted}" is not a node of this cluster`, {
@@ -55,67 +25,71 @@ export async function lookAtMembers(place: CommandContext, wanted?: string): Pro
       fix: `use one of: ${names.join(", ")}`,
     });
   }
-  allReached(reached);
-  const members = [...(await readMembers(roster, reached)).values()];
-  return { here, roster, members, lines: onlyOf(names, await readUplinks(here)) };
+  const reached = await cluster.nodes(roster.hosts);
+  const nodes = await readNodes(roster, (name) => reached.get(name));
+  return { roster, nodes, uplinks: onlyOf(names, await readUplinks(cluster.here)) };
 }
 
-export type ChangeFlags = Given<typeof changeFlags>;
-
-export function ui({ screen, ask, journal }: CommandContext) {
-  return { progress: screen, ask, journal };
+/** Builds the `result` of `tailmox bandwidth show --json`. Unreachable nodes are listed as such. */
+export async function readOverview(cluster: Cluster) {
+  const roster = await readClusterRoster(cluster);
+  const reached = await cluster.tryNodes(roster.hosts);
+  const uplinks = await readUplinks(cluster.here);
+  const nodes = await readNodes(roster, (name) => {
+    const node = reached.get(name);
+    return node?.kind === "host" ? node.host : undefined;
+  });
+  return { writeMs: (await timeWrite(cluster.here)) ?? null, members: nodeRows(roster, nodes, uplinks) };
 }
 
-export function dryRun(notes: readonly string[] = []): Done {
-  const result = { outcome: "dry run", notes };
-  return { outcome: "dry run", result, lines: ["", ...notes, "Dry run: nothing was changed."] };
+async function readClusterRoster({ here }: Cluster): Promise<Roster> {
+  const roster = await readRoster(here, "tag:tailmox");
+  if (roster.scope.kind === "members") return roster;
+  throw new UserError("E_NOTHING_TO_MEASURE", "this host is not in a cluster", {
+    likely: "tailmox up has not been run on this host yet",
+    fix: "run tailmox up on this host",
+  });
 }
 
-/** One member as `--json` has it; null is unknown. */
-export interface MemberRow {
+function readNodes({ hosts }: Roster, hostOf: (name: string) => Host | undefined): Promise<NodeUplink[]> {
+  return Promise.all(
+    hosts.flatMap(({ name, address }) => {
+      const host = hostOf(name);
+      return host ? [readNodeUplink(host, address)] : [];
+    }),
+  );
+}
+
+/** One node as `--json` prints it. Unknown values are null. */
+export interface NodeRow {
   readonly name: string;
   readonly up: number | null;
   readonly down: number | null;
   readonly how: "measured" | "given" | null;
   readonly time: string | null;
-  /** "outdated": by figures that have changed since. */
+  /**
+   * The state of the traffic shaping. "shared" means that it is on, and "outdated" that the rates have changed since.
+   */
   readonly set: "shared" | "outdated" | "nothing" | "not reached" | "no tc" | `${string}, not by tailmox`;
 }
 
-export function memberRows(
-  { hosts }: Roster,
-  members: ReadonlyMap<string, NodeUplink>,
-  lines: Uplinks = NO_UPLINKS,
-): MemberRow[] {
+export function nodeRows({ hosts }: Roster, nodes: readonly NodeUplink[], uplinks: Uplinks): NodeRow[] {
   return hosts.map(({ name }) => {
-    const { up = null, down = null, how = null, time = null } = lines.lines[name] ?? {};
-    return { name, up, down, how, time, set: setWord(members.get(name), lines) };
+    const { up = null, down = null, how = null, time = null } = uplinks.lines[name] ?? {};
+    const node = nodes.find(({ host }) => host.name === name);
+    return { name, up, down, how, time, set: shapingState(node, uplinks) };
   });
 }
 
-function setWord(member: NodeUplink | undefined, lines: Uplinks): MemberRow["set"] {
-  if (!member) return "not reached";
-  const { shaping } = member;
+function shapingState(node: NodeUplink | undefined, uplinks: Uplinks): NodeRow["set"] {
+  if (!node) return "not reached";
+  const { shaping } = node;
   if (typeof shaping === "object") return `${shaping.foreign}, not by tailmox`;
   if (shaping !== "ours") return shaping;
-  return isShared(member.host.name, member, lines) ? "shared" : "outdated";
+  return isShaped(node.host.name, node, uplinks) ? "shared" : "outdated";
 }
 
-export function tableOf(rows: readonly MemberRow[]): string[] {
-  const rate = (mbit: number | null) => (mbit === null ? "?" : formatRate(mbit));
-  return alignColumns([
-    ["node", "upload", "download", "source", "traffic shaping"],
-    ...rows.map(({ name, up, down, how, time, set }) => {
-      const known = how === null ? "-" : `${how === "given" ? "entered" : how} ${time?.slice(0, 10)}`;
-      return [name, rate(up), rate(down), known, SET_WORDS.get(set) ?? set];
-    }),
-  ]);
+export interface Consent {
+  readonly yes: boolean;
+  readonly dryRun: boolean;
 }
-
-const SET_WORDS: ReadonlyMap<string, string> = new Map([
-  ["shared", "on"],
-  ["nothing", "off"],
-  ["not reached", "unknown (unreachable)"],
-  ["no tc", "off (tc is missing)"],
-  ["outdated", "on, with outdated rates"],
-]);

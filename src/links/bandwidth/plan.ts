@@ -1,80 +1,75 @@
-import type { CommandContext, Done } from "../../cli/run.ts";
 import { UserError } from "../../errors.ts";
-import { wrap } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
+import type { Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
-import { withClusterLock } from "../../pve/lock.ts";
-import { isShared, type NodeUplink, wantedShaper, writeUplinks } from "../../pve/state/bandwidth.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { goesThroughTunnel, readMigration, setMigration } from "../../pve/datacenter.ts";
+import { writeUplinks } from "../../pve/state/bandwidth.ts";
 import { formatRate, type Uplinks } from "../../pve/uplinks.ts";
-import { isKept, shapeMembers, unshapeMembers } from "./apply.ts";
-import {
-  goesThroughTunnel,
-  type MigrationPlan,
-  planMigration,
-  readMigration,
-  setMigration,
-} from "./migration.ts";
-import { type ChangeFlags, dryRun, type Found, ui } from "./nodes.ts";
+import { isPersistent, shapeNodes, unshapeNodes } from "./apply.ts";
+import { type MigrationPlan, planMigration } from "./migration.ts";
+import type { BandwidthFacts, Consent } from "./nodes.ts";
+import type { NodeUplink } from "./shaper.ts";
+import { isShaped, wantedShaper } from "./shaper.ts";
 
-export async function applyLines(
-  { here, roster, members, lines }: Found,
-  flags: ChangeFlags & { readonly acceptRisk: readonly "qdisc"[] },
-  place: CommandContext,
-): Promise<Done> {
-  const wanted = members.map((member) => ({ member, shaper: wantedShaper(member.host.name, lines) }));
-  const known = wanted.flatMap(({ member, shaper }) => (shaper === undefined ? [] : [{ member, shaper }]));
-  assertKnown(wanted.flatMap(({ member, shaper }) => (shaper === undefined ? [member.host.name] : [])));
-  const foreign = foreignQdiscs(members, flags.acceptRisk[0]);
-  const kept = await Promise.all(members.map(async ({ host }) => ((await isKept(host)) ? host.name : "")));
-  const isDone = (member: NodeUplink) =>
-    isShared(member.host.name, member, lines) && kept.includes(member.host.name);
-  const todo = known.filter(({ member }) => !isDone(member));
-  const migration = await planMigration(here, members);
+/**
+ * Shapes the traffic of every node that is not up to date, and routes migrations through the tailnet where that works.
+ * The return value is the `result` of `--json`.
+ */
+export async function applyShaping(
+  cluster: Cluster,
+  facts: BandwidthFacts,
+  flags: Consent & { readonly acceptRisk: readonly "qdisc"[] },
+  ui: Ui,
+): Promise<{ readonly outcome: "nothing to do" | "dry run" | "applied"; readonly notes: readonly string[] }> {
+  const { here } = cluster;
+  const { nodes, uplinks } = facts;
+  const wanted = nodes.map((node) => ({ node, shaper: wantedShaper(node.host.name, uplinks) }));
+  const known = wanted.flatMap(({ node, shaper }) => (shaper === undefined ? [] : [{ node, shaper }]));
+  assertKnown(wanted.flatMap(({ node, shaper }) => (shaper === undefined ? [node.host.name] : [])));
+  const foreign = foreignQdiscs(nodes, flags.acceptRisk[0]);
+  const persistent = await Promise.all(
+    nodes.map(async ({ host }) => ((await isPersistent(host)) ? host.name : "")),
+  );
+  const isDone = (node: NodeUplink) =>
+    isShaped(node.host.name, node, uplinks) && persistent.includes(node.host.name);
+  const todo = known.filter(({ node }) => !isDone(node));
+  const migration = await planMigration(here, nodes);
   const notes =
     migration.kind === "left" ? [`Proxmox's migration setting is left unchanged: ${migration.why}.`] : [];
-  if (todo.length === 0 && migration.kind !== "set") {
-    const result = { outcome: "nothing to do", notes };
-    return {
-      outcome: "nothing to do",
-      result,
-      lines: ["", "Nothing to do: traffic shaping is active on every node.", ...notes],
-    };
-  }
+  if (todo.length === 0 && migration.kind !== "set") return { outcome: "nothing to do", notes };
   const plan = {
     command: "bandwidth apply",
-    title: `Plan for ${members.length} nodes`,
+    title: `Plan for ${nodes.length} nodes`,
     steps: planSteps(
-      todo.map(({ member }) => member.host.name),
-      lines,
+      todo.map(({ node }) => node.host.name),
+      uplinks,
       migration,
     ),
     losses: foreign.map(
       ({ host, qdisc }) => `The existing qdisc ${qdisc} on tailscale0 of ${host.name} will be removed.`,
     ),
   };
-  if (!(await agreed(plan, flags, ui(place)))) return dryRun(notes);
-  const said = await underLock({ here, roster, members }, place, async () => {
+  if (!(await agreed(plan, flags, ui))) return { outcome: "dry run", notes };
+  const warnings = await underLock(cluster, facts, ui, async () => {
     for (const { host, qdisc } of foreign) await removeQdisc(host, qdisc);
-    const words = todo.length === 0 ? [] : await shapeMembers(todo, place.screen);
+    const warnings = todo.length === 0 ? [] : await shapeNodes(todo, ui.progress);
     if (migration.kind === "set") {
-      // First, so that undo knows it, should this be cut off in between.
-      await writeUplinks(here, { migration: migration.from, ...lines });
+      // The old value is recorded first, so that undo knows it even if this run is interrupted.
+      await writeUplinks(here, { migration: migration.from, ...uplinks });
       await setMigration(here, migration.to, "tailmox bandwidth undo");
     }
-    return words;
+    return warnings;
   });
-  const all = [...said, ...notes];
-  const closing = "Traffic shaping is active on every node. To undo: tailmox bandwidth undo";
-  const shown = all.flatMap((line) => wrap(`!! ${line}`, "", "   "));
-  return { outcome: "applied", result: { outcome: "applied", notes: all }, lines: ["", ...shown, closing] };
+  return { outcome: "applied", notes: [...warnings, ...notes] };
 }
 
 function planSteps(
   hosts: readonly string[],
-  { lines }: Uplinks,
+  known: Uplinks,
   migration: MigrationPlan,
 ): { title: string; why?: string }[] {
-  const rates = hosts.map((name) => `${name} ${formatRate(lines[name]?.up ?? 0)}`);
+  const rates = hosts.map((name) => `${name} ${formatRate(known.lines[name]?.up ?? 0)}`);
   const shaping = [
     {
       title: `give corosync priority, and limit tailnet traffic to slightly below the upload rate: ${rates.join(", ")}`,
@@ -100,16 +95,18 @@ function assertKnown(unknown: readonly string[]): void {
   });
 }
 
-/** What others have set, where that may be replaced. Throws E_BANDWIDTH_QDISC and E_TOOL_MISSING. */
-function foreignQdiscs(members: readonly NodeUplink[], accepted: "qdisc" | undefined) {
-  const bare = members.filter(({ shaping }) => shaping === "no tc").map(({ host }) => host.name);
+/**
+ * Lists the qdiscs of other programs, provided that they may be replaced. Throws E_BANDWIDTH_QDISC or E_TOOL_MISSING.
+ */
+function foreignQdiscs(nodes: readonly NodeUplink[], accepted: "qdisc" | undefined) {
+  const bare = nodes.filter(({ shaping }) => shaping === "no tc").map(({ host }) => host.name);
   if (bare.length > 0) {
     throw new UserError("E_TOOL_MISSING", `the tc command is missing on ${bare.join(", ")}`, {
       likely: "the Debian package iproute2 is missing or damaged",
       fix: `on ${bare.join(", ")}: apt-get install --reinstall iproute2`,
     });
   }
-  const foreign = members.flatMap(({ host, shaping }) =>
+  const foreign = nodes.flatMap(({ host, shaping }) =>
     typeof shaping === "object" ? [{ host, qdisc: shaping.foreign }] : [],
   );
   const [first] = foreign;
@@ -124,21 +121,18 @@ function foreignQdiscs(members: readonly NodeUplink[], accepted: "qdisc" | undef
   );
 }
 
-export async function undoLines(
-  { here, roster, members, lines }: Found,
-  flags: ChangeFlags,
-  place: CommandContext,
-) {
-  const shaped = members.filter(({ shaping, shaper }) => shaping === "ours" || shaper !== undefined);
-  const { migration, ...kept } = lines;
-  if (shaped.length === 0 && migration === undefined) {
-    const outcome = "nothing to do";
-    return {
-      outcome,
-      result: { outcome },
-      lines: ["", "Nothing to do: tailmox is not shaping traffic on any node."],
-    };
-  }
+/** Restores Proxmox's migration setting and removes the shapers. Throws E_BANDWIDTH_LEFT. */
+export async function undoShaping(
+  cluster: Cluster,
+  facts: BandwidthFacts,
+  flags: Consent,
+  ui: Ui,
+): Promise<"nothing to do" | "dry run" | "undone"> {
+  const { here } = cluster;
+  const { nodes, uplinks } = facts;
+  const shaped = nodes.filter(({ shaping, shaper }) => shaping === "ours" || shaper !== undefined);
+  const { migration, ...rates } = uplinks;
+  if (shaped.length === 0 && migration === undefined) return "nothing to do";
   const hosts = shaped.map(({ host }) => host);
   const names = hosts.map(({ name }) => name).join(", ");
   const steps = [
@@ -148,16 +142,16 @@ export async function undoLines(
       : [{ title: `restore Proxmox's migration setting to ${migration || "its default"}` }]),
   ];
   const plan = { command: "bandwidth undo", title: "Plan", steps, losses: [] };
-  if (!(await agreed(plan, flags, ui(place)))) return dryRun();
-  const left = await underLock({ here, roster, members }, place, async () => {
+  if (!(await agreed(plan, flags, ui))) return "dry run";
+  const left = await underLock(cluster, facts, ui, async () => {
     if (migration !== undefined) {
-      // Somebody who has chosen another one since keeps it.
+      // A setting that somebody has chosen since then is left alone.
       if (goesThroughTunnel(await readMigration(here))) {
         await setMigration(here, migration, "tailmox bandwidth apply");
       }
-      await writeUplinks(here, kept);
+      await writeUplinks(here, rates);
     }
-    return unshapeMembers(hosts);
+    return unshapeNodes(hosts);
   });
   if (left.length > 0) {
     throw new UserError("E_BANDWIDTH_LEFT", `traffic shaping is still active on ${left.join(", ")}`, {
@@ -165,8 +159,7 @@ export async function undoLines(
       fix: "run tailmox bandwidth undo again; tailmox bandwidth undo --help lists the manual steps",
     });
   }
-  const closing = "Traffic shaping has been removed from all nodes. The recorded rates are kept.";
-  return { outcome: "undone", result: { outcome: "undone" }, lines: ["", closing] };
+  return "undone";
 }
 
 function removeQdisc(host: Host, qdisc: string): Promise<unknown> {
@@ -175,19 +168,17 @@ function removeQdisc(host: Host, qdisc: string): Promise<unknown> {
   return host.change(change, (writer) => writer.run(argv, { timeoutMs: 20_000 }));
 }
 
-/** While a host joins, or timers change, nobody else touches the ring's way. */
+/** Shaping changes the path of corosync's traffic, so it must not overlap with a join or a tuning. */
 function underLock<T>(
-  { here, roster, members }: Pick<Found, "here" | "roster" | "members">,
-  { screen }: CommandContext,
+  cluster: Cluster,
+  { roster, nodes }: BandwidthFacts,
+  { progress }: Ui,
   work: () => Promise<T>,
 ): Promise<T> {
-  const [first] = [...roster.hosts].sort((a, b) => (a.nodeid ?? 0) - (b.nodeid ?? 0));
-  const keeper = members.find(({ host }) => host.name === first?.name)?.host ?? here;
-  const address = roster.hosts.find((host) => host.here)?.address ?? "";
-  const holder = { name: here.name, address, work: "is changing the traffic shaping" };
-  const doing = (words: string) => screen.note(words);
-  return withClusterLock(keeper, holder, { waitMs: JOINS_MS, doing }, work);
+  return cluster.withLock("is changing the traffic shaping", work, {
+    waitMs: 300_000,
+    onProgress: progress.note,
+    reached: nodes.map(({ host }) => host),
+    address: roster.hosts.find(({ here }) => here)?.address ?? "",
+  });
 }
-
-/** How long to wait for hosts that are joining. */
-const JOINS_MS = 300_000;

@@ -1,18 +1,21 @@
-import { unitArgument } from "../../host/unit.ts";
-import type { Shape } from "../../pve/uplinks.ts";
+import type { Host } from "../../host/host.ts";
+import { fillIn } from "../../host/script.ts";
+import { unitArgument, unitFile } from "../../host/unit.ts";
+import type { Shaping } from "../../pve/state/bandwidth.ts";
+import { readShaping, SHAPER } from "../../pve/state/bandwidth.ts";
+import type { Shape, Uplinks } from "../../pve/uplinks.ts";
+import { shapeOf } from "../../pve/uplinks.ts";
 import SHAPER_TEMPLATE from "./shaper.sh" with { type: "text" };
 import { PROBE_PORT } from "./stream.ts";
 
-export const SHAPER_UNIT = "tailmox-bandwidth.service";
-export const SHAPER_PATH_UNIT = "tailmox-bandwidth.path";
-export const SHAPER = "/var/lib/tailmox/bandwidth.sh";
-
 /**
- * Wanted by tailscaled, and part of it: each start of it makes the interface anew (docs/facts/tailscale.md#full-lines), and
- * a shaper that still runs for the last one has to begin again. Without a limit of starts: past it systemd would also end
- * the path unit, for good.
+ * The service is tied to tailscaled, which recreates its interface at every start (docs/facts/tailscale.md#full-lines),
+ * so a shaper that is still working on the old interface must start again. There is no start limit, because reaching it
+ * would also stop the path unit permanently. Neither unit needs tailmox to be installed.
  */
-const SERVICE = `# Written by tailmox bandwidth. Back: tailmox bandwidth undo
+export const SHAPER_SERVICE = unitFile(
+  "tailmox-bandwidth.service",
+  `# Written by tailmox bandwidth. Back: tailmox bandwidth undo
 [Unit]
 Description=tailmox: corosync first on this host's line, the rest shared
 After=tailscaled.service
@@ -27,10 +30,13 @@ RestartSec=30
 
 [Install]
 WantedBy=tailscaled.service
-`;
+`,
+);
 
-/** Members come, go, and change their addresses: corosync.conf is where all of that ends up. */
-const PATH = `# Written by tailmox bandwidth.
+/** This reruns the shaper when nodes join, leave or change their addresses, all of which changes corosync.conf. */
+export const SHAPER_WATCH = unitFile(
+  "tailmox-bandwidth.path",
+  `# Written by tailmox bandwidth.
 [Unit]
 Description=tailmox: new addresses of members
 
@@ -39,13 +45,8 @@ PathChanged=/etc/corosync/corosync.conf
 
 [Install]
 WantedBy=multi-user.target
-`;
-
-/** They start the shaper. No tailmox has to run, nor to be there. */
-export const SHAPER_FILES = [
-  { path: `/etc/systemd/system/${SHAPER_UNIT}`, text: SERVICE },
-  { path: `/etc/systemd/system/${SHAPER_PATH_UNIT}`, text: PATH },
-] as const;
+`,
+);
 
 /**
  * The text of the shaper for one node. `buffer` is the number of bytes that one TCP stream may need.
@@ -63,10 +64,51 @@ export const SHAPER_FILES = [
  */
 export function shaperScript({ total, members, received }: Shape, buffer: number): string {
   const rates = [...members].map(([name, kbit]) => `${unitArgument(name)} ${kbit}`);
-  return SHAPER_TEMPLATE.replace(/^# shellcheck .*\n/gm, "")
-    .replace("@TOTAL@", String(total))
-    .replace("@RECEIVED@", String(received))
-    .replace("@BUFFER@", String(buffer))
-    .replaceAll("@PROBE_PORT@", String(PROBE_PORT))
-    .replace("@MEMBERS@", () => rates.join("\n"));
+  return fillIn(SHAPER_TEMPLATE.replace(/^# shellcheck .*\n/gm, ""), {
+    TOTAL: total,
+    MEMBERS: rates.join("\n"),
+    RECEIVED: received,
+    BUFFER: buffer,
+    PROBE_PORT,
+  });
+}
+
+/** Returns the shaper for the recorded rates, or undefined if this node's rates are unknown. */
+export function wantedShaper(name: string, uplinks: Uplinks): string | undefined {
+  const shape = shapeOf(name, uplinks);
+  return shape && shaperScript(shape, bufferFor(shape));
+}
+
+/**
+ * Returns the buffer that a stream needs to saturate the uplink at an RTT of 300 ms. It is four times the data in
+ * flight: twice because BBR sends ahead, and twice again because the kernel counts its overhead per packet. It is only
+ * a limit, and shorter paths use less.
+ */
+function bufferFor({ total }: Shape): number {
+  return Math.min(MOST_BUFFER, Math.round((4 * total * 300) / 8));
+}
+
+const MOST_BUFFER = 64_000_000;
+
+/** Returns true if the node's traffic is shaped according to the recorded rates. */
+export function isShaped(
+  name: string,
+  { shaping, shaper }: Pick<NodeUplink, "shaping" | "shaper">,
+  uplinks: Uplinks,
+): boolean {
+  return shaping === "ours" && shaper === wantedShaper(name, uplinks);
+}
+
+/** A node with the state of its traffic shaping. */
+export interface NodeUplink {
+  readonly host: Host;
+  readonly address: string;
+  readonly shaping: Shaping;
+  /** The text of the installed shaper. */
+  readonly shaper: string | undefined;
+}
+
+export async function readNodeUplink(host: Host, address: string): Promise<NodeUplink> {
+  const [shaping, shaper] = await Promise.all([readShaping(host), host.text(SHAPER)]);
+  return { host, address, shaping, shaper };
 }

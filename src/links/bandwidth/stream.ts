@@ -5,8 +5,8 @@ import { isMissing, type RunResult } from "../../host/run.ts";
 import { RECEIVE_STREAM, SEND_STREAM } from "../../host/stream-programs.ts";
 
 /**
- * The last port that Proxmox itself uses for unencrypted migrations, so a policy that lets those through lets this
- * through, too. What shapes a host's line leaves it alone: a measurement has to see the line.
+ * This is the last of Proxmox's ports for unencrypted migrations, so a policy that allows those allows the measurement
+ * too. The shaper exempts it, because a measurement must see the whole uplink.
  */
 export const PROBE_PORT = 60_050;
 
@@ -15,24 +15,22 @@ export interface StreamEnd {
   readonly address: string;
 }
 
-/** How much one stream may send. */
 export interface StreamLimits {
   readonly seconds: number;
   readonly megabytes: number;
 }
 
 interface Streamed {
-  /** Payload that arrived, Mbit/s; undefined where too little came to tell. */
+  /** The rate at which payload arrived, or undefined if too little arrived to tell. */
   readonly mbit: number | undefined;
   readonly sentMegabytes: number;
-  /** It ended early, because the way had become that much slower. */
+  /** The stream ended early, because the RTT had grown by SLOWER_MS. */
   readonly isSlowed: boolean;
 }
 
 /**
- * Sends from one member to another as fast as it gets through, by BBR, which finds the rate of a line that loses
- * packets, too (docs/facts/tailscale.md#full-lines). With 0 seconds it only connects. Throws E_BANDWIDTH_PORT where no
- * connection comes about.
+ * Sends data from one node to another at full speed. It uses BBR, which also finds the rate of a lossy link
+ * (docs/facts/tailscale.md#full-lines). With 0 seconds it only connects. Throws E_BANDWIDTH_PORT if it cannot connect.
  */
 export async function stream(
   from: StreamEnd,
@@ -49,7 +47,7 @@ export async function stream(
   ]);
   const [, count, why] = /^sent (\d+) (\w+)$/m.exec(sent.stdout) ?? [];
   if (count === undefined || received.exitCode !== 0) throw notConnected(from, to, sent, received);
-  // On a LAN all of it is there before a rate can be told, which takes 0.2 s at most.
+  // On a LAN, everything arrives before a rate can be calculated, which takes at most 0.2 s.
   const atLeast =
     why === "all" && Number(count) >= megabytes * 1e6 && megabytes > 0 ? (megabytes * 8) / 0.2 : undefined;
   return {
@@ -59,9 +57,9 @@ export async function stream(
   };
 }
 
-/** How long the sender tries: the listener is started at the same time, over another connection. */
+/** The sender keeps trying for this long, because the listener is started concurrently over another connection. */
 const CONNECT_S = 6;
-/** A round trip that is so much longer than at first: corosync feels it, and the line is full for certain. */
+/** If the RTT grows by this much, the link is certainly saturated and corosync is being delayed. */
 const SLOWER_MS = 500;
 
 function notConnected(
@@ -69,17 +67,17 @@ function notConnected(
   { host: { name: to } }: StreamEnd,
   ...results: readonly RunResult[]
 ): UserError {
-  const words = results.map(({ stderr }) => lastLines(stderr)).filter((one) => one !== "");
+  const messages = results.map(({ stderr }) => lastLines(stderr)).filter((one) => one !== "");
   const isPerl = results.some(isMissing);
   return new UserError("E_BANDWIDTH_PORT", `cannot connect from ${from} to ${to} on TCP ${PROBE_PORT}`, {
     likely: isPerl
       ? "perl is not installed on one of the two nodes"
-      : `the tailnet policy does not allow TCP 60000-60050 between the nodes (${words.join("; ") || "no response"})`,
+      : `the tailnet policy does not allow TCP 60000-60050 between the nodes (${messages.join("; ") || "no response"})`,
     fix: "run tailmox tailnet policy apply, or enter the rates yourself: tailmox bandwidth measure NODE --up RATE --down RATE",
   });
 }
 
-/** Payload that had arrived by then; time in ms of any one clock. */
+/** The payload that had arrived by a time, on the receiver's clock. */
 interface Sample {
   readonly ms: number;
   readonly bytes: number;
@@ -93,8 +91,8 @@ function parseSamples(text: string): Sample[] {
 }
 
 /**
- * The rate at which it arrived once the stream was at full speed: the median over windows of 0.3 s, or of a
- * quarter of a shorter stream, in the later half of the time. Undefined where next to nothing came.
+ * Calculates the rate at full speed, as the median over windows in the second half of the stream. A window is 0.3 s, or
+ * a quarter of a shorter stream. Returns undefined if almost nothing arrived.
  */
 export function arrivalRate(samples: readonly Sample[]): number | undefined {
   const [first, last] = [samples[0], samples.at(-1)];
@@ -110,7 +108,7 @@ export function arrivalRate(samples: readonly Sample[]): number | undefined {
 }
 
 /**
- * Of a packet of 1280 bytes 1228 are payload; around it lie 60 of WireGuard, UDP and IP (docs/facts/tailscale.md#paths).
- * What a provider counts is the whole.
+ * Providers count whole packets. A packet of 1280 bytes has 1228 bytes of payload, and WireGuard, UDP and IP add 60
+ * bytes (docs/facts/tailscale.md#paths).
  */
 export const WIRE_SHARE = 1340 / 1228;

@@ -1,8 +1,8 @@
 import { askWebClock, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Host, TcpAnswer } from "../../host/host.ts";
-import { tryTcp } from "../../host/network.ts";
 import { type Echoes, type PacketSizes, pingHost, tryPacketSizes } from "../../host/ping.ts";
-import { type KnetStats, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import { type KnetStats } from "../../pve/corosync/cmap.ts";
+import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { parsePveVersion, readNodeVersion } from "../../pve/node.ts";
 import type { Finding, Membership, Obstacle } from "../../pve/types.ts";
 import { wakePath, wakeTunnel } from "../../tailnet/cli/ping.ts";
@@ -91,8 +91,7 @@ function judged(
 /** Lists the other nodes of this host's cluster, if any, with the local corosync's statistics for each link. */
 async function otherNodes(host: Host, { place, node }: LocalEnd): Promise<Prober["members"]> {
   if (place.kind !== "member") return new Map();
-  const { stdout } = await host.run(["corosync-cmapctl", "-m", "stats"], { timeoutMs: 10_000 });
-  const stats = knetStats(parseCmap(stdout));
+  const stats = await readLinkStats(host);
   const others = place.cluster.members.filter(({ name }) => name !== node);
   return new Map(others.map(({ id, name, link0 }) => [link0, { node: name, knet: stats.get(id) }]));
 }
@@ -142,7 +141,7 @@ export async function tryPeer(prober: Prober, peer: VisiblePeer): Promise<ProbeR
   // If the two daemons cannot reach each other, nothing else can, so one finding replaces the five that would follow.
   if (!path) return { ...NOTHING, kind: online ? "no pong" : "offline" };
   await wakeTunnel(host, address);
-  const ports = new Map(PORTS.map((port) => [port, tryTcp(address, port, SILENCE_MS)]));
+  const ports = new Map(PORTS.map((port) => [port, host.tryTcp(address, port, SILENCE_MS)]));
   const otherNode = prober.members.get(address);
   const knet = otherNode?.knet;
   const [echoes, packets, { beacon, byShell }, clock, pve] = await Promise.all([

@@ -1,6 +1,6 @@
 import { wrap } from "../../format.ts";
 import type { Forecast, ForecastOptions, RingForecast } from "./forecast.ts";
-import type { InsertionId, NewId } from "./ring.ts";
+import type { NodeIds } from "./ring.ts";
 import { perTime, type Rating, ratePerTime } from "./verdict.ts";
 
 /** Formats the forecast for the terminal, with the verdict first and the next command last. */
@@ -140,16 +140,6 @@ function headroom({ moreHosts, verdict }: Forecast): string | undefined {
 function beyond({ beyond: { hosts, rtt } }: Forecast): string | undefined {
   const said = [hosts, rtt].filter((text) => text !== undefined);
   return said.length === 0 ? undefined : said.join("; ");
-}
-
-/** The node IDs that would give the shortest ring. */
-export interface NodeIds {
-  /** No host has an ID yet. */
-  readonly planned: boolean;
-  /** The nodes that would need a different ID. */
-  readonly changes: readonly NewId[];
-  /** The hosts without an ID, each placed as if it were the only one to join. */
-  readonly joiners: readonly (InsertionId & { readonly name: string })[];
 }
 
 function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [string, string][] {

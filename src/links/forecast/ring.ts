@@ -134,7 +134,7 @@ export function gappedIds(count: number): number[] {
 }
 
 /** The position at which a host would join the ring of the hosts that have an ID. */
-export interface InsertionId {
+interface InsertionId {
   nodeid: number;
   after: string;
   before: string;
@@ -188,7 +188,7 @@ function middle(low: number, high: number): number | undefined {
 }
 
 /** A node that would have to leave and join again, and its new ID. */
-export interface NewId {
+interface NewId {
   name: string;
   nodeid: number;
 }
@@ -240,4 +240,26 @@ function longestAscent(list: readonly number[], value: (item: number) => number)
     best.push([...before.reduce((long, ascent) => (ascent.length > long.length ? ascent : long), []), item]);
   }
   return best.reduce((long, ascent) => (ascent.length > long.length ? ascent : long), []);
+}
+
+/** The node IDs that would give the shortest ring. */
+export interface NodeIds {
+  /** No host has an ID yet. */
+  readonly planned: boolean;
+  /** The nodes that would need a different ID. */
+  readonly changes: readonly NewId[];
+  /** The hosts without an ID, each placed as if it were the only one to join. */
+  readonly joiners: readonly (InsertionId & { readonly name: string })[];
+}
+
+export function nodeIds(mesh: Mesh): NodeIds {
+  const isPlanned = mesh.hosts.every(({ nodeid }) => nodeid === undefined);
+  const joiners = [...mesh.hosts.keys()].filter((index) => mesh.hosts[index]?.nodeid === undefined);
+  return {
+    planned: isPlanned,
+    changes: joiners.length === 0 ? newIdsForBestRing(mesh) : [],
+    joiners: isPlanned
+      ? []
+      : joiners.map((index) => ({ name: nameOf(mesh, index), ...insertionId(mesh, index) })),
+  };
 }

@@ -265,7 +265,7 @@ export function settingsEdit(settings: TotemSettings): ConfEdit {
 }
 
 /** The three versions of corosync.conf in a tuning. Each has a higher config_version than the one before. */
-interface TuneTexts {
+export interface TuneTexts {
   readonly old: string;
   readonly new: string;
   /** The old settings, for the rollback. */

@@ -1,7 +1,6 @@
-import type { Host } from "../../host/host.ts";
 import { type RttFigures, rttFigures } from "../../host/ping.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
-import { reachHost } from "../../pve/ssh.ts";
+import type { Nodes } from "../../pve/nodes.ts";
 import { gentlePace, type HostProbe, probeFrom, wakePaths } from "./probe-host.ts";
 import type { Roster, RosterHost } from "./roster.ts";
 
@@ -37,18 +36,18 @@ export interface Measurement {
  * if paths are idle or hosts do not respond. It changes nothing.
  */
 export async function measure(
-  here: Host,
+  cluster: Nodes,
   { scope, hosts }: Roster,
   durationMs: number,
   onDone?: (host: string) => void,
 ): Promise<Measurement> {
   const away = hosts.filter((host) => !host.here).map(({ address }) => address);
-  await wakePaths(here, away);
+  await wakePaths(cluster.here, away);
   const pace = gentlePace(hosts.length, durationMs);
   const rows = await Promise.all(
     hosts.map(async (host): Promise<HostProbe | string> => {
       const others = hosts.filter((other) => other !== host).map(({ address }) => address);
-      const reached = await reachHost(here, host);
+      const reached = await cluster.tryNode(host);
       if (reached.kind === "not reached") return reached.why;
       const probe = await probeFrom(reached.host, others, pace);
       onDone?.(host.name);

@@ -1,6 +1,7 @@
 import type { Argv, Reader } from "../../host/host.ts";
-import { assertPresent, isMissing } from "../../host/run.ts";
-import { type Cmap, type KnetStats, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import { assertPresent } from "../../host/run.ts";
+import { type KnetStats } from "../../pve/corosync/cmap.ts";
+import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { formatPath, parseStatus } from "../../tailnet/cli/tailnet.ts";
 
 /** The measurement from one host to another. */
@@ -37,11 +38,11 @@ export async function probeFrom(
   { awake = false } = {},
 ): Promise<HostProbe> {
   if (!awake) await wakePaths(reader, addresses);
-  const [pings, mtu, tailnet, stats, libknet] = await Promise.all([
+  const [pings, mtu, tailnet, knet, libknet] = await Promise.all([
     sendPings(reader, addresses, pace),
     largestPackets(reader, addresses),
     reader.run(["tailscale", "status", "--json"], { timeoutMs: 10_000 }),
-    reader.run(["corosync-cmapctl", "-m", "stats"], { timeoutMs: 10_000 }),
+    readLinkStats(reader),
     reader.run(["dpkg-query", "-W", "libknet1*"], { timeoutMs: 10_000 }),
   ]);
   const paths = new Map(parseStatus(tailnet.stdout)?.peers.map(({ address, path }) => [address, path]));
@@ -52,8 +53,7 @@ export async function probeFrom(
       return [address, { ...seen, mtu: mtu.get(address), path: path && formatPath(path) }];
     }),
   );
-  const cmap: Cmap = parseCmap(isMissing(stats) ? "" : stats.stdout);
-  return { byAddress, knet: knetStats(cmap), libknet: /^libknet1\S*\t(\S+)$/m.exec(libknet.stdout)?.[1] };
+  return { byAddress, knet, libknet: /^libknet1\S*\t(\S+)$/m.exec(libknet.stdout)?.[1] };
 }
 
 /**

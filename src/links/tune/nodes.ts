@@ -1,56 +1,23 @@
 import { UserError } from "../../errors.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { type Cmap, knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { type ConfNode, parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import type { CorosyncState } from "../../pve/corosync/runtime.ts";
+import { readCorosyncState } from "../../pve/corosync/runtime.ts";
 import { sameName } from "../../pve/types.ts";
 import { type TotemSettings, totemTimers } from "../forecast/timers.ts";
-import { isGuarded, LOCAL_CONF, MASTER_CONF } from "./tune-guard.ts";
+import { isGuarded } from "./tune-guard.ts";
 
-/** What one member's corosync has in force, and what it counted. */
-export interface CorosyncState {
-  readonly name: string;
-  /** The file that corosync reads there. */
-  readonly conf: string | undefined;
-  readonly quorate: boolean;
-  readonly runtime: Cmap;
-  /** Node ids to which its link is down. */
-  readonly linksDown: readonly number[];
-  /** Rings formed since corosync started: one more is a membership change. */
-  readonly ringsFormed: number;
-  readonly linkDowns: number;
-}
-
-/** Looks at one member; a member that does not answer is not quorate. About three round trips. */
-export async function readCorosyncState(reader: Reader): Promise<CorosyncState> {
-  const [conf, quorum, runtime, stats] = await Promise.all([
-    reader.text(LOCAL_CONF).catch(() => undefined),
-    reader.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 }),
-    reader.run(["corosync-cmapctl", "runtime."], { timeoutMs: 10_000 }),
-    reader.run(["corosync-cmapctl", "-m", "stats"], { timeoutMs: 10_000 }),
-  ]);
-  const counted = parseCmap(stats.stdout);
-  const links = [...knetStats(counted)];
-  return {
-    name: reader.name,
-    conf,
-    quorate: quorum.exitCode === 0,
-    runtime: parseCmap(runtime.stdout),
-    linksDown: links.filter(([, { connected }]) => !connected).map(([id]) => id),
-    ringsFormed: Number(counted.get("stats.srp.operational_entered") ?? 0),
-    linkDowns: links.reduce((sum, [, { downs }]) => sum + downs, 0),
-  };
-}
-
-/** Why these members are not one healthy ring with this file and these timers; empty when they are. */
+/** Lists the reasons why these nodes are not one healthy ring with this file and these timeouts. */
 export function faults(
-  members: readonly CorosyncState[],
+  states: readonly CorosyncState[],
   wanted: { readonly conf: string; readonly settings: TotemSettings },
 ): string[] {
   const nodes = parseCorosyncConf(wanted.conf)?.nodes ?? [];
-  // Those that are off on purpose count for the timers, too.
-  const timers = expectedRuntime(wanted.settings, Math.max(members.length, nodes.length));
-  return amongThem(members, nodes).flatMap(({ name, conf, quorate, runtime, linksDown }) => {
+  // Nodes that are offline on purpose still count when corosync derives its timeouts.
+  const timers = expectedRuntime(wanted.settings, Math.max(states.length, nodes.length));
+  return withoutAbsentNodes(states, nodes).flatMap(({ name, conf, quorate, runtime, linksDown }) => {
     const joined = [...runtime].filter(
       ([key, value]) => /\.members\.\d+\.status$/.test(key) && value === "joined",
     );
@@ -58,24 +25,22 @@ export function faults(
     return [
       ...(conf === wanted.conf ? [] : [`${name} has a different corosync.conf`]),
       ...(quorate ? [] : [`${name} has no quorum`]),
-      ...(joined.length >= members.length
-        ? []
-        : [`${name} sees ${joined.length} of ${members.length} nodes`]),
+      ...(joined.length >= states.length ? [] : [`${name} sees ${joined.length} of ${states.length} nodes`]),
       ...(linksDown.length === 0 ? [] : [`${name} has no corosync link to node ID ${linksDown.join(", ")}`]),
       ...wrong.map(([key, value]) => `${name}: ${key} is ${runtime.get(key) ?? "unknown"}, not ${value}`),
     ];
   });
 }
 
-/** Without their links to nodes that were not asked: those are off on purpose. */
-function amongThem(members: readonly CorosyncState[], nodes: readonly ConfNode[]): CorosyncState[] {
+/** Ignores the links to nodes that were not queried, because those are offline on purpose. */
+function withoutAbsentNodes(states: readonly CorosyncState[], nodes: readonly ConfNode[]): CorosyncState[] {
   const off = nodes
-    .filter((node) => !members.some(({ name }) => sameName(name, node.name)))
+    .filter((node) => !states.some(({ name }) => sameName(name, node.name)))
     .map(({ id }) => id);
-  return members.map((one) => ({ ...one, linksDown: one.linksDown.filter((id) => !off.includes(id)) }));
+  return states.map((one) => ({ ...one, linksDown: one.linksDown.filter((id) => !off.includes(id)) }));
 }
 
-/** What cmap must say with these settings (docs/facts/corosync.md#keys-and-limits). */
+/** Returns the cmap values that these settings must produce (docs/facts/corosync.md#keys-and-limits). */
 function expectedRuntime(settings: TotemSettings, hosts: number): Map<string, number> {
   const timers = totemTimers(settings, hosts);
   return new Map([
@@ -89,33 +54,41 @@ function expectedRuntime(settings: TotemSettings, hosts: number): Map<string, nu
 }
 
 /**
- * The text of corosync.conf that is in force on every member; waits up to 15 s for all of them to be there, but for
- * `off` that are off on purpose.
- * @throws UserError E_CLUSTER_NOT_WHOLE, E_TUNE_DRIFT, E_TUNE_UNDERWAY.
+ * Returns the corosync.conf that is in force on all nodes. It waits up to 15 s for all of them to be connected, except
+ * for the `off` nodes that are offline on purpose. Throws E_CLUSTER_NOT_WHOLE, E_TUNE_DRIFT or E_TUNE_UNDERWAY.
  */
-export async function commonConf(here: Host, hosts: ReadonlyMap<string, Host>, off: number): Promise<string> {
-  const master = await here.text(MASTER_CONF);
+export async function commonConf(
+  cluster: Cluster,
+  hosts: ReadonlyMap<string, Host>,
+  off: number,
+): Promise<string> {
+  const master = await cluster.corosync.read();
   const listed = master === undefined ? undefined : parseCorosyncConf(master);
-  const isAway = ({ quorate, linksDown }: CorosyncState) => !quorate || linksDown.length > 0;
-  let members: CorosyncState[] = [];
-  // Untuned links are called down now and then and come back within seconds.
+  const isDisconnected = ({ quorate, linksDown }: CorosyncState) => !quorate || linksDown.length > 0;
+  let states: CorosyncState[] = [];
+  // With untuned settings, links go down now and then, and come back within seconds.
   await poll(15_000, 1_000, async () => {
-    members = amongThem(await Promise.all([...hosts.values()].map(readCorosyncState)), listed?.nodes ?? []);
-    return members.some(isAway) ? undefined : true;
+    states = withoutAbsentNodes(
+      await Promise.all([...hosts.values()].map(readCorosyncState)),
+      listed?.nodes ?? [],
+    );
+    return states.some(isDisconnected) ? undefined : true;
   });
-  const away = members.filter(isAway);
-  if (!master || !listed || listed.nodes.length !== members.length + off || away.length > 0) {
-    const words = away.map(({ name, quorate }) => `${name} ${quorate ? "has a link down" : "has no quorum"}`);
+  const disconnected = states.filter(isDisconnected);
+  if (!master || !listed || listed.nodes.length !== states.length + off || disconnected.length > 0) {
+    const reasons = disconnected.map(
+      ({ name, quorate }) => `${name} ${quorate ? "has a link down" : "has no quorum"}`,
+    );
     throw new UserError(
       "E_CLUSTER_NOT_WHOLE",
-      `not all nodes are online: ${words.join(", ") || "the node list is missing or has changed"}`,
+      `not all nodes are online: ${reasons.join(", ") || "the node list is missing or has changed"}`,
       {
         likely: "a node is powered off, or a firewall drops UDP 5405",
         fix: "check tailmox status, and run tailmox tune again when all nodes are online",
       },
     );
   }
-  const other = members.filter(({ conf }) => conf !== master).map(({ name }) => name);
+  const other = states.filter(({ conf }) => conf !== master).map(({ name }) => name);
   if (other.length > 0) {
     throw new UserError("E_TUNE_DRIFT", `corosync.conf on ${other.join(", ")} differs from the cluster's`, {
       likely: "a change is still being distributed, or the file was edited on that node only",

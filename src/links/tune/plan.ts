@@ -1,44 +1,36 @@
 import { randomBytes } from "node:crypto";
-import { chooseSettings, livingMesh } from "../../cli/matrix-input.ts";
 import { UserError } from "../../errors.ts";
-import { alignColumns, wrap } from "../../format.ts";
-import { usesHa } from "../../health/checks/data.ts";
-import { closedGate, type Gate, type Host, openHost } from "../../host/host.ts";
-import { localTransport, ownHost } from "../../host/local.ts";
-import { type Journal, noJournal } from "../../host/log.ts";
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import { type Host } from "../../host/host.ts";
+import { uninterrupted } from "../../host/interrupt.ts";
+import type { Progress, Ui } from "../../host/ui.ts";
+import { agreed } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { type ConfEdit, presentValues } from "../../pve/corosync/conf.ts";
-import { readMembership } from "../../pve/membership.ts";
-import { cannotDoWithout } from "../../pve/planned-absence.ts";
-import { allReached, reachHost } from "../../pve/ssh.ts";
-import {
-  FORECAST_DEFAULTS,
-  type ForecastOptions,
-  outlookOf,
-  type RingForecast,
-  ringReport,
-} from "../forecast/forecast.ts";
-import type { Mesh } from "../forecast/mesh.ts";
-import { ms, rate, withoutNoBreak } from "../forecast/report.ts";
-import { bestRing, ringOrder } from "../forecast/ring.ts";
+import { MASTER_CONF } from "../../pve/corosync/files.ts";
+import { cannotDoWithout, formatAway } from "../../pve/planned-absence.ts";
+import { TUNE_STATE } from "../../pve/state/tune.ts";
+import { FORECAST_DEFAULTS } from "../forecast/forecast.ts";
+import { chooseSettings } from "../forecast/settings.ts";
 import {
   OUTAGE_LIMIT_MS,
   OUTAGE_LIMIT_WITHOUT_HA_MS,
   parseSettingsFile,
   settingsEdit,
   type TotemSettings,
-  type TunedSettings,
   totemSettings,
-  tunedSettings,
   tuneTexts,
 } from "../forecast/timers.ts";
+import { measureMesh } from "../latency/measure-mesh.ts";
 import { type Roster, type RosterHost, readRoster } from "../latency/roster.ts";
 import { commonConf } from "./nodes.ts";
-import { readRecord } from "./tune.ts";
+import type { Reasoned, TunePreview } from "./preview.ts";
+import { fittingSettings, previewTune } from "./preview.ts";
+import type { Tuning } from "./tune.ts";
+import { tuneNodes } from "./tune.ts";
 
-/** The run has its own journal, and its own words for what it measures. */
-const SILENT = { json: false, verbose: false, logFile: undefined, tag: "tag:tailmox" };
-
-interface LivingFlags {
+interface TuneRequest {
   readonly undo: boolean;
   readonly to: string;
   readonly ha: boolean;
@@ -46,9 +38,8 @@ interface LivingFlags {
   readonly seed: number;
 }
 
-/** The members of the cluster that this host is in. Throws E_NEEDS_MATRIX where it is in none. */
-export async function clusterRoster(): Promise<Roster> {
-  const here = openHost(localTransport("this host"), closedGate, noJournal);
+/** Lists the nodes of this host's cluster. Throws E_NEEDS_MATRIX if it is not in one. */
+export async function readNodeRoster(here: Reader): Promise<Roster> {
   const roster = await readRoster(here, "tag:tailmox").catch((error: unknown) => {
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
     throw isAlone ? noCluster(error.message) : error;
@@ -57,61 +48,46 @@ export async function clusterRoster(): Promise<Roster> {
   return roster;
 }
 
-/** All that is known before anything is changed. */
+/** What is known before anything is changed. */
 export interface TunePlan {
-  readonly here: Host;
-  readonly hosts: ReadonlyMap<string, Host>;
-  /** Members that are off on purpose; they are not among `hosts`. */
+  readonly nodes: readonly Host[];
+  /** The nodes that are offline on purpose. They are not in `nodes`. */
   readonly away: readonly RosterHost[];
-  readonly tuning: {
-    readonly id: string;
-    readonly texts: ReturnType<typeof tuneTexts>["texts"];
-    readonly settings: { readonly old: TotemSettings; readonly new: TotemSettings };
-    readonly edits: { readonly old: ConfEdit; readonly new: ConfEdit };
-  };
-  readonly context: TunePreview;
-  readonly ha: boolean;
+  readonly tuning: Omit<Tuning, "confirmWithinMs">;
+  readonly preview: TunePreview;
 }
 
 /**
- * Looks at the cluster that this host is in, and works out what to change. Changes nothing.
- * @throws UserError E_MEMBER_UNREACHED, E_CLUSTER_NOT_WHOLE, E_TUNE_* and what forecast throws.
+ * Checks the cluster, measures its links and calculates the new settings. It changes nothing. Throws
+ * E_MEMBER_UNREACHED, E_CLUSTER_NOT_WHOLE, the E_TUNE errors and those of the forecast.
  */
 export async function planTune(
-  flags: LivingFlags,
+  cluster: Cluster,
   roster: Roster,
-  { gate, journal }: { gate: Gate; journal: Journal },
+  flags: TuneRequest,
+  progress: Pick<Progress, "phase" | "note">,
 ): Promise<TunePlan> {
-  const here = await ownHost(gate, journal);
   const away = roster.hosts.filter(({ isAway }) => isAway);
-  const place = away.length > 0 ? await readMembership(here) : undefined;
-  const refusal = place?.kind === "member" && cannotDoWithout(place.cluster, "tune");
+  const refusal = away.length > 0 && cannotDoWithout(await cluster.status(), "tune");
   if (refusal) throw refusal;
-  const reached = await Promise.all(
-    roster.hosts
-      .filter(({ isAway }) => !isAway)
-      .map(async (host) => [host.name, await reachHost(here, host)] as const),
-  );
-  const hosts = allReached(new Map(reached));
-  const oldText = await commonConf(here, hosts, away.length);
-  const old = parseSettingsFile(oldText, "/etc/pve/corosync.conf");
-  const ha = flags.ha || (await usesHa(here));
+  const hosts = await cluster.nodes(roster.hosts.filter(({ isAway }) => !isAway));
+  const oldText = await commonConf(cluster, hosts, away.length);
+  const old = parseSettingsFile(oldText, MASTER_CONF);
+  const ha = flags.ha || (await cluster.ha.isUsed());
   const noHa = flags.acceptRisk.includes("no-ha");
   if (ha && noHa) throw contradiction();
-  const { mesh, living } = await livingMesh("tune", [], SILENT);
-  const fast = living?.fastDataUp ?? false;
+  const { mesh, fastDataUp } = await measureMesh(cluster, roster, progress);
   const limitMs = noHa ? OUTAGE_LIMIT_WITHOUT_HA_MS : OUTAGE_LIMIT_MS;
   const wanted: Wanted = flags.undo
-    ? await undone(here, oldText)
+    ? await undone(cluster, oldText)
     : flags.to === "tuned"
       ? fittingSettings(mesh, limitMs)
       : withoutReasons((await chooseSettings(flags.to))(mesh, []));
   const edit = wanted.edit ?? settingsEdit(wanted.settings);
   const { texts, replaced } = tuneTexts(oldText, edit);
-  const options = { ...FORECAST_DEFAULTS, ha, seed: flags.seed, fastDataUp: fast };
+  const options = { ...FORECAST_DEFAULTS, ha, seed: flags.seed, fastDataUp };
   return {
-    here,
-    hosts,
+    nodes: [...hosts.values()],
     away,
     tuning: {
       id: randomBytes(8).toString("hex"),
@@ -119,19 +95,24 @@ export async function planTune(
       settings: { old, new: wanted.settings },
       edits: { old: replaced, new: edit },
     },
-    context: previewTune(mesh, old, wanted, options, fast),
-    ha,
+    preview: previewTune(mesh, old, wanted, options, fastDataUp),
   };
 }
 
 interface Wanted extends Reasoned {
-  /** Undefined: it follows from the settings. */
+  /** By default, the edit is derived from the settings. */
   readonly edit?: ConfEdit;
 }
 
-/** What stood there before the last tuning; throws E_TUNE_CHANGED where the file is no longer as that one left it. */
-async function undone(here: Host, text: string): Promise<Wanted> {
-  const record = await readRecord(here);
+/** Returns the settings from before the last tuning. Throws E_TUNE_CHANGED if its keys have been edited since. */
+async function undone(cluster: Cluster, text: string): Promise<Wanted> {
+  const record = await cluster.state(TUNE_STATE).read();
+  if (!record) {
+    throw new UserError("E_TUNE_NO_RECORD", "there is no change by tailmox tune to undo", {
+      likely: "no run of tailmox tune has been confirmed on this cluster",
+      fix: "to set Proxmox's defaults, run tailmox tune --to pve-9",
+    });
+  }
   const now = presentValues(text, record.new);
   if (!Bun.deepEquals(now, record.new)) {
     throw new UserError("E_TUNE_CHANGED", "corosync.conf has changed since the last tailmox tune", {
@@ -141,13 +122,13 @@ async function undone(here: Host, text: string): Promise<Wanted> {
   }
   const edit = record.old;
   const numbers = Object.entries({ ...edit.totem, ...edit.link }).filter(([, value]) => value !== null);
-  // Keys that neither tuning touches keep their present values.
-  const kept = Object.fromEntries(
-    Object.entries(parseSettingsFile(text, "/etc/pve/corosync.conf")).filter(
+  // Keys that the last tuning did not touch keep their present values.
+  const untouched = Object.fromEntries(
+    Object.entries(parseSettingsFile(text, MASTER_CONF)).filter(
       ([key]) => !(key in edit.totem) && !(key in edit.link),
     ),
   );
-  const settings = totemSettings.parse({ ...kept, ...Object.fromEntries(numbers) });
+  const settings = totemSettings.parse({ ...untouched, ...Object.fromEntries(numbers) });
   return { ...withoutReasons(settings), edit };
 }
 
@@ -169,122 +150,74 @@ export function contradiction(): UserError {
   });
 }
 
-/** Settings beside those they would replace, with the forecast of both. */
-interface TunePreview {
-  readonly totem: TotemSettings;
-  readonly changes: readonly ChangedKey[];
-  readonly ring: ReturnType<typeof ringReport>;
-  readonly before: RingForecast;
-  readonly after: RingForecast;
-}
-
-/** Settings with a reason for each key that matters. */
-interface Reasoned {
-  readonly settings: TotemSettings;
-  readonly reasons: Readonly<Record<string, string>>;
-}
-
-export interface ChangedKey {
-  readonly key: string;
-  readonly old: number | null;
-  readonly new: number;
-  readonly why: string;
-}
-
-/** Both forecasts; `fastNow` is of the libknet that the old settings run with. */
-export function previewTune(
-  mesh: Mesh,
-  old: TotemSettings,
-  wanted: Reasoned,
-  options: ForecastOptions,
-  fastNow: boolean,
-): TunePreview {
-  const order = ringOrder(mesh);
-  return {
-    totem: wanted.settings,
-    changes: changedKeys(old, wanted),
-    ring: ringReport(mesh),
-    before: outlookOf(mesh, order, old, { ...options, fastDataUp: fastNow }),
-    after: outlookOf(mesh, order, wanted.settings, options),
-  };
+interface ApplyFlags {
+  readonly undo: boolean;
+  readonly dryRun: boolean;
+  readonly yes: boolean;
+  readonly acceptRisk: readonly string[];
+  /** The time for the confirmation, in ms. */
+  readonly confirmWithin: number;
 }
 
 /**
- * The settings of docs/facts/corosync.md#settings-for-long-distances for a mesh. Throws E_TUNE_NO_FIT where no token
- * suits the ring.
+ * Shows the plan, asks for consent and runs the tuning. Throws E_NOT_AGREED, E_TUNE_WORSE and the errors of
+ * `tuneNodes`.
  */
-export function fittingSettings(mesh: Mesh, limitMs: number): TunedSettings {
-  const order = ringOrder(mesh);
-  const tuned = tunedSettings(mesh, order, { limitMs });
-  if (tuned.fits) return tuned;
-  const best = bestRing(mesh);
-  const { fits } = tunedSettings(mesh, best.order, { limitMs });
-  const limitWithoutHa = { limitMs: OUTAGE_LIMIT_WITHOUT_HA_MS };
-  const withoutHa = limitMs < limitWithoutHa.limitMs && tunedSettings(mesh, order, limitWithoutHa).fits;
-  throw new UserError(
-    "E_TUNE_NO_FIT",
-    `With any settings, a node failure would block configuration changes for more than ${limitMs / 1000} s.`,
-    {
-      likely:
-        "the latency between the nodes is too high, or the order of the node IDs sends the token back and forth between sites",
-      fix: `${
-        fits
-          ? `assign the node IDs in the order ${best.order.map((place) => mesh.hosts[place]?.name).join(", ")} (see tailmox forecast)`
-          : "do not cluster these hosts; use separate clusters and Proxmox Datacenter Manager"
-      }${withoutHa ? "; or, if you will never use HA, add --accept-risk no-ha" : ""}`,
-    },
-  );
-}
-
-/** As `--json` prints it. */
-export function tuneResult({ before, after, ...rest }: TunePreview) {
-  return { ...rest, before: brief(before), after: brief(after) };
-}
-
-/** Old and new with a reason for each, then both forecasts side by side. */
-export function tuneLines({ changes, before, after }: TunePreview, settings: string): string[] {
-  const stability = ({ changes: found }: RingForecast) => (found ? rate(found.mean) : "cannot form");
-  const crash = ({ figures }: RingForecast) => ms(figures.outageMs.crash);
-  const silence = ({ figures }: RingForecast) => ms(figures.survivesOutageMs);
-  const colour = ({ verdict }: RingForecast) => verdict.colour.toUpperCase();
-  return withoutNoBreak([
-    changes.length === 0 ? "No settings need to change." : "New corosync settings:",
-    "",
-    ...changes.flatMap(({ key, old, new: value, why }) => [
-      `  ${key}  ${old ?? "default"} -> ${value}`,
-      ...(why === "" ? [] : wrap(why, "      ", "      ")),
-    ]),
-    "",
-    ...alignColumns([
-      ["  forecast", settings, "new"],
-      ["  verdict", colour(before), colour(after)],
-      ["  membership changes", stability(before), stability(after)],
-      ["  link outage tolerated", silence(before), silence(after)],
-      ["  blocked after a node failure", crash(before), crash(after)],
-    ]),
-    "",
-  ]);
-}
-
-/** The keys that are set and the old settings have otherwise. */
-export function changedKeys(old: TotemSettings, { settings, reasons }: Reasoned): ChangedKey[] {
-  const was = new Map<string, number | undefined>(Object.entries(old));
-  const is = new Map<string, number | undefined>(Object.entries(settings));
-  return Object.entries(reasons).flatMap(([key, why]) => {
-    const value = is.get(key);
-    return value === undefined || was.get(key) === value
-      ? []
-      : [{ key, old: was.get(key) ?? null, new: value, why }];
-  });
-}
-
-function brief({ figures, changes, verdict }: RingForecast) {
-  return {
-    verdict: verdict.colour,
-    reasons: verdict.reasons.map(({ text }) => text),
-    membershipChangesPerDay: changes ? { mean: changes.mean, low: changes.low, high: changes.high } : null,
-    outageMs: figures.outageMs,
-    writeLatencyMs: figures.writeLatencyMs,
-    survivesOutageMs: figures.survivesOutageMs,
+export async function applyTune(
+  cluster: Cluster,
+  plan: TunePlan,
+  flags: ApplyFlags,
+  ui: Ui,
+): Promise<"nothing to do" | "dry run" | "tuned" | "undone"> {
+  const { nodes, tuning, preview } = plan;
+  const { ask } = ui;
+  if (isSame(plan)) return "nothing to do";
+  const isWorse = preview.after.verdict.colour === "red" && preview.before.verdict.colour !== "red";
+  if (isWorse && !flags.dryRun && !flags.acceptRisk.includes("worse")) throw worse();
+  const shown = {
+    command: "tune",
+    title: `Plan for ${nodes.length} nodes`,
+    steps: planSteps(flags),
+    losses: formatAway(plan.away),
   };
+  if (!(await agreed(shown, flags, ui))) return "dry run";
+  const keep = async (ms: number) => {
+    if (flags.yes || !ask) return true;
+    const question = `Keep these settings? Without an answer, they are rolled back in ${Math.round(ms / 1000)} s`;
+    return Promise.race([ask.goOn(question), clock.sleep(ms).then(() => false)]);
+  };
+  const confirmWithinMs = flags.confirmWithin;
+  // Ctrl-C must not stop it halfway. It rolls the settings back first, and only then ends.
+  await uninterrupted(() =>
+    tuneNodes(cluster, nodes, { ...tuning, confirmWithinMs }, { display: ui.progress, keep }),
+  );
+  return flags.undo ? "undone" : "tuned";
+}
+
+/** Returns true if every key already has its requested value. */
+export function isSame({ tuning: { edits } }: TunePlan): boolean {
+  return Bun.deepEquals(edits.old, edits.new);
+}
+
+function planSteps({ confirmWithin }: ApplyFlags): { title: string; why?: string }[] {
+  return [
+    {
+      title: `arm an automatic rollback on every node, which restores the current settings after ${confirmWithin / 1000} s without confirmation or 20 s without quorum`,
+      why: "/etc/pve is read-only without quorum, so each node must be able to roll back on its own",
+    },
+    {
+      title:
+        "change these keys in /etc/pve/corosync.conf and increment config_version; all nodes reload the file",
+      why: "a reload causes no membership change; configuration changes pause for about a second",
+    },
+    { title: "check that the membership and the links stay stable for 20 s" },
+    { title: "confirm the settings, which cancels the rollback; otherwise roll back on all nodes" },
+  ];
+}
+
+function worse(): UserError {
+  return new UserError("E_TUNE_WORSE", "these settings would turn the forecast for this cluster red", {
+    likely: "they do not suit the latency between these nodes",
+    fix: "run tailmox tune without --to or --undo; or, to apply these settings anyway, add --accept-risk worse",
+  });
 }

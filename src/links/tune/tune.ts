@@ -1,89 +1,83 @@
-import { z } from "zod";
 import { messageOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Host, Reader, Writer } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { readState, type StateFile } from "../../host/state-file.ts";
 import type { ShownStep, StepDisplay } from "../../host/ui.ts";
-import { type ConfEdit, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { withHaDisarmed } from "../../pve/ha/ha.ts";
-import { withClusterLock } from "../../pve/lock.ts";
-import type { TotemSettings } from "../forecast/timers.ts";
-import { faults, readCorosyncState } from "./nodes.ts";
-import { assertConf, publishConf, putFile, reloadAll, untilConfUnlocked } from "./publish.ts";
-import {
-  armTuneGuard,
-  disarmTuneGuard,
-  type GuardTexts,
-  guardFolder,
-  isGuarded,
-  LOCAL_CONF,
-  MASTER_CONF,
-  TUNE_RECORD,
-} from "./tune-guard.ts";
-import { countsOf, type Watched, watchRing } from "./watch.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { type ConfEdit } from "../../pve/corosync/conf.ts";
+import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
+import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
+import { writeState } from "../../pve/state/access.ts";
+import type { TuneRecord } from "../../pve/state/tune.ts";
+import { TUNE_STATE } from "../../pve/state/tune.ts";
+import type { TotemSettings, TuneTexts } from "../forecast/timers.ts";
+import { faults } from "./nodes.ts";
+import { armTuneGuard, disarmTuneGuard, guardDirectory, isGuarded } from "./tune-guard.ts";
+import { countsOf, watchRing } from "./watch.ts";
 
-/** A change of the totem settings of all members. */
-interface Tuning {
+// A tuning changes corosync's timeouts on a running cluster, and ends with the same settings on all nodes whatever
+// happens. It holds the cluster lock throughout, because the saved files have the present node list, and HA is disarmed.
+//
+// 1. Arm. Every node gets a rollback service (tune-guard.ts) and three files: old, new, and the old settings with the
+//    highest config_version. If one service does not start, all are removed and nothing has changed.
+// 2. Publish. The new file replaces /etc/pve/corosync.conf, and every corosync reloads it.
+// 3. Watch. The membership and the links must stay unchanged for 20 s (watch.ts), and the operator must agree.
+// 4. Confirm. The tuning's ID is written to /etc/pve. Each rollback service sees it and removes itself.
+//
+// After a failure in steps 2 to 4, this process publishes the old settings. If it cannot, because it was killed or the
+// quorum is gone, the rollback services do so: at their deadline, after 20 s without quorum, or after a reboot.
+
+/** A change of the totem settings on all nodes. */
+export interface Tuning {
   readonly id: string;
-  readonly texts: GuardTexts;
+  readonly texts: TuneTexts;
   readonly settings: { readonly old: TotemSettings; readonly new: TotemSettings };
-  /** For the record: the keys as they were, and as they will be. */
+  /** The changed keys with their old and new values, which are recorded for `--undo`. */
   readonly edits: { readonly old: ConfEdit; readonly new: ConfEdit };
   readonly confirmWithinMs: number;
 }
 
 interface TuneUi {
   readonly display: StepDisplay;
-  /** Whether to keep what was watched for 20 s; a person is given `ms` to answer. */
-  readonly keep: (watched: Watched & { kind: "quiet" }, ms: number) => Promise<boolean>;
+  /** Asks whether to keep the settings after 20 s of stability. The answer is due within `ms`. */
+  readonly keep: (ms: number) => Promise<boolean>;
 }
 
-/** Left of the guards' time when the confirmation is written: it must come before they act. */
+/** The confirmation is written this long before the deadline, so that it arrives before any node rolls back. */
 const MARGIN_MS = 20_000;
 
-/** How long to wait for hosts that are joining. */
-const JOINS_MS = 300_000;
-
 /**
- * Changes the settings of a running cluster so that all members end with the same ones: first the guards, then the
- * file, then it watches the ring, and then comes the confirmation, after which the guards stop. All under the join
- * lock: the guards know the present node list, and do not restore a longer one. Throws E_JOIN_LOCKED, E_TUNE_GUARD and
- * the like (nothing was changed) or E_TUNE_TAKEN_BACK.
+ * Runs a tuning on `nodes`, which are all nodes that are online. Throws E_TUNE_TAKEN_BACK after a rollback. After any
+ * other error, such as E_JOIN_LOCKED or E_TUNE_GUARD, corosync.conf is unchanged.
  */
-export async function tuneNodes(
-  here: Host,
-  hosts: ReadonlyMap<string, Host>,
+export function tuneNodes(
+  cluster: Cluster,
+  nodes: readonly Host[],
   tuning: Tuning,
   ui: TuneUi,
-): Promise<Watched> {
-  const arming = ui.display.step("1 of 4", `arming automatic rollback on ${hosts.size} nodes`, "usually 3 s");
-  const nodes = [...(parseCorosyncConf(tuning.texts.old)?.nodes ?? [])].sort((a, b) => a.id - b.id);
-  const keeper = hosts.get(nodes[0]?.name ?? "");
-  const address = nodes.find(({ name }) => name === here.name)?.links.get(0);
-  if (!keeper || address === undefined) {
-    throw new UserError("E_INTERNAL", "the nodes to tune do not match those in corosync.conf", {
-      likely: "a bug in tailmox; nothing was changed",
-      fix: "please report this with the log",
-    });
-  }
-  const holder = { name: here.name, address, work: "is changing corosync's timeouts" };
-  return withClusterLock(keeper, holder, { waitMs: JOINS_MS, doing: arming.update }, async () => {
-    await untilConfUnlocked(here, arming.update);
-    await assertConf(here, tuning.texts.old);
-    return withHaDisarmed(here, arming.update, () =>
-      tuneUnderLock(here, [...hosts.values()], tuning, ui, arming),
-    );
-  });
+): Promise<void> {
+  const arming = ui.display.step(
+    "1 of 4",
+    `arming automatic rollback on ${nodes.length} nodes`,
+    "usually 3 s",
+  );
+  const work = async () => {
+    await cluster.corosync.untilUnlocked(arming.update);
+    await cluster.corosync.assertUnchanged(tuning.texts.old);
+    await cluster.ha.withDisarmed(arming.update, () => tuneUnderLock(cluster, nodes, tuning, ui, arming));
+  };
+  const options = { waitMs: 300_000, onProgress: arming.update, reached: nodes };
+  return cluster.withLock("is changing corosync's timeouts", work, options);
 }
 
 async function tuneUnderLock(
-  here: Host,
+  cluster: Cluster,
   all: readonly Host[],
   tuning: Tuning,
   { display, keep }: TuneUi,
   arming: ShownStep,
-): Promise<Watched> {
+): Promise<void> {
+  const { here, corosync } = cluster;
   const { texts, settings, edits, id } = tuning;
   const before = countsOf(await Promise.all(all.map(readCorosyncState)));
   const started = clock.monotonic();
@@ -93,27 +87,26 @@ async function tuneUnderLock(
 
   try {
     const writing = display.step("2 of 4", "updating corosync.conf on all nodes", "usually 3 s");
-    const undo = `tailmox tune --undo; the old file is in ${guardFolder({ id })}`;
-    await publishConf(here, texts.old, texts.new, { what: `settings of tune ${id}`, undo });
+    const undo = `tailmox tune --undo; the old file is in ${guardDirectory({ id })}`;
+    await corosync.publish(texts.old, texts.new, { what: `settings of tune ${id}`, undo });
     writing.ok("written and reloaded");
 
     const watching = display.step("3 of 4", "checking that the cluster is stable", "usually 25 s");
     const spec = { conf: texts.new, settings: settings.new, before, deadline, back: texts.back };
-    const stuck = () => reloadAll(here);
-    const watched = await watchRing(all, spec, { doing: watching.update, stuck });
-    if (watched.kind === "bad") throw new Worse(watched.why);
+    const onTimersLag = () => reloadAll(here);
+    const watched = await watchRing(all, spec, { onProgress: watching.update, onTimersLag });
+    if (watched.kind === "bad") throw new Rejected(watched.why);
     watching.ok("stable for 20 s");
-    if (!(await keep(watched, deadline - clock.monotonic()))) throw new Worse("you did not confirm them");
+    if (!(await keep(deadline - clock.monotonic()))) throw new Rejected("you did not confirm them");
 
     const confirming = display.step("4 of 4", "confirming", "usually 5 s");
     const last = faults(await Promise.all(all.map(readCorosyncState)), {
       conf: texts.new,
       settings: settings.new,
     });
-    if (last[0] !== undefined) throw new Worse(last[0]);
-    if ((await here.text(MASTER_CONF)) !== texts.new)
-      throw new Worse(`${MASTER_CONF} no longer contains them`);
-    if (clock.monotonic() > deadline + MARGIN_MS / 2) throw new Worse("they were not confirmed in time");
+    if (last[0] !== undefined) throw new Rejected(last[0]);
+    if ((await corosync.read()) !== texts.new) throw new Rejected(`${MASTER_CONF} no longer contains them`);
+    if (clock.monotonic() > deadline + MARGIN_MS / 2) throw new Rejected("they were not confirmed in time");
     await confirm(here, { id, by: here.name, old: edits.old, new: edits.new });
     const left = await guardsLeft(all, 40_000);
     confirming.ok(
@@ -121,54 +114,64 @@ async function tuneUnderLock(
         ? "confirmed"
         : `confirmed; the rollback service on ${left.join(", ")} will stop shortly`,
     );
-    return watched;
   } catch (error) {
-    throw await takeBack(here, all, tuning, error, display);
+    throw await rollBack(cluster, all, tuning, error, display);
   }
 }
 
-/** The new settings are not better, or were not confirmed: not an error of tailmox. */
-class Worse extends Error {}
+/** The new settings proved unstable or were not confirmed, which is not a fault of tailmox. */
+class Rejected extends Error {}
 
-/** All guards or none: if one does not start, the others are removed again. */
+/** Arms the rollback on all nodes or on none. */
 async function armAll(here: Host, all: readonly Host[], tuning: Tuning): Promise<void> {
   const withinS = Math.round(tuning.confirmWithinMs / 1000);
-  // This host is the first to act where several could.
+  // This node acts first if several could.
   const ranked = [here, ...all.filter(({ name }) => name !== here.name)];
   const armed = await Promise.allSettled(
     ranked.map((host, rank) => armTuneGuard(host, { id: tuning.id, rank, withinS }, tuning.texts)),
   );
   const failed = armed.find((one) => one.status === "rejected");
   if (failed === undefined) return;
-  // One that cannot be removed sees that nothing was changed, and stops by itself.
+  // A service that cannot be removed finds that nothing was changed, and exits by itself.
   await Promise.allSettled(all.map(disarmTuneGuard));
   throw failed.reason;
 }
 
 async function confirm(here: Host, record: Omit<TuneRecord, "schemaVersion" | "time">): Promise<void> {
   const time = new Date(clock.now()).toISOString();
-  await here.change({ what: `confirm tune ${record.id}`, undo: "tailmox tune --undo" }, (writer) =>
-    writeRecord(writer, { schemaVersion: 1, time, ...record }),
-  );
+  const change = { what: `confirm tune ${record.id}`, undo: "tailmox tune --undo" };
+  try {
+    // It is tried only once, because a confirmation that arrives after the deadline would race with the rollback.
+    await here.change(change, (writer) =>
+      writeState(writer, TUNE_STATE, { schemaVersion: 1, time, ...record }, 0),
+    );
+  } catch (cause) {
+    if (!(cause instanceof UserError) || cause.code !== "E_PVE_WRITE") throw cause;
+    throw new UserError("E_TUNE_WRITE", "the confirmation could not be written to /etc/pve", {
+      likely: cause.likely,
+      fix: "check pvecm status on this node; the automatic rollback restores the old settings",
+      cause,
+    });
+  }
 }
 
-/** The names of the members whose guard is still there after at most `ms`. */
+/** Waits up to `ms` for the rollback services to exit, and returns the nodes on which they are still running. */
 async function guardsLeft(all: readonly Host[], ms: number): Promise<string[]> {
   let left: string[] = [];
   await poll(ms, 1_000, async () => {
     const guarded = await Promise.all(all.map(isGuarded));
-    left = all.filter((_, place) => guarded[place]).map(({ name }) => name);
+    left = all.filter((_, index) => guarded[index]).map(({ name }) => name);
     return left.length === 0 ? true : undefined;
   });
   return left;
 }
 
 /**
- * Restores the old settings on all members: through /etc/pve where there is quorum, else the guards do it one by one.
- * Waits until all have them. Gives the error to throw.
+ * Restores the old settings through /etc/pve, or leaves that to the rollback services if there is no quorum. It waits
+ * until all nodes have them, and returns the error to throw.
  */
-async function takeBack(
-  here: Host,
+async function rollBack(
+  { here, corosync }: Cluster,
   all: readonly Host[],
   { id, texts, settings, confirmWithinMs }: Tuning,
   cause: unknown,
@@ -176,7 +179,7 @@ async function takeBack(
 ): Promise<UserError> {
   const shown = display.step("4 of 4", "restoring the old settings", "usually 5 s, or 40 s without quorum");
   const why = messageOf(cause);
-  const isOld = (await here.text(MASTER_CONF).catch(() => undefined)) === texts.old;
+  const isOld = (await corosync.read().catch(() => undefined)) === texts.old;
   // /etc/pve may have lost a change that corosync has (docs/facts/proxmox.md#corosync-conf).
   const own = isOld ? await Promise.all(all.map((host) => host.text(LOCAL_CONF).catch(() => undefined))) : [];
   const isUnchanged = isOld && !own.includes(texts.new) && !own.includes(texts.back);
@@ -184,8 +187,8 @@ async function takeBack(
     if (isUnchanged) await Promise.all(all.map(disarmTuneGuard));
     else {
       const what = `the old settings, tune ${id} was not confirmed`;
-      await publishConf(here, isOld ? texts.old : texts.new, texts.back, { what, undo: "tailmox tune" });
-      // Timers that follow from the token lag one reload up to corosync 3.1.10.
+      await corosync.publish(isOld ? texts.old : texts.new, texts.back, { what, undo: "tailmox tune" });
+      // Up to corosync 3.1.10, timeouts that are derived from the token take effect only at the second reload.
       await clock.sleep(3_000);
       await reloadAll(here);
     }
@@ -196,7 +199,7 @@ async function takeBack(
   let left = ["no node responds"];
   await poll(confirmWithinMs + 150_000, 2_000, async () => {
     left = faults(await Promise.all(all.map(readCorosyncState)), wanted);
-    // Timers that followed from an older token may differ from these settings: that was so before.
+    // The running timeouts may have been derived from an even older token, so a mismatch is not new.
     left = left.filter((fault) => !fault.includes("runtime."));
     if (left[0] !== undefined) shown.update(left[0]);
     return left.length === 0 ? true : undefined;
@@ -209,56 +212,7 @@ async function takeBack(
       still.length === 0
         ? "all nodes have the old settings again, and the cluster is quorate"
         : `not all nodes have the old settings yet: ${still.slice(0, 4).join("; ")}`,
-    fix: `on this node, check tailmox status and journalctl -u tailmox-tune; both versions of the file are in ${guardFolder({ id })}`,
+    fix: `on this node, check tailmox status and journalctl -u tailmox-tune; both versions of the file are in ${guardDirectory({ id })}`,
     cause,
-  });
-}
-
-const values = z.record(z.string(), z.int().min(0).nullable());
-const edit = z.object({ totem: values, link: values });
-const recordJson = z.object({
-  schemaVersion: z.literal(1),
-  id: z.string(),
-  time: z.string(),
-  by: z.string(),
-  old: edit,
-  new: edit,
-});
-
-/** The last tuning that was confirmed: what it set, and what was there before. */
-type TuneRecord = z.output<typeof recordJson>;
-
-/**
- * The confirmation: one file of /etc/pve, written whole under another name and renamed, so that every member sees it
- * or none does. The guards look for `"id": "ID"` in it.
- */
-async function writeRecord(writer: Writer, record: TuneRecord): Promise<void> {
-  const unfinished = `${TUNE_RECORD}.new`;
-  await putFile(writer, unfinished, `${JSON.stringify(record, null, 2)}\n`);
-  const { exitCode, stderr } = await writer.run(["mv", "-f", "-T", unfinished, TUNE_RECORD], {
-    timeoutMs: 30_000,
-  });
-  if (exitCode === 0) return;
-  throw new UserError("E_TUNE_WRITE", "the confirmation could not be written to /etc/pve", {
-    likely: stderr.trim() || "the cluster lost quorum during the write",
-    fix: "check pvecm status on this node; the automatic rollback restores the old settings",
-  });
-}
-
-export const TUNE_STATE: StateFile<TuneRecord> = {
-  path: TUNE_RECORD,
-  schema: recordJson,
-  records: "the corosync timeouts from before the last tailmox tune",
-  fix: `rm ${TUNE_RECORD}. The current timeouts stay, but that change can no longer be undone; tailmox tune --to pve-9 sets Proxmox's defaults`,
-  code: "E_TUNE_NO_RECORD",
-};
-
-/** The last tuning of this cluster. Throws E_TUNE_NO_RECORD. */
-export async function readRecord(reader: Reader): Promise<TuneRecord> {
-  const record = await readState(reader, TUNE_STATE);
-  if (record) return record;
-  throw new UserError("E_TUNE_NO_RECORD", "there is no change by tailmox tune to undo", {
-    likely: "no run of tailmox tune has been confirmed on this cluster",
-    fix: "to set Proxmox's defaults, run tailmox tune --to pve-9",
   });
 }

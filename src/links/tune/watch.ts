@@ -1,24 +1,24 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
-import { type CorosyncState, faults, readCorosyncState } from "./nodes.ts";
+import type { CorosyncState } from "../../pve/corosync/runtime.ts";
+import { readCorosyncState } from "../../pve/corosync/runtime.ts";
+import type { TotemSettings } from "../forecast/timers.ts";
+import { faults } from "./nodes.ts";
 
-/** How long nothing may happen until settings count as good. */
+/** The settings count as good once nothing has happened for this long. */
 const QUIET_MS = 20_000;
 
-/** The result of watching the ring. */
-export type Watched =
-  | { readonly kind: "quiet"; readonly ringsFormed: number; readonly linkDowns: number }
-  | { readonly kind: "bad"; readonly why: string };
+type Watched = { readonly kind: "quiet" } | { readonly kind: "bad"; readonly why: string };
 
 interface WatchSpec {
   readonly conf: string;
-  readonly settings: Parameters<typeof faults>[1]["settings"];
-  /** Counted before the change. */
+  readonly settings: TotemSettings;
+  /** The counters from before the change. */
   readonly before: Counts;
-  /** By clock.monotonic(). */
+  /** The deadline, on `clock.monotonic()`. */
   readonly deadline: number;
-  /** Where a member has this text, its guard has restored the old settings: no need to wait. */
+  /** The text of the rollback. If a node has it, its rollback service has acted, and there is no point in waiting. */
   readonly back: string;
 }
 
@@ -28,22 +28,22 @@ interface Counts {
 }
 
 /**
- * Looks at all members every 2 s until for 20 s each had the file, the timers, quorum, all members and all links, and
- * no ring was formed and no link went down. `stuck` is called once when only timers are wrong for 5 s: they may lag one
- * reload.
+ * Checks all nodes every 2 s until, for 20 s, each has had the new file, its timeouts, quorum and all links, and no
+ * membership change or link failure was counted. `onTimersLag` is called once if only the timeouts have been wrong for
+ * 5 s, because they may need a second reload.
  */
 export async function watchRing(
   readers: readonly Reader[],
   spec: WatchSpec,
-  { doing, stuck }: { doing: (words: string) => void; stuck: () => Promise<void> },
+  { onProgress, onTimersLag }: { onProgress: (message: string) => void; onTimersLag: () => Promise<void> },
 ): Promise<Watched> {
   let [quietSince, counted] = [clock.monotonic(), spec.before];
   let onlyTimersSince: number | undefined;
   let reloaded = false;
   for (;;) {
-    const members = await Promise.all(readers.map(readCorosyncState));
-    const wrong = faults(members, spec);
-    const counts = countsOf(members);
+    const states = await Promise.all(readers.map(readCorosyncState));
+    const wrong = faults(states, spec);
+    const counts = countsOf(states);
     const now = clock.monotonic();
     if (
       wrong.length > 0 ||
@@ -53,14 +53,8 @@ export async function watchRing(
       quietSince = now;
     }
     counted = counts;
-    if (now - quietSince >= QUIET_MS) {
-      return {
-        kind: "quiet",
-        ringsFormed: counts.ringsFormed - spec.before.ringsFormed,
-        linkDowns: counts.linkDowns - spec.before.linkDowns,
-      };
-    }
-    const backOn = members.find(({ conf }) => conf === spec.back);
+    if (now - quietSince >= QUIET_MS) return { kind: "quiet" };
+    const backOn = states.find(({ conf }) => conf === spec.back);
     if (backOn) return { kind: "bad", why: `${backOn.name} had no quorum for 20 s, or a node was rebooted` };
     if (stopAsked()) return { kind: "bad", why: "you interrupted the command" };
     if (now > spec.deadline) {
@@ -75,17 +69,17 @@ export async function watchRing(
     if (lagMs > 15_000) return { kind: "bad", why: `corosync did not apply them: ${wrong[0]}` };
     if (lagMs > 5_000 && !reloaded) {
       reloaded = true;
-      await stuck();
+      await onTimersLag();
     }
     const seconds = Math.ceil((QUIET_MS - (now - quietSince)) / 1000);
-    doing(wrong[0] ?? `stable so far; ${seconds} s left`);
+    onProgress(wrong[0] ?? `stable so far; ${seconds} s left`);
     await clock.sleep(2_000);
   }
 }
 
-export function countsOf(members: readonly CorosyncState[]): Counts {
+export function countsOf(states: readonly CorosyncState[]): Counts {
   return {
-    ringsFormed: members.reduce((sum, member) => sum + member.ringsFormed, 0),
-    linkDowns: members.reduce((sum, member) => sum + member.linkDowns, 0),
+    ringsFormed: states.reduce((sum, state) => sum + state.ringsFormed, 0),
+    linkDowns: states.reduce((sum, state) => sum + state.linkDowns, 0),
   };
 }

@@ -3,8 +3,9 @@ import type { Host } from "../../host/host.ts";
 import { readAddresses, readLans } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { openCluster } from "../../pve/cluster.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
-import { reachHost } from "../../pve/ssh.ts";
 import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
@@ -12,7 +13,7 @@ import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../steps/hos
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import {
   applyMove,
-  type LanMember,
+  type LanNode,
   type LanUi,
   lanLinks,
   moveOrReturn,
@@ -25,16 +26,21 @@ import {
 export interface ToLanResult {
   readonly node: string;
   readonly outcome: "changed" | "nothing to do" | "dry run";
-  /** It has changed something; in a dry run: it would. */
+  /** Something was changed or, in a dry run, would be. */
   readonly changed: boolean;
 }
 
-/** Takes a cluster that tailmox has moved onto the tailnet back to its LAN, also from the middle of that move. */
+/**
+ * Moves a cluster back to the LAN from which tailmox moved it, even if that move is unfinished. See nodes.ts for the
+ * states.
+ */
 export async function moveBackToLan(
-  here: Host,
+  host: Host,
   options: { readonly yes: boolean; readonly dryRun: boolean },
   ui: LanUi,
 ): Promise<ToLanResult> {
+  const cluster = openCluster(host);
+  const { here } = cluster;
   const node = here.name;
   const phase = ui.progress.phase("Cluster", "checking all nodes");
   const record = await readLanRecord(here);
@@ -42,45 +48,46 @@ export async function moveBackToLan(
     phase.ok("already on its LAN");
     return { node, outcome: "nothing to do", changed: false };
   }
-  const cluster = await readMovable(here, Boolean(record?.moving));
-  if (!record) throw neverOnLan(cluster);
-  const known = await withLaterMembers(here, cluster, record);
-  const members = await reachOnLan(here, known);
+  const status = await readMovable(cluster, Boolean(record?.moving));
+  if (!record) throw neverOnLan(status);
+  const known = await withLaterNodes(cluster, status, record);
+  const members = await reachOnLan(cluster, known);
   await Promise.all(members.map(assertStillThere));
   phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
-  const steps = [linksToLan(cluster, members, record), namesToLan(members)];
+  const steps = [linksToLan(cluster, status, members, record), namesToLan(members)];
   const plan = {
     command: "up --to-lan",
-    title: `Plan: move "${cluster.name}" back to its LAN`,
+    title: `Plan: move "${status.name}" back to its LAN`,
     steps,
     losses: [
       "Guests keep running. Tailscale and the web interface on the tailnet stay until you run tailmox undo on each node.",
     ],
   };
   if (!(await agreed(plan, options, ui))) return { node, outcome: "dry run", changed: true };
-  await applyMove(here, cluster, members, steps, ui);
+  await applyMove(cluster, status, members, steps, ui);
   return { node, outcome: "changed", changed: true };
 }
 
-/** A host that has joined since needs addresses in the networks that this one has its own in. Throws E_LAN_CLUSTER. */
-async function withLaterMembers(
-  here: Host,
-  cluster: ClusterStatus,
+/** A node that joined after the move needs addresses in the same networks as this node's. Throws E_LAN_CLUSTER. */
+async function withLaterNodes(
+  cluster: Cluster,
+  status: ClusterStatus,
   { members }: LanRecord,
 ): Promise<LanRecord["members"]> {
+  const { here } = cluster;
   const lans = await readLans(here);
   const own = members[here.name];
-  const all = cluster.members.map(async ({ name, link0: address }) => {
+  const all = status.members.map(async ({ name, link0: address }) => {
     const noted = members[name];
     if (noted) return [name, noted] as const;
-    const reached = await reachHost(here, { name, address, here: name === here.name });
+    const reached = await cluster.tryNode({ name, address });
     const theirs = reached.kind === "host" ? await readLans(reached.host) : [];
     const [link0, published] = [own?.link0, own?.published].map((mine) => {
       const network = lans.find((lan) => lan.address === mine)?.network;
       return theirs.find((lan) => lan.network === network)?.address;
     });
     if (link0 !== undefined && published !== undefined) return [name, { link0, published }] as const;
-    throw new UserError("E_LAN_CLUSTER", `${name} has no known address on the LAN of "${cluster.name}"`, {
+    throw new UserError("E_LAN_CLUSTER", `${name} has no known address on the LAN of "${status.name}"`, {
       likely: "it joined from another site after the cluster was moved to the tailnet",
       fix: `run tailmox leave on ${name}, then run the same command again on one of the original nodes`,
     });
@@ -88,7 +95,7 @@ async function withLaterMembers(
   return Object.fromEntries(await Promise.all(all));
 }
 
-async function assertStillThere({ name, host, lan }: LanMember): Promise<void> {
+async function assertStillThere({ name, host, lan }: LanNode): Promise<void> {
   if ((await readAddresses(host)).some(({ address }) => address === lan.link0)) return;
   throw new UserError("E_LAN_CLUSTER", `${name} no longer has its address ${lan.link0}`, {
     likely: "its network configuration has changed since the cluster was moved to the tailnet",
@@ -96,40 +103,45 @@ async function assertStillThere({ name, host, lan }: LanMember): Promise<void> {
   });
 }
 
-function linksToLan(cluster: ClusterStatus, members: readonly LanMember[], record: LanRecord): Step {
+function linksToLan(
+  cluster: Cluster,
+  status: ClusterStatus,
+  members: readonly LanNode[],
+  record: LanRecord,
+): Step {
   return {
     name: "links",
     title: "move corosync to the LAN addresses, in four edits of corosync.conf",
     why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
     check: async () => false,
-    do: async (here, doing) => {
+    do: async (here, onProgress) => {
       const wanted = lanLinks(members);
       await writeLanRecord(here, { moving: "lan", members: recorded(members) });
-      // From the middle of a move there is no place to return to.
+      // An interrupted move has no consistent state to return to.
       const origin = record.moving
         ? undefined
-        : new Map(cluster.members.map(({ name, link0 }) => [name, link0]));
+        : new Map(status.members.map(({ name, link0 }) => [name, link0]));
       await moveOrReturn(
-        here,
+        cluster,
         members,
         { wanted, origin, atOrigin: () => writeLanRecord(here, record) },
-        doing,
+        onProgress,
       );
       return "link 0 uses the LAN";
     },
   };
 }
 
-function namesToLan(members: readonly LanMember[]): Step {
+function namesToLan(members: readonly LanNode[]): Step {
   return {
     name: "hosts file",
     title: "on one node at a time: restore /etc/hosts, restart pve-cluster and renew the certificate",
     usually: "usually 15 s per node",
     check: async () => false,
-    do: async (here, doing) => {
+    do: async (here, onProgress) => {
       for (const { name, host, lan } of members) {
-        const there = (words: string) => doing(`${name}: ${words}`);
+        const there = (message: string) => onProgress(`${name}: ${message}`);
         const hosts = await planRestoredHosts(host, name);
         if (hosts) await restoreHostsFile(name, hosts).do(host, there);
         await cleanTemplate(host);

@@ -1,32 +1,32 @@
 import { type ConfLine, corosyncLines, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 
-/** An address for each node, by its name. */
+/** An address for each node, by node name. */
 export type Addresses = ReadonlyMap<string, string>;
 
-/** One edit of corosync.conf on the way to other addresses. */
+/** One edit of corosync.conf during a move. */
 interface LinkEdit {
-  readonly words: string;
+  readonly description: string;
   readonly text: string;
 }
 
 /**
- * The next edit that brings link 0 of all nodes to these addresses, from wherever a move stands; undefined when it is
- * there, as the only link. corosync takes no new address for a link that exists, so it goes by way of link 1: each
- * text shares a link with the one before, and config_version stays (docs/facts/corosync.md#changing-links).
- * @throws UserError E_COROSYNC_CONF where the file is not understood.
+ * Returns the next edit that moves link 0 of all nodes to these addresses, from any state of a move. It returns
+ * undefined once that is the only link. corosync cannot change the address of an existing link, so the move goes
+ * through link 1. Each text shares a link with the previous one, and config_version stays the same
+ * (docs/facts/corosync.md#changing-links). Throws E_COROSYNC_CONF if the file cannot be parsed.
  */
 export function nextLinkEdit(text: string, wanted: Addresses): LinkEdit | undefined {
   const nodes = parseCorosyncConf(text)?.nodes ?? [];
   const has = (link: number) => nodes.some(({ links }) => links.has(link));
   const isWanted = (link: number) => nodes.every(({ name, links }) => links.get(link) === wanted.get(name));
-  const add = (link: number) => ({ words: `adding link ${link}`, text: withLink(text, link, wanted) });
-  const remove = (link: number) => ({ words: `removing link ${link}`, text: withoutLink(text, link) });
+  const add = (link: number) => ({ description: `adding link ${link}`, text: withLink(text, link, wanted) });
+  const remove = (link: number) => ({ description: `removing link ${link}`, text: withoutLink(text, link) });
   if (!has(0)) return add(0);
   if (!has(1)) return isWanted(0) ? undefined : add(1);
   return remove(isWanted(1) && !isWanted(0) ? 0 : 1);
 }
 
-/** Beside the other one of links 0 and 1, and like it. */
+/** Adds link 0 or 1 next to the other one, with the same settings and formatting. */
 function withLink(text: string, link: number, addresses: Addresses): string {
   const lines = corosyncLines(text);
   const old = interfaceOf(lines, 1 - link);
@@ -54,12 +54,12 @@ function withoutLink(text: string, link: number): string {
     .join("");
 }
 
-/** Clusters from before Proxmox VE 6 have the second word. */
+/** Clusters that were created before Proxmox VE 6 use `ringnumber`. */
 const NUMBER_KEYS = ["linknumber", "ringnumber"];
-/** They name a network or a port, and would not fit another link. */
-const PLACE_KEYS = ["bindnetaddr", "mcastaddr", "mcastport"];
+/** These keys name a network or a port, so they must not be copied to another link. */
+const NETWORK_KEYS = ["bindnetaddr", "mcastaddr", "mcastport"];
 
-/** The lines of its section `interface`, with the braces; none where it has no such section. */
+/** Returns the lines of the link's `interface` section, including the braces, or none if there is no such section. */
 function interfaceOf(lines: readonly ConfLine[], link: number): ConfLine[] {
   for (const [from, opens] of lines.entries()) {
     if (opens.kind !== "opens" || opens.section.name !== "interface") continue;
@@ -78,13 +78,13 @@ function copyOf(section: readonly ConfLine[], link: number): string {
     .map((line) => {
       if (isNumber(line)) return like(line, number);
       if (line.kind === "closes" && !section.some(isNumber)) return like(line, `  ${number}`) + line.text;
-      return line.kind === "pair" && PLACE_KEYS.includes(line.key) ? "" : line.text;
+      return line.kind === "pair" && NETWORK_KEYS.includes(line.key) ? "" : line.text;
     })
     .join("");
 }
 
-/** Other words, with the indent, the comment and the end of this line. */
-function like(line: ConfLine, words: string): string {
+/** Formats new content with the indentation, the comment and the line ending of an existing line. */
+function like(line: ConfLine, description: string): string {
   const end = line.kind === "pair" ? line.text.slice(line.value.end) : "\n";
-  return `${/^[ \t]*/.exec(line.text)?.[0] ?? ""}${words}${end}`;
+  return `${/^[ \t]*/.exec(line.text)?.[0] ?? ""}${description}${end}`;
 }

@@ -1,48 +1,49 @@
 import { reasonOf, UserError } from "../../errors.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { publishConf, reloadAll, untilConfUnlocked } from "../../links/tune/publish.ts";
-import { LOCAL_CONF, MASTER_CONF } from "../../links/tune/tune-guard.ts";
-import { type Cmap, parseCmap } from "../../pve/corosync/cmap.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { type Cmap } from "../../pve/corosync/cmap.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
+import { isQuorate, readRunningLinks, reloadAll } from "../../pve/corosync/runtime.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type Addresses, nextLinkEdit } from "./link-edits.ts";
 
-/** All members, reached by a way that does not depend on the link that changes. */
+/** All nodes, reached over a path that does not depend on the link that is being changed. */
 interface Ring {
-  readonly here: Host;
+  readonly cluster: Cluster;
   readonly all: readonly Host[];
-  readonly doing: (words: string) => void;
-  /** For a link to come up. */
-  readonly patienceMs: number;
+  readonly onProgress: (description: string) => void;
+  /** How long to wait for a link to come up. */
+  readonly linkTimeoutMs: number;
 }
 
 /**
- * Brings corosync to these addresses while it runs, from wherever an earlier move has stopped. No edit is made unless
- * all members run the one before: two edits apart they would have no link in common. One that does not come up
- * everywhere is taken back. Throws E_LAN_MOVE.
+ * Moves the running corosync to these addresses, continuing an interrupted move. An edit is made only when all nodes
+ * run the previous one, because nodes that are two edits apart have no link in common. An edit that does not work on
+ * all nodes is rolled back. Throws E_LAN_MOVE.
  */
 export async function moveLinks(ring: Ring, wanted: Addresses): Promise<void> {
-  const { here, doing } = ring;
-  await untilConfUnlocked(here, doing);
-  let text = (await here.text(MASTER_CONF)) ?? "";
+  const { cluster, onProgress } = ring;
+  await cluster.corosync.untilUnlocked(onProgress);
+  let text = (await cluster.corosync.read()) ?? "";
   if ((await faultsOf(ring, text)).length > 0) {
-    // A power cut, or a pmxcfs that ended, has left the file ahead of corosync.
-    await reloadAll(here);
+    // A power failure or a crash of pmxcfs may have left corosync behind the file.
+    await reloadAll(cluster.here);
     const [fault] = await untilWhole(ring, text, "waiting for all links");
     if (fault !== undefined)
       throw stopped(`not all links are up: ${fault}`, "corosync.conf is not edited until they are");
   }
   for (let edit = nextLinkEdit(text, wanted); edit; edit = nextLinkEdit(text, wanted)) {
-    doing(edit.words);
-    const fault = await publish(ring, text, edit.text, edit.words).then(
-      async () => (await untilWhole(ring, edit.text, edit.words))[0],
+    onProgress(edit.description);
+    const fault = await publish(ring, text, edit.text, edit.description).then(
+      async () => (await untilWhole(ring, edit.text, edit.description))[0],
       reasonOf,
     );
     if (fault !== undefined) {
-      const [left] = await takeBack(ring, edit.text, text);
+      const [left] = await rollBack(ring, edit.text, text);
       throw stopped(
-        `${edit.words} failed: ${fault}`,
+        `${edit.description} failed: ${fault}`,
         left ? `the edit was rolled back, but ${left}` : "the edit was rolled back",
       );
     }
@@ -50,20 +51,21 @@ export async function moveLinks(ring: Ring, wanted: Addresses): Promise<void> {
   }
 }
 
-/** On all disks, too: pmxcfs does not sync that file, and a power cut would take it from some. */
-async function publish({ here, all }: Ring, from: string, to: string, what: string): Promise<void> {
-  await publishConf(here, from, to, { what, undo: "tailmox up --to-lan" });
+/**
+ * Publishes the file and syncs all disks. pmxcfs does not sync its copy, so a power failure could lose it on some
+ * nodes.
+ */
+async function publish({ cluster, all }: Ring, from: string, to: string, what: string): Promise<void> {
+  await cluster.corosync.publish(from, to, { what, undo: "tailmox up --to-lan" });
   await Promise.allSettled(all.map((host) => host.change({ what: "sync", undo: "nothing" }, syncDisk)));
 }
 
-/** Gives what is still wrong. */
-async function takeBack(ring: Ring, failed: string, before: string): Promise<string[]> {
-  const { here, all, doing } = ring;
-  doing("rolling back");
-  const isQuorate = async () =>
-    (await here.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 })).exitCode === 0 || undefined;
-  if (!(await isQuorate())) {
-    // /etc/pve is closed: each member's own file brings the quorum back.
+/** Restores the text `before`, and returns the faults that remain. */
+async function rollBack(ring: Ring, failed: string, before: string): Promise<string[]> {
+  const { cluster, all, onProgress } = ring;
+  onProgress("rolling back");
+  if (!(await isQuorate(cluster.here))) {
+    // /etc/pve is read-only, so the quorum has to be restored through each node's own file.
     const change = {
       what: `restore the previous links in ${LOCAL_CONF}`,
       undo: `cp ${MASTER_CONF} ${LOCAL_CONF}`,
@@ -72,10 +74,10 @@ async function takeBack(ring: Ring, failed: string, before: string): Promise<str
       all.map((host) => host.change(change, (writer) => writer.write(LOCAL_CONF, before, 0o644))),
     );
     await Promise.allSettled(all.map(reloadAll));
-    await poll(ring.patienceMs, 1_000, isQuorate);
+    await poll(ring.linkTimeoutMs, 1_000, async () => (await isQuorate(cluster.here)) || undefined);
   }
   try {
-    if ((await here.text(MASTER_CONF)) === failed)
+    if ((await cluster.corosync.read()) === failed)
       await publish(ring, failed, before, "restore the previous links");
   } catch (error) {
     return [reasonOf(error)];
@@ -83,34 +85,30 @@ async function takeBack(ring: Ring, failed: string, before: string): Promise<str
   return untilWhole(ring, before, "rolling back");
 }
 
-/** Gives what is still wrong when the time is over. */
-async function untilWhole(ring: Ring, text: string, words: string): Promise<string[]> {
+/** Waits for all links to work, and returns the faults that remain at the timeout. */
+async function untilWhole(ring: Ring, text: string, description: string): Promise<string[]> {
   let faults: string[] = [];
-  await poll(ring.patienceMs, 500, async () => {
+  await poll(ring.linkTimeoutMs, 500, async () => {
     faults = await faultsOf(ring, text);
     if (faults.length === 0) return true;
-    ring.doing(`${words}: ${faults[0]}`);
+    ring.onProgress(`${description}: ${faults[0]}`);
     return undefined;
   });
   return faults;
 }
 
 async function faultsOf({ all }: Ring, text: string): Promise<string[]> {
-  const states = await Promise.all(all.map(readLinks));
-  // A member that is gone explains what the others miss.
+  const states = await Promise.all(
+    all.map(async (host) => ({ name: host.name, cmap: await readRunningLinks(host) })),
+  );
+  // A node that does not respond explains the faults of the others, so only it is reported.
   const silent = states.filter(({ cmap }) => cmap.size === 0);
   return (silent.length > 0 ? silent : states).flatMap(({ name, cmap }) => linkFaults(name, cmap, text));
 }
 
-async function readLinks(host: Reader): Promise<{ name: string; cmap: Cmap }> {
-  const answers = await Promise.all([
-    host.run(["corosync-cmapctl", "nodelist."], { timeoutMs: 15_000 }),
-    host.run(["corosync-cmapctl", "-m", "stats"], { timeoutMs: 15_000 }),
-  ]);
-  return { name: host.name, cmap: parseCmap(answers.map(({ stdout }) => stdout).join("\n")) };
-}
-
-/** Why this member does not run exactly the links of that file, each up to all others and with packets of full size. */
+/**
+ * Checks that a node runs exactly the links of the file, and that each carries full-size packets to all other nodes.
+ */
 export function linkFaults(name: string, cmap: Cmap, text: string): string[] {
   if (cmap.size === 0) return [`corosync on ${name} does not respond`];
   const nodes = parseCorosyncConf(text)?.nodes ?? [];
@@ -126,14 +124,14 @@ export function linkFaults(name: string, cmap: Cmap, text: string): string[] {
     .flatMap((node) =>
       [...node.links].flatMap(([link, address]) => {
         const figure = (key: string) => Number(cmap.get(`stats.knet.node${node.id}.link${link}.${key}`) ?? 0);
-        const way = `link ${link} from ${name} to ${node.name} (${address}, UDP ${5405 + link})`;
-        if (figure("connected") !== 1) return [`${way} is down`];
-        return figure("mtu") > FIRST_MTU ? [] : [`${way} does not carry full-size packets yet`];
+        const path = `link ${link} from ${name} to ${node.name} (${address}, UDP ${5405 + link})`;
+        if (figure("connected") !== 1) return [`${path} is down`];
+        return figure("mtu") > FIRST_MTU ? [] : [`${path} does not carry full-size packets yet`];
       }),
     );
 }
 
-/** Until knet has found out what the way carries (docs/facts/corosync.md#mtu). */
+/** knet reports this MTU until it has discovered that of the path (docs/facts/corosync.md#mtu). */
 const FIRST_MTU = 469;
 
 function stopped(what: string, likely: string): UserError {

@@ -3,61 +3,63 @@ import { UserError } from "../../errors.ts";
 import type { Gate, Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
-import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { parseCorosyncConf, parseSections } from "../../pve/corosync/conf.ts";
-import {
-  FENCING_REASON,
-  fencingDanger,
-  HA_RESOURCES,
-  hasHaResources,
-  WITHOUT_HA,
-} from "../../pve/ha/fencing.ts";
-import { withHaDisarmed } from "../../pve/ha/ha.ts";
-import { withClusterLock } from "../../pve/lock.ts";
-import { noCluster, readMembership } from "../../pve/membership.ts";
-import { allReached, reachHost } from "../../pve/ssh.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
+import { FENCING_REASON, fencingDanger, WITHOUT_HA } from "../../pve/ha/fencing.ts";
 import { addressOfLink, type LanRecord } from "../../pve/state/lan-move.ts";
-import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus } from "../../pve/types.ts";
 import type { Addresses } from "./link-edits.ts";
 import { moveLinks } from "./links.ts";
 
+// A LAN move takes a running cluster from its LAN onto the tailnet (onto-tailnet.ts), or back (back-to-lan.ts). Both
+// directions need all nodes online, reach them over the LAN, and hold the cluster lock.
+//
+// The state is the record in /etc/pve, which also holds the LAN addresses:
+//   no record -> moving: "tailnet" -> moving: null (on the tailnet) -> moving: "lan" -> no record
+// Either `moving` state can be resumed or reversed from any node. The steps of a move are:
+// 1. Onto the tailnet only: log all nodes in, test the paths, and prepare the nodes for their next boot.
+// 2. Record the direction.
+// 3. With HA disarmed, edit corosync.conf four times: add link 1, remove link 0, add link 0, remove link 1. The next
+//    edit depends only on the file (link-edits.ts), and is made only when all nodes run the previous one (links.ts).
+//    If an edit fails, it is rolled back, and a move that started in a stable state returns to that state.
+// 4. On one node at a time, switch /etc/hosts and the address that Proxmox publishes.
+// 5. Record that the move has finished.
+
 export type LanUi = Ui & { readonly gate: Gate };
 
-/** A member with root's shell over the LAN, which is there whatever becomes of corosync and the tailnet. */
-export interface LanMember {
+/** A node that is reached over the LAN, which works whatever happens to corosync and the tailnet. */
+export interface LanNode {
   readonly name: string;
   readonly host: Host;
   readonly lan: LanRecord["members"][string];
 }
 
-/** Throws unless all members are there, and corosync.conf is one whose links can be moved. Changes nothing. */
-export async function readMovable(here: Host, isMoving: boolean): Promise<ClusterStatus> {
-  const place = await readMembership(here);
-  if (place.kind !== "member") throw noCluster(here.name);
-  const { cluster } = place;
-  const missing = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
-  if (missing.length > 0 || !cluster.quorate) {
+/** Throws unless all nodes are online and the links in corosync.conf can be moved. It changes nothing. */
+export async function readMovable(cluster: Cluster, isMoving: boolean): Promise<ClusterStatus> {
+  const status = await cluster.status();
+  const missing = status.members.filter(({ online }) => !online).map(({ name }) => name);
+  if (missing.length > 0 || !status.quorate) {
     const who =
       missing.length > 0
         ? `${missing.join(", ")} ${missing.length === 1 ? "is" : "are"} offline`
         : "it has no quorum";
-    throw new UserError("E_CLUSTER_NOT_WHOLE", `the links of "${cluster.name}" cannot be moved: ${who}`, {
+    throw new UserError("E_CLUSTER_NOT_WHOLE", `the links of "${status.name}" cannot be moved: ${who}`, {
       likely: "a node that misses the move could not reconnect to the others",
       fix: "bring all nodes online (tailmox doctor shows what is wrong), then run the same command again",
     });
   }
-  const objection = objectionTo((await here.text(MASTER_CONF)) ?? "", isMoving);
-  if (objection === undefined) return cluster;
+  const objection = objectionTo((await cluster.corosync.read()) ?? "", isMoving);
+  if (objection === undefined) return status;
   const [what, fix] = objection;
-  const danger =
-    cluster.qdevice && hasHaResources(await here.text(HA_RESOURCES)) && fencingDanger(cluster.members);
+  const danger = status.qdevice && (await cluster.ha.isUsed()) && fencingDanger(status.members);
   if (danger) {
-    throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
+    throw new UserError("E_LAN_CLUSTER", `the links of "${status.name}" cannot be moved: ${what}`, {
       likely: `the QDevice must be removed for the move. But HA is in use, and without the QDevice ${danger}. ${FENCING_REASON}`,
       fix: `first ${WITHOUT_HA}, and wait 15 min for the watchdogs to stop. Then ${fix}. Finally, add the guests to HA again`,
     });
   }
-  throw new UserError("E_LAN_CLUSTER", `the links of "${cluster.name}" cannot be moved: ${what}`, {
+  throw new UserError("E_LAN_CLUSTER", `the links of "${status.name}" cannot be moved: ${what}`, {
     likely: "tailmox only moves clusters with Proxmox's default setup: a single knet link and no QDevice",
     fix,
   });
@@ -91,83 +93,100 @@ export function objectionTo(
   ];
 }
 
-/** Where a member of a cluster on a LAN is now. Throws E_LAN_CLUSTER. */
-export async function lanAddressesOf(here: Host, member: ClusterNode): Promise<LanMember["lan"]> {
-  // A name will mean the tailnet afterwards.
-  const link0 = await addressOfLink(here, member.link0);
-  if (isIP(link0) !== 0) return { link0, published: member.published ?? link0 };
+/** Returns the present addresses of a node whose cluster runs on a LAN. Throws E_LAN_CLUSTER. */
+export async function lanAddressesOf(here: Host, node: ClusterNode): Promise<LanNode["lan"]> {
+  // A name is resolved now, because it will resolve to the tailnet address after the move.
+  const link0 = await addressOfLink(here, node.link0);
+  if (isIP(link0) !== 0) return { link0, published: node.published ?? link0 };
   throw new UserError(
     "E_LAN_CLUSTER",
-    `link 0 of ${member.name} is "${member.link0}", which does not resolve to an address`,
+    `link 0 of ${node.name} is "${node.link0}", which does not resolve to an address`,
     {
       likely: "the name is missing from /etc/hosts and DNS",
-      fix: `make the name resolve on this node, and check it with getent ahosts ${member.link0}`,
+      fix: `make the name resolve on this node, and check it with getent ahosts ${node.link0}`,
     },
   );
 }
 
 /** Throws E_MEMBER_UNREACHED. */
-export async function reachOnLan(here: Host, known: LanRecord["members"]): Promise<LanMember[]> {
-  const reached = await Promise.all(
-    Object.entries(known).map(async ([name, { published }]) => {
-      const member = { name, address: published, here: sameName(name, here.name) };
-      return [name, await reachHost(here, member)] as const;
-    }),
-  );
-  return [...allReached(new Map(reached))].flatMap(([name, host]) => {
+export async function reachOnLan(cluster: Cluster, known: LanRecord["members"]): Promise<LanNode[]> {
+  const addresses = Object.entries(known).map(([name, { published }]) => ({ name, address: published }));
+  return [...(await cluster.nodes(addresses))].flatMap(([name, host]) => {
     const lan = known[name];
     return lan ? [{ name, host, lan }] : [];
   });
 }
 
-export function recorded(members: readonly LanMember[]): LanRecord["members"] {
-  return Object.fromEntries(members.map(({ name, lan }) => [name, lan]));
+export function recorded(nodes: readonly LanNode[]): LanRecord["members"] {
+  return Object.fromEntries(nodes.map(({ name, lan }) => [name, lan]));
 }
 
-export function lanLinks(members: readonly LanMember[]): Addresses {
-  return new Map(members.map(({ name, lan }) => [name, lan.link0]));
+export function lanLinks(nodes: readonly LanNode[]): Addresses {
+  return new Map(nodes.map(({ name, lan }) => [name, lan.link0]));
 }
 
-/** Under the lock of joins: two moves at once, or a join in the middle of one, would leave members without a link. */
+/** Applies the steps under the cluster lock, because a concurrent move or join would leave nodes without a link. */
 export async function applyMove(
-  here: Host,
-  { members: [first] }: ClusterStatus,
-  members: readonly LanMember[],
+  cluster: Cluster,
+  status: ClusterStatus,
+  nodes: readonly LanNode[],
   steps: readonly Step[],
   { progress }: Ui,
 ): Promise<void> {
-  const keeper = members.find(({ name }) => name === first?.name)?.host ?? here;
-  const address = members.find(({ host }) => host === here)?.lan.published ?? "";
-  const holder = { name: here.name, address, work: "is moving the cluster's links" };
-  // As long as the lock of a run that died lasts.
-  await withClusterLock(keeper, holder, { waitMs: 25_000, doing: () => undefined }, () =>
-    applySteps(here, steps, progress),
+  const work = async () => {
+    await assertSameNodes(cluster, status);
+    await applySteps(cluster.here, steps, progress);
+  };
+  await cluster.withLock("is moving the cluster's links", work, {
+    // This outlasts the lock of a run that was killed.
+    waitMs: 25_000,
+    nodes: status.members,
+    reached: nodes.map(({ host }) => host),
+    address: nodes.find(({ host }) => host === cluster.here)?.lan.published ?? "",
+  });
+}
+
+/** A node that has joined since the plan was made would get no address on the new link. */
+async function assertSameNodes({ here }: Cluster, planned: ClusterStatus): Promise<void> {
+  const names = (list: readonly { readonly name: string }[]) =>
+    list
+      .map(({ name }) => name)
+      .sort()
+      .join();
+  if (names(await readNodeList(here)) === names(planned.members)) return;
+  throw new UserError(
+    "E_LAN_CLUSTER",
+    `the nodes of "${planned.name}" have changed since the plan was made`,
+    {
+      likely: "a node has joined or left",
+      fix: "run the same command again",
+    },
   );
 }
 
 /**
- * Moves corosync to `wanted`. Where that fails it goes to `origin` again, if there is one and it can, and `atOrigin` is called then.
- * Throws what made it fail.
+ * Moves corosync to `wanted` while HA is disarmed. After a failure it tries to return to `origin`, if there is one, and
+ * calls `atOrigin` if that worked. It then throws the original error.
  */
 export function moveOrReturn(
-  here: Host,
-  members: readonly LanMember[],
-  way: {
+  cluster: Cluster,
+  nodes: readonly LanNode[],
+  move: {
     readonly wanted: Addresses;
     readonly origin: Addresses | undefined;
     readonly atOrigin: () => Promise<void>;
   },
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<void> {
-  const ring = { here, all: members.map(({ host }) => host), doing, patienceMs: LINK_MS };
-  return withHaDisarmed(here, doing, async () => {
+  const ring = { cluster, all: nodes.map(({ host }) => host), onProgress, linkTimeoutMs: LINK_MS };
+  return cluster.ha.withDisarmed(onProgress, async () => {
     try {
-      await moveLinks(ring, way.wanted);
+      await moveLinks(ring, move.wanted);
     } catch (error) {
-      const isWhole = await readMovable(here, true).then(Boolean, () => false);
-      if (!isWhole || !way.origin || !(error instanceof UserError)) throw error;
-      await moveLinks(ring, way.origin).catch(() => Promise.reject(error));
-      await way.atOrigin();
+      const isWhole = await readMovable(cluster, true).then(Boolean, () => false);
+      if (!isWhole || !move.origin || !(error instanceof UserError)) throw error;
+      await moveLinks(ring, move.origin).catch(() => Promise.reject(error));
+      await move.atOrigin();
       throw new UserError(error.code, error.message, {
         likely: `${error.likely}, and corosync is running as before`,
         fix: "fix the cause (tailmox tailnet policy check --remote tests the policy), then run the same command again",
@@ -176,5 +195,5 @@ export function moveOrReturn(
   });
 }
 
-/** Packets of full size took up to 32 s (docs/facts/corosync.md#changing-links). */
+/** It took up to 32 s until a new link carried full-size packets (docs/facts/corosync.md#changing-links). */
 const LINK_MS = 90_000;

@@ -5,7 +5,9 @@ import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { boundNetworks } from "../../links/bandwidth/migration.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { openCluster } from "../../pve/cluster.ts";
+import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
@@ -23,7 +25,7 @@ import { up } from "../up/up.ts";
 import { hasHostsTemplate, storageRisks } from "../up/warnings.ts";
 import {
   applyMove,
-  type LanMember,
+  type LanNode,
   type LanUi,
   lanAddressesOf,
   lanLinks,
@@ -34,69 +36,69 @@ import {
 } from "./nodes.ts";
 
 interface MoveOptions extends UpOptions {
-  /** For `tailmox up` on the other members. */
+  /** The flags for `tailmox up` on the other nodes. */
   readonly flags: readonly string[];
 }
 
-type Mover = LanMember & { readonly own: LocalFacts };
+type MovingNode = LanNode & { readonly own: LocalFacts };
 
 /**
- * Moves the cluster of this host from its LAN onto the tailnet, with all members, while it runs. Run again, on any
- * member, it goes on where it stopped. Gives what this host is, and whether it was done: not in a dry run.
+ * Moves this node's running cluster from its LAN onto the tailnet. A second run, on any node, continues an interrupted
+ * one; see nodes.ts for the states. It returns the facts about this host, and `isDone`, which is false for a dry run.
  */
 export async function moveOntoTailnet(
-  here: Host,
+  host: Host,
   options: MoveOptions,
   ui: LanUi,
 ): Promise<{ readonly own: LocalFacts; readonly isDone: boolean }> {
+  const cluster = openCluster(host);
+  const { here } = cluster;
   const { progress } = ui;
   const own = await readLocalHost(here, progress);
   const phase = progress.phase("Cluster", "checking all nodes");
   const record = await readLanRecord(here);
   const isMoving = Boolean(record?.moving);
-  const cluster = await readMovable(here, isMoving);
+  const status = await readMovable(cluster, isMoving);
   const addresses = await Promise.all(
-    cluster.members.map(async (member) => {
-      const noted = isMoving ? record?.members[member.name] : undefined;
-      return [member.name, noted ?? (await lanAddressesOf(here, member))] as const;
+    status.members.map(async (node) => {
+      const noted = isMoving ? record?.members[node.name] : undefined;
+      return [node.name, noted ?? (await lanAddressesOf(here, node))] as const;
     }),
   );
   const known = Object.fromEntries(addresses);
-  const members = await Promise.all(
-    (await reachOnLan(here, known)).map(async (member): Promise<Mover> => {
-      const { host } = member;
-      return { ...member, own: host === here ? own : await readLocalHost(host, within(progress, still)) };
+  const nodes = await Promise.all(
+    (await reachOnLan(cluster, known)).map(async (node): Promise<MovingNode> => {
+      const { host } = node;
+      return { ...node, own: host === here ? own : await readLocalHost(host, within(progress, ignore)) };
     }),
   );
-  const where = members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", ");
+  const where = nodes.map(({ name, lan }) => `${name} (${lan.link0})`).join(", ");
   phase.absent(isMoving ? `an earlier move was interrupted: ${where}` : `on a LAN: ${where}`);
 
-  const inTailnet = await Promise.all(members.map(({ host }) => tailnetAddress(host)));
+  const inTailnet = await Promise.all(nodes.map(({ host }) => tailnetAddress(host)));
   const isStaged = isMoving && !inTailnet.includes(undefined);
-  await assertWaysIn(members, inTailnet);
+  await assertAccess(nodes, inTailnet);
   const steps = [
-    ...(isStaged
-      ? []
-      : [...(await copyTailmox(here, members, options)), logInAll(here, members, options, ui)]),
-    tryPaths(members),
-    prepareBoot(members),
-    linksToTailnet(members),
-    namesToTailnet(members),
+    ...(isStaged ? [] : [...(await copyTailmox(here, nodes, options)), logInAll(here, nodes, options, ui)]),
+    tryPaths(nodes),
+    prepareBoot(nodes),
+    linksToTailnet(cluster, nodes),
+    namesToTailnet(nodes),
   ];
   const plan = {
-    title: `Plan: move "${cluster.name}" onto the tailnet`,
+    title: `Plan: move "${status.name}" onto the tailnet`,
     steps,
-    losses: await lossesOf(here, cluster),
-    // They were agreed to when it began.
-    risks: isMoving ? [] : await risksOf(members, options),
+    losses: await lossesOf(here, status),
+    // The risks were accepted when the move began.
+    risks: isMoving ? [] : await risksOf(nodes, options),
   };
   if (!(await agreed(plan, options, ui))) return { own, isDone: false };
-  await applyMove(here, cluster, members, steps, ui);
+  await applyMove(cluster, status, nodes, steps, ui);
   return { own, isDone: true };
 }
 
 async function lossesOf(here: Host, { name }: ClusterStatus): Promise<string[]> {
-  const networks = boundNetworks((await here.text("/etc/pve/datacenter.cfg")) ?? "");
+  const networks = boundNetworks((await here.text(DATACENTER_CFG)) ?? "");
   return [
     `Guests keep running, and "${name}" keeps its quorum. Tailscale traffic between these nodes still uses the LAN.`,
     "Afterwards the cluster depends on Tailscale: after a boot without internet access, guests start one or two minutes later.",
@@ -110,11 +112,11 @@ async function lossesOf(here: Host, { name }: ClusterStatus): Promise<string[]> 
   ];
 }
 
-async function risksOf(members: readonly Mover[], { acceptRisks }: UpOptions): Promise<UserError[]> {
-  const names = members.map(({ name }) => ({ name, address: "its tailnet address", dnsName: "" }));
+async function risksOf(nodes: readonly MovingNode[], { acceptRisks }: UpOptions): Promise<UserError[]> {
+  const names = nodes.map(({ name }) => ({ name, address: "its tailnet address", dnsName: "" }));
   const found = await Promise.all(
-    members.map(async ({ name, host, own }, index) => {
-      // Throws where cloud-init would take the names away again.
+    nodes.map(async ({ name, host, own }, index) => {
+      // This throws if cloud-init would remove the names again.
       await hasHostsTemplate(host);
       return [...localRisks(own.facts, name), ...(index === 0 ? await storageRisks(host, names) : [])];
     }),
@@ -122,24 +124,28 @@ async function risksOf(members: readonly Mover[], { acceptRisks }: UpOptions): P
   return found.flat().flatMap(({ name, error }) => (acceptRisks.includes(name) ? [] : [error]));
 }
 
-/** Throws E_FIREWALL_LOCKOUT. What the members need of each other can be judged once all are in the tailnet. */
-async function assertWaysIn(members: readonly Mover[], addresses: readonly (string | undefined)[]) {
-  const all = members.flatMap(({ name }, index) => {
+/** Throws E_FIREWALL_LOCKOUT. The access between the nodes can be checked only once all of them are in the tailnet. */
+async function assertAccess(nodes: readonly MovingNode[], addresses: readonly (string | undefined)[]) {
+  const all = nodes.flatMap(({ name }, index) => {
     const address = addresses[index];
     return address === undefined ? [] : [{ name, address }];
   });
   await Promise.all(
-    members.map(({ name, host, own }) => {
-      const peers = all.length === members.length ? all.filter((peer) => peer.name !== name) : [];
+    nodes.map(({ name, host, own }) => {
+      const peers = all.length === nodes.length ? all.filter((peer) => peer.name !== name) : [];
       return assertNotLockedOut(host, host, { node: name, resolvesTo: own.facts.resolvesTo }, peers, name);
     }),
   );
 }
 
-/** A newer one stays. */
-async function copyTailmox(here: Host, members: readonly Mover[], { version }: UpOptions): Promise<Step[]> {
+/** Returns the step that copies this binary to the nodes that have neither it nor a newer one. */
+async function copyTailmox(
+  here: Host,
+  nodes: readonly MovingNode[],
+  { version }: UpOptions,
+): Promise<Step[]> {
   const found = await Promise.all(
-    members.map(async ({ host }) => {
+    nodes.map(async ({ host }) => {
       if (host === here) return [];
       const program = await programFor(host);
       const isThere = (await hasProgram(host, program)) || (await newerThere(host, version)) !== undefined;
@@ -161,7 +167,7 @@ async function copyTailmox(here: Host, members: readonly Mover[], { version }: U
   return [step];
 }
 
-export function logInAll(here: Host, members: readonly Mover[], options: MoveOptions, ui: LanUi): Step {
+export function logInAll(here: Host, nodes: readonly MovingNode[], options: MoveOptions, ui: LanUi): Step {
   const { progress } = ui;
   return {
     name: "Tailscale",
@@ -177,10 +183,10 @@ export function logInAll(here: Host, members: readonly Mover[], options: MoveOpt
     ].join(". "),
     usually: "usually 10-60 s",
     check: async () => false,
-    do: async (_, doing) => {
-      const logIn = async ({ name, host }: Mover) => {
-        const there = (words: string) => doing(`${name}: ${words}`);
-        const visit: Progress["visit"] = (words, url) => progress.visit(`${name}: ${words}`, url);
+    do: async (_, onProgress) => {
+      const logIn = async ({ name, host }: MovingNode) => {
+        const there = (message: string) => onProgress(`${name}: ${message}`);
+        const visit: Progress["visit"] = (message, url) => progress.visit(`${name}: ${message}`, url);
         const shown = { ...ui, progress: { ...within(progress, there), visit } };
         const flags = [...options.flags, "--staging"];
         const timeoutMs = options.loginTimeoutMs + 300_000;
@@ -193,24 +199,24 @@ export function logInAll(here: Host, members: readonly Mover[], options: MoveOpt
             : error;
         }
       };
-      await allEnded(members.map(logIn));
-      return (await inTheTailnet(members)).map(({ name, address }) => `${name} ${address}`).join(", ");
+      await allEnded(nodes.map(logIn));
+      return (await inTheTailnet(nodes)).map(({ name, address }) => `${name} ${address}`).join(", ");
     },
   };
 }
 
-/** corosync's own ports are tried by its new link, while the old one carries on. */
-function tryPaths(members: readonly Mover[]): Step {
+/** corosync's ports are not tested here. The new link tests them while the old one still carries the traffic. */
+function tryPaths(nodes: readonly MovingNode[]): Step {
   return {
     name: "connectivity",
     title: "check that all nodes reach each other's SSH and web interface over the tailnet",
     usually: "usually 5 s",
     check: async () => false,
     do: async () => {
-      const all = await inTheTailnet(members);
+      const all = await inTheTailnet(nodes);
       const pairs = all.flatMap((from) => all.filter((to) => to !== from).map((to) => ({ from, to })));
       let closed: string[] = [];
-      // A host learns of another some seconds after that one has logged in.
+      // A node learns of another a few seconds after that one has logged in.
       await poll(30_000, 1_000, async () => {
         const found = pairs.map(async ({ from, to }) => {
           const { stdout } = await from.host.run([...TRY_PORTS, "5", to.address, ...PORTS], {
@@ -228,8 +234,8 @@ function tryPaths(members: readonly Mover[]): Step {
           fix: "on this node, find the cause with tailmox tailnet policy check --remote, then run the same command again",
         });
       }
-      await assertWaysIn(
-        members,
+      await assertAccess(
+        nodes,
         all.map(({ address }) => address),
       );
       return "all ports are open";
@@ -239,44 +245,44 @@ function tryPaths(members: readonly Mover[]): Step {
 
 const PORTS = ["22", "8006"];
 
-/** Before the links: the power may fail right after them. */
-function prepareBoot(members: readonly Mover[]): Step {
+/** This step comes before the links, because the power may fail right after they have moved. */
+function prepareBoot(nodes: readonly MovingNode[]): Step {
   return {
     name: "boot",
     title: "on each node: start corosync after Tailscale, and fall back to the LAN while the tailnet is down",
     usually: "usually 3 s",
     check: async () => false,
-    do: async (here, doing) => {
-      const all = await inTheTailnet(members);
-      await allEnded(all.map(({ host }) => doMissing(corosyncOrder(), host, doing)));
-      const houses = await planLanFallbacks(all.map((member) => ({ ...member, shell: member.host })));
-      await houses?.do(here, doing);
+    do: async (here, onProgress) => {
+      const all = await inTheTailnet(nodes);
+      await allEnded(all.map(({ host }) => doMissing(corosyncOrder(), host, onProgress)));
+      const fallbacks = await planLanFallbacks(all.map((node) => ({ ...node, shell: node.host })));
+      await fallbacks?.do(here, onProgress);
       return "prepared";
     },
   };
 }
 
-function linksToTailnet(members: readonly Mover[]): Step {
+function linksToTailnet(cluster: Cluster, nodes: readonly MovingNode[]): Step {
   return {
     name: "links",
     title: "move corosync to the tailnet addresses, in four edits of corosync.conf",
     why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
     check: async () => false,
-    do: async (here, doing) => {
-      const wanted = new Map((await inTheTailnet(members)).map(({ name, address }) => [name, address]));
+    do: async (here, onProgress) => {
+      const wanted = new Map((await inTheTailnet(nodes)).map(({ name, address }) => [name, address]));
       const before = await readLanRecord(here);
-      await writeLanRecord(here, { moving: "tailnet", members: recorded(members) });
-      // After an earlier run some names may mean the tailnet already.
-      const origin = before?.moving ? undefined : lanLinks(members);
+      await writeLanRecord(here, { moving: "tailnet", members: recorded(nodes) });
+      // After an interrupted run, some names may already resolve to the tailnet, so there is no way back here.
+      const origin = before?.moving ? undefined : lanLinks(nodes);
       const atOrigin = () => writeLanRecord(here, undefined);
-      await moveOrReturn(here, members, { wanted, origin, atOrigin }, doing);
+      await moveOrReturn(cluster, nodes, { wanted, origin, atOrigin }, onProgress);
       return "link 0 uses the tailnet";
     },
   };
 }
 
-function namesToTailnet(members: readonly Mover[]): Step {
+function namesToTailnet(nodes: readonly MovingNode[]): Step {
   return {
     name: "hosts file",
     title:
@@ -284,22 +290,22 @@ function namesToTailnet(members: readonly Mover[]): Step {
     why: "so that nodes at other sites can reach it; its LAN address stays available as NAME.lan",
     usually: "usually 15 s per node",
     check: async () => false,
-    do: async (here, doing) => {
-      const all = await inTheTailnet(members);
+    do: async (here, onProgress) => {
+      const all = await inTheTailnet(nodes);
       const listed = all.map(({ name, address }) => ({ name, link0: address }));
       for (const { name, address, dnsName, host } of all) {
         await distributeNames(host, () => namesOfAll({ name, address, dnsName }, listed));
         const step = publishAddress({ node: name, address, renewCertificate: true });
-        await doMissing(step, host, (words) => doing(`${name}: ${words}`));
+        await doMissing(step, host, (message) => onProgress(`${name}: ${message}`));
       }
-      await writeLanRecord(here, { moving: null, members: recorded(members) });
+      await writeLanRecord(here, { moving: null, members: recorded(nodes) });
       return "all nodes publish their tailnet address";
     },
   };
 }
 
-async function doMissing(step: Step, host: Host, doing: (words: string) => void): Promise<void> {
-  if (!(await step.check(host))) await step.do(host, doing);
+async function doMissing(step: Step, host: Host, onProgress: (message: string) => void): Promise<void> {
+  if (!(await step.check(host))) await step.do(host, onProgress);
 }
 
 async function tailnetAddress(host: Host): Promise<string | undefined> {
@@ -312,29 +318,29 @@ async function readSelf(host: Host) {
 }
 
 /** Throws E_TAILSCALE_DOWN. */
-function inTheTailnet(members: readonly Mover[]) {
+function inTheTailnet(nodes: readonly MovingNode[]) {
   return Promise.all(
-    members.map(async (member) => {
-      const { address, dnsName = "" } = (await readSelf(member.host)) ?? {};
-      if (address !== undefined) return { ...member, address, dnsName };
-      throw new UserError("E_TAILSCALE_DOWN", `${member.name} has no tailnet address`, {
+    nodes.map(async (node) => {
+      const { address, dnsName = "" } = (await readSelf(node.host)) ?? {};
+      if (address !== undefined) return { ...node, address, dnsName };
+      throw new UserError("E_TAILSCALE_DOWN", `${node.name} has no tailnet address`, {
         likely: "Tailscale was stopped on that node, or has no internet connection",
-        fix: `on ${member.name}, check tailscale status, then run the same command again`,
+        fix: `on ${node.name}, check tailscale status, then run the same command again`,
       });
     }),
   );
 }
 
-/** Throws the first failure, but only once nothing goes on any more. */
+/** Waits for all promises to settle, and then throws the first failure. */
 async function allEnded(works: readonly Promise<unknown>[]): Promise<void> {
   const failed = (await Promise.allSettled(works)).find((one) => one.status === "rejected");
   if (failed) throw failed.reason;
 }
 
-const still = () => undefined;
+const ignore = () => undefined;
 
-/** A command within one line of another: of its own report only what goes on now is shown. */
-function within(progress: Progress, doing: (words: string) => void): Progress {
-  const line = { update: doing, ok: still, absent: still, warn: still, pause: still };
-  return { ...progress, phase: () => line, step: () => line, plan: still, note: still };
+/** Shows a nested command within one line of this one. Only its current activity is passed on. */
+function within(progress: Progress, onProgress: (message: string) => void): Progress {
+  const line = { update: onProgress, ok: ignore, absent: ignore, warn: ignore, pause: ignore };
+  return { ...progress, phase: () => line, step: () => line, plan: ignore, note: ignore };
 }

@@ -3,8 +3,7 @@ import type { Host, Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { isMissing } from "../../host/run.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
-import { SHAPER, shaperScript } from "../../links/bandwidth/shaper.ts";
-import { NO_UPLINKS, type Shape, shapeOf, type Uplinks, uplinksJson } from "../uplinks.ts";
+import { NO_UPLINKS, type Uplinks, uplinksJson } from "../uplinks.ts";
 
 /** In /etc/pve, so that every member knows the lines of all. */
 export const BANDWIDTH_FILE = "/etc/pve/tailmox-bandwidth.json";
@@ -35,24 +34,13 @@ export async function writeUplinks(host: Host, lines: Uplinks): Promise<void> {
   );
 }
 
+/** The script that `tailmox bandwidth apply` installs on each node. */
+export const SHAPER = "/var/lib/tailmox/bandwidth.sh";
+
 /** What shapes the tunnel's interface of a host. */
 export type Shaping = "ours" | "nothing" | "no tc" | { readonly foreign: string };
 
-/** One member as far as its line matters. */
-export interface NodeUplink {
-  readonly host: Host;
-  readonly address: string;
-  readonly shaping: Shaping;
-  /** The text of the shaper there. */
-  readonly shaper: string | undefined;
-}
-
-export async function readNodeUplink(host: Host, address: string): Promise<NodeUplink> {
-  const [shaping, shaper] = await Promise.all([readShaping(host), host.text(SHAPER)]);
-  return { host, address, shaping, shaper };
-}
-
-async function readShaping(reader: Reader): Promise<Shaping> {
+export async function readShaping(reader: Reader): Promise<Shaping> {
   const result = await reader.run(["tc", "-json", "qdisc", "show", "dev", "tailscale0"], {
     timeoutMs: 10_000,
   });
@@ -74,29 +62,3 @@ const qdiscs = z.array(
     root: z.boolean().default(false),
   }),
 );
-
-/** The shaper that fits what is known now; undefined where nothing is known of this host's line. */
-export function wantedShaper(name: string, lines: Uplinks): string | undefined {
-  const shape = shapeOf(name, lines);
-  return shape && shaperScript(shape, bufferFor(shape));
-}
-
-/**
- * Bytes that a stream needs to fill the line to the other side of the world, 300 ms away: what is on its way, twice,
- * since BBR sends ahead, and twice again, since the kernel counts a packet with all that it keeps beside it. It is no
- * more than a limit: a shorter way takes less.
- */
-function bufferFor({ total }: Shape): number {
-  return Math.min(MOST_BUFFER, Math.round((4 * total * 300) / 8));
-}
-
-const MOST_BUFFER = 64_000_000;
-
-/** Whether a member shares its line by what is known now. */
-export function isShared(
-  name: string,
-  { shaping, shaper }: Pick<NodeUplink, "shaping" | "shaper">,
-  lines: Uplinks,
-): boolean {
-  return shaping === "ours" && shaper === wantedShaper(name, lines);
-}

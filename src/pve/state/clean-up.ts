@@ -1,10 +1,11 @@
 /** What `leave`, `undo` and `support` do with the files of the registry. */
+
 import { basename } from "node:path";
 import type { Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide, stateError, usableState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
-import { goesThroughTunnel } from "../../links/bandwidth/migration.ts";
+import { goesThroughTunnel } from "../datacenter.ts";
 import { updatePveFile } from "../files/write.ts";
 import { BANDWIDTH_FILE, BANDWIDTH_STATE } from "./bandwidth.ts";
 import { FILES } from "./registry.ts";

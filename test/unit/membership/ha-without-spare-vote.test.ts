@@ -10,6 +10,7 @@ import type { Side } from "../../../src/membership/recover/facts.ts";
 import { planAlone } from "../../../src/membership/recover/force-quorum.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { joinFencingWarnings } from "../../../src/membership/up/warnings.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import { HA_RESOURCES } from "../../../src/pve/ha/fencing.ts";
 import { readMembership } from "../../../src/pve/membership.ts";
 import type { NodeFacts } from "../../../src/pve/probes.ts";
@@ -143,13 +144,13 @@ describe("a plan warns before HA is left without a spare vote", () => {
 
   test("the advice to remove the QDevice of a LAN cluster", async () => {
     await expect(
-      readMovable(member({ nodes: 2, resources: HA, qdevice: true }), false),
+      readMovable(openCluster(member({ nodes: 2, resources: HA, qdevice: true })), false),
     ).rejects.toMatchObject({
       likely: about("pve1 or pve2")[0],
       fix: expect.stringMatching(/^first take every guest out of HA.*Then run pvecm qdevice remove/),
     });
     await expect(
-      readMovable(member({ nodes: 2, resources: "", qdevice: true }), false),
+      readMovable(openCluster(member({ nodes: 2, resources: "", qdevice: true })), false),
     ).rejects.toMatchObject({
       fix: expect.stringMatching(/^run pvecm qdevice remove/),
     });

@@ -1,10 +1,9 @@
 import { describe, expect, test } from "bun:test";
 import { lineChecks } from "../../../../src/health/checks/bandwidth.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { parseRouter } from "../../../../src/links/bandwidth/measure.ts";
+import { wantedShaper } from "../../../../src/links/bandwidth/shaper.ts";
 import type { NodeFacts } from "../../../../src/pve/probes.ts";
-import { wantedShaper } from "../../../../src/pve/state/bandwidth.ts";
-import { NO_UPLINKS, withMeasured } from "../../../../src/pve/uplinks.ts";
+import { NO_UPLINKS, parseRouter, withMeasured } from "../../../../src/pve/uplinks.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 

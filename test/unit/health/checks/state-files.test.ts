@@ -5,7 +5,7 @@ import { diagnose } from "../../../../src/health/diagnose.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
 import { type Host, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { readRecord } from "../../../../src/links/tune/tune.ts";
+import { readState } from "../../../../src/host/state-file.ts";
 import { readLeaveFacts } from "../../../../src/membership/leave/facts.ts";
 import { runGuard } from "../../../../src/membership/rollback/service.ts";
 import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-cluster.ts";
@@ -16,6 +16,7 @@ import { readUplinks } from "../../../../src/pve/state/bandwidth.ts";
 import { readRecords } from "../../../../src/pve/state/imports.ts";
 import { LAN_RECORD, LAN_STATE, readLanRecord, readLanState } from "../../../../src/pve/state/lan-move.ts";
 import { readLeftCluster } from "../../../../src/pve/state/left-cluster.ts";
+import { TUNE_STATE } from "../../../../src/pve/state/tune.ts";
 import { undoPolicy } from "../../../../src/tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
 import { readTurn } from "../../../../src/upgrade/record.ts";
@@ -37,7 +38,7 @@ type Reading = readonly [path: string, read: (host: Host) => Promise<unknown>];
 
 const PROBED: readonly Reading[] = [
   [LAN_RECORD, readLanRecord],
-  ["/etc/pve/tailmox-tune.json", readRecord],
+  ["/etc/pve/tailmox-tune.json", (host) => readState(host, TUNE_STATE)],
   ["/etc/pve/tailmox-bandwidth.json", readUplinks],
   ["/var/lib/tailmox/copies.json", readQueue],
   ["/etc/pve/tailmox-upgrade.json", readTurn],

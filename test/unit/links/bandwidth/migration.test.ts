@@ -1,9 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { makeScreen } from "../../../../src/cli/screen.ts";
+import type { Host } from "../../../../src/host/host.ts";
 import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { goesThroughTunnel, planMigration } from "../../../../src/links/bandwidth/migration.ts";
-import { applyLines } from "../../../../src/links/bandwidth/plan.ts";
+import { planMigration } from "../../../../src/links/bandwidth/migration.ts";
+import { applyShaping } from "../../../../src/links/bandwidth/plan.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
+import { goesThroughTunnel } from "../../../../src/pve/datacenter.ts";
 import { BANDWIDTH_FILE } from "../../../../src/pve/state/bandwidth.ts";
 import { NO_UPLINKS } from "../../../../src/pve/uplinks.ts";
 import { fakeHost } from "../../fake-host.ts";
@@ -49,17 +52,13 @@ describe("Proxmox's migration setting", () => {
     const here = openHost(fake.transport, openGate(noJournal), noJournal);
     const hosts = [{ name: "pve1", nodeid: 1, address: "100.64.0.1", here: true }];
     const roster = { scope: { kind: "members", cluster: "tailmox" }, hosts } as const;
-    const screen = { ...makeScreen({ write: () => true }) };
-    const place = { host: here, gate: openGate(noJournal), journal: noJournal, screen, ask: undefined };
-    const flags = {
-      yes: true,
-      dryRun: false,
-      json: false,
-      verbose: false,
-      logFile: "",
-      acceptRisk: [],
+    const cluster = {
+      ...openCluster(here),
+      withLock: <T>(_: string, work: (node: Host) => Promise<T>) => work(here),
     };
-    await applyLines({ here, roster, members: [], lines: NO_UPLINKS }, flags, place);
+    const ui = { progress: makeScreen({ write: () => true }), journal: noJournal, ask: undefined };
+    const flags = { yes: true, dryRun: false, acceptRisk: [] };
+    await applyShaping(cluster, { roster, nodes: [], uplinks: NO_UPLINKS }, flags, ui);
     const order = fake.changes.filter((change) => /tailmox-bandwidth.json|--migration/.test(change));
     expect(order).toEqual([
       `write ${BANDWIDTH_FILE}`,

@@ -25,7 +25,7 @@ async function tried(
   const ports = (each: Echo) => new Map([5405, 5406].map((port) => [port, each] as const));
   const host = openHost({ ...transport, run }, closedGate, noJournal);
   const prober: Prober = {
-    host,
+    host: { ...host, tryTcp: async () => ({ kind: "refused" }) },
     ask: async () => ({ echoes: ports(echo) }),
     members: new Map(),
     probeByShell: async () => {

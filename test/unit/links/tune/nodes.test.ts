@@ -1,7 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { totemSettings } from "../../../../src/links/forecast/timers.ts";
-import { type CorosyncState, faults } from "../../../../src/links/tune/nodes.ts";
+import { faults } from "../../../../src/links/tune/nodes.ts";
 import { parseCmap } from "../../../../src/pve/corosync/cmap.ts";
+import type { CorosyncState } from "../../../../src/pve/corosync/runtime.ts";
 
 const settings = totemSettings.parse({
   token: 10_000,

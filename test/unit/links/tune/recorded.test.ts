@@ -4,7 +4,8 @@ import {
   type TotemSettings,
   totemSettings,
 } from "../../../../src/links/forecast/timers.ts";
-import { faults, readCorosyncState } from "../../../../src/links/tune/nodes.ts";
+import { faults } from "../../../../src/links/tune/nodes.ts";
+import { readCorosyncState } from "../../../../src/pve/corosync/runtime.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
 describe.each(RELEASES)("a ring of three with %s", (release) => {

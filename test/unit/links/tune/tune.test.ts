@@ -3,6 +3,8 @@ import { type Host, openGate, openHost, type Writer } from "../../../../src/host
 import { noJournal } from "../../../../src/host/log.ts";
 import { totemSettings } from "../../../../src/links/forecast/timers.ts";
 import { tuneNodes } from "../../../../src/links/tune/tune.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
+import { LOCAL_CONF } from "../../../../src/pve/corosync/files.ts";
 import { lockHolder, takeClusterLock } from "../../../../src/pve/lock.ts";
 import { fakeSystemd } from "../../pve/fake-systemd.ts";
 
@@ -22,6 +24,7 @@ beforeEach(async () => {
   keeper = open(systemd.transport);
   const { transport } = fakeSystemd();
   await transport.write(MASTER, OLD, 0o644);
+  await transport.write(LOCAL_CONF, OLD, 0o644);
   here = open({ ...transport, name: "pve2" });
 });
 afterEach(() => systemd.end());
@@ -38,11 +41,7 @@ function tune(told: string[]): Promise<unknown> {
   };
   const shown = { update: (words: string) => told.push(words), ok: () => undefined, warn: () => undefined };
   const ui = { display: { step: () => shown }, keep: async () => true };
-  const hosts = new Map([
-    ["pve1", keeper],
-    ["pve2", here],
-  ]);
-  return tuneNodes(here, hosts, tuning, ui).catch((error: unknown) => error);
+  return tuneNodes(openCluster(here), [keeper, here], tuning, ui).catch((error: unknown) => error);
 }
 
 test("a tuning waits for a host that is joining, and does not use the old node list", async () => {
@@ -65,6 +64,7 @@ test("no host joins while a tuning runs, and the lock is free when it has failed
   const holders: (string | undefined)[] = [];
   keeper = open({
     ...systemd.transport,
+    run: async (argv, options) => ({ ...(await systemd.transport.run(argv, options)), exitCode: argv[1] === "is-active" ? 3 : 0 }),
     write: async (path, content, mode) => {
       if (path === GUARD) holders.push(await lockHolder(systemd.transport));
       await write(path, content, mode);

@@ -1,11 +1,12 @@
 import { expect, test } from "bun:test";
 import { openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { LOCAL_CONF, MASTER_CONF } from "../../../../src/links/tune/tune-guard.ts";
 import { linkFaults, moveLinks } from "../../../../src/membership/lan/links.ts";
 import { objectionTo } from "../../../../src/membership/lan/nodes.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
+import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
 import { readLanState } from "../../../../src/pve/state/lan-move.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { confOf } from "../../health/cluster-of.ts";
@@ -39,15 +40,19 @@ function member(isBroken: boolean) {
       : said;
   };
   const here = openHost({ ...transport, run }, openGate(noJournal), noJournal);
-  return { here, changes, ring: { here, all: [here], doing: () => undefined, patienceMs: 0 } };
+  return {
+    here,
+    changes,
+    ring: { cluster: openCluster(here), all: [here], onProgress: () => undefined, linkTimeoutMs: 0 },
+  };
 }
 
 test("each edit is on the disks before the next one is made", async () => {
   const { here, ring, changes } = member(false);
   await moveLinks(ring, TAILNET);
   expect(await here.text(MASTER_CONF)).toBe(confOf(5));
-  const order = changes.flatMap((line) => /^run (mv|sync) /.exec(line)?.[1] ?? []);
-  expect(order.join(" ")).toBe("mv sync mv sync mv sync mv sync");
+  const order = changes.flatMap((line) => /^(?:run )?(write(?= \/etc\/pve)|sync) /.exec(line)?.[1] ?? []);
+  expect(order.join(" ")).toBe("write sync write sync write sync write sync");
 });
 
 test("an edit that costs the quorum is taken back by each member's own file", async () => {

@@ -1,13 +1,15 @@
 import { describe, expect, test } from "bun:test";
-import { silentScreen } from "../../../src/cli/screen.ts";
-import { fitTimers, lookAtTimers } from "../../../src/commands/tune.ts";
-import { closedGate, openHost } from "../../../src/host/host.ts";
-import { noJournal } from "../../../src/host/log.ts";
-import { FOUNDERS_SETTINGS, tunedSettings } from "../../../src/links/forecast/timers.ts";
-import { fakeHost } from "../fake-host.ts";
-import { evenMesh, inOrder } from "../links/forecast/meshes.ts";
+import { silentScreen } from "../../../../src/cli/screen.ts";
+import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { FOUNDERS_SETTINGS, tunedSettings } from "../../../../src/links/forecast/timers.ts";
+import { checkTimeouts, timeoutsStep } from "../../../../src/links/tune/after-join.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
+import { fakeHost } from "../../fake-host.ts";
+import { evenMesh, inOrder } from "../forecast/meshes.ts";
 
 const mesh = evenMesh(3, 90, 0, { mtu: 1280 });
+const OUTPUT = { journal: noJournal, progress: silentScreen };
 
 /** At the end of `up` on a member with these timers. */
 function look(timers: object, { at = mesh, conf = "", measured = true, answers = {} } = {}) {
@@ -15,14 +17,17 @@ function look(timers: object, { at = mesh, conf = "", measured = true, answers =
   const files = { "/etc/pve/corosync.conf": conf || `totem {\n${keys.join("")}}\n` };
   const { transport, changes } = fakeHost(files, answers);
   const host = openHost(transport, closedGate, noJournal);
-  const place = { host, journal: noJournal, screen: silentScreen };
-  const cluster = {
+  const status = {
     ...{ name: "tailmox", quorate: true, expectedVotes: 3, presentVotes: 3, qdevice: false },
     members: ["pve1", "pve2"].map((name, place) => ({
       ...{ name, id: place + 1, votes: 1, link0: `127.0.0.${place + 1}`, published: undefined, online: true },
     })),
   };
-  return lookAtTimers(place, { mesh: measured ? at : undefined, node: "pve1", cluster }).then((found) => ({
+  return checkTimeouts(
+    openCluster(host),
+    { mesh: measured ? at : undefined, node: "pve1", status },
+    OUTPUT,
+  ).then((found) => ({
     ...found,
     changes,
   }));
@@ -84,12 +89,12 @@ test("without a measurement the ways are measured by ten echoes, and one end is 
 });
 
 test("a join has a step for them where the cluster's own would not do for the new distances", async () => {
-  const place = { gate: closedGate, journal: noJournal };
+  const cluster = openCluster(openHost(fakeHost({}, {}).transport, closedGate, noJournal));
   const member = (conf: string) => fakeHost({ "/etc/pve/corosync.conf": conf }, {}).transport;
-  const step = await fitTimers(place, member("totem {\n  token: 3000\n}\n"), mesh);
+  const step = await timeoutsStep(cluster, member("totem {\n  token: 3000\n}\n"), mesh, OUTPUT);
   expect(step?.title).toContain("token 3000 -> 10000");
   const { settings } = tunedSettings(mesh, inOrder(3));
   const keys = Object.entries(settings).map(([key, value]) => `  ${key}: ${value}\n`);
-  expect(await fitTimers(place, member(`totem {\n${keys.join("")}}\n`), mesh)).toBeUndefined();
-  expect(await fitTimers(place, member("totem {"), mesh)).toBeUndefined();
+  expect(await timeoutsStep(cluster, member(`totem {\n${keys.join("")}}\n`), mesh, OUTPUT)).toBeUndefined();
+  expect(await timeoutsStep(cluster, member("totem {"), mesh, OUTPUT)).toBeUndefined();
 });

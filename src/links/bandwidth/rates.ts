@@ -1,0 +1,62 @@
+import { clock } from "../../host/clock.ts";
+import type { Ui } from "../../host/ui.ts";
+import { agreed } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { writeUplinks } from "../../pve/state/bandwidth.ts";
+import type { Uplinks } from "../../pve/uplinks.ts";
+import { formatRate, readRouter, withGiven, withMeasured } from "../../pve/uplinks.ts";
+import { LIMITS, limitsFor, measureWays, waysAmong } from "./measure.ts";
+import type { BandwidthFacts, Consent } from "./nodes.ts";
+import { nodeRows } from "./nodes.ts";
+
+/** Records the rates that the operator entered for a node. Returns undefined for a dry run. */
+export async function enterRates(
+  cluster: Cluster,
+  { nodes, uplinks }: BandwidthFacts,
+  { name, up, down }: { readonly name: string; readonly up: number; readonly down: number },
+  consent: Consent,
+  ui: Ui,
+): Promise<Uplinks | undefined> {
+  const node = nodes.find(({ host }) => host.name === name);
+  const router = node ? await readRouter(node.host) : null;
+  const updated = withGiven(uplinks, name, { up, down, time: new Date(clock.now()).toISOString(), router });
+  const title = `record the bandwidth of ${name} as ${formatRate(up)} up and ${formatRate(down)} down`;
+  if (!(await agreed({ ...PLAN, steps: [{ title }] }, consent, ui))) return undefined;
+  await writeUplinks(cluster.here, updated);
+  return updated;
+}
+
+const PLAN = { command: "bandwidth measure", title: "Plan", losses: [] };
+
+/** Measures and records the links of all nodes, or only those of the node `only`. Returns undefined for a dry run. */
+export async function measureRates(
+  { here }: Cluster,
+  { roster, nodes, uplinks }: BandwidthFacts,
+  only: string | undefined,
+  consent: Consent,
+  ui: Ui,
+) {
+  const ways = waysAmong(nodes, only === undefined ? nodes.map(({ host }) => host.name) : [only]);
+  const limitsOf = (from: string, to: string) => limitsFor(from, to, uplinks);
+  const total = ways.reduce((sum, [from, to]) => sum + limitsOf(from.host.name, to.host.name).megabytes, 0);
+  const title = `run ${ways.length} test transfers at full speed, for up to ${LIMITS.seconds} s each and at most ${total} MB in total`;
+  const why =
+    "they run one at a time, use 4 MB each on a 10 Mbit/s link, and stop early if they delay corosync";
+  if (!(await agreed({ ...PLAN, steps: [{ title, why }] }, consent, ui))) return undefined;
+  const phase = ui.progress.phase("Bandwidth", "measuring");
+  const measured = await measureWays(here, ways, phase.update, limitsOf);
+  phase.ok(`${ways.length} directions measured, ${Math.ceil(measured.sentMegabytes)} MB sent`);
+  const routers = await Promise.all(
+    nodes.map(async ({ host }) => [host.name, await readRouter(host)] as const),
+  );
+  // Naming a node replaces its rates, even if they were entered by hand.
+  const { [only ?? ""]: _, ...others } = uplinks.lines;
+  const now = { time: new Date(clock.now()).toISOString(), routers: new Map(routers) };
+  const updated = withMeasured({ ...uplinks, lines: others }, measured.ways, now);
+  await writeUplinks(here, updated);
+  return {
+    sentMegabytes: measured.sentMegabytes,
+    members: nodeRows(roster, nodes, updated),
+    ways: updated.ways,
+  };
+}
