@@ -2,14 +2,13 @@ import type { Given } from "../cli/command.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
-import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, seconds, wrap } from "../format.ts";
 import { openGate } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import { plain } from "../host/log.ts";
 import type { Ui } from "../host/ui.ts";
-import { slowLinkAdvice } from "../links/bandwidth/after-join.ts";
 import { LIMITS } from "../links/bandwidth/measure.ts";
 import type { BandwidthFacts, NodeRow } from "../links/bandwidth/nodes.ts";
 import { readBandwidthFacts, readOverview } from "../links/bandwidth/nodes.ts";
@@ -17,7 +16,6 @@ import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { openCluster } from "../pve/cluster.ts";
-import type { ClusterStatus } from "../pve/types.ts";
 import { formatRate, rateFlag } from "../pve/uplinks.ts";
 
 const showCommand = defineCommand({
@@ -209,11 +207,3 @@ const SHAPING_LABELS: ReadonlyMap<string, string> = new Map([
   ["no tc", "off (tc is missing)"],
   ["outdated", "on, with outdated rates"],
 ]);
-
-/** @deprecated Use `slowLinkAdvice`. */
-export function thinLine(
-  { host, journal, screen }: Pick<CommandContext, "host" | "journal" | "screen">,
-  { node, cluster }: { readonly node: string; readonly cluster: ClusterStatus },
-): Promise<string[]> {
-  return slowLinkAdvice(openCluster(host), { node, status: cluster }, { journal, progress: screen });
-}

@@ -3,22 +3,18 @@ import { changeFlags, defineCommand, type Flags, type Given } from "../cli/comma
 import { duration, riskFlag } from "../cli/flags.ts";
 import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { envelope } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, openReadOnlyHost } from "../cli/run.ts";
+import { changeHere, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
-import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import { plain } from "../host/log.ts";
 import { FORECAST_DEFAULTS } from "../links/forecast/forecast.ts";
-import { type Mesh } from "../links/forecast/mesh.ts";
 import { ringOrder } from "../links/forecast/ring.ts";
 import { chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
 import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS } from "../links/forecast/timers.ts";
-import { checkTimeouts, timeoutsStep } from "../links/tune/after-join.ts";
 import { applyTune, contradiction, planTune, readNodeRoster } from "../links/tune/plan.ts";
 import { fittingSettings, previewTune, tuneLines, tuneResult } from "../links/tune/preview.ts";
 import { openCluster } from "../pve/cluster.ts";
-import type { ClusterStatus } from "../pve/types.ts";
 
 const tuneFlags = {
   ...matrixFlags,
@@ -111,23 +107,3 @@ const CLOSING = {
   tuned: "All nodes have the new settings. To undo: tailmox tune --undo",
   undone: "All nodes have their previous settings again.  Next: tailmox forecast",
 };
-
-/** @deprecated Use `timeoutsStep`. */
-export async function fitTimers(
-  { gate, journal }: Pick<CommandContext, "gate" | "journal">,
-  member: Reader,
-  mesh: Mesh,
-) {
-  return timeoutsStep(openCluster(await ownHost(gate, journal)), member, mesh, {
-    journal,
-    progress: makeScreen(process.stderr),
-  });
-}
-
-/** @deprecated Use `checkTimeouts`. */
-export function lookAtTimers(
-  { host, journal, screen }: Pick<CommandContext, "host" | "journal" | "screen">,
-  { cluster: status, ...rest }: { mesh: Mesh | undefined; node: string; cluster: ClusterStatus },
-) {
-  return checkTimeouts(openCluster(host), { ...rest, status }, { journal, progress: screen });
-}

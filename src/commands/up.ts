@@ -2,15 +2,18 @@ import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { clusterName, duration, loginFlags, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere, type Done } from "../cli/run.ts";
+import { makeScreen } from "../cli/screen.ts";
 import { serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import type { Journal } from "../host/log.ts";
+import { slowLinkAdvice } from "../links/bandwidth/after-join.ts";
 import { PEER_WAIT_MS } from "../links/discovery/find.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
 import type { Mesh } from "../links/forecast/mesh.ts";
+import { checkTimeouts, timeoutsStep } from "../links/tune/after-join.ts";
 import { counted } from "../membership/import/format.ts";
 import { moveBackToLan, type ToLanResult } from "../membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
@@ -19,12 +22,11 @@ import type { ControllerOptions, ControllerResult } from "../membership/remote/h
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
 import type { LocalFacts, Risk } from "../membership/up/context.ts";
 import { type UpResult, up } from "../membership/up/up.ts";
+import { openCluster } from "../pve/cluster.ts";
 import { awayIn } from "../pve/planned-absence.ts";
 import { readLanState } from "../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import { VERSION } from "../version.ts";
-import { thinLine } from "./bandwidth.ts";
-import { fitTimers, lookAtTimers } from "./tune.ts";
 
 export { clusterName };
 
@@ -167,13 +169,17 @@ Examples:
       const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
       const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, ui));
       if (moved && !moved.isDone) return plannedMove(moved.own);
-      const fits = (member: Reader, mesh: Mesh) => fitTimers(context, member, mesh);
+      const ownCluster = openCluster(here);
+      const fits = (member: Reader, mesh: Mesh) =>
+        timeoutsStep(ownCluster, member, mesh, { journal, progress: makeScreen(process.stderr) });
       const { mesh, ...end } = await up(host, options, { progress, ask, journal, fitTimers: fits });
       const result: UpResult = moved ? { ...end, outcome: "changed", changed: true } : end;
       const cluster = tunableCluster(result);
-      const timers = cluster && (await lookAtTimers(context, { mesh, node: result.node, cluster }));
+      const timers = cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, ui));
       const bandwidth =
-        cluster && result.outcome === "joined" ? await thinLine(context, { node: result.node, cluster }) : [];
+        cluster && result.outcome === "joined"
+          ? await slowLinkAdvice(ownCluster, { node: result.node, status: cluster }, ui)
+          : [];
       return {
         outcome: result.outcome,
         result: {
