@@ -20,14 +20,19 @@ export async function pauseJob(cluster: Cluster, { source, job }: ReplicaFacts):
  * guest's last own snapshot, and send everything since then again (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
 export async function nameBase(facts: ReplicaFacts, job: string): Promise<void> {
-  const { source, target, disks } = facts;
+  const { source, target, disks, lastSync } = facts;
   const base = jobSnapshot(job, 0);
+  const lastRun = jobSnapshot(job, lastSync);
   for (const disk of disks) {
     const newest = ownSnapshots(facts, disk).at(-1);
     for (const [node, side] of [
       [target, disk.replica],
       [source, disk.volume],
     ] as const) {
+      // Only one side has the snapshot of the job's last run, or this disk would need no initial sync. On that side, the
+      // job would take the new base for stale and delete it.
+      if (lastRun !== base && side?.snapshots.some(({ name }) => name === lastRun))
+        await node.zfs.destroySnapshots(disk.dataset, [lastRun]);
       const snapshot = side?.snapshots.find(({ guid }) => guid === newest?.guid);
       if (!snapshot || snapshot.name === base) continue;
       if (side?.snapshots.some(({ name }) => name === base))

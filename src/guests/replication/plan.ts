@@ -1,4 +1,3 @@
-import type { Section } from "../../pve/files/section-file.ts";
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
@@ -7,6 +6,7 @@ import { type Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
+import type { Section } from "../../pve/files/section-file.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { addressOf } from "../../pve/nodes.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";

@@ -64,7 +64,11 @@ export async function importSeed(
   return apply(cluster, await planSeedFrom(cluster, options.seedFrom), "queued", options, ui);
 }
 
-export async function removeReplicas(cluster: Cluster, options: RemoveRequest & Consent, ui: Ui): Promise<Applied> {
+export async function removeReplicas(
+  cluster: Cluster,
+  options: RemoveRequest & Consent,
+  ui: Ui,
+): Promise<Applied> {
   return apply(cluster, await planRemoval(cluster, options), "stopped", options, ui);
 }
 
@@ -77,7 +81,8 @@ async function apply(
 ): Promise<Applied> {
   const warnings = plan.losses;
   if (plan.steps.length === 0) return { outcome: "nothing to do", warnings };
-  if (!(await agreed({ ...plan, command: consent.command }, consent, ui))) return { outcome: "dry run", warnings };
+  if (!(await agreed({ ...plan, command: consent.command }, consent, ui)))
+    return { outcome: "dry run", warnings };
   await applySteps(cluster.here, plan.steps, ui.progress);
   return { outcome, warnings };
 }

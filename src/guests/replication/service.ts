@@ -163,7 +163,12 @@ function needsAnotherRound(facts: ReplicaFacts, disk: Disk): boolean {
 const MAX_ROUNDS = 6;
 const SMALL_BYTES = 20e6;
 
-async function perform(cluster: Cluster, facts: ReplicaFacts, sync: InitialSync, action: Action): Promise<void> {
+async function perform(
+  cluster: Cluster,
+  facts: ReplicaFacts,
+  sync: InitialSync,
+  action: Action,
+): Promise<void> {
   const { source, target, job } = facts;
   switch (action.kind) {
     case "rewind": {
