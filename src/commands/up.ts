@@ -28,8 +28,6 @@ import { readLanState } from "../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import { VERSION } from "../version.ts";
 
-export { clusterName };
-
 const upFlags = {
   ...loginFlags,
   loginTimeout: [
