@@ -1,4 +1,5 @@
 import { z } from "zod";
+import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
@@ -9,9 +10,8 @@ import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts
 import { ownHost } from "../host/local.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { readClusterConfig } from "../pve/nodes.ts";
+import { openCluster } from "../pve/cluster.ts";
 import { rateFlag } from "../pve/uplinks.ts";
-import { guestNumbers, typedCommand } from "./replicate.ts";
 
 export const migrateCommand = defineCommand({
   name: "migrate",
@@ -55,29 +55,29 @@ Examples:
       });
     }
     assertRoot();
-    const guests = flags.all ? "all" : guestNumbers(args.slice(0, -1));
+    const guests = flags.all ? "all" : parseVmids(args.slice(0, -1));
     const request = {
       ...flags,
       guests,
       target: args.at(-1) ?? "",
       overcommit: flags.acceptRisk.includes("memory"),
     } as const;
-    return changeHere("tailmox migrate", flags, (place) => move(request, place));
+    return changeHere("tailmox migrate", flags, (context) => migrate(request, context));
   },
 });
 
-async function move(
+async function migrate(
   request: MigrationRequest & { yes: boolean; dryRun: boolean },
   { gate, journal, screen, ask }: CommandContext,
 ): Promise<Done> {
   const { target } = request;
-  const cluster = await readClusterConfig(await ownHost(gate, journal));
+  const cluster = openCluster(await ownHost(gate, journal));
   const phase = screen.phase("Guests", "checking both nodes");
-  const { moves, left } = await findMigrations(cluster, request);
-  phase[left.length > 0 ? "warn" : "ok"](`${moves.length} to migrate`);
+  const { migrations, left } = await findMigrations(cluster, request);
+  phase[left.length > 0 ? "warn" : "ok"](`${migrations.length} to migrate`);
   screen.note(...left.map(({ guest, why }) => `!! ${guest.title} is not migrated: ${why}`));
-  const plan = await planMigrations(moves, request);
-  const guests = moves
+  const plan = await planMigrations(cluster, migrations, request);
+  const guests = migrations
     .filter((one) => !plan.later.includes(one))
     .map(({ guest, way }) => ({ guest: guest.id, from: guest.home, way }));
   const staying = [
@@ -93,7 +93,7 @@ async function move(
     lines: ["", line],
   });
   if (
-    moves.length > 0 &&
+    migrations.length > 0 &&
     !(await agreed({ ...plan, command: typedCommand() }, request, { progress: screen, journal, ask }))
   )
     return done("dry run", "Dry run: nothing was changed.");
@@ -105,7 +105,7 @@ async function move(
       ? done("moved", `Migrated to ${target}: ${formatGuests(guests.map(({ guest }) => guest))}.`)
       : done("nothing to do", "No guest was migrated.");
   if (staying.length === 0) return ended;
-  // Whoever switches the host off next must not take this for success.
+  // A script that powers the node off next must not take this for success.
   const failure = new UserError(
     "E_MOVE",
     `${formatGuests(staying.map(({ guest }) => guest))} did not migrate`,

@@ -5,7 +5,8 @@ import { assertRoot, changeHere } from "../cli/run.ts";
 import { wrap } from "../format.ts";
 import { ownHost } from "../host/local.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
-import { guestNumbers, typedCommand } from "./replicate.ts";
+import { openCluster } from "../pve/cluster.ts";
+import { parseVmids, typedCommand } from "../cli/argv.ts";
 
 export const upgradeCommand = defineCommand({
   name: "upgrade",
@@ -52,14 +53,14 @@ Examples:
     const options = {
       ...flags,
       command: typedCommand(),
-      move: guestNumbers(flags.move),
+      move: parseVmids(flags.move),
       waitMs: flags.wait,
       acceptRisks: flags.acceptRisk,
     };
     assertRoot();
     return changeHere("tailmox upgrade", flags, async ({ gate, journal, screen, ask }) => {
       const ui = { progress: screen, gate, journal, ask };
-      const result = await upgradeCluster(await ownHost(gate, journal), options, ui);
+      const result = await upgradeCluster(openCluster(await ownHost(gate, journal)), options, ui);
       return {
         outcome: result.outcome,
         result,

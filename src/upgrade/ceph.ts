@@ -29,7 +29,7 @@ export async function untilCephAgrees(
   });
 }
 
-/** Why the node cannot be stopped now; undefined if it can, or has no Ceph daemon. No answer counts as an objection. */
+/** Why the node cannot be stopped now, or undefined if it can or has no Ceph daemon. A missing answer is an objection. */
 export async function cephObjection(host: Reader): Promise<string | undefined> {
   if ((await host.text(CONF)) === undefined) return undefined;
   const folders = await Promise.all(KINDS.map((kind) => host.list(`/var/lib/ceph/${kind}`)));

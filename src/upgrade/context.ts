@@ -1,17 +1,17 @@
-import type { Gate, Host } from "../host/host.ts";
+import type { Gate } from "../host/gate.ts";
+import type { Cluster } from "../pve/cluster.ts";
 import type { Ui } from "../host/ui.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 
 export type UpgradeUi = Ui & { readonly gate: Gate };
 
-const RISKS = ["no-quorum", "router-guest", "no-control-server"] as const;
-export type RiskName = (typeof RISKS)[number];
+export type RiskName = "no-quorum" | "router-guest" | "no-control-server";
 
 /** What all parts of one run of `tailmox upgrade` share. */
 export interface Run {
   /** It goes into the record, so that a run notices when another one has taken over. */
   readonly id: string;
-  readonly here: Host;
+  readonly cluster: Cluster;
   /** Asks all nodes what `tailmox doctor` asks. */
   readonly readFacts: () => Promise<ClusterFacts>;
   /** How long to wait for a node to come back, for Ceph, and for a replication job that is already running. */

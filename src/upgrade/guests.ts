@@ -3,34 +3,11 @@ import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import {
-  byBootOrder,
-  type GuestSetup,
-  isRunning,
-  order,
-  readSetup,
-  startupOf,
-} from "../pve/guests/guests.ts";
-import { endedWell, listTasks } from "../pve/guests/qm.ts";
-import { readHaStatus } from "../pve/ha/status.ts";
-import { listRunning } from "../pve/membership.ts";
-import { reach, readClusterConfig } from "../pve/nodes.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { startupOf } from "../pve/guests/config.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { Work } from "./context.ts";
-import { requestStart, serviceId } from "./ha.ts";
-
-/** The guests that run on a member, in the order in which they start. */
-export async function readRunning(here: Host, host: Host): Promise<GuestSetup[]> {
-  const all = await readGuests(here, host, await listRunning(host));
-  const runs = await Promise.all(all.map((guest) => isRunning(host, guest)));
-  return all.filter((_, index) => runs[index]);
-}
-
-/** Those of `ids` that are on this node, in the order in which they start. */
-export async function readGuests(here: Host, host: Host, ids: readonly string[]): Promise<GuestSetup[]> {
-  const cluster = await readClusterConfig(here);
-  const own = ids.filter((id) => cluster.homes.get(id) === host.name);
-  return (await Promise.all(own.map((id) => readSetup(cluster, id)))).sort(byBootOrder);
-}
+import { haFailed } from "./ha.ts";
 
 /** sshd allows ten sessions on one connection. */
 const AT_ONCE = 6;
@@ -48,55 +25,40 @@ export async function shutDown(work: Work, host: Host, guests: readonly GuestSet
       const batch = group.slice(first, first + AT_ONCE);
       work.onProgress(`shutting down ${formatGuests(batch.map(({ id }) => id))}`);
       // All of them must have ended before a failure makes the caller start the guests again.
-      const results = await Promise.allSettled(batch.map((guest) => shutDownOne(host, guest)));
+      const results = await Promise.allSettled(batch.map((guest) => shutDownOne(work.cluster, host, guest)));
       for (const result of results) if (result.status === "rejected") throw result.reason;
     }
   }
 }
 
-async function shutDownOne(host: Host, guest: GuestSetup): Promise<void> {
-  const { id, tool, title, settings } = guest;
-  const seconds = /down=(\d+)/.exec(settings.get("startup") ?? "")?.[1] ?? "180";
-  const timeoutMs = Number(seconds) * 1_000 + HA_MS;
-  await order(host, [tool, "shutdown", id, "--timeout", seconds, "--forceStop", "1"], timeoutMs);
-  const waitMs = guest.ha === undefined ? 10_000 : timeoutMs;
-  if (await poll(waitMs, 2_000, async () => !(await isRunning(host, guest)) || undefined)) return;
-  throw new UserError("E_GUEST_FAILED", `${title} did not shut down`, {
+async function shutDownOne({ guests }: Cluster, host: Host, guest: GuestSetup): Promise<void> {
+  const timeoutS = startupOf(guest).downS;
+  await guests.shutdown(host, guest, { timeoutS, force: true });
+  const waitMs = guest.ha === undefined ? 10_000 : timeoutS * 1_000 + HA_MS;
+  if (await poll(waitMs, 2_000, async () => !(await guests.isRunning(host, guest)) || undefined)) return;
+  throw new UserError("E_GUEST_FAILED", `${guest.title} did not shut down`, {
     likely: `the task history of ${host.name} says why`,
     fix: "shut it down manually, then run tailmox upgrade again",
   });
 }
 
 /** Starts a guest unless it runs, and waits for HA if that manages it. Throws E_GUEST_FAILED or E_UPGRADE. */
-export async function start({ here, onProgress }: Work, host: Host, guest: GuestSetup): Promise<void> {
+export async function start({ cluster, onProgress }: Work, host: Host, guest: GuestSetup): Promise<void> {
+  const { guests, ha } = cluster;
   if (guest.ha === "disabled") return;
   // This comes first, because HA may still be about to act on the request to stop.
-  if (guest.ha === "stopped") await requestStart(host, guest);
-  if (await isRunning(host, guest)) return;
+  if (guest.ha === "stopped") await ha.requestStart(host, guest, haFailed);
+  if (await guests.isRunning(host, guest)) return;
   onProgress(`starting ${guest.title}`);
-  if (guest.ha === undefined) return order(host, [guest.tool, "start", guest.id]);
+  if (guest.ha === undefined) return guests.start(host, guest);
   const hasStarted = await poll(HA_MS, 3_000, async () => {
-    const cluster = await readClusterConfig(here);
-    const home = await reach(cluster, cluster.homes.get(guest.id) ?? guest.home);
-    if (await isRunning(home, guest).catch(() => false)) return true;
-    const service = (await readHaStatus(here)).services.find(({ sid }) => sid === serviceId(guest));
-    return service?.state === "error" ? false : undefined;
+    const owner = await cluster.node((await cluster.config()).homes.get(guest.id) ?? guest.home);
+    if (await guests.isRunning(owner, guest).catch(() => false)) return true;
+    return (await ha.service(guest))?.state === "error" ? false : undefined;
   });
   if (hasStarted) return;
   throw new UserError("E_UPGRADE", `HA has not started ${guest.title}`, {
     likely: "its task history says why",
     fix: "ha-manager status",
   });
-}
-
-/** Whether a guest was started in this boot, by Proxmox's list of tasks. If it is off again, somebody wants that. */
-export async function wasStarted(host: Host, { id, tool }: GuestSetup): Promise<boolean> {
-  const booted = ["systemctl", "show", "--property=UserspaceTimestamp", "--timestamp=unix"] as const;
-  const since = /=@(\d+)$/m.exec((await host.run(booted, { timeoutMs: 20_000 })).stdout)?.[1];
-  if (since === undefined) return false;
-  const starts = await listTasks(host, host.name, tool === "qm" ? "qmstart" : "vzstart", Number(since), [
-    "--vmid",
-    id,
-  ]);
-  return starts.some(({ status = "" }) => endedWell(status));
 }

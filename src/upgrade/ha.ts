@@ -1,22 +1,22 @@
 /**
- * Takes HA's `shutdown_policy` out of a reboot. With "failover", HA would restart the node's guests elsewhere from their
+ * Keeps HA's `shutdown_policy` from affecting a reboot. With "failover", HA would restart the node's guests elsewhere from their
  * replicas; with "migrate", the shutdown can wait forever. The policy is applied by the node's LRM, so that is stopped
  * beforehand, which freezes the node's services under every policy. The next boot thaws them, and HA starts the guests
  * even if tailmox is not run again (docs/facts/proxmox.md#reboots).
  */
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { orFail, poll } from "../host/run.ts";
-import type { GuestSetup } from "../pve/guests/guests.ts";
-import { leftToHa, readHaStatus } from "../pve/ha/status.ts";
+import { type Failure, poll } from "../host/run.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
+import { leftToHa } from "../pve/ha/status.ts";
 
-const LRM = "pve-ha-lrm.service";
 const FREEZE_MS = 300_000;
 
 /** Throws E_UPGRADE_REFUSED if HA has guests on this node and would not act on a request to stop them. */
-export async function assertHaResponds(host: Reader): Promise<void> {
-  if (!(await usesHa(host))) return;
-  const status = await readHaStatus(host);
+export async function assertHaResponds({ ha }: Cluster, host: Reader): Promise<void> {
+  if (!(await ha.isUsed())) return;
+  const status = await ha.status(host);
   if (!status.fencing?.startsWith("disarm") || leftToHa(status, host.name).length === 0) return;
   throw new UserError(
     "E_UPGRADE_REFUSED",
@@ -29,15 +29,13 @@ export async function assertHaResponds(host: Reader): Promise<void> {
 }
 
 /** Freezes the node's HA services, and asks HA to start the `stopped` guests when they thaw. Throws E_UPGRADE. */
-export async function freezeHa(host: Host, stopped: readonly GuestSetup[]): Promise<void> {
-  if (!(await usesHa(host))) return;
+export async function freezeHa({ ha }: Cluster, host: Host, stopped: readonly GuestSetup[]): Promise<void> {
+  if (!(await ha.isUsed())) return;
   // The LRM is stopped even if it has no services now, because it could be given one at any moment.
-  await host.change({ what: `systemctl stop ${LRM}`, undo: `systemctl start ${LRM}` }, (writer) =>
-    must(writer, ["systemctl", "stop", LRM]),
-  );
+  await ha.switchLrm(host, "stop", haFailed);
   let active: string[] = [];
   const isFrozen = await poll(FREEZE_MS, 2_000, async () => {
-    const status = await readHaStatus(host);
+    const status = await ha.status(host);
     active = leftToHa(status, host.name).flatMap(({ sid, state }) =>
       state === "freeze" ? [] : `${sid} (${state})`,
     );
@@ -49,38 +47,16 @@ export async function freezeHa(host: Host, stopped: readonly GuestSetup[]): Prom
       fix: "check ha-manager status. When HA has settled, run tailmox upgrade again",
     });
   }
-  for (const guest of stopped) if (guest.ha === "stopped") await requestStart(host, guest);
+  for (const guest of stopped) if (guest.ha === "stopped") await ha.requestStart(host, guest, haFailed);
 }
 
 /** Undoes `freezeHa` on a node that does not reboot after all. */
-export async function thawHa(host: Host): Promise<void> {
-  if (!(await usesHa(host))) return;
-  await host.change({ what: `systemctl start ${LRM}`, undo: `systemctl stop ${LRM}` }, (writer) =>
-    must(writer, ["systemctl", "start", LRM]),
-  );
+export async function thawHa({ ha }: Cluster, host: Host): Promise<void> {
+  if (await ha.isUsed()) await ha.switchLrm(host, "start", haFailed);
 }
 
-export async function requestStart(host: Host, guest: GuestSetup): Promise<void> {
-  const sid = serviceId(guest);
-  await host.change(
-    { what: `ask HA to start ${sid}`, undo: `ha-manager set ${sid} --state stopped` },
-    (writer) => must(writer, ["ha-manager", "set", sid, "--state", "started"]),
-  );
-}
-
-export function serviceId({ tool, id }: GuestSetup): string {
-  return `${tool === "qm" ? "vm" : "ct"}:${id}`;
-}
-
-async function usesHa(host: Reader): Promise<boolean> {
-  return ((await host.text("/etc/pve/ha/resources.cfg")) ?? "").trim() !== "";
-}
-
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_UPGRADE", `${command} failed`, {
-      likely,
-      fix: "check ha-manager status, then run tailmox upgrade again",
-    }),
-  FREEZE_MS,
-);
+export const haFailed: Failure = (command, likely) =>
+  new UserError("E_UPGRADE", `${command} failed`, {
+    likely,
+    fix: "check ha-manager status, then run tailmox upgrade again",
+  });

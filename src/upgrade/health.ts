@@ -1,28 +1,27 @@
 import { UserError } from "../errors.ts";
-import { plannedOffline, votesOf } from "../health/checks/votes.ts";
 import { diagnose } from "../health/diagnose.ts";
 import type { Finding } from "../health/finding.ts";
-import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import { inspectCluster } from "../pve/inspect.ts";
+import type { Cluster } from "../pve/cluster.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
+import { plannedOffline, votesOf } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 
-/** What a restart does not make worse; some of it a restart causes, or an update mends. */
-const BEARABLE = [
+/** The findings that a restart does not make worse. Some of them are caused by a restart, or fixed by an update. */
+const TOLERATED = [
   // quorumRisk judges this for each node that is restarted.
   "ha-no-spare-vote",
   ...["lossy", "restless", "repeated", "old-tailscale", "key-expires", "certificate", "same-name"],
   ...["replication-late", "first-copy", "migration-address", "ha-timers"],
-  // Guests are replicated before each reboot, so there is nothing for the protection to keep.
+  // Guests are replicated before each reboot, so there is no unreplicated data to protect.
   "unprotected",
   // The upgrade handles these itself, for each node that it restarts.
   ...["upgrade-unfinished", "router-guest", "control-server"],
 ];
 
-/** The findings of `tailmox doctor` with which no host is updated; without those about the member `besides` alone. */
-export function inTheWay(facts: ClusterFacts, besides?: string): Finding[] {
+/** The findings of `tailmox doctor` that prevent an upgrade, except those that concern only the node `besides`. */
+export function blockingFindings(facts: ClusterFacts, besides?: string): Finding[] {
   // Replication to a node that is off on purpose is expected to fail.
   const away = plannedOffline(facts).map(({ name }) => name);
   const members = facts.members.map((member) => ({
@@ -30,28 +29,28 @@ export function inTheWay(facts: ClusterFacts, besides?: string): Finding[] {
     failedCopies: member.failedCopies?.filter(({ target }) => !away.includes(target)),
   }));
   return diagnose({ ...facts, members }).filter(
-    ({ id, level, members }) => level !== "advice" && !BEARABLE.includes(id) && members.join() !== besides,
+    ({ id, level, members }) => level !== "advice" && !TOLERATED.includes(id) && members.join() !== besides,
   );
 }
 
-/** After a boot Tailscale, corosync and Proxmox need a moment until all see each other. */
+/** After a boot, Tailscale, corosync and Proxmox need some time until all nodes see each other. */
 export const SETTLE_MS = 300_000;
 
-/** Waits up to `waitMs` until nothing is in the way. Throws E_NO_CLUSTER or E_UPGRADE_REFUSED. */
-export async function untilWell(
+/** Waits up to `waitMs` until no finding prevents an upgrade. Throws E_NO_CLUSTER or E_UPGRADE_REFUSED. */
+export async function untilHealthy(
   { readFacts, onProgress }: Pick<Work, "readFacts" | "onProgress">,
   waitMs: number,
   besides?: string,
 ): Promise<ClusterFacts> {
   let worst: Finding | undefined;
-  const well = await poll(waitMs, 3_000, async () => {
+  const healthy = await poll(waitMs, 3_000, async () => {
     if (worst) assertNotStopped();
     const facts = await readFacts();
-    [worst] = inTheWay(facts, besides);
+    [worst] = blockingFindings(facts, besides);
     if (worst) onProgress(`waiting: ${worst.what}`);
     return worst ? undefined : facts;
   });
-  if (well) return well;
+  if (healthy) return healthy;
   throw new UserError("E_UPGRADE_REFUSED", `the cluster is not healthy enough to upgrade: ${worst?.what}`, {
     likely: worst?.why ?? "",
     fix: `${worst?.fix}. Then run tailmox upgrade again`,
@@ -59,9 +58,9 @@ export async function untilWell(
 }
 
 /** Throws E_NO_CLUSTER. */
-export async function readClusterFacts(here: Host): Promise<ClusterFacts> {
-  const seen = await inspectCluster(here, { withinMs: 45_000 });
-  if (seen) return seen.facts;
+export async function readClusterFacts({ here, inspect }: Cluster): Promise<ClusterFacts> {
+  const inspection = await inspect({ withinMs: 45_000 });
+  if (inspection) return inspection.facts;
   throw new UserError("E_NO_CLUSTER", `${here.name} is not in a cluster`, {
     likely: "tailmox upgrade is only for the nodes of a cluster",
     fix: `on ${here.name}: apt-get update; apt-get dist-upgrade`,
@@ -69,8 +68,8 @@ export async function readClusterFacts(here: Host): Promise<ClusterFacts> {
 }
 
 /**
- * The risk of restarting this member, where the others have no quorum without it. Throws E_UPGRADE_REFUSED where HA
- * would reset them for that.
+ * Returns the risk of restarting a node if the others have no quorum without it. Throws E_UPGRADE_REFUSED if HA would
+ * fence them for that.
  */
 export function quorumRisk(facts: ClusterFacts, name: string): UserError | undefined {
   const votes = votesOf(facts);
@@ -98,7 +97,7 @@ export async function untilSafe(
   waitMs: number,
   besides?: string,
 ): Promise<ClusterFacts> {
-  const facts = await untilWell(work, waitMs, besides);
+  const facts = await untilHealthy(work, waitMs, besides);
   const risk = quorumRisk(facts, node);
   if (risk && !work.accepted.includes("no-quorum")) throw risk;
   return facts;

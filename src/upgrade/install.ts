@@ -1,5 +1,7 @@
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
+import { runTransient, type Transient } from "../host/transient.ts";
+import { stopUnit } from "../host/unit.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { poll } from "../host/run.ts";
@@ -7,23 +9,23 @@ import { poll } from "../host/run.ts";
 const UNIT = "tailmox-upgrade.service";
 
 /**
- * Installs all updates, in a unit: it goes on while Tailscale restarts under this very connection, and nobody ends dpkg
- * half way. One that an earlier run has started is waited for. Files that the owner has changed stay. Throws E_UPGRADE.
+ * Installs all updates, and keeps the configuration files that the owner has changed. apt runs in a unit, so that it
+ * continues while Tailscale restarts under this connection, and so that nothing interrupts dpkg. If an earlier run has
+ * started the unit, this only waits for it. Throws E_UPGRADE.
  */
 export async function installUpdates(
   host: Host,
   fixBroken: boolean,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<void> {
   if (!(await isInstalling(host))) {
     await host.change(
       { what: "apt-get dist-upgrade", undo: "see /var/log/apt/history.log" },
       async (writer) => {
-        await writer.run(["systemctl", "stop", UNIT], { timeoutMs: 30_000 });
+        await stopUnit(writer, UNIT, 30_000);
         await writer.run(["systemctl", "reset-failed", UNIT], { timeoutMs: 30_000 });
-        const { exitCode, stderr } = await writer.run([...INSTALL, ...(fixBroken ? ["--fix-broken"] : [])], {
-          timeoutMs: 30_000,
-        });
+        const argv: Argv = ["apt-get", ...APT_FLAGS, "--yes", "dist-upgrade", ...(fixBroken ? ["--fix-broken"] : [])];
+        const { exitCode, stderr } = await runTransient(writer, argv, INSTALL);
         if (exitCode !== 0) throw failed(`apt could not be started on ${host.name}`, stderr, host);
       },
     );
@@ -32,12 +34,12 @@ export async function installUpdates(
   const state = await poll(INSTALL_MS, 3_000, async () => {
     const now = await unitState(host);
     if (now === undefined) {
-      doing("the node is unreachable; Tailscale may be restarting");
+      onProgress("the node is unreachable; Tailscale may be restarting");
       return clock.monotonic() - heardMs > SILENT_MS ? "silent" : undefined;
     }
     heardMs = clock.monotonic();
     if (now !== "activating") return now;
-    doing((await journal(host, 1)).slice(0, 60) || "installing");
+    onProgress((await journal(host, 1)).slice(0, 60) || "installing");
     return undefined;
   });
   if (state === "active") return;
@@ -52,26 +54,30 @@ export async function installUpdates(
 const INSTALL_MS = 3 * 3_600_000;
 const SILENT_MS = 10 * 60_000;
 
-const APT = "apt-get -q -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0";
+const APT_FLAGS = "-q -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0".split(" ");
 
-/** dpkg comes first, because apt refuses to run after a power failure until it has. It fails while dependencies are unmet. */
-const INSTALL: Argv = [
-  "systemd-run",
-  ...["--quiet", "--no-block", `--unit=${UNIT}`, "--service-type=oneshot", "--remain-after-exit"],
-  ...["--setenv=DEBIAN_FRONTEND=noninteractive", "--setenv=LC_ALL=C", "--setenv=HOME=/root"],
-  "--property=KillMode=process",
-  "--property=ExecStartPre=-dpkg --force-confold --configure --pending",
-  `--property=ExecStartPre=${APT} --error-on=any update`,
-  "--property=ExecStartPost=sync",
-  ...["--", ...APT.split(" "), "--yes", "dist-upgrade"],
-];
+const INSTALL: Transient = {
+  unit: UNIT,
+  mode: "no-block",
+  type: "oneshot",
+  keepFailed: true,
+  properties: [
+    "RemainAfterExit=yes",
+    "Environment=DEBIAN_FRONTEND=noninteractive LC_ALL=C HOME=/root",
+    "KillMode=process",
+    // After a power failure apt refuses to run until dpkg has. dpkg itself may fail, if dependencies are unmet.
+    "ExecStartPre=-dpkg --force-confold --configure --pending",
+    `ExecStartPre=apt-get ${APT_FLAGS.join(" ")} --error-on=any update`,
+    "ExecStartPost=sync",
+  ],
+};
 
 /** Whether apt is still running for an earlier run. Its packages cannot be judged until it has ended. */
 export async function isInstalling(host: Reader): Promise<boolean> {
   return (await unitState(host)) === "activating";
 }
 
-/** Undefined where the host does not answer. */
+/** Returns undefined if the node does not answer. */
 async function unitState(host: Reader): Promise<string | undefined> {
   const argv = ["systemctl", "show", UNIT, "--property=ActiveState,Job"] as const;
   const { stdout } = await host.run(argv, { timeoutMs: 20_000 });

@@ -3,29 +3,16 @@
  * without the first pin the default would be the newest kernel, and a power cycle would change nothing. Both pins are
  * removed once the node is back in the cluster (docs/facts/proxmox.md#reboots).
  */
-import { z } from "zod";
 import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
-import { orFail } from "../host/run.ts";
-import { readState, type StateFile } from "../host/state-file.ts";
+import { type Failure, runOrThrow } from "../host/run.ts";
+import { readState } from "../host/state-file.ts";
+import { writeState } from "../pve/state/access.ts";
+import { type KernelTrial, TRIAL_STATE } from "../pve/state/upgrade.ts";
 
 const TOOL = "/usr/sbin/proxmox-boot-tool";
 const PIN = "/etc/kernel/proxmox-boot-pin";
 const NEXT_BOOT_PIN = "/etc/kernel/next-boot-pin";
-
-/** It tells our pins from the owner's, so it is kept on the node beside them and not in the cluster's record. */
-const TRIAL_FILE = "/var/lib/tailmox/kernel-trial.json";
-
-const version = z.string().regex(/^\w[\w.+~-]*$/);
-const trialJson = z.object({ bootId: z.string(), fallback: version, kernel: version });
-type Trial = z.output<typeof trialJson>;
-
-const TRIAL_STATE: StateFile<Trial> = {
-  path: TRIAL_FILE,
-  schema: trialJson,
-  records: "which kernels tailmox has pinned",
-  fix: `on that node: rm ${TRIAL_FILE}. The pins that proxmox-boot-tool kernel list shows are then treated as your own and left in place`,
-};
 
 export interface Kernels {
   readonly running: string;
@@ -35,14 +22,14 @@ export interface Kernels {
   readonly ownChoice: string | undefined;
   /** Whether the running kernel can be made the fallback. */
   readonly hasFallback: boolean;
-  readonly trial: Trial | undefined;
+  readonly trial: KernelTrial | undefined;
 }
 
 /** Throws E_STATE_FILE if the record of a trial cannot be read. */
 export async function readKernels(host: Reader): Promise<Kernels> {
   const firstLine = async (path: string) => (await host.text(path))?.split("\n")[0]?.trim() || undefined;
   const [uname, boot, tool, pin, nextPin, grub = "", trial] = await Promise.all([
-    mustRead(host, ["uname", "-r"]),
+    runOrThrow(host, ["uname", "-r"], failure, { timeoutMs: 20_000 }),
     host.list("/boot"),
     host.run(["stat", "--dereference", TOOL], { timeoutMs: 20_000 }),
     firstLine(PIN),
@@ -82,17 +69,17 @@ export async function beginTrial(host: Host, bootId: string): Promise<void> {
   const kernels = await readKernels(host);
   const kernel = kernelToTry(kernels);
   if (kernel === undefined) return;
-  const trial: Trial = { bootId, fallback: kernels.running, kernel };
+  const trial = { bootId, fallback: kernels.running, kernel };
   await host.change({ what: `boot kernel ${kernel} once`, undo: UNPIN }, async (writer) => {
-    await writer.write(TRIAL_FILE, `${JSON.stringify(trial)}\n`, 0o644);
-    await mustChange(writer, [TOOL, "kernel", "pin", trial.fallback]);
-    await mustChange(writer, [TOOL, "kernel", "pin", kernel, "--next-boot"]);
+    await writeState(writer, TRIAL_STATE, trial);
+    await bootTool(writer, "kernel", "pin", trial.fallback);
+    await bootTool(writer, "kernel", "pin", kernel, "--next-boot");
     await refresh(writer);
   });
 }
 
 /**
- * Removes our pins from a node that runs the new kernel, or that has not rebooted after all. If the node came back
+ * Removes tailmox's pins from a node that runs the new kernel, or that has not rebooted after all. If the node came back
  * with the old kernel, that one stays pinned, and the returned error says so.
  */
 export async function endTrial(host: Host, bootId: string): Promise<UserError | undefined> {
@@ -101,12 +88,12 @@ export async function endTrial(host: Host, bootId: string): Promise<UserError | 
   const hasFailed = trial.bootId !== bootId && running === trial.fallback && ownChoice === undefined;
   await host.change({ what: `end the trial of kernel ${trial.kernel}`, undo: "nothing" }, async (writer) => {
     // A plain unpin would also remove a pin that the owner has set meanwhile.
-    if (hasFailed) await mustChange(writer, [TOOL, "kernel", "pin", running]);
+    if (hasFailed) await bootTool(writer, "kernel", "pin", running);
     const nextPin = (await writer.text(NEXT_BOOT_PIN))?.trim();
-    if (ownChoice === undefined && !hasFailed) await mustChange(writer, [TOOL, "kernel", "unpin"]);
-    else if (nextPin === trial.kernel) await mustChange(writer, [TOOL, "kernel", "unpin", "--next-boot"]);
+    if (ownChoice === undefined && !hasFailed) await bootTool(writer, "kernel", "unpin");
+    else if (nextPin === trial.kernel) await bootTool(writer, "kernel", "unpin", "--next-boot");
     await refresh(writer);
-    await writer.remove(TRIAL_FILE);
+    await writeState(writer, TRIAL_STATE, undefined);
   });
   if (!hasFailed) return undefined;
   return new UserError("E_UPGRADE", `${host.name} runs kernel ${running}, not the new ${trial.kernel}`, {
@@ -119,14 +106,18 @@ const UNPIN = "proxmox-boot-tool kernel unpin && proxmox-boot-tool refresh";
 
 /** On hosts that boot from an ESP, pins take effect only with a refresh. */
 async function refresh(writer: Writer): Promise<void> {
-  await mustChange(writer, [TOOL, "refresh"]);
-  await mustChange(writer, ["sync"]);
+  await bootTool(writer, "refresh");
+  await runOrThrow(writer, ["sync"], failure, { timeoutMs: BOOT_TOOL_MS });
 }
 
-const failure = (command: string, likely: string) =>
+const BOOT_TOOL_MS = 600_000;
+
+function bootTool(writer: Writer, ...args: string[]): Promise<unknown> {
+  return runOrThrow(writer, [TOOL, ...args], failure, { timeoutMs: BOOT_TOOL_MS });
+}
+
+const failure: Failure = (command, likely) =>
   new UserError("E_UPGRADE", `${command} failed`, {
     likely,
     fix: "on the node that is being upgraded: proxmox-boot-tool status; then run tailmox upgrade again",
   });
-const mustRead = orFail(failure, 20_000);
-const mustChange = orFail(failure, 600_000);

@@ -1,23 +1,22 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { planMigrations } from "../guests/migrate/migrate.ts";
 import { findMigrations, type Migration, type MigrationRequest } from "../guests/migrate/plan.ts";
-import { plannedOffline } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
-import { readClusterConfig } from "../pve/nodes.ts";
+import type { Cluster } from "../pve/cluster.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
+import { plannedOffline } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
-import { readRunning } from "./guests.ts";
 import { findNeededGuests, nodesOnSameLan } from "./network.ts";
 
-/** Where those of `ids` that still run on this node can go for its reboot. Throws E_UPGRADE_REFUSED. */
-export async function planShelters(
-  here: Host,
+/** Finds another node for each of `ids` that still runs on this one, for the time of its reboot. Throws E_UPGRADE_REFUSED. */
+export async function planEvacuation(
+  cluster: Cluster,
   host: Host,
   facts: ClusterFacts,
   ids: readonly string[],
 ): Promise<Migration[]> {
   if (ids.length === 0) return [];
-  const running = await readRunning(here, host);
+  const running = await cluster.guests.listRunning(host);
   const needed = await findNeededGuests(host, facts, running);
   const away = plannedOffline(facts).map(({ name }) => name);
   const others = facts.members
@@ -29,8 +28,8 @@ export async function planShelters(
       .filter(({ id }) => ids.includes(id))
       .map(({ id }) => {
         const need = needed.find((guest) => guest.id === id);
-        if (!need) return findShelter(here, id, others, false);
-        if (nearby.length > 0) return findShelter(here, id, nearby, need.isRouter);
+        if (!need) return findEvacuation(cluster, id, others, false);
+        if (nearby.length > 0) return findEvacuation(cluster, id, nearby, need.isRouter);
         throw new UserError("E_UPGRADE_REFUSED", `guest ${id} cannot leave the site of ${host.name}`, {
           likely: `${need.reason}, and no other node is on that LAN`,
           fix: "leave this guest out of --move; see tailmox help upgrade",
@@ -40,24 +39,23 @@ export async function planShelters(
 }
 
 /**
- * To the first of `targets` that can take the guest at once, without an initial sync.
- * A router moves only live: while it is off its site may lose quorum, and could not start it again.
+ * Chooses the first of `targets` that can take the guest at once, without an initial sync.
+ * A router migrates only live, because its site may lose quorum while it is off, and could then not start it again.
  */
-async function findShelter(
-  here: Host,
+async function findEvacuation(
+  cluster: Cluster,
   id: string,
   targets: readonly string[],
   isRouter: boolean,
 ): Promise<Migration> {
-  const cluster = await readClusterConfig(here);
   const reasons: string[] = [];
   for (const target of targets) {
     try {
-      const [move] = (await findMigrations(cluster, requestFor(id, target))).moves;
-      if (!move || move.firstCopies?.length) reasons.push(`${target} has no replica of it`);
-      else if (isRouter && move.way !== "live")
+      const [migration] = (await findMigrations(cluster, requestFor(id, target))).migrations;
+      if (!migration || migration.initialSyncs?.length) reasons.push(`${target} has no replica of it`);
+      else if (isRouter && migration.way !== "live")
         reasons.push(`it is a router, and cannot migrate live to ${target}`);
-      else return move;
+      else return migration;
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
       reasons.push(`${target}: ${reasonOf(error)}`);
@@ -76,27 +74,31 @@ function requestFor(id: string, target: string): MigrationRequest {
 }
 
 /** Each guest is planned only after the previous one has moved, because that one uses memory on its target. */
-export async function moveAway(
+export async function evacuate(
   work: Work,
   host: Host,
   facts: ClusterFacts,
   ids: readonly string[],
 ): Promise<void> {
   if (ids.length === 0) return;
-  for (const { id } of (await readRunning(work.here, host)).filter((guest) => ids.includes(guest.id))) {
-    for (const move of await planShelters(work.here, host, facts, [id])) await doMove(work, move);
+  for (const { id } of (await work.cluster.guests.listRunning(host)).filter((guest) =>
+    ids.includes(guest.id),
+  )) {
+    for (const migration of await planEvacuation(work.cluster, host, facts, [id]))
+      await migrate(work, migration);
   }
 }
 
-export async function moveBack(work: Work, node: string, id: string): Promise<void> {
-  const cluster = await readClusterConfig(work.here);
-  if (!cluster.homes.has(id)) return;
-  for (const move of (await findMigrations(cluster, requestFor(id, node))).moves) await doMove(work, move);
+export async function migrateBack(work: Work, node: string, id: string): Promise<void> {
+  const { cluster } = work;
+  if (!(await cluster.config()).homes.has(id)) return;
+  for (const migration of (await findMigrations(cluster, requestFor(id, node))).migrations)
+    await migrate(work, migration);
 }
 
-async function doMove({ here, onProgress }: Work, move: Migration): Promise<void> {
-  const { guest, target } = move;
-  for (const step of (await planMigrations([move], requestFor(guest.id, target.name))).steps) {
-    await step.do(here, (message) => onProgress(`${guest.title} to ${target.name}: ${message}`));
+async function migrate({ cluster, onProgress }: Work, migration: Migration): Promise<void> {
+  const { guest, target } = migration;
+  for (const step of (await planMigrations(cluster, [migration], requestFor(guest.id, target.name))).steps) {
+    await step.do(cluster.here, (message) => onProgress(`${guest.title} to ${target.name}: ${message}`));
   }
 }

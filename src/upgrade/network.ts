@@ -2,7 +2,7 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { needsTailnetForQuorum } from "../health/checks/reboot.ts";
-import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/control-server.ts";
+import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
 import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
 import {
@@ -11,8 +11,8 @@ import {
   parseControlAddresses,
   selfHosted,
 } from "../pve/guests/boot-needs.ts";
-import { macsOf } from "../pve/guests/config.ts";
-import { type GuestSetup, isSet } from "../pve/guests/guests.ts";
+import { isSet, macsOf } from "../pve/guests/config.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
@@ -60,7 +60,7 @@ export async function findNeededGuests(
     if (user) return [{ id, reason: `guest ${id} is the gateway of ${user.name}`, isRouter: true }];
     // The MAC address of a passed-through card is in no configuration, so only the guest's name can tell.
     const hasDevice = [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
-    const isSuspect = hasDevice && ROUTER_NAME.test(settings.get("name") ?? "");
+    const isSuspect = hasDevice && ROUTER_NAME.test(name ?? "");
     return isSuspect
       ? [{ id, reason: `${title} looks like a router with its own network card`, isRouter: true }]
       : [];

@@ -1,56 +1,62 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
-import { votesOf } from "../health/checks/votes.ts";
 import { isInstalled } from "../health/monitor/install.ts";
-import { type Host, PROGRAM } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { copyProgram, programFor } from "../host/program.ts";
+import { PROGRAM } from "../host/programs.ts";
 import { poll } from "../host/run.ts";
-import { reach, readClusterConfig } from "../pve/nodes.ts";
+import { isActive } from "../host/unit.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { isQuorate } from "../pve/corosync/runtime.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
+import { votesOf } from "../pve/votes.ts";
 import { VERSION } from "../version.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
-import { readGuests, start, wasStarted } from "./guests.ts";
+import { start } from "./guests.ts";
 import { SETTLE_MS, untilSafe } from "./health.ts";
 import { installUpdates, isInstalling } from "./install.ts";
 import { endTrial, readKernels } from "./kernel.ts";
-import { moveAway, moveBack } from "./migrations.ts";
+import { evacuate, migrateBack } from "./migrations.ts";
 import { assertControlServer, REBOOT_UNIT, rebootNode } from "./reboot.ts";
-import { replaceTurn } from "./record.ts";
+import { release } from "./record.ts";
 import { jobsOfNode, replicate } from "./replication.ts";
 import { needsReboot, readUpdates, restartsTailscale } from "./updates.ts";
 
-/** "rebooting": it is this very host, which ends the run. */
-export type HostEnd = "updated" | "rebooted" | "rebooting";
+/** "rebooting" is for the local node, whose reboot ends the run. */
+export type NodeOutcome = "updated" | "rebooted" | "rebooting";
 
-interface Booted {
+/** A node that is up, has quorum, and has started its "Start at boot" guests. */
+export interface Booted {
   readonly host: Host;
   readonly bootId: string;
 }
 
 /**
- * Takes one node through its turn, from wherever that stands: packages, reboot, guests. An error leaves the turn open
- * for the next run, except for what `finish` reports.
+ * Upgrades one node from wherever its checkpoint stands. An error leaves the checkpoint for the next run, except for
+ * the failures that `finish` collects.
  */
-export async function updateHost(work: Work, begun: UpgradeCheckpoint): Promise<HostEnd> {
+export async function upgradeNode(work: Work, found: Booted, begun: UpgradeCheckpoint): Promise<NodeOutcome> {
   const { node } = begun;
-  let turn = begun;
-  let booted = await untilBack(work, node, undefined);
-  if (!turn.reboot) {
-    await install(work, booted.host, turn);
+  let checkpoint = begun;
+  let booted = found;
+  if (!checkpoint.reboot) {
+    await install(work, booted.host, checkpoint);
     // apt cannot be interrupted safely, so a Ctrl-C during it takes effect here.
     assertNotStopped();
-    booted = await untilBack(work, node, undefined);
+    booted = await untilBack(work, node);
   }
   const { host, bootId } = booted;
-  if (turn.reboot ? turn.reboot.bootId === bootId : await needsReboot(host, await readKernels(host))) {
-    turn = await rebootNode(work, host, turn, bootId);
-    if (node === work.here.name) return "rebooting";
+  if (
+    checkpoint.reboot ? checkpoint.reboot.bootId === bootId : await needsReboot(host, await readKernels(host))
+  ) {
+    checkpoint = await rebootNode(work, host, checkpoint, bootId);
+    if (node === work.cluster.here.name) return "rebooting";
     booted = await untilBack(work, node, bootId);
   }
-  await finish(work, booted, turn);
-  return turn.reboot ? "rebooted" : "updated";
+  await finish(work, booted, checkpoint);
+  return checkpoint.reboot ? "rebooted" : "updated";
 }
 
 async function install(work: Work, host: Host, { node, moving }: UpgradeCheckpoint): Promise<void> {
@@ -64,15 +70,15 @@ async function install(work: Work, host: Host, { node, moving }: UpgradeCheckpoi
   if (restartsTailscale(updates)) await assertControlServer(work, host, facts);
   if (updates.reboots) {
     await untilCephAgrees(host, work.waitMs, onProgress);
-    // Before the packages: Proxmox migrates from older programs to newer ones, not always the other way.
-    if (updates.unfinished.length === 0) await moveAway(work, host, facts, moving);
+    // Guests leave before the update, because Proxmox can migrate to a newer version but not always to an older one.
+    if (updates.unfinished.length === 0) await evacuate(work, host, facts, moving);
   }
   assertNotStopped();
   await installUpdates(host, updates.unfinished.length > 0, onProgress);
   if (updates.oldTailmox !== undefined) await renewTailmox(host, onProgress);
 }
 
-/** As its package does it. */
+/** Replaces the node's tailmox and restarts its monitor, as the package would. */
 async function renewTailmox(host: Host, onProgress: Work["onProgress"]): Promise<void> {
   onProgress(`copying tailmox ${VERSION}`);
   await copyProgram(host, await programFor(host), VERSION);
@@ -83,12 +89,12 @@ async function renewTailmox(host: Host, onProgress: Work["onProgress"]): Promise
 }
 
 /**
- * Brings back the guests, their replicas and the boot loader, and closes the turn. One failure keeps nothing else from
+ * Brings back the guests, their replicas and the boot loader, and deletes the checkpoint. One failure keeps nothing else from
  * being tried. Failures end this run, because the update may be their cause, but they do not block the next one.
  */
-async function finish(work: Work, { host, bootId }: Booted, turn: UpgradeCheckpoint): Promise<void> {
-  const { here } = work;
-  const { node } = turn;
+async function finish(work: Work, { host, bootId }: Booted, checkpoint: UpgradeCheckpoint): Promise<void> {
+  const { cluster } = work;
+  const { node } = checkpoint;
   const failures: UserError[] = [];
   const attempt = async (action: () => Promise<unknown>, fix?: string) => {
     try {
@@ -101,9 +107,13 @@ async function finish(work: Work, { host, bootId }: Booted, turn: UpgradeCheckpo
     }
   };
   // Guests that HA or somebody else has moved to another node are left out.
-  for (const guest of await readGuests(here, host, turn.reboot?.running ?? [])) {
+  for (const guest of await cluster.guests.list(node, checkpoint.reboot?.running ?? [])) {
     const fix = guest.ha === undefined ? `on ${node}: ${guest.tool} start ${guest.id}` : undefined;
-    await attempt(async () => (await wasStarted(host, guest)) || start(work, host, guest), fix);
+    // If a guest was started in this boot and is off again, somebody has stopped it on purpose.
+    await attempt(
+      async () => (await cluster.guests.wasStartedSinceBoot(host, guest)) || start(work, host, guest),
+      fix,
+    );
   }
   await attempt(async () => {
     const failed = await endTrial(host, bootId);
@@ -113,19 +123,19 @@ async function finish(work: Work, { host, bootId }: Booted, turn: UpgradeCheckpo
   const present = votesOf(facts)?.presentIds ?? [];
   const offline = facts.members.filter(({ id }) => !present.includes(id)).map(({ name }) => name);
   // A job that failed while the node was down would otherwise pause for up to 30 min.
-  for (const job of jobsOfNode(await readClusterConfig(here), node, offline))
-    await attempt(() => replicate(work, job));
-  for (const id of turn.moving)
-    await attempt(() => moveBack(work, node, id), `tailmox migrate ${id} ${node}`);
+  for (const job of jobsOfNode(await cluster.config(), node, offline))
+    await attempt(() => replicate(work, job.id));
+  for (const id of checkpoint.moving)
+    await attempt(() => migrateBack(work, node, id), `tailmox migrate ${id} ${node}`);
 
   // If the failures came from losing the node again, the record is still needed.
-  if (failures.length > 0 && (await untilBack(work, node, undefined)).bootId !== bootId) {
+  if (failures.length > 0 && (await untilBack(work, node)).bootId !== bootId) {
     throw new UserError("E_UPGRADE", `${node} has rebooted a second time`, {
       likely: "it crashed, lost power, or was fenced",
       fix: `on ${node}: journalctl -b -1; then run tailmox upgrade to start its guests`,
     });
   }
-  await replaceTurn(here, turn, undefined);
+  await release(work, checkpoint, undefined);
   if (failures.length === 0) return;
   throw new UserError(
     "E_UPGRADE",
@@ -137,15 +147,15 @@ async function finish(work: Work, { host, bootId }: Booted, turn: UpgradeCheckpo
   );
 }
 
-/** Until it runs, in another boot than `ended`, as a member with quorum that has started its guests. Throws E_UPGRADE. */
-async function untilBack(
-  { here, waitMs, onProgress }: Work,
+/** Waits until the node is `Booted`, in a boot other than the one with the id `ended`. Throws E_UPGRADE. */
+export async function untilBack(
+  { cluster, waitMs, onProgress }: Work,
   node: string,
-  ended: string | undefined,
+  ended?: string,
 ): Promise<Booted> {
   let missing = "";
   const back = await poll(waitMs, 3_000, async () => {
-    const found = await lookAt(here, node, ended).catch(() => "it is unreachable");
+    const found = await probeBoot(cluster, node, ended).catch(() => "it is unreachable");
     if (typeof found !== "string") return found;
     missing = found;
     onProgress(`waiting for ${node}: ${found}`);
@@ -160,21 +170,25 @@ async function untilBack(
   });
 }
 
-/** In words what is missing. */
-async function lookAt(here: Host, node: string, ended: string | undefined): Promise<Booted | string> {
-  const host = await reach(await readClusterConfig(here), node);
-  const [bootId = "", system, ordered, jobs, quorum] = await Promise.all([
+/** Returns a string that says what is missing if the node is not back. */
+async function probeBoot(
+  cluster: Cluster,
+  node: string,
+  ended: string | undefined,
+): Promise<Booted | string> {
+  const host = await cluster.node(node);
+  const [bootId = "", system, isRebootOrdered, jobs, hasQuorum] = await Promise.all([
     host.text("/proc/sys/kernel/random/boot_id").then((text) => text?.trim()),
     host.run(["systemctl", "show", "--property=SystemState"], { timeoutMs: 20_000 }),
-    host.run(["systemctl", "is-active", `${REBOOT_UNIT}.timer`], { timeoutMs: 20_000 }),
+    isActive(host, `${REBOOT_UNIT}.timer`, 20_000),
     // The second unit rewrites the boot loader's configuration after a next-boot pin.
     host.run(["systemctl", "show", "pve-guests", "proxmox-boot-cleanup", "--property=Job"], {
       timeoutMs: 20_000,
     }),
-    host.run(["corosync-quorumtool", "-s"], { timeoutMs: 20_000 }),
+    isQuorate(host, 20_000),
   ]);
-  const isUp = /=(?:starting|running|degraded)$/m.test(system.stdout) && ordered.exitCode !== 0;
+  const isUp = /=(?:starting|running|degraded)$/m.test(system.stdout) && !isRebootOrdered;
   if (bootId === ended || !isUp) return "it is shutting down";
-  if (quorum.exitCode !== 0) return "it has no quorum";
+  if (!hasQuorum) return "it has no quorum";
   return /^(?:Job=\s*)+$/.test(jobs.stdout) ? { host, bootId } : "it is starting its guests";
 }

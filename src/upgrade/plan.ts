@@ -1,16 +1,14 @@
 import type { UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
-import type { Host } from "../host/host.ts";
-import { reach, readClusterConfig } from "../pve/nodes.ts";
+import type { Cluster } from "../pve/cluster.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { cephObjection } from "./ceph.ts";
 import type { RiskName } from "./context.ts";
-import { readRunning } from "./guests.ts";
 import { assertHaResponds } from "./ha.ts";
 import { quorumRisk } from "./health.ts";
-import { planShelters } from "./migrations.ts";
+import { planEvacuation } from "./migrations.ts";
 import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
 import { isKernel, readUpdates, restartsTailscale, staysOnKernel, type Updates } from "./updates.ts";
 
@@ -18,7 +16,7 @@ import { isKernel, readUpdates, restartsTailscale, staysOnKernel, type Updates }
 export interface NodePlan extends Updates {
   readonly name: string;
   readonly isDue: boolean;
-  /** What becomes of its guests in a reboot. */
+  /** The text in the plan about what a reboot does to its guests. */
   readonly guests: string;
   readonly moving: readonly string[];
   readonly risks: readonly { readonly name: RiskName; readonly error: UserError }[];
@@ -27,12 +25,12 @@ export interface NodePlan extends Updates {
 
 /** Changes nothing. Throws E_UPGRADE_REFUSED for whatever is known now to make the node's upgrade unsafe. */
 export async function planNode(
-  here: Host,
+  cluster: Cluster,
   facts: ClusterFacts,
   name: string,
   move: readonly string[],
 ): Promise<NodePlan> {
-  const host = await reach(await readClusterConfig(here), name);
+  const host = await cluster.node(name);
   const updates = await readUpdates(host);
   const { packages, unfinished, oldTailmox, reboots, kernels } = updates;
   const isDue =
@@ -42,11 +40,11 @@ export async function planNode(
     kernels.trial !== undefined;
   if (!isDue) return { ...updates, name, isDue, guests: "", moving: [], risks: [], notes: [] };
 
-  if (reboots) await Promise.all([assertNoPendingNetwork(host), assertHaResponds(host)]);
-  const running = await readRunning(here, host);
+  if (reboots) await Promise.all([assertNoPendingNetwork(host), assertHaResponds(cluster, host)]);
+  const running = await cluster.guests.listRunning(host);
   const staying = running.filter(({ id }) => !move.includes(id));
-  const [moves, needed, control, ceph] = await Promise.all([
-    planShelters(here, host, facts, move),
+  const [migrations, needed, control, ceph] = await Promise.all([
+    planEvacuation(cluster, host, facts, move),
     reboots ? findNeededGuests(host, facts, staying) : [],
     reboots || restartsTailscale(updates) ? controlServerRisk(host, facts) : undefined,
     reboots ? cephObjection(host) : undefined,
@@ -57,7 +55,7 @@ export async function planNode(
     ["no-control-server", control],
   ] as const;
   const guests = [
-    ...moves.map(
+    ...migrations.map(
       ({ guest, target, way }) =>
         `; guest ${guest.id} migrates to ${target.name} and back, ${way === "live" ? "live" : "with a restart"}`,
     ),
@@ -67,7 +65,7 @@ export async function planNode(
   ];
   return {
     ...updates,
-    ...{ name, isDue, guests: guests.join(""), moving: moves.map(({ guest }) => guest.id) },
+    ...{ name, isDue, guests: guests.join(""), moving: migrations.map(({ guest }) => guest.id) },
     risks: risks.flatMap(([risk, error]) => (error ? [{ name: risk, error }] : [])),
     notes: [
       ...(ceph === undefined ? [] : [`${name} waits until Ceph allows it to stop (${ceph}).`]),
@@ -85,7 +83,7 @@ function kernelNotes(name: string, { packages, kernels, reboots }: Updates): str
     : [`!! ${name} cannot fall back to ${running}: that kernel or proxmox-boot-tool is not installed.`];
 }
 
-/** Why a node is not up to date even after its upgrade; empty if it is. */
+/** Why a node is not up to date even after its upgrade. It is empty if the node is up to date. */
 export function remainingUpdates({ heldBack, packages, kernels }: Updates): string[] {
   const hasNewer = kernels.newer !== undefined || packages.some(isKernel);
   return [
@@ -96,8 +94,8 @@ export function remainingUpdates({ heldBack, packages, kernels }: Updates): stri
   ];
 }
 
-/** By name what an administrator wants to know of: the rest is in --json. */
-export function dueWords({ packages, unfinished, oldTailmox, reboots }: Updates): string {
+/** Names only the packages that matter most to an administrator. The full list is in the output of --json. */
+export function formatUpdates({ packages, unfinished, oldTailmox, reboots }: Updates): string {
   const named = packages.filter(({ name, to }) => to !== null && NAMED.includes(name));
   const removed = packages.filter(({ to }) => to === null).map(({ name }) => name);
   const count = ({ length }: readonly unknown[]) => `${length} ${length === 1 ? "package" : "packages"}`;
@@ -117,7 +115,7 @@ export function dueWords({ packages, unfinished, oldTailmox, reboots }: Updates)
 
 const NAMED = ["pve-manager", "corosync", "tailscale", "tailmox"];
 
-export function resumeWords({ reboot, moving }: UpgradeCheckpoint): string {
+export function formatResume({ reboot, moving }: UpgradeCheckpoint): string {
   if (reboot) {
     const guests = [...reboot.running, ...moving];
     const back = `, and bring back ${formatGuests(guests)}, unless you have stopped ${guests.length === 1 ? "it" : "them"} since`;

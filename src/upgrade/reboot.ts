@@ -1,29 +1,29 @@
 /**
- * Everything between "this node needs a reboot" and the order to reboot. The guests are recorded, shut down and
+ * Prepares a node for its reboot, and orders it. The guests are recorded, shut down and
  * replicated first, so that their replicas are complete if the node never comes back. If anything fails on the way, or
  * the user presses Ctrl-C, the guests are started again and the node stays up.
  */
 
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests, lastLines } from "../format.ts";
-import { plannedOffline } from "../health/checks/votes.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
+import { runTransient } from "../host/transient.ts";
 import type { NeededGuest } from "../pve/guests/boot-needs.ts";
-import type { GuestSetup } from "../pve/guests/guests.ts";
-import { readClusterConfig } from "../pve/nodes.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
+import { plannedOffline } from "../pve/votes.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
-import { readGuests, readRunning, shutDown, start } from "./guests.ts";
+import { shutDown, start } from "./guests.ts";
 import { assertHaResponds, freezeHa, thawHa } from "./ha.ts";
 import { SETTLE_MS, untilSafe } from "./health.ts";
 import { beginTrial, endTrial } from "./kernel.ts";
-import { moveAway } from "./migrations.ts";
+import { evacuate } from "./migrations.ts";
 import { assertNoPendingNetwork, controlServerRisk, findNeededGuests, routerRisk } from "./network.ts";
-import { assertTurn, readTurn, replaceTurn } from "./record.ts";
+import { advance, assertCheckpoint, equals, readCheckpoint, release } from "./record.ts";
 import { jobsOfNode, replicate } from "./replication.ts";
 
 /** While its timer is active, a reboot has been ordered. */
@@ -32,50 +32,51 @@ export const REBOOT_UNIT = "tailmox-reboot";
 /** The last checks wait only briefly, because the guests are off by then. */
 const LAST_CHECK_MS = 60_000;
 
-/** Returns the turn as it is recorded when the reboot has been ordered. */
+/** Returns the checkpoint as it is recorded when the reboot has been ordered. */
 export async function rebootNode(
   work: Work,
   host: Host,
   begun: UpgradeCheckpoint,
   bootId: string,
 ): Promise<UpgradeCheckpoint> {
-  const { here, onProgress } = work;
-  let turn = begun;
+  const { cluster, onProgress } = work;
+  const { guests } = cluster;
+  let checkpoint = begun;
   try {
     const facts = await untilSafe(work, host.name, SETTLE_MS);
     await assertWillReturn(work, host, facts, work.waitMs);
-    await assertHaResponds(host);
-    await moveAway(work, host, facts, turn.moving);
-    // While the guests still run: this shortens their downtime, and shows a failing job before there is any.
+    await assertHaResponds(cluster, host);
+    await evacuate(work, host, facts, checkpoint.moving);
+    // A run while the guests are still up shortens their downtime, and reveals a failing job before they are stopped.
     await replicateGuests(work, host, facts);
 
-    const running = await readRunning(here, host);
+    const running = await guests.listRunning(host);
     const needed = await findNeededGuests(host, facts, running);
     const risk = routerRisk(host.name, needed, running);
     if (risk && !work.accepted.includes("router-guest")) throw risk;
     assertUnlocked(host, running);
     assertNotStopped();
-    const ids = [...new Set([...(turn.reboot?.running ?? []), ...running.map(({ id }) => id)])];
-    const recorded = { ...turn, reboot: { bootId, running: ids } };
-    await replaceTurn(here, turn, recorded);
-    turn = recorded;
+    const ids = [...new Set([...(checkpoint.reboot?.running ?? []), ...running.map(({ id }) => id)])];
+    const recorded = { ...checkpoint, reboot: { bootId, running: ids } };
+    await advance(work, equals(checkpoint), recorded);
+    checkpoint = recorded;
 
     onProgress("preparing the boot loader");
     await beginTrial(host, bootId);
     await shutDown(work, host, without(running, needed));
     onProgress("freezing HA");
-    await freezeHa(host, await readGuests(here, host, ids));
+    await freezeHa(cluster, host, await guests.list(host.name, ids));
     await replicateGuests(work, host, facts);
 
-    // A control server, DNS server or QDevice that was a guest here, unknown to us, is missed now.
+    // If one of the stopped guests was an unrecognised control server, DNS server or QDevice, these checks fail now.
     await assertWillReturn(work, host, await untilSafe(work, host.name, LAST_CHECK_MS), LAST_CHECK_MS);
-    assertAllStopped(host, without(await readRunning(here, host), needed));
-    await assertTurn(here, turn);
+    assertAllStopped(host, without(await guests.listRunning(host), needed));
+    await assertCheckpoint(work, checkpoint);
     assertNotStopped();
-    await orderReboot(host, host.name === here.name);
-    return turn;
+    await orderReboot(host, host.name === cluster.here.name);
+    return checkpoint;
   } catch (error) {
-    throw await rollBack(work, host, turn, error);
+    throw await rollBack(work, host, checkpoint, error);
   }
 }
 
@@ -103,9 +104,9 @@ export async function assertControlServer(work: Work, host: Host, facts: Cluster
 
 async function replicateGuests(work: Work, host: Host, facts: ClusterFacts): Promise<void> {
   const away = plannedOffline(facts).map(({ name }) => name);
-  for (const job of jobsOfNode(await readClusterConfig(work.here), host.name, away)) {
+  for (const job of jobsOfNode(await work.cluster.config(), host.name, away)) {
     assertNotStopped();
-    if (job.source === host.name) await replicate(work, job);
+    if (job.source === host.name) await replicate(work, job.id);
   }
 }
 
@@ -137,12 +138,9 @@ function assertAllStopped({ name }: Host, running: readonly GuestSetup[]): void 
 
 /** The reboot is delayed so that the command returns; on this node also so that the run can print its result. */
 async function orderReboot(host: Host, isHere: boolean): Promise<void> {
-  const timer = [
-    ...["--collect", `--unit=${REBOOT_UNIT}`, `--on-active=${isHere ? 10 : 1}`],
-    ...["--timer-property=AccuracySec=1", "--timer-property=RemainAfterElapse=no"],
-  ];
+  const timer = { unit: REBOOT_UNIT, afterS: isHere ? 10 : 1, timerProperties: ["RemainAfterElapse=no"] };
   const { exitCode, stderr } = await host.change({ what: "reboot", undo: "nothing" }, (writer) =>
-    writer.run(["systemd-run", "--quiet", ...timer, "--", "systemctl", "reboot"], { timeoutMs: 30_000 }),
+    runTransient(writer, ["systemctl", "reboot"], timer),
   );
   // If the connection broke, the order may have arrived, and guests must not be started into a shutdown.
   if (exitCode === 0 || (!isHere && (exitCode === 255 || exitCode === null))) return;
@@ -153,20 +151,25 @@ async function orderReboot(host: Host, isHere: boolean): Promise<void> {
 }
 
 /** Brings back the guests of a node that does not reboot after all. Returns the error to report. */
-async function rollBack(work: Work, host: Host, turn: UpgradeCheckpoint, cause: unknown): Promise<unknown> {
-  const { reboot, ...before } = turn;
+async function rollBack(
+  work: Work,
+  host: Host,
+  checkpoint: UpgradeCheckpoint,
+  cause: unknown,
+): Promise<unknown> {
+  const { reboot, ...before } = checkpoint;
   if (!reboot) return cause;
   const failures: string[] = [];
   const attempt = (action: () => Promise<unknown>) =>
     action().catch((error: unknown) => failures.push(reasonOf(error)));
   await attempt(async () => {
     // A run that has taken over is responsible for the guests now, and it may have rebooted the node.
-    if (!Bun.deepEquals(await readTurn(work.here), turn)) return;
-    await attempt(() => thawHa(host));
-    for (const guest of await readGuests(work.here, host, reboot.running))
+    if (!equals(checkpoint)(await readCheckpoint(work))) return;
+    await attempt(() => thawHa(work.cluster, host));
+    for (const guest of await work.cluster.guests.list(host.name, reboot.running))
       await attempt(() => start(work, host, guest));
     await attempt(() => endTrial(host, reboot.bootId));
-    if (failures.length === 0) await replaceTurn(work.here, turn, before);
+    if (failures.length === 0) await release(work, checkpoint, before);
   });
   if (failures.length === 0) return cause;
   return new UserError("E_UPGRADE", `${host.name} was not rebooted, and some of its guests may be stopped`, {

@@ -1,33 +1,22 @@
 import { reasonOf, UserError } from "../errors.ts";
-import { runJob } from "../guests/replication/hand-over.ts";
 import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { isOn, setting } from "../pve/files/section-file.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
-import { reach, readClusterConfig } from "../pve/nodes.ts";
-import { targetOf } from "../pve/state/failovers.ts";
+import { jobsOf } from "../pve/replication/jobs.ts";
 import type { Work } from "./context.ts";
 
-export interface Job {
-  readonly id: string;
-  readonly source: string;
-  readonly target: string;
-}
-
 /** The enabled jobs from and to a node, except those with an end on one of the `offline` nodes. */
-export function jobsOfNode(cluster: ClusterConfig, node: string, offline: readonly string[]): Job[] {
-  return enabledJobs(cluster).filter(
+export function jobsOfNode(config: ClusterConfig, node: string, offline: readonly string[]) {
+  return enabledJobs(config).filter(
     ({ source, target }) =>
       [source, target].includes(node) && !offline.includes(source) && !offline.includes(target),
   );
 }
 
-function enabledJobs({ jobs, homes }: ClusterConfig): Job[] {
-  return jobs.flatMap((job) => {
-    const source = homes.get(job.id.split("-")[0] ?? "");
-    if (source === undefined || isOn(job, "disable") || setting(job, "remove_job") !== undefined) return [];
-    return [{ id: job.id, source, target: targetOf(job, source) }];
-  });
+function enabledJobs(config: ClusterConfig) {
+  return jobsOf(config).flatMap(({ id, source, target, isEnabled, isBeingRemoved }) =>
+    source !== undefined && isEnabled && !isBeingRemoved ? { id, source, target } : [],
+  );
 }
 
 /**
@@ -37,17 +26,16 @@ function enabledJobs({ jobs, homes }: ClusterConfig): Job[] {
 const RETRY_MS = 180_000;
 
 /** Runs one job to its end, and retries it while the scheduler has the lock or the target is not ready. Throws E_UPGRADE. */
-export async function replicate({ here, waitMs, onProgress }: Work, { id }: Job): Promise<void> {
+export async function replicate({ cluster, waitMs, onProgress }: Work, id: string): Promise<void> {
   const beganMs = clock.monotonic();
   let firstFailureMs: number | undefined;
   onProgress(`replication job ${id}`);
   for (;;) {
     // The guest may have migrated, or the job been disabled, since the last attempt.
-    const cluster = await readClusterConfig(here);
-    const job = enabledJobs(cluster).find((one) => one.id === id);
+    const job = enabledJobs(await cluster.config()).find((one) => one.id === id);
     if (!job) return;
     try {
-      return await runJob(await reach(cluster, job.source), id);
+      return await cluster.replication.run(await cluster.node(job.source), id);
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
       const isLocked = /can't lock file/.test(error.likely);

@@ -1,37 +1,37 @@
 import { UserError } from "../errors.ts";
 import { lastLines, size } from "../format.ts";
-import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/apt-updates.ts";
+import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/programs.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { versionThere } from "../host/program.ts";
-import { parseFreeBytes } from "../membership/up/host.ts";
+import { parseFreeBytes } from "../host/free-space.ts";
 import { VERSION } from "../version.ts";
 import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
 
 /** One package that apt would change. */
 export interface Update {
   readonly name: string;
-  /** null: it is new. */
+  /** It is null for a new package. */
   readonly from: string | null;
-  /** null: it is removed. */
+  /** It is null for a package that is removed. */
   readonly to: string | null;
 }
 
-/** What there is to do on one member. */
+/** What is to be updated on one node. */
 export interface Updates {
   readonly packages: readonly Update[];
-  /** The version of its tailmox, where that is older than this one and no package brings another. */
+  /** The version of its tailmox, if that is older than this one and no package replaces it. */
   readonly oldTailmox: string | undefined;
   /** Packages that dpkg has left unpacked, unconfigured or half installed. */
   readonly unfinished: readonly string[];
   /** Packages with an update that apt will not install, because they are on hold or their dependencies are. */
   readonly heldBack: readonly string[];
   readonly kernels: Kernels;
-  /** A kernel comes, or a reboot is owed already. A package may still ask for one. */
+  /** A new kernel is among the packages, or a reboot is pending already. If not, a package may still ask for one. */
   readonly reboots: boolean;
 }
 
-/** Changes nothing. Throws E_UPGRADE_REFUSED where apt fails, would do more than an update, or would run out of space. */
+/** Changes nothing. Throws E_UPGRADE_REFUSED if apt fails, would do more than an update, or would run out of space. */
 export async function readUpdates(host: Reader): Promise<Updates> {
   const [listed, kernels, there] = await Promise.all([
     host.run(LIST_UPDATES, { timeoutMs: 600_000 }),
@@ -81,25 +81,25 @@ export function isKernel({ name, to }: Update): boolean {
 
 async function assertOnlyUpdates(host: Reader, packages: readonly Update[]): Promise<void> {
   const major = (version: string) => Number.parseInt(version, 10);
-  // base-files has the number of Debian's release.
-  const leap = packages.find(
+  // The major version of base-files is that of the Debian release.
+  const jump = packages.find(
     ({ name, from, to }) =>
       ["pve-manager", "base-files"].includes(name) && from && to && major(to) > major(from),
   );
-  if (leap) {
-    const what = `${leap.name} ${leap.from} to ${leap.to}`;
+  if (jump) {
+    const what = `${jump.name} ${jump.from} to ${jump.to}`;
     throw new UserError(
       "E_UPGRADE_REFUSED",
       `the repositories of ${host.name} point to a new major version`,
       {
-        likely: `apt would upgrade ${what}, and a major upgrade must be done manually${await checklistWords(host)}`,
+        likely: `apt would upgrade ${what}, and a major upgrade must be done manually${await checklistSummary(host)}`,
         fix: "follow Proxmox's manual, one node at a time: https://pve.proxmox.com/wiki/Category:Upgrade",
       },
     );
   }
-  const lost = packages.find(({ name, to }) => to === null && NEEDED.includes(name));
-  if (!lost) return;
-  throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} would remove ${lost.name}`, {
+  const removed = packages.find(({ name, to }) => to === null && NEEDED.includes(name));
+  if (!removed) return;
+  throw new UserError("E_UPGRADE_REFUSED", `apt on ${host.name} would remove ${removed.name}`, {
     likely: "its repositories do not match each other, or one of them is missing",
     fix: `on ${host.name}: apt-get update; apt-get --simulate dist-upgrade`,
   });
@@ -107,10 +107,10 @@ async function assertOnlyUpdates(host: Reader, packages: readonly Update[]): Pro
 
 const NEEDED = ["proxmox-ve", "pve-manager", "pve-cluster", "corosync", "tailscale", "openssh-server"];
 
-/** What Proxmox's own checklist says; "" where it has none. */
-async function checklistWords(host: Reader): Promise<string> {
+/** The result of Proxmox's own checklist, or "" if the node has none. */
+async function checklistSummary(host: Reader): Promise<string> {
   const { stdout } = await host.run(["pve8to9"], { timeoutMs: 300_000 });
-  // It has colours in a pipe, too.
+  // The output has colour codes even in a pipe.
   const counts = /WARNINGS: *(\d+)\n.*FAILURES: *(\d+)/.exec(stdout);
   return counts ? `; pve8to9 on that node reports failures: ${counts[2]}, warnings: ${counts[1]}` : "";
 }
@@ -133,12 +133,12 @@ function whereRepositories({ name }: Reader): string {
   return `in the web interface (${name}, Updates, Repositories); then run tailmox upgrade again`;
 }
 
-/** Room for dpkg's backup copies, an initramfs and logs. pmxcfs stops taking changes when its disk is full. */
+/** Space for dpkg's backup copies, an initramfs and logs. pmxcfs stops taking changes when its disk is full. */
 const RESERVE_BYTES = 500e6;
-/** Room for one kernel and its initramfs, where /boot is a small file system of its own. */
+/** Space for one kernel and its initramfs, where /boot is a small file system of its own. */
 const BOOT_BYTES = 200e6;
 
-/** Both /usr and /var must have room for everything, because they usually are one file system. */
+/** Both /usr and /var must have space for everything, because they usually are one file system. */
 async function assertSpaceFor(host: Reader, listed: string, packages: readonly Update[]): Promise<void> {
   const bytes = (pattern: RegExp) => {
     const [, number = "0", unit = ""] = pattern.exec(listed) ?? [];
@@ -169,7 +169,7 @@ async function assertSpace(host: Reader, path: string, neededBytes: number): Pro
   });
 }
 
-/** Throws E_UPGRADE where the host does not say. */
+/** Throws E_UPGRADE if the node does not answer. */
 export async function needsReboot(host: Reader, kernels: Kernels): Promise<boolean> {
   const { exitCode, stdout, stderr } = await host.run(LIST_REBOOT_REASONS, { timeoutMs: 30_000 });
   if (exitCode !== 0) {

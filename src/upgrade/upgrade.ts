@@ -1,29 +1,38 @@
 /**
- * `tailmox upgrade` plans all nodes (plan.ts), and then gives each its turn (one-host.ts): packages (install.ts), a
- * reboot if one is needed (reboot.ts), and the way back. The open turn is recorded in /etc/pve (record.ts), so that any
- * node can resume it.
+ * `tailmox upgrade` plans all nodes (plan.ts), and then upgrades one at a time, the local node last (one-node.ts). A
+ * checkpoint in /etc/pve names the node that is being upgraded, so that any node can resume the upgrade and no two runs
+ * work at once (record.ts). The checkpoint and the node's boot id together say what comes next:
+ *
+ * - No checkpoint: once the cluster is healthy and keeps its quorum without the next node, write one for that node.
+ * - A checkpoint without `reboot`: install the packages (install.ts). If no reboot is needed, finish. Otherwise add
+ *   `reboot`, with the boot id and the running guests.
+ * - `reboot` has the current boot id: shut the guests down, replicate them, check the cluster again, and reboot
+ *   (reboot.ts). On a failure the guests are started again, and `reboot` is removed.
+ * - `reboot` has an earlier boot id: wait until the node has quorum, and finish.
+ *
+ * To finish is to start the recorded guests, end the kernel's trial (kernel.ts), run the replication jobs, migrate back
+ * the guests of `--move`, and delete the checkpoint. The reboot of the local node ends the run, so the next run finishes.
  */
 
 import { randomUUID } from "node:crypto";
 import { afterChanges } from "../errors.ts";
-import { plannedOffline } from "../health/checks/votes.ts";
-import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { withClusterLock } from "../pve/lock.ts";
-import { ownerOf, reach, readClusterConfig } from "../pve/nodes.ts";
+import type { Cluster } from "../pve/cluster.ts";
+import { ownerOf } from "../pve/nodes.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
+import { plannedOffline } from "../pve/votes.ts";
 import type { RiskName, Run, UpgradeUi, Work } from "./context.ts";
-import { readClusterFacts, SETTLE_MS, untilSafe, untilWell } from "./health.ts";
-import { type HostEnd, updateHost } from "./one-node.ts";
-import { dueWords, type NodePlan, planNode, remainingUpdates, resumeWords } from "./plan.ts";
-import { anotherRun, readTurn, replaceTurn } from "./record.ts";
+import { readClusterFacts, SETTLE_MS, untilHealthy, untilSafe } from "./health.ts";
+import { type Booted, type NodeOutcome, untilBack, upgradeNode } from "./one-node.ts";
+import { formatResume, formatUpdates, type NodePlan, planNode, remainingUpdates } from "./plan.ts";
+import { advance, equals, readCheckpoint } from "./record.ts";
 import type { Update } from "./updates.ts";
 
 export interface UpgradeOptions {
-  /** As it was typed, without "tailmox". */
+  /** The command as it was typed, without "tailmox". */
   readonly command: string;
-  /** Guests that are not to be shut down for a reboot. */
+  /** The guests that migrate to another node instead of being shut down for a reboot. */
   readonly move: readonly string[];
   readonly acceptRisks: readonly RiskName[];
   readonly waitMs: number;
@@ -33,29 +42,29 @@ export interface UpgradeOptions {
 
 /** The `result` of `tailmox upgrade --json`. */
 export interface UpgradeResult {
-  /** "rebooting": this host, which comes last. The same command afterwards starts its guests, and ends the upgrade. */
+  /** "rebooting" refers to the local node. The next run starts its guests and ends the upgrade. */
   readonly outcome: "upgraded" | "rebooting" | "nothing to do" | "dry run";
-  /** In their order. */
+  /** The nodes, in the order of their upgrade. */
   readonly hosts: readonly {
     readonly name: string;
-    readonly outcome: HostEnd | "planned";
+    readonly outcome: NodeOutcome | "planned";
     readonly packages: readonly Update[];
   }[];
-  /** Members that are off on purpose, and were left out. */
+  /** The nodes that were skipped because they are offline on purpose. */
   readonly away: readonly string[];
   /** Nodes with updates that the upgrade may not install or boot. */
   readonly notUpToDate: readonly { readonly name: string; readonly reasons: readonly string[] }[];
 }
 
-/** Updates all members, one after the other, this one last. Run again, on any member, it goes on where it stopped. */
+/** Upgrades all nodes, or resumes an unfinished upgrade. Only tests pass `readFacts`. */
 export async function upgradeCluster(
-  here: Host,
+  cluster: Cluster,
   options: UpgradeOptions,
   ui: UpgradeUi,
-  readFacts = () => readClusterFacts(here),
+  readFacts = () => readClusterFacts(cluster),
 ): Promise<UpgradeResult> {
   try {
-    return await upgradeAll({ id: randomUUID(), here, readFacts, waitMs: options.waitMs }, options, ui);
+    return await upgradeAll({ id: randomUUID(), cluster, readFacts, waitMs: options.waitMs }, options, ui);
   } catch (error) {
     // The checks run both before and between changes.
     throw ui.gate.passed === 0 ? error : afterChanges(error, "E_UPGRADE");
@@ -63,31 +72,39 @@ export async function upgradeCluster(
 }
 
 async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Promise<UpgradeResult> {
-  const { here } = run;
+  const { here } = run.cluster;
   const hosts: UpgradeResult["hosts"][number][] = [];
   const isRebooting = () => hosts.at(-1)?.outcome === "rebooting";
-  const take = async (work: Work, turn: UpgradeCheckpoint, packages: readonly Update[]) => {
-    const outcome = await updateHost(work, turn);
-    hosts.push({ name: turn.node, outcome, packages });
+  const upgrade = async (
+    work: Work,
+    booted: Booted,
+    checkpoint: UpgradeCheckpoint,
+    packages: readonly Update[],
+  ) => {
+    const outcome = await upgradeNode(work, booted, checkpoint);
+    hosts.push({ name: checkpoint.node, outcome, packages });
     if (outcome === "rebooting") return "rebooting in 10 s";
-    await untilWell(work, SETTLE_MS);
+    await untilHealthy(work, SETTLE_MS);
     return outcome === "rebooted"
       ? "updated, rebooted, and back online with its guests"
       : "updated; no reboot needed";
   };
 
-  const files = await readClusterConfig(here);
-  for (const id of options.move) ownerOf(files, id);
-  const open = await readTurn(here);
-  // One that was removed since has no turn any more.
-  if (open && files.members.has(open.node)) {
+  const config = await run.cluster.config();
+  for (const id of options.move) ownerOf(config, id);
+  const open = await readCheckpoint(run);
+  // The checkpoint of a node that has been removed since is obsolete.
+  if (open && config.members.has(open.node)) {
     const accepted = [...options.acceptRisks, ...(open.mayCostQuorum ? (["no-quorum"] as const) : [])];
-    const step = hostStep(open.node, resumeWords(open), async (onProgress) => {
-      // Advice to run again with --move has to work for a turn that is already open.
-      const moving = open.reboot ? [] : options.move.filter((id) => files.homes.get(id) === open.node);
-      const turn = { ...open, run: run.id, moving: [...new Set([...open.moving, ...moving])] };
-      await replaceTurn(here, open, turn);
-      return take({ ...run, accepted, onProgress }, turn, []);
+    const step = nodeStep(open.node, formatResume(open), async (onProgress) => {
+      // Advice to run again with --move has to work for a node whose upgrade has begun.
+      const moving = open.reboot ? [] : options.move.filter((id) => config.homes.get(id) === open.node);
+      const checkpoint = { ...open, run: run.id, moving: [...new Set([...open.moving, ...moving])] };
+      const work = { ...run, accepted, onProgress };
+      // The cluster lock may be on the node that is rebooting, or quorum may depend on that node.
+      const booted = await untilBack(work, open.node);
+      await advance(work, equals(open), checkpoint);
+      return upgrade(work, booted, checkpoint, []);
     });
     const plan = {
       command: options.command,
@@ -100,7 +117,7 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
     if (isRebooting()) return { outcome: "rebooting", hosts, away: [], notUpToDate: [] };
   }
 
-  const { cluster, away, nodes } = await planCluster(run, options, ui);
+  const { clusterName, away, nodes } = await planCluster(run, options, ui);
   const notUpToDate = nodes
     .map((node) => ({ name: node.name, reasons: remainingUpdates(node) }))
     .filter(({ reasons }) => reasons.length > 0);
@@ -109,11 +126,12 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
   if (due.length === 0) return end(hosts.length > 0 ? "upgraded" : "nothing to do");
 
   const steps = due.map((node) => ({
-    ...hostStep(node.name, dueWords(node), async (onProgress) => {
+    ...nodeStep(node.name, formatUpdates(node), async (onProgress) => {
       // A step runs only if the user has agreed to the risks in the plan, by flag or at the prompt.
       const accepted = [...options.acceptRisks, ...node.risks.map(({ name }) => name)];
       const work = { ...run, accepted, onProgress };
-      return take(work, await beginTurn(work, node), node.packages);
+      const checkpoint = await beginNode(work, node);
+      return upgrade(work, await untilBack(work, node.name), checkpoint, node.packages);
     }),
     why: node.reboots ? `then reboot${node.guests}` : `reboot only if a package requires it${node.guests}`,
   }));
@@ -121,7 +139,7 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
   const isAccepted = ({ name }: (typeof risks)[number]) => options.acceptRisks.includes(name);
   const plan = {
     command: options.command,
-    title: `Plan: upgrade "${cluster}", one node at a time`,
+    title: `Plan: upgrade "${clusterName}", one node at a time`,
     steps,
     losses: [
       "The next node is upgraded only when the previous one is back, with its guests running and replicated. " +
@@ -142,7 +160,7 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
   return end(isRebooting() ? "rebooting" : "upgraded");
 }
 
-function hostStep(
+function nodeStep(
   name: string,
   title: string,
   work: (onProgress: Work["onProgress"]) => Promise<string>,
@@ -156,51 +174,32 @@ function hostStep(
   };
 }
 
-/** The nodes are in the order of their turns. */
+/** Returns the nodes in the order of their upgrade. */
 async function planCluster(run: Run, { move }: UpgradeOptions, { progress }: UpgradeUi) {
-  const looking = progress.phase("Cluster", "checking all nodes");
-  const facts = await untilWell({ ...run, onProgress: () => undefined }, 0);
+  const clusterPhase = progress.phase("Cluster", "checking all nodes");
+  const facts = await untilHealthy({ ...run, onProgress: () => undefined }, 0);
   const away = plannedOffline(facts).map(({ name }) => name);
-  looking.ok(
+  clusterPhase.ok(
     `"${facts.name}" is healthy${away.map((name) => `; ${name} is offline on purpose and is skipped`).join("")}`,
   );
-  const asking = progress.phase("Updates", "checking for updates on all nodes");
+  const updatesPhase = progress.phase("Updates", "checking for updates on all nodes");
   const nodes = await Promise.all(
     facts.members
       .filter(({ name }) => !away.includes(name))
       .toSorted((a, b) => Number(a.here) - Number(b.here))
-      .map(({ name }) => planNode(run.here, facts, name, move)),
+      .map(({ name }) => planNode(run.cluster, facts, name, move)),
   );
   const due = nodes.filter(({ isDue }) => isDue).map(({ name }) => name);
-  asking.ok(due.length === 0 ? "none" : `available for ${due.join(", ")}`);
-  return { cluster: facts.name, away, nodes };
+  updatesPhase.ok(due.length === 0 ? "none" : `available for ${due.join(", ")}`);
+  return { clusterName: facts.name, away, nodes };
 }
 
-/**
- * Notes that it is this member's turn, unless the cluster has changed for the worse since the plan, or another run has a
- * member down: two at once could cost the quorum. The join lock makes it wait for a join or for new timeouts.
- */
-async function beginTurn(work: Work, { name, moving }: NodePlan): Promise<UpgradeCheckpoint> {
-  const { here, onProgress } = work;
-  const facts = await untilSafe(work, name, SETTLE_MS);
-  const files = await readClusterConfig(here);
-  const first = facts.members.find(({ silent }) => silent === undefined)?.name ?? here.name;
-  const holder = {
-    name: here.name,
-    address: files.members.get(here.name) ?? "",
-    work: "is upgrading the nodes",
-  };
-  return withClusterLock(
-    await reach(files, first),
-    holder,
-    { waitMs: SETTLE_MS, doing: onProgress },
-    async () => {
-      const other = await readTurn(here);
-      if (other && files.members.has(other.node)) throw anotherRun(other);
-      const mayCostQuorum = work.accepted.includes("no-quorum");
-      const turn = { node: name, run: work.id, moving: [...moving], mayCostQuorum };
-      await replaceTurn(here, other, turn);
-      return turn;
-    },
-  );
+/** Writes the node's first checkpoint, unless the cluster has become unsafe since the plan or another run is at work. */
+async function beginNode(work: Work, { name, moving }: NodePlan): Promise<UpgradeCheckpoint> {
+  await untilSafe(work, name, SETTLE_MS);
+  const { members } = await work.cluster.config();
+  const mayCostQuorum = work.accepted.includes("no-quorum");
+  const checkpoint = { node: name, run: work.id, moving: [...moving], mayCostQuorum };
+  await advance(work, (other) => !other || !members.has(other.node), checkpoint);
+  return checkpoint;
 }

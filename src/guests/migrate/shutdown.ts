@@ -9,12 +9,15 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
-import { type GuestSetup, isRunning, order } from "../../pve/guests/guests.ts";
+import { runTransient } from "../../host/transient.ts";
+import { stopUnit } from "../../host/unit.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { migrationState, removeMigrationRecord } from "../../pve/state/migration.ts";
 import type { Migration } from "./plan.ts";
 import RESTART_WATCHER from "./restart-watcher.sh" with { type: "text" };
 
-/** How long `move` itself waits. Proxmox's task gets less, because it locks the guest against `qm stop` meanwhile. */
+/** How long `migrate` itself waits. Proxmox's task gets less, because it locks the guest against `qm stop` meanwhile. */
 const SHUTDOWN_MS = 10 * 60_000;
 const TASK_S = 180;
 /** How long the source node watches the guest afterwards. */
@@ -24,26 +27,23 @@ const WATCH_MS = 6 * 3_600_000;
  * Returns when the guest is off, and never forces it off. If it still runs in the end, this leaves a unit on its node
  * that starts it again should it power off later, and throws E_GUEST_FAILED.
  */
-export async function shutDown(here: Host, move: Migration, doing: (words: string) => void): Promise<void> {
-  const { guest, source, target, unfinished } = move;
-  const { id, tool, title } = guest;
+export async function shutDown(cluster: Cluster, migration: Migration, onProgress: (message: string) => void): Promise<void> {
+  const { guest, source, target, unfinished } = migration;
+  const { id, title } = guest;
   if (unfinished) await stopWatcher(source, guest);
-  doing("shutting it down");
+  onProgress("shutting it down");
   const beganMs = clock.monotonic();
-  const failure = await order(source, [tool, "shutdown", id, "--timeout", String(TASK_S)]).then(
+  const failure = await cluster.guests.shutdown(source, guest, { timeoutS: TASK_S }).then(
     () => undefined,
     (error: unknown) => error,
   );
   // Proxmox refuses in these cases before it sends anything to the guest.
   if (!unfinished && /\bis (?:paused|locked)\b/.test(reasonOf(failure))) {
-    await removeMigrationRecord(here, id);
+    await removeMigrationRecord(cluster.here, id);
     throw failure;
   }
-  if (await untilOff(source, guest, SHUTDOWN_MS - (clock.monotonic() - beganMs), doing)) return;
-  const isWatched = await startWatcher(source, guest).then(
-    () => true,
-    () => false,
-  );
+  if (await untilOff(cluster, source, guest, SHUTDOWN_MS - (clock.monotonic() - beganMs), onProgress)) return;
+  const isWatched = await startWatcher(source, guest).catch(() => false);
   const later = isWatched
     ? `If it powers off within ${longTime(WATCH_MS)}, ${source.name} starts it again`
     : `If it powers off later, it stays OFF until you run: tailmox migrate ${id} ${source.name}`;
@@ -55,45 +55,51 @@ export async function shutDown(here: Host, move: Migration, doing: (words: strin
   });
 }
 
-/** For a guest that is to stay where an interrupted run has asked it to shut down: it may be doing so right now. */
+/** Waits for a shutdown that an interrupted run has requested, so that the guest does not power off after this run. */
 export async function outlastShutdown(
+  cluster: Cluster,
   { guest, target, unfinished }: Migration,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<void> {
   if (unfinished?.way !== "restart" || unfinished.from !== target.name) return;
   const leftMs = Math.min(SHUTDOWN_MS, unfinished.startedMs + SHUTDOWN_MS - clock.now());
-  if (!(await untilOff(target, guest, leftMs, doing))) assertNotStopped();
+  if (!(await untilOff(cluster, target, guest, leftMs, onProgress))) assertNotStopped();
 }
 
 /** Returns false when the time is over, or after Ctrl-C. */
 async function untilOff(
+  { guests }: Cluster,
   host: Host,
   guest: GuestSetup,
   withinMs: number,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<boolean> {
   const isOff = await poll(withinMs, 3_000, async () => {
-    if (!(await isRunning(host, guest).catch(() => true))) return true;
-    doing(`waiting up to ${longTime(SHUTDOWN_MS)} for it to shut down`);
+    if (!(await guests.isRunning(host, guest).catch(() => true))) return true;
+    onProgress(`waiting up to ${longTime(SHUTDOWN_MS)} for it to shut down`);
     return stopAsked() ? false : undefined;
   });
   return isOff === true;
 }
 
-async function startWatcher(host: Host, { id, tool }: GuestSetup): Promise<void> {
-  await order(host, [
-    "systemd-run",
-    ...["--quiet", "--collect", `--unit=${unitOf(id)}`, "--property=KillMode=process"],
-    `--description=tailmox: starts guest ${id} again after a late shutdown`,
-    ...["sh", "-c", RESTART_WATCHER, "tailmox", tool, id, migrationState(id).path, String(WATCH_MS / 10_000)],
-  ]);
+/** Returns whether the unit has started. */
+async function startWatcher(host: Host, { id, tool }: GuestSetup): Promise<boolean> {
+  const args = [tool, id, migrationState(id).path, String(WATCH_MS / 10_000)];
+  const change = { what: `start ${unitOf(id)}`, undo: `systemctl stop ${unitOf(id)}` };
+  const { exitCode } = await host.change(change, (writer) =>
+    runTransient(writer, ["sh", "-c", RESTART_WATCHER, "tailmox", ...args], {
+      unit: unitOf(id),
+      description: `tailmox: starts guest ${id} again after a late shutdown`,
+      // The guest that it starts must outlive the unit.
+      properties: ["KillMode=process"],
+      timeoutMs: 600_000,
+    }),
+  );
+  return exitCode === 0;
 }
 
-/** systemctl fails if there is no such unit, which is the usual case. */
 async function stopWatcher(host: Host, { id }: GuestSetup): Promise<void> {
-  await host.change({ what: `stop ${unitOf(id)}`, undo: "nothing" }, (writer) =>
-    writer.run(["systemctl", "stop", unitOf(id)]),
-  );
+  await host.change({ what: `stop ${unitOf(id)}`, undo: "nothing" }, (writer) => stopUnit(writer, unitOf(id), 60_000));
 }
 
 function unitOf(id: string): string {

@@ -2,9 +2,9 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { poll, runOrThrow } from "../../host/run.ts";
 import { ask, pveshGet } from "../ask.ts";
-import { must } from "../files/config-files.ts";
+import { writeFailed } from "../files/write.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
 import { listRunning } from "../membership.ts";
 import type { Nodes } from "../nodes.ts";
@@ -141,7 +141,7 @@ export async function handTo(node: Host, guest: GuestSetup): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
   await node.change(
     { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
-    (writer) => must(writer, ["mv", "-T", from, to]),
+    (writer) => runOrThrow(writer, ["mv", "-T", from, to], writeFailed),
   );
 }
 

@@ -1,9 +1,10 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
-import { poll, SYNC_MS } from "../../host/run.ts";
+import { poll } from "../../host/run.ts";
 import { PROXMOX_MS } from "../ask.ts";
-import { replacePveFile } from "../files/config-files.ts";
+import { installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
+import { updatePveFile } from "../files/write.ts";
 import { readNodeVersion } from "../node.ts";
 import { HA_MEMORY } from "./memory.ts";
 import { usesHa } from "./resources.ts";
@@ -69,7 +70,7 @@ async function disarm(host: Host, onProgress: (message: string) => void): Promis
     // A master with a stuck service would never process the request.
     await freeHa(writer, onProgress);
     onProgress("disarming HA");
-    await replacePveFile(writer, HA_NOTE, "tailmox disarmed HA for a moment, and arms it again\n");
+    await updatePveFile(writer, HA_NOTE, () => "tailmox disarmed HA for a moment, and arms it again\n");
     await startService(writer);
     const { exitCode, timedOut, stderr } = await writer.run(DISARM, { timeoutMs: PROXMOX_MS });
     if (exitCode !== 0 && !timedOut) throw stillArmed(stderr.trim());
@@ -131,10 +132,10 @@ export async function armHaAgain(host: Host, onProgress: (message: string) => vo
       return fencing === "armed" || fencing === "standby" ? true : undefined;
     });
     if (!isArmed) throw stillDisarmed(stderr);
-    await writer.run(["rm", "-f", "--", HA_NOTE], { timeoutMs: 20_000 });
+    // If the note stays, the next run merely arms HA once more.
+    await updatePveFile(writer, HA_NOTE, () => undefined).catch(() => undefined);
     // Only the node that disarmed HA has the service. If that is another node, its service ends without the note.
-    await writer.run(["systemctl", "disable", "--now", "--quiet", UNIT], { timeoutMs: 20_000 });
-    await writer.remove(UNIT_PATH);
+    await removeUnit(writer, { disable: [UNIT], files: [UNIT_PATH], timeoutMs: 20_000 });
   });
 }
 
@@ -145,18 +146,15 @@ async function isDisarmedByUs(host: Reader): Promise<boolean> {
 /** This note is in /etc/pve, so that whichever node runs tailmox next arms HA again. */
 export const HA_NOTE = "/etc/pve/tailmox-ha-disarmed";
 const UNIT = "tailmox-arm-ha.service";
-const UNIT_PATH = `/etc/systemd/system/${UNIT}`;
+const UNIT_PATH = unitPath(UNIT);
 const ARM = ["ha-manager", "crm-command", "arm-ha"] as const;
 const DISARM = ["ha-manager", "crm-command", "disarm-ha", "freeze"] as const;
 const DISARMING = { what: "disarm HA", undo: ARM.join(" ") };
 
 /** If an earlier run has left the service running, its 10 min begin again. */
 async function startService(writer: Writer): Promise<void> {
-  await writer.write(UNIT_PATH, SERVICE, 0o644);
-  await writer.run(["systemctl", "daemon-reload"], { timeoutMs: 20_000 });
-  await writer.run(["systemctl", "enable", "--quiet", UNIT], { timeoutMs: 20_000 });
-  await writer.run(["systemctl", "restart", UNIT], { timeoutMs: 20_000 });
-  await writer.run(["sync", "--file-system", UNIT_PATH], { timeoutMs: SYNC_MS });
+  const unit = unitFile(UNIT, SERVICE);
+  await installUnit(writer, { files: [unit], enable: [unit], restart: [UNIT] });
 }
 
 /** It retries until there is quorum, and ends without arming HA if the note is gone. */

@@ -1,5 +1,5 @@
 import type { Reader, Writer } from "../../host/host.ts";
-import { editPveFile } from "../files/config-files.ts";
+import { updatePveFile } from "../files/write.ts";
 import { editSections, parseSections, setting } from "../files/section-file.ts";
 
 /** The guests that HA manages, each with the state that is requested for it. */
@@ -31,7 +31,7 @@ export async function setHaStates(
   states: ReadonlyMap<string, string | null>,
   onlyIf?: string,
 ): Promise<void> {
-  await editPveFile(writer, { path: HA_RESOURCES, lock: "domain-ha" }, (text) =>
+  await updatePveFile(writer, HA_RESOURCES, (text) => text &&
     editSections(text, (resource) => {
       const state = states.get(resource.id);
       const isExpected = onlyIf === undefined || setting(resource, "state") === onlyIf;

@@ -14,9 +14,11 @@ import {
 import * as interrupt from "../../../src/host/interrupt.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import type { Progress } from "../../../src/host/ui.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import type { NodeFacts } from "../../../src/pve/probes.ts";
 import { readableCheckpoint, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
+import { fakeChangePve } from "../pve/files/fake-change-pve.ts";
 import { clusterOf, confOf } from "../health/cluster-of.ts";
 
 export const [OLD_KERNEL, NEW_KERNEL] = ["6.8.12-9-pve", "6.8.12-10-pve"];
@@ -139,7 +141,7 @@ export class FakeCluster {
       dryRun: false,
     };
     const ui = { progress, gate, journal: noJournal, ask: undefined };
-    return upgradeCluster(open("pve1"), { ...defaults, ...options }, ui, async () =>
+    return upgradeCluster(openCluster(open("pve1")), { ...defaults, ...options }, ui, async () =>
       clusterOf({ ...this.facts, pve1: { upgrade: this.record, ...this.facts.pve1 } }),
     );
   }
@@ -266,6 +268,8 @@ export class FakeCluster {
     const [beforeLast = "", last = ""] = argv.slice(-2);
     const id = /(?:shutdown |start |vm:|--id )(\d+)/.exec(line)?.[1] ?? "";
     const guest = this.guests.get(id);
+    const written = fakeChangePve(argv, input, this.shared);
+    if (written) return written;
     if (program === "dd") this.shared.set(first.slice("of=".length), input);
     else if (program === "mv") this.shared.set(last, this.shared.get(beforeLast) ?? "");
     else if (program === "rm" || program === "rmdir") this.shared.delete(last);

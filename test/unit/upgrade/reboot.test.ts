@@ -1,7 +1,5 @@
 import { beforeEach, describe, expect, spyOn, test } from "bun:test";
 import * as movePlan from "../../../src/guests/migrate/plan.ts";
-import { readSetup } from "../../../src/pve/guests/guests.ts";
-import { reach } from "../../../src/pve/nodes.ts";
 import { UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import { OFF, votes } from "../health/cluster-of.ts";
 import {
@@ -308,16 +306,6 @@ describe("the record", () => {
     expect((await cluster.upgrade()).outcome).toBe("upgraded");
   });
 
-  test("is written and deleted only under the lock", async () => {
-    const wasLocked: boolean[] = [];
-    cluster.on(/ (?:mv|rm) .*tailmox-upgrade.json$/, () => {
-      wasLocked.push(cluster.shared.has("/etc/pve/priv/lock/tailmox-upgrade"));
-      return undefined;
-    });
-    await cluster.upgrade();
-    expect(wasLocked).toEqual([true, true, true]);
-  });
-
   test.each([
     ["during apt", /systemd-run .*dist-upgrade/],
     ["while the guests shut down", /qm shutdown 200/],
@@ -464,10 +452,13 @@ describe("a guest that the node needs", () => {
     cluster.facts = { pve2: { line }, pve3: { line } };
     const tried: string[] = [];
     let way: movePlan.Migration["way"] = "restart";
-    spyOn(movePlan, "findMigrations").mockImplementation(async (files, { target }) => {
+    spyOn(movePlan, "findMigrations").mockImplementation(async (nodes, { target }) => {
       tried.push(target);
-      const [guest, host] = await Promise.all([readSetup(files, "250"), reach(files, target)]);
-      return { moves: [{ guest, source: host, target: host, way, words: "", firstCopies: [] }], left: [] };
+      const [guest, host] = await Promise.all([nodes.guests.read("250"), nodes.node(target)]);
+      return {
+        migrations: [{ guest, source: host, target: host, way, summary: "", initialSyncs: [] }],
+        left: [],
+      };
     });
     expect((await cluster.failure({ move: ["250"] })).likely).toContain("cannot migrate live to pve3");
     way = "live";

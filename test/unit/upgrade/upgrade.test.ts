@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../../../src/host/apt-updates.ts";
 import { closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { inTheWay, quorumRisk } from "../../../src/upgrade/health.ts";
-import { dueWords } from "../../../src/upgrade/plan.ts";
+import { blockingFindings, quorumRisk } from "../../../src/upgrade/health.ts";
+import { formatUpdates } from "../../../src/upgrade/plan.ts";
 import { readUpdates } from "../../../src/upgrade/updates.ts";
 import { type Answers, fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
@@ -31,7 +31,7 @@ test("the plan names what matters, and a kernel means a reboot", async () => {
     `Remv old-tool [1.0]\n${inst("pve-manager", "9.1.2", "9.2.11")}${inst("libc6:i386", "2.41-1", "2.41-1+deb13u1")}` +
       inst("proxmox-kernel-6.17.2-1-pve-signed", "", "6.17.2-1"),
   );
-  expect(dueWords(updates)).toBe("4 packages; pve-manager 9.1.2 to 9.2.11; a new kernel; removes old-tool");
+  expect(formatUpdates(updates)).toBe("4 packages; pve-manager 9.1.2 to 9.2.11; a new kernel; removes old-tool");
   expect(updates.reboots).toBe(true);
 });
 
@@ -78,14 +78,14 @@ test("free space must hold the download, the unpacked packages and a kernel", as
 
 test("what would hurt at the next start is in the way, and a restless line is not", () => {
   const ids = (different: Parameters<typeof clusterOf>[0]) =>
-    inTheWay(clusterOf(different)).map(({ id }) => id);
+    blockingFindings(clusterOf(different)).map(({ id }) => id);
   expect(ids({ pve2: { conf: confOf(4) } })).toEqual(["old-conf"]);
   expect(ids({ pve2: { lastHour: { linksDown: new Map([[1, 30]]), ringsBroken: 30 } } })).toEqual([]);
 });
 
 test("what is wrong with the member whose update broke off does not keep it from going on", () => {
   const facts = clusterOf({ pve2: { conf: confOf(4) } });
-  expect([inTheWay(facts, "pve2").length, inTheWay(facts, "pve3").length]).toEqual([0, 1]);
+  expect([blockingFindings(facts, "pve2").length, blockingFindings(facts, "pve3").length]).toEqual([0, 1]);
 });
 
 test("a restart that costs the quorum is a risk, and with HA it is refused", () => {

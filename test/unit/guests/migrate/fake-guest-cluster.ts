@@ -2,7 +2,7 @@ import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
 import { findMigrations, type MigrationRequest } from "../../../../src/guests/migrate/plan.ts";
 import { type Argv, type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { readClusterConfig } from "../../../../src/pve/nodes.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { MIGRATIONS_DIR } from "../../../../src/pve/state/migration.ts";
 import { confOf } from "../../health/cluster-of.ts";
 import { endedAfter } from "../../membership/ended-after.ts";
@@ -78,9 +78,9 @@ export class FakeGuestCluster {
     const whole = { ...usual, restart: false, overcommit: false, ...request };
     const run = async () => {
       const here = open("pve3");
-      const { moves } = await findMigrations(await readClusterConfig(here), whole);
+      const { migrations } = await findMigrations(openCluster(here), whole);
       const results: string[] = [];
-      for (const step of (await planMigrations(moves, whole)).steps)
+      for (const step of (await planMigrations(openCluster(here), migrations, whole)).steps)
         results.push(await step.do(here, () => undefined));
       return results;
     };

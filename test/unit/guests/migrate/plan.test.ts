@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { findMigrations } from "../../../../src/guests/migrate/plan.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { readClusterConfig } from "../../../../src/pve/nodes.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { confOf } from "../../health/cluster-of.ts";
@@ -18,7 +18,7 @@ async function whyNot(config: string, more: Readonly<Record<string, string>> = {
   };
   const here = openHost(fakeHost(files, { "pvesh get": "[]" }).transport, closedGate, noJournal);
   const usual = { from: undefined, limitMbit: undefined, restart: false, overcommit: false };
-  const { left } = await findMigrations(await readClusterConfig(here), {
+  const { left } = await findMigrations(openCluster(here), {
     ...usual,
     guests: "all",
     target: "pve1",

@@ -19,7 +19,7 @@ import { readLeftCluster } from "../../../../src/pve/state/left-cluster.ts";
 import { TUNE_STATE } from "../../../../src/pve/state/tune.ts";
 import { undoPolicy } from "../../../../src/tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
-import { readTurn } from "../../../../src/upgrade/record.ts";
+import { UPGRADE_STATE } from "../../../../src/pve/state/upgrade.ts";
 import { recordedHost } from "../../../recordings/recorded.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { clusterOf, confOf } from "../cluster-of.ts";
@@ -41,7 +41,7 @@ const PROBED: readonly Reading[] = [
   ["/etc/pve/tailmox-tune.json", (host) => readState(host, TUNE_STATE)],
   ["/etc/pve/tailmox-bandwidth.json", readUplinks],
   ["/var/lib/tailmox/copies.json", readQueue],
-  ["/etc/pve/tailmox-upgrade.json", readTurn],
+  ["/etc/pve/tailmox-upgrade.json", (host) => readState(host, UPGRADE_STATE)],
 ];
 const LOCAL: readonly Reading[] = [
   ["/var/lib/tailmox/guard/armed.json", runGuard],

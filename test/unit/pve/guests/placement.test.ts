@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { cloneConfig } from "../../../../src/guests/failover/test-failover.ts";
-import { whyNotLive } from "../../../../src/guests/migrate/plan.ts";
+import { whyNotLive } from "../../../../src/guests/migrate/live.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { type GuestSetup, setupOf } from "../../../../src/pve/guests/guest.ts";
 import { type Capacity, freeMemory, placeGuests } from "../../../../src/pve/guests/placement.ts";
@@ -108,7 +108,7 @@ test("a rehearsal's clone has its own disks, and nothing that reaches out of it"
   );
 });
 
-const HOST = { processor: "Xeon", release: "9.2" };
+const HOST = { cpuModel: "Xeon", release: "9.2" };
 
 test.each([
   [vm("1"), 50, HOST, undefined],
@@ -116,7 +116,7 @@ test.each([
   [vm("1"), undefined, HOST, "the link speed is unknown (set it with --rate)"],
   [vm("1", "", "pct"), 50, HOST, "containers cannot migrate live"],
   [vm("1", "scsi1: zfs:base-9-disk-0/vm-1-disk-1"), 50, HOST, "Proxmox cannot migrate a linked clone live"],
-  [vm("1", "cpu: host"), 50, { ...HOST, processor: "Ryzen" }, "the nodes have different CPUs"],
+  [vm("1", "cpu: host"), 50, { ...HOST, cpuModel: "Ryzen" }, "the nodes have different CPUs"],
   [vm("1"), 50, { ...HOST, release: "8.4" }, "the target runs an older Proxmox VE"],
   [vm("1"), 50, { ...HOST, release: "9.10" }, undefined],
 ])("why a guest does not move live: %#", (guest, mbit, to, why) => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { withHaDisarmed } from "../../../../src/pve/ha/ha.ts";
+import { withHaDisarmed } from "../../../../src/pve/ha/disarm.ts";
 import { parseHaStatus } from "../../../../src/pve/ha/status.ts";
 import { freeHa, HA_MEMORY } from "../../../../src/pve/ha/stuck.ts";
 import { type Failure, fakeHost } from "../../fake-host.ts";
@@ -101,9 +101,9 @@ test("a service that HA expects on a removed node is reset, and stays managed", 
     },
     {},
     (line, held) => {
-      // Its leader forgets what it is told to ignore.
+      // The master forgets what it is told to ignore.
       const now = held.get("/etc/pve/ha/resources.cfg") ?? "";
-      if (line.startsWith("mv ") && now.includes("state ignored\n\tcomment web")) held.set(HA_MEMORY, "{}");
+      if (line.startsWith("write ") && now.includes("state ignored\n\tcomment web")) held.set(HA_MEMORY, "{}");
       return undefined;
     },
   );
@@ -159,7 +159,7 @@ function member(
   refusal?: Failure,
 ) {
   const told: string[] = [];
-  const { transport } = fakeHost(files, { "ha-manager status": status }, (line, held, answers) => {
+  const { transport } = fakeHost(files, { "ha-manager status": status }, (line, _, answers) => {
     const [, command] = /^ha-manager crm-command (.*)/.exec(line) ?? [];
     if (command !== undefined) {
       told.push(command);
@@ -167,7 +167,6 @@ function member(
       answers["ha-manager status"] =
         command === "arm-ha" ? "quorum OK\nfencing armed\n" : "quorum OK\nfencing disarmed\n";
     }
-    if (line.startsWith("rm -f -- ")) held.delete(line.slice("rm -f -- ".length));
     return undefined;
   });
   return { host: openHost(transport, openGate(noJournal), noJournal), told };

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { withHaDisarmed } from "../../../../src/pve/ha/ha.ts";
+import { withHaDisarmed } from "../../../../src/pve/ha/disarm.ts";
 import { parseHaStatus } from "../../../../src/pve/ha/status.ts";
 import { RELEASES, recorded, recordedHost } from "../../../recordings/recorded.ts";
 import { fakeHost } from "../../fake-host.ts";
