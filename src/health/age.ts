@@ -2,13 +2,13 @@ import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
 import type { Finding } from "./finding.ts";
 
 /**
- * Facts have an age, and a verdict is no newer than its oldest fact. `status` and `doctor` ask all members at one moment,
- * and may judge at once. A monitor has read them at several: while something changes, the new answer of one member stands
- * beside the old one of another, and together they tell of a fault that never was. So what it finds counts once it is
- * found again from answers that were all read since.
+ * Decides when the monitor may trust a finding. `status` and `doctor` ask all nodes at one moment, and need no such
+ * rule. The monitor reads the nodes at different times, so during a change one node's new answer and another's old one
+ * can suggest a fault that never existed. A finding therefore counts only once it is found again in answers that were
+ * all read after it first appeared.
  */
 export function openAges(): (facts: ClusterFacts, nowMs: number) => IsSure {
-  /** When each was first found; nobody knows what was before the first round. */
+  /** When each finding first appeared. It is undefined until the first round. */
   let before: ReadonlyMap<string, number> | undefined;
   return (facts, nowMs) => {
     const known = before;
@@ -16,25 +16,25 @@ export function openAges(): (facts: ClusterFacts, nowMs: number) => IsSure {
     before = found;
     return ({ id, members }) => {
       const keys = members.length === 0 ? [id] : members.map((name) => `${id} ${name}`);
-      // Another member may join those that it is about: that is nothing new.
+      // A finding is not new just because it now also concerns another node.
       const firstMs = known ? Math.min(...keys.map((key) => known.get(key) ?? nowMs)) : -Infinity;
       for (const key of keys) found.set(key, firstMs);
-      if (OF_ONE_FACT.includes(id)) return true;
+      if (NEED_NO_CONFIRMATION.includes(id)) return true;
       return restsOn(facts, members).every(({ ageMs }) => nowMs - ageMs >= firstMs);
     };
   };
 }
 
-/** Whether a finding may be believed yet. */
+/** Whether a finding can be trusted yet. */
 export type IsSure = (finding: Pick<Finding, "id" | "members">) => boolean;
 
-/** What corosync's members have agreed on, and what was counted for minutes: there is nothing to wait for. */
-const OF_ONE_FACT: readonly string[] = ["member-away", "no-quorum", "lossy"];
+/** These findings need no confirmation, because corosync has agreed on them or they were measured over minutes. */
+const NEED_NO_CONFIRMATION: readonly string[] = ["member-away", "no-quorum", "lossy"];
 
-/** Whether it can be seen that a finding is over: of a member that does not answer nobody knows that it is well again. */
+/** Whether the facts can show that a finding is over. They cannot while a node that it concerns does not answer. */
 export function isTold({ members }: ClusterFacts, id: string, names: readonly string[]): boolean {
-  const own = OF_ONE_FACT.includes(id) || names.length === 0;
-  // A member that is off on purpose since is still off.
+  const own = NEED_NO_CONFIRMATION.includes(id) || names.length === 0;
+  // A node that has been marked as away in the meantime is still offline.
   const present = members.find(({ here }) => here)?.quorum?.presentIds ?? [];
   const isAway = members.some((member) => names.includes(member.name) && !present.includes(member.id));
   if (id === "member-away" && isAway) return false;
@@ -43,16 +43,16 @@ export function isTold({ members }: ClusterFacts, id: string, names: readonly st
     .every(({ silent }) => silent === undefined);
 }
 
-/** How old a verdict is: that of a finding, or without one that all is well. */
+/** Returns the age of the facts behind the worst finding or, if there is none, behind the verdict that all is well. */
 export function ageOfVerdict(
   facts: ClusterFacts,
   worst: Pick<Finding, "id" | "members"> | undefined,
 ): number {
-  if (worst && OF_ONE_FACT.includes(worst.id)) return 0;
+  if (worst && NEED_NO_CONFIRMATION.includes(worst.id)) return 0;
   return Math.max(0, ...restsOn(facts, worst?.members ?? []).map(({ ageMs }) => ageMs));
 }
 
-/** Those whose answers tell of these members; without names, of all. */
+/** Returns the nodes whose answers bear on the named nodes, or on the whole cluster if none are named. */
 function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly NodeFacts[] {
   return members.filter(
     ({ name, here, silent }) =>
@@ -60,10 +60,10 @@ function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly 
   );
 }
 
-/** It was booted a moment ago: what does not run there yet is no fault. */
+/** Whether the node has only just booted, so that a service that is not running yet is no fault. */
 export function isStarting({ upMs }: Pick<NodeFacts, "upMs">): boolean {
   return upMs !== undefined && upMs < BOOT_MS;
 }
 
-/** Hosts with slow disks need minutes until Tailscale, corosync and Proxmox have found each other. */
+/** On slow disks, Tailscale, corosync and Proxmox need minutes to start and connect. */
 const BOOT_MS = 3 * 60_000;

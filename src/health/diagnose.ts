@@ -1,11 +1,11 @@
 import type { ClusterFacts } from "../pve/probes.ts";
 import type { IsSure } from "./age.ts";
-import { lineChecks } from "./checks/bandwidth.ts";
+import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp } from "./checks/configuration.ts";
 import { dataChecks, lostLogs } from "./checks/data.ts";
-import { takeoverChecks } from "./checks/failovers.ts";
+import { failoverChecks } from "./checks/failovers.ts";
 import { haWithoutSpareVote } from "./checks/fencing.ts";
-import { houseChecks } from "./checks/lan-fallback.ts";
+import { lanFallbackChecks } from "./checks/lan-fallback.ts";
 import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
 import { protectionChecks } from "./checks/protection.ts";
@@ -17,7 +17,7 @@ import { serviceDown, voteChecks } from "./checks/votes.ts";
 import { writtenConfChecks } from "./checks/written-conf.ts";
 import type { Check, Finding } from "./finding.ts";
 
-/** What can be wrong with a host in no cluster. */
+/** The checks that also apply to a standalone host. */
 export const STANDALONE_CHECKS: readonly Check[] = [ownName, serviceDown, givenUp, lostLogs, unreadableFiles];
 
 export const CHECKS: readonly Check[] = [
@@ -25,23 +25,25 @@ export const CHECKS: readonly Check[] = [
   ...writtenConfChecks,
   ...voteChecks,
   haWithoutSpareVote,
-  ...houseChecks,
+  ...lanFallbackChecks,
   ...nameChecks,
   ...linkChecks,
   ...tailnetChecks,
-  ...takeoverChecks,
+  ...failoverChecks,
   ...protectionChecks,
   ...dataChecks,
   unreadableFiles,
   unfinishedMigrations,
   ...rebootChecks,
-  ...lineChecks,
+  ...bandwidthChecks,
   ...versionChecks,
 ];
 
-/** What follows from something else, which is all that has to be said then: about the same member, or about all. */
+/**
+ * For each finding, the findings that can cause it. It is hidden if such a cause concerns the same node or all nodes.
+ */
 const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
-  // Nobody is given such a file, and nobody was removed by it.
+  // No node loads a file with duplicate IDs, so it has not removed anybody.
   removed: ["same-nodeid"],
   "migration-address": ["tailscale-down", "moved-address"],
   "old-conf": ["frozen", "split", "same-nodeid"],
@@ -76,7 +78,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
   "pve-hangs": ["frozen", "pve-gave-up"],
   "no-quorum": ["shut-out", "frozen", "tailscale-down"],
   "no-shell": ["half-moved", "shut-out", "member-away", "blocked-port", "frozen", "big-packets", "on-lan"],
-  // Others drop what has another key, and a host without tailscaled is not there at all.
+  // corosync drops packets with another key, and a node without tailscaled cannot be reached at all.
   "blocked-port": [
     "half-moved",
     "on-lan",
@@ -108,7 +110,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
 
 const LEVELS = ["broken", "danger", "advice"] as const;
 
-/** Everything that is wrong, worst first, without what only follows from it. */
+/** Returns the findings with the worst first, and without those that are only consequences of another. */
 export function diagnose(
   facts: ClusterFacts,
   checks: readonly Check[] = CHECKS,
@@ -118,7 +120,7 @@ export function diagnose(
   return (
     all
       .filter((finding) => !all.some((cause) => follows(finding, cause)))
-      // Off on purpose: status, doctor and the page say it with the votes.
+      // A planned absence is shown beside the votes, and not as a finding.
       .filter(({ id, level }) => id !== "member-away" || level !== "advice")
       .sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level))
   );
@@ -126,7 +128,7 @@ export function diagnose(
 
 function follows(finding: Finding, cause: Finding): boolean {
   if (!FOLLOWS[finding.id]?.includes(cause.id)) return false;
-  // Such a member sees nobody, and only itself sees why: the others may be well.
+  // A node that is cut off cannot see any other node, although they may all be healthy.
   const isCutOff = cause.id === "tailscale-down" || cause.id === "shut-out";
   const isAboutAll = isCutOff || finding.members.length === 0 || cause.members.length === 0;
   return isAboutAll || finding.members.some((name) => cause.members.includes(name));

@@ -1,20 +1,20 @@
 import type { Host } from "../host/host.ts";
 import type { ClusterFacts } from "../pve/probes.ts";
 
-/** Something that is wrong, or will be. */
+/** A present or impending problem. */
 export interface Finding {
-  /** For programs: it stays the same when the words change. */
+  /** A stable identifier for scripts, which stays the same when the wording changes. */
   readonly id: string;
-  /** "broken": something does not work now. "danger": it will not, after the next reboot or change. */
+  /** "broken" means that something does not work now, and "danger" that it may fail at the next reboot or change. */
   readonly level: "broken" | "danger" | "advice";
-  /** Names of the members that it is about; none where it is about all of them. */
+  /** The names of the affected nodes. It is empty if the finding concerns the whole cluster. */
   readonly members: readonly string[];
   /** What was seen. */
   readonly what: string;
   /** Why it matters. */
   readonly why: string;
   readonly fix: string;
-  /** Present where `tailmox doctor --fix` can end it without a loss. */
+  /** This is set if `tailmox doctor --fix` can correct the problem without any loss. */
   readonly repair?: Repair;
 }
 
@@ -22,16 +22,16 @@ export interface Repair {
   /** Its line in the plan. */
   readonly title: string;
   readonly usually: string;
-  /** Gives the result in words. `shellOf` throws where root cannot log in. */
+  /** Makes the repair, and returns a description of the result. `shellOf` throws if the node was not reached. */
   readonly do: (shellOf: (member: string) => Host) => Promise<string>;
 }
 
-/** Looks at the facts, and at nothing else. */
+/** A check is a pure function of the facts. */
 export type Check = (facts: ClusterFacts) => readonly Finding[];
 
-/** A finding for --json. */
+/** A finding as --json shows it. */
 export interface FindingReport extends Omit<Finding, "repair"> {
-  /** `tailmox doctor --fix` can end it. */
+  /** Whether `tailmox doctor --fix` can correct it. */
   readonly fixable: boolean;
 }
 

@@ -6,12 +6,14 @@ import { parseJson } from "../host/json.ts";
 import type { RunResult } from "../host/run.ts";
 
 /**
- * How long Proxmox's own programs may take. They load half of Proxmox at each start: on busy hosts pvesh took up to
- * 60 s, and ha-manager 30 s (docs/facts/proxmox.md#slow-answers).
+ * The timeout for Proxmox's own programs, which load much of Proxmox at every start. On busy hosts pvesh took up to 60
+ * s, and ha-manager 30 s (docs/facts/proxmox.md#slow-answers).
  */
 export const PROXMOX_MS = 120_000;
 
-/** Asks one of Proxmox's programs. Throws E_COMMAND_TIMEOUT: whoever is late has said neither "no" nor "nothing". */
+/**
+ * Runs a read-only Proxmox command. Throws E_COMMAND_TIMEOUT, so that a late answer is never taken for an empty one.
+ */
 export async function ask(reader: Reader, argv: Argv): Promise<RunResult> {
   const result = await reader.run(argv, { timeoutMs: PROXMOX_MS });
   if (!result.timedOut) return result;
@@ -22,9 +24,8 @@ export async function ask(reader: Reader, argv: Argv): Promise<RunResult> {
 }
 
 /**
- * What `pvesh get` answers to a path, as the schema wants it. Throws E_COMMAND_FAILED with Proxmox's own words, or
- * E_COMMAND_TIMEOUT. Always JSON: the text form is a table, and prints nothing for an empty list
- * (docs/facts/proxmox.md#rest-api).
+ * Returns the answer of `pvesh get`, validated by the schema. It asks for JSON, because the text format is a table that
+ * prints nothing for an empty list (docs/facts/proxmox.md#rest-api). Throws E_COMMAND_FAILED or E_COMMAND_TIMEOUT.
  */
 export async function pveshGet<T extends z.ZodType>(
   reader: Reader,

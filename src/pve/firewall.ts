@@ -1,19 +1,19 @@
 import { covers, inTailnetRange, type Prefix, parsePrefix } from "../ip.ts";
 
-/** What of a firewall file decides who may reach a node's own services. Source: docs/facts/proxmox.md#firewall. */
+/** The settings of a firewall file that decide who may reach a node's own services (docs/facts/proxmox.md#firewall). */
 export interface FirewallFile {
-  /** undefined: the file does not say. */
+  /** This is undefined if the file does not set it. */
   readonly enabled: boolean | undefined;
   readonly policyIn: "ACCEPT" | "DROP" | "REJECT" | undefined;
-  /** With this engine a drop is final, whatever Tailscale's rules accept. */
+  /** With the nftables engine a drop is final, even if Tailscale's rules accept the packet. */
   readonly nftables: boolean;
-  /** Addresses and networks of the IP set `management`, with those of the alias `local_network`. */
+  /** The addresses and networks of the IP set `management` and of the alias `local_network`. */
   readonly management: readonly Prefix[];
-  /** What the set excludes with a leading "!". */
+  /** The entries that the set excludes with a leading "!". */
   readonly excepted: readonly Prefix[];
 }
 
-/** Reads cluster.fw or host.fw; a line that is not understood allows nothing. */
+/** Parses cluster.fw or host.fw. A line that is not understood allows nothing. */
 export function parseFirewall(text: string): FirewallFile {
   const sections = new Map<string, string[]>();
   let section: string[] = [];
@@ -33,7 +33,7 @@ export function parseFirewall(text: string): FirewallFile {
     enabled: enable === undefined ? undefined : enable !== "0",
     policyIn: POLICIES.find((policy) => policy === option(options, "policy_in")?.toUpperCase()),
     nftables: option(options, "nftables") === "1",
-    // Proxmox adds it to the set by itself.
+    // Proxmox adds this alias to the set automatically.
     management: [
       ...(aliases.get("local_network") ?? []),
       ...entries.flatMap(({ excepts, prefix }) => (excepts ? [] : prefix)),
@@ -49,7 +49,7 @@ function option(lines: readonly string[], name: string): string | undefined {
   return lines.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
 }
 
-/** Lines such as "lan 192.168.1.0/24"; names are compared in lower case. */
+/** Parses lines such as "lan 192.168.1.0/24". Names are compared in lower case. */
 function readAliases(lines: readonly string[]): Map<string, readonly Prefix[]> {
   return new Map(
     lines.map((line) => {
@@ -59,39 +59,39 @@ function readAliases(lines: readonly string[]): Map<string, readonly Prefix[]> {
   );
 }
 
-/** An address, a network, or an alias: "lan", "dc/lan"; "!" before it excludes it. */
+/** An entry is an address, a network, or an alias such as "lan" or "dc/lan". A leading "!" excludes it. */
 function readEntry(
   line: string,
   aliases: ReadonlyMap<string, readonly Prefix[]>,
 ): { excepts: boolean; prefix: readonly Prefix[] } {
-  const [, mark = "", word = ""] = /^(!?)\s*(\S+)/.exec(line) ?? [];
-  const alias = aliases.get(word.toLowerCase().replace(/^dc\//, ""));
-  return { excepts: mark === "!", prefix: alias ?? asList(parsePrefix(word)) };
+  const [, mark = "", value = ""] = /^(!?)\s*(\S+)/.exec(line) ?? [];
+  const alias = aliases.get(value.toLowerCase().replace(/^dc\//, ""));
+  return { excepts: mark === "!", prefix: alias ?? asList(parsePrefix(value)) };
 }
 
 function asList(prefix: Prefix | undefined): readonly Prefix[] {
   return prefix ? [prefix] : [];
 }
 
-/** Somebody who reaches this host now, and must still reach it when its node name is its tailnet address. */
+/** A client that reaches this host now, and must still reach it once its node name resolves to its tailnet address. */
 export interface AdminSession {
-  /** Such as "this host's LAN". */
+  /** A description such as "this host's LAN". */
   readonly who: string;
   /** An address or a network. */
   readonly from: string;
 }
 
-/** What will be in force: the cluster's file, and that of this host's own node in it. */
+/** The settings that will be in force: the cluster's file, and the file of this host's node. */
 interface Firewall {
   readonly cluster: FirewallFile;
   readonly host: FirewallFile;
-  /** Tailscale's rules come first and let everything in from its interface (--netfilter-mode=on). */
+  /** Whether Tailscale's rules come first and accept everything on its interface (--netfilter-mode=on). */
   readonly tailscaleFirst: boolean;
 }
 
 /**
- * Those whom it would lock out. Proxmox lets in the network of the node's address by itself, and with an address of the
- * tailnet there is none: then only the set `management` counts. Source: docs/facts/proxmox.md#firewall.
+ * Returns the sessions that the firewall would block. Proxmox automatically allows the network of the node's address,
+ * but a tailnet address has no such network, so only the set `management` counts (docs/facts/proxmox.md#firewall).
  */
 export function lockedOut(
   { cluster, host, tailscaleFirst }: Firewall,
@@ -99,7 +99,6 @@ export function lockedOut(
 ): AdminSession[] {
   const drops = (cluster.policyIn ?? "DROP") !== "ACCEPT";
   if (cluster.enabled !== true || host.enabled === false || !drops) return [];
-  // The engine on nftables has tables of its own, where a drop is final whatever Tailscale accepts.
   const tunnelIsOpen = tailscaleFirst && !host.nftables;
   return sessions.filter(({ from }) => {
     const wanted = parsePrefix(from);

@@ -6,19 +6,18 @@ export interface HostsEntry {
   readonly address: string;
   /** The short name. */
   readonly name: string;
-  /** Its name in the tailnet: stands first where the file knew no fully qualified name. */
+  /** The name in the tailnet. It comes first on the line unless the file already had a fully qualified name. */
   readonly dnsName: string;
 }
 
 /**
- * The text of /etc/hosts in which each of these names resolves to its address and to no other: a block of our
- * own at the end, and the names taken out of every line that says otherwise. The first LAN address that a
- * name loses stays reachable as NAME.lan. All other lines stay byte for byte.
- * Why the LAN line must go and not only be preceded: docs/facts/proxmox.md#name-and-address, "replace, do not add a
- * second line".
+ * Edits /etc/hosts so that each name resolves to its address and to no other. The entries go into tailmox's block at
+ * the end, and the names are removed from all conflicting lines, because an additional line is not enough
+ * (docs/facts/proxmox.md#name-and-address). The first LAN address that a name loses stays available as NAME.lan. All
+ * other lines stay byte for byte.
  */
 export function editHosts(text: string, entries: readonly HostsEntry[]): string {
-  for (const entry of entries) assertWords(entry);
+  for (const entry of entries) assertSingleFields(entry);
   const { foreign, block } = split(text);
   const qualified = new Map<string, string>();
   for (const [name, fqdn] of qualifiedNames(block)) qualified.set(name, fqdn);
@@ -32,16 +31,16 @@ export function editHosts(text: string, entries: readonly HostsEntry[]): string 
   const ending = text.includes("\r\n") ? "\r\n" : "\n";
   const own = entries.map((entry) => {
     const fqdn = qualified.get(entry.name.toLowerCase()) ?? entry.dnsName;
-    return [entry.address, fqdn, entry.name].filter((word) => word !== "").join(" ");
+    return [entry.address, fqdn, entry.name].filter((field) => field !== "").join(" ");
   });
   const body = lines.join("");
   const gap = body === "" || body.endsWith("\n") ? "" : ending;
   return `${body}${gap}${[BEGIN, ...own, END].map((line) => line + ending).join("")}`;
 }
 
-/** Each becomes one word of one line: a blank would be an alias, a line break a line of somebody else's. */
-function assertWords({ address, name, dnsName }: HostsEntry): void {
-  const bad = [address, name, dnsName].find((word) => /[\s#\p{C}]/u.test(word));
+/** Each value becomes one field of a line. A space in it would add an alias, and a line break a whole entry. */
+function assertSingleFields({ address, name, dnsName }: HostsEntry): void {
+  const bad = [address, name, dnsName].find((field) => /[\s#\p{C}]/u.test(field));
   if (bad === undefined) return;
   throw new UserError(
     "E_INTERNAL",
@@ -53,7 +52,7 @@ function assertWords({ address, name, dnsName }: HostsEntry): void {
   );
 }
 
-/** The addresses that the file gives a name, in order; loopback ones left out as pmxcfs leaves them out. */
+/** Returns the addresses of a name in the order of the file. Like pmxcfs, it ignores loopback addresses. */
 export function resolveIn(text: string, name: string): string[] {
   return text.split(/\r?\n/).flatMap((line) => {
     const { address, names } = parseLine(line);
@@ -62,7 +61,7 @@ export function resolveIn(text: string, name: string): string[] {
   });
 }
 
-/** The names in the block of our own; undefined when there is none. */
+/** Returns the entries of tailmox's block, or undefined if there is no such block. */
 export function readBlock(text: string): HostsEntry[] | undefined {
   const { block } = split(text);
   if (block.length === 0) return undefined;
@@ -73,7 +72,7 @@ export function readBlock(text: string): HostsEntry[] | undefined {
   });
 }
 
-/** The text without the block of our own; every other line stays. */
+/** Removes tailmox's block, and keeps every other line. */
 export function withoutBlock(text: string): string {
   return split(text).foreign.join("");
 }
@@ -81,12 +80,12 @@ export function withoutBlock(text: string): string {
 const BEGIN = "# BEGIN tailmox: addresses in the tailnet. tailmox rewrites these lines.";
 const END = "# END tailmox";
 
-/** Lines with their endings: those of others, and those between our marks. */
+/** Splits the text into the lines outside and inside tailmox's block, with their line endings. */
 function split(text: string): { foreign: string[]; block: string[] } {
   const lines = text.match(/[^\n]*\n|[^\n]+/g) ?? [];
   const begin = lines.findIndex((line) => line.startsWith("# BEGIN tailmox"));
   const length = begin < 0 ? -1 : lines.slice(begin).findIndex((line) => line.startsWith(END));
-  // A block without its end mark is not ours to cut: nobody knows where it ends.
+  // Without the end marker it is unknown where the block ends, so its lines are kept.
   if (length < 0) return { foreign: lines.filter((line) => !line.startsWith("# BEGIN tailmox")), block: [] };
   const foreign = [...lines.slice(0, begin), ...lines.slice(begin + length + 1)];
   return { foreign, block: lines.slice(begin + 1, begin + length) };
@@ -99,7 +98,7 @@ function qualifiedNames(block: readonly string[]): [string, string][] {
   });
 }
 
-/** Takes a name, and every fully qualified form of it, out of the lines that give it another address. */
+/** Removes a name and its fully qualified forms from the lines that give it another address. */
 function takeOut(lines: readonly string[], entry: HostsEntry): { lines: string[]; qualified: string[] } {
   const lan = `${entry.name}.lan`;
   const qualified: string[] = [];
@@ -114,13 +113,13 @@ function takeOut(lines: readonly string[], entry: HostsEntry): { lines: string[]
     const keepsLan = !lanIsTaken && /^\d/.test(address) && !address.startsWith("127.");
     lanIsTaken ||= keepsLan;
     const others = names.filter((name) => !isGone(name));
-    const kept = keepsLan ? [lan, ...others] : others;
-    return kept.length === 0 ? [] : [withNames(line, kept)];
+    const remaining = keepsLan ? [lan, ...others] : others;
+    return remaining.length === 0 ? [] : [withNames(line, remaining)];
   });
   return { lines: left, qualified };
 }
 
-/** pve1 and pve1.example.lan, but not pve10 and not www.pve1. */
+/** For pve1, this matches pve1 and pve1.example.lan, but neither pve10 nor www.pve1. */
 function belongsTo(name: string, short: string): boolean {
   return same(name, short) || name.toLowerCase().startsWith(`${short.toLowerCase()}.`);
 }
@@ -134,7 +133,7 @@ function parseLine(line: string): { address: string | undefined; names: string[]
   return { address, names };
 }
 
-/** The line with other names; its address, first gap, comment and ending stay as they are. */
+/** Replaces the names of a line, and keeps its address, first gap, comment and line ending. */
 function withNames(line: string, names: readonly string[]): string {
   const head = /^\s*\S+\s+/.exec(line)?.[0] ?? "";
   const [old = ""] = line.slice(head.length).split(/[#\r\n]/, 1);
@@ -142,26 +141,25 @@ function withNames(line: string, names: readonly string[]): string {
 }
 
 /**
- * The template from which cloud-init writes /etc/hosts at each boot, edited as /etc/hosts itself is. Where it
- * stands for the host's name by a placeholder, the name stands first, so that it is taken out of that line.
- * All other lines stay byte for byte.
+ * Edits the template from which cloud-init writes /etc/hosts at each boot. Placeholders for the host's name are first
+ * replaced by the name, so that it can be removed from their line. All other lines stay byte for byte.
  */
 export function editTemplate(text: string, entries: readonly HostsEntry[]): string {
   const [own] = entries;
   return own ? editHosts(text.replace(PLACEHOLDER, own.name), entries) : text;
 }
 
-/** By Jinja or in the basic form of cloud-init; both names are this host's. */
+/** Matches the placeholders for this host's names, in Jinja and in cloud-init's basic syntax. */
 const PLACEHOLDER = /\{\{[ \t]*(?:hostname|fqdn)[ \t]*\}\}|\$\{(?:hostname|fqdn)\}|\$(?:hostname|fqdn)\b/g;
 
 /**
- * The text of /etc/hosts without tailmox: our block away, and the lines that lost names to it as they stood in
- * `before`, the file as it was saved. What others edited since stays. undefined when there is no block of ours.
+ * Reverts `editHosts`: removes tailmox's block, and restores the lines that lost names from the backup `before`. Later
+ * edits by others are kept. Returns undefined if there is no block.
  */
 export function undoHosts(text: string, before: string): string | undefined {
   const entries = readBlock(text);
   if (!entries) return undefined;
-  // Nobody else touched it since: then the saved file is the answer, byte for byte.
+  // If nobody has edited the file since, the backup is restored byte for byte.
   if (editHosts(before, entries) === text) return before;
   let lines = linesOf(withoutBlock(text));
   for (const line of linesOf(before)) {
@@ -178,7 +176,7 @@ function linesOf(text: string): string[] {
   return text.match(/[^\n]*\n|[^\n]+/g) ?? [];
 }
 
-/** The names of a host and of all members: the host itself first, then by node id, as `tailmox up` there writes them. */
+/** Returns the entries that `tailmox up` writes on a host: its own first, and then those of the other nodes. */
 export function namesOfAll(
   self: HostsEntry,
   members: readonly Pick<ClusterNode, "name" | "link0">[],
@@ -188,8 +186,8 @@ export function namesOfAll(
 }
 
 /**
- * The same for another member, by its own /etc/hosts. Where tailmox has no lines there, the member's own name stays
- * as it is: what it publishes of itself is changed only by `tailmox up` there.
+ * Returns the entries for another node's /etc/hosts. Its own entry is included only if tailmox already manages it,
+ * because only `tailmox up` on that node may change the address that it advertises.
  */
 export function namesForNode(
   hostsText: string,
@@ -201,5 +199,5 @@ export function namesForNode(
   return self && own ? [self, ...others] : others;
 }
 
-/** A node list may hold names, too: those have no place in /etc/hosts. */
+/** A node list may also contain hostnames, which cannot be used as addresses in /etc/hosts. */
 const IPV4 = /^\d+\.\d+\.\d+\.\d+$/;

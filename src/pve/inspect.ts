@@ -4,32 +4,33 @@ import { gather, type Probe } from "../host/gather.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
 import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
+import { LOCAL_CONF } from "./corosync/files.ts";
+import { readNodeName } from "./node.ts";
 import { file, probesFor } from "./node-probes.ts";
 import { type ClusterFacts, factsOf, type NodeFacts, type OtherHost } from "./probes.ts";
 import { connect, knownHostsFile, parseKnownHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
 
-/** The facts, and root's shell on each member that was reached. */
+/** The facts of an inspection, and the connection to each node that answered. */
 export interface Inspection {
   readonly facts: ClusterFacts;
   readonly shells: ReadonlyMap<string, Host>;
 }
 
 export interface InspectOptions {
-  /** For all of it; what has not answered by then is unknown. */
+  /** The time for the whole inspection. Whatever has not been answered by then is unknown. */
   readonly withinMs: number;
-  /** Tries ports, too, looks for loss, and around: some 3 s, and not for every few seconds. */
+  /** Also tries TCP ports, measures packet loss, and looks for other hosts. That takes about 3 s. */
   readonly isThorough?: boolean;
 }
 
-const CONF = "/etc/corosync/corosync.conf";
-
-/** Asks all members at once, each by one command. Undefined when this host is in no cluster. Changes nothing. */
+/**
+ * Asks all nodes at once, each with a single command, and changes nothing. Returns undefined on a standalone host.
+ * Files in /etc/pve are read only by probes, which have their own timeouts, so this works while /etc/pve hangs.
+ */
 export async function inspectCluster(here: Host, options: InspectOptions): Promise<Inspection | undefined> {
   const started = clock.monotonic();
-  // Of the disk, and never of /etc/pve, which may hang.
-  const [text, uname] = await Promise.all([here.text(CONF), here.run(["uname", "-n"])]);
-  const node = uname.stdout.trim().split(".")[0] ?? "";
+  const [text, node] = await Promise.all([here.text(LOCAL_CONF), readNodeName(here)]);
   const conf = parseCorosyncConf(text ?? "");
   if (!conf) return undefined;
   const nodes = [...conf.nodes].sort((a, b) => a.id - b.id);
@@ -37,63 +38,67 @@ export async function inspectCluster(here: Host, options: InspectOptions): Promi
     here,
     nodes.map(({ name }) => name),
   );
-  const leftMs = () => Math.round(Math.max(LEAST_MS, options.withinMs - (clock.monotonic() - started)));
-  const around = options.isThorough
-    ? lookAround(here, new Set(nodes.flatMap(({ links }) => [...links.values()])), leftMs)
+  const leftMs = () => Math.round(Math.max(MIN_TIMEOUT_MS, options.withinMs - (clock.monotonic() - started)));
+  const otherHosts = options.isThorough
+    ? findOtherHosts(here, new Set(nodes.flatMap(({ links }) => [...links.values()])), leftMs)
     : undefined;
-  const seen = await Promise.all(
+  const inspected = await Promise.all(
     nodes.map(async ({ name, id, links }) => {
       const member = { name, id, address: links.get(0) ?? "", here: sameName(name, node) };
       const shell = member.here ? here : await connect(here, { ...member, key: (await keys).get(name) });
       const others = nodes.filter((node) => node.id !== id);
-      const probes = morePatient(probesFor(name, others, options.isThorough === true), options.withinMs);
+      const probes = scaleTimeouts(probesFor(name, others, options.isThorough === true), options.withinMs);
       let isShutOut = false;
       const ask = async (ms: number) => {
         if (!shell) return undefined;
         const run: Reader["run"] = async (argv, limits) => {
-          const said = await shell.run(argv, limits);
-          isShutOut = said.exitCode === 255 && said.stderr.includes("Permission denied");
-          return said;
+          const result = await shell.run(argv, limits);
+          isShutOut = result.exitCode === 255 && result.stderr.includes("Permission denied");
+          return result;
         };
         return gather({ run }, probes, ms);
       };
       const first = await ask(leftMs());
-      // Where this host itself is so busy that it has not even read a file of its disk, late is better than never.
+      // If this node is so busy that it has not even read a file from its disk, it gets a second and longer try.
       const isBusy = member.here && first?.answers.get("conf") === undefined;
       const answers = (isBusy ? await ask(BUSY_MS) : undefined) ?? first;
-      const why = isShutOut ? "shut out" : leftMs() > LEAST_MS ? "refused" : "late";
+      const why = isShutOut ? "shut out" : leftMs() > MIN_TIMEOUT_MS ? "refused" : "late";
       const silent: NodeFacts["silent"] = answers ? undefined : why;
       return { shell: answers && shell, facts: { ...factsOf(member, answers), silent } };
     }),
   );
-  const own = seen.find(({ facts }) => facts.here);
+  const own = inspected.find(({ facts }) => facts.here);
   if (own && !own.shell) {
     throw new UserError("E_COMMAND_FAILED", `the health checks on ${node} itself returned no result`, {
       likely: "the node is overloaded, or perl does not work on it",
       fix: "tailmox doctor --verbose shows the commands that were run",
     });
   }
-  const others = await around;
+  const others = await otherHosts;
   return {
-    facts: { name: conf.clusterName, members: seen.map(({ facts }) => facts), ...(others && { others }) },
-    shells: new Map(seen.flatMap(({ shell, facts }) => (shell ? [[facts.name, shell] as const] : []))),
+    facts: {
+      name: conf.clusterName,
+      members: inspected.map(({ facts }) => facts),
+      ...(others && { others }),
+    },
+    shells: new Map(inspected.flatMap(({ shell, facts }) => (shell ? [[facts.name, shell] as const] : []))),
   };
 }
 
-/** The same of a host in no cluster, which is known by its address in the tailnet. Changes nothing. */
+/** Inspects a standalone host, and identifies it by its tailnet address. */
 export async function inspectHost(here: Host, withinMs: number): Promise<ClusterFacts> {
-  const name = (await here.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
-  const gathered = await gather(here, morePatient(probesFor(name, [], false), withinMs), withinMs);
+  const name = await readNodeName(here);
+  const gathered = await gather(here, scaleTimeouts(probesFor(name, [], false), withinMs), withinMs);
   const facts = factsOf({ name, id: 0, address: "", here: true }, gathered);
   const member = { ...facts, address: facts.tailnet?.self.address ?? "", silent: undefined };
   return { name: "", members: [member] };
 }
 
 /**
- * Other Proxmox hosts of the tailnet that have a tag of this one: which cluster they are in, where root's key gets in.
- * Nobody else is asked: a server that shuts out whoever fails to log in would shut out this host, each time doctor runs.
+ * Finds the Proxmox hosts that share a tag with this node, and reads their corosync.conf if they accept root's key. No
+ * other device is tried, because a server that bans failed logins would ban this node each time that doctor runs.
  */
-export async function lookAround(
+export async function findOtherHosts(
   here: Host,
   listed: ReadonlySet<string>,
   leftMs: () => number,
@@ -101,38 +106,38 @@ export async function lookAround(
   const { stdout } = await here.run(["tailscale", "status", "--json"], { timeoutMs: 3_000 });
   const tailnet = parseStatus(stdout);
   const ownTags = tailnet?.self.tags ?? [];
-  const near = (tailnet?.peers ?? []).filter(
+  const candidates = (tailnet?.peers ?? []).filter(
     ({ online, tags }) => online && tags.some((tag) => ownTags.includes(tag)),
   );
   const found = await Promise.all(
-    near.map(async ({ name, address = "" }): Promise<OtherHost[]> => {
+    candidates.map(async ({ name, address = "" }): Promise<OtherHost[]> => {
       if (address === "" || listed.has(address)) return [];
       if ((await here.tryTcp(address, WEB_PORT, 2_000)).kind !== "open") return [];
       const shell = await connect(here, { name, address });
-      const read = shell && (await gather(shell, { conf: file(CONF) }, leftMs()));
+      const read = shell && (await gather(shell, { conf: file(LOCAL_CONF) }, leftMs()));
       return read ? [{ name, address, conf: read.answers.get("conf")?.stdout }] : [];
     }),
   );
   return found.flat();
 }
 
-/** Of pveproxy (docs/facts/proxmox.md#ports-and-services). */
+/** The port of pveproxy (docs/facts/proxmox.md#ports-and-services). */
 const WEB_PORT = 8006;
 
 const BUSY_MS = 10_000;
 
-/** Each question has its own limit, made for a look of 8 s; whoever waits longer wants longer ones. */
-function morePatient(probes: Readonly<Record<string, Probe>>, withinMs: number): Record<string, Probe> {
-  const times = Math.max(1, withinMs / 8_000);
+/** The timeouts of the probes are meant for an inspection of 8 s, and grow with a longer one. */
+function scaleTimeouts(probes: Readonly<Record<string, Probe>>, withinMs: number): Record<string, Probe> {
+  const factor = Math.max(1, withinMs / 8_000);
   return Object.fromEntries(
-    Object.entries(probes).map(([name, { argv, seconds }]) => [name, { argv, seconds: seconds * times }]),
+    Object.entries(probes).map(([name, { argv, seconds }]) => [name, { argv, seconds: seconds * factor }]),
   );
 }
 
-/** For a question that is asked when the time is almost over. */
-const LEAST_MS = 300;
+/** The timeout of a command that starts when the time is almost over. */
+const MIN_TIMEOUT_MS = 300;
 
-/** The host key of each member, as Proxmox keeps it (docs/facts/proxmox.md#ssh-between-members). */
+/** Reads the host key that Proxmox has recorded for each node, without blocking on a hanging /etc/pve. */
 async function readHostKeys(here: Reader, names: readonly string[]): Promise<Map<string, HostKey>> {
   const probes = Object.fromEntries(names.map((name) => [name, file(knownHostsFile(name), 1)]));
   const answers = (await gather(here, probes, 5_000))?.answers;

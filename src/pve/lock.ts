@@ -3,6 +3,8 @@ import { clock } from "../host/clock.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
+import { runTransient } from "../host/transient.ts";
+import { stopUnit } from "../host/unit.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readQuorum } from "./corosync/runtime.ts";
 import { noCluster } from "./membership.ts";
@@ -85,26 +87,26 @@ interface LockTimeouts {
 }
 
 /**
- * Takes the lock on the member with the lowest node id, as root there: a unit, since systemd starts one name once. It
- * ends 20 s after its holder has stopped renewing it, so a holder that died blocks nobody. Throws E_JOIN_LOCKED with
- * the holder's name when it is not free in time.
+ * Takes the lock on the node that `lockNodeOf` has chosen. The lock is a transient unit, because systemd starts only
+ * one unit of a name. It expires 20 s after its last renewal, so a holder that has died blocks nobody. Throws
+ * E_JOIN_LOCKED, naming the holder, if the lock is not free in time.
  */
 export async function takeClusterLock(
-  member: Host,
+  lockNode: Host,
   { name, address, work }: LockHolder,
   { waitMs, doing }: LockTimeouts,
 ): Promise<HeldLock> {
-  const what = { what: `the join lock on ${member.name}`, undo: `systemctl stop ${LOCK_UNIT}` };
+  const what = { what: `the join lock on ${lockNode.name}`, undo: `systemctl stop ${LOCK_UNIT}` };
   const self = `${name} (${address}) `;
   let other: string | undefined;
   const writer = await poll(waitMs, 2_000, async () => {
     assertNotStopped();
-    other = await lockHolder(member);
-    // This host's own lock was left by a run that died within the last 20 s: two never run at the same time.
+    other = await lockHolder(lockNode);
+    // Two runs on one host exclude each other, so this host's own lock was left by a run that has just died.
     const isOwn = other?.startsWith(self) ?? false;
     if (other === undefined || isOwn) {
-      const taken = await member.change(what, async (writer) => {
-        if (isOwn) await stop(writer);
+      const taken = await lockNode.change(what, async (writer) => {
+        if (isOwn) await stopUnit(writer, LOCK_UNIT);
         other = await start(writer, `${self}${work}`);
         return other === undefined ? writer : undefined;
       });
@@ -116,44 +118,46 @@ export async function takeClusterLock(
   if (!writer) throw locked(other ?? "another host", waitMs);
   let renewed: Promise<unknown> = Promise.resolve();
   const stopRenewing = clock.every(RENEW_MS, () => {
-    // Part of the same change. A single failure does not matter.
+    // The renewals belong to the change that took the lock. A single failure does not matter.
     renewed = writer.run(["systemctl", "restart", LOCK_UNIT], { timeoutMs: 10_000 }).catch(() => undefined);
   });
   return {
     release: async () => {
       stopRenewing();
       await renewed;
-      await member.change(what, async (writer) => {
-        // After 20 s without a connection to the member another host may have it.
+      await lockNode.change(what, async (writer) => {
+        // Another host may hold the lock by now, if the connection was down for 20 s.
         const holder = await lockHolder(writer);
-        if (holder?.startsWith(self) ?? true) await stop(writer);
+        if (holder?.startsWith(self) ?? true) await stopUnit(writer, LOCK_UNIT);
       });
     },
   };
 }
 
-/** Does something under the lock, and always releases it. */
+/**
+ * Runs `work` under the lock on a given host. It serves hosts that are creating or dissolving a cluster of their own.
+ */
 export async function withClusterLock<T>(
-  member: Host,
+  lockNode: Host,
   holder: LockHolder,
   timeouts: LockTimeouts,
   work: () => Promise<T>,
 ): Promise<T> {
-  const lock = await takeClusterLock(member, holder, timeouts);
+  const lock = await takeClusterLock(lockNode, holder, timeouts);
   try {
     return await work();
   } finally {
-    // If that fails, it ends by itself.
+    // If the release fails, the lock expires by itself.
     await lock.release().catch(() => undefined);
   }
 }
 
 /**
- * Which host holds the lock on this member and for what, such as "pve3 (100.64.0.3) is joining"; undefined when it is
- * free. It is not free while the guard of a tuning is active there, since that guard knows only the old node list.
+ * Returns who holds the lock and what for, such as "pve3 (100.64.0.3) is joining", or undefined if it is free. The
+ * automatic rollback of `tailmox tune` also counts as a holder, because it knows only the old node list.
  */
-export async function lockHolder(member: Pick<Reader, "run">): Promise<string | undefined> {
-  const { stdout } = await member.run(
+export async function lockHolder(lockNode: Pick<Reader, "run">): Promise<string | undefined> {
+  const { stdout } = await lockNode.run(
     ["systemctl", "show", LOCK_UNIT, GUARD_UNIT, "--property=Id,LoadState,Description,UnitFileState"],
     { timeoutMs: 15_000 },
   );
@@ -168,38 +172,32 @@ export async function lockHolder(member: Pick<Reader, "run">): Promise<string | 
 }
 
 const LOCK_UNIT = "tailmox-join-lock.service";
-/** Watches corosync's new timers on every member until they are confirmed (src/links/tune/tune-guard.ts). */
+/** The automatic rollback of `tailmox tune`. It runs on every node until the new timeouts are confirmed. */
 export const GUARD_UNIT = "tailmox-tune.service";
 
-const LASTS_S = 20;
+const EXPIRY_S = 20;
 const RENEW_MS = 5_000;
 
 /**
- * undefined when this host has the lock now; else the host that was faster. Throws E_JOIN_LOCKED where it cannot be
- * taken at all.
+ * Returns undefined if this host now has the lock, or else the holder that was faster. Throws E_JOIN_LOCKED if the unit
+ * cannot be started at all.
  */
 async function start(writer: Writer, description: string): Promise<string | undefined> {
-  const { exitCode, stderr } = await writer.run(
-    [
-      ...["systemd-run", "--quiet", "--collect", `--unit=${LOCK_UNIT}`, `--description=${description}`],
-      // Otherwise each renewal would be in the journal.
-      "--property=LogLevelMax=notice",
-      // Setting the clock does not change it (nanosleep(2)).
-      ...["--", "sleep", `${LASTS_S}`],
-    ] as const,
-    { timeoutMs: 20_000 },
-  );
+  // Setting the clock does not affect `sleep` (nanosleep(2)).
+  const { exitCode, stderr } = await runTransient(writer, ["sleep", `${EXPIRY_S}`], {
+    unit: LOCK_UNIT,
+    description,
+    // Otherwise every renewal would appear in the journal.
+    properties: ["LogLevelMax=notice"],
+    timeoutMs: 20_000,
+  });
   if (exitCode === 0) return undefined;
-  const faster = await lockHolder(writer);
-  if (faster !== undefined) return faster;
+  const holder = await lockHolder(writer);
+  if (holder !== undefined) return holder;
   throw new UserError("E_JOIN_LOCKED", `could not acquire the join lock on ${writer.name}`, {
     likely: stderr.trim() || "systemd-run printed no error message",
     fix: `on ${writer.name}, check systemctl status, then run the same command again`,
   });
-}
-
-async function stop(writer: Writer): Promise<void> {
-  await writer.run(["systemctl", "stop", LOCK_UNIT], { timeoutMs: 20_000 });
 }
 
 function locked(other: string, waitMs: number): UserError {

@@ -7,55 +7,56 @@ import { parseJson } from "../host/json.ts";
 import { parseState, readState, type StateFile, stateError } from "../host/state-file.ts";
 import { ask } from "./ask.ts";
 import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
+import { MASTER_CONF } from "./corosync/files.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";
 import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
 
 /**
- * Which cluster a host is in, from its own files and corosync, or that it is standalone. Throws E_PVE_DOWN when
- * /etc/pve is not there, or comes and goes with a restart of pve-cluster: then an absent corosync.conf proves nothing;
- * and E_COMMAND_TIMEOUT, since a status that is late is no lost quorum.
- * With `isMember`, when that is known already, corosync is asked at the same time.
+ * The cheap view of the cluster: the node list with votes and quorum as one host sees it, or that it is standalone.
+ * With `isMember`, corosync is asked while the files are read.
+ *
+ * Throws E_PVE_DOWN while /etc/pve is not mounted, because a missing corosync.conf proves nothing then. Throws
+ * E_COMMAND_TIMEOUT if pvecm is late, because that does not mean that the quorum is lost.
  */
 export async function readMembership(reader: Reader, { isMember = false } = {}): Promise<Membership> {
   const readStatus = () => ask(reader, ["pvecm", "status"]);
   const [membersText, conf, names, early] = await Promise.all([
     reader.text("/etc/pve/.members"),
-    reader.text("/etc/pve/corosync.conf"),
+    reader.text(MASTER_CONF),
     reader.list("/etc/pve"),
     isMember ? readStatus() : undefined,
   ]);
   const members = membersText === undefined ? undefined : parseMembers(membersText);
   if (!members) throw pveDown(reader.name);
   if (conf === undefined) {
-    // One look at the folder that shows it mounted, and without the file.
+    // A single listing must show both that /etc/pve is mounted and that the file is absent.
     const isMissing = names.includes(".members") && !names.includes("corosync.conf");
     if (members.cluster || !isMissing) throw pveDown(reader.name);
     const [guests, running] = await Promise.all([countGuests(reader), countRunning(reader)]);
     return { kind: "standalone", guests, running };
   }
   const { stdout } = early ?? (await readStatus());
-  const cluster = await withAway(reader, describeCluster(conf, members, parsePvecmStatus(stdout)));
+  const cluster = await withPlannedAbsence(reader, describeCluster(conf, members, parsePvecmStatus(stdout)));
   const provisional = await isProvisional(reader, cluster);
   // An unreadable record counts as an unfinished move, which blocks joins. An error would also block `recover`.
   const moving = names.includes(basename(LAN_RECORD)) && movingTo(await reader.text(LAN_RECORD));
-  return asPlace(reader.name, {
+  return validated(reader.name, {
     kind: "member",
     cluster: { ...cluster, provisional, ...(moving && { halfMoved: true }) },
   });
 }
 
 /**
- * Under the join lock, before anything is changed: a plan is for the members that it was made for, and while somebody
- * read it, or the lock was another's, a host may have joined; even one of a removed host's name. Throws
- * E_CLUSTER_CHANGED.
+ * Throws E_CLUSTER_CHANGED unless the cluster still has the nodes that a plan was made for. Call it under the lock and
+ * before any change, because a host may have joined meanwhile, even under the name of a removed node.
  */
 export async function assertSameNodes(reader: Reader, planned: readonly ClusterNode[]): Promise<void> {
-  const place = await readMembership(reader);
+  const membership = await readMembership(reader);
   const listOf = (members: readonly ClusterNode[]) =>
     members.map(({ name, link0 }) => `${name} (${link0})`).sort();
-  const [before, now] = [planned, place.kind === "member" ? place.cluster.members : []].map(listOf);
+  const [before, now] = [planned, membership.kind === "member" ? membership.cluster.members : []].map(listOf);
   if (before?.join() === now?.join()) return;
   throw new UserError("E_CLUSTER_CHANGED", "the cluster's nodes have changed since the plan was made", {
     likely: `a node has joined or left in the meantime; the nodes are now: ${now?.join(", ") || "none"}`,
@@ -63,8 +64,8 @@ export async function assertSameNodes(reader: Reader, planned: readonly ClusterN
   });
 }
 
-/** A place as another host gave it, checked: its names go into /etc/hosts, and onto the terminal. */
-function asPlace(host: string, answer: unknown): Membership {
+/** Validates what another host has reported, because its names end up in /etc/hosts and on the terminal. */
+function validated(host: string, answer: unknown): Membership {
   const read = membershipJson.safeParse(answer);
   if (read.success) return read.data;
   const [issue] = read.error.issues;
@@ -74,7 +75,7 @@ function asPlace(host: string, answer: unknown): Membership {
   });
 }
 
-/** What is shown on a terminal: no control characters, no page of text. */
+/** Text that is safe to show on a terminal: it is short, and has no control characters. */
 export const printable = z.string().regex(/^[\x20-\x7e]{0,64}$/);
 /** Source: docs/facts/proxmox.md#name-and-address. */
 export const nodeName = z.string().regex(/^[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/);
@@ -82,7 +83,7 @@ const count = z
   .int()
   .min(0)
   .max(2 ** 32);
-/** An address or a name; "" where there is none. It may become an argument, so it begins with no hyphen. */
+/** An address, a hostname or "". It may become an argument, so it must not start with a hyphen. */
 const address = z.string().regex(/^(?:[a-zA-Z0-9:][a-zA-Z0-9:.%_-]{0,252})?$/);
 
 const member = z
@@ -106,7 +107,7 @@ export const membershipJson = z.discriminatedUnion("kind", [
       quorate: z.boolean(),
       expectedVotes: count,
       presentVotes: count,
-      // A corosync.conf that is read in the moment of its replacement lists none: that is no answer.
+      // A corosync.conf that is read while it is being replaced lists no nodes, which is not a valid answer.
       members: z
         .array(member)
         .min(1)
@@ -124,18 +125,18 @@ export const membershipJson = z.discriminatedUnion("kind", [
 ]);
 
 /**
- * Where the others have no quorum without it, nobody is off on purpose. Nor is a host whose sshd answers: it would not
- * boot, and so not catch up.
+ * Marks the nodes that are offline on purpose. None is while the others lack quorum. Neither is a node whose SSH server
+ * answers, because it will not boot and therefore not fetch the newest corosync.conf.
  */
-async function withAway(reader: Reader, cluster: ClusterStatus): Promise<ClusterStatus> {
+async function withPlannedAbsence(reader: Reader, cluster: ClusterStatus): Promise<ClusterStatus> {
   if (!cluster.quorate || cluster.members.every(({ online }) => online)) return cluster;
-  const spare = parsePlannedAbsence((await reader.text(PLANNED_ABSENCE_FILE)) ?? "");
+  const marks = parsePlannedAbsence((await reader.text(PLANNED_ABSENCE_FILE)) ?? "");
   const members = cluster.members.map(async (member) => {
-    const noted = spare.find(({ link0 }) => link0 === member.link0);
-    if (!noted || member.online) return member;
+    const mark = marks.find(({ link0 }) => link0 === member.link0);
+    if (!mark || member.online) return member;
     const { stdout } = await reader.run([...TRY_PORTS, "3", member.link0, "22"], { timeoutMs: 15_000 });
     return /^22 (silent|refused)$/m.test(stdout)
-      ? { ...member, away: { catchesUp: noted.catchesUp } }
+      ? { ...member, away: { catchesUp: mark.catchesUp } }
       : member;
   });
   return { ...cluster, members: await Promise.all(members) };
@@ -145,7 +146,7 @@ async function isProvisional(reader: Reader, { name, members }: ClusterStatus): 
   return members.length === 1 && (await isYoung(reader, name)) && (await countGuests(reader)) === 0;
 }
 
-/** Combines the node list, what pmxcfs knows and what corosync sees. */
+/** Combines corosync.conf with what pmxcfs and corosync report. */
 export function describeCluster(
   confText: string,
   members: Members,
@@ -154,7 +155,7 @@ export function describeCluster(
   const conf = parseCorosyncConf(confText);
   const nodes = [...(conf?.nodes ?? [])].sort((a, b) => a.id - b.id);
   const present = new Set(status?.presentIds ?? []);
-  const listed = nodes.map((node): ClusterNode => asMember(node, members, present));
+  const listed = nodes.map((node): ClusterNode => asClusterNode(node, members, present));
   return {
     name: conf?.clusterName ?? members.cluster?.name ?? "",
     quorate: status?.quorate ?? false,
@@ -166,7 +167,7 @@ export function describeCluster(
   };
 }
 
-function asMember(node: ConfNode, members: Members, present: ReadonlySet<number>): ClusterNode {
+function asClusterNode(node: ConfNode, members: Members, present: ReadonlySet<number>): ClusterNode {
   return {
     name: node.name,
     id: node.id,
@@ -178,15 +179,15 @@ function asMember(node: ConfNode, members: Members, present: ReadonlySet<number>
 }
 
 /**
- * Guests, templates and containers of all node folders: what makes pvecm refuse a join
+ * Counts the guests and templates in all node directories. Any of them makes pvecm refuse a join
  * (docs/facts/proxmox.md#join-refusals).
  */
 async function countGuests(reader: Reader): Promise<number> {
   const nodes = await reader.list("/etc/pve/nodes");
-  const folders = nodes.flatMap((node) =>
+  const directories = nodes.flatMap((node) =>
     ["qemu-server", "lxc"].map((kind) => `/etc/pve/nodes/${node}/${kind}`),
   );
-  const lists = await Promise.all(folders.map((folder) => reader.list(folder)));
+  const lists = await Promise.all(directories.map((directory) => reader.list(directory)));
   return lists.flat().filter((name) => /^\d+\.conf$/.test(name)).length;
 }
 
@@ -194,7 +195,7 @@ export async function countRunning(reader: Reader): Promise<number> {
   return (await listRunning(reader)).length;
 }
 
-/** The numbers of the VMs and containers that run on this host (docs/facts/proxmox.md#virtual-machines). */
+/** Returns the VMIDs of the guests that run on this host (docs/facts/proxmox.md#virtual-machines). */
 export async function listRunning(reader: Reader): Promise<string[]> {
   const [vms, containers] = await Promise.all([
     reader.list("/run/qemu-server"),
@@ -203,7 +204,7 @@ export async function listRunning(reader: Reader): Promise<string[]> {
   return [...vms, ...containers].flatMap((name) => /^(\d+)(?:\.pid)?$/.exec(name)?.[1] ?? []);
 }
 
-/** For a command that only a member can do. */
+/** The error of a command that works only in a cluster. */
 export function noCluster(node: string): UserError {
   return new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
     likely: "this command was meant for another host",
@@ -223,10 +224,10 @@ export async function isOnline(reader: Reader, node: string): Promise<boolean> {
   return parseMembers((await reader.text("/etc/pve/.members")) ?? "")?.nodes.get(node)?.online === true;
 }
 
-/** `/etc/pve/.members`: what this node's pmxcfs knows of the others. */
+/** The content of /etc/pve/.members, which is what this node's pmxcfs knows about the others. */
 interface Members {
   readonly nodeName: string;
-  /** Absent when standalone, or when pmxcfs started while corosync could not run. */
+  /** This is undefined on a standalone host, and if pmxcfs started while corosync could not run. */
   readonly cluster: { readonly name: string; readonly quorate: boolean } | undefined;
   readonly nodes: ReadonlyMap<
     string,
@@ -234,9 +235,7 @@ interface Members {
   >;
 }
 
-/**
- * Reads the text of .members; undefined when it is something else. Source: docs/facts/proxmox.md#cluster-file-system.
- */
+/** Returns undefined if the text is not that of .members (docs/facts/proxmox.md#cluster-file-system). */
 export function parseMembers(text: string): Members | undefined {
   const parsed = membersJson.safeParse(parseJson(text));
   if (!parsed.success) return undefined;

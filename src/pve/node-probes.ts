@@ -22,8 +22,8 @@ import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
 
 /**
- * What each member is asked, and for how long it is waited for. Those come first that `status` has a column for: a busy
- * host takes long to start all of them.
+ * The commands that every node runs in an inspection. Those that fill a column of `tailmox status` come first, because
+ * a busy node takes long to start them all. The names are part of what the monitors of different releases exchange.
  */
 const PROBES = {
   packages: {
@@ -32,7 +32,7 @@ const PROBES = {
   },
   tailnet: { argv: ["tailscale", "status", "--json"], seconds: 6 },
   quorum: { argv: QUORUM_QUERY, seconds: 6 },
-  // In a container the first program began later than the kernel.
+  // In a container, process 1 started later than the kernel.
   uptime: file("/proc/uptime"),
   init: file("/proc/1/stat"),
   conf: file(LOCAL_CONF),
@@ -61,7 +61,8 @@ const PROBES = {
   hosts: file("/etc/hosts"),
   prefs: { argv: ["tailscale", "debug", "prefs"], seconds: 6 },
   unrest: {
-    // Not by its unit: corosync moves itself out of the unit's cgroup where it gets no real-time priority there.
+    // The log is selected by identifier, because corosync leaves its unit's cgroup if it gets no real-time priority
+    // there.
     argv: [
       ...["journalctl", "--no-pager", "-t", "corosync", "--since=-1h", "-o", "cat", "-n", "500"],
       "--grep=link: 0 is down|processor failed",
@@ -69,7 +70,7 @@ const PROBES = {
     seconds: 6,
   },
   addresses: { argv: ["ip", "-json", "address", "show"], seconds: 6 },
-  // Not all of the file: it may have the password of a proxy, and the monitor passes on what it reads.
+  // The rest of the file may contain a proxy password, and the monitor passes its answers on to other nodes.
   datacenter: { argv: ["grep", "-E", "^(migration|replication):", "/etc/pve/datacenter.cfg"], seconds: 5 },
   copies: file(REPLICATION_STATE),
   firstCopies: file(QUEUE_FILE),
@@ -97,7 +98,7 @@ const PROBES = {
   neighbours: { argv: ["ip", "-json", "neigh", "show"], seconds: 6 },
 } as const satisfies Readonly<Record<string, Probe>>;
 
-/** All that the member of this name is asked; a thorough look takes some 3 s, and leaves lines in logs of sshd. */
+/** Returns all probes for one node. The thorough ones take about 3 s, and leave lines in the logs of sshd. */
 export function probesFor(
   name: string,
   others: readonly ConfNode[],
@@ -116,8 +117,8 @@ function ownFiles(name: string) {
 }
 
 /**
- * Small echoes for time and loss, and some that fill the packets of a tunnel. The first of each pays for the path. A
- * few echoes tell the time; for loss there have to be many.
+ * Small pings measure latency and loss, and large ones test the tunnel's MTU. The first ping of each kind sets up the
+ * path and is not counted. A few pings are enough for latency, but measuring loss takes many.
  */
 function linkProbes(id: number, address: string, isThorough: boolean): Record<string, Probe> {
   const ping = (...how: readonly string[]): Probe => ({
@@ -133,7 +134,7 @@ function linkProbes(id: number, address: string, isThorough: boolean): Record<st
   };
 }
 
-/** sshd and pveproxy, which members need of each other (docs/facts/proxmox.md#ports-and-services). */
+/** Nodes need each other's sshd and pveproxy (docs/facts/proxmox.md#ports-and-services). */
 const PORTS = [22, 8006] as const;
 
 export function file(path: string, seconds = 5): Probe {

@@ -9,12 +9,12 @@ import { readPmxcfsJournal } from "./pmxcfs.ts";
 export interface LocalNode {
   readonly name: string;
   readonly pve: PveVersion;
-  /** Debian's code name: decides the package repository. */
+  /** Debian's codename, which selects the package repository. */
   readonly codename: "bookworm" | "trixie";
   readonly debian: string;
 }
 
-/** What kind of host this is. Throws E_NOT_PVE, E_PVE_VERSION or E_NODE_NAME when it cannot be clustered. */
+/** Reads the host's name and versions. Throws E_NOT_PVE, E_PVE_VERSION or E_NODE_NAME if it cannot be clustered. */
 export async function readLocalNode(reader: Reader): Promise<LocalNode> {
   const [version, name, osRelease] = await Promise.all([
     ask(reader, ["pveversion"]),
@@ -25,8 +25,9 @@ export async function readLocalNode(reader: Reader): Promise<LocalNode> {
   if (isMissing(version) || !pve) throw notProxmox(isMissing(version) ? "" : version.stderr);
   const codename = /^VERSION_CODENAME=(\w+)$/m.exec(osRelease ?? "")?.[1];
   const debian = /^VERSION_ID="?(\d+)/m.exec(osRelease ?? "")?.[1] ?? "?";
-  const fits = (pve.major === 8 && codename === "bookworm") || (pve.major === 9 && codename === "trixie");
-  if (!fits || (codename !== "bookworm" && codename !== "trixie")) throw otherVersion(pve, codename);
+  const isSupported =
+    (pve.major === 8 && codename === "bookworm") || (pve.major === 9 && codename === "trixie");
+  if (!isSupported || (codename !== "bookworm" && codename !== "trixie")) throw otherVersion(pve, codename);
   if (!isNodeName(name)) throw badName(name);
   return { name, pve, codename, debian };
 }
@@ -36,9 +37,9 @@ export async function readNodeName(reader: Pick<Reader, "run">): Promise<string>
   return (await reader.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
 }
 
-function notProxmox(words: string): UserError {
+function notProxmox(stderr: string): UserError {
   return new UserError("E_NOT_PVE", "this is not a Proxmox VE host", {
-    likely: words.trim().split("\n")[0] || "the pveversion command is missing",
+    likely: stderr.trim().split("\n")[0] || "the pveversion command is missing",
     fix: "run tailmox on a host with Proxmox VE 8 or 9",
   });
 }
@@ -64,25 +65,22 @@ function badName(name: string): UserError {
 
 interface PveVersion {
   readonly major: number;
-  /** As Proxmox writes it, such as 9.1.2. */
+  /** The full version, such as 9.1.2. */
   readonly version: string;
 }
 
-/** Reads the line of `pveversion`; undefined when it is something else. Source: docs/facts/proxmox.md#versions. */
+/** Parses the output of `pveversion`, or returns undefined for any other text (docs/facts/proxmox.md#versions). */
 export function parsePveVersion(text: string): PveVersion | undefined {
   const match = /^pve-manager\/((\d+)\.[\d.-]+)\/[0-9a-f]{8,64}\b/m.exec(text);
   return match ? { version: match[1] ?? "", major: Number(match[2]) } : undefined;
 }
 
-/** What Proxmox takes for a node name; it keeps upper case. Source: docs/facts/proxmox.md#name-and-address. */
+/** Whether Proxmox accepts this as a node name. It preserves upper case (docs/facts/proxmox.md#name-and-address). */
 export function isNodeName(name: string): boolean {
   return /^[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?$/.test(name);
 }
 
-/**
- * The version of Proxmox VE on another member, asked through Proxmox here; undefined when it does not answer. Bounded
- * to 10 s, unless said otherwise.
- */
+/** Asks Proxmox on this host for another node's version. Returns undefined if there is no answer in time. */
 export async function readNodeVersion(
   reader: Reader,
   node: string,
@@ -94,8 +92,8 @@ export async function readNodeVersion(
 }
 
 /**
- * What an earlier cluster left on a standalone host: pvecm refuses with it (docs/facts/proxmox.md#join-refusals,
- * docs/facts/proxmox.md#leaving-a-cluster).
+ * Returns the paths that an earlier cluster has left on a standalone host. They make pvecm refuse a join
+ * (docs/facts/proxmox.md#join-refusals, docs/facts/proxmox.md#leaving-a-cluster).
  */
 export async function readLeftovers(reader: Reader, node: string): Promise<string[]> {
   const [corosync, nodes] = await Promise.all([reader.list("/etc/corosync"), reader.list("/etc/pve/nodes")]);
@@ -106,15 +104,14 @@ export async function readLeftovers(reader: Reader, node: string): Promise<strin
 }
 
 /**
- * The address that pmxcfs resolved for itself when it last started, from its journal; undefined when the
- * journal does not say. It keeps that address until it is restarted, whatever /etc/hosts says since.
- * Source: docs/facts/proxmox.md#versions.
+ * Returns the address to which pmxcfs resolved its own name at its last start, or undefined if its log does not say. It
+ * keeps that address until it is restarted, even if /etc/hosts changes (docs/facts/proxmox.md#versions).
  */
 export async function readPublishedAddress(reader: Reader, node: string): Promise<string | undefined> {
   return parsePublishedAddress(await readPmxcfsJournal(reader), node);
 }
 
-/** By the last start of pmxcfs; undefined, too, where that one found no address. */
+/** Only the last start counts, so the result is undefined if that start found no address. */
 export function parsePublishedAddress(journal: string, node: string): string | undefined {
   const starts = journal.matchAll(
     /(?:resolved|Unable to resolve) node name '([^']+)' to (?:'([^']+)'|a non-loopback)/g,

@@ -2,28 +2,28 @@ import { UserError } from "../errors.ts";
 import { majorityOf } from "./quorum.ts";
 import type { ClusterNode, ClusterStatus } from "./types.ts";
 
-/** The members that are off on purpose right now (`tailmox away`). */
+/** Returns the nodes that are offline on purpose right now (`tailmox away`). */
 export function awayIn({ members }: Pick<ClusterStatus, "members">): ClusterNode[] {
   return members.filter(({ away }) => away !== undefined);
 }
 
-/** The cluster with those members that should be there. */
+/** Returns the cluster with only the nodes that are expected to be online. */
 export function withoutAway(cluster: ClusterStatus): ClusterStatus {
   return { ...cluster, members: cluster.members.filter(({ away }) => away === undefined) };
 }
 
-/** Votes that should be there, and are not. */
+/** Counts the missing votes, apart from those of nodes that are offline on purpose. */
 export function missingVotes(cluster: ClusterStatus): number {
   const excused = awayIn(cluster).reduce((sum, { votes }) => sum + votes, 0);
   return cluster.expectedVotes - excused - cluster.presentVotes;
 }
 
-/** It has a quorum, and nobody is missed. */
+/** Whether the cluster is quorate and has all the votes that are expected to be present. */
 export function isWhole(cluster: ClusterStatus): boolean {
   return cluster.quorate && missingVotes(cluster) <= 0;
 }
 
-/** Why corosync.conf cannot be changed like that while these members are away; undefined where it can. */
+/** Returns the error if this change of corosync.conf needs a node that is offline on purpose. */
 export function cannotDoWithout(cluster: ClusterStatus, work: "join" | "tune"): UserError | undefined {
   const away = awayIn(cluster);
   const [first] = away;
@@ -42,7 +42,7 @@ export function cannotDoWithout(cluster: ClusterStatus, work: "join" | "tune"): 
   if (first === cluster.members[0]) {
     return refusal(first, "the node with the lowest node ID holds the lock for cluster changes");
   }
-  // The joiner's vote is expected before it is there, and for good where its join fails.
+  // The vote of a joining host is expected before it arrives, and stays expected if the join fails.
   const needed = majorityOf(cluster.expectedVotes + 1);
   if (work !== "join" || cluster.presentVotes >= needed) return undefined;
   const votes = `${needed} votes are needed as soon as the join begins, and only ${cluster.presentVotes} ${cluster.presentVotes === 1 ? "is" : "are"} present`;
@@ -57,7 +57,7 @@ export function catchUpFix(name: string): string {
   return `while ${name} is online, run tailmox up on it, then tailmox away ${name}`;
 }
 
-/** Below the plan of whatever changes corosync.conf without them. */
+/** Returns the notes below a plan that changes corosync.conf while these nodes are offline. */
 export function formatAway(away: readonly { readonly name: string }[]): string[] {
   return away.map(
     ({ name }) =>

@@ -2,21 +2,21 @@ import { type ErrorCode, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { poll } from "../host/run.ts";
 
-/** The last words of pmxcfs, the program behind /etc/pve, in this boot. */
+/** Returns the latest log lines of pmxcfs, the daemon behind /etc/pve, in this boot. */
 export async function readPmxcfsJournal(reader: Reader): Promise<string> {
   const argv = ["journalctl", "--no-pager", "-b", "-o", "cat", "-u", "pve-cluster", "-n", "200"] as const;
   return (await reader.run(argv, { timeoutMs: 15_000 })).stdout;
 }
 
-/** By its journal: a write to its database has failed since it started (docs/facts/proxmox.md#a-full-disk). */
+/** Whether the log shows a failed write to the database since pmxcfs started (docs/facts/proxmox.md#a-full-disk). */
 export function hasFailedToWrite(journal: string): boolean {
   return journal.lastIndexOf("[database] crit:") > journal.lastIndexOf("Started pve-cluster");
 }
 
-/** One that is well is back in its group by then (docs/facts/proxmox.md#a-full-disk). */
+/** A healthy pmxcfs is back in its process group within this time (docs/facts/proxmox.md#a-full-disk). */
 export const REJOIN_MS = 8_000;
 
-/** Whether it takes no changes any more. `id`: this host's node id, where it is a member. */
+/** Whether pmxcfs has stopped accepting changes. `id` is the host's node ID, or undefined if it is standalone. */
 export async function readGivenUp(
   reader: Reader,
   id: number | undefined,
@@ -36,7 +36,7 @@ export function gaveUp(code: ErrorCode, name: string): UserError {
   return new UserError(code, what, { likely: why, fix: `${fix}; then run the same command again` });
 }
 
-/** Of a pmxcfs that takes no changes any more. */
+/** Describes a pmxcfs that no longer accepts changes. */
 export function describeGivenUp(name: string) {
   return {
     what: `/etc/pve no longer accepts changes on ${name}`,
@@ -45,7 +45,7 @@ export function describeGivenUp(name: string) {
   };
 }
 
-/** The node ids in the process group of pmxcfs, from `corosync-cpgtool`. */
+/** Returns the node IDs in a process group of pmxcfs, from the output of `corosync-cpgtool`. */
 export function parseGroup(text: string, name = "pve_dcdb_v1"): number[] {
   const ids: number[] = [];
   let isOurs = false;
@@ -57,22 +57,25 @@ export function parseGroup(text: string, name = "pve_dcdb_v1"): number[] {
   return ids;
 }
 
-/** Also where the full disk had no room for the journal: it stays in its second group, which is for status alone. */
+/**
+ * This also detects the failure if the full disk had no space for the log. pmxcfs then leaves the group for its
+ * database, and stays in the group for status updates.
+ */
 export function hasLeftGroup(groups: string, id: number): boolean {
   return parseGroup(groups, "pve_kvstore_v1").includes(id) && !parseGroup(groups).includes(id);
 }
 
 /**
- * How long pmxcfs has been waiting for the state of all members, by its journal with times in seconds since 1970. While
- * it waits nobody can write to /etc/pve (docs/facts/proxmox.md#after-a-split).
+ * Returns how long pmxcfs has been waiting for the state of all nodes, from its log with Unix timestamps. Nobody can
+ * write to /etc/pve while it waits (docs/facts/proxmox.md#after-a-split).
  */
 export function waitingMs(journal: string, nowMs: number): number | undefined {
   let since: number | undefined;
   for (const line of journal.split("\n")) {
-    const [, time, words = ""] = /^(\d+\.\d+) .*?\[dcdb\] notice: (.*)$/.exec(line) ?? [];
+    const [, time, message = ""] = /^(\d+\.\d+) .*?\[dcdb\] notice: (.*)$/.exec(line) ?? [];
     if (time === undefined) continue;
-    if (/^(?:starting data sync|received sync request)/.test(words)) since ??= Number(time) * 1000;
-    if (/^(?:received all states|all data is up to date)/.test(words)) since = undefined;
+    if (/^(?:starting data sync|received sync request)/.test(message)) since ??= Number(time) * 1000;
+    if (/^(?:received all states|all data is up to date)/.test(message)) since = undefined;
   }
   return since === undefined ? undefined : Math.max(0, nowMs - since);
 }

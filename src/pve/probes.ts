@@ -30,81 +30,79 @@ import { daysLeft } from "./web-certificate.ts";
 
 export { file, probesFor } from "./node-probes.ts";
 
-/** What was seen on one member. Whatever is undefined is unknown: it did not answer, or not in time. */
+/** What one node reported. A field that is undefined is unknown, because the node did not answer in time. */
 export interface NodeFacts {
   readonly name: string;
   readonly id: number;
-  /** On link 0. */
+  /** The node's address on link 0. */
   readonly address: string;
-  /** It is the host that looks. */
+  /** Whether this is the node on which tailmox runs. */
   readonly here: boolean;
   /**
-   * Nothing came by root's ssh: the sshd there does not let it in, it was refused or found nobody, or the time was over;
-   * or the monitor, which has no ssh, got no answer from the one there. undefined where it answered.
+   * Why the node gave no answers at all, or undefined if it answered. Its SSH server rejected root ("shut out"), the
+   * connection failed ("refused"), or the time ran out ("late"). The monitor does not use SSH, and reports "no
+   * monitor".
    */
   readonly silent: "shut out" | "refused" | "late" | "no monitor" | undefined;
-  /**
-   * For how long the oldest of its answers is known, of those that change within minutes: 0 for whoever has just asked
-   * (src/health/age.ts).
-   */
+  /** The age of the oldest answer that can change within minutes. It is 0 in a fresh inspection (src/health/age.ts). */
   readonly ageMs: number;
-  /** Since it was booted, when it was asked. */
+  /** The node's uptime when it was asked. */
   readonly upMs: number | undefined;
-  /** Its own files and services were all read in time: what is missing there is known to be missing. */
+  /** Whether the node's own files and services were all read in time, so that what is absent is known to be absent. */
   readonly isRead: boolean;
-  /** The corosync.conf that its corosync reads. */
+  /** The text of LOCAL_CONF. */
   readonly conf: string | undefined;
-  /** The same file in /etc/pve, as this member sees it. */
+  /** The text of MASTER_CONF, as this node sees it. */
   readonly masterConf: string | undefined;
-  /** SHA-256 of the key by which members know each other. */
+  /** The SHA-256 digest of corosync's key. */
   readonly keyDigest: string | undefined;
-  /** States of the units, in systemd's words: "active", "failed", "inactive", "masked". */
+  /** The state of each unit, such as "active", "failed", "inactive" or "masked". */
   readonly units: ReadonlyMap<string, string>;
-  /** undefined where its corosync does not run. */
+  /** This is undefined if corosync is not running. */
   readonly quorum: PvecmStatus | undefined;
-  /** Node ids in the process group of pmxcfs. */
+  /** The node IDs in the process group of pmxcfs. */
   readonly group: readonly number[] | undefined;
-  /** Its pmxcfs runs, and takes no changes any more. */
+  /** Whether pmxcfs is running but no longer accepts changes. */
   readonly hasGivenUp?: boolean;
-  /** For how long its pmxcfs has been waiting for the state of a member; undefined when it does not. */
+  /** How long pmxcfs has been waiting for the state of another node, or undefined if it is not waiting. */
   readonly waitsForMs: number | undefined;
-  /** What its pmxcfs writes goes into a deleted file, and is gone with the next power cut. */
+  /** Whether pmxcfs writes to a deleted file, so that its changes would be lost in a power failure. */
   readonly hasLostLog: boolean;
-  /** What its own /etc/hosts gives its name, loopback left out; undefined where that could not be read. */
+  /** The addresses that the node's /etc/hosts gives its own name, without loopback addresses. */
   readonly ownAddresses: readonly string[] | undefined;
-  /** Whoever reads a file of /etc/pve there waits for ever. */
+  /** Whether reading a file in /etc/pve blocks forever. */
   readonly pveHangs: boolean;
-  /** What it knows as the others' addresses, by name. */
+  /** The address that each node advertises, by node name. */
   readonly published: ReadonlyMap<string, string | undefined> | undefined;
-  /** Links as its knet counts them, by node id. */
+  /** The statistics of corosync's links, by node ID. */
   readonly links: ReadonlyMap<number, KnetStats> | undefined;
   readonly tailnet: TailnetStatus | undefined;
   readonly prefs: Prefs | undefined;
-  /** Versions of Debian packages, by name. */
+  /** The versions of Debian packages, by name. */
   readonly packages: ReadonlyMap<string, string>;
   readonly clock: ClockSkew | undefined;
-  /** Echoes to the other members, by node id. */
-  readonly echoes: ReadonlyMap<number, MemberEchoes>;
-  /** corosync's own pings of the last minutes, by node id: only a monitor has counted them. */
+  /** The results of pinging the other nodes, by node ID. */
+  readonly echoes: ReadonlyMap<number, PingResults>;
+  /** The counts of corosync's own pings in the last minutes, by node ID. Only the monitor has them. */
   readonly pings: ReadonlyMap<number, PingCount>;
   readonly lastHour: Unrest | undefined;
-  /** Of corosync, since it started. */
+  /** How many messages corosync has sent and retransmitted since it started. */
   readonly messages: { readonly sent: number; readonly repeated: number } | undefined;
-  /** Why Proxmox refuses to migrate guests to it: it has none or several addresses in the network that is set for that. */
+  /** Why Proxmox refuses to migrate guests to the node: it needs exactly one address in the migration network. */
   readonly unfitForGuests: readonly string[];
-  /** Its own networks, such as 192.168.1.0/24. */
+  /** The node's own networks, such as 192.168.1.0/24. */
   readonly lans: readonly string[];
-  /** The LAN of its router, and what it knows of the members there. */
+  /** The LAN of the node's router, and the text of its LAN fallback file. */
   readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
-  /** Where the cluster is being moved, as far as this member knows. */
+  /** The direction of an unfinished move between the LAN and the tailnet. */
   readonly movingTo?: ReturnType<typeof movingTo>;
   readonly unfinishedMoves?: readonly UnfinishedMigration[];
   readonly unreadableFiles?: readonly UnreadableFile[];
-  /** TCP ports of the other members as seen from here, by node id; only after a thorough look. */
+  /** Whether this node reaches the TCP ports of the others, by node ID. Only a thorough inspection tries them. */
   readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
-  /** Its root's key is among those that the members let in. */
+  /** Whether the node's root key is among the cluster's authorized keys. */
   readonly isLetIn: boolean | undefined;
-  /** How long the certificate that Proxmox made for it is valid. */
+  /** The number of days for which the node's Proxmox certificate is still valid. */
   readonly certificateDays: number | undefined;
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
@@ -112,18 +110,18 @@ export interface NodeFacts {
   readonly untriedJobs?: readonly UntriedJob[];
   readonly takeovers?: FailoverRecords | undefined;
   readonly protection?: Protection | undefined;
-  /** The service of `tailmox takeover` runs there. */
+  /** Whether the service of `tailmox failover` is running on the node. */
   readonly awaitsLostHosts?: boolean | undefined;
   readonly usesHa: boolean;
-  /** tailmox has disarmed HA, and not armed it again yet. */
+  /** Whether tailmox has disarmed HA and not yet armed it again. */
   readonly hasHaNote: boolean;
-  /** Guests that HA fails at, and all others with them. */
+  /** The HA resources that are assigned to a removed node, which blocks HA for all guests. */
   readonly haStuck?: readonly string[];
-  /** Its way into the internet, as `tailmox bandwidth` has shared it out. */
+  /** The node's uplink, and the traffic shaping of `tailmox bandwidth`. */
   readonly line: {
-    /** What is known of all members' lines, as text. */
+    /** The text of the file with the uplink speeds of all nodes. */
     readonly known: string | undefined;
-    /** undefined where `tc` does not say. */
+    /** This is undefined if `tc` did not answer. */
     readonly shaping: Shaping | undefined;
     readonly shaper: string | undefined;
     readonly router: string | null;
@@ -131,16 +129,16 @@ export interface NodeFacts {
   /** The record of an unfinished `tailmox upgrade`. */
   readonly upgrade?: UpgradeCheckpoint | undefined;
   readonly bootNeeds?: BootNeeds;
-  /** What it knows of members that may be off, by their addresses. */
+  /** The addresses of the nodes that are marked with `tailmox away`. */
   readonly spareHosts: readonly string[];
-  /** Proxmox's, of the cluster and of this member. */
+  /** The Proxmox firewall settings of the cluster and of this node. */
   readonly firewall: { readonly cluster: FirewallFile; readonly host: FirewallFile };
 }
 
-interface MemberEchoes {
+interface PingResults {
   readonly sent: number;
   readonly rttMs: readonly number[];
-  /** How many of some unfragmentable packets of 1280 bytes came back; undefined where none was sent. */
+  /** How many pings of 1280 bytes with "don't fragment" were answered, or undefined if none were sent. */
   readonly big: number | undefined;
 }
 
@@ -151,32 +149,32 @@ export interface PingCount {
 
 /** What corosync logged within the last hour. */
 interface Unrest {
-  /** How often the link to each of the others went down, by node id. */
+  /** How often the link to each other node went down, by node ID. */
   readonly linksDown: ReadonlyMap<number, number>;
   readonly ringsBroken: number;
 }
 
-/** "silent": packets are dropped on the way. */
+/** "silent" means that the packets are dropped on the way. */
 type PortAnswer = "open" | "refused" | "silent";
 
-/** Everything that the checks judge. */
+/** Everything that the health checks evaluate. */
 export interface ClusterFacts {
   readonly name: string;
   readonly members: readonly NodeFacts[];
-  /** Hosts with the members' tag that this cluster does not list, as far as root's key gets in there. */
+  /** The hosts that share a tag with this node, are not in the cluster, and accept root's key. */
   readonly others?: readonly OtherHost[];
 }
 
 export interface OtherHost {
   readonly name: string;
   readonly address: string;
-  /** Its corosync.conf; undefined where it is in no cluster. */
+  /** The host's corosync.conf, or undefined if it is standalone. */
   readonly conf: string | undefined;
 }
 
-/** Reads what it answered; all is unknown where nothing came. */
+/** Parses a node's answers to its probes. Without answers, every fact is unknown. */
 export function factsOf(
-  member: Pick<NodeFacts, "name" | "id" | "address" | "here">,
+  node: Pick<NodeFacts, "name" | "id" | "address" | "here">,
   gathered: Gathered | undefined,
 ): Omit<NodeFacts, "silent"> {
   const answer = (name: ProbeName) => gathered?.answers.get(name);
@@ -187,14 +185,14 @@ export function factsOf(
   const groupText = text("group");
   const journal = text("pmxcfs");
   const hosts = text("hosts");
-  const upMs = readUpMs(text("uptime"), text("init"));
-  const homes = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
-  const moves = migrationsIn(text("moves") ?? "", homes ?? new Map(), gathered?.clockMs ?? 0);
+  const upMs = parseUpMs(text("uptime"), text("init"));
+  const owners = answer("copies") && parseGuestNumbers(text("guestList") ?? "");
+  const moves = migrationsIn(text("moves") ?? "", owners ?? new Map(), gathered?.clockMs ?? 0);
   const shaping = text("shaping");
   const prefs = parsePrefs(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
   return {
-    ...member,
+    ...node,
     ageMs: 0,
     upMs,
     isRead: (["conf", "key", "units", "packages"] as const).every((name) => answer(name) !== undefined),
@@ -202,14 +200,14 @@ export function factsOf(
     masterConf: text("masterConf"),
     keyDigest: text("key")?.split(" ")[0],
     units: parseUnits(text("units") ?? ""),
-    // Without a quorum it exits with 2.
+    // The exit status is ignored, because it is 2 without quorum.
     quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
     group: groupText === undefined ? undefined : parseGroup(groupText),
-    hasGivenUp: hasFailedToWrite(journal ?? "") || hasLeftGroup(groupText ?? "", member.id),
+    hasGivenUp: hasFailedToWrite(journal ?? "") || hasLeftGroup(groupText ?? "", node.id),
     waitsForMs: journal === undefined || !gathered ? undefined : waitingMs(journal, gathered.clockMs),
     hasLostLog: (text("lostLog") ?? "") !== "",
-    ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, member.name),
-    // A host that is merely busy is late with files of its disk, too.
+    ownAddresses: hosts === undefined ? undefined : resolveIn(hosts, node.name),
+    // A node that is merely busy is also late with the files on its disk.
     pveHangs:
       text("conf") !== undefined && ["masterConf", "members", "ha"].every((name) => gathered?.late.has(name)),
     published: members && new Map([...members.nodes].map(([name, { ip }]) => [name, ip])),
@@ -217,12 +215,14 @@ export function factsOf(
     tailnet: parseStatus(text("tailnet") ?? ""),
     prefs,
     packages: parsePackages(answer("packages")?.stdout ?? ""),
-    clock: member.here ? undefined : gathered?.clock,
-    echoes: byMember(gathered, "echo", (id, text) => readEchoes(text, gathered?.answers.get(`big-${id}`))),
+    clock: node.here ? undefined : gathered?.clock,
+    echoes: byNode(gathered, "echo", (id, text) =>
+      parsePingResults(text, gathered?.answers.get(`big-${id}`)),
+    ),
     pings: new Map(),
-    ports: byMember(gathered, "ports", (_, text) => readPorts(text)),
+    ports: byNode(gathered, "ports", (_, text) => parsePorts(text)),
     isLetIn: isAmong(text("rootKey"), text("keysLetIn")),
-    // It exits with 1 where no line fits.
+    // The exit status is ignored, because it is 1 if no line matches.
     lastHour: gathered && countUnrest(answer("unrest")?.stdout ?? ""),
     messages: counted && {
       sent: Number(counted.get("stats.srp.mcast_tx") ?? 0),
@@ -241,19 +241,19 @@ export function factsOf(
     },
     movingTo: movingTo(text("lanRecord")),
     unfinishedMoves: moves.unfinished,
-    unreadableFiles: [...unreadableIn(member.name, text), ...moves.unreadable],
+    unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
     firstCopies: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     untriedJobs: untriedJobs(
-      member.name,
-      homes ?? new Map(),
+      node.name,
+      owners ?? new Map(),
       parseSections(text("copyJobs") ?? ""),
       text("copies") ?? "",
     ),
     takeovers: parseFailovers(text("takeovers") ?? ""),
-    protection: protectionOf(member.name, homes ?? new Map(), text),
+    protection: protectionOf(node.name, owners ?? new Map(), text),
     awaitsLostHosts: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,
@@ -274,8 +274,11 @@ export function factsOf(
   };
 }
 
-/** /proc/uptime, in seconds, less when the first program began: field 22 of its stat, in hundredths (proc(5)). */
-function readUpMs(uptime = "", init = ""): number | undefined {
+/**
+ * Subtracts the start time of process 1 from the kernel's uptime, which differ in a container. The start time is field
+ * 22 of /proc/1/stat, in hundredths of a second (proc(5)).
+ */
+function parseUpMs(uptime = "", init = ""): number | undefined {
   const began = Number(init.slice(init.lastIndexOf(")") + 2).split(" ")[19]);
   const upMs = Number.parseFloat(uptime) * 1_000 - began * 10;
   return Number.isNaN(upMs) ? undefined : upMs;
@@ -285,8 +288,8 @@ function okText(answer: Answer | undefined): string | undefined {
   return answer?.exitCode === 0 ? answer.stdout : undefined;
 }
 
-/** The answers of the probes `KIND-ID`, by node id. */
-function byMember<T>(
+/** Parses the answers to the probes named `KIND-ID`, by node ID. */
+function byNode<T>(
   gathered: Gathered | undefined,
   kind: string,
   read: (id: number, text: string) => T,
@@ -299,14 +302,14 @@ function byMember<T>(
   );
 }
 
-function readEchoes(text: string, big: Answer | undefined): MemberEchoes {
+function parsePingResults(text: string, big: Answer | undefined): PingResults {
   const counted = (echoes: string) => parseEchoes(echoes).filter(({ seq }) => seq > 1);
   const sent = Number(/^(\d+) packets transmitted/m.exec(text)?.[1] ?? 1) - 1;
   return { sent, rttMs: counted(text).map(({ ms }) => ms), big: big && counted(big.stdout).length };
 }
 
-/** Reads what TRY_PORTS prints: "8006 silent". */
-function readPorts(text: string): Map<number, PortAnswer> {
+/** Parses the output of TRY_PORTS, whose lines look like "8006 silent". */
+function parsePorts(text: string): Map<number, PortAnswer> {
   return new Map(
     [...text.matchAll(/^(\d+) (open|refused|silent)$/gm)].map(([, port, answer]) => [
       Number(port),
@@ -315,13 +318,13 @@ function readPorts(text: string): Map<number, PortAnswer> {
   );
 }
 
-/** Whether a public key is in a file of keys; undefined where one of the two is unknown. */
+/** Whether a public key is in a file of keys, or undefined if either is unknown. */
 function isAmong(key: string | undefined, keys: string | undefined): boolean | undefined {
   const own = key?.split(" ")[1];
   return own === undefined || keys === undefined ? undefined : keys.includes(own);
 }
 
-/** Counts the lines of corosync's log for links and rings (docs/facts/corosync.md#tools-and-log-lines). */
+/** Counts the link failures and token timeouts in corosync's log (docs/facts/corosync.md#tools-and-log-lines). */
 export function countUnrest(log: string): Unrest {
   const byHost = Map.groupBy(log.matchAll(/host: (\d+) link: 0 is down/g), ([, host]) => host);
   const linksDown = new Map([...byHost].map(([host, { length }]) => [Number(host), length]));
@@ -329,8 +332,8 @@ export function countUnrest(log: string): Unrest {
 }
 
 /**
- * Reads `systemctl show --property=Id,ActiveState,LoadState` of several units: "masked" is one that cannot start,
- * "not-found" one that is not installed.
+ * Parses `systemctl show --property=Id,ActiveState,LoadState` for several units. A unit that is masked or not installed
+ * gets that as its state, unless it is still active.
  */
 export function parseUnits(text: string): Map<string, string> {
   const blocks = text.split("\n\n").filter((block) => block.includes("Id="));

@@ -1,12 +1,13 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
-import { orFail, poll, SYNC_MS } from "../host/run.ts";
+import { type Failure, poll, runOrThrow, SYNC_MS } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import { SYNC } from "../membership/rollback/backups.ts";
 import { PROXMOX_MS } from "./ask.ts";
 import { parseMembers } from "./membership.ts";
 import { readPublishedAddress } from "./node.ts";
+import * as pvecm from "./pvecm.ts";
 import { isCertifiedFor } from "./web-certificate.ts";
 
 interface PublishAddressSpec {
@@ -15,36 +16,34 @@ interface PublishAddressSpec {
   readonly renewCertificate: boolean;
 }
 
-/**
- * pmxcfs resolves its own name at its start only, so it is restarted. Source: docs/facts/proxmox.md#name-and-address.
- */
+/** Restarts pmxcfs, which resolves its own name only at its start (docs/facts/proxmox.md#name-and-address). */
 export function publishAddress({ node, address, renewCertificate }: PublishAddressSpec): Step {
   const certificate = renewCertificate ? "; renew the node's certificate and restart the web interface" : "";
   return {
     name: "restart pve-cluster",
     title: `restart pve-cluster so that ${node} advertises ${address}${certificate}`,
     usually: renewCertificate ? "usually 5-10 s" : "usually 2 s",
-    // A run that was cut after the restart has left a certificate for the address of before.
+    // A run that was interrupted after the restart has left a certificate for the old address.
     check: async (host) =>
       (await readPublishedAddress(host, node)) === address &&
       (!renewCertificate || (await isCertifiedFor(host, { node, address }))),
-    do: async (host, doing) => {
-      doing("restarting pve-cluster");
+    do: async (host, onProgress) => {
+      onProgress("restarting pve-cluster");
       const undo = "systemctl restart pve-cluster";
       await host.change({ what: "restart pve-cluster", undo }, async (writer) => {
-        // After five failures in a row systemd starts it no more.
+        // After five failures in a row, systemd refuses to start the unit until it is reset.
         await writer.run(["systemctl", "reset-failed", "pve-cluster"], { timeoutMs: 20_000 });
-        await must(writer, ["systemctl", "restart", "pve-cluster"]);
+        await runOrThrow(writer, ["systemctl", "restart", "pve-cluster"], failure);
       });
       await assertPublished(host, node, address);
       await untilProxmoxAnswers(host);
       if (!renewCertificate) return `advertises ${address}`;
-      doing("generating a certificate for the new address");
+      onProgress("generating a certificate for the new address");
       await host.change(
         { what: "renew the node's certificate", undo: "pvecm updatecerts --force" },
         async (writer) => {
-          await must(writer, ["pvecm", "updatecerts", "--force"]);
-          await must(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"]);
+          await pvecm.renewCertificate(writer, failure);
+          await runOrThrow(writer, ["systemctl", "restart", "pvedaemon", "pveproxy"], failure);
         },
       );
       return `advertises ${address}, certificate renewed`;
@@ -70,36 +69,34 @@ async function assertPublished(host: Host, node: string, address: string): Promi
   );
 }
 
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_NAMES_FAILED", `${command} failed`, {
-      likely,
-      fix: "check systemctl status pve-cluster and journalctl -u pve-cluster, then run tailmox up again",
-    }),
-);
+const failure: Failure = (command, likely) =>
+  new UserError("E_NAMES_FAILED", `${command} failed`, {
+    likely,
+    fix: "check systemctl status pve-cluster and journalctl -u pve-cluster, then run tailmox up again",
+  });
 
 /**
  * Waits until Proxmox's own tools get an answer from pmxcfs. For some seconds after its restart they all fail
  * with "ipcc_send_rec[1] failed: Connection refused" (docs/facts/proxmox.md#while-pmxcfs-is-down). Throws E_PVE_DOWN.
  */
 export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
-  let words = "";
+  let lastError = "";
   const answered = await poll(30_000, 500, async () => {
     const argv = ["pvesh", "get", "/version", "--output-format", "json"] as const;
     const result = await reader.run(argv, { timeoutMs: PROXMOX_MS });
-    words = result.stderr.trim();
+    lastError = result.stderr.trim();
     return result.exitCode === 0 ? true : undefined;
   });
   if (answered) return;
   throw new UserError("E_PVE_DOWN", `pve-cluster on ${reader.name} does not respond to the Proxmox tools`, {
-    likely: lastLines(words) || "pmxcfs is not running",
+    likely: lastLines(lastError) || "pmxcfs is not running",
     fix: `on ${reader.name}, check systemctl status pve-cluster and journalctl -u pve-cluster`,
   });
 }
 
 /**
- * Brings what create or join wrote to the disk. Proxmox's tools do not: a host that lost power ten seconds
- * after its join came back with an empty /etc/corosync/authkey, and corosync did not start (seen in the lab).
+ * Flushes what `pvecm create` or `pvecm add` wrote, which they do not do themselves. In the lab, a host that lost power
+ * ten seconds after its join came back with an empty /etc/corosync/authkey, and corosync did not start.
  */
 export async function syncDisk(writer: Writer): Promise<void> {
   await writer.run(SYNC, { timeoutMs: SYNC_MS });

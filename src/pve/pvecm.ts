@@ -49,21 +49,21 @@ export function joinCommand(join: {
   ];
 }
 
-/** How far `pvecm add` got, and what it said. */
+/** The progress of `pvecm add`, according to its output. */
 export interface JoinOutput {
-  /** The last line of success was printed: the only sign that counts, since pvecm exits 0 on failure too. */
+  /** Whether the final success line was printed. Only that counts, because pvecm also exits with 0 after a failure. */
   readonly added: boolean;
-  /** True once the member was asked to add this node: from here on the cluster may list it. */
+  /** Whether the cluster was asked to add this node. From then on it may list the node. */
   readonly requested: boolean;
-  /** True once this host is a member with a quorum: only certificates and keys are left to be made. */
+  /** Whether this host has become a quorate node. Only certificates and keys remain to be created then. */
   readonly quorate: boolean;
-  /** What it is doing, for people. */
+  /** What it is doing now, as a progress message. */
   readonly stage: string;
   /** The reasons that it gave for a refusal. */
   readonly complaints: readonly string[];
 }
 
-/** Reads what `pvecm add` printed so far. Source: docs/facts/proxmox.md#join-refusals. */
+/** Parses what `pvecm add` has printed so far (docs/facts/proxmox.md#join-refusals). */
 export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
   const lines = stdout.split("\n").map((line) => line.trim());
   const has = (mark: string) => lines.some((line) => line.includes(mark));
@@ -71,7 +71,7 @@ export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
   const complaints = [
     ...lines.filter((line) => /^[*!] /.test(line)).map((line) => line.slice(2)),
     ...lines.flatMap((line) => line.match(/^An error occurred on the cluster node: (.*)$/)?.[1] ?? []),
-    // Over ssh the member's own words come as they are.
+    // Over SSH, the other node's errors arrive without a prefix.
     ...lines.filter((line) => /^[^*!A].*(?: error: |can't |cannot |Permission denied)/.test(line)),
     ...stderr.split("\n").filter((line) => line.trim() !== ""),
   ];
@@ -84,7 +84,7 @@ export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
   };
 }
 
-/** Marks in the output, in their order, and what goes on after each. */
+/** Markers in the order in which they are printed, each with the stage that follows it. */
 const STAGES: readonly (readonly [string, string])[] = [
   ["Establishing API connection", "logging in"],
   ["Login succeeded", "checking the cluster's version"],
@@ -96,39 +96,41 @@ const STAGES: readonly (readonly [string, string])[] = [
   ["waiting for quorum...OK", "creating certificates"],
 ];
 
-/** A node by name and address, as the cluster lists it. */
+/** A node as the cluster lists it. */
 interface ListedNode {
   readonly name: string;
-  /** On link 0. */
+  /** The address on link 0. */
   readonly address: string;
 }
 
 /**
- * Removes a node that is off or separated from the cluster's configuration, as root on `member`. pvecm knows nodes only
- * by name, and two hosts may have the same: so it removes only an entry with this address on link 0. A member that is
- * alone with 1 of 2 votes has to expect one vote first: without quorum nothing can be written, and no other member
- * could decide otherwise. Throws E_DELNODE. Source: docs/facts/proxmox.md#removing-a-node.
+ * Removes an offline or separated node from the cluster's configuration. pvecm identifies nodes by name, and two hosts
+ * can have the same one, so only an entry with this address is removed. The last of two nodes first has to expect a
+ * single vote, because nothing can be written without quorum. Throws E_DELNODE (docs/facts/proxmox.md#removing-a-node).
  */
-export async function removeNode(member: Host, node: ListedNode): Promise<void> {
+export async function removeNode(remainingNode: Host, node: ListedNode): Promise<void> {
   const change = { what: `pvecm delnode ${node.name}`, undo: `tailmox up on ${node.name}` };
-  await member.change(change, async (writer) => {
+  await remainingNode.change(change, async (writer) => {
     if ((await listedAs(writer, node)) === undefined) return;
     const status = await readPvecmStatus(writer);
     if (status && !status.quorate) await expectOne(writer, status, node.name);
-    let words = "";
-    // pmxcfs notices a new quorum within some seconds.
+    let lastError = "";
+    // pmxcfs takes a few seconds to notice a new quorum.
     const gone = await poll(20_000, 1_000, async () => {
       const name = await listedAs(writer, node);
       if (name === undefined) return true;
       const result = await writer.run(["pvecm", "delnode", name], { timeoutMs: PROXMOX_MS });
-      words = lastLines(result.stderr);
+      lastError = lastLines(result.stderr);
       return result.exitCode === 0 ? true : undefined;
     });
-    if (!gone) throw failed(member.name, node.name, words);
+    if (!gone) throw failed(remainingNode.name, node.name, lastError);
   });
 }
 
-/** The node's name as the cluster writes it; undefined when it is not listed. Throws E_DELNODE where that is another host. */
+/**
+ * Returns the name as the cluster spells it, or undefined if it is not listed. Throws E_DELNODE if the entry belongs to
+ * another host.
+ */
 async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<string | undefined> {
   const conf = parseCorosyncConf((await writer.text(MASTER_CONF)) ?? "");
   if (!conf) throw failed(writer.name, name, "its node list cannot be read");
@@ -141,9 +143,7 @@ async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<
   });
 }
 
-/**
- * Only where two are listed and this member is the one that is online: it must never happen on both sides of a split.
- */
+/** Forces quorum only in a cluster of two votes, where no other partition can have quorum by itself. */
 async function expectOne(writer: Writer, status: PvecmStatus, node: string): Promise<void> {
   if (status.expectedVotes !== 2 || status.totalVotes !== 1) {
     throw failed(writer.name, node, `only ${status.totalVotes} of ${status.expectedVotes} votes`);
@@ -151,10 +151,14 @@ async function expectOne(writer: Writer, status: PvecmStatus, node: string): Pro
   await expectVotes(writer, 1, (_command, _likely, { stderr }) => failed(writer.name, node, stderr.trim()));
 }
 
-function failed(member: string, node: string, words: string): UserError {
-  const quorum = /no quorum|Permission denied|not ready/.test(words);
-  return new UserError("E_DELNODE", `${member} could not remove ${node} from the cluster: ${words}`, {
-    likely: quorum ? `${member} has no quorum on its own` : "see the message above",
-    fix: `on ${member}, run pvecm expected 1 (only if it has no quorum), then pvecm delnode ${node}`,
-  });
+function failed(remainingNode: string, node: string, lastError: string): UserError {
+  const quorum = /no quorum|Permission denied|not ready/.test(lastError);
+  return new UserError(
+    "E_DELNODE",
+    `${remainingNode} could not remove ${node} from the cluster: ${lastError}`,
+    {
+      likely: quorum ? `${remainingNode} has no quorum on its own` : "see the message above",
+      fix: `on ${remainingNode}, run pvecm expected 1 (only if it has no quorum), then pvecm delnode ${node}`,
+    },
+  );
 }

@@ -1,29 +1,28 @@
-/** What `pvecm status` shows on a member whose corosync runs. */
+/** The quorum information that `pvecm status` and `corosync-quorumtool` print on a node whose corosync is running. */
 export interface PvecmStatus {
   readonly clusterName: string;
   readonly quorate: boolean;
   readonly expectedVotes: number;
   readonly totalVotes: number;
-  /** Without so many nothing can be changed: more than half, or 1 with two_node. */
+  /** The votes that make a quorum: more than half, or 1 with two_node. */
   readonly neededVotes: number;
-  /** Node ids of the present members: those that are away are not listed. */
+  /** The IDs of the nodes that are online. */
   readonly presentIds: readonly number[];
-  /** How many votes each of them has, by node id; those of a third vote are under 0. */
+  /** The votes of each online node, by node ID. The QDevice has the ID 0. */
   readonly votes: ReadonlyMap<number, number>;
   readonly ringId: string;
   /**
-   * What this member's own corosync has of a third vote, such as "A,V,NMW": alive, votes, is no master that wins;
-   * undefined where it knows of none. It remembers one that was taken away. Source: docs/facts/proxmox.md#third-vote.
+   * This node's QDevice flags, such as "A,V,NMW" (alive, voting, no master-wins), or undefined if it knows of no
+   * QDevice. corosync still shows them after the QDevice was removed (docs/facts/proxmox.md#third-vote).
    */
   readonly device: string | undefined;
-  /** The same of each present member, as they have told it, by node id. */
+  /** The QDevice flags that each online node has reported, by node ID. */
   readonly devices: ReadonlyMap<number, string>;
 }
 
 /**
- * Reads the text of `pvecm status`; undefined without a quorum part (corosync down, or standalone). The exit
- * code does not help: 2 means "standalone" as well as "clustered, not quorate". Source:
- * docs/facts/proxmox.md#cluster-status.
+ * Returns undefined if the text has no quorum section, because corosync is down or the host is standalone. The exit
+ * status does not help, since 2 means both "standalone" and "not quorate" (docs/facts/proxmox.md#cluster-status).
  */
 export function parsePvecmStatus(text: string): PvecmStatus | undefined {
   const value = (label: string) =>
@@ -43,7 +42,7 @@ export function parsePvecmStatus(text: string): PvecmStatus | undefined {
     device,
     isLocal: row.endsWith("(local)"),
   }));
-  // The device of a qdevice is listed with id 0.
+  // The QDevice is listed with the ID 0.
   const members = rows.filter(({ id }) => id > 0);
   return {
     clusterName: value("Name") ?? "",
@@ -59,20 +58,20 @@ export function parsePvecmStatus(text: string): PvecmStatus | undefined {
   };
 }
 
-/** Such as "0x00000002          1    A,V,NMW 100.64.0.12 (local)". */
+/** Matches a row such as "0x00000002          1    A,V,NMW 100.64.0.12 (local)". */
 const MEMBER_ROW = /^[ \t]*0x([0-9a-f]{8})[ \t]+(\d+)[ \t]+(?:(NR|N?A,N?V,N?MW)[ \t]+)?\S.*$/gm;
 
-/** A host that is there, with its votes; the host of a third vote, too. */
+/** An online node, or the QDevice, with its votes. */
 interface Voter {
   readonly name: string;
   readonly votes: number;
 }
 
-/** Which hosts may fail before nothing can be changed. Votes are not hosts: one may have more of them than others. */
+/** Which nodes may fail without costing the quorum. Nodes can have different numbers of votes. */
 export interface Spare {
-  /** Of all hosts so many may fail at once, whichever they are. */
+  /** How many nodes may fail at once, whichever they are. */
   readonly count: number;
-  /** The hosts that may not fail, where any other one may. */
+  /** The nodes that must stay online, while any other one may fail. */
   readonly needed: readonly string[];
 }
 
@@ -88,29 +87,29 @@ export function spareOf(voters: readonly Voter[], neededVotes: number): Spare {
   return { count: Math.max(0, enough), needed: needed.length < voters.length ? needed : [] };
 }
 
-/** The least that is more than half. */
+/** Returns the smallest number that is more than half. */
 export function majorityOf(votes: number): number {
   return Math.floor(votes / 2) + 1;
 }
 
-/** Behind a count of votes: "1 may fail". */
+/** Returns a phrase that follows a vote count, such as "1 may fail". */
 export function formatMayFail({ count, needed }: Spare): string {
-  return needed.length > 0 ? neededWords(needed) : `${count || "none"} may fail`;
+  return needed.length > 0 ? formatNeeded(needed) : `${count || "none"} may fail`;
 }
 
-/** By itself: "one more host may fail". */
+/** Returns a phrase that stands alone, such as "one more node may fail". */
 export function formatSpare({ count, needed }: Spare): string {
-  if (needed.length > 0) return neededWords(needed);
+  if (needed.length > 0) return formatNeeded(needed);
   if (count === 0) return "no further node may fail";
   return count === 1 ? "one more node may fail" : `${count} more nodes may fail`;
 }
 
-/** The same as a sentence; a host's name stays as it is written. */
+/** Returns `formatSpare` as a sentence. A node name at its start keeps its case. */
 export function spareSentence(spare: Spare): string {
-  const words = formatSpare(spare);
-  return `${spare.needed.length > 0 ? words : words.charAt(0).toUpperCase() + words.slice(1)}.`;
+  const text = formatSpare(spare);
+  return `${spare.needed.length > 0 ? text : text.charAt(0).toUpperCase() + text.slice(1)}.`;
 }
 
-function neededWords(needed: readonly string[]): string {
+function formatNeeded(needed: readonly string[]): string {
   return `${needed.join(" and ")} must stay online, any other node may fail`;
 }

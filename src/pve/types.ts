@@ -1,8 +1,8 @@
 import { type ErrorCode, UserError } from "../errors.ts";
 
-/** One thing between this host and a peer that is not as a cluster wants it, or was not seen to be. */
+/** A problem between this host and a peer, or a requirement that could not be verified. */
 export interface Finding {
-  /** What was looked at. */
+  /** The name of the check. */
   readonly check: string;
   /** What was tried, and what came back. */
   readonly what: string;
@@ -11,7 +11,7 @@ export interface Finding {
   readonly fix: string;
 }
 
-/** A finding that stops where the peer matters, and the error that it then is. */
+/** A finding that blocks work with the peer, with the code of the resulting error. */
 export interface Obstacle extends Finding {
   readonly code: ErrorCode;
 }
@@ -20,13 +20,16 @@ export interface Obstacle extends Finding {
 export interface ClusterNode {
   readonly name: string;
   readonly id: number;
-  /** Its address on link 0. */
+  /** The address on link 0. */
   readonly link0: string;
   readonly votes: number;
-  /** What Proxmox publishes as its address; undefined when it has not yet, or nobody could tell. */
+  /** The address that Proxmox advertises for the node, or undefined if it has none yet or that is unknown. */
   readonly published: string | undefined;
   readonly online: boolean;
-  /** It is off, and may be (`tailmox away`); whether it was seen to fetch the newest corosync.conf at boot. */
+  /**
+   * This is set while the node is offline on purpose (`tailmox away`). `catchesUp` says whether it is known to fetch
+   * the newest corosync.conf at boot.
+   */
   readonly away?: { readonly catchesUp: boolean };
 }
 
@@ -35,106 +38,106 @@ export interface ClusterStatus {
   readonly quorate: boolean;
   readonly expectedVotes: number;
   readonly presentVotes: number;
-  /** The whole node list, in the order of node ids. */
+  /** All nodes, in the order of their IDs. */
   readonly members: readonly ClusterNode[];
   readonly qdevice: boolean;
-  /** How many links its members have; 1 where nobody told. */
+  /** The number of corosync links. If it is absent, there is one. */
   readonly links?: number;
   /**
-   * One member without guests, made by `tailmox up` within the last hour: it gives way to another cluster. Undefined
-   * where nobody could tell.
+   * Whether `tailmox up` created the cluster within the last hour, and it still has one node and no guests. Such a
+   * cluster may be dissolved in favour of another one. It is absent if that is unknown.
    */
   readonly provisional?: boolean;
-  /** It is on its way between its LAN and the tailnet. */
+  /** Whether a move between the LAN and the tailnet is unfinished. */
   readonly halfMoved?: boolean;
 }
 
-/** A host's place: in a cluster or on its own. */
+/** Whether a host is in a cluster or standalone. Hosts exchange this type, so its field names must not change. */
 export type Membership =
   | { readonly kind: "member"; readonly cluster: ClusterStatus }
   | {
       readonly kind: "standalone";
       readonly guests: number;
-      /** How many of them run; undefined where nobody told. */
+      /** The number of running guests. It is absent if that is unknown. */
       readonly running?: number;
     };
 
-/** A peer's answer to "where do you stand?". Unknown is an answer of its own, never "standalone". */
+/** The membership of a peer. A peer that did not answer is "unknown", and never "standalone". */
 export type PeerMembership =
   | Membership
   | {
       readonly kind: "unknown";
       readonly tried: readonly string[];
-      /** Asking again would bring no other answer: a wrong password, a second factor. */
+      /** Whether another try would fail too, for example because of a wrong password or a second factor. */
       readonly lasting?: boolean;
     };
 
 export interface Peer {
-  /** First label of its DNS name in the tailnet. */
+  /** The first label of the peer's DNS name in the tailnet. */
   readonly name: string;
-  /** All of that name, where it has one. */
+  /** The full DNS name, if it has one. */
   readonly dnsName?: string | undefined;
   readonly address: string;
   readonly verdict: PeerMembership;
-  /** What stops: it was seen to fail, or could not be proven and that risk was not taken. */
+  /** The checks that failed, and those that could not be verified and whose risk was not accepted. */
   readonly obstacles: readonly Obstacle[];
-  /** What could not be proven, whether its risk was taken or not. */
+  /** The checks that could not be verified, whether or not their risk was accepted. */
   readonly unproven: readonly Obstacle[];
-  /** What does not stop. */
+  /** The findings that do not block anything. */
   readonly warnings: readonly Finding[];
-  /** Median round trip in ms; undefined when no echo came back. */
+  /** The median round-trip time, or undefined if no ping was answered. */
   readonly rttMs: number | undefined;
-  /** It told its verdict itself, at its own address in the tailnet. */
+  /** Whether the peer reported its membership itself, from its own tailnet address. */
   readonly answered: boolean;
-  /** The user named this very host: by --join, or by giving its password. */
+  /** Whether the user chose this host explicitly, with --join or by giving its password. */
   readonly named: boolean;
-  /** A command of ours ran there as root. */
+  /** Whether tailmox has run a command there as root. */
   readonly shell: boolean;
-  /** Why none did, in words. */
+  /** Why tailmox could not log in. */
   readonly noShell?: string;
-  /** A password is there, and what kept it from leading in may pass. */
+  /** Whether a password is available, and the login failed for a reason that may be temporary. */
   readonly mayOpen?: boolean;
-  /** Fingerprint of the key that its sshd presents here; undefined where TCP 22 does not answer. */
+  /** The fingerprint of the peer's SSH host key, or undefined if TCP 22 does not answer. */
   readonly hostKey?: string;
-  /** The tailnet address of the founder that it would elect, where it told. */
+  /** The tailnet address of the host that the peer would elect to create the cluster, if it has said so. */
   readonly elects?: string;
 }
 
-/** This host, as far as the rules need it. */
+/** What the decision to create or join a cluster needs to know about this host. */
 export interface LocalHost {
   /** Its Proxmox node name. */
   readonly node: string;
   /** Its tailnet address. */
   readonly address: string;
   readonly place: Membership;
-  /** Ceph is configured here: a join would replace its configuration. */
+  /** Whether Ceph is configured here. A join would replace its configuration. */
   readonly ceph?: boolean;
 }
 
-/** Where a joiner goes in the ring. */
+/** The position of a joining host in corosync's ring. */
 export interface RingPosition {
   readonly nodeid: number;
-  /** Why there, in words, where it makes a difference. */
+  /** The reason for this position, if the position matters. */
   readonly why?: string;
 }
 
-/** The code of all of them; where they differ, the one that says least. */
+/** Returns the code that all obstacles share, or the most general code if they differ. */
 export function commonCode(found: readonly Obstacle[]): ErrorCode | undefined {
   const codes = new Set(found.map(({ code }) => code));
   return codes.size > 1 ? "E_PEER_UNREACHABLE" : [...codes][0];
 }
 
-/** Tailscale writes names in lower case, Proxmox keeps what the installer was told. */
+/** Compares names without case, because Tailscale converts them to lower case and Proxmox does not. */
 export function sameName(a: string, b: string): boolean {
   return a.toLowerCase() === b.toLowerCase();
 }
 
-/** What a person may call a host of the tailnet by. */
+/** The names by which a user can refer to a host in the tailnet. */
 export type Called = Pick<Peer, "name" | "dnsName" | "address">;
 
 /**
- * The host of this tailnet name or address. Throws E_PEER_NOT_FOUND where two have that name, as headscale allows: a
- * password must not go to both.
+ * Finds a host by its tailnet name or address. Throws E_PEER_NOT_FOUND if two hosts have that name, which headscale
+ * allows, because a password must not be sent to both.
  */
 export function findPeer<One extends Called>(peers: readonly One[], wanted: string): One | undefined {
   const [found, other] = peers.filter((peer) => isCalled(peer, wanted));

@@ -2,12 +2,12 @@ import { X509Certificate } from "node:crypto";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 
-/** What pveproxy shows: the certificate of its own authority, one that tailmox set, or another. */
+/** The certificate that pveproxy presents: one from Proxmox's own authority, one that tailmox set, or another one. */
 export type ProxyCertificate = "own authority" | "tailmox" | "foreign";
 
 const FOLDER = "/var/lib/tailmox/web";
 
-/** Tailscale's certificate as tailmox keeps it: the newest, and the one that was set last. */
+/** Where tailmox stores Tailscale's newest certificate, its key, and the certificate that it last gave to pveproxy. */
 export const CERTIFICATE = {
   folder: FOLDER,
   cert: `${FOLDER}/cert.pem`,
@@ -15,7 +15,7 @@ export const CERTIFICATE = {
   set: `${FOLDER}/set.pem`,
 } as const;
 
-/** Where pveproxy reads a certificate that was set for it (docs/facts/proxmox.md#certificates). */
+/** The path of a custom certificate for pveproxy (docs/facts/proxmox.md#certificates). */
 export function proxyCertificatePath(node: string): string {
   return `/etc/pve/nodes/${node}/pveproxy-ssl.pem`;
 }
@@ -30,12 +30,12 @@ export async function readProxyCertificate(
   return ours.includes(shown) ? "tailmox" : "foreign";
 }
 
-/** True when Proxmox gets certificates for this node by ACME: they would replace ours. */
+/** Whether Proxmox fetches certificates for this node by ACME. They would replace the one from tailmox. */
 export async function hasAcme(reader: Pick<Reader, "text">, node: string): Promise<boolean> {
   return /^acme(?:domain\d+)?:/m.test((await reader.text(`/etc/pve/nodes/${node}/config`)) ?? "");
 }
 
-/** How many days a certificate (PEM) is still valid; undefined when it is none. */
+/** Returns for how many days a PEM certificate is still valid, or undefined if the text is not a certificate. */
 export function daysLeft(pem: string, now = clock.now()): number | undefined {
   try {
     return daysUntil(new Date(new X509Certificate(pem).validTo), now);
@@ -44,10 +44,7 @@ export function daysLeft(pem: string, now = clock.now()): number | undefined {
   }
 }
 
-/**
- * Whether the node's own certificate is for this address, one of the few that Proxmox writes into it
- * (docs/facts/proxmox.md#certificates).
- */
+/** Whether the node's own certificate lists this address (docs/facts/proxmox.md#certificates). */
 export async function isCertifiedFor(
   reader: Pick<Reader, "text">,
   { node, address }: { readonly node: string; readonly address: string },

@@ -3,7 +3,8 @@ import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { poll, type RunResult } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import { tryTls } from "../host/tls.ts";
-import { unitArgument } from "../host/unit.ts";
+import type { UnitFile } from "../host/unit.ts";
+import { hasFiles, installUnit, isActive, removeUnit, unitArgument, unitFile } from "../host/unit.ts";
 import { type Port443, readPort443, WEB_TARGET } from "../tailnet/cli/serve.ts";
 import { PROXMOX_MS } from "./ask.ts";
 import {
@@ -19,7 +20,7 @@ interface ServeSpec {
   readonly address: string;
 }
 
-/** The web page of Proxmox at https://NAME, without a port and with a certificate that browsers know. */
+/** Serves the Proxmox web interface at https://NAME, without a port and with a certificate that browsers trust. */
 export function serveWeb({ dnsName, address }: ServeSpec): Step {
   return {
     name: "web interface",
@@ -27,13 +28,13 @@ export function serveWeb({ dnsName, address }: ServeSpec): Step {
     why: "it is reachable only from inside the tailnet",
     usually: "usually 2 s",
     check: async (host) => (await askPort443(host, dnsName))?.kind === "web page",
-    do: async (host, doing) => {
-      doing("tailscale serve");
+    do: async (host, onProgress) => {
+      onProgress("tailscale serve");
       await host.change(
         { what: "tailscale serve 443 to 8006", undo: "tailscale serve --https=443 off" },
         (writer) => serve(writer, dnsName),
       );
-      doing("testing the connection");
+      onProgress("testing the connection");
       // tailscaled loads the certificate with the first connection.
       const verified = await poll(45_000, 1_000, async () => {
         const answer = await tryTls({ address, port: 443, name: dnsName });
@@ -45,7 +46,7 @@ export function serveWeb({ dnsName, address }: ServeSpec): Step {
   };
 }
 
-/** Takes the web page away from port 443. */
+/** Stops serving the web interface on port 443. */
 export function stopServing(host: Host): Promise<void> {
   return host.change(
     { what: "tailscale serve --https=443 off", undo: "tailmox up --web serve" },
@@ -55,7 +56,7 @@ export function stopServing(host: Host): Promise<void> {
   );
 }
 
-/** undefined when tailscale does not answer in a form that tailmox knows. */
+/** Returns undefined if tailscale fails, or answers in a format that tailmox does not know. */
 export async function askPort443(reader: Reader, dnsName: string): Promise<Port443 | undefined> {
   const { exitCode, stdout } = await reader.run(["tailscale", "serve", "status", "--json"], {
     timeoutMs: 15_000,
@@ -64,14 +65,14 @@ export async function askPort443(reader: Reader, dnsName: string): Promise<Port4
 }
 
 /**
- * Where the tailnet has no consent yet, serve shows a page and waits for ever, or ends with 0 and has done
- * nothing: so it is bounded, and what counts is the settings after it. Source: docs/facts/tailscale.md#serve.
+ * If Serve is not yet enabled for the tailnet, the command prints a URL and waits forever, or exits with 0 without
+ * doing anything. It therefore has a timeout, and only the resulting settings count (docs/facts/tailscale.md#serve).
  */
 async function serve(writer: Writer, dnsName: string): Promise<void> {
   const argv: Argv = ["tailscale", "serve", "--bg", "--yes", "--https=443", WEB_TARGET];
-  let result = await writer.run(argv, { timeoutMs: LONGEST_MS });
+  let result = await writer.run(argv, { timeoutMs: SERVE_MS });
   if (result.stderr.includes("Another client is changing the serve config")) {
-    result = await writer.run(argv, { timeoutMs: LONGEST_MS });
+    result = await writer.run(argv, { timeoutMs: SERVE_MS });
   }
   if ((await askPort443(writer, dnsName))?.kind === "web page") return;
   throw failed(
@@ -80,11 +81,11 @@ async function serve(writer: Writer, dnsName: string): Promise<void> {
   );
 }
 
-const LONGEST_MS = 30_000;
+const SERVE_MS = 30_000;
 
 function why(result: RunResult): string {
   if (consentPage(result)) return "a tailnet administrator must enable Tailscale Serve first";
-  if (result.timedOut) return `tailscale serve did not finish within ${LONGEST_MS / 1000} s`;
+  if (result.timedOut) return `tailscale serve did not finish within ${SERVE_MS / 1000} s`;
   return result.stderr.trim() || result.stdout.trim() || "tailscale serve did nothing and gave no reason";
 }
 
@@ -101,8 +102,8 @@ function failed(likely: string, fix: string): UserError {
 }
 
 /**
- * Tailscale's certificate for this host's name. tailscaled keeps it, and renews it while `serve` uses it; `toFiles`
- * keeps certificate and key in files of root's as well, for pveproxy. Source: docs/facts/tailscale.md#certificates.
+ * Fetches Tailscale's certificate for this host. tailscaled caches it, and renews it while `serve` uses it. With
+ * `toFiles`, the certificate and its key are also stored for pveproxy (docs/facts/tailscale.md#certificates).
  */
 export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolean }): Step {
   return {
@@ -110,10 +111,10 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
     title: `fetch a certificate for ${dnsName} through Tailscale`,
     why: PUBLISHES_HOSTNAME,
     usually: "usually 5-30 s",
-    // tailscaled answers from what it has kept, so asking again costs nothing.
+    // tailscaled answers from its cache, so asking again costs nothing.
     check: async () => false,
-    do: async (host, doing) => {
-      doing("waiting for the certificate authority");
+    do: async (host, onProgress) => {
+      onProgress("waiting for the certificate authority");
       const pem = await host.change(
         { what: `fetch a certificate for ${dnsName}`, undo: `rm -r ${CERTIFICATE.folder}` },
         (writer) => (toFiles ? fetchFiles(writer, dnsName) : fetchCached(writer, dnsName)),
@@ -125,11 +126,11 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
   };
 }
 
-/** Said before the question. */
+/** The warning that is shown before the user is asked. */
 export const PUBLISHES_HOSTNAME =
   "this publishes the hostname permanently, because every certificate is listed in Certificate Transparency logs";
 
-/** Certificate and key that `up` keeps for pveproxy. */
+/** Deletes the certificate and the key that `up` has stored for pveproxy. */
 export async function removeCertificate(host: Host): Promise<void> {
   await host.change(
     { what: `remove ${CERTIFICATE.folder}`, undo: "tailmox up --web cert" },
@@ -151,14 +152,14 @@ async function fetchFiles(writer: Writer, dnsName: string): Promise<string> {
   return (await writer.text(CERTIFICATE.cert)) ?? "";
 }
 
-async function cert(writer: Writer, words: readonly string[]): Promise<string> {
-  const argv: Argv = ["tailscale", "cert", ...words];
+async function cert(writer: Writer, args: readonly string[]): Promise<string> {
+  const argv: Argv = ["tailscale", "cert", ...args];
   const result = await writer.run(argv, { timeoutMs: ISSUE_MS });
   if (result.exitCode === 0) return result.stdout;
   throw notIssued(result.timedOut ? `no response within ${ISSUE_MS / 1000} s` : result.stderr.trim());
 }
 
-/** The authority asks for a DNS record, and looks for it from several places. */
+/** The certificate authority verifies a DNS record from several locations, which takes time. */
 const ISSUE_MS = 120_000;
 
 function notIssued(likely: string): UserError {
@@ -175,8 +176,8 @@ interface SetCertificateSpec {
 }
 
 /**
- * Tailscale's certificate before pveproxy; after a join, since a join takes it away. Source:
- * docs/facts/proxmox.md#certificates.
+ * Installs Tailscale's certificate in pveproxy. This must come after a join, which removes it
+ * (docs/facts/proxmox.md#certificates).
  */
 export function setCertificate({ node, dnsName, address }: SetCertificateSpec): Step {
   return {
@@ -184,15 +185,15 @@ export function setCertificate({ node, dnsName, address }: SetCertificateSpec): 
     title: `use that certificate for the web interface at https://${dnsName}:8006 (pvenode cert set)`,
     usually: "usually 3 s",
     check: async (host) => (await readProxyCertificate(host, node)) === "tailmox",
-    do: async (host, doing) => {
-      doing("pvenode cert set");
+    do: async (host, onProgress) => {
+      onProgress("pvenode cert set");
       await host.change(
         {
           what: "pvenode cert set, with Tailscale's certificate",
           undo: "delete the certificate and its key: pvenode cert delete --restart 1",
         },
         async (writer) => {
-          // Without --force: somebody else's certificate is never replaced, not even one that came just now.
+          // --force is left out so that somebody else's certificate is never replaced, even one that was set just now.
           const argv = [
             "pvenode",
             "cert",
@@ -207,7 +208,7 @@ export function setCertificate({ node, dnsName, address }: SetCertificateSpec): 
           await writer.write(CERTIFICATE.set, (await writer.text(CERTIFICATE.cert)) ?? "", 0o600);
         },
       );
-      doing("testing the connection");
+      onProgress("testing the connection");
       const validTo = await poll(30_000, 1_000, async () => {
         const answer = await tryTls({ address, port: 8006, name: dnsName });
         return answer.kind === "verified" ? answer.validTo : undefined;
@@ -218,7 +219,7 @@ export function setCertificate({ node, dnsName, address }: SetCertificateSpec): 
   };
 }
 
-/** pveproxy shows the certificate of its own authority again, where it shows ours. */
+/** Reverts pveproxy to the certificate of Proxmox's own authority, if it presents the one from tailmox. */
 export async function unsetCertificate(host: Host, node: string): Promise<void> {
   if ((await readProxyCertificate(host, node)) !== "tailmox") return;
   await host.change({ what: "pvenode cert delete", undo: "tailmox up --web cert" }, async (writer) => {
@@ -238,8 +239,8 @@ function notSet(likely: string): UserError {
 }
 
 /**
- * Renews Tailscale's certificate before it ends. By systemd and the programs of the host alone, so that it works
- * wherever the file tailmox went. Left alone is a certificate that somebody else has set meanwhile.
+ * Installs a timer that renews Tailscale's certificate. It uses only systemd and the host's own programs, so it keeps
+ * working without the tailmox binary. It leaves a certificate alone that somebody else has set meanwhile.
  */
 export function renewCertificate(spec: { node: string; dnsName: string }): Step {
   const files = renewalUnits(spec);
@@ -250,50 +251,50 @@ export function renewCertificate(spec: { node: string; dnsName: string }): Step 
     usually: "usually 1 s",
     check: (host) => renews(host, spec),
     do: async (host) => {
-      await host.change(
-        { what: `enable ${TIMER}`, undo: `systemctl disable --now ${TIMER}` },
-        async (writer) => {
-          for (const [path, text] of files) await writer.write(path, text, 0o644);
-          await writer.run(["systemctl", "daemon-reload"]);
-          const { exitCode, stderr } = await writer.run(["systemctl", "enable", "--now", TIMER]);
-          if (exitCode !== 0) throw notRenewed(stderr.trim());
-        },
+      await host.change({ what: `enable ${TIMER}`, undo: `systemctl disable --now ${TIMER}` }, (writer) =>
+        installUnit(writer, {
+          files,
+          enable: [files[0]],
+          start: [TIMER],
+          failure: (_command, _likely, { stderr }) => notRenewed(stderr.trim()),
+        }),
       );
       return "checks daily, renews 30 days before expiry";
     },
   };
 }
 
-/** True when the timer runs, with what it is to do today. */
+/** Whether the timer is active, and its units have the current texts. */
 export async function renews(reader: Reader, spec: { node: string; dnsName: string }): Promise<boolean> {
-  for (const [path, text] of renewalUnits(spec)) if ((await reader.text(path)) !== text) return false;
-  return (await reader.run(["systemctl", "is-active", TIMER])).exitCode === 0;
+  return (await hasFiles(reader, renewalUnits(spec))) && isActive(reader, TIMER, 60_000);
 }
 
-/** True when any of its units is there. */
+/** Whether any of the renewal units is installed. */
 export async function hasRenewal(reader: Reader): Promise<boolean> {
-  const texts = await Promise.all(renewalUnits({ node: "", dnsName: "" }).map(([path]) => reader.text(path)));
+  const texts = await Promise.all(
+    renewalUnits({ node: "", dnsName: "" }).map(({ path }) => reader.text(path)),
+  );
   return texts.some((text) => text !== undefined);
 }
 
 export async function stopRenewing(host: Host): Promise<void> {
-  await host.change({ what: `remove ${TIMER}`, undo: "tailmox up --web cert" }, async (writer) => {
-    await writer.run(["systemctl", "disable", "--now", TIMER]);
-    for (const [path] of renewalUnits({ node: "", dnsName: "" })) await writer.remove(path);
-    await writer.run(["systemctl", "daemon-reload"]);
-  });
+  await host.change({ what: `remove ${TIMER}`, undo: "tailmox up --web cert" }, (writer) =>
+    removeUnit(writer, {
+      disable: [TIMER],
+      files: renewalUnits({ node: "", dnsName: "" }).map(({ path }) => path),
+    }),
+  );
 }
 
 const TIMER = "tailmox-certificate.timer";
 
-/** Path and text of each unit. */
-function renewalUnits(spec: { node: string; dnsName: string }): (readonly [string, string])[] {
+function renewalUnits(spec: { node: string; dnsName: string }): [timer: UnitFile, ...UnitFile[]] {
   const { cert, key, set } = CERTIFICATE;
   const node = unitArgument(spec.node);
   const dnsName = unitArgument(spec.dnsName);
   return [
-    [
-      `/etc/systemd/system/${TIMER}`,
+    unitFile(
+      TIMER,
       `# Written by tailmox up --web cert.
 [Unit]
 Description=Renew Tailscale's certificate of the Proxmox web page
@@ -306,9 +307,9 @@ Persistent=true
 [Install]
 WantedBy=timers.target
 `,
-    ],
-    [
-      "/etc/systemd/system/tailmox-certificate.service",
+    ),
+    unitFile(
+      "tailmox-certificate.service",
       `# Written by tailmox up --web cert.
 [Unit]
 Description=Renew Tailscale's certificate of the Proxmox web page
@@ -322,9 +323,9 @@ ExecStart=tailscale cert --min-validity=720h --cert-file=${cert} --key-file=${ke
 ExecStart=systemctl start tailmox-certificate-set.service
 TimeoutStartSec=300
 `,
-    ],
-    [
-      "/etc/systemd/system/tailmox-certificate-set.service",
+    ),
+    unitFile(
+      "tailmox-certificate-set.service",
       `# Written by tailmox up --web cert.
 [Unit]
 Description=Set Tailscale's renewed certificate for the Proxmox web page
@@ -337,7 +338,7 @@ ExecStart=pvenode cert set ${cert} ${key} --force 1 --restart 1
 ExecStart=install --mode=600 ${cert} ${set}
 TimeoutStartSec=120
 `,
-    ],
+    ),
   ];
 }
 

@@ -7,16 +7,16 @@ import { parseUplinks } from "../../pve/state/bandwidth.ts";
 import { NO_UPLINKS, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** What no longer fits the members' lines: nothing but full ones on a cluster that never used `tailmox bandwidth`. */
-export const lineChecks: readonly Check[] = [fullLines, movedHosts, unshared];
+/** Checks the uplinks and their traffic shaping. Only saturation is reported if `tailmox bandwidth` was never used. */
+export const bandwidthChecks: readonly Check[] = [saturatedLinks, changedRouters, unshaped];
 
-/** A round trip that is so much longer than the best of this link: a queue stands before a line. */
+/** A round trip that exceeds the link's best by this much indicates a queue in front of an uplink. */
 const QUEUE_MS = 200;
 
-/** Lines that are full right now. Only direct paths: by a relay the way itself is another one. */
-function fullLines(facts: ClusterFacts): Finding[] {
+/** Finds links that are saturated right now. Relayed paths are skipped, because their latency is not comparable. */
+function saturatedLinks(facts: ClusterFacts): Finding[] {
   const own = facts.members.find(({ here }) => here);
-  const isUsed = knownLines(facts) !== NO_UPLINKS;
+  const isUsed = knownUplinks(facts) !== NO_UPLINKS;
   return facts.members.flatMap(({ id, name, address }) => {
     const path = own?.tailnet?.peers.find((peer) => peer.address === address)?.path;
     const rttMs = rttFigures(own?.echoes.get(id)?.rttMs ?? [])?.median;
@@ -32,9 +32,11 @@ function fullLines(facts: ClusterFacts): Finding[] {
   });
 }
 
-/** Another router means another place, or another contract; addresses of homes change without either. */
-function movedHosts(facts: ClusterFacts): Finding[] {
-  const lines = knownLines(facts);
+/**
+ * A new router suggests another site or another contract. A new public address does not, because those change often.
+ */
+function changedRouters(facts: ClusterFacts): Finding[] {
+  const lines = knownUplinks(facts);
   if (typeof lines === "string") return [];
   return facts.members.flatMap(({ name, line: { router } }) => {
     const known = lines.lines[name];
@@ -45,13 +47,13 @@ function movedHosts(facts: ClusterFacts): Finding[] {
   });
 }
 
-/** Where some members share their lines, all should: each protects only what it sends itself. */
-function unshared(facts: ClusterFacts): Finding[] {
-  const lines = knownLines(facts);
+/** If some nodes shape their traffic, all should, because each can only limit what it sends itself. */
+function unshaped(facts: ClusterFacts): Finding[] {
+  const lines = knownUplinks(facts);
   const asked = facts.members.flatMap(({ name, line: { shaping, shaper } }) =>
     shaping === undefined ? [] : [{ name, line: { shaping, shaper } }],
   );
-  // Without the figures nobody can tell.
+  // This cannot be judged without the uplink speeds.
   if (typeof lines === "string" || lines === NO_UPLINKS) return [];
   if (!asked.some(({ line }) => line.shaping === "ours")) return [];
   const others = asked.filter(({ name, line }) => !isShaped(name, line, lines)).map(({ name }) => name);
@@ -65,8 +67,8 @@ function unshared(facts: ClusterFacts): Finding[] {
   return [about(others, what, fix)];
 }
 
-/** What is wrong with the file, where it is damaged. */
-function knownLines({ members }: ClusterFacts): Uplinks | string {
+/** Returns the recorded uplinks, or the error message if their file is damaged. */
+function knownUplinks({ members }: ClusterFacts): Uplinks | string {
   try {
     return parseUplinks(members.map(({ line }) => line.known).find((text) => text !== undefined));
   } catch (error) {

@@ -3,48 +3,51 @@ import { BACKUPS, type Host, readBytes } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { parseSettingsFile, type TotemSettings } from "../../links/forecast/timers.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
+import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
+import { isQuorate, requestReload, restartCorosync } from "../../pve/corosync/runtime.ts";
 import { describeGivenUp } from "../../pve/pmxcfs.ts";
 import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import { configVersionOf, newestConf } from "../../pve/votes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 import { removed } from "./names.ts";
 
-/** Whether all members have the same corosync.conf and key, and whether that has stopped /etc/pve already. */
+/** Checks that all nodes have the same corosync.conf and key, and that /etc/pve works. */
 export const configurationChecks: readonly Check[] = [
   frozen,
   hangs,
   givenUp,
   removedHosts,
-  // Before what reloads corosync, which reads the key anew, too: docs/facts/corosync.md#reload-and-drift
+  // The key is repaired first, because a reload of corosync also reads the key
+  // (docs/facts/corosync.md#reload-and-drift).
   otherKey,
   oldConf,
   otherConf,
 ];
 
 /**
- * pmxcfs waits for a member that corosync has given up: nobody can write to /etc/pve, for good, while all say that they
- * are quorate (docs/facts/proxmox.md#after-a-split).
+ * pmxcfs can wait forever for a node that corosync has already dropped. Nobody can write to /etc/pve then, although
+ * every node reports quorum (docs/facts/proxmox.md#after-a-split).
  */
 function frozen(facts: ClusterFacts): Finding[] {
   const waiting = facts.members.filter(({ waitsForMs }) => waitsForMs !== undefined);
   const present = new Set(facts.members.flatMap(({ quorum }) => quorum?.presentIds ?? []));
-  const ghosts = facts.members.filter(
+  const departed = facts.members.filter(
     ({ id }) => !present.has(id) && waiting.some(({ group }) => group?.includes(id)),
   );
-  // Each change of membership makes pmxcfs wait for some seconds.
+  // Every membership change makes pmxcfs wait for a few seconds.
   const isLong = waiting.some(({ waitsForMs = 0 }) => waitsForMs > LONGEST_SYNC_MS);
-  const isStuck = ghosts.length > 0 || isLong || facts.members.some(({ pveHangs }) => pveHangs);
+  const isStuck = departed.length > 0 || isLong || facts.members.some(({ pveHangs }) => pveHangs);
   if (waiting.length === 0 || !isStuck) return [];
-  // Root's login reads its keys from /etc/pve: where that hangs, only the host itself can tell.
+  // sshd reads root's keys from /etc/pve, so a node on which it hangs is online but does not answer.
   const hanging = facts.members.filter(
     ({ id, pveHangs, silent }) => pveHangs || (silent !== undefined && present.has(id)),
   );
-  const older = facts.members.filter((member) => isOlder(member, facts));
-  const sleepers = [ghosts, hanging, older].find((found) => found.length > 0) ?? [];
-  const names = sleepers.map(({ name }) => name);
-  const [sleeper] = sleepers;
-  const isHanging = sleeper !== undefined && hanging.includes(sleeper);
-  const repair = sleeper && (sleeper.pveHangs ? restartPmxcfs(sleeper) : giveConf(sleeper, facts));
+  const older = facts.members.filter((node) => isOlder(node, facts));
+  const suspects = [departed, hanging, older].find((found) => found.length > 0) ?? [];
+  const names = suspects.map(({ name }) => name);
+  const [suspect] = suspects;
+  const isHanging = suspect !== undefined && hanging.includes(suspect);
+  const repair = suspect && (suspect.pveHangs ? restartPmxcfs(suspect) : confRepair(suspect, facts));
   return [
     {
       id: "frozen",
@@ -56,10 +59,10 @@ function frozen(facts: ClusterFacts): Finding[] {
         "and this does not resolve itself. " +
         `${isHanging ? "pmxcfs on that node is not responding." : "Most likely that node booted with an outdated corosync.conf."}`,
       fix:
-        repair || (sleeper?.silent === "late" && !isHanging)
+        repair || (suspect?.silent === "late" && !isHanging)
           ? "tailmox doctor --fix"
           : isHanging
-            ? `on ${sleeper.name} (use its console if SSH hangs too): systemctl restart pve-cluster`
+            ? `on ${suspect.name} (use its console if SSH hangs too): systemctl restart pve-cluster`
             : `power on ${names[0] ?? "that node"}, or run this on one of the other nodes, ` +
               "which interrupts quorum for about 5 s: systemctl restart corosync",
       ...(repair && { repair }),
@@ -67,34 +70,34 @@ function frozen(facts: ClusterFacts): Finding[] {
   ];
 }
 
-/** Only there: the others do not wait for it. */
+/** /etc/pve hangs on a single node, and the others are not waiting for it yet. */
 function hangs({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ pveHangs }) => pveHangs)
-    .map((member) => ({
+    .map((node) => ({
       id: "pve-hangs",
       level: "broken",
-      members: [member.name],
-      what: `/etc/pve hangs on ${member.name}`,
+      members: [node.name],
+      what: `/etc/pve hangs on ${node.name}`,
       why: "All Proxmox tools hang on that node. After the next membership change, they will hang on the other nodes too.",
       fix: "tailmox doctor --fix",
-      repair: restartPmxcfs(member),
+      repair: restartPmxcfs(node),
     }));
 }
 
-/** Quorum and reading go on, so nothing else tells of it. */
+/** Quorum and reads are not affected by this failure, so no other check shows it. */
 export function givenUp({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ hasGivenUp }) => hasGivenUp)
     .map(({ name }) => ({ id: "pve-gave-up", level: "broken", members: [name], ...describeGivenUp(name) }));
 }
 
-/** The longest exchange of states that was seen took some seconds. */
+/** The longest synchronization that was observed took a few seconds. */
 const LONGEST_SYNC_MS = 60_000;
 
 function removedHosts(facts: ClusterFacts): Finding[] {
   return facts.members
-    .filter((member) => isOlder(member, facts) && !isListed(member, facts))
+    .filter((node) => isOlder(node, facts) && !isListed(node, facts))
     .map(({ name }) => removed(name));
 }
 
@@ -103,19 +106,19 @@ function isListed({ name, id }: NodeFacts, facts: ClusterFacts): boolean {
   return nodes.some((node) => node.id === id && node.name === name);
 }
 
-/** It was off while corosync.conf changed. */
+/** The node was offline while corosync.conf changed. */
 function oldConf(facts: ClusterFacts): Finding[] {
   const newest = newestConf(facts);
   return facts.members
-    .filter((member) => isOlder(member, facts) && isListed(member, facts))
-    .map((member) => {
-      const repair = giveConf(member, facts);
+    .filter((node) => isOlder(node, facts) && isListed(node, facts))
+    .map((node) => {
+      const repair = confRepair(node, facts);
       return {
         id: "old-conf",
-        level: isInRing(member, facts) ? "danger" : "broken",
-        members: [member.name],
+        level: isInRing(node, facts) ? "danger" : "broken",
+        members: [node.name],
         what:
-          `${member.name} has an outdated corosync.conf: version ${configVersionOf(member.conf)}, ` +
+          `${node.name} has an outdated corosync.conf: version ${configVersionOf(node.conf)}, ` +
           `while the other nodes have ${configVersionOf(newest)}`,
         why: "Its corosync exits as soon as it contacts the other nodes. With unlucky timing, that freezes /etc/pve on all nodes.",
         fix: "tailmox doctor --fix",
@@ -124,7 +127,7 @@ function oldConf(facts: ClusterFacts): Finding[] {
     });
 }
 
-/** Another text with the same version, or a higher one than the cluster's: nothing ever levels that. */
+/** The node's file differs but has the same or a higher version, so pmxcfs will never replace it. */
 function otherConf(facts: ClusterFacts): Finding[] {
   const newest = newestConf(facts);
   const [running, ...differing] = new Set(facts.members.map(({ conf }) => conf));
@@ -136,34 +139,34 @@ function otherConf(facts: ClusterFacts): Finding[] {
         members: facts.members.map(({ name }) => name),
         what: `all nodes have version ${configVersionOf(running)} of corosync.conf, but /etc/pve has ${configVersionOf(newest)}`,
         why: "A power failure right after a change can cause this. The next join or removal would start from the old file.",
-        fix: `on one node: cp ${CONF} /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`,
+        fix: `on one node: cp ${LOCAL_CONF} /etc/pve/corosync.conf.new && mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf`,
       },
     ];
   }
   return facts.members
     .filter(({ conf }) => conf !== undefined && newest !== undefined && conf !== newest)
-    .filter((member) => !isOlder(member, facts))
-    .map((member) => {
-      const [own, others] = [member.conf, newest].map((text) => parseCorosyncConf(text ?? "")?.clusterName);
-      const repair = giveConf(member, facts);
+    .filter((node) => !isOlder(node, facts))
+    .map((node) => {
+      const [own, others] = [node.conf, newest].map((text) => parseCorosyncConf(text ?? "")?.clusterName);
+      const repair = confRepair(node, facts);
       return {
         id: "other-conf",
-        level: isInRing(member, facts) ? "danger" : "broken",
-        members: [member.name],
+        level: isInRing(node, facts) ? "danger" : "broken",
+        members: [node.name],
         what:
           own === others
-            ? `the corosync.conf of ${member.name} differs from that of the other nodes`
-            : `the corosync.conf of ${member.name} belongs to cluster "${own}", not to "${others}"`,
+            ? `the corosync.conf of ${node.name} differs from that of the other nodes`
+            : `the corosync.conf of ${node.name} belongs to cluster "${own}", not to "${others}"`,
         why: "After its next corosync restart, it may use different timeouts or a different node list, or fail to find the other nodes.",
         fix:
-          `on ${member.name}, compare /etc/corosync/corosync.conf with /etc/pve/corosync.conf. ` +
+          `on ${node.name}, compare /etc/corosync/corosync.conf with /etc/pve/corosync.conf. ` +
           "To install the cluster's version: tailmox doctor --fix",
         ...(repair && { repair }),
       };
     });
 }
 
-/** A member that runs goes on with the key that it read last. */
+/** A running corosync keeps using the key that it read last. */
 function otherKey(facts: ClusterFacts): Finding[] {
   const known = facts.members.filter(({ keyDigest }) => keyDigest !== undefined);
   const count = (digest: string | undefined) => known.filter(({ keyDigest }) => keyDigest === digest).length;
@@ -172,35 +175,37 @@ function otherKey(facts: ClusterFacts): Finding[] {
   if (!common) return [];
   return known
     .filter(({ keyDigest }) => keyDigest !== common.keyDigest)
-    .map((member) => {
-      const isThere = isInRing(member, facts);
+    .map((node) => {
+      const isOnline = isInRing(node, facts);
       return {
         id: "other-key",
-        level: isThere ? "danger" : "broken",
-        members: [member.name],
-        what: `${member.name} has a different corosync key than ${common.name}`,
-        why: isThere
+        level: isOnline ? "danger" : "broken",
+        members: [node.name],
+        what: `${node.name} has a different corosync key than ${common.name}`,
+        why: isOnline
           ? "Its next corosync restart, or the next change to corosync.conf, will cut it off from the other nodes."
           : "It cannot communicate with the other nodes.",
         fix: "tailmox doctor --fix",
-        // Of two keys on two members nobody knows which one is right.
+        // If no two nodes share a key, it is unknown which one is right.
         ...(most > 1 && {
           repair: {
-            title: `${member.name}: install the cluster's corosync key${isThere ? "" : ", and start corosync"}`,
+            title: `${node.name}: install the cluster's corosync key${isOnline ? "" : ", and start corosync"}`,
             usually: "usually 10 s",
-            do: (shellOf) => takeKey(shellOf(member.name), shellOf(common.name), isThere),
+            do: (shellOf) => installKey(shellOf(node.name), shellOf(common.name), isOnline),
           },
         }),
       };
     });
 }
 
-/** The timers that the cluster's file asks for; undefined where it has links or keys that tailmox does not know. */
+/**
+ * Returns the timeouts of the cluster's corosync.conf, or undefined if tailmox does not understand its links or keys.
+ */
 export function settingsOf(members: ClusterFacts["members"]): TotemSettings | undefined {
   const conf = members.map(({ masterConf }) => masterConf).find((text) => text !== undefined);
   if (conf === undefined) return undefined;
   try {
-    return parseSettingsFile(conf, "/etc/pve/corosync.conf");
+    return parseSettingsFile(conf, MASTER_CONF);
   } catch {
     return undefined;
   }
@@ -210,55 +215,52 @@ function isOlder({ conf }: NodeFacts, facts: ClusterFacts): boolean {
   return conf !== undefined && configVersionOf(conf) < configVersionOf(newestConf(facts));
 }
 
-/** Others hear it. */
+/** Whether another node's corosync lists this one as online. */
 function isInRing({ name, id }: NodeFacts, { members }: ClusterFacts): boolean {
   return members.some((other) => other.name !== name && other.quorum?.presentIds.includes(id));
 }
 
 /**
- * Brings the cluster's corosync.conf to a member. Not where that is quorate on its own: then there are two sides that
- * both wrote, and a person has to choose.
+ * Installs the cluster's corosync.conf on a node. There is no repair for a node that is quorate on its own, because
+ * both sides may have made changes, and a person has to choose between them.
  */
-function giveConf(member: NodeFacts, facts: ClusterFacts): Repair | undefined {
+function confRepair(node: NodeFacts, facts: ClusterFacts): Repair | undefined {
   const newest = newestConf(facts);
-  const isThere = isInRing(member, facts);
-  const source = facts.members.find(({ name, conf }) => name !== member.name && conf === newest);
-  if (!source || newest === undefined || member.silent !== undefined) return undefined;
+  const isOnline = isInRing(node, facts);
+  const source = facts.members.find(({ name, conf }) => name !== node.name && conf === newest);
+  if (!source || newest === undefined || node.silent !== undefined) return undefined;
   if (sharedIds(parseCorosyncConf(newest)?.nodes ?? []) !== undefined) return undefined;
-  if (!isListed(member, facts) || (member.quorum?.quorate && !isThere)) return undefined;
+  if (!isListed(node, facts) || (node.quorum?.quorate && !isOnline)) return undefined;
   return {
-    title: `${member.name}: install the cluster's corosync.conf, and ${isThere ? "reload" : "start"} corosync`,
+    title: `${node.name}: install the cluster's corosync.conf, and ${isOnline ? "reload" : "start"} corosync`,
     usually: "usually 10 s",
-    // Read anew: a host may have joined since.
+    // The file is read again, because a host may have joined since the diagnosis.
     do: async (shellOf) =>
-      takeConf(shellOf(member.name), (await shellOf(source.name).text(CONF)) ?? newest, isThere),
+      installConf(shellOf(node.name), (await shellOf(source.name).text(LOCAL_CONF)) ?? newest, isOnline),
   };
 }
 
-const CONF = "/etc/corosync/corosync.conf";
-const KEY = "/etc/corosync/authkey";
-
-async function takeConf(host: Host, text: string, isThere: boolean): Promise<string> {
+async function installConf(host: Host, text: string, isOnline: boolean): Promise<string> {
   const backup = backupOf("corosync.conf");
-  const undo = `cp ${backup} ${CONF}; systemctl restart corosync`;
-  await host.change({ what: `replace ${CONF} with the cluster's version`, undo }, async (writer) => {
-    const before = await writer.text(CONF);
+  const undo = `cp ${backup} ${LOCAL_CONF}; systemctl restart corosync`;
+  await host.change({ what: `replace ${LOCAL_CONF} with the cluster's version`, undo }, async (writer) => {
+    const before = await writer.text(LOCAL_CONF);
     if (before !== undefined) await writer.write(backup, before, 0o600);
-    await writer.write(CONF, text, 0o644);
-    if (isThere) await writer.run(["corosync-cfgtool", "-R"], { timeoutMs: 30_000 });
-    else await startCorosync(writer);
+    await writer.write(LOCAL_CONF, text, 0o644);
+    if (isOnline) await requestReload(writer);
+    else await restartCorosync(writer);
   });
   return untilQuorate(host);
 }
 
-async function takeKey(host: Host, from: Host, isThere: boolean): Promise<string> {
-  const key = await readBytes(from, KEY);
+async function installKey(host: Host, from: Host, isOnline: boolean): Promise<string> {
+  const key = await readBytes(from, AUTHKEY);
   const backup = backupOf("authkey");
-  const undo = `cp ${backup} ${KEY}; systemctl restart corosync`;
-  await host.change({ what: `replace ${KEY} with the cluster's version`, undo }, async (writer) => {
-    await writer.run(["install", "-D", "-m", "600", KEY, backup]);
-    await writer.write(KEY, key, 0o400);
-    if (!isThere) await startCorosync(writer);
+  const undo = `cp ${backup} ${AUTHKEY}; systemctl restart corosync`;
+  await host.change({ what: `replace ${AUTHKEY} with the cluster's version`, undo }, async (writer) => {
+    await writer.run(["install", "-D", "-m", "600", AUTHKEY, backup]);
+    await writer.write(AUTHKEY, key, 0o400);
+    if (!isOnline) await restartCorosync(writer);
   });
   return untilQuorate(host);
 }
@@ -267,21 +269,13 @@ function backupOf(file: string): string {
   return `${BACKUPS}/${file}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
 }
 
-/** A unit that failed too often is not started before it is told so. */
-async function startCorosync(writer: Parameters<Parameters<Host["change"]>[1]>[0]): Promise<void> {
-  await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
-  await writer.run(["systemctl", "restart", "corosync"], { timeoutMs: 90_000 });
-}
-
-/** What came of it: an exit status of systemctl would only say that corosync was started. */
+/** Waits for the real result, because the exit status of systemctl only says that corosync was started. */
 async function untilQuorate(host: Host): Promise<string> {
-  const quorate = await poll(60_000, 500, async () =>
-    (await host.run(["corosync-quorumtool", "-s"], { timeoutMs: 10_000 })).exitCode === 0 ? true : undefined,
-  );
+  const quorate = await poll(60_000, 500, async () => (await isQuorate(host)) || undefined);
   return quorate ? `${host.name} is online and has quorum` : `${host.name} has no quorum yet`;
 }
 
-/** Nothing is lost by it: its database is on the disk, and what it missed comes from the others. */
+/** A restart loses nothing: the database is on disk, and the other nodes supply what this one has missed. */
 export function restartPmxcfs({ name }: Pick<NodeFacts, "name">): Repair {
   return {
     title: `${name}: restart pve-cluster`,
@@ -303,14 +297,13 @@ export function restartPmxcfs({ name }: Pick<NodeFacts, "name">): Repair {
   };
 }
 
-/** Starts corosync where it does not run. */
-export function corosyncRepair(member: NodeFacts): Repair {
+export function corosyncRepair(node: NodeFacts): Repair {
   return {
-    title: `${member.name}: start corosync`,
+    title: `${node.name}: start corosync`,
     usually: "usually 10 s",
     do: async (shellOf) => {
-      const host = shellOf(member.name);
-      await host.change({ what: "start corosync", undo: "systemctl stop corosync" }, startCorosync);
+      const host = shellOf(node.name);
+      await host.change({ what: "start corosync", undo: "systemctl stop corosync" }, restartCorosync);
       return untilQuorate(host);
     },
   };

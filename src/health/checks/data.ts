@@ -4,24 +4,24 @@ import { BACKUPS, type Reader } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/forecast/timers.ts";
 import { archivePve } from "../../membership/rollback/backups.ts";
-import { armHaAgain } from "../../pve/ha/ha.ts";
+import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 
-/** What keeps guests and their data safe: /etc/pve on the disk, copies on other members, and HA. */
+/** Checks what keeps guests and their data safe: the database of /etc/pve, replication, and HA. */
 export const dataChecks: readonly Check[] = [
   lostLogs,
-  failedCopies,
-  lateCopies,
-  stalledCopies,
+  failedReplications,
+  lateReplications,
+  stalledSyncs,
   haRisk,
   haDisarmed,
   haStuck,
 ];
 
-/** Also of a host in no cluster (docs/facts/proxmox.md#the-database). */
+/** This can also happen on a standalone host (docs/facts/proxmox.md#the-database). */
 export function lostLogs({ members }: ClusterFacts): Finding[] {
   return members.filter(({ hasLostLog }) => hasLostLog).map(({ name }) => lostLog(name));
 }
@@ -41,7 +41,8 @@ function lostLog(name: string): Finding {
     repair: {
       title: `${name}: back up /etc/pve, then restart pve-cluster`,
       usually: restart.usually,
-      // A pmxcfs that takes too long to stop is killed, and what it had not written is nowhere else.
+      // The backup comes first, because systemd kills a pmxcfs that is slow to stop, and its unwritten changes are
+      // lost.
       do: async (shellOf) => {
         const archive = `${BACKUPS}/etc-pve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}.tar`;
         await shellOf(name).change(
@@ -63,7 +64,7 @@ function runAdvice(members: ClusterFacts["members"], target: string, advice: str
   );
 }
 
-function failedCopies({ members }: ClusterFacts): Finding[] {
+function failedReplications({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
     failed.map(({ guest, target, times, error, lastMs }) => ({
       id: "replication",
@@ -71,7 +72,7 @@ function failedCopies({ members }: ClusterFacts): Finding[] {
       members: [name],
       what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
       why:
-        (lastMs === 0 ? "There is no replica yet" : `The last successful sync was on ${timeWords(lastMs)}`) +
+        (lastMs === 0 ? "There is no replica yet" : `The last successful sync was on ${formatTime(lastMs)}`) +
         (error === "" ? "." : `. Error: ${error}`),
       fix: runAdvice(
         members,
@@ -82,15 +83,15 @@ function failedCopies({ members }: ClusterFacts): Finding[] {
   );
 }
 
-/** The job is on and nothing failed; it was just not done. */
-function lateCopies({ members }: ClusterFacts): Finding[] {
+/** The job is enabled and has not failed, but it did not run on schedule. */
+function lateReplications({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, lateCopies: late = [] }) =>
     late.map(({ guest, target, job, schedule, lastMs }) => ({
       id: "replication-late",
       level: "danger",
       members: [name],
       what:
-        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${timeWords(lastMs)}, ` +
+        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${formatTime(lastMs)}, ` +
         `and the schedule is ${schedule}`,
       why: `If ${name} fails, all changes since then are lost. Either a replication run hangs, or the scheduler is not starting the jobs.`,
       fix: runAdvice(
@@ -102,7 +103,7 @@ function lateCopies({ members }: ClusterFacts): Finding[] {
   );
 }
 
-function stalledCopies({ members }: ClusterFacts): Finding[] {
+function stalledSyncs({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, firstCopies = [] }) =>
     firstCopies.flatMap(({ guest, target, words, fix }): Finding[] => {
       if (fix === null) return [];
@@ -112,13 +113,13 @@ function stalledCopies({ members }: ClusterFacts): Finding[] {
   );
 }
 
-function timeWords(ms: number): string {
+function formatTime(ms: number): string {
   return `${new Date(ms).toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
 /**
- * Timers that may stop writes for longer than HA's watchdog waits: they were set with --accept-risk no-ha, or HA
- * resources were added since. The round trips bound how long the ring is.
+ * Finds corosync timeouts that can block writes for longer than HA's watchdog waits. They were set with --accept-risk
+ * no-ha, or HA resources were added later.
  */
 function haRisk({ members }: ClusterFacts): Finding[] {
   const settings = settingsOf(members);
@@ -127,8 +128,9 @@ function haRisk({ members }: ClusterFacts): Finding[] {
   const timersMs = tokenMs + consensusMs;
   const here = members.find((member) => member.here);
   const known = [...(here?.echoes.values() ?? [])].flatMap(({ rttMs }) => rttFigures(rttMs)?.median ?? []);
-  // Token, consensus and 15 rotations (docs/facts/corosync.md#symbols-and-formulas). No rotation is shorter than the
-  // way to the farthest member and back, nor longer than the ways to all of them and back.
+  // An outage lasts for the token and consensus timeouts plus 15 rotations
+  // (docs/facts/corosync.md#symbols-and-formulas). A rotation takes at least the round trip to the farthest node, and
+  // at most the sum of all round trips.
   const least = timersMs + 15 * Math.max(0, ...known);
   const most = timersMs + 15 * known.reduce((sum, rtt) => sum + rtt, 0);
   if (most <= OUTAGE_LIMIT_MS) return [];
@@ -148,7 +150,7 @@ function haRisk({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-/** A run that changes corosync right now looks the same. */
+/** A command that is changing corosync right now looks the same. */
 function haDisarmed({ members }: ClusterFacts): Finding[] {
   const able = members.find(({ hasHaNote, quorum, silent }) => hasHaNote && quorum?.quorate && !silent);
   if (!able) return [];
@@ -172,7 +174,7 @@ function haDisarmed({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-/** As tailmox up to 0.2 left it when it removed the host that led HA. */
+/** tailmox 0.2 and earlier left HA in this state when it removed the node that was the HA master. */
 function haStuck({ members }: ClusterFacts): Finding[] {
   const able = members.find(({ haStuck: stuck, quorum }) => stuck?.length && quorum?.quorate);
   const stuck = able?.haStuck?.join(", ");

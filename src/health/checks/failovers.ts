@@ -4,15 +4,15 @@ import { describeSavedData, type Failover, isOpen, shortName } from "../../pve/s
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** What guests wrote on a lost host after their last copy. */
-export const takeoverChecks: readonly Check[] = [rollbackAhead, openTakeovers, ranTwice, keptWrites];
+/** Checks for changes that guests made on a failed node after their last replication. */
+export const failoverChecks: readonly Check[] = [rollbackAhead, openFailovers, ranTwice, savedData];
 
 /** A job that has never run from the guest's current node will roll its target back, unless the target has a hold. */
 function rollbackAhead({ members }: ClusterFacts): Finding[] {
   const untried = members.flatMap(({ untriedJobs = [] }) => untriedJobs);
   return members.flatMap(({ name, protection }): Finding[] => {
     const guests = untried.filter(({ target }) => target === name);
-    const isOffline = isAway(members, name);
+    const isOffline = isOfflineNode(members, name);
     const isExposed = protection?.isNeeded && !protection.isRunning;
     if (guests.length === 0 || !(isOffline || isExposed)) return [];
     return [
@@ -20,7 +20,7 @@ function rollbackAhead({ members }: ClusterFacts): Finding[] {
         id: "rollback-ahead",
         level: "danger",
         members: [],
-        what: `${name} may have changes to ${numbers(guests)} that were never replicated`,
+        what: `${name} may have changes to ${formatVmids(guests)} that were never replicated`,
         why:
           `If HA or an administrator moved a guest away from ${name}, the next replication run erases those changes, ` +
           "unless tailmox-protect.service is running there. " +
@@ -32,12 +32,12 @@ function rollbackAhead({ members }: ClusterFacts): Finding[] {
 }
 
 function ranTwice({ members }: ClusterFacts): Finding[] {
-  const twice = takeoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
+  const twice = failoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
   return [...Map.groupBy(twice, ({ lost }) => lost)].map(([lost, own]) => ({
     id: "ran-twice",
     level: "danger",
     members: [lost],
-    what: `${numbers(own)} ran on two nodes at once, and tailmox stopped the instance on ${lost}`,
+    what: `${formatVmids(own)} ran on two nodes at once, and tailmox stopped the instance on ${lost}`,
     why:
       "The nodes could not reach each other. The data of both instances is preserved, " +
       `but the running guest does not have what was written on ${lost}.`,
@@ -45,17 +45,21 @@ function ranTwice({ members }: ClusterFacts): Finding[] {
   }));
 }
 
-function openTakeovers({ members }: ClusterFacts): Finding[] {
-  const byHost = Map.groupBy(takeoversOf(members).filter(isOpen), ({ lost }) => lost);
+function openFailovers({ members }: ClusterFacts): Finding[] {
+  const byHost = Map.groupBy(failoversOf(members).filter(isOpen), ({ lost }) => lost);
   return [...byHost].map(([lost, open]) => {
     const about = {
       members: [],
       why: `Replication to ${lost} is disabled until the changes are saved. Do not enable it yourself: it would overwrite them.`,
     };
-    const writes = `the unreplicated changes of ${numbers(open)} on ${lost}`;
-    const keeper = members.find(({ name }) => name === open[0]?.keeper);
+    const writes = `the unreplicated changes of ${formatVmids(open)} on ${lost}`;
+    const owner = members.find(({ name }) => name === open[0]?.keeper);
     const stalled = { ...about, id: "takeover-stalled", level: "danger" } as const;
-    if (!keeper || isAway(members, keeper.name) || (keeper.awaitsLostHosts === false && !isStarting(keeper)))
+    if (
+      !owner ||
+      isOfflineNode(members, owner.name) ||
+      (owner.awaitsLostHosts === false && !isStarting(owner))
+    )
       return {
         ...stalled,
         what: `no node is set up to save ${writes}`,
@@ -67,7 +71,7 @@ function openTakeovers({ members }: ClusterFacts): Finding[] {
       return { ...stalled, what, fix: "correct the cause; tailmox retries every minute" };
     }
     const waits = { ...about, id: "takeover", level: "advice" } as const;
-    return isAway(members, lost)
+    return isOfflineNode(members, lost)
       ? {
           ...waits,
           what: `${writes} will be saved when that node returns`,
@@ -83,14 +87,14 @@ function openTakeovers({ members }: ClusterFacts): Finding[] {
   });
 }
 
-function keptWrites({ members }: ClusterFacts): Finding[] {
+function savedData({ members }: ClusterFacts): Finding[] {
   const byStage = Map.groupBy(
-    takeoversOf(members).filter((one) => !isOpen(one)),
+    failoversOf(members).filter((one) => !isOpen(one)),
     ({ stage }) => stage,
   );
   return [...byStage].map(([stage, kept]) => ({
     id: stage === "kept" ? "kept" : "kept-shown",
-    // Somebody has to be told once.
+    // Saved data counts as a danger until somebody has inspected it.
     level: stage === "kept" ? "danger" : "advice",
     members: [],
     what: describeSavedData(kept),
@@ -102,18 +106,18 @@ function keptWrites({ members }: ClusterFacts): Finding[] {
 }
 
 function firstName([first]: readonly Failover[], members: readonly NodeFacts[]): string {
-  return first ? shortName(first, takeoversOf(members)) : "";
+  return first ? shortName(first, failoversOf(members)) : "";
 }
 
-function takeoversOf(members: readonly NodeFacts[]): Failover[] {
+function failoversOf(members: readonly NodeFacts[]): Failover[] {
   return members.find(({ here }) => here)?.takeovers?.takeovers ?? [];
 }
 
-function isAway(members: readonly NodeFacts[], name: string): boolean {
+function isOfflineNode(members: readonly NodeFacts[], name: string): boolean {
   const present = members.find(({ here }) => here)?.quorum?.presentIds;
   return members.some((member) => member.name === name && present?.includes(member.id) === false);
 }
 
-function numbers(some: readonly { readonly guest: string }[]): string {
+function formatVmids(some: readonly { readonly guest: string }[]): string {
   return formatGuests(some.map(({ guest }) => guest));
 }

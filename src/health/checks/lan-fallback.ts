@@ -3,8 +3,11 @@ import { inTailnetRange } from "../../ip.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** Members that share a LAN, and can use it while the tailnet is gone (src/membership/steps/lan-fallback.ts). */
-export const houseChecks: readonly Check[] = [halfMoved, onLan, unknownHouse];
+/**
+ * Checks the LAN fallback, with which the nodes at one site keep working while the tailnet is unavailable
+ * (src/membership/steps/lan-fallback.ts).
+ */
+export const lanFallbackChecks: readonly Check[] = [halfMoved, onLan, unknownLanAddresses];
 
 function halfMoved({ members }: ClusterFacts): Finding[] {
   const to = members.find(({ here }) => here)?.movingTo;
@@ -40,14 +43,14 @@ function onLan({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-/** They joined with an older tailmox, or their addresses have changed since. */
-function unknownHouse({ members }: ClusterFacts): Finding[] {
+/** The nodes joined with an older tailmox, or their LAN addresses have changed since. */
+function unknownLanAddresses({ members }: ClusterFacts): Finding[] {
   if (!members.every(({ address }) => inTailnetRange(address))) return [];
-  const housed = members.map(({ name, address, house }): LanFallback & { readonly noted: string } => {
+  const sites = members.map(({ name, address, house }): LanFallback & { readonly noted: string } => {
     return { name, address, lan: house ? house.lan : "unknown", noted: house?.noted ?? "" };
   });
-  const names = housed.flatMap((member) => {
-    const wanted = formatLanFallback(member, housed, member.noted).split("\n").filter(Boolean);
+  const names = sites.flatMap((member) => {
+    const wanted = formatLanFallback(member, sites, member.noted).split("\n").filter(Boolean);
     const hasMajority = wanted.length * 2 > members.length;
     return hasMajority && wanted.some((line) => !member.noted.includes(`${line}\n`)) ? [member.name] : [];
   });

@@ -9,7 +9,7 @@ import type { ClusterFacts, NodeFacts, PingCount } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";
 
-/** What lies between the members. */
+/** Checks the links between the nodes. */
 export const linkChecks: readonly Check[] = [
   blockedUdp,
   blockedTcp,
@@ -21,7 +21,7 @@ export const linkChecks: readonly Check[] = [
   relayed,
 ];
 
-/** Pings get there, and corosync, which runs on both, does not: somebody drops its port. */
+/** Pings arrive and corosync runs on both nodes, but its link is down, so something drops its port. */
 function blockedUdp(facts: ClusterFacts): Finding[] {
   const bad = pairsOf(facts).filter(
     ([from, to]) =>
@@ -37,7 +37,7 @@ function runsCorosync({ units }: NodeFacts): boolean {
   return units.get("corosync") === "active";
 }
 
-/** sshd and pveproxy of the members, from each other. Refused is no firewall's work: there the service does not run. */
+/** Only a silent port indicates a firewall. A refused connection means that the service is not running. */
 function blockedTcp(facts: ClusterFacts): Finding[] {
   const isSilent = (port: number) =>
     pairsOf(facts).filter(
@@ -54,7 +54,7 @@ function arePingsFine(from: NodeFacts, to: NodeFacts): boolean {
   return rttMs.length > sent / 2;
 }
 
-/** One finding for a port; of one member, where that is the one that nobody reaches or that reaches nobody. */
+/** Returns one finding for a port. It names a single node if that node is part of every blocked pair. */
 function blocked(pairs: readonly Pair[], port: string, why: string): Finding[] {
   const [first] = pairs;
   if (!first) return [];
@@ -67,20 +67,20 @@ function blocked(pairs: readonly Pair[], port: string, why: string): Finding[] {
       id: "blocked-port",
       level: "broken",
       members: isOne ? [one.name] : namesIn(pairs),
-      what: `${port} is blocked between ${isOne ? `${one.name} and ${others.join(", ")}` : pairWords(pairs)}, although pings get through`,
+      what: `${port} is blocked between ${isOne ? `${one.name} and ${others.join(", ")}` : formatPairs(pairs)}, although pings get through`,
       why: `${why} Either a firewall on one of the nodes drops it, or the tailnet policy does not allow it.`,
       fix: "run tailmox tailnet policy check --remote, and on both nodes: nft list ruleset",
     },
   ];
 }
 
-/** Two members that run, and neither corosync nor pings get from one to the other. */
+/** Both nodes are running, but neither corosync nor pings get from one to the other. */
 function linkDown(facts: ClusterFacts): Finding[] {
   return pairsOf(facts)
     .filter(
       ([from, to]) =>
-        isThere(from) &&
-        isThere(to) &&
+        isOnline(from) &&
+        isOnline(to) &&
         from.links?.get(to.id)?.connected === false &&
         !arePingsFine(from, to),
     )
@@ -94,12 +94,12 @@ function linkDown(facts: ClusterFacts): Finding[] {
     }));
 }
 
-function isThere({ quorum, id }: NodeFacts): boolean {
+function isOnline({ quorum, id }: NodeFacts): boolean {
   return quorum?.presentIds.includes(id) ?? false;
 }
 
 /**
- * A path that drops large packets in silence: small ones pass, so quorum and links look well, and /etc/pve hangs
+ * On a path that silently drops large packets, quorum and links look healthy, but /etc/pve hangs
  * (docs/facts/corosync.md#mtu).
  */
 function bigPackets(facts: ClusterFacts): Finding[] {
@@ -113,47 +113,47 @@ function bigPackets(facts: ClusterFacts): Finding[] {
       id: "big-packets",
       level: "broken",
       members: namesIn(bad),
-      what: `packets of 1280 bytes are lost between ${pairWords(bad)}, although small ones arrive`,
+      what: `packets of 1280 bytes are lost between ${formatPairs(bad)}, although small ones arrive`,
       why: "Quorum and links look healthy, but changes to /etc/pve hang.",
       fix: "set an MTU of at least 1360 along the path between these nodes; see tailmox help ports",
     },
   ];
 }
 
-/** Lines that lose packets: what it does to the cluster by the forecast (docs/latency.md), and what helps. */
+/** Finds links with packet loss, and uses the forecast to say how much it matters (docs/latency.md). */
 function lossy(facts: ClusterFacts): Finding[] {
-  const there = facts.members.filter(isThere);
-  // Both ends see the same line: the worse counts, as on the monitor's page.
+  const online = facts.members.filter(isOnline);
+  // Both ends measure the same link. The worse result counts, as on the monitoring dashboard.
   const share = ([a, b]: Pair) => Math.max(...endsOf(a, b).map(({ sent, lost }) => lost / sent));
-  const bad = pairsOf({ ...facts, members: there })
+  const bad = pairsOf({ ...facts, members: online })
     .filter(([a, b]) => a.id < b.id && lossBetween(a, b).lost >= FEWEST_LOST)
-    // Where nearly nothing comes through, it is no line that loses some.
+    // A link that loses most of its packets is down rather than lossy.
     .filter((pair) => share(pair) >= FELT_LOSS && share(pair) < 0.5)
     .sort((a, b) => share(b) - share(a));
   const [worst] = bad;
   if (!worst) return [];
   const settings = settingsOf(facts.members);
-  const mesh = meshOf(there);
+  const mesh = meshOf(online);
   const changes = (timers: TotemSettings | undefined) =>
     timers && mesh ? roughChanges(mesh, ringOrder(mesh), timers, FORECAST) : 0;
   const perDay = changes(settings);
-  const isBorne = perDay < 10 * GREEN_BELOW;
-  const lines = bad.map((pair) => `${Math.round(100 * share(pair))} % between ${pairWords([pair])}`);
+  const isTolerated = perDay < 10 * GREEN_BELOW;
+  const losses = bad.map((pair) => `${Math.round(100 * share(pair))} % between ${formatPairs([pair])}`);
   return [
     {
       id: "lossy",
-      level: isBorne ? "advice" : "danger",
+      level: isTolerated ? "advice" : "danger",
       members: namesIn(bad),
-      what: `packet loss is ${lines.join(", and ")}${isBorne ? "" : ", which is more than the corosync timeouts tolerate"}`,
-      why: isBorne
+      what: `packet loss is ${losses.join(", and ")}${isTolerated ? "" : ", which is more than the corosync timeouts tolerate"}`,
+      why: isTolerated
         ? "The corosync timeouts tolerate this, so the cluster is stable. " +
           "Lost packets are sent again, which slows down changes to /etc/pve, migration and replication."
         : `With this loss, expect at least ${perTime(perDay)}. Each one blocks configuration changes for several seconds.`,
       fix: [
-        ...(!isBorne && changes(FOUNDERS_SETTINGS) < perDay / 2
+        ...(!isTolerated && changes(FOUNDERS_SETTINGS) < perDay / 2
           ? ["tailmox tune sets timeouts that tolerate this loss. To improve the link itself"]
           : []),
-        lineWords(worst),
+        lossAdvice(worst),
       ].join(": "),
     },
   ];
@@ -161,11 +161,10 @@ function lossy(facts: ClusterFacts): Finding[] {
 
 const FORECAST = { seed: 1, fastDataUp: true, losses: "low" } as const;
 
-/** Of some 80 pings. Fewer are chance, also on a line that is well. */
+/** Of about 80 pings, fewer than this are lost by chance even on a healthy link. */
 const FEWEST_LOST = 5;
 
-/** What most likely helps a line that loses packets. */
-function lineWords([a, b]: Pair): string {
+function lossAdvice([a, b]: Pair): string {
   if (isByRelay(a, b) || isByRelay(b, a)) {
     return "the link uses a DERP relay, so allow incoming UDP 41641 on the router at one of the sites; see tailmox help ports";
   }
@@ -175,7 +174,7 @@ function lineWords([a, b]: Pair): string {
   );
 }
 
-/** What each end has counted: corosync's pings where a monitor did, else the echoes of this look. */
+/** Returns each end's count: corosync's pings if a monitor has counted them, or else the pings of this inspection. */
 function endsOf(a: NodeFacts, b: NodeFacts): PingCount[] {
   return [[a, b] as const, [b, a] as const].flatMap(([from, to]) => {
     const { sent = 0, rttMs = [] } = from.echoes.get(to.id) ?? {};
@@ -191,7 +190,7 @@ function lossBetween(a: NodeFacts, b: NodeFacts): { sent: number; lost: number; 
   return { sent, lost, loss: sent === 0 ? 0 : oneWayLoss(sent, lost) };
 }
 
-/** Undefined where some pair is not known, or does not hear each other at all. */
+/** Returns undefined if the round-trip time of any pair is unknown. */
 function meshOf(members: readonly NodeFacts[]): Mesh | undefined {
   const links = members.map((from) =>
     members.map((to): Link | undefined => {
@@ -202,15 +201,15 @@ function meshOf(members: readonly NodeFacts[]): Mesh | undefined {
       return { rttMs: rttMs.median, oneWayMs: rttMs.median / 2, jitterMs: 0, ...lossBetween(from, to) };
     }),
   );
-  const isWhole = links.every((row, from) => row.every((link, to) => from === to || link));
-  return isWhole && members.length > 1
+  const isComplete = links.every((row, from) => row.every((link, to) => from === to || link));
+  return isComplete && members.length > 1
     ? { hosts: members.map(({ name, id }) => ({ name, nodeid: id })), links }
     : undefined;
 }
 
 /**
- * Links that went down, or rings that broke, again and again within the last hour. A reboot makes one of each. A host
- * that may be off (`tailmox away`) comes and goes as it likes.
+ * Finds repeated link failures and token timeouts within the last hour. A reboot causes one of each. Those of a node
+ * that is marked as away do not count.
  */
 function restless({ members }: ClusterFacts): Finding[] {
   const bad = members.flatMap(({ name, lastHour, spareHosts }) => {
@@ -224,7 +223,7 @@ function restless({ members }: ClusterFacts): Finding[] {
     return linksDown >= MANY || ringsBroken >= MANY ? [{ name, linksDown, ringsBroken }] : [];
   });
   if (bad.length === 0) return [];
-  const words = bad.map(
+  const phrases = bad.map(
     ({ name, linksDown, ringsBroken }) =>
       `${name} logged ${linksDown} link ${linksDown === 1 ? "failure" : "failures"} and ${ringsBroken} token ${ringsBroken === 1 ? "timeout" : "timeouts"}`,
   );
@@ -233,7 +232,7 @@ function restless({ members }: ClusterFacts): Finding[] {
       id: "restless",
       level: "danger",
       members: bad.map(({ name }) => name),
-      what: `the cluster is unstable: in the last hour, ${words.join(", ")}`,
+      what: `the cluster is unstable: in the last hour, ${phrases.join(", ")}`,
       why:
         "Each membership change blocks configuration changes for several seconds. " +
         "Either a link fails intermittently, or the corosync timeouts are too short for its packet loss.",
@@ -244,7 +243,7 @@ function restless({ members }: ClusterFacts): Finding[] {
 
 const MANY = 4;
 
-/** Messages that did not arrive at the first time (docs/facts/corosync.md#cmap). */
+/** Finds nodes that had to retransmit many messages (docs/facts/corosync.md#cmap). */
 function repeated({ members }: ClusterFacts): Finding[] {
   const bad = members.flatMap(({ name, messages }) =>
     messages !== undefined && messages.sent >= 1_000 && messages.repeated / messages.sent > 0.05
@@ -264,10 +263,10 @@ function repeated({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-/** By both ends: one of them may still be on its way to a direct path. */
+/** Both ends must report the relay, because one of them may just be switching to a direct path. */
 function relayed(facts: ClusterFacts): Finding[] {
   const bad = pairsOf(facts).filter(
-    ([from, to]) => isThere(from) && isThere(to) && isByRelay(from, to) && isByRelay(to, from),
+    ([from, to]) => isOnline(from) && isOnline(to) && isByRelay(from, to) && isByRelay(to, from),
   );
   if (bad.length === 0) return [];
   return [
@@ -275,7 +274,7 @@ function relayed(facts: ClusterFacts): Finding[] {
       id: "relayed",
       level: "advice",
       members: namesIn(bad),
-      what: `${pairWords(bad)} reach each other only through a DERP relay`,
+      what: `${formatPairs(bad)} reach each other only through a DERP relay`,
       why: "A relay adds latency and limits throughput, so migration and replication are slow.",
       fix: "allow incoming UDP 41641 on the router at one of the sites; see tailmox help ports",
     },
@@ -288,7 +287,7 @@ function isByRelay({ tailnet }: NodeFacts, { address }: NodeFacts): boolean {
 
 type Pair = readonly [NodeFacts, NodeFacts];
 
-/** Each ordered pair: the two ends of a link may see it differently. */
+/** Returns every ordered pair, because the two ends of a link may see it differently. */
 function pairsOf({ members }: ClusterFacts): Pair[] {
   return members.flatMap((from) => members.filter((to) => to !== from).map((to): Pair => [from, to]));
 }
@@ -297,10 +296,10 @@ function namesIn(pairs: readonly Pair[]): string[] {
   return [...new Set(pairs.flat().map(({ name }) => name))];
 }
 
-/** "pve1 and pve2, pve1 and pve3", each pair once. */
-function pairWords(pairs: readonly Pair[]): string {
-  const words = pairs.map(([from, to]) =>
+/** Lists each pair once, as in "pve1 and pve2, pve1 and pve3". */
+function formatPairs(pairs: readonly Pair[]): string {
+  const phrases = pairs.map(([from, to]) =>
     from.id < to.id ? `${from.name} and ${to.name}` : `${to.name} and ${from.name}`,
   );
-  return [...new Set(words)].join(", ");
+  return [...new Set(phrases)].join(", ");
 }

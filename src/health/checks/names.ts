@@ -4,10 +4,10 @@ import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** Whether the members' names lead to where the others reach them. */
+/** Checks that each node's name resolves to the address at which the others reach it. */
 export const nameChecks: readonly Check[] = [ownName, lanName, otherClusters, keyNotLetIn];
 
-/** Another program, or a hand, wrote /etc/hosts anew. pmxcfs looks its own name up at its start only. */
+/** Something has rewritten /etc/hosts. pmxcfs resolves its own name only at its start, so it may still be running. */
 export function ownName({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, address, ownAddresses, units, tailnet }): Finding[] => {
     const state = units.get("pve-cluster");
@@ -15,7 +15,7 @@ export function ownName({ members }: ClusterFacts): Finding[] {
     const runs = state === "active";
     const known = members.map((member) => ({ name: member.name, link0: member.address }));
     const self = { name, address, dnsName: tailnet?.self.dnsName ?? "" };
-    // In a cluster that was made by hand the name may have meant another address than corosync's.
+    // In a cluster that was set up manually, the name may have resolved to another address than corosync's.
     const step = inTailnetRange(address) ? ownNameBack({ self, members: known, runs }) : undefined;
     return [
       {
@@ -41,7 +41,7 @@ export function ownName({ members }: ClusterFacts): Finding[] {
   });
 }
 
-/** corosync runs over the tailnet, and everything else still goes to an address of some LAN. */
+/** corosync runs over the tailnet, but all other traffic still goes to a LAN address. */
 function lanName({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, address }) => {
     const published = members.map((other) => other.published?.get(name)).find((ip) => ip !== undefined);
@@ -62,7 +62,7 @@ function lanName({ members }: ClusterFacts): Finding[] {
   });
 }
 
-/** Hosts beside the cluster that take themselves for a part of it, or have another one of its name. */
+/** Finds hosts outside the cluster that believe they are in it, or that are in another cluster of the same name. */
 function otherClusters({ name, members, others = [] }: ClusterFacts): Finding[] {
   return others.flatMap((other): Finding[] => {
     const conf = parseCorosyncConf(other.conf ?? "");
@@ -82,7 +82,7 @@ function otherClusters({ name, members, others = [] }: ClusterFacts): Finding[] 
   });
 }
 
-/** The others no longer list it: a host that was removed, and booted again with its old files. */
+/** The finding for a removed node that has booted with its old configuration. */
 export function removed(name: string): Finding {
   return {
     id: "removed",
@@ -94,7 +94,7 @@ export function removed(name: string): Finding {
   };
 }
 
-/** Its root's key is none that the others let in: they reach it, and it does not reach them. */
+/** The other nodes can log in to this one, but they do not accept its own root key. */
 function keyNotLetIn({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ isLetIn }) => isLetIn === false)

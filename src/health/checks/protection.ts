@@ -4,7 +4,7 @@ import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** Whether each node would keep its unreplicated data, and what its holds are waiting for. */
+/** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */
 export const protectionChecks: readonly Check[] = [unprotected, failedHolds, remainingHolds];
 
 function unprotected({ members }: ClusterFacts): Finding[] {

@@ -6,26 +6,28 @@ import { votesOf } from "../../pve/votes.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** Whether each node would come back from a reboot, and whether `tailmox upgrade` has left one half way. */
+/** Checks that each node would come back from a reboot, and that `tailmox upgrade` has left none unfinished. */
 export const rebootChecks: readonly Check[] = [unfinishedUpgrade, routerGuests, controlServer];
 
 function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
   // A node without quorum may still have a record that the others have deleted.
   const current = members.filter(({ quorum }) => quorum?.quorate);
-  const turn = (current.length > 0 ? current : members).find(({ upgrade }) => upgrade)?.upgrade;
-  if (!turn || !members.some(({ name }) => name === turn.node)) return [];
-  const stopped = turn.reboot?.running ?? [];
+  const checkpoint = (current.length > 0 ? current : members).find(({ upgrade }) => upgrade)?.upgrade;
+  if (!checkpoint || !members.some(({ name }) => name === checkpoint.node)) return [];
+  const stopped = checkpoint.reboot?.running ?? [];
   const left = [
     ...(stopped.length > 0 ? [`${formatGuests(stopped)} may still be stopped`] : []),
-    ...(turn.moving.length > 0 ? [`${formatGuests(turn.moving)} may still run on another node`] : []),
+    ...(checkpoint.moving.length > 0
+      ? [`${formatGuests(checkpoint.moving)} may still run on another node`]
+      : []),
   ];
   return [
     {
       id: "upgrade-unfinished",
       level: "danger",
-      members: [turn.node],
-      what: [`the upgrade of ${turn.node} is not finished`, ...left].join("; "),
-      why: turn.reboot
+      members: [checkpoint.node],
+      what: [`the upgrade of ${checkpoint.node} is not finished`, ...left].join("; "),
+      why: checkpoint.reboot
         ? 'Until it is finished, guests without "Start at boot" stay off, and a new kernel is not yet the default.'
         : "Its packages may be only partly installed.",
       fix: "unless it is still running, resume it on any node: tailmox upgrade",
@@ -34,9 +36,9 @@ function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
 }
 
 function routerGuests(facts: ClusterFacts): Finding[] {
-  return facts.members.flatMap((member): Finding[] => {
-    const { name, bootNeeds, house } = member;
-    const needed = bootNeeds && needsTailnetForQuorum(facts, member) ? neededGuests(bootNeeds) : [];
+  return facts.members.flatMap((node): Finding[] => {
+    const { name, bootNeeds, house } = node;
+    const needed = bootNeeds && needsTailnetForQuorum(facts, node) ? neededGuests(bootNeeds) : [];
     if (needed.length === 0) return [];
     const atSite = (house?.noted ?? "").split("\n").filter(Boolean).length;
     const hasLanQuorum = atSite * 2 > facts.members.length;
@@ -57,7 +59,7 @@ function routerGuests(facts: ClusterFacts): Finding[] {
 
 function controlServer(facts: ClusterFacts): Finding[] {
   const names = facts.members
-    .filter((member) => needsTailnetForQuorum(facts, member) && !isStarting(member))
+    .filter((node) => needsTailnetForQuorum(facts, node) && !isStarting(node))
     .filter(({ tailnet }) => tailnet?.state === "Running" && !tailnet.self.online)
     .map(({ name }) => name);
   if (names.length === 0) return [];
@@ -73,7 +75,7 @@ function controlServer(facts: ClusterFacts): Finding[] {
   ];
 }
 
-/** False for a cluster that runs over a LAN, and for a node whose own votes are a quorum. */
+/** This is false for a cluster that runs over a LAN, and for a node whose own votes are a quorum. */
 export function needsTailnetForQuorum(facts: ClusterFacts, { id, address }: NodeFacts): boolean {
   const votes = votesOf(facts);
   return inTailnetRange(address) && (!votes || (votes.votes.get(id) ?? 1) < votes.neededVotes);

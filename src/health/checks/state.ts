@@ -1,4 +1,5 @@
 import type { Reader } from "../../host/host.ts";
+import { isClusterWide } from "../../host/state-file.ts";
 import { type UnreadableFile, unreadable } from "../../pve/probed-state.ts";
 import type { ClusterFacts } from "../../pve/probes.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
@@ -12,7 +13,7 @@ import type { Finding } from "../finding.ts";
 /** A file in /etc/pve is the same on all nodes, and is reported once. */
 export function unreadableFiles({ members }: ClusterFacts): Finding[] {
   const findings = members.flatMap(({ name, unreadableFiles = [] }) =>
-    unreadableFiles.map((file) => findingOf(file, file.path.startsWith("/etc/pve/") ? [] : [name])),
+    unreadableFiles.map((file) => findingOf(file, isClusterWide(file) ? [] : [name])),
   );
   return [...new Map(findings.map((finding) => [finding.what, finding])).values()];
 }
@@ -32,7 +33,7 @@ function findingOf({ message, likely, fix }: UnreadableFile, members: readonly s
   return { id: "state-file", level: "danger", members, what: message, why, fix };
 }
 
-/** A move that is still running looks the same, so this is only advice during the first hour. */
+/** A migration that is still running looks the same, so this is only advice during the first hour. */
 export function unfinishedMigrations({ members }: ClusterFacts): Finding[] {
   const moves = members.find(({ here }) => here)?.unfinishedMoves ?? [];
   return moves.map(({ guest, node, target, ageMs }) => ({

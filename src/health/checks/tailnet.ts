@@ -6,7 +6,7 @@ import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** Tailscale on the members, as far as it carries the cluster. */
+/** Checks the Tailscale state and settings on which the cluster depends. */
 export const tailnetChecks: readonly Check[] = [
   stopped,
   unseen,
@@ -41,7 +41,7 @@ function stopped(facts: ClusterFacts): Finding[] {
   );
 }
 
-/** A host that is off is still listed; this one the control server no longer shows to the host that looks. */
+/** A node that is merely powered off is still listed as a peer. This one is no longer in this node's network map. */
 function unseen(facts: ClusterFacts): Finding[] {
   const own = facts.members.find(({ here }) => here)?.tailnet;
   if (own?.state !== "Running") return [];
@@ -64,7 +64,7 @@ function unseen(facts: ClusterFacts): Finding[] {
     }));
 }
 
-/** It was deleted from the tailnet and logged in again. */
+/** The node was deleted from the tailnet and has logged in again. */
 function movedAddress(facts: ClusterFacts): Finding[] {
   return membersOnTailnet(facts).flatMap(({ name, address, tailnet }) => {
     const now = tailnet?.self.address;
@@ -99,7 +99,7 @@ function expiringKey(facts: ClusterFacts): Finding[] {
   });
 }
 
-/** One of the tags that most others have: the policy's rules no longer fit this member. */
+/** The node lacks a tag that most others have, so the tailnet policy no longer matches it. */
 function lostTag(facts: ClusterFacts): Finding[] {
   const known = membersOnTailnet(facts).flatMap(({ name, tailnet }) =>
     tailnet ? [{ name, tags: tailnet.self.tags }] : [],
@@ -124,7 +124,7 @@ function lostTag(facts: ClusterFacts): Finding[] {
   });
 }
 
-/** A provider's NAT or a virtual IP may bring a second address at any time. */
+/** A provider's NAT or a virtual IP can add a second address in the migration network at any time. */
 function unfitForGuests({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, unfitForGuests: [reason] }) =>
     reason === undefined
@@ -144,7 +144,7 @@ function unfitForGuests({ members }: ClusterFacts): Finding[] {
   );
 }
 
-/** With accept-routes a subnet that somebody offers comes before the host's own network. */
+/** With --accept-routes, an advertised subnet takes precedence over the node's own network. */
 function coveredLan({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, tailnet, prefs, lans }) => {
     if (!prefs?.acceptRoutes) return [];
@@ -168,12 +168,14 @@ function coveredLan({ members }: ClusterFacts): Finding[] {
   });
 }
 
-/** With a tailnet address Proxmox's firewall no longer knows the host's LAN (docs/facts/proxmox.md#firewall). */
+/**
+ * Once a node has a tailnet address, the Proxmox firewall no longer allows its LAN (docs/facts/proxmox.md#firewall).
+ */
 function lockout(facts: ClusterFacts): Finding[] {
   const closed = membersOnTailnet(facts).filter(({ lans, firewall, prefs }) => {
     const sessions = lans.map((from) => ({ who: "its LAN", from }));
     const out = lockedOut({ ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true }, sessions);
-    // One of several may be meant to be closed.
+    // If the node has several LANs, some of them may be blocked on purpose.
     return lans.length > 0 && out.length === lans.length;
   });
   if (closed.length === 0) return [];
@@ -193,12 +195,12 @@ function lockout(facts: ClusterFacts): Finding[] {
 
 function overlaps(a: string, b: string): boolean {
   const [one, other] = [parsePrefix(a), parsePrefix(b)];
-  // A default route is an exit node's, and taken only when one is chosen.
+  // A default route belongs to an exit node, and is used only if that exit node is selected.
   if (!one || !other || one.bits === 0) return false;
   return covers(one, other) || covers(other, one);
 }
 
-/** Those that can cut the cluster off; others are a matter of taste, and `tailmox up` asks about them. */
+/** Reports only the settings that can cut a node off. `tailmox up` asks about the others. */
 function hurtful(facts: ClusterFacts): Finding[] {
   return membersOnTailnet(facts).flatMap(({ name, prefs }) =>
     (prefs ? hurtfulSettings(prefs) : [])
@@ -214,7 +216,7 @@ function hurtful(facts: ClusterFacts): Finding[] {
   );
 }
 
-/** One finding for all: they are upgraded in one go, one after the other. */
+/** There is one finding for all nodes, because they are upgraded in one session. */
 function outdated({ members }: ClusterFacts): Finding[] {
   const old = members.flatMap(({ name, tailnet }) =>
     tailnet?.newer ? [{ name, version: tailnet.version.split("-")[0], newer: tailnet.newer }] : [],

@@ -1,32 +1,32 @@
 import type { ClusterFacts } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** What runs on the members: versions, clocks, certificates. */
+/** Checks the nodes' versions, clocks and certificates. */
 export const versionChecks: readonly Check[] = [clocks, certificates, oldCorosync, apart, tailscaleApart];
 
-/** Proxmox refuses logins of another node from five minutes on, and judges the locks of HA by file times. */
-const MOST_SKEW_MS = 5_000;
+/** Proxmox rejects another node's logins at a difference of five minutes, and HA's locks expire by file times. */
+const MAX_SKEW_MS = 5_000;
 
-/** By the clock that most agree with, not by this host's. */
+/** The reference is the median clock, because this node's own may be the wrong one. */
 function clocks({ members }: ClusterFacts): Finding[] {
   const known = members.flatMap(({ name, here, clock }) =>
     here ? [{ name, aheadMs: 0, accuracyMs: 0 }] : clock ? [{ name, ...clock }] : [],
   );
   const sorted = known.map(({ aheadMs }) => aheadMs).sort((a, b) => a - b);
-  const middle = sorted[Math.floor((sorted.length - 1) / 2)] ?? 0;
+  const median = sorted[Math.floor((sorted.length - 1) / 2)] ?? 0;
   return known
-    .filter(({ aheadMs, accuracyMs }) => Math.abs(aheadMs - middle) - accuracyMs > MOST_SKEW_MS)
+    .filter(({ aheadMs, accuracyMs }) => Math.abs(aheadMs - median) - accuracyMs > MAX_SKEW_MS)
     .map(({ name, aheadMs }) => ({
       id: "clock",
       level: "danger",
       members: [name],
-      what: `the clock of ${name} is ${Math.round(Math.abs(aheadMs - middle) / 1000)} s ${aheadMs > middle ? "ahead" : "behind"}`,
+      what: `the clock of ${name} is ${Math.round(Math.abs(aheadMs - median) / 1000)} s ${aheadMs > median ? "ahead" : "behind"}`,
       why: "At a difference of five minutes, the other nodes reject its logins. HA and certificates also depend on the clock.",
       fix: `on ${name}, run timedatectl. If the clock is not synchronized: apt-get install chrony`,
     }));
 }
 
-/** Proxmox renews them by itself two weeks before their end (a daily timer), so this one was not. */
+/** Proxmox renews a certificate two weeks before it expires, so with less than a week left the renewal has failed. */
 function certificates({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ certificateDays }) => certificateDays !== undefined && certificateDays < 7)
@@ -40,7 +40,10 @@ function certificates({ members }: ClusterFacts): Finding[] {
     }));
 }
 
-/** The newest corosync of each release of Proxmox VE, and what older ones lack (docs/facts/corosync.md#packages-and-security). */
+/**
+ * The newest corosync of each Proxmox VE release, and the problem of older ones
+ * (docs/facts/corosync.md#packages-and-security).
+ */
 const COROSYNC = [
   {
     release: "9",
@@ -74,14 +77,14 @@ function oldCorosync({ members }: ClusterFacts): Finding[] {
   });
 }
 
-/** Reads Debian's and Proxmox's versions: "3.1.9-2+deb13u1", "3.1.10-pve3", "3.1.10-pve2~bpo12+1". */
+/** Compares versions such as "3.1.9-2+deb13u1", "3.1.10-pve3" and "3.1.10-pve2~bpo12+1". */
 function isOlder(version: string, than: string): boolean {
   const [own, other] = [version, than].map((text) =>
     (/^(\d+)\.(\d+)\.(\d+)(?:-pve(\d+))?/.exec(text)?.slice(1) ?? []).map((part = "0") => Number(part)),
   );
   if (!own?.length || !other) return false;
-  const place = own.findIndex((part, index) => part !== other[index]);
-  return place >= 0 && (own[place] ?? 0) < (other[place] ?? 0);
+  const firstDifference = own.findIndex((part, index) => part !== other[index]);
+  return firstDifference >= 0 && (own[firstDifference] ?? 0) < (other[firstDifference] ?? 0);
 }
 
 /** Proxmox supports different major versions only during an upgrade. */
@@ -103,7 +106,7 @@ function apart({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-/** By major and minor version: smaller ones differ on the way of every upgrade. */
+/** Only the major and minor versions are compared, because patch versions differ during every upgrade. */
 function tailscaleApart({ members }: ClusterFacts): Finding[] {
   const known = members.flatMap(({ name, tailnet }) => {
     const version = tailnet?.version.split("-")[0];

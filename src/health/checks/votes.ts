@@ -15,7 +15,7 @@ import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
 
-/** Who is there, and whether that is a majority. */
+/** Checks which nodes are online, and whether they have quorum. */
 export const voteChecks: readonly Check[] = [
   split,
   noQuorum,
@@ -24,22 +24,22 @@ export const voteChecks: readonly Check[] = [
   shutOut,
   away,
   noShell,
-  thirdVote,
+  qdevice,
 ];
 
-/** Two members that both may write, and do not see each other: one side was given its quorum by hand. */
+/** Two quorate nodes that do not see each other mean that quorum was forced on one side. */
 function split({ members }: ClusterFacts): Finding[] {
   const writing = members.flatMap(({ id, name, quorum }) =>
     quorum?.quorate ? [{ id, name, sees: quorum.presentIds }] : [],
   );
-  // In the moment of a change some members still have the old list: that is no split.
+  // During a membership change some nodes still have the old list, so both must exclude each other.
   const [pair] = writing.flatMap((one) =>
     writing
       .filter((other) => !one.sees.includes(other.id) && !other.sees.includes(one.id))
       .map((other) => [one, other]),
   );
   if (!pair) return [];
-  const words = pair
+  const sides = pair
     .map(({ sees }) => members.filter(({ id }) => sees.includes(id)).map(({ name }) => name))
     .map((names) => names.join(" and "))
     .join(" versus ");
@@ -48,7 +48,7 @@ function split({ members }: ClusterFacts): Finding[] {
       id: "split",
       level: "broken",
       members: [],
-      what: `split brain: both sides of the cluster have quorum and accept changes (${words})`,
+      what: `split brain: both sides of the cluster have quorum and accept changes (${sides})`,
       why:
         "When the sides reconnect, the one with more changes overwrites the other's /etc/pve, " +
         "including its guest configurations. The same guest may be running on both sides.",
@@ -74,42 +74,42 @@ function noQuorum(facts: ClusterFacts): Finding[] {
   ];
 }
 
-/** Reached by ssh, but without corosync. */
+/** The node answers over SSH, but its corosync is not running. */
 function corosyncDown({ members }: ClusterFacts): Finding[] {
-  return members.filter(isWithoutCorosync).map((member) => {
+  return members.filter(isWithoutCorosync).map((node) => {
     const finding = {
       id: "corosync-down",
       level: "broken" as const,
-      members: [member.name],
-      what: `corosync is not running on ${member.name} (${member.units.get("corosync")})`,
-      why: `${member.name} is not taking part in the cluster: its /etc/pve is read-only, and its vote is missing.`,
+      members: [node.name],
+      what: `corosync is not running on ${node.name} (${node.units.get("corosync")})`,
+      why: `${node.name} is not taking part in the cluster: its /etc/pve is read-only, and its vote is missing.`,
     };
-    // So it is kept from the others while it gives way in a split: started now, it could win.
-    if (member.units.get("corosync") === "masked") {
+    // `recover` masks corosync on the side that is discarded. If it were started now, that side could win.
+    if (node.units.get("corosync") === "masked") {
       return { ...finding, fix: "run tailmox recover to resume the interrupted recovery" };
     }
     return {
       ...finding,
-      fix: `tailmox doctor --fix; if it stops again, on ${member.name}: journalctl -u corosync -n 30`,
-      repair: corosyncRepair(member),
+      fix: `tailmox doctor --fix; if it stops again, on ${node.name}: journalctl -u corosync -n 30`,
+      repair: corosyncRepair(node),
     };
   });
 }
 
-function isWithoutCorosync(member: NodeFacts): boolean {
-  const state = member.units.get("corosync") ?? "";
-  const isDown = ["failed", "masked"].includes(state) || (state === "inactive" && !isStarting(member));
-  return member.conf !== undefined && isDown;
+function isWithoutCorosync(node: NodeFacts): boolean {
+  const state = node.units.get("corosync") ?? "";
+  const isDown = ["failed", "masked"].includes(state) || (state === "inactive" && !isStarting(node));
+  return node.conf !== undefined && isDown;
 }
 
 export function serviceDown({ members }: ClusterFacts): Finding[] {
-  // Where pve-cluster cannot start for want of the host's own name, that is said, with the mend (names.ts).
+  // If pve-cluster cannot start because the node's name does not resolve, names.ts reports that with its repair.
   const able = members.filter(
     ({ ownAddresses, units }) => ownAddresses?.length !== 0 || units.get("pve-cluster") === "active",
   );
   return able.flatMap(({ name, units, upMs }) =>
     Object.entries(SERVICES)
-      // The others may be off on purpose, and without /etc/pve they cannot run.
+      // The other services may have been stopped on purpose, and they cannot run without /etc/pve.
       .filter(
         ([unit]) =>
           units.get(unit) === "failed" ||
@@ -145,20 +145,20 @@ function away(facts: ClusterFacts): Finding[] {
   const votes = votesOf(facts);
   if (votes === undefined) return [];
   const others = spareSentence(whoMayFail(facts, votes));
-  const spare = plannedOffline(facts);
+  const excused = plannedOffline(facts);
   return facts.members
     .filter(({ id }) => !votes.presentIds.includes(id))
-    .map((member) => ({
+    .map((node) => ({
       id: "member-away",
-      // What follows from it is no fault either, and it is left out itself in the end (diagnose.ts).
-      level: spare.includes(member) ? "advice" : "broken",
-      members: [member.name],
+      // The finding hides the consequences of a planned absence, and diagnose.ts then drops the finding itself.
+      level: excused.includes(node) ? "advice" : "broken",
+      members: [node.name],
       why: votes.quorate ? `The remaining nodes have quorum. ${others}` : "Its vote is missing.",
-      ...awayWords(member, votes.quorate),
+      ...describeOffline(node, votes.quorate),
     }));
 }
 
-/** Behind the votes; "" where nobody is. */
+/** Returns the phrase that follows the vote count, or "" if no node is offline on purpose. */
 export function formatPlannedAbsence(facts: ClusterFacts): string {
   const names = plannedOffline(facts).map(({ name }) => name);
   return names.length === 0
@@ -166,8 +166,8 @@ export function formatPlannedAbsence(facts: ClusterFacts): string {
     : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} offline on purpose`;
 }
 
-function awayWords(member: NodeFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
-  const { name, silent } = member;
+function describeOffline(node: NodeFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
+  const { name, silent } = node;
   if (silent !== undefined) {
     return {
       what: `${name} is offline or unreachable: corosync does not see it, and ${SILENT[silent]}`,
@@ -177,7 +177,7 @@ function awayWords(member: NodeFacts, isQuorate: boolean): Pick<Finding, "what" 
         `tailmox failover ${name}${isQuorate ? `. If it is offline on purpose: tailmox away ${name}` : ""}`,
     };
   }
-  if (isStarting(member)) {
+  if (isStarting(node)) {
     return {
       what: `${name} has just booted, and corosync does not see it yet`,
       fix: `wait a few minutes. If it is still missing: tailmox check ${name}`,
@@ -196,7 +196,7 @@ const SILENT = {
   "no monitor": "its monitor does not respond",
 };
 
-/** It is there, and still nothing else is known of it. */
+/** The node is in the cluster, but nothing else could be read from it. */
 function noShell({ members }: ClusterFacts): Finding[] {
   return members
     .filter(({ silent }) => silent === "refused" || silent === "shut out")
@@ -213,12 +213,12 @@ function noShell({ members }: ClusterFacts): Finding[] {
     }));
 }
 
-/** A vote host that is off takes the vote with it, and nobody notices until a member fails, too. */
-function thirdVote(facts: ClusterFacts): Finding[] {
+/** A failed QDevice host goes unnoticed until a node fails as well. */
+function qdevice(facts: ClusterFacts): Finding[] {
   const host = qdeviceHost(facts);
   if (host === undefined) return [];
   const votes = votesOf(facts);
-  // Each knows it best itself. Of one that does not answer the others know it as well.
+  // A node's own answer is preferred. For a node that did not answer, the others' view is used.
   const asked = facts.members.filter(
     ({ id, quorum }) => quorum !== undefined || votes?.presentIds.includes(id),
   );

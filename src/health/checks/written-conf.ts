@@ -4,10 +4,10 @@ import { majorityOf } from "../../pve/quorum.ts";
 import { newestConf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
 
-/** What people write into corosync.conf by hand, and what corosync makes of it. */
+/** Checks for common mistakes in a corosync.conf that was edited by hand. */
 export const writtenConfChecks: readonly Check[] = [sameIds, tieKeys, strayKeys];
 
-/** While corosync runs it goes on with the file that it read last: it refuses this one. */
+/** A running corosync refuses such a file, and keeps the configuration that it loaded last. */
 function sameIds(facts: ClusterFacts): Finding[] {
   const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes ?? [];
   const shared = sharedIds(nodes);
@@ -31,9 +31,9 @@ function sameIds(facts: ClusterFacts): Finding[] {
 }
 
 /**
- * People who want one of two hosts to go on write `two_node`. That is for hosts that can switch each other off: over
- * distances both go on. With `expected_votes` a host that boots is content with so few; running ones do not go below what
- * they had (docs/facts/corosync.md#votes).
+ * `two_node` is meant for nodes that can power each other off. Between sites it lets both keep quorum. A low
+ * `expected_votes` does the same for a node that boots, although running nodes never lower theirs
+ * (docs/facts/corosync.md#votes).
  */
 function tieKeys(facts: ClusterFacts): Finding[] {
   const text = newestConf(facts) ?? "";
@@ -65,13 +65,13 @@ function tieKeys(facts: ClusterFacts): Finding[] {
 
 const INSTEAD = "To survive the failure of one node, add a QDevice: tailmox qdevice add HOST";
 
-/** corosync reads a key in its own section alone, and says nothing of the others. */
+/** corosync reads a key only in its proper section, and silently ignores it elsewhere. */
 function strayKeys(facts: ClusterFacts): Finding[] {
   const sections = parseSections(newestConf(facts) ?? "")?.sections ?? [];
   const all = [...sections, ...sections.flatMap((section) => section.sections)];
-  return Object.entries(HOMES).flatMap(([home, keys]): Finding[] => {
+  return Object.entries(SECTION_KEYS).flatMap(([rightSection, keys]): Finding[] => {
     const has = (section: Section) => keys.filter((key) => section.keys.has(key));
-    const strays = all.filter((section) => section.name !== home && has(section).length > 0);
+    const strays = all.filter((section) => section.name !== rightSection && has(section).length > 0);
     return strays.map((section) => {
       const names = has(section);
       const isTie = names.includes("two_node");
@@ -85,14 +85,14 @@ function strayKeys(facts: ClusterFacts): Finding[] {
           : "The setting has no effect in that section.",
         fix: isTie
           ? `remove the setting. ${INSTEAD}`
-          : `if you need the setting, move it to the ${home} section and increase config_version by 1`,
+          : `if you need the setting, move it to the ${rightSection} section and increase config_version by 1`,
       };
     });
   });
 }
 
-/** The section of each key that people look up, and write somewhere (corosync.conf(5), votequorum(5)). */
-const HOMES: Readonly<Record<string, readonly string[]>> = {
+/** The keys that are often misplaced, by their proper section (corosync.conf(5), votequorum(5)). */
+const SECTION_KEYS: Readonly<Record<string, readonly string[]>> = {
   quorum: ["two_node", "wait_for_all", "expected_votes", "auto_tie_breaker", "last_man_standing"],
   totem: ["token", "token_coefficient", "token_retransmits_before_loss_const", "consensus", "knet_mtu"],
   interface: ["knet_ping_interval", "knet_ping_timeout", "knet_link_priority"],

@@ -5,7 +5,7 @@ export interface ConfNode {
   readonly name: string;
   readonly id: number;
   readonly votes: number;
-  /** ringN_addr by link number. */
+  /** The values of ringN_addr, by link number. */
   readonly links: ReadonlyMap<number, string>;
 }
 
@@ -16,7 +16,7 @@ interface CorosyncConf {
   readonly qdevice: boolean;
 }
 
-/** Reads the text of a corosync.conf; undefined when it has no totem section with a cluster name. */
+/** Parses a corosync.conf. Returns undefined unless it has a totem section with a cluster name. */
 export function parseCorosyncConf(text: string): CorosyncConf | undefined {
   const root = parseSections(text);
   const totem = root?.sections.find(({ name }) => name === "totem");
@@ -32,13 +32,13 @@ export function parseCorosyncConf(text: string): CorosyncConf | undefined {
   };
 }
 
-/** Such as "pve1 and pve2 have the same nodeid 1", with which corosync does not start; undefined where all differ. */
+/** Describes duplicate node IDs, with which corosync does not start. Returns undefined if there are none. */
 export function sharedIds(nodes: readonly Pick<ConfNode, "name" | "id">[]): string | undefined {
   const shared = [...Map.groupBy(nodes, ({ id }) => id)].filter(([id, { length }]) => id > 0 && length > 1);
-  const words = shared.map(
+  const messages = shared.map(
     ([id, group]) => `${group.map(({ name }) => name).join(" and ")} have the same nodeid ${id}`,
   );
-  return words.join("; ") || undefined;
+  return messages.join("; ") || undefined;
 }
 
 export interface Section {
@@ -47,24 +47,24 @@ export interface Section {
   readonly sections: Section[];
 }
 
-/** The sections of the file, nested; undefined where the braces do not match. */
+/** Returns the nested sections of the file, or undefined if its braces do not match. */
 export function parseSections(text: string): Section | undefined {
   const root: Section = { name: "", keys: new Map(), sections: [] };
   const open = [root];
   for (const raw of text.split("\n")) {
     const line = raw.replace(/#.*/, "").trim();
-    const here = open.at(-1);
-    if (!here) return undefined;
+    const current = open.at(-1);
+    if (!current) return undefined;
     const begin = /^(\w+)\s*\{$/.exec(line);
     const pair = /^([\w.]+)\s*:\s*(.*)$/.exec(line);
     if (begin) {
       const section: Section = { name: begin[1] ?? "", keys: new Map(), sections: [] };
-      here.sections.push(section);
+      current.sections.push(section);
       open.push(section);
     } else if (line === "}") {
       open.pop();
     } else if (pair) {
-      here.keys.set(pair[1] ?? "", pair[2] ?? "");
+      current.keys.set(pair[1] ?? "", pair[2] ?? "");
     }
   }
   return open.length === 1 ? root : undefined;
@@ -83,14 +83,14 @@ function confNode({ keys }: Section): ConfNode {
   };
 }
 
-/** One line of a corosync.conf, as it stands there and as corosync takes it. `text` has its line end. */
+/** One line of a corosync.conf with its meaning. `text` includes the line ending. */
 export type ConfLine = { readonly text: string } & (
   | { readonly kind: "nothing" }
   | { readonly kind: "opens" | "closes"; readonly section: ConfSection }
   | { readonly kind: "pair"; readonly section: ConfSection; readonly key: string; readonly value: Span }
 );
 
-/** Where a value stands in the text of its line. */
+/** The position of a value in the text of its line. */
 interface Span {
   readonly start: number;
   readonly end: number;
@@ -103,9 +103,9 @@ interface ConfSection {
 }
 
 /**
- * The lines of a corosync.conf, whose texts together are the file. Only what corosync, which reads by lines, and
- * Proxmox, which reads by words, both understand in the same way is taken (docs/facts/proxmox.md#corosync-conf).
- * @throws UserError E_COROSYNC_CONF naming the line that is something else, or nodes with one id.
+ * Splits a corosync.conf into lines whose texts add up to the file. corosync parses by lines and Proxmox by words, so
+ * only syntax that both read in the same way is accepted (docs/facts/proxmox.md#corosync-conf). Throws E_COROSYNC_CONF
+ * for any other line, and for duplicate node IDs.
  */
 export function corosyncLines(text: string): ConfLine[] {
   const shared = sharedIds(parseCorosyncConf(text)?.nodes ?? []);
@@ -116,30 +116,30 @@ export function corosyncLines(text: string): ConfLine[] {
     });
   }
   const root: ConfSection = { name: "", parent: undefined };
-  let here = root;
+  let current = root;
   const lines = text.match(/[^\n]*\n|[^\n]+$/g) ?? [];
   const read = lines.map((line, index): ConfLine => {
     if (NOTHING.test(line)) return { text: line, kind: "nothing" };
     const opens = OPENS.exec(line)?.[1];
     if (opens !== undefined) {
-      here = { name: opens, parent: here };
-      return { text: line, kind: "opens", section: here };
+      current = { name: opens, parent: current };
+      return { text: line, kind: "opens", section: current };
     }
-    if (CLOSES.test(line) && here.parent !== undefined) {
-      const section = here;
-      here = here.parent;
+    if (CLOSES.test(line) && current.parent !== undefined) {
+      const section = current;
+      current = current.parent;
       return { text: line, kind: "closes", section };
     }
     const [, head = "", key, value = ""] = PAIR.exec(line) ?? [];
-    if (key === undefined || here === root) throw notUnderstood(`line ${index + 1}: ${line.trim()}`);
+    if (key === undefined || current === root) throw notUnderstood(`line ${index + 1}: ${line.trim()}`);
     const span = { start: head.length, end: head.length + value.length, text: value };
-    return { text: line, kind: "pair", section: here, key, value: span };
+    return { text: line, kind: "pair", section: current, key, value: span };
   });
-  if (here !== root) throw notUnderstood(`section ${here.name} has no closing brace`);
+  if (current !== root) throw notUnderstood(`section ${current.name} has no closing brace`);
   return read;
 }
 
-/** The error for a file in which tailmox must not touch anything. */
+/** The error for a file that tailmox must not edit. */
 function notUnderstood(what: string): UserError {
   return new UserError("E_COROSYNC_CONF", `cannot safely edit corosync.conf: ${what}`, {
     likely: "it was edited by hand, or written by a program other than Proxmox",
@@ -152,30 +152,27 @@ const OPENS = /^\s*([^\s:{}#]+)\s*\{\s*(?:#.*)?\r?\n?$/;
 const CLOSES = /^\s*\}\s*(?:#.*)?\r?\n?$/;
 const PAIR = /^(\s*([^\s:{}#]+):[ \t]+)([^\s#{}](?:[^#{}\r\n]*[^\s#{}])?)\s*(?:#.*)?\r?\n?$/;
 
-/**
- * The text of a node's own section, with its braces; undefined where it is not listed.
- * @throws UserError E_COROSYNC_CONF where the file is not understood.
- */
+/** Returns a node's section with its braces, or undefined if it is not listed. Throws as `corosyncLines` does. */
 export function nodeSection(text: string, name: string): string | undefined {
   const lines = corosyncLines(text);
   const span = nodeSpan(lines, name);
   return span && textOf(lines.slice(span.from, span.to + 1));
 }
 
-/** The file without this node, and with the next config_version. Throws as `nodeSection` does. */
+/** Removes a node and increments config_version. Throws as `corosyncLines` does. */
 export function withoutNode(text: string, name: string): string {
   const lines = corosyncLines(text);
   const span = nodeSpan(lines, name);
-  return textOf(raised(span ? lines.toSpliced(span.from, span.to + 1 - span.from) : lines));
+  return textOf(withNextVersion(span ? lines.toSpliced(span.from, span.to + 1 - span.from) : lines));
 }
 
-/** The file with one more node, at this address on link 0, and with the next config_version. Throws as `nodeSection` does. */
+/** Adds a node's section with this address on link 0, and increments config_version. Throws as `corosyncLines` does. */
 export function withNode(text: string, section: string, address: string): string {
   const moved = section.replace(/^(\s*ring0_addr:[ \t]+)\S+/m, (_, head: string) => `${head}${address}`);
   const lines = corosyncLines(text);
   const at = lines.findIndex((line) => line.kind === "opens" && line.section.name === "nodelist");
   if (at < 0) throw notUnderstood("it has no nodelist section");
-  const raisedLines = raised(lines);
+  const raisedLines = withNextVersion(lines);
   return textOf(raisedLines.slice(0, at + 1)) + moved + textOf(raisedLines.slice(at + 1));
 }
 
@@ -185,12 +182,12 @@ function nodeSpan(lines: readonly ConfLine[], name: string): { from: number; to:
       line.kind === "pair" && line.section.name === "node" && line.key === "name" && line.value.text === name,
   );
   if (pair?.kind !== "pair") return undefined;
-  const place = (kind: "opens" | "closes") =>
+  const indexOf = (kind: "opens" | "closes") =>
     lines.findIndex((line) => line.kind === kind && line.section === pair.section);
-  return { from: place("opens"), to: place("closes") };
+  return { from: indexOf("opens"), to: indexOf("closes") };
 }
 
-function raised(lines: readonly ConfLine[]): readonly ConfLine[] {
+function withNextVersion(lines: readonly ConfLine[]): readonly ConfLine[] {
   const totem = onlySection(lines, "totem");
   const version = numberOf(pairOf(lines, totem, "config_version")) ?? 0;
   return editSection(lines, totem, { config_version: version + 1 });
@@ -200,17 +197,16 @@ function textOf(lines: readonly ConfLine[]): string {
   return lines.map((line) => line.text).join("");
 }
 
-/** Values to set, null to take a key out; `link` is the interface section of link 0. */
+/** The values to set in the totem section and in the interface section of link 0. A null removes the key. */
 export interface ConfEdit {
   readonly totem: Readonly<Record<string, number | null>>;
   readonly link: Readonly<Record<string, number | null>>;
 }
 
 /**
- * The text with only the asked keys changed: everything else, comments, unknown keys and odd white space included,
- * stays byte for byte. A key that is not there yet comes after the last one of its section.
- * @throws UserError E_COROSYNC_CONF where the file is not understood, E_COROSYNC_LINKS where it has other links than
- * the one that tailmox makes.
+ * Changes the given keys, and keeps everything else byte for byte, including comments and white space. A new key goes
+ * after the last one of its section. Throws E_COROSYNC_CONF, or E_COROSYNC_LINKS unless the file has a single knet
+ * link.
  */
 export function editCorosyncConf(text: string, edit: ConfEdit): string {
   const lines = corosyncLines(text);
@@ -224,7 +220,7 @@ export function editCorosyncConf(text: string, edit: ConfEdit): string {
   return textOf(edited);
 }
 
-/** The host whose corosync-qnetd has a vote in this cluster; undefined where there is none. */
+/** Returns the address of the QDevice host, or undefined if there is no QDevice. */
 export function qdeviceAddress(text: string): string | undefined {
   const quorum = parseSections(text)?.sections.find(({ name }) => name === "quorum");
   const device = quorum?.sections.find(({ name }) => name === "device");
@@ -232,9 +228,9 @@ export function qdeviceAddress(text: string): string | undefined {
 }
 
 /**
- * The text with a vote for the corosync-qnetd of `host`, or without any, and config_version + 1; all else stays byte for
- * byte. The section is the one that `pvecm qdevice setup` writes (docs/facts/proxmox.md#third-vote).
- * @throws UserError E_COROSYNC_CONF where the file is not understood, or decides ties in another way.
+ * Sets or removes the QDevice, increments config_version, and keeps everything else byte for byte. The section is the
+ * one that `pvecm qdevice setup` writes (docs/facts/proxmox.md#third-vote). Throws E_COROSYNC_CONF if the file is not
+ * understood, or already breaks ties in another way.
  */
 export function withQdevice(text: string, host: string | undefined): string {
   const lines = corosyncLines(text);
@@ -246,16 +242,16 @@ export function withQdevice(text: string, host: string | undefined): string {
   const [device] = sectionsOf(lines, quorum, "device");
   const edge = (kind: "opens" | "closes", section: ConfSection) =>
     lines.findIndex((line) => line.kind === kind && line.section === section);
-  const kept = device
+  const withoutDevice = device
     ? [...lines.slice(0, edge("opens", device)), ...lines.slice(edge("closes", device) + 1)]
     : lines;
-  const edited = editSection(kept, totem, { config_version: version + 1 });
+  const edited = editSection(withoutDevice, totem, { config_version: version + 1 });
   const at = edited.findIndex((line) => line.kind === "opens" && line.section === quorum) + 1;
   const block = host === undefined ? [] : [{ text: deviceSection(host) }];
   return [...edited.slice(0, at), ...block, ...edited.slice(at)].map((line) => line.text).join("");
 }
 
-/** corosync refuses a qdevice beside them (votequorum(5)). */
+/** corosync refuses a QDevice in combination with these keys (votequorum(5)). */
 const TIE_KEYS = ["two_node", "auto_tie_breaker", "last_man_standing"];
 
 function deviceSection(host: string): string {
@@ -271,10 +267,7 @@ function deviceSection(host: string): string {
 `;
 }
 
-/**
- * What the file says of these keys now, null where it says nothing: the edit that takes another one back.
- * @throws UserError as `editCorosyncConf` does.
- */
+/** Returns the edit that would revert `edit`: the present values of its keys. Throws as `editCorosyncConf` does. */
 export function presentValues(text: string, edit: ConfEdit): ConfEdit {
   const lines = corosyncLines(text);
   const totem = onlySection(lines, "totem");
@@ -297,7 +290,10 @@ function numberOf(pair: Pair | undefined): number | null {
 
 type Pair = Extract<ConfLine, { kind: "pair" }>;
 
-/** The pair of this key directly in the section; corosync takes the last of several, and people the first. */
+/**
+ * Finds a key directly in a section. A duplicate is refused, because corosync uses the last one and people read the
+ * first.
+ */
 function pairOf(lines: readonly ConfLine[], section: ConfSection, key: string): Pair | undefined {
   const pairs = lines.filter(
     (line): line is Pair => line.kind === "pair" && line.section === section && line.key === key,
@@ -340,7 +336,7 @@ function newPair(lines: readonly ConfLine[], section: ConfSection, key: string, 
   return { kind: "pair", section, key, text, value: span };
 }
 
-/** An interface section for link 0 at the end of totem, where there is none. */
+/** Appends an interface section for link 0 to a totem section that has none. */
 function withInterface(lines: readonly ConfLine[], totem: ConfSection, keys: ConfEdit["link"]): ConfLine[] {
   const pairs = Object.entries(keys).filter(([, value]) => value !== null);
   if (pairs.length === 0) return [...lines];
@@ -380,7 +376,7 @@ function sectionsOf(lines: readonly ConfLine[], parent: ConfSection, name: strin
   );
 }
 
-/** With a second link the ping timeouts of tailmox would keep corosync from changing over in time. */
+/** With a second link, tailmox's long ping timeouts would keep corosync from switching to it in time. */
 function assertOneLink(lines: readonly ConfLine[], totem: ConfSection): void {
   const interfaces = sectionsOf(lines, totem, "interface");
   const pairs = lines.filter((line): line is Pair => line.kind === "pair");

@@ -3,7 +3,7 @@ import { nodeForHa } from "../../../src/health/doctor.ts";
 import { doctorLines } from "../../../src/health/report.ts";
 import { closedGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { inspectCluster, lookAround } from "../../../src/pve/inspect.ts";
+import { findOtherHosts, inspectCluster } from "../../../src/pve/inspect.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf } from "../health/cluster-of.ts";
 
@@ -24,7 +24,7 @@ test("root logs in to no host beside the cluster but to those with Proxmox's web
     tryTcp: async (address, port) =>
       address === "127.66.0.2" && port === 8006 ? { kind: "open", ms: 1 } : { kind: "refused" },
   });
-  expect(await lookAround(here, new Set(["127.66.0.1"]), () => 1_000)).toEqual([]);
+  expect(await findOtherHosts(here, new Set(["127.66.0.1"]), () => 1_000)).toEqual([]);
   expect([...asked]).toEqual(["127.66.0.2"]);
 });
 

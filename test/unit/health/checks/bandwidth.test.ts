@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { lineChecks } from "../../../../src/health/checks/bandwidth.ts";
+import { bandwidthChecks } from "../../../../src/health/checks/bandwidth.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { wantedShaper } from "../../../../src/links/bandwidth/shaper.ts";
 import type { NodeFacts } from "../../../../src/pve/probes.ts";
@@ -27,7 +27,7 @@ function shared(different: Readonly<Record<string, Partial<Line>>>, known = line
     const line: Line = { known: JSON.stringify(known), shaping: "ours", shaper, router: ROUTER };
     return [name, { line: { ...line, ...different[name] } }] as const;
   });
-  return diagnose(clusterOf(Object.fromEntries(members)), lineChecks);
+  return diagnose(clusterOf(Object.fromEntries(members)), bandwidthChecks);
 }
 
 describe("a line that no longer fits its figures", () => {
@@ -69,7 +69,7 @@ describe("a line that no longer fits its figures", () => {
         JSON.stringify({ Version: "1.102.3", BackendState: "Running", Self: self, Peer: { a: peer } }),
       ),
     };
-    const [finding] = diagnose(clusterOf({ pve1: own }), lineChecks);
+    const [finding] = diagnose(clusterOf({ pve1: own }), bandwidthChecks);
     expect(finding?.what).toEqual(words === undefined ? undefined : expect.stringContaining(words));
   });
 });
