@@ -1,6 +1,6 @@
 import { seconds } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Reader } from "../../host/host.ts";
+import { BACKUPS } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/forecast/timers.ts";
 import { archivePve } from "../../membership/rollback/backups.ts";
@@ -198,12 +198,4 @@ function haStuck({ members }: ClusterFacts): Finding[] {
       },
     },
   ];
-}
-
-/**
- * Any resource counts, also one that is disabled now: its guests can be started at any time
- * (docs/facts/proxmox.md#high-availability).
- */
-export async function usesHa(reader: Reader): Promise<boolean> {
-  return ((await reader.text("/etc/pve/ha/resources.cfg")) ?? "").trim() !== "";
 }

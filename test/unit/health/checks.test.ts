@@ -5,8 +5,8 @@ import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../sr
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { stuckServices } from "../../../src/pve/ha/stuck.ts";
-import { parsePvecmStatus } from "../../../src/pve/membership.ts";
 import { type ClusterFacts, countUnrest, type NodeFacts } from "../../../src/pve/probes.ts";
+import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication/state.ts";
 import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";

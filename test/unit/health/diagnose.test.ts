@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { assertNotShutOut } from "../../../src/health/checks/votes.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
 import { waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { parseUnits } from "../../../src/pve/probes.ts";
+import { assertNotShutOut } from "../../../src/pve/votes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 

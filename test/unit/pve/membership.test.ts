@@ -7,7 +7,7 @@ import {
   readMembership,
 } from "../../../src/pve/membership.ts";
 import { awayIn } from "../../../src/pve/planned-absence.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/pve/planned-absence-file.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
 const pve = (number: number, more: object = {}) => ({

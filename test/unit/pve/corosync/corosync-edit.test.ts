@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { UserError } from "../../../src/errors.ts";
-import { parseSettingsFile } from "../../../src/links/forecast/timers.ts";
+import { UserError } from "../../../../src/errors.ts";
+import { parseSettingsFile } from "../../../../src/links/forecast/timers.ts";
 import {
   type ConfEdit,
   editCorosyncConf,
@@ -12,7 +12,7 @@ import {
   withNode,
   withoutNode,
   withQdevice,
-} from "../../../src/pve/corosync/conf.ts";
+} from "../../../../src/pve/corosync/conf.ts";
 
 /** As pvecm writes it (docs/facts/proxmox.md#create), and then somebody was at it. */
 const byHand = `# my cluster

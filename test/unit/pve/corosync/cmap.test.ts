@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
+import { knetStats, parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 
 /** Lines of `corosync-cmapctl -m stats`, corosync 3.1.9. */
 const stats = `stats.knet.node10.link0.connected (u8) = 1
