@@ -17,6 +17,20 @@ test("the other nodes get the new address, and this node starts with their list"
   expectMoved(world, await listOf(world.here));
 });
 
+test("corosync is stopped here while the other nodes still list the old address", async () => {
+  const world = cluster();
+  let listAtStop: string | undefined;
+  await move(world, ({ transport }) => ({
+    ...transport,
+    run: async (argv, options) => {
+      if (argv.join(" ") === "systemctl stop corosync")
+        listAtStop = await world.others.pve1?.transport.text(MASTER);
+      return transport.run(argv, options);
+    },
+  }));
+  expect(listAtStop).toContain(OLD);
+});
+
 test("a run that is killed after any change reaches the same result when it is repeated", async () => {
   const whole = cluster();
   await move(whole);

@@ -204,3 +204,31 @@ test("an unusable key is refused before anything changes, and is not in the erro
   expect(String(refused)).not.toContain("abc-def");
   expect(host.changes).toEqual([]);
 });
+
+test("a firewall that would lock out an administrator stops up before any change", async () => {
+  const host = fakeHost(
+    { ...FILES, "/etc/pve/firewall/cluster.fw": "[OPTIONS]\nenable: 1\n" },
+    { ...PVE, "tailscale status": STATUS, "tailscale debug": PREFS, who: "root pts/0 08:48 (203.0.113.7)\n" },
+  );
+  await expect(run(host, { ...OPTIONS, dryRun: false })).rejects.toMatchObject({
+    code: "E_FIREWALL_LOCKOUT",
+  });
+  expect(host.changes).toEqual([]);
+});
+
+test("up verifies the cluster even if it has nothing to change", async () => {
+  const host = enrolled();
+  await run(host, { ...OPTIONS, dryRun: false });
+  const stdout = QUORATE.replace("Yes", "No");
+  const transport: FakeHost["transport"] = {
+    ...host.transport,
+    run: async (argv, options) => {
+      const result = await host.transport.run(argv, options);
+      return argv.join(" ") === "pvecm status" ? { ...result, stdout } : result;
+    },
+  };
+  await transport.write("/etc/pve/.members", MEMBERS.replace('"quorate": 1', '"quorate": 0'), 0o400);
+  await expect(run({ ...host, transport }, { ...OPTIONS, dryRun: false })).rejects.toMatchObject({
+    code: "E_VERIFY_FAILED",
+  });
+}, 20_000);

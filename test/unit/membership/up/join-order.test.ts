@@ -116,7 +116,7 @@ test("a failed join releases the lock only after its rollback", async () => {
 });
 
 test("the rollback stays armed if the cluster cannot be verified", async () => {
-  const { transport, changes } = fakeHost(STANDALONE, {});
+  const { transport, changes } = fakeHost(STANDALONE, { "systemctl show": "ActiveState=inactive\n" });
   const host = open(transport);
   await armGuardStep(GUARD, lockIn(changes)).do(host, ignore);
   const before = changes.length;
