@@ -39,10 +39,7 @@ test("the timeouts of a cluster that was created manually, or that has other nod
 });
 
 test("an error other than a held lock is retried only briefly, and is then reported", async () => {
-  const { transport } = fakeHost(
-    { "/etc/pve/corosync.conf": CONF },
-    {},
-  );
+  const { transport } = fakeHost({ "/etc/pve/corosync.conf": CONF }, {});
   const run: typeof transport.run = async (argv, options) =>
     argv[0] === "perl"
       ? { argv, exitCode: 1, stdout: "", stderr: "No space left on device", timedOut: false, durationMs: 1 }
