@@ -1,6 +1,6 @@
 import type { ClockSkew } from "../host/clock-skew.ts";
 import type { Answer, Gathered } from "../host/gather.ts";
-import { type HomeLan } from "../host/lan-fallback-file.ts";
+import type { HomeLan } from "../host/lan-fallback-file.ts";
 import { homeLanOf, lansOf, parseAddresses } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
