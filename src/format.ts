@@ -86,3 +86,8 @@ export function size(bytes: number): string {
 export function formatGuests(ids: readonly string[]): string {
   return `${ids.length === 1 ? "guest" : "guests"} ${ids.join(", ")}`;
 }
+
+/** Such as "1 node" or "2 backup jobs". */
+export function counted(count: number, noun: string): string {
+  return `${count} ${noun}${count === 1 ? "" : "s"}`;
+}

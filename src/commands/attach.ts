@@ -7,7 +7,7 @@ import { APPLY_LOG, type ApplyRecord, isRunning, readApply } from "../cli/run-re
 import { UserError } from "../errors.ts";
 import { redact } from "../host/log.ts";
 
-/** `tailmox attach`: ends with the exit status of the run that it shows; 0 when there was none. */
+/** It exits with the status of the run that it shows, or with 0 if there was none. */
 export const attachCommand = defineCommand({
   name: "attach",
   summary: "Follow the running tailmox command, or show the output of the last one.",
@@ -23,7 +23,7 @@ Examples:
   async run({ json }) {
     assertRoot();
     const record = readApply();
-    const say = (words: string) => json || process.stdout.write(`${words}\n`);
+    const say = (text: string) => json || process.stdout.write(`${text}\n`);
     if (!record) {
       say("No tailmox command has changed this host since it booted.\nNext: tailmox status");
       if (json) process.stdout.write(`${envelope({ ok: true, result: null })}\n`);
@@ -38,13 +38,15 @@ Examples:
     const { end } = readApply() ?? record;
     if (!end) throw killed(record);
     if (json)
-      process.stdout.write(`${envelope({ ok: true, result: { ...record, end, said: await said() } })}\n`);
+      process.stdout.write(
+        `${envelope({ ok: true, result: { ...record, end, said: await readOutput() } })}\n`,
+      );
     say(`\n${command} ended at ${time(end.at)} with exit status ${end.status}.`);
     return end.status;
   },
 });
 
-/** By tail(1), which is woken by what is written, and ends with the process that it is told. */
+/** tail(1) wakes up on each write, and exits together with the process that it is given. */
 async function follow({ pid }: ApplyRecord, isLive: boolean, json: boolean): Promise<void> {
   const live = isLive ? ["--follow", `--pid=${pid}`] : [];
   const shown = Bun.spawn(["tail", "--bytes=+1", ...live, APPLY_LOG], {
@@ -54,11 +56,11 @@ async function follow({ pid }: ApplyRecord, isLive: boolean, json: boolean): Pro
   await shown.exited;
 }
 
-async function said(): Promise<string[]> {
+async function readOutput(): Promise<string[]> {
   return redact(await readFile(APPLY_LOG, "utf8").catch(() => "")).split("\n");
 }
 
-/** ISO 8601 as it is read on this host. */
+/** Formats an ISO 8601 time in this host's time zone. */
 function time(iso: string): string {
   return new Date(iso).toTimeString().slice(0, 8);
 }

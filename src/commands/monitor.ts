@@ -12,6 +12,7 @@ import {
   pageOf,
   reachableProgram,
   readAfterS,
+  readSettings,
   switchOff,
   switchOn,
 } from "../health/monitor/install.ts";
@@ -19,13 +20,9 @@ import { askView, type MonitorState, monitorState } from "../health/monitor/peer
 import type { ClusterView } from "../health/monitor/view.ts";
 import type { Host } from "../host/host.ts";
 import { keepSecret, plain } from "../host/log.ts";
-import { ownProgram, poll } from "../host/run.ts";
+import { poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { inTailnetRange } from "../ip.ts";
-import { readMembership } from "../pve/membership.ts";
-import { readLocalNode } from "../pve/node.ts";
-import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const onCommand = defineCommand({
   name: "on",
@@ -80,7 +77,7 @@ Examples:
       }
       const plan = { command: "monitor on", title: `Plan for ${settings.node}`, steps: [step], losses: [] };
       if (!(await agreed(plan, flags, { progress: screen, journal, ask }))) return dryRun(settings);
-      if (heartbeat) await assertHeard(heartbeat, screen);
+      if (heartbeat) await assertHeartbeatWorks(heartbeat, screen);
       const program = await reachableProgram(host, settings.program);
       await applySteps(host, [switchOn({ ...settings, program })], screen);
       return {
@@ -92,7 +89,7 @@ Examples:
   },
 });
 
-/** In seconds. After an upgrade `monitor on` is run again, and nobody then thinks of his settings. */
+/** Without the flag the present setting is kept, because `monitor on` is run again after each upgrade. */
 async function afterS(host: Host, givenMs: number | undefined): Promise<number> {
   return givenMs === undefined ? ((await readAfterS(host)) ?? 120) : givenMs / 1000;
 }
@@ -105,7 +102,7 @@ function dryRun(settings: MonitorSettings) {
   };
 }
 
-/** Throws E_SECRET for what is no address of a webhook; the address itself is in no text. */
+/** Throws E_SECRET for a line that is not a URL. The error never quotes the line, which may be a secret. */
 export function checkedHooks(text: string): string {
   const hooks = text
     .split(/\r?\n/)
@@ -120,12 +117,12 @@ export function checkedHooks(text: string): string {
   });
 }
 
-/** A blank would become a part of the address, and the calls go where nobody hears them. */
+/** A space would silently become part of the URL, and the requests would go to the wrong place. */
 function isAddress(text: string): boolean {
   return !/\s/.test(text) && z.url({ protocol: /^https?$/ }).safeParse(text).success;
 }
 
-/** "" for off. Throws E_USAGE for what is no address, which is in no text. */
+/** Returns "" for "off". Throws E_USAGE for a value that is not a URL, without quoting it. */
 export async function checkedHeartbeat({
   heartbeat,
   webhookFile,
@@ -147,44 +144,15 @@ export async function checkedHeartbeat({
   });
 }
 
-/** A service that never got a call never misses one, so a wrong address would go unnoticed. Throws E_MONITOR. */
-async function assertHeard(address: string, screen: Screen): Promise<void> {
+/** A heartbeat service alerts only after its first request, so a wrong URL would go unnoticed. Throws E_MONITOR. */
+async function assertHeartbeatWorks(address: string, screen: Screen): Promise<void> {
   const phase = screen.phase("Heartbeat", "sending a test request");
-  const trouble = await heartbeatProblem(address);
-  if (trouble === undefined) return phase.ok(`${new URL(address).host} accepted a test request`);
-  throw new UserError("E_MONITOR", `the heartbeat cannot be sent: ${trouble}`, {
+  const problem = await heartbeatProblem(address);
+  if (problem === undefined) return phase.ok(`${new URL(address).host} accepted a test request`);
+  throw new UserError("E_MONITOR", `the heartbeat cannot be sent: ${problem}`, {
     likely: "the URL is wrong, or this node cannot reach the service",
     fix: "copy the URL from the service again, and test it with curl on this node",
   });
-}
-
-/** Throws E_NO_CLUSTER, and E_LAN_CLUSTER where the members do not speak through the tailnet. */
-async function readSettings(host: Host): Promise<Omit<MonitorSettings, "afterS" | "webhooks" | "heartbeat">> {
-  const [{ name: node }, place, tailnet] = await Promise.all([
-    readLocalNode(host),
-    readMembership(host),
-    readTailnet(host),
-  ]);
-  if (place.kind !== "member") {
-    throw new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
-      likely: "tailmox up has not been run on this host yet",
-      fix: "run tailmox up on this host",
-    });
-  }
-  const address = place.cluster.members.find(({ name }) => name === node)?.link0 ?? "";
-  if (!inTailnetRange(address)) {
-    throw new UserError(
-      "E_LAN_CLUSTER",
-      `the nodes of "${place.cluster.name}" do not communicate over the tailnet`,
-      {
-        likely: "the cluster was created on a LAN, without tailmox",
-        fix: "use tailmox status and tailmox doctor, which also work on a LAN cluster",
-      },
-    );
-  }
-  const self = tailnet.kind === "answers" ? tailnet.status : undefined;
-  const dnsName = self?.certifiable.find((name) => name === self.self.dnsName);
-  return { node, address, program: ownProgram(), dnsName };
 }
 
 const offCommand = defineCommand({
@@ -232,7 +200,7 @@ const statusCommand = defineCommand({
     const view = isOn ? await readView(settings.address) : undefined;
     const members = await Promise.all(
       (view?.members ?? []).map(async ({ name, address, here }) => {
-        // The view may be a minute old, and theirs was perhaps switched on since.
+        // The view may be a minute old, and another node's monitor may have been started since.
         return { name, state: here ? "on" : await monitorState(address) };
       }),
     );
@@ -249,7 +217,7 @@ const statusCommand = defineCommand({
           `${pageOf(settings)}  ${view.verdict.text}`,
           ...members.map(
             ({ name, state }) =>
-              `  ${name}  ${STATE_WORDS[state]}${name === view.heartbeat ? "; sends the heartbeat" : ""}`,
+              `  ${name}  ${STATE_LABELS[state]}${name === view.heartbeat ? "; sends the heartbeat" : ""}`,
           ),
           ...view.events
             .slice(0, 5)
@@ -268,14 +236,14 @@ const statusCommand = defineCommand({
   },
 });
 
-const STATE_WORDS: Readonly<Record<MonitorState, string>> = {
+const STATE_LABELS: Readonly<Record<MonitorState, string>> = {
   on: "on",
   starting: "starting; collecting its first data",
   off: "!! off or still starting; on that node, run tailmox monitor on",
   silent: "!! not responding; check tailmox status",
 };
 
-/** Right after it was switched on, or after a boot, it is waited for: it listens when it has its first figures. */
+/** Waits for a monitor that has just started, because it listens only once it has its first data. */
 async function readView(address: string): Promise<ClusterView | undefined> {
   await poll(STARTS_MS, 500, async () => ((await monitorState(address)) === "on" ? true : undefined));
   return askView(address, 5_000);

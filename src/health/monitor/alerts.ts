@@ -3,19 +3,22 @@ import { plain } from "../../host/log.ts";
 import type { Finding } from "../finding.ts";
 import type { Message } from "./notify.ts";
 
-/** A finding that is watched: told when it has lasted, and again when it is over for good. */
+/**
+ * A finding under observation, as it is saved in the history database. It causes an alert once it has lasted long
+ * enough, and a second one once it has stayed away long enough.
+ */
 const watched = z.object({
   key: z.string(),
   level: z.enum(["broken", "danger"]),
   what: z.string(),
   why: z.string(),
   fix: z.string(),
-  /** For how long it was seen, and for how long it is gone now, in s: no clock that jumps has a say in it. */
+  /** The seconds for which it has been present and absent. They are durations, so a clock that jumps has no effect. */
   seenS: z.number(),
   goneS: z.number(),
-  /** It has lasted. */
+  /** Whether it has lasted long enough for an alert. */
   isNoted: z.boolean(),
-  /** The member that told somebody; null where nobody did yet. */
+  /** The node that sent the alert, or null if none has. */
   toldBy: z.string().nullable(),
 });
 export const watchedList = z.array(watched);
@@ -23,14 +26,15 @@ export type Watched = z.infer<typeof watched>;
 
 interface Watch {
   readonly watched: readonly Watched[];
-  /** What has lasted since this round, and what is over since. */
+  /** The findings that became due for an alert in this round, and those that were resolved in it. */
   readonly came: readonly Watched[];
   readonly went: readonly Watched[];
 }
 
 /**
- * One round: what comes and goes again and again stays one finding until it is gone for long. Advice is for the page
- * alone. What is gone because nobody tells of it any more (`isTold`) is forgotten, and nobody hears that it is over.
+ * Advances the watched findings by one round. A finding that flaps stays one finding, and advice never causes an alert.
+ * A finding that disappears only because its node no longer reports (`isTold`) is dropped without being called
+ * resolved.
  */
 export function watchFindings(
   before: readonly Watched[],
@@ -44,9 +48,9 @@ export function watchFindings(
     const finding = now.get(one.key);
     if (!finding || finding.level === "advice") return { ...one, goneS: one.goneS + passedS };
     const { level, what, why, fix } = finding;
-    // Whoever was told of a host that is off is not told that it is over that it was just booted.
-    const words = one.isNoted ? {} : { what, why, fix };
-    return { ...one, level, ...words, seenS: one.seenS + passedS, goneS: 0 };
+    // The text is frozen after the alert, so that "resolved" quotes the problem that was reported.
+    const texts = one.isNoted ? {} : { what, why, fix };
+    return { ...one, level, ...texts, seenS: one.seenS + passedS, goneS: 0 };
   });
   const fresh = [...now].flatMap(([key, { level, what, why, fix }]): Watched[] =>
     level === "advice" || before.some((one) => one.key === key)
@@ -59,78 +63,78 @@ export function watchFindings(
   };
   const isOver = ({ goneS }: Watched) => goneS >= GONE_TIMES * afterS;
   const came: Watched[] = [];
-  const kept = [...known.filter((one) => !isOver(one)), ...fresh].map((one) => {
+  const remaining = [...known.filter((one) => !isOver(one)), ...fresh].map((one) => {
     if (one.isNoted || one.goneS > 0 || one.seenS < afterS) return one;
     const noted = { ...one, isNoted: true };
     came.push(noted);
     return noted;
   });
-  return { watched: kept, came, went: known.filter((one) => isOver(one) && one.isNoted && canEnd(one)) };
+  return { watched: remaining, came, went: known.filter((one) => isOver(one) && one.isNoted && canEnd(one)) };
 }
 
-/** What is over may come again soon: it has to stay away for longer than it took to be told. */
+/** A finding may return soon, so it must stay away for longer than it had to last. */
 const GONE_TIMES = 2;
 
 function keyOf({ id, members }: Finding): string {
   return [id, ...[...members].sort()].join(" ");
 }
 
-interface Speakers {
+interface Notifiers {
   readonly here: string;
-  /** Members whose monitors answer, this one included, by node id. */
+  /** The nodes whose monitors respond, including this one, in the order of their IDs. */
   readonly heard: readonly string[];
-  /** All that there are. */
+  /** The number of nodes in the cluster. */
   readonly total: number;
   readonly quorate: boolean;
 }
 
 /**
- * Whether this member speaks for all: the first of those that hear each other. One that is cut off from more than half
- * of the others leaves it to them, who most likely have a quorum.
+ * Whether this node sends the alerts, which is the task of the first of the nodes that reach each other. A node in a
+ * minority without quorum leaves it to the others, which probably have quorum.
  */
-export function isSpeaker({ here, heard, total, quorate }: Speakers): boolean {
+export function isNotifier({ here, heard, total, quorate }: Notifiers): boolean {
   return heard[0] === here && (quorate || heard.length * 2 >= total);
 }
 
-/** What is to be told now by this member, and the list with that noted. */
-export function toTell(
+/** Returns the alerts that this node must send now, and the watched findings with that recorded. */
+export function toNotify(
   { watched, went }: Watch,
-  speakers: Speakers,
+  notifiers: Notifiers,
   toldByOthers: Readonly<Record<string, string>>,
 ): {
   readonly watched: readonly Watched[];
   readonly came: readonly Watched[];
   readonly went: readonly Watched[];
 } {
-  const speaks = isSpeaker(speakers);
+  const notifies = isNotifier(notifiers);
   const came: Watched[] = [];
   const after = watched.map((one) => {
     const toldBy = one.toldBy ?? toldByOthers[one.key] ?? null;
-    if (toldBy !== null || !one.isNoted || !speaks) return { ...one, toldBy };
+    if (toldBy !== null || !one.isNoted || !notifies) return { ...one, toldBy };
     came.push(one);
-    return { ...one, toldBy: speakers.here };
+    return { ...one, toldBy: notifiers.here };
   });
-  // Whoever said that it came says that it went; where that member is away now, the one that speaks.
+  // The node that sent an alert also reports its end. If that node is unreachable, the current notifier does.
   const isMine = ({ toldBy }: Watched) =>
-    toldBy !== null && (toldBy === speakers.here || (speaks && !speakers.heard.includes(toldBy)));
+    toldBy !== null && (toldBy === notifiers.here || (notifies && !notifiers.heard.includes(toldBy)));
   return { watched: after, came, went: went.filter(isMine) };
 }
 
-/** All that is new, in one message. The title says the first thing, and the text goes on from there. */
+/** Puts all alerts into one message. The title states the first one, and the text continues from there. */
 export function messageOf(
   { came, went }: Pick<Watch, "came" | "went">,
   cluster: string,
   page: string,
 ): Message {
-  const said = [
+  const items = [
     ...came.map(({ what, why, fix }) => ({ what, more: [why, `Fix: ${fix}`] })),
     ...went.map(({ what }) => ({ what: `resolved: ${what}`, more: [] })),
   ];
-  const [first, ...others] = said;
+  const [first, ...others] = items;
   const more = others.length > 0 ? ` (and ${others.length} more)` : "";
   const title = plain(`${cluster}: ${first?.what ?? ""}${more}`);
   const isCut = title.length > LONGEST_TITLE;
-  const parts = said.map((one) => [...(one === first && !isCut ? [] : [sentence(one.what)]), ...one.more]);
+  const parts = items.map((one) => [...(one === first && !isCut ? [] : [sentence(one.what)]), ...one.more]);
   return {
     title: isCut ? `${title.slice(0, LONGEST_TITLE - 3)}...` : title,
     text: plain([...parts.map((lines) => lines.join("\n")), page].filter((part) => part !== "").join("\n\n")),
@@ -140,6 +144,6 @@ export function messageOf(
 
 const LONGEST_TITLE = 250;
 
-function sentence(words: string): string {
-  return `${words.replace(/^resolved/, "Resolved")}.`;
+function sentence(texts: string): string {
+  return `${texts.replace(/^resolved/, "Resolved")}.`;
 }

@@ -3,8 +3,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 /**
- * The files of the page, bundled. Runs as a macro: while tailmox is built, or, when it runs from source, when
- * page-files.ts is loaded. So the page is always that of the sources, and no generated file lies about.
+ * Bundles the dashboard's files. It runs as a macro, while tailmox is built or, from source, when page-files.ts is
+ * loaded. The dashboard therefore always matches the sources, and there is no generated file.
  */
 export function bundlePage(): { name: string; text: string }[] {
   const folder = mkdtempSync(join(tmpdir(), "tailmox-page-"));

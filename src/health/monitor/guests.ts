@@ -6,8 +6,8 @@ import { parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
- * A member's own guests, and how the last backup of each went, by the log that vzdump keeps of it
- * (docs/facts/proxmox.md#backups). A template does not change, so it needs none.
+ * Lists a node's guests and the result of each one's last backup, from vzdump's logs (docs/facts/proxmox.md#backups).
+ * Templates are left out, because they do not change.
  */
 export function guestsProbe(node: string): Probe {
   return { argv: [...READ_GUESTS, `/etc/pve/nodes/${node}`, "/var/log/vzdump"], seconds: 6 };
@@ -15,15 +15,15 @@ export function guestsProbe(node: string): Probe {
 
 interface Backup {
   readonly guest: string;
-  /** When it ended, s since 1970; of one that still runs: its last word. */
+  /** When it ended, or when a running backup last logged, in seconds since 1970. */
   readonly time: number;
   readonly state: "ok" | "failed" | "running";
   readonly place: string;
 }
 
-/** Of one member. */
+/** The guests and backups of one node. */
 interface Guests {
-  /** Names by number; a guest may have none. */
+  /** Maps each VMID to the guest's name, or to null if it has none. */
   readonly own: ReadonlyMap<string, string | null>;
   readonly backups: readonly Backup[];
 }
@@ -36,7 +36,7 @@ function parseGuests(text: string): Guests {
     ([, guest = "", seconds, state, kind = "", archive = ""]): Backup[] => {
       const known = backupState.safeParse(state);
       if (!known.success) return [];
-      return [{ guest, time: Number(seconds), state: known.data, place: placeOf(kind, archive) }];
+      return [{ guest, time: Number(seconds), state: known.data, place: targetOf(kind, archive) }];
     },
   );
   return { own: new Map(own), backups };
@@ -44,13 +44,13 @@ function parseGuests(text: string): Guests {
 
 const backupState = z.enum(["ok", "failed", "running"]);
 
-/** A storage of the network is mounted under its name; one of Proxmox Backup Server is not named. */
-function placeOf(kind: string, archive: string): string {
+/** Network storage is mounted under its ID. The log of a backup to Proxmox Backup Server does not name the storage. */
+function targetOf(kind: string, archive: string): string {
   const folder = archive.replace(/(?:\/dump)?\/[^/]*$/, "").replace(/^\/mnt\/pve\//, "");
   return line.parse(kind === "vzdump" ? folder : kind);
 }
 
-/** Replicas and the last backup of each guest; and the guests of which no backup is known. */
+/** Lists the replicas and the last backup of each guest, and the guests without a known backup. */
 export function replicasOf(
   answers: ReadonlyMap<string, Pick<Gathered, "answers">>,
 ): Pick<ClusterView, "copies" | "notSaved"> {
@@ -59,7 +59,7 @@ export function replicasOf(
     replicas: parseReplicationState(own.get("copies")?.stdout ?? ""),
     guests: parseGuests(own.get("guests")?.stdout ?? ""),
   }));
-  // A guest that has moved was saved by another member before.
+  // The last backup of a migrated guest may have been made by another node.
   const backups = new Map<string, Backup>();
   for (const backup of members.flatMap(({ guests }) => guests.backups)) {
     if (backup.time >= (backups.get(backup.guest)?.time ?? 0)) backups.set(backup.guest, backup);
@@ -69,12 +69,12 @@ export function replicasOf(
   );
   const nameOf = (guest: string) => guests.find((one) => one.guest === guest)?.name ?? null;
   const replicas = members.flatMap(({ node, replicas }) =>
-    replicas.map(({ guest, target: place, last_sync: last, fail_count: failed }): Copy => {
+    replicas.map(({ guest, target: place, last_sync: last, fail_count: failed }): Row => {
       const time = last === 0 ? null : last;
       return { guest, name: nameOf(guest), node, kind: "replica", place, time, ok: failed === 0 };
     }),
   );
-  const saved = guests.flatMap((guest): Copy[] => {
+  const saved = guests.flatMap((guest): Row[] => {
     const backup = backups.get(guest.guest);
     if (!backup) return [];
     const { place, state } = backup;
@@ -84,4 +84,4 @@ export function replicasOf(
   return { copies: [...replicas, ...saved], notSaved: guests.filter(({ guest }) => !backups.has(guest)) };
 }
 
-type Copy = ClusterView["copies"][number];
+type Row = ClusterView["copies"][number];

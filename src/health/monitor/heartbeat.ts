@@ -2,15 +2,18 @@ import { messageOf } from "../../errors.ts";
 import { call, type News } from "./notify.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Calls an address whose owner raises the alarm when the calls stop: a house without power can tell nobody. */
+/**
+ * Requests a URL whose service raises an alarm when the requests stop, because a site without power cannot send an
+ * alert.
+ */
 interface Heartbeat {
-  /** This member's last call arrived, and it has left none out since. */
+  /** Whether this node's last request succeeded and it has skipped none since. */
   readonly isBeating: boolean;
-  /** Calls where that is wanted and due. Gives what is new about it. */
+  /** Sends a request if one is wanted and due, and reports when requests start or stop failing. */
   beat(isWanted: boolean, nowMs: number): Promise<readonly News[]>;
 }
 
-/** Without an address it never beats. */
+/** With an empty address it sends nothing. */
 export function openHeartbeat(address: string): Heartbeat {
   let isBeating = false;
   let isBroken = false;
@@ -23,26 +26,26 @@ export function openHeartbeat(address: string): Heartbeat {
       if (!isWanted) isBeating = false;
       if (address === "" || !isWanted || nowMs < dueMs) return [];
       dueMs = nowMs + LEAST_MS;
-      const trouble = await heartbeatProblem(address);
+      const lastError = await heartbeatProblem(address);
       const wasBroken = isBroken;
-      isBroken = trouble !== undefined;
+      isBroken = lastError !== undefined;
       isBeating = !isBroken;
       if (isBroken === wasBroken) return [];
-      const words = isBroken
-        ? `The heartbeat cannot be sent: ${trouble}`
+      const message = isBroken
+        ? `The heartbeat cannot be sent: ${lastError}`
         : "The heartbeat is being sent again";
-      return [{ ok: !isBroken, words }];
+      return [{ ok: !isBroken, message }];
     },
   };
 }
 
-/** Rounds come each minute, but every 3 s while the cluster changes; healthchecks.io takes five calls a minute. */
+/** Rounds come every 3 s while the cluster is changing, and healthchecks.io accepts only five requests a minute. */
 const LEAST_MS = 30_000;
 
-/** Calls it once. Gives why that did not count, in words without the address; undefined where it did. */
+/** Sends one request. Returns why it failed, without the secret URL, or undefined on success. */
 export async function heartbeatProblem(address: string): Promise<string | undefined> {
   try {
-    // By GET, the only way that Uptime Kuma 1 takes. healthchecks.io answers a wrong address with HTTP 200, too.
+    // Uptime Kuma 1 accepts only GET. healthchecks.io responds with HTTP 200 even to an unknown URL.
     const answer = await call(new URL(address), { method: "GET" });
     return answer.startsWith("OK (not found)") ? "the service does not recognize this URL" : undefined;
   } catch (error) {
@@ -51,8 +54,8 @@ export async function heartbeatProblem(address: string): Promise<string | undefi
 }
 
 /**
- * Whether this member is to call: the cluster has a quorum, nobody is missing, and no member before it calls. So one that
- * has no address, or whose calls fail, leaves it to the next.
+ * Whether this node should send the heartbeat: the cluster has quorum, no node is missing, and no earlier node sends
+ * it. A node that has no URL or whose requests fail thereby leaves it to the next one.
  */
 export function isToBeat(
   members: readonly Pick<ClusterView["members"][number], "name" | "here" | "online" | "offOnPurpose">[],

@@ -10,24 +10,24 @@ interface Figures {
 
 type MonitorEvent = ClusterView["events"][number];
 
-/** What the monitor remembers. Nothing here throws: without a disk it goes on, and `trouble` says why. */
+/** The monitor's database. No method throws, so the monitor keeps working without a disk. */
 export interface History {
-  /** Why nothing can be kept now, in words; undefined where all is well. */
-  readonly trouble: string | undefined;
-  /** Figures of this moment: they are written as means of some minutes. */
+  /** Why saving fails at present, or undefined if it works. */
+  readonly lastError: string | undefined;
+  /** Adds the current measurements, which are saved as averages over a few minutes. */
   add(figures: Figures, nowS: number): void;
-  /** Writes what was added since, even if its time is not over. */
+  /** Saves the measurements of the current step, although it is not over. */
   flush(nowS: number): void;
   read(span: Span, nowS: number): HistoryView;
   addEvent(event: MonitorEvent): void;
   events(): readonly MonitorEvent[];
-  /** A note that outlives a restart. */
+  /** Saves a value across restarts. */
   note(name: string, value: unknown): void;
   noted(name: string): unknown;
   close(): void;
 }
 
-/** A figure for each step; the older ones are means of longer steps. */
+/** Each span has one value per step. The longer spans hold averages of the shorter ones. */
 const TIERS: Readonly<Record<Span, { readonly step: number; readonly count: number }>> = {
   day: { step: 120, count: 720 },
   month: { step: 3_600, count: 744 },
@@ -39,7 +39,7 @@ const COARSER = [
   ["year", "month"],
 ] as const;
 const MOST_EVENTS = 500;
-/** In pages of 4 KiB: 48 MiB. The log beside it is kept below one. */
+/** This is 48 MiB in pages of 4 KiB. The write-ahead log is kept below 1 MB. */
 const MOST_PAGES = 12_288;
 
 const SCHEMA = `
@@ -53,17 +53,17 @@ create table if not exists note (name text primary key, value text not null) str
 `;
 
 /**
- * Opens the file, or begins a new one beside one that is damaged. `said` is told once when something is wrong, and once
- * when it is over.
+ * Opens the database, or starts a new one if it is damaged. `addNews` is called once when saving starts to fail, and
+ * once when it works again.
  */
-export function openHistory(path: string, said: (ok: boolean, words: string) => void): History {
-  let trouble: string | undefined;
+export function openHistory(path: string, addNews: (ok: boolean, message: string) => void): History {
+  let lastError: string | undefined;
   let db = open();
   let sums = new Map<string, { sum: number; count: number }>();
   let step: number | undefined;
   let events: MonitorEvent[] = attempt((db) => db.query<MonitorEvent, []>(LAST_EVENTS).all()) ?? [];
 
-  /** Undefined where it did not work. */
+  /** Returns undefined if the work fails. */
   function attempt<T>(work: (db: Database) => T): T | undefined {
     try {
       db ??= open();
@@ -76,10 +76,10 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
   }
 
   function fail(error: unknown): void {
-    const isNew = trouble === undefined;
-    trouble = messageOf(error);
-    // Read by other words every time it would be told every time.
-    if (isNew) said(false, `History cannot be saved: ${trouble}`);
+    const isNew = lastError === undefined;
+    lastError = messageOf(error);
+    // Only the first error is reported, because its text may differ each time.
+    if (isNew) addNews(false, `History cannot be saved: ${lastError}`);
     if (!isDamaged(error)) return;
     db?.close();
     db = undefined;
@@ -94,7 +94,7 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
         return undefined;
       }
       setAside(path);
-      said(
+      addNews(
         false,
         "The history database was damaged, so a new one was started. The old file was renamed to end in .damaged",
       );
@@ -111,7 +111,7 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
     const means = [...sums].map(([name, { sum, count }]) => [name, sum / count] as const);
     sums = new Map();
     if (means.length === 0) return;
-    const isKept = attempt((db) => {
+    const isSaved = attempt((db) => {
       db.transaction(() => {
         for (const [name, value] of means) {
           db.query("insert or ignore into series (name) values (?)").run(name);
@@ -130,19 +130,19 @@ export function openHistory(path: string, said: (ok: boolean, words: string) => 
           ).run(tier, start, finer, start, start + step);
         }
         if (time % TIERS.month.step !== 0) return;
-        for (const [tier, { count }] of Object.entries(TIERS)) thinOut(db, tier, count);
+        for (const [tier, { count }] of Object.entries(TIERS)) prune(db, tier, count);
       })();
       return true;
     });
-    // Nothing less proves it: on a full disk reading works, and now and then a short note.
-    if (!isKept || trouble === undefined) return;
-    trouble = undefined;
-    said(true, "History is being saved again");
+    // Only this write proves recovery. On a full disk, reads and some short writes still succeed.
+    if (!isSaved || lastError === undefined) return;
+    lastError = undefined;
+    addNews(true, "History is being saved again");
   }
 
   const history: History = {
-    get trouble() {
-      return trouble;
+    get lastError() {
+      return lastError;
     },
     add({ links, quorate }, nowS) {
       const now = nowS - (nowS % FINEST);
@@ -227,7 +227,8 @@ const LAST_EVENTS = `select time, level, text from event order by id desc limit 
 function openFile(path: string): Database {
   const db = new Database(path, { create: true });
   try {
-    // A power cut may take the last minutes, and never the file (sqlite.org/pragma.html#pragma_synchronous).
+    // A power failure may lose the last minutes, but does not damage the file
+    // (sqlite.org/pragma.html#pragma_synchronous).
     db.run("pragma journal_mode = wal");
     db.run("pragma synchronous = normal");
     db.run(`pragma max_page_count = ${MOST_PAGES}`);
@@ -250,14 +251,14 @@ function isDamaged(error: unknown): boolean {
   return error instanceof Damaged || /^SQLITE_(CORRUPT|NOTADB)/.test(code);
 }
 
-/** One is kept, for whoever wants to rescue something. */
+/** The last damaged file is kept in case somebody wants to recover data from it. */
 function setAside(path: string): void {
   renameSync(path, `${path}.damaged`);
   for (const more of ["-wal", "-shm"]) rmSync(`${path}${more}`, { force: true });
 }
 
-/** By number and not by age: a clock that jumps ahead must not take the history with it. */
-function thinOut(db: Database, tier: string, count: number): void {
+/** It prunes by count, because pruning by age would delete the history when the clock jumps ahead. */
+function prune(db: Database, tier: string, count: number): void {
   db.query(
     `delete from figure where tier = ?1 and time < (
        select min(time) from (select distinct time from figure where tier = ?1 order by time desc limit ?2)
@@ -265,7 +266,7 @@ function thinOut(db: Database, tier: string, count: number): void {
   ).run(tier, count);
 }
 
-/** Microseconds are enough, and shorter. */
+/** Rounding to microseconds keeps the responses short. */
 function rounded(value: number): number {
   return Math.round(value * 1e6) / 1e6;
 }

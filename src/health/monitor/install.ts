@@ -1,8 +1,22 @@
 import { UserError } from "../../errors.ts";
 import { type Host, PROGRAM, type Reader, type Writer } from "../../host/host.ts";
-import { orFail, poll } from "../../host/run.ts";
+import { type Failure, ownProgram, poll, runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { unitArgument } from "../../host/unit.ts";
+import {
+  hasFiles,
+  type InstalledFile,
+  installUnit,
+  isActive,
+  removeUnit,
+  type UnitFile,
+  unitArgument,
+  unitFile,
+  unitPath,
+} from "../../host/unit.ts";
+import { inTailnetRange } from "../../ip.ts";
+import { readMembership } from "../../pve/membership.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { VERSION } from "../../version.ts";
 import { MONITOR_PORT } from "./peers.ts";
 import { FACTS_DIR, readerProgram } from "./reader.ts";
@@ -10,14 +24,14 @@ import { FACTS_DIR, readerProgram } from "./reader.ts";
 export interface MonitorSettings {
   readonly node: string;
   readonly address: string;
-  /** The running program: its file, and the script where an interpreter runs it. */
+  /** The path of the running executable, followed by the script if Bun runs it from source. */
   readonly program: readonly [string, ...string[]];
   readonly afterS: number;
-  /** Addresses of webhooks, one a line; undefined leaves what is there. */
+  /** The webhook URLs, one per line. Undefined keeps the present ones. */
   readonly webhooks: string | undefined;
-  /** The address that is called while the cluster is whole; "" for none, and undefined leaves what is there. */
+  /** The heartbeat URL, or "" for none. Undefined keeps the present one. */
   readonly heartbeat: string | undefined;
-  /** The host's name, where Tailscale gives it a certificate. */
+  /** The node's DNS name, if Tailscale can issue a certificate for it. */
   readonly dnsName: string | undefined;
 }
 
@@ -26,12 +40,42 @@ const READER_UNIT = "tailmox-monitor-reader.service";
 const READER = "/var/lib/tailmox/monitor-reader.sh";
 const WEBHOOKS = "/etc/tailmox/monitor-webhooks";
 const HEARTBEAT = "/etc/tailmox/monitor-heartbeat";
-const UNIT_DIR = "/etc/systemd/system";
-/** Where `tailscale serve` gives the page its HTTPS. */
+/** The port on which `tailscale serve` offers the dashboard over HTTPS. */
 const MONITOR_HTTPS_PORT = 8017;
 
-/** A unit that reads as root and hears nobody, and one that is heard and may do nothing. */
-export function monitorUnits({ program, afterS, dnsName }: MonitorSettings): ReadonlyMap<string, string> {
+/** Throws E_NO_CLUSTER, or E_LAN_CLUSTER if the nodes do not communicate over the tailnet. */
+export async function readSettings(
+  host: Host,
+): Promise<Omit<MonitorSettings, "afterS" | "webhooks" | "heartbeat">> {
+  const [{ name: node }, membership, tailnet] = await Promise.all([
+    readLocalNode(host),
+    readMembership(host),
+    readTailnet(host),
+  ]);
+  if (membership.kind !== "member") {
+    throw new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
+      likely: "tailmox up has not been run on this host yet",
+      fix: "run tailmox up on this host",
+    });
+  }
+  const address = membership.cluster.members.find(({ name }) => name === node)?.link0 ?? "";
+  if (!inTailnetRange(address)) {
+    throw new UserError(
+      "E_LAN_CLUSTER",
+      `the nodes of "${membership.cluster.name}" do not communicate over the tailnet`,
+      {
+        likely: "the cluster was created on a LAN, without tailmox",
+        fix: "use tailmox status and tailmox doctor, which also work on a LAN cluster",
+      },
+    );
+  }
+  const self = tailnet.kind === "answers" ? tailnet.status : undefined;
+  const dnsName = self?.certifiable.find((name) => name === self.self.dnsName);
+  return { node, address, program: ownProgram(), dnsName };
+}
+
+/** The reader runs as root and accepts no input. The monitor listens on the network and has no privileges. */
+export function monitorUnits({ program, afterS, dnsName }: MonitorSettings): UnitFile[] {
   const command = program.map(unitArgument).join(" ");
   const reader = `# Written by tailmox monitor on.
 [Unit]
@@ -60,7 +104,7 @@ LockPersonality=yes
 RestrictNamespaces=yes
 RestrictRealtime=yes
 `;
-  // With its version: after an upgrade it is to be started anew.
+  // The text contains the version, so that `monitor on` restarts the monitor after an upgrade.
   const monitor = `# Written by tailmox ${VERSION} monitor on.
 [Unit]
 Description=Page, history and alerts of this cluster (tailmox monitor)
@@ -118,13 +162,9 @@ LimitNOFILE=1024
 [Install]
 WantedBy=multi-user.target
 `;
-  return new Map([
-    [READER_UNIT, reader],
-    [UNIT, monitor],
-  ]);
+  return [unitFile(READER_UNIT, reader), unitFile(UNIT, monitor)];
 }
 
-/** Switches the monitor on, with these settings. */
 export function switchOn(settings: MonitorSettings): Step {
   const { node, address, dnsName, heartbeat } = settings;
   const beats = heartbeat === undefined ? "" : `, ${heartbeat === "" ? "no " : ""}heartbeat`;
@@ -133,21 +173,19 @@ export function switchOn(settings: MonitorSettings): Step {
     title: `start the monitor: dashboard at http://${address}:${MONITOR_PORT}, history, alerts${beats}`,
     why: "the monitor is read-only, and the dashboard runs as an unprivileged user",
     usually: "usually 5-20 s",
-    check: async (host) => (await isAsWanted(host, settings)) && (await answers(address)),
-    do: async (host, doing) => {
+    check: async (host) => (await isAsWanted(host, settings)) && (await isServing(address)),
+    do: async (host, onProgress) => {
       const change = { what: `start ${UNIT}`, undo: "tailmox monitor off" };
       await host.change(change, async (writer) => {
-        // Whoever ends this halfway finds a monitor that does not run, not one with its old settings.
+        // It is stopped first, so that an interrupted run cannot leave it running with its old settings.
         await writer.run(["systemctl", "stop", UNIT, READER_UNIT], { timeoutMs: 60_000 });
-        for (const [path, text, mode] of await filesOf(writer, settings))
-          await writer.write(path, text, mode);
-        await must(writer, ["systemctl", "daemon-reload"]);
-        await must(writer, ["systemctl", "enable", UNIT]);
-        await must(writer, ["systemctl", "start", READER_UNIT, UNIT]);
+        const files = await filesOf(writer, settings);
+        const enable = monitorUnits(settings).filter(({ name }) => name === UNIT);
+        await installUnit(writer, { files, enable, start: [READER_UNIT, UNIT], failure });
         if (dnsName !== undefined) await serveHttps(writer);
       });
-      doing("waiting for the first data");
-      if (await poll(120_000, 500, async () => ((await answers(address)) ? true : undefined))) {
+      onProgress("waiting for the first data");
+      if (await poll(120_000, 500, async () => ((await isServing(address)) ? true : undefined))) {
         return pageOf(settings);
       }
       throw new UserError("E_MONITOR", `the monitor on ${node} does not respond`, {
@@ -158,14 +196,14 @@ export function switchOn(settings: MonitorSettings): Step {
   };
 }
 
-/** Where people open it. */
+/** The URL of the dashboard. */
 export function pageOf({ address, dnsName }: Pick<MonitorSettings, "address" | "dnsName">): string {
   return dnsName === undefined
     ? `http://${address}:${MONITOR_PORT}`
     : `https://${dnsName}:${MONITOR_HTTPS_PORT}`;
 }
 
-/** Takes the monitor away; its history stays unless `forget`. */
+/** Removes the monitor. Its history and its secret URLs stay unless `forget` is set. */
 export function switchOff({ forget }: { readonly forget: boolean }): Step {
   return {
     name: "monitor",
@@ -174,26 +212,18 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
     check: async (host) => !(await isInstalled(host)),
     do: async (host) => {
       await host.change({ what: `remove ${UNIT}`, undo: "tailmox monitor on" }, async (writer) => {
-        const unit = `${UNIT_DIR}/${UNIT}`;
-        const isServed = (await writer.text(unit))?.includes("TAILMOX_MONITOR_HTTPS=1");
-        await writer.run(["systemctl", "disable", "--now", UNIT], { timeoutMs: 60_000 });
-        await writer.run(["systemctl", "stop", READER_UNIT], { timeoutMs: 60_000 });
-        for (const path of [`${UNIT_DIR}/${READER_UNIT}`, READER]) await writer.remove(path);
-        const left = [
-          "/run/tailmox-monitor",
-          ...(forget
-            ? [WEBHOOKS, HEARTBEAT, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"]
-            : []),
-        ];
-        await writer.run(["rm", "-rf", "--", ...left]);
-        if (isServed) {
-          await writer.run(["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"], {
-            timeoutMs: 30_000,
-          });
-        }
-        // Last: while it is there, this can be done again.
-        await writer.remove(unit);
-        await writer.run(["systemctl", "daemon-reload"]);
+        const isServed = (await writer.text(unitPath(UNIT)))?.includes("TAILMOX_MONITOR_HTTPS=1");
+        const data = [WEBHOOKS, HEARTBEAT, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"];
+        await removeUnit(writer, {
+          stop: [READER_UNIT],
+          disable: [UNIT],
+          cleanUp: async () => {
+            await writer.run(["rm", "-rf", "--", "/run/tailmox-monitor", ...(forget ? data : [])]);
+            const off = ["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"] as const;
+            if (isServed) await writer.run(off, { timeoutMs: 30_000 });
+          },
+          files: [unitPath(READER_UNIT), READER, unitPath(UNIT)],
+        });
       });
       return "removed";
     },
@@ -201,38 +231,33 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
 }
 
 export async function isInstalled(reader: Reader): Promise<boolean> {
-  return (await reader.text(`${UNIT_DIR}/${UNIT}`)) !== undefined;
+  return (await reader.text(unitPath(UNIT))) !== undefined;
 }
 
-/** How long something lasts before the monitor here tells it; undefined where none is installed. */
+/** The seconds that a problem must last before the installed monitor alerts. Undefined if none is installed. */
 export async function readAfterS(reader: Pick<Reader, "text">): Promise<number | undefined> {
-  const text = await reader.text(`${UNIT_DIR}/${UNIT}`);
+  const text = await reader.text(unitPath(UNIT));
   const found = /^Environment=TAILMOX_ALERT_AFTER=([\d.]+) /m.exec(text ?? "")?.[1];
   return found === undefined ? undefined : Number(found);
 }
 
 async function isAsWanted(reader: Reader, settings: MonitorSettings): Promise<boolean> {
-  for (const [path, text] of await filesOf(reader, settings))
-    if ((await reader.text(path)) !== text) return false;
-  return (await reader.run(["systemctl", "is-active", UNIT])).exitCode === 0;
+  return (await hasFiles(reader, await filesOf(reader, settings))) && isActive(reader, UNIT, 60_000);
 }
 
-async function filesOf(
-  reader: Reader,
-  settings: MonitorSettings,
-): Promise<(readonly [string, string, number])[]> {
+async function filesOf(reader: Reader, settings: MonitorSettings): Promise<InstalledFile[]> {
   const webhooks = settings.webhooks ?? (await reader.text(WEBHOOKS)) ?? "";
   const heartbeat = settings.heartbeat ?? (await reader.text(HEARTBEAT)) ?? "";
   return [
-    [READER, readerProgram(settings), 0o600],
-    [WEBHOOKS, webhooks, 0o600],
-    [HEARTBEAT, heartbeat, 0o600],
-    ...[...monitorUnits(settings)].map(([name, text]) => [`${UNIT_DIR}/${name}`, text, 0o644] as const),
+    { path: READER, text: readerProgram(settings), mode: 0o600 },
+    { path: WEBHOOKS, text: webhooks, mode: 0o600 },
+    { path: HEARTBEAT, text: heartbeat, mode: 0o600 },
+    ...monitorUnits(settings),
   ];
 }
 
-/** Its figures are there. */
-async function answers(address: string): Promise<boolean> {
+/** Whether the monitor has collected its first data and serves it. */
+async function isServing(address: string): Promise<boolean> {
   const response = await fetch(`http://${address}:${MONITOR_PORT}/api/view`, {
     signal: AbortSignal.timeout(3_000),
   }).catch(() => undefined);
@@ -243,13 +268,13 @@ async function answers(address: string): Promise<boolean> {
 async function serveHttps(writer: Writer): Promise<void> {
   const target = `http://127.0.0.1:${MONITOR_PORT}`;
   const argv = ["tailscale", "serve", "--bg", "--yes", `--https=${MONITOR_HTTPS_PORT}`, target] as const;
-  // Without HTTPS the page is still there: the tunnel is encrypted.
+  // A failure is ignored, because the dashboard is also served over HTTP inside the encrypted tunnel.
   await writer.run(argv, { timeoutMs: 30_000 });
 }
 
 /**
- * Where the monitor's own user can start it: a file in /root or on a stick is copied to where programs are. Gives the
- * program to name in the unit.
+ * Returns the executable to name in the unit. One that the monitor's user could not start, such as a file in /root or
+ * on a USB stick, is first copied to the package's path.
  */
 export async function reachableProgram(
   host: Host,
@@ -257,15 +282,13 @@ export async function reachableProgram(
 ): Promise<MonitorSettings["program"]> {
   if (/^\/(usr|opt)\//.test(file) || script.length > 0) return [file, ...script];
   await host.change({ what: `copy ${file} to ${PROGRAM}`, undo: `rm ${PROGRAM}` }, (writer) =>
-    must(writer, ["install", "-m", "0755", file, PROGRAM]),
+    runOrThrow(writer, ["install", "-m", "0755", file, PROGRAM], failure),
   );
   return [PROGRAM];
 }
 
-const must = orFail(
-  (command, likely) =>
-    new UserError("E_MONITOR", `the monitor was not started: ${command} failed`, {
-      likely,
-      fix: "check systemctl status tailmox-monitor on this node, then run tailmox monitor on again",
-    }),
-);
+const failure: Failure = (command, likely) =>
+  new UserError("E_MONITOR", `the monitor was not started: ${command} failed`, {
+    likely,
+    fix: "check systemctl status tailmox-monitor on this node, then run tailmox monitor on again",
+  });

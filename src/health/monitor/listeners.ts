@@ -3,18 +3,18 @@ import { inTailnetRange } from "../../ip.ts";
 import { MONITOR_PORT } from "./peers.ts";
 import { listen, type Served } from "./server.ts";
 
-/** Where the page can be reached. */
-interface Ears {
-  /** Listens as soon as the address is there: at boot it comes late, and a restart of tailscaled takes it for a while. */
+/** The sockets on which the dashboard listens. */
+interface Listeners {
+  /** Listens on the address once it exists. It appears late at boot, and disappears while tailscaled restarts. */
   open(address: string): Promise<void>;
   close(): void;
 }
 
-export function openEars(
+export function openListeners(
   onLoopback: boolean,
   served: () => Served | undefined,
-  say: (ok: boolean, words: string) => void,
-): Ears {
+  addNews: (ok: boolean, message: string) => void,
+): Listeners {
   const open = new Map<string, { stop(): void }>();
   const refused = new Map<string, string>();
   const tryOne = async (address: string) => {
@@ -25,7 +25,7 @@ export function openEars(
       const isLate = error instanceof Error && "code" in error && error.code === "EADDRNOTAVAIL";
       const why = messageOf(error);
       if (!isLate && refused.get(address) !== why)
-        say(false, `The dashboard cannot listen on ${address}:${MONITOR_PORT}: ${why}`);
+        addNews(false, `The dashboard cannot listen on ${address}:${MONITOR_PORT}: ${why}`);
       refused.set(address, why);
     }
   };

@@ -5,8 +5,8 @@ import type { ClusterView } from "./view.ts";
 type Sample = readonly [labels: Readonly<Record<string, string>>, value: number | null | undefined];
 
 /**
- * The text of /metrics (prometheus.io/docs/instrumenting/exposition_formats). Names that begin with ha_cluster are those
- * of ClusterLabs' ha_cluster_exporter, with its labels, so that its boards work. What is not known is left out.
+ * The text of /metrics (prometheus.io/docs/instrumenting/exposition_formats). Metrics that start with ha_cluster have
+ * the names and labels of ClusterLabs' ha_cluster_exporter, so that its dashboards work. Unknown values are left out.
  */
 export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
   const own = facts.members.find(({ here }) => here);
@@ -14,7 +14,7 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
   const wholeVotes = votesOf(facts);
   const down = [...(own?.links?.values() ?? [])].filter(({ connected }) => !connected).length;
   const node = own?.name ?? "";
-  const member = (name: string) => ({ node: name });
+  const labelsOf = (name: string) => ({ node: name });
   return [
     metric("ha_cluster_corosync_quorate", "Whether this node has quorum.", [
       [{}, votes && Number(votes.quorate)],
@@ -36,18 +36,18 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
     metric(
       "tailmox_member_online",
       "Whether the node is in the current corosync membership.",
-      view.members.map(({ name, online }) => [member(name), online === null ? null : Number(online)]),
+      view.members.map(({ name, online }) => [labelsOf(name), online === null ? null : Number(online)]),
     ),
     metric(
       "tailmox_member_monitor_up",
       "Whether the monitor on the node responds to this monitor.",
-      view.members.map(({ name, monitor }) => [member(name), Number(monitor)]),
+      view.members.map(({ name, monitor }) => [labelsOf(name), Number(monitor)]),
     ),
     metric(
       "tailmox_facts_age_seconds",
       "Age of the oldest frequently changing value that was collected from the node.",
       facts.members.map(({ name, silent, ageMs }) => [
-        member(name),
+        labelsOf(name),
         silent === undefined ? Math.round(ageMs / 1000) : null,
       ]),
     ),
@@ -93,8 +93,8 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
 function metric(name: string, help: string, samples: readonly Sample[]): string {
   const lines = samples.flatMap(([labels, value]) => {
     if (value === null || value === undefined) return [];
-    const words = Object.entries(labels).map(([key, text]) => `${key}="${text.replace(/["\\\n]/g, "\\$&")}"`);
-    return [`${name}${words.length === 0 ? "" : `{${words.join(",")}}`} ${value}\n`];
+    const pairs = Object.entries(labels).map(([key, text]) => `${key}="${text.replace(/["\\\n]/g, "\\$&")}"`);
+    return [`${name}${pairs.length === 0 ? "" : `{${pairs.join(",")}}`} ${value}\n`];
   });
   return lines.length === 0 ? "" : `# HELP ${name} ${help}\n# TYPE ${name} gauge\n${lines.join("")}`;
 }

@@ -11,10 +11,10 @@ import type { ClusterFacts } from "../../pve/probes.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, isTold, openAges } from "../age.ts";
 import { diagnose } from "../diagnose.ts";
-import { messageOf, toTell, type Watched, watchedList, watchFindings } from "./alerts.ts";
+import { messageOf, toNotify, type Watched, watchedList, watchFindings } from "./alerts.ts";
 import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
-import { openEars } from "./listeners.ts";
+import { openListeners } from "./listeners.ts";
 import { metricsOf } from "./metrics.ts";
 import { type Channel, mailToRoot, type News, openOutbox, webhook } from "./notify.ts";
 import { askMonitor, MONITOR_PORT, type PeerReport, reportText, STALE_MS, withIds } from "./peers.ts";
@@ -23,21 +23,25 @@ import { factsOfAll, lossMeter, readNodes, viewOf } from "./sampler.ts";
 import type { Body, Served } from "./server.ts";
 import { type ClusterView, clusterView, type Span } from "./view.ts";
 
-interface MonitorPlace {
+interface MonitorOptions {
   readonly node: string;
-  /** Where the reader writes. */
+  /** The directory with the reader's results. */
   readonly factsDir: string;
   readonly database: string;
-  /** How long a finding lasts before it is told. */
+  /** The seconds that a finding must last before an alert is sent. */
   readonly afterS: number;
   readonly channels: readonly Channel[];
-  /** The address that is called while the cluster is whole; "" for none. */
+  /** The heartbeat URL, or "" for none. */
   readonly heartbeat: string;
-  /** Also on loopback, where `tailscale serve` gives it HTTPS. */
+  /** Whether to listen on loopback too, where `tailscale serve` adds HTTPS. */
   readonly onLoopback: boolean;
 }
 
-/** As the unit starts it (src/health/monitor/install.ts). Goes on until it is ended. */
+/**
+ * The monitor's service, as install.ts sets it up. In each round it reads this node's facts from the reader, fetches
+ * those of the other nodes from their monitors, runs doctor's checks, saves the history, sends alerts and the
+ * heartbeat, and prepares the responses of the dashboard.
+ */
 export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never> {
   const folder = environment.CREDENTIALS_DIRECTORY;
   const secret = async (name: string) =>
@@ -64,44 +68,44 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
     process.exit(0);
   });
   for (let round = 0; ; round++) {
-    // With so little to do Bun lets its heap grow for hours, to three times of what is used.
+    // In an almost idle process Bun lets the heap grow for hours, to three times the size in use.
     if (round % 10 === 0) Bun.gc(true);
     const seenMs = writtenMs(factsDir);
     await monitor
       .round()
       .catch((error: unknown) => console.error(`a monitoring cycle failed: ${messageOfError(error)}`));
-    // The others' news are asked for: they come at the same time, and after a change soon.
-    const dueMs = clock.monotonic() + 1_000 * (monitor.isMoving ? MOVING_S : ROUND_S + 5);
+    // The next round starts when the reader has written. After a change it starts sooner, to fetch the other nodes'
+    // view.
+    const dueMs = clock.monotonic() + 1_000 * (monitor.isChanging ? CHANGING_S : ROUND_S + 5);
     do await clock.sleep(2_000);
     while (clock.monotonic() < dueMs && writtenMs(factsDir) === seenMs);
   }
 }
 
-/** Seconds between two rounds while the cluster changes, and for how long after it did. */
-const MOVING_S = 3;
-const MOVED_S = 30;
+/** The seconds between two rounds while the cluster is changing, and how long after a change that applies. */
+const CHANGING_S = 3;
+const CHANGED_S = 30;
 
 interface Monitor {
-  /** Reads, asks the others, and tells what is new. */
   round(): Promise<void>;
   readonly served: Served | undefined;
-  /** Something has just changed: what the others see of it comes soon. */
-  readonly isMoving: boolean;
+  /** Whether something has just changed, which the other nodes will report soon. */
+  readonly isChanging: boolean;
   close(): void;
 }
 
-export function startMonitor(place: MonitorPlace): Monitor {
+export function startMonitor(options: MonitorOptions): Monitor {
   const news: News[] = [];
-  const say = (ok: boolean, words: string) => void news.push({ ok, words });
-  const history = openHistory(place.database, say);
-  const outbox = openOutbox(place.channels);
-  const heartbeat = openHeartbeat(place.heartbeat);
+  const addNews = (ok: boolean, message: string) => void news.push({ ok, message });
+  const history = openHistory(options.database, addNews);
+  const outbox = openOutbox(options.channels);
+  const heartbeat = openHeartbeat(options.heartbeat);
   const loss = lossMeter();
-  const ears = openEars(place.onLoopback, () => served, say);
-  const jumps = clockWatch(say);
+  const listeners = openListeners(options.onLoopback, () => served, addNews);
+  const jumps = clockWatch(addNews);
   const ages = openAges();
-  const names = new Set([place.node]);
-  let moved = { state: "", ms: 0 };
+  const names = new Set([options.node]);
+  let changed = { state: "", ms: 0 };
   let served: Served | undefined;
   let watched: readonly Watched[] = watchedList.catch([]).parse(history.noted("watched"));
   let verdict = verdictNote.catch(undefined).parse(history.noted("verdict"));
@@ -113,22 +117,22 @@ export function startMonitor(place: MonitorPlace): Monitor {
 
   async function round(): Promise<void> {
     const passedS = jumps.passedS();
-    const own = await readAnswers(place.factsDir);
+    const own = await readAnswers(options.factsDir);
     const members = readNodes(own?.answers.get("conf")?.stdout ?? "");
     if (!own || !members) {
       served = undefined;
       return;
     }
     const { nodes } = members;
-    const here = nodes.find(({ name }) => sameName(name, place.node))?.name ?? place.node;
+    const here = nodes.find(({ name }) => sameName(name, options.node))?.name ?? options.node;
     const addresses = nodes.flatMap(({ links }) => links.get(0) ?? []);
     const ownAddress = nodes.find(({ name }) => name === here)?.links.get(0) ?? "";
     const ownReport = () => ({
       text: reportText(own, { told: toldBy(watched), isBeating: heartbeat.isBeating }, addresses),
     });
-    // The others need it now, and not when all have answered.
+    // The other monitors get the new report at once, before this one waits for theirs.
     if (served) served = { ...served, facts: ownReport() };
-    await ears.open(ownAddress);
+    await listeners.open(ownAddress);
     const told = await askAll(
       nodes.filter(({ name }) => name !== here),
       own,
@@ -141,34 +145,38 @@ export function startMonitor(place: MonitorPlace): Monitor {
       loss.add(name, one.answers.get("stats")?.stdout ?? "", clock.monotonic());
     const facts = factsOfAll({ ...members, here, answers }, loss);
     const state = stateOf(facts);
-    if (state !== moved.state) moved = { state, ms: clock.monotonic() };
+    if (state !== changed.state) changed = { state, ms: clock.monotonic() };
     const findings = diagnose(facts, undefined, ages(facts, clock.monotonic()));
     const view = viewOf(facts, findings, answers);
     const nowS = Math.floor(nowMs / 1000);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
     history.add({ links: view.links, quorate }, nowS);
 
-    const watch = watchFindings(watched, findings, passedS, place.afterS, (...about) =>
+    const watch = watchFindings(watched, findings, passedS, options.afterS, (...about) =>
       isTold(facts, ...about),
     );
     for (const { level, what } of watch.came) note(level, what);
     for (const { what } of watch.went) note("good", `Resolved: ${what}`);
     const heard = nodes.map(({ name }) => name).filter((name) => name === here || told.has(name));
-    const speakers = { here, heard, total: nodes.length, quorate: quorate ?? false };
-    const tell = toTell(watch, speakers, Object.assign({}, ...[...told.values()].map((one) => one.told)));
-    if (JSON.stringify(tell.watched.map(lasting)) !== JSON.stringify(watched.map(lasting))) {
-      history.note("watched", tell.watched);
+    const notifiers = { here, heard, total: nodes.length, quorate: quorate ?? false };
+    const alerts = toNotify(
+      watch,
+      notifiers,
+      Object.assign({}, ...[...told.values()].map((one) => one.told)),
+    );
+    if (JSON.stringify(alerts.watched.map(lasting)) !== JSON.stringify(watched.map(lasting))) {
+      history.note("watched", alerts.watched);
     }
-    watched = tell.watched;
-    if (tell.came.length + tell.went.length > 0) {
-      outbox.add(messageOf(tell, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
+    watched = alerts.watched;
+    if (alerts.came.length + alerts.went.length > 0) {
+      outbox.add(messageOf(alerts, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
     }
     const isBeating = (name: string) => (name === here ? heartbeat : told.get(name))?.isBeating === true;
     const sent = await Promise.all([
       outbox.flush(),
       heartbeat.beat(isToBeat(view.members, quorate ?? false, isBeating), clock.monotonic()),
     ]);
-    for (const { ok, words } of [...news.splice(0), ...sent.flat()]) note(ok ? "good" : "danger", words);
+    for (const { ok, message } of [...news.splice(0), ...sent.flat()]) note(ok ? "good" : "danger", message);
 
     if (verdict?.level !== view.verdict.level) {
       verdict = { level: view.verdict.level, since: nowS };
@@ -186,13 +194,13 @@ export function startMonitor(place: MonitorPlace): Monitor {
       events: [...history.events()],
     };
     const dnsName = facts.members.find((member) => member.here)?.tailnet?.self.dnsName;
-    // Where a name was taken already, the tailnet gives another one than the host's.
+    // If the host's name was already taken, its name in the tailnet differs.
     if (dnsName !== undefined) names.add(dnsName).add(dnsName.split(".")[0] ?? "");
     served = {
       view: { text: JSON.stringify(full) },
       metrics: { text: metricsOf(facts, full) },
       facts: ownReport(),
-      history: kept((span) => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000)))),
+      history: cached((span) => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000)))),
       members: addresses,
       names: [...names],
     };
@@ -203,11 +211,11 @@ export function startMonitor(place: MonitorPlace): Monitor {
     get served() {
       return served;
     },
-    get isMoving() {
-      return clock.monotonic() - moved.ms < MOVED_S * 1_000;
+    get isChanging() {
+      return clock.monotonic() - changed.ms < CHANGED_S * 1_000;
     },
     close() {
-      ears.close();
+      listeners.close();
       history.close();
     },
   };
@@ -217,12 +225,12 @@ type Event = ClusterView["events"][number];
 
 const verdictNote = clusterView.shape.verdict.pick({ level: true, since: true }).optional();
 
-/** By name; whose monitor did not answer is absent. */
+/** Returns the reports by node name, without the nodes whose monitor did not respond. */
 async function askAll(nodes: readonly ConfNode[], own: OwnAnswers): Promise<Map<string, PeerReport>> {
   const links = knetStats(parseCmap(own.answers.get("stats")?.stdout ?? ""));
   const asked = await Promise.all(
     nodes.map(async ({ id, name, links: addresses }) => {
-      // Most likely it is off: that is to be said soon.
+      // A node whose link is down is probably powered off, and waiting for it would delay the alert.
       const withinMs = links.get(id)?.connected === false ? 1_500 : 5_000;
       return [name, await askMonitor(addresses.get(0) ?? "", MONITOR_PORT, withinMs)] as const;
     }),
@@ -230,24 +238,24 @@ async function askAll(nodes: readonly ConfNode[], own: OwnAnswers): Promise<Map<
   return new Map(asked.flatMap(([name, report]) => (report ? [[name, report]] : [])));
 }
 
-/** Who hears whom. */
+/** A fingerprint of the links and the membership, for detecting changes. */
 function stateOf({ members }: ClusterFacts): string {
   const heard = members.map(({ links }) => [...(links ?? [])].map(([id, { connected }]) => [id, connected]));
   return JSON.stringify([heard, members.map(({ quorum, silent }) => [quorum?.ringId, silent])]);
 }
 
-/** Which member has told somebody of a finding. */
+/** Maps each finding to the node that has sent its alert. */
 function toldBy(watched: readonly Watched[]): Record<string, string> {
   return Object.fromEntries(watched.flatMap((one) => (one.toldBy === null ? [] : [[one.key, one.toldBy]])));
 }
 
-/** What of a watched finding is worth a write to the disk. */
+/** The fields of a watched finding whose change is worth a write to the disk. */
 function lasting({ key, isNoted, toldBy }: Watched): string {
   return `${key} ${isNoted} ${toldBy}`;
 }
 
-/** Each history is read once a round, and only if somebody asks. */
-function kept(read: (span: Span) => string): Served["history"] {
+/** Reads each span of the history at most once per round, and only on request. */
+function cached(read: (span: Span) => string): Served["history"] {
   const bodies = new Map<Span, Body>();
   return (span) => {
     const body = bodies.get(span) ?? { text: read(span) };
@@ -256,8 +264,8 @@ function kept(read: (span: Span) => string): Served["history"] {
   };
 }
 
-/** Time as it passes, whatever the clock says; and a word when the clock jumps. */
-function clockWatch(say: (ok: boolean, words: string) => void) {
+/** Measures the time between rounds on the monotonic clock, and reports jumps of the system time. */
+function clockWatch(addNews: (ok: boolean, message: string) => void) {
   let last = { ms: clock.monotonic(), wallMs: clock.now() };
   return {
     passedS(): number {
@@ -265,7 +273,7 @@ function clockWatch(say: (ok: boolean, words: string) => void) {
       const passedMs = now.ms - last.ms;
       const jumpS = Math.round((now.wallMs - last.wallMs - passedMs) / 1000);
       if (Math.abs(jumpS) >= 30) {
-        say(false, `This node's clock jumped ${jumpS > 0 ? "forward" : "back"} by ${Math.abs(jumpS)} s`);
+        addNews(false, `This node's clock jumped ${jumpS > 0 ? "forward" : "back"} by ${Math.abs(jumpS)} s`);
       }
       last = now;
       return passedMs / 1000;

@@ -4,26 +4,26 @@ import { line } from "../../host/json.ts";
 import { trustedFetch } from "../../host/tls.ts";
 
 export interface Message {
-  /** One line. */
+  /** The title has a single line. */
   readonly title: string;
   readonly text: string;
   readonly level: "good" | "danger" | "broken";
 }
 
-/** A way to people. Throws with a reason in words; that never holds the address, which is a secret. */
+/** A way to deliver alerts. Its errors never contain its address, which is a secret. */
 export interface Channel {
   readonly name: string;
-  tell(message: Message): Promise<void>;
+  send(message: Message): Promise<void>;
 }
 
 /**
- * Mail to root on this host, by its own mail server: Proxmox hands it to its notification system, or sends it on
- * (docs/facts/proxmox.md#mail-to-root). By SMTP, since the program sendmail needs a right that the monitor has not.
+ * Sends mail to root through this node's mail server. Proxmox passes it to its notification system or forwards it
+ * (docs/facts/proxmox.md#mail-to-root). It uses SMTP, because sendmail needs a privilege that the monitor lacks.
  */
 export function mailToRoot(node: string, port = 25): Channel {
   return {
     name: "mail to root",
-    tell: ({ title, text }) =>
+    send: ({ title, text }) =>
       sendMail(port, [
         `EHLO localhost`,
         `MAIL FROM:<root@localhost>`,
@@ -48,12 +48,12 @@ export function mailToRoot(node: string, port = 25): Channel {
   };
 }
 
-/** Says each line when the server has agreed to the one before (RFC 5321). */
+/** Sends each line once the server has accepted the previous one (RFC 5321). */
 function sendMail(port: number, lines: readonly string[]): Promise<void> {
   return new Promise((resolve, reject) => {
-    const socket = connect({ host: "127.0.0.1", port, timeout: TELL_MS });
-    const left = [...lines];
-    let heard = "";
+    const socket = connect({ host: "127.0.0.1", port, timeout: SEND_MS });
+    const pending = [...lines];
+    let received = "";
     const fail = (why: string) => {
       socket.destroy();
       reject(new Error(why));
@@ -62,14 +62,14 @@ function sendMail(port: number, lines: readonly string[]): Promise<void> {
     socket.once("error", () => fail("cannot connect to a mail server on this node"));
     socket.once("close", () => reject(new Error("the mail server closed the connection")));
     socket.on("data", (data) => {
-      heard += data.toString();
-      const answer = /^(\d)\d\d(?: .*)?\r?\n/m.exec(heard);
+      received += data.toString();
+      const answer = /^(\d)\d\d(?: .*)?\r?\n/m.exec(received);
       if (!answer) return;
-      heard = "";
+      received = "";
       if (answer[1] !== "2" && answer[1] !== "3")
         return fail(`the mail server rejected the message: ${line.parse(answer[0])}`);
-      const next = left.shift();
-      // After the answer to the end of the data the mail is the server's.
+      const next = pending.shift();
+      // The server is responsible for the mail once it has accepted the end of the data.
       if (next === "QUIT") resolve();
       if (next === undefined) socket.end();
       else socket.write(`${next}\r\n`);
@@ -77,31 +77,34 @@ function sendMail(port: number, lines: readonly string[]): Promise<void> {
   });
 }
 
-const TELL_MS = 10_000;
+const SEND_MS = 10_000;
 
-/** ntfy by its own headers; all others take JSON: `content` is what Discord shows, `text` what Slack and Mattermost do. */
+/**
+ * ntfy gets its own headers. All other services get JSON, of which Discord shows `content`, and Slack and Mattermost
+ * `text`.
+ */
 export function webhook(address: string): Channel {
   const url = new URL(address.replace(/^ntfy\+/, ""));
   const isNtfy = address.startsWith("ntfy+") || url.hostname.startsWith("ntfy.");
   return {
     name: "webhook",
-    async tell({ title, text, level }) {
+    async send({ title, text, level }) {
       const priority = { good: "default", danger: "high", broken: "urgent" }[level];
-      const words = `${title}\n\n${text}`;
+      const full = `${title}\n\n${text}`;
       const request = isNtfy
         ? { headers: { title: title.replace(/[^\x20-\x7e]/g, "?"), priority }, body: text }
         : {
             headers: { "content-type": "application/json" },
-            body: JSON.stringify({ title, level, text: words, content: words.slice(0, 1_900) }),
+            body: JSON.stringify({ title, level, text: full, content: full.slice(0, 1_900) }),
           };
       await call(url, { ...request, method: "POST" });
     },
   };
 }
 
-/** Gives how the answer begins. Throws with a reason in words, which never holds the address. */
+/** Returns the beginning of the response. Its errors never contain the URL. */
 export async function call(url: URL, request: BunFetchRequestInit): Promise<string> {
-  const signal = AbortSignal.timeout(TELL_MS);
+  const signal = AbortSignal.timeout(SEND_MS);
   const response = await trustedFetch(url, { ...request, redirect: "manual", signal }).catch(() => {
     throw new Error(signal.aborted ? "no response within 10 s" : "the connection failed");
   });
@@ -112,53 +115,58 @@ export async function call(url: URL, request: BunFetchRequestInit): Promise<stri
   return new TextDecoder().decode(first?.value);
 }
 
-/** For the events of the page. */
+/** An entry for the dashboard's list of events. */
 export interface News {
   readonly ok: boolean;
-  readonly words: string;
+  readonly message: string;
 }
 
-/** Keeps messages until they are delivered, and says once that a way does not work, and once that it does again. */
+/** Keeps messages until they are delivered, and reports once when a channel fails and once when it recovers. */
 interface Outbox {
   add(message: Message): void;
-  /** Tries what is left. Gives what is new about the ways, in words. */
+  /** Tries to send the pending messages, and returns the channels' failures and recoveries. */
   flush(): Promise<readonly News[]>;
 }
 
 export function openOutbox(channels: readonly Channel[]): Outbox {
-  const ways = channels.map((channel) => ({ channel, left: [] as Message[], isBroken: false, rests: 0 }));
+  const queues = channels.map((channel) => ({
+    channel,
+    pending: [] as Message[],
+    isBroken: false,
+    pauseRounds: 0,
+  }));
   return {
     add(message) {
-      for (const { left } of ways) {
-        left.push(message);
-        // After weeks without the internet nobody wants to read all of it.
-        if (left.length > MOST_LEFT) left.shift();
+      for (const { pending } of queues) {
+        pending.push(message);
+        // After weeks offline, only the newest messages are of interest.
+        if (pending.length > MAX_PENDING) pending.shift();
       }
     },
     async flush() {
       const news = await Promise.all(
-        ways.map(async (way) => {
-          if (way.rests > 0) {
-            way.rests -= 1;
+        queues.map(async (queue) => {
+          if (queue.pauseRounds > 0) {
+            queue.pauseRounds -= 1;
             return [];
           }
-          const { channel, left, isBroken } = way;
-          for (let next = left[0]; next !== undefined; next = left[0]) {
+          const { channel, pending, isBroken } = queue;
+          for (let next = pending[0]; next !== undefined; next = pending[0]) {
             try {
-              await channel.tell(next);
-              left.shift();
+              await channel.send(next);
+              pending.shift();
             } catch (error) {
-              way.isBroken = true;
-              way.rests = RESTS;
+              queue.isBroken = true;
+              queue.pauseRounds = PAUSE_ROUNDS;
               const why = error instanceof Error ? error.message : "the reason is unknown";
               return isBroken
                 ? []
-                : [{ ok: false, words: `Alerts cannot be sent by ${channel.name}: ${why}` }];
+                : [{ ok: false, message: `Alerts cannot be sent by ${channel.name}: ${why}` }];
             }
-            way.isBroken = false;
+            queue.isBroken = false;
           }
-          return isBroken && !way.isBroken
-            ? [{ ok: true, words: `Alerts are being sent by ${channel.name} again` }]
+          return isBroken && !queue.isBroken
+            ? [{ ok: true, message: `Alerts are being sent by ${channel.name} again` }]
             : [];
         }),
       );
@@ -167,6 +175,6 @@ export function openOutbox(channels: readonly Channel[]): Outbox {
   };
 }
 
-const MOST_LEFT = 20;
-/** Rounds to wait after a failure. */
-const RESTS = 3;
+const MAX_PENDING = 20;
+/** The number of rounds that a channel is skipped after a failure. */
+const PAUSE_ROUNDS = 3;

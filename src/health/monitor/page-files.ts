@@ -4,7 +4,6 @@ import { bundlePage } from "./bundle-page.ts" with { type: "macro" };
 
 interface PageFile {
   readonly text: string;
-  /** Type, ETag and how long a browser may keep it. */
   readonly headers: Readonly<Record<"content-type" | "etag" | "cache-control", string>>;
 }
 
@@ -16,8 +15,8 @@ const TYPES: Readonly<Record<string, string>> = {
 };
 
 /**
- * The page's files by their path: "/", and those that it loads, whose names have a hash of what is in them. From source
- * the first import of this module takes half a second, so only what serves the page loads it.
+ * The dashboard's files by URL path. All but "/" have a hash of their content in their name. From source, importing
+ * this module takes half a second, so only the server imports it.
  */
 export const PAGE_FILES: ReadonlyMap<string, PageFile> = new Map(
   bundlePage().map(({ name, text }) => {

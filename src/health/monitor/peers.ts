@@ -6,39 +6,42 @@ import type { ConfNode } from "../../pve/corosync/conf.ts";
 import type { OwnAnswers } from "./reader.ts";
 import { type ClusterView, clusterView } from "./view.ts";
 
-/** TCP, on the address in the tailnet; src/tailnet/policy/needs.ts lets it through. */
+/** The monitor's TCP port on the node's tailnet address. src/tailnet/policy/needs.ts allows it. */
 export const MONITOR_PORT = 8016;
 
-/** What one monitor tells the others: the raw answers, which are read like those that come by ssh. */
+/**
+ * What one monitor sends to the others: the raw output of the probes, which is parsed like output that arrives over
+ * SSH.
+ */
 const report = z.object({
-  /** Its clock when the quickest part was read, ms since 1970. */
+  /** The node's time when the newest answers were read, in ms since 1970. */
   clockMs: z.number(),
-  /** The same of the oldest of what changes within minutes; earlier monitors do not tell it. */
+  /** The node's time when the oldest frequently changing answer was read. Older monitors do not send it. */
   oldestMs: z.number().optional(),
   answers: z.record(
     z.string().regex(/^[\w.-]{1,60}$/),
     z.object({ exitCode: z.number().int(), stdout: z.string().max(400_000) }),
   ),
   late: z.array(z.string()).default([]),
-  /** Findings that somebody was told of, and which member told it. */
+  /** The findings for which an alert was sent, each with the node that sent it. */
   told: z.record(z.string().max(400), line).default({}),
-  /** It calls the heartbeat's address. */
+  /** Whether the node sends the heartbeat. */
   isBeating: z.boolean().default(false),
 });
 
-/** What a member has read of itself, at several moments. */
+/** What a node has read about itself, at different times. */
 export interface Report extends Gathered, OwnAnswers {
-  /** Its clock when it told this. */
+  /** The node's time when it sent the report. */
   readonly nowMs: number;
 }
 
-/** What a monitor has done for all. */
-type Spoken = Readonly<Pick<z.infer<typeof report>, "told" | "isBeating">>;
+/** The alerts and the heartbeat that a monitor has sent on behalf of the cluster. */
+type Notified = Readonly<Pick<z.infer<typeof report>, "told" | "isBeating">>;
 
-export type PeerReport = Report & Spoken;
+export type PeerReport = Report & Notified;
 
-/** The text of this member's report. */
-export function reportText(own: OwnAnswers, spoken: Spoken, addresses: readonly string[]): string {
+/** Serializes this node's report. */
+export function reportText(own: OwnAnswers, notified: Notified, addresses: readonly string[]): string {
   const answers = Object.fromEntries(
     [...own.answers].map(([name, answer]) => [
       name,
@@ -46,20 +49,23 @@ export function reportText(own: OwnAnswers, spoken: Spoken, addresses: readonly 
     ]),
   );
   const { clockMs, oldestMs, late } = own;
-  return JSON.stringify({ clockMs, oldestMs, answers, late: [...late], ...spoken });
+  return JSON.stringify({ clockMs, oldestMs, answers, late: [...late], ...notified });
 }
 
-/** What of an answer is no business of the other members. */
+/** Filters that remove from an answer what the other nodes must not see. */
 const PASSED_ON: Readonly<Record<string, (text: string, addresses: readonly string[]) => string>> = {
   tailnet: membersOnly,
-  // Tailscale takes the node's keys out by itself (docs/facts/tailscale.md#status); this does not rely on it.
+  // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.
   prefs: (text) =>
     JSON.stringify({ ...z.looseObject({}).safeParse(parseJson(text)).data, Config: undefined }),
 };
 
 const asItIs = (text: string) => text;
 
-/** `tailscale status --json` without the people and devices that are no members: they are nobody's business, and many. */
+/**
+ * Removes the users, and the devices that are not cluster nodes, from `tailscale status --json`. They are private and
+ * numerous.
+ */
 function membersOnly(text: string, addresses: readonly string[]): string {
   const parsed = z
     .looseObject({
@@ -74,7 +80,7 @@ function membersOnly(text: string, addresses: readonly string[]): string {
   return JSON.stringify({ ...rest, Peer: Object.fromEntries(members) });
 }
 
-/** Asks the monitor of a member; undefined where none answers in time, or not in a form that this one knows. */
+/** Fetches another node's report. Returns undefined if none arrives in time or its format is unknown. */
 export async function askMonitor(
   address: string,
   port = MONITOR_PORT,
@@ -99,7 +105,7 @@ export async function askMonitor(
   }
 }
 
-/** What a member's page shows; undefined where no monitor answers in time. */
+/** Fetches what a node's dashboard shows. Returns undefined if its monitor does not respond in time. */
 export async function askView(
   address: string,
   withinMs: number,
@@ -114,10 +120,10 @@ export async function askView(
   }
 }
 
-/** "off": the host answers, and nobody listens there. "silent": nothing came. */
+/** "off" means that the node refuses the connection, and "silent" that no usable response arrived. */
 export type MonitorState = "on" | "starting" | "off" | "silent";
 
-/** Whether a member's monitor runs right now. */
+/** Checks whether a node's monitor is running now. */
 export async function monitorState(address: string, port = MONITOR_PORT): Promise<MonitorState> {
   try {
     const response = await fetch(`http://${address}:${port}/api/view`, {
@@ -132,12 +138,12 @@ export async function monitorState(address: string, port = MONITOR_PORT): Promis
   }
 }
 
-/** The member's clock as it answers, ms since 1970: the report itself may be a minute old. */
+/** This header has the node's time of the response in ms since 1970, because the report may be a minute old. */
 export const CLOCK_HEADER = "x-clock-ms";
 
 const LARGEST_BYTES = 2_000_000;
 
-/** Throws where more comes: a peer could fill the memory of all. */
+/** Throws if the body is too long, because one faulty peer could otherwise exhaust the memory of every monitor. */
 async function boundedText(response: Response, most: number): Promise<string> {
   const decoder = new TextDecoder();
   let text = "";
@@ -150,14 +156,14 @@ async function boundedText(response: Response, most: number): Promise<string> {
   return text;
 }
 
-/** The reader writes every minute; figures of one that hangs say nothing of now. */
+/** The reader writes every minute. Results older than this come from a reader that hangs, and are ignored. */
 export const STALE_MS = 150_000;
 
 export function readReport(text: string, nowMs: number, clock: Gathered["clock"]): PeerReport | undefined {
   const parsed = report.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
-  const { clockMs, oldestMs = clockMs, answers, late, ...spoken } = parsed.data;
-  // Without a clock it is of another version.
+  const { clockMs, oldestMs = clockMs, answers, late, ...notified } = parsed.data;
+  // A report without the time is from another version, and is rejected here too.
   if (!(Math.abs(nowMs - clockMs) <= STALE_MS)) return undefined;
   return {
     answers: new Map(Object.entries(answers)),
@@ -166,11 +172,11 @@ export function readReport(text: string, nowMs: number, clock: Gathered["clock"]
     oldestMs,
     nowMs,
     clock,
-    ...spoken,
+    ...notified,
   };
 }
 
-/** With the echoes by node id, as the checks know them; the reader has them by address. */
+/** Renames the ping results from the reader's addresses to the node IDs that the checks use. */
 export function withIds<T extends Pick<Gathered, "answers">>(gathered: T, nodes: readonly ConfNode[]): T {
   const byAddress = new Map(nodes.map(({ id, links }) => [`echo-${links.get(0)}`, `echo-${id}`]));
   const answers = new Map(

@@ -10,19 +10,21 @@ import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 
 /**
- * Whoever corosync lets in by uidgid.d may also end members and change its settings
- * (docs/facts/corosync.md#who-may-ask-corosync), and much of the rest only root can read. So a small program of root's
- * reads, and takes no input from anybody; the monitor, which talks to the network, sees the files that it writes, and
- * has no way to a change (docs/decisions.md#monitor).
+ * The directory in which the reader leaves its results for the monitor.
+ *
+ * Most facts can only be read by root, and a user whom corosync admits through uidgid.d may also kill nodes and change
+ * its settings (docs/facts/corosync.md#who-may-ask-corosync). A small script therefore reads as root and takes no
+ * input. The monitor, which is exposed to the network, sees only these files and can change nothing
+ * (docs/decisions.md#monitor).
  */
 export const FACTS_DIR = "/run/tailmox-monitor/facts";
 
-/** Seconds between two rounds. Starting programs is what it costs: twice as often is twice as much. */
+/** The seconds between two rounds. The reader's cost is mostly starting programs, so it grows with the frequency. */
 export const ROUND_S = 60;
 
 /**
- * What is read in every how many rounds: what takes much CPU, or hardly changes, seldom. Each part has all of those
- * before it, too, so a round writes one file, with one program that asks.
+ * Probes that are expensive or rarely change run less often: "now" runs in every round, "often" in every 2nd and
+ * "seldom" in every 20th. Each part includes those before it, so a round runs one program and writes one file.
  */
 const PARTS = ["now", "often", "seldom"] as const;
 type Part = (typeof PARTS)[number];
@@ -40,8 +42,8 @@ function partOf(probe: string): Part {
 }
 
 /**
- * corosync's log tells what changes: a link, the members, the configuration
- * (docs/facts/corosync.md#tools-and-log-lines). So it is known at once, and nobody has to ask all the time.
+ * corosync logs each change of a link, the membership or the configuration
+ * (docs/facts/corosync.md#tools-and-log-lines). The reader follows the log, and so reacts at once without polling.
  */
 const EVENTS = "link: [0-9]+ is (up|down)|Members\\[|Config reload requested";
 
@@ -75,8 +77,8 @@ export function readerProgram({
 }
 
 /**
- * What the reader has left, as one; undefined before its first round. Without the clock of `gather`, which is for others.
- * Throws what is no absence: a monitor without files to open does not know that this is no member.
+ * Merges the reader's files, or returns undefined before its first round. Any error other than a missing file is
+ * thrown, because it must not be mistaken for a host that is in no cluster.
  */
 export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | undefined> {
   const read = await Promise.all(
@@ -87,7 +89,7 @@ export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | unde
       return part ? [{ round: Number.parseInt(mark, 10), ...part }] : [];
     }),
   );
-  // By their rounds, since the host's clock may jump: what is newer replaces what is older.
+  // Newer results replace older ones. They are ordered by round, because the clock may jump.
   const parts = read.flat().sort((a, b) => a.round - b.round);
   const newest = parts.at(-1);
   if (!newest) return undefined;
@@ -110,13 +112,13 @@ export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | unde
   return { clockMs: newest.clockMs, oldestMs, answers, late };
 }
 
-/** When the reader has written last, ms since 1970; 0 before it did. Asked every 2 s, this way it costs next to nothing. */
+/** The time of the reader's last write in ms since 1970, or 0. It is cheap enough to be called every 2 s. */
 export function writtenMs(folder = FACTS_DIR): number {
   const files = PARTS.map((part) => statSync(join(folder, part), { throwIfNoEntry: false }));
   return Math.max(0, ...files.map((file) => file?.mtimeMs ?? 0));
 }
 
 export interface OwnAnswers extends Omit<Gathered, "clock"> {
-  /** When the oldest was read of those that change within minutes, by the same clock. */
+  /** When the oldest of the frequently changing answers was read, by the same clock. */
   readonly oldestMs: number;
 }

@@ -14,30 +14,30 @@ import { replicasOf } from "./guests.ts";
 import type { Report } from "./peers.ts";
 import type { ClusterView } from "./view.ts";
 
-/** What is known of the members: their names and addresses by corosync.conf, and what each monitor told. */
+/** The nodes from corosync.conf, and the report of each one's monitor. */
 interface Heard {
   readonly cluster: string;
-  /** By node id, ascending: the order of the ring. */
+  /** The nodes are sorted by ID, which is the order of the ring. */
   readonly nodes: readonly ConfNode[];
   readonly here: string;
-  /** By name; a member whose monitor did not answer is absent. */
+  /** The reports by node name. A node whose monitor did not respond has none. */
   readonly answers: ReadonlyMap<string, Report>;
 }
 
-/** The members as this host's corosync.conf lists them; undefined in no cluster. */
+/** The nodes in this host's corosync.conf, or undefined if it is in no cluster. */
 export function readNodes(conf: string): Pick<Heard, "cluster" | "nodes"> | undefined {
   const parsed = parseCorosyncConf(conf);
   return parsed && { cluster: parsed.clusterName, nodes: [...parsed.nodes].sort((a, b) => a.id - b.id) };
 }
 
-/** For the checks of `doctor`: each member as it describes itself. */
+/** Builds the input of doctor's checks from each node's own report. */
 export function factsOfAll({ cluster, nodes, here, answers }: Heard, loss: LossMeter): ClusterFacts {
   const members = nodes.map(({ name, id, links }): NodeFacts => {
     const member = { name, id, address: links.get(0) ?? "", here: sameName(name, here) };
     const answered = answers.get(name);
     if (!answered) return { ...factsOf(member, undefined), silent: "no monitor" };
     const { oldestMs, nowMs } = answered;
-    // How long something waits or is late is counted until it was read, and not until now.
+    // Durations are measured up to the time of reading, because nothing is known about the time since.
     const facts = factsOf(member, { ...answered, clockMs: oldestMs });
     return { ...facts, ageMs: Math.max(0, nowMs - oldestMs), pings: loss.pings(name), silent: undefined };
   });
@@ -46,11 +46,11 @@ export function factsOfAll({ cluster, nodes, here, answers }: Heard, loss: LossM
 
 type Link = ClusterView["links"][number];
 
-/** Counts corosync's own pings on each link, from how its counters grew in the last minutes. */
+/** Measures the packet loss on each link from the growth of corosync's ping counters in the last minutes. */
 interface LossMeter {
-  /** Takes the counters that a member has now. */
+  /** Records a node's current counters. */
   add(from: string, stats: string, nowMs: number): void;
-  /** By node id; without links of which too few were counted. */
+  /** Returns the counts by node ID, without links that have too few pings. */
   pings(from: string): ReadonlyMap<number, PingCount>;
 }
 
@@ -80,7 +80,7 @@ export function lossMeter(): LossMeter {
           const [first, last] = [samples[0], samples.at(-1)];
           if (!first || !last || last.sent - first.sent < LEAST_PINGS) return [];
           const sent = last.sent - first.sent;
-          // One may still be on its way.
+          // One ping may still be in flight.
           return [[id, { sent, lost: Math.max(0, sent - (last.back - first.back) - 1) }]];
         }),
       ),
@@ -92,11 +92,11 @@ function withSample(before: readonly Sample[], sample: Sample): readonly Sample[
   if (!last) return [sample];
   const [sent, back] = [sample.sent - last.sent, sample.back - last.back];
   if (sent === 0 && back === 0) return before;
-  // A restart of corosync begins at 0.
-  const isAnew = sent < 0 || back < 0 || sample.ms < last.ms;
-  // Where most is lost the other end was off or cut off: that is an outage, and says nothing of how good the line is.
+  // The counters start from 0 when corosync restarts.
+  const isRestart = sent < 0 || back < 0 || sample.ms < last.ms;
+  // If most pings were lost, the other node was unreachable. An outage says nothing about the quality of the link.
   const isOutage = sent - back > Math.max(MOST_ON_THE_WAY, sent / 2);
-  if (isAnew || isOutage) return [sample];
+  if (isRestart || isOutage) return [sample];
   return [...before.filter(({ ms }) => sample.ms - ms <= LOSS_MS), sample];
 }
 
@@ -104,7 +104,7 @@ const LOSS_MS = 5 * 60_000;
 const LEAST_PINGS = 10;
 const MOST_ON_THE_WAY = 3;
 
-/** Everything of the page that follows from the facts of this moment. */
+/** The part of the dashboard that follows from the current facts. */
 export function viewOf(
   facts: ClusterFacts,
   findings: readonly Finding[],
@@ -115,7 +115,7 @@ export function viewOf(
   const votes = votesOf(facts);
   const links = linksOf(facts);
   const ring = facts.members.filter(({ id }) => votes?.presentIds.includes(id));
-  // Without a quorum nothing can be changed, however long one waits.
+  // Without quorum a write never completes.
   const writeSeconds = votes?.quorate
     ? writeTime(
         ring.map(({ name }) => name),
@@ -167,7 +167,7 @@ export function viewOf(
   };
 }
 
-/** A member's name stays as it is written. */
+/** Capitalizes the text, unless it starts with a node's name. */
 function sentence(words: string, { members }: ClusterFacts): string {
   if (members.some(({ name }) => words.startsWith(name))) return `${words}.`;
   return `${words.charAt(0).toUpperCase()}${words.slice(1)}.`;
@@ -180,7 +180,7 @@ function linksOf({ members }: ClusterFacts): Link[] {
       .map((to): Link => {
         const rttMs = rttFigures(from.echoes.get(to.id)?.rttMs ?? [])?.median;
         const up = from.links?.get(to.id)?.connected ?? null;
-        // What is lost while it is down is the outage's.
+        // Pings that are lost while the link is down do not count as packet loss.
         const pings = up === false ? undefined : from.pings.get(to.id);
         const path = from.tailnet?.peers.find(({ address }) => address === to.address)?.path.kind;
         return {
@@ -196,21 +196,22 @@ function linksOf({ members }: ClusterFacts): Link[] {
 }
 
 /**
- * A small change in /etc/pve: two turns of corosync's token (docs/facts/proxmox.md#delays-and-stale-names), from the
- * round trips between neighbours in the ring. null where one of them is not known.
+ * Estimates the time of a small write to /etc/pve, which takes two rotations of corosync's token
+ * (docs/facts/proxmox.md#delays-and-stale-names). Returns null if the round-trip time between any two neighbours in the
+ * ring is unknown.
  */
 function writeTime(ring: readonly string[], links: readonly Link[]): number | null {
   if (ring.length === 0) return null;
-  let turn = 0;
-  for (const [place, from] of ring.entries()) {
-    const to = ring[(place + 1) % ring.length];
+  let rotationS = 0;
+  for (const [index, from] of ring.entries()) {
+    const to = ring[(index + 1) % ring.length];
     if (to === undefined || to === from) continue;
     const known = links.filter(
       (link) => [link.from, link.to].includes(from) && [link.from, link.to].includes(to),
     );
     const rtt = known.find(({ rttSeconds }) => rttSeconds !== null)?.rttSeconds;
     if (rtt === undefined || rtt === null) return null;
-    turn += rtt / 2;
+    rotationS += rtt / 2;
   }
-  return (2 * workedRotationMs(turn * 1000, ring.length)) / 1000;
+  return (2 * workedRotationMs(rotationS * 1000, ring.length)) / 1000;
 }

@@ -4,26 +4,26 @@ import { clock } from "../../host/clock.ts";
 import { CLOCK_HEADER, MONITOR_PORT } from "./peers.ts";
 import { SPANS, type Span } from "./view.ts";
 
-/** What is served; made anew each round, so that a request costs next to nothing, however many come. */
+/** The responses, which are prepared once per round so that requests cost almost nothing. */
 export interface Served {
-  /** For the other monitors alone. */
+  /** Only the other monitors may fetch this. */
   readonly facts: Body;
   readonly view: Body;
   readonly metrics: Body;
   readonly history: (span: Span) => Body;
-  /** Addresses of the members. */
+  /** The addresses of the cluster's nodes. */
   readonly members: readonly string[];
-  /** By which this member is known, beside its address. */
+  /** The host names under which this node may be requested, besides its address. */
   readonly names: readonly string[];
 }
 
-/** A text that is packed once, for the first who takes it so. */
+/** A response body. It is compressed once, for the first client that accepts gzip. */
 export interface Body {
   readonly text: string;
-  packed?: Uint8Array<ArrayBuffer>;
+  gzipped?: Uint8Array<ArrayBuffer>;
 }
 
-/** Nobody can change anything by this page, and it is nobody's frame. Scripts and styles are files of its own. */
+/** The dashboard has no forms, cannot be framed, and loads scripts and styles only from its own files. */
 const HEADERS = {
   "content-security-policy":
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
@@ -34,7 +34,7 @@ const HEADERS = {
   "cross-origin-resource-policy": "same-origin",
 };
 
-/** Fulfilled when it listens. Rejected while the address is not there: at boot, and where tailscaled does not run. */
+/** Resolves once it is listening. Rejects while the address does not exist, as at boot or without tailscaled. */
 export function listen(
   address: string,
   port: number,
@@ -42,12 +42,12 @@ export function listen(
 ): Promise<{ stop(): void }> {
   const server = createServer(TIMES, (request, response) => {
     answer(request, response, { address, served: served() }).catch(() =>
-      say(response, 500, "The monitor could not process this request."),
+      sendText(response, 500, "The monitor could not process this request."),
     );
   });
   server.on(
     "connection",
-    gate(() => served()?.members ?? []),
+    connectionLimit(() => served()?.members ?? []),
   );
   return new Promise((resolve, reject) => {
     server.once("error", reject);
@@ -62,7 +62,7 @@ export function listen(
   });
 }
 
-/** How long a connection may take to ask, and be idle, ms. */
+/** The milliseconds that a connection may take to send its request, and may stay idle. */
 const TIMES = {
   headersTimeout: 5_000,
   requestTimeout: 5_000,
@@ -70,23 +70,23 @@ const TIMES = {
   connectionsCheckingInterval: 2_000,
 };
 
-/** A browser opens six. */
-const MOST_OF_ONE = 20;
-const MOST_OF_OTHERS = 200;
+/** A browser opens up to six connections. */
+const MAX_PER_ADDRESS = 20;
+const MAX_OF_NON_NODES = 200;
 
 /**
- * Whoever holds many connections must not use up the files of the monitor, which could then read nothing, and tell
- * nobody. By loopback comes `tailscale serve`, for all who use HTTPS.
+ * Limits the number of connections, so that a client cannot use up the monitor's file descriptors and thereby stop its
+ * alerts. Loopback has no limit per address, because all HTTPS clients arrive there through `tailscale serve`.
  */
-function gate(members: () => readonly string[]): (socket: Socket) => void {
+function connectionLimit(members: () => readonly string[]): (socket: Socket) => void {
   const open = new Map<string, number>();
   let ofOthers = 0;
   return (socket) => {
     const from = socket.remoteAddress ?? "";
     const isOther = !members().includes(from);
     const ofOne = open.get(from) ?? 0;
-    const isFull = ofOne >= MOST_OF_ONE && from !== "127.0.0.1";
-    if (isFull || (isOther && ofOthers >= MOST_OF_OTHERS)) {
+    const isFull = ofOne >= MAX_PER_ADDRESS && from !== "127.0.0.1";
+    if (isFull || (isOther && ofOthers >= MAX_OF_NON_NODES)) {
       socket.destroy();
       return;
     }
@@ -107,9 +107,9 @@ async function answer(
   { address, served }: { readonly address: string; readonly served: Served | undefined },
 ): Promise<void> {
   if (request.method !== "GET" && request.method !== "HEAD")
-    return say(response, 405, "The dashboard is read-only.", { allow: "GET, HEAD" });
+    return sendText(response, 405, "The dashboard is read-only.", { allow: "GET, HEAD" });
   if (!isOwnName(request.headers.host ?? "", [address, ...(served?.names ?? [])]))
-    return say(
+    return sendText(
       response,
       421,
       `This node is not known by that hostname. Open the dashboard at http://${inUrl(address)}:${MONITOR_PORT}/`,
@@ -117,37 +117,37 @@ async function answer(
   const { pathname, searchParams } = new URL(request.url ?? "/", "http://here");
   const isData = pathname.startsWith("/api/") || pathname === "/metrics";
   if (isData && !served)
-    return say(response, 503, "The monitor is still collecting its first data.", { "retry-after": "5" });
+    return sendText(response, 503, "The monitor is still collecting its first data.", { "retry-after": "5" });
   if (served) {
-    if (pathname === "/api/view") return give(request, response, served.view, JSON_TYPE);
+    if (pathname === "/api/view") return sendBody(request, response, served.view, JSON_TYPE);
     if (pathname === "/metrics")
-      return give(request, response, served.metrics, "text/plain; version=0.0.4; charset=utf-8");
+      return sendBody(request, response, served.metrics, "text/plain; version=0.0.4; charset=utf-8");
     if (pathname === "/api/history") {
       const span = SPANS.find((one) => one === (searchParams.get("span") ?? "day"));
       return span
-        ? give(request, response, served.history(span), JSON_TYPE)
-        : say(response, 400, `span must be one of: ${SPANS.join(", ")}`);
+        ? sendBody(request, response, served.history(span), JSON_TYPE)
+        : sendText(response, 400, `span must be one of: ${SPANS.join(", ")}`);
     }
     if (pathname === "/api/facts") {
-      // Within the tailnet nobody can take another one's address.
+      // A source address cannot be forged within the tailnet.
       return served.members.includes(request.socket.remoteAddress ?? "")
-        ? give(request, response, served.facts, JSON_TYPE, { [CLOCK_HEADER]: String(clock.now()) })
-        : say(response, 403, "Only cluster nodes can use this endpoint.");
+        ? sendBody(request, response, served.facts, JSON_TYPE, { [CLOCK_HEADER]: String(clock.now()) })
+        : sendText(response, 403, "Only cluster nodes can use this endpoint.");
     }
   }
-  // Loaded with the first page: few members are ever asked for one.
+  // The files are loaded on first use, because most nodes never serve the dashboard.
   const file = (await import("./page-files.ts")).PAGE_FILES.get(pathname);
-  if (!file) return say(response, 404, "Page not found.");
+  if (!file) return sendText(response, 404, "Page not found.");
   if (request.headers["if-none-match"] === file.headers.etag) {
     response.writeHead(304, { ...HEADERS, ...file.headers }).end();
     return;
   }
-  give(request, response, file, file.headers["content-type"], file.headers);
+  sendBody(request, response, file, file.headers["content-type"], file.headers);
 }
 
 /**
- * A page of somebody else's can have a name that turns into this host's address (DNS rebinding), and would then read
- * what only the tailnet may.
+ * Rejects unknown host names. Another site could make its name resolve to this node (DNS rebinding), and then read what
+ * only the tailnet may see.
  */
 function isOwnName(host: string, names: readonly string[]): boolean {
   const asked = URL.parse(`http://${host}`)?.hostname.replace(/^\[|\]$|\.$/g, "") ?? "";
@@ -166,12 +166,12 @@ const JSON_TYPE = "application/json; charset=utf-8";
 
 type Headers = Readonly<Record<string, string>>;
 
-function say(response: ServerResponse, status: number, words: string, more: Headers = {}): void {
+function sendText(response: ServerResponse, status: number, message: string, more: Headers = {}): void {
   const headers = { ...HEADERS, "content-type": "text/plain; charset=utf-8", ...more };
-  response.writeHead(status, headers).end(`${words}\n`);
+  response.writeHead(status, headers).end(`${message}\n`);
 }
 
-function give(
+function sendBody(
   request: IncomingMessage,
   response: ServerResponse,
   body: Body,
@@ -185,13 +185,13 @@ function give(
     vary: "accept-encoding",
     ...more,
   };
-  const isPacked = body.text.length >= 1_000 && String(request.headers["accept-encoding"]).includes("gzip");
-  if (isPacked) body.packed ??= Bun.gzipSync(body.text);
-  const bytes = (isPacked && body.packed) || Buffer.from(body.text);
+  const isGzipped = body.text.length >= 1_000 && String(request.headers["accept-encoding"]).includes("gzip");
+  if (isGzipped) body.gzipped ??= Bun.gzipSync(body.text);
+  const bytes = (isGzipped && body.gzipped) || Buffer.from(body.text);
   response.writeHead(200, {
     ...headers,
     "content-length": bytes.length,
-    ...(isPacked && { "content-encoding": "gzip" }),
+    ...(isGzipped && { "content-encoding": "gzip" }),
   });
   response.end(request.method === "HEAD" ? undefined : bytes);
 }

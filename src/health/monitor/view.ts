@@ -2,8 +2,8 @@ import { z } from "zod";
 import { line } from "../../host/json.ts";
 
 /**
- * What the monitor tells the page (src/health/monitor/page), and what one monitor takes from another. All times are seconds
- * since 1970, all durations seconds, all ratios 0 to 1. null is "not known", never "no".
+ * The JSON that the monitor serves to the dashboard (src/health/monitor/page) and to `tailmox monitor`. Times are
+ * seconds since 1970, durations are seconds, and ratios are from 0 to 1. null always means unknown.
  */
 
 const member = line;
@@ -11,7 +11,7 @@ const time = z.number();
 const seconds = z.number().nonnegative();
 const ratio = z.number().min(0).max(1);
 
-/** As `FindingReport` of src/health/finding.ts. */
+/** This matches `FindingReport` in src/health/finding.ts. */
 const finding = z.object({
   id: z.string().regex(/^[a-z-]{1,40}$/),
   level: z.enum(["broken", "danger", "advice"]),
@@ -23,54 +23,53 @@ const finding = z.object({
 });
 
 const guest = z.object({
-  /** Its number. */
+  /** The guest's VMID. */
   guest: z.string().regex(/^\d{1,9}$/),
   name: line.nullable(),
-  /** Where it runs. */
+  /** The node that owns the guest. */
   node: member,
 });
 
-/** `GET /api/view`: the whole cluster, as the member sees it that was asked. */
+/** The response to `GET /api/view`: the whole cluster as one node sees it. */
 export const clusterView = z.object({
   time,
-  /** The member whose monitor answers. */
+  /** The node that serves this view. */
   asked: member,
   cluster: line,
   verdict: z.object({
     level: z.enum(["healthy", "advice", "danger", "broken"]),
-    /** One short sentence. */
     text: line,
-    /** How many more members may fail before nothing can be changed. */
+    /** How many more nodes may fail before quorum is lost. */
     mayFail: z.number().int().nonnegative().nullable(),
-    /** The same as a sentence, which names who may not fail where others may; absent where nobody knows. */
+    /** `mayFail` as a sentence, which also names any node that must not fail. It is absent if that is unknown. */
     spare: line.optional(),
-    /** Since when the level is what it is. */
+    /** When the level last changed. */
     since: time,
-    /** When the oldest was read of what it rests on; earlier monitors do not tell it. */
+    /** When the oldest fact behind the verdict was read. Older monitors do not send it. */
     asOf: time.optional(),
   }),
   members: z.array(
     z.object({
       name: member,
-      /** The one that was asked. */
+      /** Whether this is the node that serves the view. */
       here: z.boolean(),
-      /** corosync hears it. */
+      /** Whether it is in the corosync membership. */
       online: z.boolean().nullable(),
-      /** It is off, and may be; earlier monitors do not tell it. */
+      /** Whether it is offline as planned. Older monitors do not send it. */
       offOnPurpose: z.boolean().optional(),
-      /** Its own monitor answered; without it nothing is known of what only that member sees. */
+      /** Whether its monitor responded. Without it, the facts that only that node can see are unknown. */
       monitor: z.boolean(),
-      /** On link 0. */
+      /** Its address on link 0. */
       address: line,
-      /** Version of Proxmox VE. */
+      /** The version of Proxmox VE. */
       pve: line.nullable(),
-      /** Version of Tailscale; earlier monitors do not tell it. */
+      /** The version of Tailscale. Older monitors do not send it. */
       tailscale: line.nullable().optional(),
-      /** Expected time of a small change in /etc/pve that is made there. */
+      /** The expected duration of a small write to /etc/pve on that node. */
       writeSeconds: seconds.nullable(),
     }),
   ),
-  /** One for each ordered pair: both ends may see it differently. */
+  /** There is one entry per direction, because the two ends may see a link differently. */
   links: z.array(
     z.object({
       from: member,
@@ -82,34 +81,34 @@ export const clusterView = z.object({
     }),
   ),
   ring: z.object({
-    /** In the order in which corosync's token goes round, from the lowest node id. */
+    /** The nodes in the order in which corosync's token visits them, from the lowest node ID. */
     order: z.array(member),
-    /** Expected time of a small change in /etc/pve, on average over the members. */
+    /** The expected duration of a small write to /etc/pve, averaged over the nodes. */
     writeSeconds: seconds.nullable(),
   }),
-  /** Worst first. */
+  /** The most severe finding comes first. */
   findings: z.array(finding),
   copies: z.array(
     guest.extend({
       kind: z.enum(["replica", "backup"]),
-      /** The member or the storage that has the copy; "" where a backup failed before it had one. */
+      /** The node or storage that has the replica or backup. It is "" if a backup failed before it had a target. */
       place: line,
-      /** Of the last good copy; null for none, or not known. */
+      /** The time of the last success, or null if there is none or it is unknown. */
       time: time.nullable(),
       ok: z.boolean(),
     }),
   ),
-  /** Those of `tailmox copy` that are not whole yet. Older monitors tell none. */
+  /** The unfinished initial syncs; `words` is the status. Older monitors do not send them. */
   firstCopies: z
     .array(z.object({ guest: line, node: member, target: member, words: line, ok: z.boolean() }))
     .default([]),
-  /** The last `tailmox takeover --rehearse` for each member. */
+  /** The last test failover for each node; `words` is the result. */
   rehearsals: z.array(z.object({ node: member, time, words: line, ok: z.boolean() })).default([]),
-  /** Guests of which no member knows a backup. */
+  /** The guests for which no node knows of a backup. */
   notSaved: z.array(guest),
-  /** The member that calls the heartbeat's address; null where none does. */
+  /** The node that sends the heartbeat, or null if none does. */
   heartbeat: member.nullable().default(null),
-  /** Newest first. */
+  /** The newest event comes first. */
   events: z.array(z.object({ time, level: z.enum(["good", "advice", "danger", "broken"]), text: line })),
 });
 
@@ -118,7 +117,10 @@ export type ClusterView = z.infer<typeof clusterView>;
 export const SPANS = ["day", "month", "year"] as const;
 export type Span = (typeof SPANS)[number];
 
-/** `GET /api/history?span=day`: figure I of each list is of `start + I * stepSeconds` and the step after it. */
+/**
+ * The response to `GET /api/history?span=day`. Value I of each list covers the step from `start + I * stepSeconds`, and
+ * `lines` are the links.
+ */
 export const historyView = z.object({
   span: z.enum(SPANS),
   start: time,
@@ -131,7 +133,7 @@ export const historyView = z.object({
       lossRatio: z.array(ratio.nullable()),
     }),
   ),
-  /** Share of the time in which the member that was asked had a quorum. */
+  /** The fraction of each step in which the serving node had quorum. */
   quorate: z.array(ratio.nullable()),
 });
 

@@ -1,6 +1,6 @@
 import { freeId } from "./storages.ts";
 
-/** One part of a firewall file: "[RULES]", "[IPSET dc]", "[group web]", and its lines. */
+/** A section of a firewall file, such as "[RULES]", "[IPSET dc]" or "[group web]". */
 interface Part {
   /** "OPTIONS", "ALIASES", "RULES", "IPSET" or "GROUP". */
   readonly kind: string;
@@ -9,28 +9,27 @@ interface Part {
   readonly lines: readonly string[];
 }
 
-/** By kind and the name on the joiner: the name in the cluster. */
+/** Maps "KIND name" on the joining host to the name in the cluster. */
 type NewNames = ReadonlyMap<string, string>;
 
 interface MergedFirewall {
   /** The cluster's firewall/cluster.fw. */
   readonly text: string;
-  /** The rules that held for the joiner's datacenter, and do not for the cluster's: they go on in its host's own file. */
+  /** The host's datacenter rules that the cluster lacks. They move to the node's own firewall file. */
   readonly rules: readonly string[];
   readonly names: NewNames;
-  /** The same in words. */
+  /** The new names, as lines for the plan. */
   readonly renamed: readonly string[];
-  /** Whether the firewall is switched on, on both sides. */
+  /** Whether the firewall is enabled on the host and in the cluster. */
   readonly on: { readonly here: boolean; readonly there: boolean };
-  /** What stays behind, in words. */
+  /** What is not imported, as lines for the plan. */
   readonly left: readonly string[];
 }
 
 /**
- * Aliases, sets of addresses and groups of rules that the cluster does not have are added; where one of the same name is
- * another there, it gets the joiner's name behind its own. Switch and policies stay the cluster's, and so do the names by
- * which Proxmox itself decides who reaches the hosts: those that the joiner let in reach it by a rule of its own.
- * Source: docs/facts/proxmox.md#joining-with-guests.
+ * Adds the aliases, IP sets and security groups that the cluster lacks. One whose name is taken gets the host's name as
+ * a suffix. The cluster keeps its options and the special names that control access to all nodes. The host's
+ * "management" set is replaced by a rule for that node alone (docs/facts/proxmox.md#joining-with-guests).
  */
 export function mergeFirewall(own: string, cluster: string, node: string): MergedFirewall {
   const theirs = partsOf(cluster);
@@ -105,15 +104,15 @@ export function mergeFirewall(own: string, cluster: string, node: string): Merge
   };
 }
 
-/** What the set "management" lets in to (docs/facts/proxmox.md#firewall). */
+/** The ports that the set "management" opens (docs/facts/proxmox.md#firewall). */
 const MANAGED = "22,3128,5900:5999,8006,60000:60050";
 
 const KINDS: Readonly<Record<string, string>> = { ALIASES: "alias", IPSET: "ipset", GROUP: "group" };
 
-/** A firewall file of the joiner, a guest's or its host's, with the names that hold in the cluster. */
+/** Replaces the renamed names in the firewall file of the host or one of its guests. */
 export function withFirewallNames(text: string, names: NewNames): string {
   const parts = partsOf(text);
-  // A guest's own aliases and sets go before the datacenter's.
+  // A guest's own aliases and sets take precedence over the datacenter's.
   const local = new Set([
     ...parts.filter(({ kind }) => kind === "IPSET").map(({ name }) => `IPSET ${name.toLowerCase()}`),
     ...parts
@@ -124,7 +123,7 @@ export function withFirewallNames(text: string, names: NewNames): string {
   return lines.map((line) => (/^\s*\[/.test(line) ? line : renamed(line, names, local))).join("\n");
 }
 
-/** With these rules behind those that the host's file has. */
+/** Appends rules to those in the host's firewall file. */
 export function withHostRules(text: string, rules: readonly string[]): string {
   if (rules.length === 0) return text;
   const lines = text.split("\n");
@@ -137,7 +136,7 @@ export function withHostRules(text: string, rules: readonly string[]): string {
   return [...lines.slice(0, last + 1), ...rules, ...lines.slice(last + 1)].join("\n");
 }
 
-/** `enable: 1` in the options (docs/facts/proxmox.md#firewall). */
+/** Whether the options contain `enable: 1` (docs/facts/proxmox.md#firewall). */
 export function isFirewallOn(text: string): boolean {
   const options = partsOf(text).find(({ kind }) => kind === "OPTIONS")?.lines ?? [];
   return options.some((line) => /^enable:\s*0*[1-9]\d*$/i.test(bare(line)));
@@ -153,13 +152,13 @@ function partsOf(text: string): Part[] {
   return parts;
 }
 
-/** "dc 10.0.0.0/8 # comment": the name in lower case, as Proxmox compares it, and what it stands for. */
+/** Parses "dc 10.0.0.0/8 # comment". The name is in lower case, because Proxmox ignores its case. */
 function aliasOf(line: string): [name: string, value: string] {
   const [name = "", value = ""] = line.trim().split(/\s+/);
   return [name.toLowerCase(), value];
 }
 
-/** Without what people wrote behind it. */
+/** Removes a trailing comment. */
 function bare(line: string): string {
   return line.replace(/#.*/, "").trim();
 }
@@ -168,13 +167,13 @@ function sorted(lines: readonly string[]): string {
   return lines.map(bare).sort().join("\n");
 }
 
-/** 18 characters at most (docs/facts/proxmox.md#joining-with-guests). */
+/** A group's name may have at most 18 characters (docs/facts/proxmox.md#joining-with-guests). */
 function groupName(name: string, node: string): string {
   const end = `-${node}`.slice(0, 9);
   return `${name.slice(0, 18 - end.length)}${end}`;
 }
 
-/** A rule names a group of rules, or addresses behind -source and -dest; a line of a set is an address itself. */
+/** Replaces names in one line: a rule's group, its -source and -dest, or an entry of an IP set. */
 function renamed(line: string, names: NewNames, local: ReadonlySet<string> = new Set()): string {
   const [text = "", ...comment] = line.split("#");
   const addresses = (value: string) =>

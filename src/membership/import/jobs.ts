@@ -13,33 +13,34 @@ import { freeId } from "./storages.ts";
 
 interface Joiner {
   readonly node: string;
-  /** The cluster's members before. */
+  /** The cluster's nodes before the join. */
   readonly members: readonly string[];
-  /** The numbers of its guests. */
+  /** The VMIDs of the host's guests. */
   readonly guests: readonly string[];
   readonly storages: {
     readonly ids: StorageIds;
-    /** All that the joiner can use, by their ids in the cluster. */
+    /** The cluster's IDs of all storages that the host can use. */
     readonly here: ReadonlySet<string>;
   };
-  /** The names that its pools have in the cluster. */
+  /** Maps the names of the host's pools to their names in the cluster. */
   readonly pools: ReadonlyMap<string, string>;
 }
 
 interface MergedJobs {
   /** The cluster's jobs.cfg. */
   readonly text: string;
-  /** How many backup jobs come along. */
+  /** The number of imported backup jobs. */
   readonly added: number;
-  /** What holds for the joiner from then on, and what stays behind, in words. */
+  /** Lines for the plan, as in `Merge`. */
   readonly holds: readonly string[];
   readonly left: readonly string[];
 }
 
 /**
- * Adds backup jobs for the joiner's guests alone: a job for all of them would back up the whole cluster. The cluster's
- * jobs for all guests include the joiner's, too, where they can: one whose storage is not there would fail each night,
- * without a guest also, so each member gets its own. Source: docs/facts/proxmox.md#backups.
+ * Imports the host's backup jobs, restricted to that node, because a job for all guests would back up the whole
+ * cluster. The cluster's jobs for all guests cover the new node too if it has their storage. Otherwise such a job would
+ * fail there every night, even without guests, so it is split into one job per existing node
+ * (docs/facts/proxmox.md#backups).
  */
 export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJobs {
   const { node, members, storages, pools } = joiner;
@@ -101,8 +102,8 @@ export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJ
 }
 
 /**
- * The cluster's includes the joiner's guests, or will with their numbers: this host left the cluster with it, and with
- * as much of it as made sense on a host alone.
+ * Whether the host's job is the copy of a cluster job that it took along when it left. The cluster's job then covers
+ * the host's guests, or does once their VMIDs are added.
  */
 function isSameJob(theirs: Section, own: Section): boolean {
   if (setting(theirs, "node") !== undefined || setting(own, "node") !== undefined) return false;
@@ -114,7 +115,7 @@ function isSameJob(theirs: Section, own: Section): boolean {
   return isSameSection(bare(theirs), bare(own));
 }
 
-/** Who excludes guests means all others. */
+/** A job that excludes guests covers all others. */
 function isForAll(job: Section): boolean {
   if (job.type !== "vzdump" || setting(job, "vmid") !== undefined || setting(job, "pool") !== undefined)
     return false;

@@ -3,13 +3,13 @@ import { parseSections, putSections, type Section } from "../../pve/files/sectio
 interface MergedMappings {
   /** The cluster's file. */
   readonly text: string;
-  /** Devices that have a line for the joiner now. */
+  /** The mappings that now have an entry for the joining host. */
   readonly added: readonly string[];
 }
 
 /**
- * A device that both know by one name is one mapping, with a line for each host. Lines for this host are the joiner's
- * alone: one that stands in the cluster already is from another time, maybe of another machine.
+ * Mappings with the same name are merged, with one entry per node. An entry that the cluster already has for this node
+ * is replaced, because it is old and may describe another machine.
  */
 export function mergeMappings(own: string, cluster: string, node: string): MergedMappings {
   const isOwn = ([key, value]: Section["settings"][number]) =>

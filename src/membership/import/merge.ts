@@ -1,5 +1,9 @@
 import { applyPatch, structuredPatch } from "diff";
+import { formatGuests } from "../../format.ts";
+import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { isSameSection, parseSections, putSections } from "../../pve/files/section-file.ts";
+import type { PveChange } from "../../pve/files/write.ts";
+import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { isFirewallOn, mergeFirewall, withFirewallNames, withHostRules } from "./firewall-settings.ts";
 import { counted, named, pairs } from "./format.ts";
 import { mergeJobs } from "./jobs.ts";
@@ -14,56 +18,49 @@ import { withStorageIds } from "./storage-names.ts";
 import { mergeStorages } from "./storages.ts";
 import { mergeUsers } from "./users.ts";
 
-/** Texts below /etc/pve, by path: "storage.cfg". Each character is one byte, so that files stay as they are. */
-export type PveFiles = ReadonlyMap<string, string>;
-
-/** One file below /etc/pve; undefined where there is none. */
-export interface PveChange {
-  readonly path: string;
-  readonly was: string | undefined;
-  readonly is: string | undefined;
-}
-
 export interface Guest {
   readonly id: string;
   readonly kind: "qemu" | "lxc";
   readonly name: string;
 }
 
-/** What becomes of a host's own /etc/pve when it joins a cluster. */
+/** The result of merging a joining host's /etc/pve into the cluster's. */
 export interface Merge {
-  /** Of the cluster's files, in the order in which they may be written: in one group all at once. */
+  /** The changes to the cluster's files, in groups that must be written in this order. */
   readonly changes: readonly (readonly PveChange[])[];
   readonly guests: readonly Guest[];
-  /** By the id that a storage has here: the one that it gets there. */
+  /** Maps the ID of each storage on the host to its ID in the cluster. */
   readonly storages: ReadonlyMap<string, string>;
-  /** In words: what comes along beside the guests, what of it gets another name, what holds for this host from then on, what stays behind. */
+  /**
+   * Lines for the plan: what is imported besides the guests, what is renamed, what applies to this host from now on
+   * (`holds`), and what is not imported (`left`).
+   */
   readonly comes: readonly string[];
   readonly renamed: readonly string[];
   readonly holds: readonly string[];
   readonly left: readonly string[];
-  /** Where the switches of the two firewalls differ: the cluster's holds, and these guests have rules of their own. */
+  /** It is set if only one side has its firewall enabled. The cluster's setting applies, and these guests have rules. */
   readonly firewall: { readonly on: boolean; readonly guests: readonly string[] } | undefined;
-  /** What keeps a host from joining, in words. */
+  /** What cannot be imported and therefore prevents the join. */
   readonly obstacles: readonly string[];
 }
 
 interface Joining {
   readonly node: string;
-  /** The cluster's members before. */
+  /** The cluster's nodes before the join. */
   readonly members: readonly string[];
-  /** Names in the host's /etc/passwd. */
+  /** The account names in the host's /etc/passwd. */
   readonly accounts?: ReadonlySet<string>;
-  /** The settings of this very cluster as they were when this host left it. */
+  /** The cluster's files from when this host left it, if it was a node of this cluster before. */
   readonly before?: PveFiles | undefined;
-  /** What was seen of the servers that storages are on; without it nothing shows that two are one. */
+  /** The result of probing the storage servers. Without it, no two private addresses count as the same server. */
   readonly seen?: SeenServers | undefined;
 }
 
 /**
- * Brings a host's own configuration into a cluster's. What only this host has is added for this host alone; of two
- * things of one name the cluster's keeps it. What holds for everybody stays the cluster's, and is said.
- * Source: docs/facts/proxmox.md#joining-with-guests.
+ * Merges a host's configuration into a cluster's. What only the host has is added for that host alone. If both use a
+ * name, the cluster's object keeps it. Cluster-wide settings stay as they are, and differences are reported
+ * (docs/facts/proxmox.md#joining-with-guests).
  */
 export function mergePve(
   host: PveFiles,
@@ -176,7 +173,7 @@ export function mergePve(
     put(`firewall/${id}.fw`, withNames(rules));
     if (isFirewallOn(rules)) withRules.push(id);
   }
-  left.push(...whatHoldsForAll(own, cluster));
+  left.push(...clusterWideSettings(own, cluster));
   return {
     changes: inOrder(after, cluster),
     guests,
@@ -194,13 +191,13 @@ export function mergePve(
   };
 }
 
-/** Settings for all members, of which a host that leaves keeps a copy, and takes nothing out of the cluster's. */
+/** The cluster-wide files of which a leaving host takes a full copy. */
 const FOR_ALL =
   /^(?:(?:datacenter|domains|notifications|status)\.cfg|firewall\/cluster\.fw|sdn\/.*|virtual-guest\/cpu-models\.conf)$/;
 
 /**
- * A joiner's files, where it was in this very cluster before: what it has not changed since it left is as the cluster has
- * it now, and so nothing of its own.
+ * For a host that rejoins, replaces each cluster-wide file that it has not changed since leaving with the cluster's
+ * current one, so that the old copy is not imported.
  */
 function sinceLeaving(own: PveFiles, cluster: PveFiles, before: PveFiles | undefined): PveFiles {
   if (!before) return own;
@@ -212,7 +209,7 @@ function sinceLeaving(own: PveFiles, cluster: PveFiles, before: PveFiles | undef
   );
 }
 
-/** What lies on a member that a broken join has left, as if it had been taken back. */
+/** The cluster's files as they would be if the changes of an interrupted join were reverted. */
 export function withoutChanges(files: PveFiles, changes: readonly PveChange[]): PveFiles {
   const before = new Map(files);
   for (const { path, was, is } of changes) {
@@ -220,7 +217,7 @@ export function withoutChanges(files: PveFiles, changes: readonly PveChange[]): 
     if (now === is && was === undefined) before.delete(path);
     else if (now === is && was !== undefined) before.set(path, was);
     else if (now !== undefined && is !== undefined && was !== undefined) {
-      // Others have changed it since, in other lines.
+      // The file has changed since, so the import is reverted as a patch.
       const back = applyPatch(now, structuredPatch(path, path, is, was, "", "", { context: 1 }));
       if (back !== false) before.set(path, back);
     }
@@ -230,16 +227,16 @@ export function withoutChanges(files: PveFiles, changes: readonly PveChange[]): 
 
 export const FOLDERS = { qemu: "qemu-server", lxc: "lxc" } as const;
 
-/** "guests 100, 103"; undefined where there are none. */
+/** Returns a text such as "guests 100, 103", or undefined if there are none. */
 export function guestList(ids: readonly string[]): string | undefined {
-  return ids.length === 0 ? undefined : `${ids.length === 1 ? "guest" : "guests"} ${ids.join(", ")}`;
+  return ids.length === 0 ? undefined : formatGuests(ids);
 }
 
 export function guestsOf(files: PveFiles, node: string): Guest[] {
   return [...files].flatMap(([path, text]): Guest[] => {
     const [, owner, folder, id] = /^nodes\/([^/]+)\/(qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
     if (owner !== node || id === undefined) return [];
-    const name = /^(?:name|hostname):[ \t]*([\w.-]+)/m.exec(text)?.[1] ?? "";
+    const { name = "" } = parseGuestConfig(text);
     return [{ id, kind: folder === "lxc" ? "lxc" : "qemu", name }];
   });
 }
@@ -253,8 +250,8 @@ function userFiles(text: (path: string) => string): UserFiles {
   };
 }
 
-/** Options, notes, metric servers and notifications of the datacenter. */
-function whatHoldsForAll(own: PveFiles, cluster: PveFiles): string[] {
+/** Lists the host's datacenter options, notes, metric servers and notifications that differ from the cluster's. */
+function clusterWideSettings(own: PveFiles, cluster: PveFiles): string[] {
   const there = new Set((cluster.get("datacenter.cfg") ?? "").split("\n"));
   const options = (own.get("datacenter.cfg") ?? "").split("\n").flatMap((line) => {
     const name = /^([\w-]+):/.exec(line)?.[1];
@@ -278,8 +275,8 @@ function whatHoldsForAll(own: PveFiles, cluster: PveFiles): string[] {
 }
 
 /**
- * Guests first, which reserves their numbers, then what is secret, then the storages, then the rest.
- * Source: docs/facts/proxmox.md#joining-with-guests.
+ * Guests are written first, which reserves their VMIDs, then secrets, then storages, then the rest
+ * (docs/facts/proxmox.md#joining-with-guests).
  */
 function inOrder(after: ReadonlyMap<string, string>, cluster: PveFiles): PveChange[][] {
   const rank = (path: string) => {

@@ -3,9 +3,9 @@ import type { Section } from "../../pve/files/section-file.ts";
 const DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 /**
- * Backup jobs that were made before Proxmox VE 7.1 and never changed since are lines for cron, in vzdump.cron: these as
- * entries of jobs.cfg, which is what the web page makes of them when somebody changes one. What is no such line is given
- * as `left`. Source: docs/facts/proxmox.md#backups.
+ * Converts the lines of vzdump.cron into entries of jobs.cfg, as the web interface does when such a job is edited. Jobs
+ * from before Proxmox VE 7.1 are stored there. Lines that cannot be converted are returned in `left`
+ * (docs/facts/proxmox.md#backups).
  */
 export function oldJobs(text: string): { readonly jobs: Section[]; readonly left: string[] } {
   const lines = text.split("\n").filter((line) => !/^(?:\s*$|#|PATH\s*=)/.test(line));
@@ -16,16 +16,18 @@ export function oldJobs(text: string): { readonly jobs: Section[]; readonly left
   };
 }
 
-/** `30 2 * * sat           root vzdump 100 101 --mode snapshot --quiet 1 --storage nas`; `#vzdump` is switched off. */
+/** Parses a line such as `30 2 * * sat root vzdump 100 101 --mode snapshot`. A job with `#vzdump` is disabled. */
 function readLine(line: string, id: string): Section | undefined {
-  const [, minute = "", hour = "", weekdays = "", off, words = ""] =
+  const [, minute = "", hour = "", weekdays = "", off, commandLine = ""] =
     /^(\d+)\s+(\d+)\s+\*\s+\*\s+(\S+)\s+root\s+(?:\/\S+\/)?(#)?vzdump(?:\s+(.*))?$/.exec(line) ?? [];
   const days = weekdays === "*" ? [] : weekdays.toLowerCase().split(",");
   const names = days.map((day) => DAYS[Number(day)] ?? day);
   if (minute === "" || names.some((name) => !DAYS.includes(name))) return undefined;
   const guests: string[] = [];
   const settings: [string, string][] = [];
-  const args = [...words.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map(([, a, b, c]) => a ?? b ?? c ?? "");
+  const args = [...commandLine.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map(
+    ([, a, b, c]) => a ?? b ?? c ?? "",
+  );
   for (let at = 0; at < args.length; at++) {
     const [, key, value] = /^--?([a-z][a-z-]*)(?:=(.*))?$/.exec(args[at] ?? "") ?? [];
     if (key === undefined) guests.push(args[at] ?? "");

@@ -2,7 +2,7 @@ import { listOf } from "../../pve/files/section-file.ts";
 import { freeId } from "./storages.ts";
 import { type Entry, parseUserConfig } from "./user-config.ts";
 
-/** What of a host's /etc/pve says who may do what. */
+/** The files in /etc/pve that define users and their permissions. */
 export interface UserFiles {
   readonly users: string;
   readonly passwords: string;
@@ -12,27 +12,33 @@ export interface UserFiles {
 
 export interface Joiner {
   readonly node: string;
-  /** The numbers of its guests: rights and pools may still name guests that it has no more, and the cluster has. */
+  /**
+   * The VMIDs of the host's guests. Its permissions and pools may still name deleted guests whose VMIDs the cluster
+   * uses.
+   */
   readonly guests: ReadonlySet<string>;
-  /** The storages that only it has, by its id for them: what they are called in the cluster. */
+  /** Maps the storages that only the host has to their IDs in the cluster. */
   readonly storages: ReadonlyMap<string, string>;
-  /** Login realms that ask the same directory on both sides, and those that are something else in the cluster. */
+  /** The realms that use the same directory on both sides, and those that may use a different one in the cluster. */
   readonly sameRealms: ReadonlySet<string>;
   readonly otherRealms: ReadonlySet<string>;
-  /** Names in its /etc/passwd: with them people log in as users of the realm "pam", on the host itself. */
+  /** The account names in the host's /etc/passwd, which can log in on that node through the realm "pam". */
   readonly accounts: ReadonlySet<string>;
-  /** user.cfg of this very cluster, as it was when this host left it; undefined where it never was in it. */
+  /** The cluster's user.cfg from when this host left it, or undefined if it never was a node of this cluster. */
   readonly before: string | undefined;
 }
 
-/** Whom the joiner's users, groups, tokens and roles are in the cluster. */
+/** The identities of the host's users, groups, tokens and roles in the cluster. */
 export interface People {
-  /** As rights name them: "bob@pve", "bob@pve!backup", "@admins". Who is missing here is somebody else there. */
+  /**
+   * Names are written as in permissions: "bob@pve", "bob@pve!backup", "@admins". A name that is missing here is not
+   * imported.
+   */
   readonly names: ReadonlyMap<string, string>;
-  /** A role's name in the cluster; undefined where it would be another one there. */
+  /** A role's name in the cluster, or undefined if that name is a different role there. */
   readonly roleOf: (role: string) => string | undefined;
   readonly added: readonly NewEntry[];
-  /** What gets another name, and what stays behind, in words. */
+  /** Lines for the plan, as in `Merge`. */
   readonly renamed: readonly string[];
   readonly left: readonly string[];
 }
@@ -41,7 +47,7 @@ type NewEntry = Pick<Entry, "kind" | "name" | "fields">;
 
 export type Side = UserFiles & { readonly entries: readonly Entry[] };
 
-/** What becomes of one entry: its name in the cluster, or why it stays behind; neither where that was said already. */
+/** An entry's name in the cluster, or why it is not imported. Both are absent if the reason was already reported. */
 interface Verdict {
   readonly now?: string;
   readonly isNew?: boolean;
@@ -49,9 +55,9 @@ interface Verdict {
 }
 
 /**
- * A user of one name is the same person where both sides have a secret in common (a password's hash has a salt, and a
- * token's secret is random), ask the same directory, or were one cluster before. Everybody else gets nothing by his name,
- * and whom the cluster has deleted since this host left it does not come back.
+ * Two users of the same name are the same person only if they share a secret (password hashes are salted, and token
+ * secrets are random), use the same directory, or were in the same cluster before. Otherwise the name grants nothing. A
+ * user whom the cluster has deleted since this host left is not restored.
  */
 export function whoIsWho(own: Side, cluster: Side, joiner: Joiner): People {
   const sides: Sides = {
@@ -102,9 +108,9 @@ export function whoIsWho(own: Side, cluster: Side, joiner: Joiner): People {
   );
   return {
     names,
-    // Proxmox's own roles stand in no file.
+    // Proxmox's built-in roles are in no file.
     roleOf: (role) => roles.get(role) ?? (sides.theirs.has(`role:${role}`) ? undefined : role),
-    // Rights of strangers in a group would be rights of those who have their names.
+    // Users who are not imported leave their groups, or the cluster's users of those names would get the permissions.
     added: added.map((entry) =>
       entry.kind === "group"
         ? {
@@ -129,10 +135,10 @@ interface Sides {
   readonly own: Side;
   readonly cluster: Side;
   readonly joiner: Joiner;
-  /** Of the cluster now, and of when this host left it, by kind and name: "user:bob@pve". */
+  /** The cluster's entries now and when this host left it, by keys such as "user:bob@pve". */
   readonly theirs: ReadonlyMap<string, Entry>;
   readonly before: ReadonlyMap<string, Entry>;
-  /** Users and tokens with the same secret on both sides. */
+  /** The users and tokens that have the same secret on both sides. */
   readonly shared: readonly string[];
 }
 
@@ -172,7 +178,7 @@ function judgeToken(
   return before.has(key) ? { why: "the cluster has deleted it" } : { now: name, isNew: true };
 }
 
-/** A group of users, or a role of privileges. Another one of the same name gets the joiner's name behind its own. */
+/** Judges a group or a role. If the cluster has a different one of that name, it gets the host's name as a suffix. */
 function judgeList(
   { kind, name, fields }: Entry,
   { own, cluster, joiner, theirs, before }: Sides,
@@ -208,7 +214,7 @@ function sharedSecrets(own: UserFiles, cluster: UserFiles): string[] {
   return [...secretsOf(own)].flatMap(([name, secret]) => (theirs.get(name) === secret ? [name] : []));
 }
 
-/** Password hashes by "bob@pve", secrets of tokens by "bob@pve!backup". */
+/** Maps users such as "bob@pve" to their password hashes, and tokens such as "bob@pve!backup" to their secrets. */
 function secretsOf({ passwords, tokens }: UserFiles): ReadonlyMap<string, string> {
   const hashes = passwords.split("\n").map((line) => {
     const [user = "", hash = ""] = line.trim().split(":");

@@ -4,21 +4,21 @@ import { freeId } from "./storages.ts";
 import { type Entry, parseUserConfig, rightOf, singleRights } from "./user-config.ts";
 
 export interface PoolNames {
-  /** By a pool's name on the joiner: the one that it has in the cluster. A pool inside another one is "parent/child". */
+  /** Maps the host's pools to their names in the cluster. A nested pool is named "parent/child". */
   readonly names: ReadonlyMap<string, string>;
-  /** Of these names those that are the cluster's own pools. */
+  /** The pools that are merged with the cluster's pool of the same name. */
   readonly same: ReadonlySet<string>;
 }
 
 interface Joiner {
   readonly node: string;
-  /** user.cfg of this very cluster, as it was when this host left it. */
+  /** The cluster's user.cfg from when this host left it. */
   readonly before: string | undefined;
 }
 
 /**
- * A pool that the cluster has, too, is the same one where this host left the cluster with it, or where the cluster's is
- * empty and the same people have the same rights on it. Any other would give people rights on guests that are not theirs.
+ * Two pools of the same name are merged only if the host left the cluster with that pool, or if the cluster's pool is
+ * empty and has the same permissions. Any other merge would give users access to guests that are not theirs.
  */
 export function poolNames(
   mine: readonly Entry[],
@@ -40,7 +40,7 @@ export function poolNames(
     rightsHere(name) === rightsThere(name);
   const names = new Map<string, string>();
   const same = new Set<string>();
-  // A parent comes before what is in it.
+  // Sorting puts each parent before its children.
   for (const name of [...own].sort()) {
     const cut = name.lastIndexOf("/");
     const parent = cut < 0 ? "" : `${names.get(name.slice(0, cut)) ?? name.slice(0, cut)}/`;
@@ -55,7 +55,7 @@ export function poolNames(
   return { names, same };
 }
 
-/** With those that are named only by what is in them: Proxmox makes them by itself. */
+/** The result includes parents that have no line of their own, because Proxmox creates them implicitly. */
 function poolsIn(entries: readonly Entry[]): ReadonlySet<string> {
   return new Set(
     entries.flatMap(({ kind, name }) => {
@@ -65,7 +65,7 @@ function poolsIn(entries: readonly Entry[]): ReadonlySet<string> {
   );
 }
 
-/** Who may do what on a pool, in one text; where `people` are given by their names in the cluster. */
+/** Serializes the permissions on a pool for comparison. With `people`, users and roles get their names in the cluster. */
 function rightsOnPools(entries: readonly Entry[], people?: People): (pool: string) => string {
   const rights = entries.flatMap((entry) => (entry.kind === "acl" ? [rightOf(entry)] : []));
   return (pool) =>

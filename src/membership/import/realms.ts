@@ -7,27 +7,27 @@ import {
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
-import { isOneForAll } from "./same-storage.ts";
+import { isGlobalAddress } from "./same-storage.ts";
 
 interface MergedRealms {
   /** The cluster's domains.cfg. */
   readonly text: string;
   readonly added: readonly string[];
-  /** That ask the same directory on both sides, and that may ask another one in the cluster. */
+  /** The realms that use the same directory on both sides, and those that may use a different one in the cluster. */
   readonly same: ReadonlySet<string>;
   readonly others: ReadonlySet<string>;
-  /** In words. */
+  /** What is not imported, as lines for the plan. */
   readonly left: readonly string[];
 }
 
 /**
- * Which one the login page proposes is the cluster's to say. `before` is the cluster's file as it was when this host left
- * it: what was one realm then still is.
+ * Merges domains.cfg, but keeps the cluster's default realm. `before` is the cluster's file from when this host left
+ * it, and a realm that was common to both then still is.
  */
 export function mergeRealms(own: string, cluster: string, before = ""): MergedRealms {
   const old = new Map(parseSections(before).map((section) => [section.id, directoryOf(section)]));
   const there = new Map(parseSections(cluster).map((section) => [section.id, section]));
-  // Every cluster has the two realms of Proxmox itself, also where its file does not name them.
+  // Every cluster has the realms "pam" and "pve", even if its file does not list them.
   const mine = parseSections(own).filter(({ type }) => type !== "pam" && type !== "pve");
   const added = mine.filter(({ id }) => !there.has(id));
   const known = mine.flatMap((realm): [string, boolean][] => {
@@ -58,19 +58,22 @@ export function mergeRealms(own: string, cluster: string, before = ""): MergedRe
   };
 }
 
-/** Two homes may each have an LDAP server at one private address; an OpenID provider is known by its certificate. */
+/**
+ * Two sites may each have an LDAP server at the same private address. An OpenID provider is identified by its
+ * certificate.
+ */
 function isOneDirectory(realm: Section): boolean {
   if (realm.type === "openid") return true;
   const servers = [setting(realm, "server1"), setting(realm, "server2")].flatMap((server) => server ?? []);
   return (
     servers.length > 0 &&
-    servers.every((server) => (isIP(server) ? isOneForAll(server) : PUBLIC.test(server)))
+    servers.every((server) => (isIP(server) ? isGlobalAddress(server) : PUBLIC.test(server)))
   );
 }
 
 const PUBLIC = /\.(?!(?:local|localdomain|lan|home|internal|intranet|corp|arpa)$)[a-z]{2,}$/i;
 
-/** Without what is only shown. */
+/** Serializes the settings that identify a realm's directory. */
 function directoryOf({ type, settings }: Section): string {
   const telling = settings.filter(([key]) => !["default", "comment"].includes(key));
   return [type, ...telling.map(([key, value]) => `${key} ${value}`).sort()].join("\n");

@@ -1,17 +1,19 @@
+import { replaceVolumes } from "../../pve/guests/config.ts";
+
 /** A disk that a guest's configuration names, such as `local:105/vm-105-disk-0.qcow2` or `local-zfs:vm-105-disk-0`. */
 export interface Volume {
   readonly id: string;
   readonly storage: string;
-  /** The guest whose number is in its name: Proxmox deletes it with that guest. */
+  /** The VMID in the volume's name. Proxmox deletes the volume together with that guest. */
   readonly owner: number;
-  /** Of a template: linked clones stand on it. */
+  /** Whether it belongs to a template, so that linked clones may depend on it. */
   readonly isBase: boolean;
 }
 
-/** The disks of a VM's configuration, those of its snapshots, saved memory and `unused` ones included; each once. */
+/** Lists each volume of a VM once, including unused ones, those of snapshots and saved memory. */
 export function volumesOf(config: string): Volume[] {
   const found = new Map<string, Volume>();
-  eachDisk(config, (id) => {
+  replaceVolumes(config, (id) => {
     const volume = parseVolume(id);
     if (volume) found.set(id, volume);
     return id;
@@ -19,7 +21,7 @@ export function volumesOf(config: string): Volume[] {
   return [...found.values()];
 }
 
-/** A disk's id when its guest has another number; the base of linked clones keeps its own. */
+/** The volume's ID under the new VMID. The base of a linked clone keeps its name. */
 export function renumberVolume(id: string, from: number, to: number): string {
   const volume = parseVolume(id);
   if (volume?.owner !== from || volume.isBase) return id;
@@ -29,12 +31,12 @@ export function renumberVolume(id: string, from: number, to: number): string {
   });
 }
 
-/** A VM's configuration with its disks under another number, in all sections. All else stays as it is. */
+/** Renames the volumes in all sections of a VM's configuration, and changes nothing else. */
 export function renumberConfig(config: string, from: number, to: number): string {
-  return eachDisk(config, (id) => renumberVolume(id, from, to));
+  return replaceVolumes(config, (id) => renumberVolume(id, from, to));
 }
 
-/** jobs.cfg: what backup jobs include and exclude. */
+/** Replaces the VMID in the lists of guests that the backup jobs in jobs.cfg include and exclude. */
 export function renumberJobs(text: string, from: number, to: number): string {
   return text.replace(
     /^([ \t]+(?:vmid|exclude)[ \t]+)(.*)$/gm,
@@ -42,7 +44,7 @@ export function renumberJobs(text: string, from: number, to: number): string {
   );
 }
 
-/** user.cfg: the members of pools, and rights on the guest. Source: docs/facts/proxmox.md#another-number. */
+/** Replaces the VMID in the pools and permissions of user.cfg (docs/facts/proxmox.md#another-number). */
 export function renumberUsers(text: string, from: number, to: number): string {
   const changed = text.split("\n").map((line) => {
     const fields = line.split(":");
@@ -59,25 +61,13 @@ function renumberList(list: string, from: number, to: number): string {
   return list.replace(/\d+/g, (number) => (Number(number) === from ? `${to}` : number));
 }
 
-/** Puts what `change` makes of it in the place of each disk; descriptions and other lines are not looked at. */
-function eachDisk(config: string, change: (id: string) => string): string {
-  const disks = /^((?:(?:ide|sata|scsi|virtio|efidisk|tpmstate|unused)\d+|vmstate):[ \t]*)(.*)$/gm;
-  return config.replace(disks, (_, key: string, value: string) => {
-    const parts = value.split(",").map((part) => {
-      const [, option = "", id = ""] = /^((?:file=|volume=)?)([^=]*)$/.exec(part) ?? [];
-      return id === "" ? part : option + change(id);
-    });
-    return key + parts.join(",");
-  });
-}
-
-/** undefined for what belongs to no guest: an ISO image, a device, an empty drive. */
+/** Returns undefined for what belongs to no guest, such as an ISO image, a device or an empty drive. */
 function parseVolume(id: string): Volume | undefined {
   const [, storage, path] = /^([a-zA-Z][\w.-]*):(\S+)$/.exec(id) ?? [];
   if (storage === undefined || path === undefined) return undefined;
   const [name = "", folder = ""] = path.split("/").reverse();
   const [, kind, number] = /^(vm|base)-(\d+)-/.exec(name) ?? [];
-  // On a directory the folder says whose it is, and the name may be any.
+  // On a directory storage the subdirectory names the owner, and the file may have any name.
   const owner = /^\d+$/.test(folder)
     ? folder
     : folder === "" || folder.startsWith("base-")

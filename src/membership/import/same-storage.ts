@@ -2,20 +2,22 @@ import { isIP, isIPv4 } from "node:net";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 
-/** What was seen of the servers that storages are on. */
+/** The result of probing the storage servers. */
 export interface SeenServers {
-  /** The member that looked, as a node. */
+  /** The node that probed on behalf of the cluster. */
   readonly by: string;
-  /** Servers that are one machine for that member and for the joiner. */
+  /** The servers that are the same machine for that node and for the joining host. */
   readonly same: ReadonlySet<string>;
-  /** Ids of the cluster's storages whose server answers the joiner. */
+  /** The cluster's storages whose server responds to the joining host. */
   readonly answering: ReadonlySet<string>;
 }
 
-/** Where nobody looked. */
+/** The result when nothing was probed. */
 export const NOTHING_SEEN: SeenServers = { by: "", same: new Set(), answering: new Set() };
 
-/** Says how a storage is used, and not which one it is. All else counts, so that types that nobody knows are safe. */
+/**
+ * These settings control how a storage is used. All others identify it, which is the safe assumption for unknown types.
+ */
 const USE = [
   ...["content", "nodes", "disable", "prune-backups", "max-protected-backups", "maxfiles", "bwlimit"],
   ...["format", "preallocation", "snapshot-as-volume-chain", "options", "smbversion", "fuse", "krbd"],
@@ -24,44 +26,45 @@ const USE = [
   ...["fingerprint", "skip-cert-verification"],
 ];
 
-/** On a host's own disks: one of that name on each host is what Proxmox expects. */
+/** These types are on a node's own disks, and Proxmox expects one of the same name on each node. */
 const LOCAL = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
 
-/** Mounted at /mnt/pve/ID unless the file says otherwise. */
+/** These types are mounted at /mnt/pve/ID unless a path is set. */
 const MOUNTED = ["nfs", "cifs", "glusterfs", "cephfs"];
 
-/** Where a storage is mounted; undefined where Proxmox mounts none. */
+/** A storage's mount point, or undefined if it has none. */
 export function mountOf(storage: Section): string | undefined {
   const path = setting(storage, "path");
   return path ?? (MOUNTED.includes(storage.type ?? "") ? `/mnt/pve/${storage.id}` : undefined);
 }
 
-/** Whether guests and backups can be on it from other hosts, too. */
+/** Whether other hosts can use the same storage. */
 export function isOnNetwork(storage: Section): boolean {
   return !LOCAL.includes(storage.type ?? "") || isOn(storage, "shared");
 }
 
 /**
- * Whether a storage of the cluster and one of the joiner are the same. Two homes may have a NAS at one private address,
- * and Proxmox would move guests between them without their disks: so what was not seen to be one counts as two.
+ * Whether a storage of the cluster and one of the host are the same. Two sites may each have a NAS at the same private
+ * address, and Proxmox would migrate guests between them without their disks. They therefore count as different unless
+ * there is evidence.
  */
 export function isSameStorage(theirs: Section, own: Section, seen: SeenServers): boolean {
-  if (!isSamePlace(theirs, own)) return false;
+  if (!isSameLocation(theirs, own)) return false;
   if (!isOnNetwork(theirs)) return true;
   const [one, other] = [theirs, own].map((storage) => setting(storage, "fingerprint")?.toLowerCase());
   if (one !== undefined && other !== undefined) return one === other;
-  // The number of a disk in a SAN, of which there is one in the world.
+  // The WWN of a disk in a SAN is globally unique.
   if (/scsi-3[\da-f]{15}/.test(setting(own, "base") ?? "")) return true;
   const servers = serversOf(theirs);
   return servers.length > 0 && servers.every(({ host }) => isSameMachine(host, theirs, seen));
 }
 
-/** Whether two are the same but for how they are used. */
-export function isSamePlace(one: Section, other: Section): boolean {
-  return one.type === other.type && placeOf(one) === placeOf(other);
+/** Whether two storages differ only in how they are used. */
+export function isSameLocation(one: Section, other: Section): boolean {
+  return one.type === other.type && identityOf(one) === identityOf(other);
 }
 
-/** A storage of the cluster that is for all nodes: whether the joiner can use it, though it did not know it. */
+/** Whether the host can use a storage that the cluster offers to all nodes and that the host did not have. */
 export function isOffered(theirs: Section, seen: SeenServers): boolean {
   const servers = serversOf(theirs);
   return (
@@ -72,26 +75,26 @@ export function isOffered(theirs: Section, seen: SeenServers): boolean {
 }
 
 function isSameMachine(host: string, { settings }: Section, seen: SeenServers): boolean {
-  if (isOneForAll(host)) return true;
-  // Who looked has to be one of those that have it: another member may live in another network.
+  if (isGlobalAddress(host)) return true;
+  // The node that probed must have the storage itself, because another node may be in a different network.
   const nodes = listOf(settings.find(([key]) => key === "nodes")?.[1]);
   return (nodes.length === 0 || nodes.includes(seen.by)) && seen.same.has(host);
 }
 
-/** An address of the internet or of the tailnet is the same machine from everywhere. */
-export function isOneForAll(address: string): boolean {
+/** A public or tailnet address means the same machine from everywhere. */
+export function isGlobalAddress(address: string): boolean {
   if (isIPv4(address))
     return inTailnetRange(address) || !(isPrivate(address) || /^(?:169\.254|0)\./.test(address));
   return isIP(address) === 6 && /^(?:[23]|fd7a:115c:a1e0:)/i.test(address);
 }
 
-/** A server of a storage, and the ports of which one answers where it is at work. */
+/** A storage's server. It is working if one of these ports responds. */
 interface StorageServer {
   readonly host: string;
   readonly ports: readonly number[];
 }
 
-/** By type, as Proxmox's plugins have them. */
+/** The default ports of Proxmox's storage plugins. */
 const PORTS: Readonly<Record<string, readonly number[]>> = {
   nfs: [2049],
   cifs: [445],
@@ -105,16 +108,16 @@ const PORTS: Readonly<Record<string, readonly number[]>> = {
   cephfs: [3300, 6789],
 };
 
-/** None where its settings name no server. In types that nobody knows all addresses count. */
+/** The servers that a storage's settings name. For an unknown type, every IP address in them counts. */
 export function serversOf(storage: Section): StorageServer[] {
   if (LOCAL.includes(storage.type ?? "")) return [];
   const known = PORTS[storage.type ?? ""];
   const own = Number(setting(storage, "port"));
   return storage.settings.flatMap(([key, value]) => {
     if (USE.includes(key) || (known && !/^(?:server2?|portal|monhost)$/.test(key))) return [];
-    return listOf(value).flatMap((word): StorageServer[] => {
-      const [, inBrackets, plain, behind] = /^(?:\[([\da-f:.]+)\]|([^:]+))(?::(\d+))?$/i.exec(word) ?? [];
-      const host = isIP(word) ? word : (inBrackets ?? plain);
+    return listOf(value).flatMap((entry): StorageServer[] => {
+      const [, inBrackets, plain, behind] = /^(?:\[([\da-f:.]+)\]|([^:]+))(?::(\d+))?$/i.exec(entry) ?? [];
+      const host = isIP(entry) ? entry : (inBrackets ?? plain);
       if (host === undefined || (!known && !isIP(host))) return [];
       const port = Number(behind) || own;
       return [{ host, ports: port > 0 ? [port] : (known ?? []) }];
@@ -122,8 +125,8 @@ export function serversOf(storage: Section): StorageServer[] {
   });
 }
 
-/** All that says which storage it is, in one text. */
-function placeOf(storage: Section): string {
+/** Serializes the settings that identify a storage. */
+function identityOf(storage: Section): string {
   const settings = storage.settings.filter(([key]) => key !== "path" && !USE.includes(key));
   return JSON.stringify([["path", mountOf(storage)], ...settings.toSorted(([a], [b]) => (a < b ? -1 : 1))]);
 }

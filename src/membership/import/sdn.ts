@@ -14,24 +14,24 @@ import { named } from "./format.ts";
 import { addSections, idsOf } from "./sections.ts";
 
 interface MergedNetworks {
-  /** New texts of the cluster's files, by path. */
+  /** The new texts of the cluster's files, by path. */
   readonly files: ReadonlyMap<string, string>;
-  /** What comes along, what holds for the joiner from then on, and what stays behind, in words. */
+  /** Lines for the plan, as in `Merge`. */
   readonly comes: readonly string[];
   readonly holds: readonly string[];
   readonly left: readonly string[];
 }
 
-/** Gives the text of a file below /etc/pve, and "" where there is none. */
+/** Returns the text of a file below /etc/pve, or "" if there is none. */
 type TextOf = (path: string) => string;
 
 interface Joiner {
   readonly node: string;
-  /** A firewall file of the joiner with the names that hold in the cluster. */
+  /** Replaces the renamed names in a firewall file of the host. */
   readonly withNames: (rules: string) => string;
 }
 
-/** What zones need, and what it is called. Two hosts may have the same of each. */
+/** The files that zones depend on, with the noun for their entries. Both sides may have identical entries. */
 const NEEDED = {
   "sdn/controllers.cfg": "network controller",
   "sdn/ipams.cfg": "IPAM",
@@ -42,8 +42,8 @@ const NEEDED = {
 } as const;
 
 /**
- * Adds the joiner's virtual networks with all that belongs to them, in zones for this host alone. What is in a zone that
- * is another one in the cluster stays behind with it.
+ * Imports the host's virtual networks and what they depend on, in zones that are restricted to that node. If the
+ * cluster has a different zone of the same name, that zone's networks are not imported.
  */
 export function mergeNetworks(own: TextOf, cluster: TextOf, { node, withNames }: Joiner): MergedNetworks {
   const files = new Map<string, string>();
@@ -62,12 +62,12 @@ export function mergeNetworks(own: TextOf, cluster: TextOf, { node, withNames }:
   if (shared !== cluster("sdn/zones.cfg")) files.set("sdn/zones.cfg", shared);
 
   const inZones = parseSections(own("sdn/vnets.cfg"));
-  const lost = inZones.filter((network) => zones.others.includes(setting(network, "zone") ?? ""));
-  const networks = add("sdn/vnets.cfg", "virtual network", without(own("sdn/vnets.cfg"), lost));
-  const gone = [...idsOf(lost), ...networks.others];
+  const inOtherZones = inZones.filter((network) => zones.others.includes(setting(network, "zone") ?? ""));
+  const networks = add("sdn/vnets.cfg", "virtual network", without(own("sdn/vnets.cfg"), inOtherZones));
+  const gone = [...idsOf(inOtherZones), ...networks.others];
   const subnets = parseSections(own("sdn/subnets.cfg"));
-  const lostSubnets = subnets.filter((subnet) => gone.includes(setting(subnet, "vnet") ?? ""));
-  const kept = add("sdn/subnets.cfg", "subnet", without(own("sdn/subnets.cfg"), lostSubnets));
+  const skippedSubnets = subnets.filter((subnet) => gone.includes(setting(subnet, "vnet") ?? ""));
+  const addedSubnets = add("sdn/subnets.cfg", "subnet", without(own("sdn/subnets.cfg"), skippedSubnets));
   for (const id of networks.added) {
     const path = `sdn/firewall/${id}.fw`;
     if (own(path) !== "" && cluster(path) === "") files.set(path, withNames(own(path)));
@@ -79,19 +79,19 @@ export function mergeNetworks(own: TextOf, cluster: TextOf, { node, withNames }:
     const leases = addEntries(own(path), cluster(path), key, isWanted);
     if (leases !== undefined) files.set(path, leases);
   }
-  const all = [...needed, zones, networks, kept];
+  const all = [...needed, zones, networks, addedSubnets];
   return {
     files,
     comes: all.flatMap(({ comes }) => comes),
     holds: files.size > 0 ? ["the virtual networks stay pending until you apply them (Datacenter, SDN)"] : [],
     left: [
       ...all.flatMap(({ left }) => left),
-      ...named("virtual network", idsOf(lost)).map((words) => `${words}, whose zone is not imported`),
+      ...named("virtual network", idsOf(inOtherZones)).map((label) => `${label}, whose zone is not imported`),
     ],
   };
 }
 
-/** A zone that the cluster has for some nodes is for the joiner, too, where both have the same. */
+/** Adds the host to the node list of each zone that is identical on both sides. */
 function widened(
   text: string,
   own: string,
@@ -111,7 +111,7 @@ function without(text: string, sections: readonly Section[]): string {
   return ids.length === 0 ? text : editSections(text, ({ id }) => (ids.includes(id) ? undefined : {}));
 }
 
-/** Which guest has which address: what the joiner has more below `key`; undefined where that is nothing. */
+/** Adds the host's address assignments below `key`. Returns undefined if there is nothing to add. */
 function addEntries(
   own: string,
   cluster: string,

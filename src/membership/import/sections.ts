@@ -5,27 +5,27 @@ interface AddedSections {
   /** The cluster's file. */
   readonly text: string;
   readonly added: readonly string[];
-  /** Ids under which the cluster has something else. */
+  /** The IDs under which the cluster has a different entry. */
   readonly others: readonly string[];
-  /** What stays behind, in words. */
+  /** What is not imported, as lines for the plan. */
   readonly left: readonly string[];
 }
 
-interface How {
-  /** What an entry is called. */
+interface AddOptions {
+  /** The noun for an entry in messages. */
   readonly what: string;
   readonly change?: (section: Section) => Section;
   readonly isSame?: (one: Section, other: Section) => boolean;
 }
 
-/** Adds whole entries of a joiner's section file to the cluster's; one of the same name stays the cluster's. */
+/** Adds the entries of the host's section file to the cluster's. If both have an ID, the cluster's entry stays. */
 export function addSections(
   own: string,
   cluster: string,
-  { what, change = (section) => section, isSame = isSameSection }: How,
+  { what, change = (section) => section, isSame = isSameSection }: AddOptions,
 ): AddedSections {
   const there = new Map(parseSections(cluster).map((section) => [section.id, section]));
-  // Every cluster has the two realms of Proxmox itself, also where its file does not name them.
+  // Every cluster has the realms "pam" and "pve", even if its file does not list them.
   const all = parseSections(own).filter(({ type }) => type !== "pam" && type !== "pve");
   const added = all.filter(({ id }) => !there.has(id));
   const others = all.filter((section) => {
@@ -37,7 +37,7 @@ export function addSections(
     added: idsOf(added),
     others: idsOf(others),
     left: named(what, idsOf(others)).map(
-      (words) => `${words}: the cluster has a different one with the same name`,
+      (label) => `${label}: the cluster has a different one with the same name`,
     ),
   };
 }

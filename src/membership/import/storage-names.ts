@@ -1,25 +1,25 @@
 import type { Section } from "../../pve/files/section-file.ts";
+import { volumeRole } from "../../pve/guests/config.ts";
 
-/** The id that a storage has in the cluster, by the one that it had on the joiner. */
+/** Maps the ID of each storage on the joining host to its ID in the cluster. */
 export type StorageIds = ReadonlyMap<string, string>;
 
+const IN_VOLUME = /^((?:file=|volume=)?)([a-z][\w.-]*)(?=:)/i;
+
 /**
- * Every setting by which Proxmox names a storage, in guests with their snapshots and pending changes, in jobs, in
- * storage.cfg and in /etc/vzdump.conf; and what stands before the name in one part of its value. Names of volumes go on
- * behind a colon. Source: docs/facts/proxmox.md#storage-names.
+ * The settings other than a guest's volumes that name a storage: in guest configurations, jobs, storage.cfg and
+ * /etc/vzdump.conf. Each has a pattern that matches one part of the value as a prefix and the storage's ID
+ * (docs/facts/proxmox.md#storage-names).
  */
 const SETTINGS: readonly (readonly [setting: RegExp, name: RegExp])[] = [
   [/^(?:storage|vmstatestorage)$/, /^()([a-z][\w.-]*)$/i],
   [/^fleecing$/, /^(storage=)([a-z][\w.-]*)$/i],
   [/^cicustom$/, /^((?:meta|network|user|vendor)=)([a-z][\w.-]*)(?=:)/i],
-  [
-    /^(?:(?:ide|sata|scsi|virtio|efidisk|tpmstate|mp|unused)\d+|cdrom|rootfs|vmstate|hookscript|base)$/,
-    /^((?:file=|volume=)?)([a-z][\w.-]*)(?=:)/i,
-  ],
+  [/^(?:hookscript|base)$/, IN_VOLUME],
   [/^fleecing-images$/, /^()([a-z][\w.-]*)(?=:)/i],
 ];
 
-/** A guest's configuration, or /etc/vzdump.conf, with its storages' new ids; descriptions are not looked at. */
+/** Replaces the storage IDs in a guest's configuration or in /etc/vzdump.conf. Descriptions are left alone. */
 export function withStorageIds(text: string, ids: StorageIds): string {
   return text.replace(
     /^([a-z][\w-]*)(:[ \t]*)(.*)$/gm,
@@ -27,22 +27,26 @@ export function withStorageIds(text: string, ids: StorageIds): string {
   );
 }
 
-/** The same for an entry of jobs.cfg or storage.cfg. */
+/** Replaces the storage IDs in an entry of jobs.cfg or storage.cfg. */
 export function withStorageIdsIn(section: Section, ids: StorageIds): Section {
   const settings = section.settings.map(([key, value]): [string, string] => [key, renamed(key, value, ids)]);
   return { ...section, settings };
 }
 
-/** The storages that an entry cannot do without. */
+/** The storages that an entry depends on. */
 export function storagesNamedIn(section: Section): string[] {
   return section.settings.flatMap(([key, value]) => {
-    const name = SETTINGS.find(([setting]) => setting.test(key))?.[1];
+    const name = namePattern(key);
     return name === undefined ? [] : value.split(",").flatMap((part) => name.exec(part)?.[2] ?? []);
   });
 }
 
+function namePattern(key: string): RegExp | undefined {
+  return volumeRole(key) ? IN_VOLUME : SETTINGS.find(([setting]) => setting.test(key))?.[1];
+}
+
 function renamed(key: string, value: string, ids: StorageIds): string {
-  const name = SETTINGS.find(([setting]) => setting.test(key))?.[1];
+  const name = namePattern(key);
   if (name === undefined) return value;
   const parts = value.split(/([,;])/);
   return parts

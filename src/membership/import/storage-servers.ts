@@ -4,21 +4,21 @@ import { type Reader, TRY_PORTS } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { parseNeighbours } from "../../host/network.ts";
 import { parseSections, setting } from "../../pve/files/section-file.ts";
-import { isOneForAll, type SeenServers, serversOf } from "./same-storage.ts";
+import { isGlobalAddress, type SeenServers, serversOf } from "./same-storage.ts";
 
 /**
- * Looks from a joiner and from a member at the servers of the cluster's storages. A private address is one machine for
- * both only where both have it in their own network with the same network card behind it. Changes nothing.
+ * Probes the cluster's storage servers from the joining host and from a node. A private address counts as the same
+ * machine only if both find the same MAC address for it in their own network. It changes nothing.
  */
-export async function lookAtServers(host: Reader, member: Reader, storageCfg: string): Promise<SeenServers> {
+export async function probeServers(host: Reader, member: Reader, storageCfg: string): Promise<SeenServers> {
   const storages = parseSections(storageCfg).map((storage) => ({ storage, servers: serversOf(storage) }));
   const names = [...new Set(storages.flatMap(({ servers }) => servers.map(({ host }) => host)))];
   if (names.length === 0) return { by: "", same: new Set(), answering: new Set() };
   const open = storages.filter(({ storage }) => setting(storage, "nodes") === undefined);
   const [node, here, there, answering] = await Promise.all([
     member.run(["uname", "-n"], { timeoutMs: 10_000 }),
-    cardsBehind(host, names),
-    cardsBehind(member, names),
+    macsOf(host, names),
+    macsOf(member, names),
     Promise.all(
       open.map(async ({ storage, servers }) => ((await doesAnswer(host, servers)) ? [storage.id] : [])),
     ),
@@ -33,8 +33,10 @@ export async function lookAtServers(host: Reader, member: Reader, storageCfg: st
   };
 }
 
-/** By each name: its addresses, those that are not the same for everybody with the card that answers there. */
-async function cardsBehind(reader: Reader, names: readonly string[]): Promise<Map<string, Set<string>>> {
+/**
+ * Resolves each name to its addresses. A private address is followed by its MAC address, or dropped if that is unknown.
+ */
+async function macsOf(reader: Reader, names: readonly string[]): Promise<Map<string, Set<string>>> {
   const resolved = await Promise.all(
     names.map(async (name): Promise<[string, string[]]> => {
       if (isIP(name)) return [name, [name]];
@@ -43,35 +45,35 @@ async function cardsBehind(reader: Reader, names: readonly string[]): Promise<Ma
     }),
   );
   const near = [...new Set(resolved.flatMap(([, addresses]) => addresses))].filter(
-    (address) => !isOneForAll(address),
+    (address) => !isGlobalAddress(address),
   );
-  // Whoever was not spoken to lately has no entry among the neighbours.
+  // The neighbour table has only addresses that were contacted recently.
   await Promise.all(
     near.map((address) => reader.run(["ping", "-n", "-c", "1", "-W", "1", address], { timeoutMs: 5_000 })),
   );
   const [neighbours, own] = await Promise.all(
     ["neigh", "address"].map((what) => reader.run(["ip", "-json", what, "show"], { timeoutMs: 5_000 })),
   );
-  const cards = new Map([...parseNeighbours(neighbours?.stdout ?? ""), ...ownCards(own?.stdout ?? "")]);
+  const macs = new Map([...parseNeighbours(neighbours?.stdout ?? ""), ...ownMacs(own?.stdout ?? "")]);
   return new Map(
     resolved.map(([name, addresses]) => [
       name,
       new Set(
         addresses.flatMap((address) => {
-          if (isOneForAll(address)) return [address];
-          const card = cards.get(address);
-          return card === undefined || SHARED_CARDS.test(card) ? [] : [`${address} ${card}`];
+          if (isGlobalAddress(address)) return [address];
+          const mac = macs.get(address);
+          return mac === undefined || NON_UNIQUE_MACS.test(mac) ? [] : [`${address} ${mac}`];
         }),
       ),
     ]),
   );
 }
 
-/** Made from an address or a number, so that two networks can have the same: VRRP, containers of Docker; and none. */
-const SHARED_CARDS = /^(?:00:00:5e|02:42|00:00:00:00:00:00)/;
+/** These MAC addresses can occur in several networks: those of VRRP, those of Docker containers, and the null address. */
+const NON_UNIQUE_MACS = /^(?:00:00:5e|02:42|00:00:00:00:00:00)/;
 
-/** This host's own addresses, with their cards: it may be the server itself. */
-function ownCards(text: string): [string, string][] {
+/** Lists this host's own addresses with their MAC addresses, because it may be the server itself. */
+function ownMacs(text: string): [string, string][] {
   return (devicesJson.safeParse(parseJson(text)).data ?? []).flatMap(({ address, addr_info }) =>
     addr_info.flatMap(({ local }): [string, string][] =>
       local === undefined || address === undefined ? [] : [[local, address.toLowerCase()]],

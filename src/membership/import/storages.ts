@@ -1,3 +1,5 @@
+import type { PveFiles } from "../../pve/files/pve-files.ts";
+import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   isOn,
   listOf,
@@ -7,11 +9,12 @@ import {
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
+import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { named } from "./format.ts";
 import {
   isOffered,
   isOnNetwork,
-  isSamePlace,
+  isSameLocation,
   isSameStorage,
   mountOf,
   NOTHING_SEEN,
@@ -20,49 +23,49 @@ import {
 import { idsOf } from "./sections.ts";
 import { type StorageIds, withStorageIdsIn } from "./storage-names.ts";
 
-type Files = ReadonlyMap<string, string>;
-
 interface Joiner {
   readonly node: string;
-  /** The cluster's members before. */
+  /** The cluster's nodes before the join. */
   readonly members: readonly string[];
   readonly seen?: SeenServers | undefined;
-  /** The storage.cfg of this very cluster as it was when this host left it. */
+  /** The cluster's storage.cfg from when this host left it, if it was a node of this cluster before. */
   readonly before?: string | undefined;
 }
 
 interface MergedStorages {
   /** The cluster's storage.cfg. */
   readonly text: string;
-  /** Passwords and keys of what comes along, by their paths in the cluster. */
-  readonly secrets: Files;
+  /** The passwords and keys of the imported storages, by their paths in the cluster. */
+  readonly secrets: PveFiles;
   readonly ids: StorageIds;
-  /** Ids on the joiner of those that the cluster did not have. */
+  /** The host's IDs of the storages that are new to the cluster. */
   readonly added: readonly string[];
-  /** All that the joiner can use afterwards, by their ids in the cluster. */
+  /** The cluster's IDs of all storages that the host can use afterwards. */
   readonly here: ReadonlySet<string>;
-  /** What gets another name, what holds for the joiner from then on, and what stays behind, in words. */
+  /** Lines for the plan, as in `Merge`. */
   readonly renamed: readonly string[];
   readonly holds: readonly string[];
   readonly left: readonly string[];
 }
 
 /**
- * A storage that both know is one. Another one of the same id gets the joiner's name behind its own, and its old path,
- * where running guests have it. What the joiner does not have is not expected there: the cluster's stays with its members.
- * "local" is each host's /var/lib/vz, whatever the file says.
- * Source: docs/facts/proxmox.md#joining-with-guests.
+ * Merges storage.cfg (docs/facts/proxmox.md#joining-with-guests). A storage that both sides have stays one storage. A
+ * different storage with the same ID gets the host's name as a suffix, and keeps its path because running guests use
+ * it. A cluster storage that the host lacks is restricted to the existing nodes. "local" is always each node's
+ * /var/lib/vz.
  */
 export function mergeStorages(
-  own: Files,
-  cluster: Files,
+  own: PveFiles,
+  cluster: PveFiles,
   { node, members, seen = NOTHING_SEEN, before: old = "" }: Joiner,
 ): MergedStorages {
   const text = cluster.get("storage.cfg") ?? "";
   const before = parseSections(text);
   const after = new Map(before.map((section) => [section.id, section]));
-  const shared = parseSections(old).filter((section) => isFor(section, node));
-  const mine = parseSections(own.get("storage.cfg") ?? "").filter((storage) => isFor(storage, node));
+  const shared = parseSections(old).filter((section) => isConfiguredFor(section, node));
+  const mine = parseSections(own.get("storage.cfg") ?? "").filter((storage) =>
+    isConfiguredFor(storage, node),
+  );
   const ids = new Map<string, string>();
   const moved: Section[] = [];
   const [secrets, theirSecrets] = [secretsIn(own), secretsIn(cluster)];
@@ -75,11 +78,11 @@ export function mergeStorages(
       ids.set(id, id);
       continue;
     }
-    // What was one for both while this host was a member still is, where neither has changed it.
-    const was = shared.find((one) => one.id === id && isSamePlace(one, storage));
+    // A storage that was common to both before the host left still is, unless either side has changed its location.
+    const was = shared.find((one) => one.id === id && isSameLocation(one, storage));
     const isTwin =
-      same && (id === "local" || (was ? isSamePlace(was, same) : isSameStorage(same, storage, seen)));
-    // With another key for its backups it could not read its own any more.
+      same && (id === "local" || (was ? isSameLocation(was, same) : isSameStorage(same, storage, seen)));
+    // With a different encryption key the host could no longer read its own backups.
     if (same && isTwin && JSON.stringify(secrets.get(id)) === JSON.stringify(theirSecrets.get(id))) {
       const united = unite(same, storage, node);
       if (setting(united, "content") !== setting(same, "content"))
@@ -98,15 +101,15 @@ export function mergeStorages(
     moved.push(added);
     if (same) renamed.push(`storage "${id}" becomes "${name}"`);
   }
-  // In storage.cfg itself one storage may name another one.
+  // One storage may refer to another.
   for (const storage of moved) after.set(storage.id, withStorageIdsIn(storage, ids));
-  const away = before.filter((storage) => {
+  const restricted = before.filter((storage) => {
     if (ids.get(storage.id) === storage.id || setting(storage, "nodes") !== undefined) return false;
     if (storage.id === "local") return false;
     return ids.has(storage.id) || !(isOn(storage, "disable") || isOffered(storage, seen));
   });
-  for (const storage of away) after.set(storage.id, withSetting(storage, "nodes", members.join(",")));
-  const unknown = away.filter(({ id }) => !ids.has(id));
+  for (const storage of restricted) after.set(storage.id, withSetting(storage, "nodes", members.join(",")));
+  const unknown = restricted.filter(({ id }) => !ids.has(id));
   for (const [isRemote, all] of Map.groupBy(unknown, isOnNetwork)) {
     const [stay, id] = all.length === 1 ? ["is", all[0]?.id] : ["are", "NAME"];
     const why = isRemote
@@ -130,32 +133,15 @@ export function mergeStorages(
     text: putSections(text, [...after.values()]),
     secrets: new Map([...moving, ...keys.added]),
     ...{ ids, added, renamed, holds, left: keys.left },
-    here: new Set(["local", ...[...after.values()].filter((one) => isFor(one, node)).map(({ id }) => id)]),
+    here: new Set([
+      "local",
+      ...[...after.values()].filter((one) => isConfiguredFor(one, node)).map(({ id }) => id),
+    ]),
   };
 }
 
-/** Without a list it is for all nodes. */
-export function isFor(storage: Section, node: string): boolean {
-  const nodes = listOf(setting(storage, "nodes"));
-  return nodes.length === 0 || nodes.includes(node);
-}
-
-/** Folders below priv/ whose files have the names of other things. */
-const NOT_OF_STORAGES = /^priv\/(?:acme|jobs|ldap|lock|metricserver|realm|zfs)\//;
-
-/**
- * The storage that a file below priv/ belongs to, such as `priv/storage/vault.master.pem` or `priv/ceph/pool.keyring`;
- * undefined for other files. Plugins have folders of their own there, and an id may have dots, too.
- */
-export function storageOfSecret(path: string, ids: Iterable<string>): string | undefined {
-  const name = /^priv\/[^/]+\/(.+)$/.exec(path)?.[1];
-  if (name === undefined || NOT_OF_STORAGES.test(path)) return undefined;
-  const fitting = [...ids].filter((id) => name.startsWith(`${id}.`));
-  return fitting.toSorted((one, other) => other.length - one.length)[0];
-}
-
-/** By the id of its storage: each file's path and text. */
-function secretsIn(files: Files): Map<string, [path: string, text: string][]> {
+/** Lists the path and text of each secret file, by storage ID. */
+function secretsIn(files: PveFiles): Map<string, [path: string, text: string][]> {
   const ids = parseSections(files.get("storage.cfg") ?? "").map(({ id }) => id);
   const found = new Map<string, [string, string][]>();
   for (const secret of [...files].toSorted(([a], [b]) => (a < b ? -1 : 1))) {
@@ -165,8 +151,8 @@ function secretsIn(files: Files): Map<string, [path: string, text: string][]> {
   return found;
 }
 
-/** ZFS over iSCSI has its ssh keys under the server's address, and not under the storage's id. */
-function sshKeys(mine: readonly Section[], own: Files, cluster: Files) {
+/** The SSH keys for ZFS over iSCSI are named after the server's address, not after the storage. */
+function sshKeys(mine: readonly Section[], own: PveFiles, cluster: PveFiles) {
   const added: [string, string][] = [];
   const left: string[] = [];
   for (const storage of mine.filter(({ type }) => type === "zfs")) {
@@ -187,7 +173,7 @@ function unite(theirs: Section, own: Section, node: string): Section {
   );
   const wider =
     content.length > kinds(theirs).length ? withSetting(theirs, "content", content.join(",")) : theirs;
-  return isFor(theirs, node)
+  return isConfiguredFor(theirs, node)
     ? wider
     : withSetting(wider, "nodes", [...listOf(setting(theirs, "nodes")), node].join(","));
 }
@@ -197,3 +183,6 @@ export function freeId(wanted: string, isTaken: (id: string) => boolean): string
   for (let number = 2; isTaken(id); number++) id = `${wanted}-${number}`;
   return id;
 }
+
+export { storageOfSecret } from "../../pve/files/pve-files.ts";
+export { isConfiguredFor as isFor } from "../../pve/guests/storage.ts";

@@ -4,23 +4,23 @@ import { listOf } from "../../pve/files/section-file.ts";
 export interface Entry {
   /** "user", "token", "group", "role", "pool" or "acl". */
   readonly kind: string;
-  /** What it is about; of an "acl" whether it also holds below its path. */
+  /** The entry's name. For an "acl" this field is the propagate flag. */
   readonly name: string;
-  /** As they stand between the colons, the kind first. */
+  /** The raw fields between the colons, starting with the kind. */
   readonly fields: readonly string[];
   readonly line: string;
 }
 
-/** Each role holds for each of these users, groups ("@admins") and tokens. */
+/** A permission, which grants each role to each of these users, groups ("@admins") and tokens. */
 interface Right {
   readonly path: string;
-  /** Also on what is below it. */
+  /** Whether it propagates to the paths below. */
   readonly spreads: boolean;
   readonly who: readonly string[];
   readonly roles: readonly string[];
 }
 
-/** Read as Proxmox does, blanks around a field included: pve-access-control `src/PVE/AccessControl.pm`. */
+/** Like Proxmox, it ignores spaces around a field (pve-access-control, `src/PVE/AccessControl.pm`). */
 export function parseUserConfig(text: string): Entry[] {
   return text.split("\n").flatMap((line) => entryOf(line) ?? []);
 }
@@ -35,18 +35,18 @@ export function rightOf({ fields }: Entry): Right {
   };
 }
 
-/** One for each of its users and roles, to be compared. */
+/** Splits a permission into one comparable text per user and role. */
 export function singleRights({ path, spreads, who, roles }: Right): string[] {
   return who.flatMap((one) => roles.map((role) => `${path} ${spreads} ${one} ${role}`));
 }
 
-/** What a right is on: "vms" and "100", "pool" and "shop/web", "" for everything. */
+/** Splits a permission's path, for example into "vms" and "100", or "pool" and "shop/web". Both are "" for the root. */
 export function placeOf(path: string): { readonly kind: string; readonly name: string } {
   const [, kind = "", ...names] = path.split("/");
   return { kind, name: names.join("/") };
 }
 
-/** `undefined` takes a line out; what is given back as it was keeps every byte. */
+/** `edit` returns undefined to delete a line. A line whose fields it returns unchanged keeps every byte. */
 export function editUserConfig(text: string, edit: (entry: Entry) => readonly string[] | undefined): string {
   return text
     .split("\n")
@@ -60,7 +60,7 @@ export function editUserConfig(text: string, edit: (entry: Entry) => readonly st
     .join("\n");
 }
 
-/** What a host takes with it: names that somebody else may have next. */
+/** Tells which guests, nodes and storages have left the cluster, so that their names may be reused. */
 interface IsGone {
   guest(id: string): boolean;
   node(name: string): boolean;
@@ -68,8 +68,8 @@ interface IsGone {
 }
 
 /**
- * Without rights on what is gone, and without it in pools: they would hold for the next guest of that number, as Proxmox
- * itself takes them away with a guest.
+ * Removes the permissions and pool memberships of what has left, as Proxmox does when it deletes a guest. They would
+ * otherwise apply to the next object of that name.
  */
 export function withoutGone(text: string, isGone: IsGone): string {
   return editUserConfig(text, (entry) => {
@@ -79,12 +79,12 @@ export function withoutGone(text: string, isGone: IsGone): string {
       return withoutSome(guests, 4, isGone.storage);
     }
     if (kind !== "acl") return fields;
-    const place = placeOf(rightOf(entry).path);
-    const [first = ""] = place.name.split("/");
+    const target = placeOf(rightOf(entry).path);
+    const [first = ""] = target.name.split("/");
     const isOnGone =
-      (place.kind === "vms" && first !== "" && isGone.guest(first)) ||
-      (place.kind === "nodes" && first !== "" && isGone.node(first)) ||
-      (place.kind === "storage" && first !== "" && isGone.storage(first));
+      (target.kind === "vms" && first !== "" && isGone.guest(first)) ||
+      (target.kind === "nodes" && first !== "" && isGone.node(first)) ||
+      (target.kind === "storage" && first !== "" && isGone.storage(first));
     return isOnGone ? undefined : fields;
   });
 }

@@ -14,24 +14,24 @@ import {
 } from "./user-config.ts";
 
 interface MergedUsers extends UserFiles {
-  /** By a pool's name on the joiner: the one that it has in the cluster. */
+  /** Maps the names of the host's pools to their names in the cluster. */
   readonly pools: ReadonlyMap<string, string>;
-  /** How many of a kind come along: "user", "token", ... */
+  /** The kind of each imported entry, such as "user" or "token". */
   readonly added: readonly string[];
-  /** What gets another name, what holds for the joiner from then on, and what stays behind, in words. */
+  /** Lines for the plan, as in `Merge`. */
   readonly renamed: readonly string[];
   readonly holds: readonly string[];
   readonly left: readonly string[];
 }
 
 /**
- * Adds the joiner's users, groups, roles, pools, tokens and rights to the cluster's. He brings what is his, and gets no
- * right over what was there: one name may be two people, and nothing is added that would hold for more than the joiner's
- * own guests, pools and storages. Source: docs/facts/proxmox.md#joining-with-guests.
+ * Imports the host's users, groups, roles, pools, tokens and permissions. Nobody gains access to anything that the
+ * cluster already had: the same name may belong to two people, and a permission is imported only if it covers nothing
+ * but the host's own guests, pools and storages (docs/facts/proxmox.md#joining-with-guests).
  */
 export function mergeUsers(own: UserFiles, cluster: UserFiles, joiner: Joiner): MergedUsers {
   const ownStorages = new Set(joiner.storages.values());
-  // What an earlier guest or storage of that name has left would hold for these.
+  // Permissions that remain from an earlier guest or storage of the same ID would apply to the imported one.
   const theirs = withoutGone(cluster.users, {
     guest: (id) => joiner.guests.has(id),
     storage: (id) => ownStorages.has(id),
@@ -72,7 +72,7 @@ export function mergeUsers(own: UserFiles, cluster: UserFiles, joiner: Joiner): 
 
 interface MergedPools {
   readonly added: readonly Pick<Entry, "kind" | "name" | "fields">[];
-  /** The cluster's own pools, with the guests and storages that come back into them. */
+  /** Adds the returning guests and storages to the cluster's existing pools. */
   readonly united: (entry: Entry) => readonly string[];
 }
 
@@ -109,7 +109,7 @@ function mergePools(
   };
 }
 
-/** In the order in which Proxmox writes them. */
+/** The members are sorted, as Proxmox writes them. */
 function withMembers(fields: readonly string[], index: number, more: readonly string[]): readonly string[] {
   const before = listOf(fields[index]);
   const all = [...new Set([...before, ...more])];
@@ -136,7 +136,7 @@ function mergeRights({ mine, there, people, pools, joiner }: Both): { lines: str
     const who = right.who.flatMap((one) => people.names.get(one) ?? []);
     const roles = right.roles.flatMap((role) => people.roleOf(role) ?? []);
     if (who.length === 0 || roles.length === 0) continue;
-    const { path, why } = placeIn(right.path, pools, joiner);
+    const { path, why } = pathInCluster(right.path, pools, joiner);
     if (why === undefined) {
       lines.add(["acl", right.spreads ? "1" : "0", path, who.join(","), roles.join(","), ""].join(":"));
     } else if (!singleRights({ ...right, path, who, roles }).every((one) => known.has(one))) {
@@ -146,8 +146,8 @@ function mergeRights({ mine, there, people, pools, joiner }: Both): { lines: str
   return { lines: [...lines], left };
 }
 
-/** Where a right holds in the cluster, or why it stays behind. */
-function placeIn(
+/** Returns a permission's path in the cluster, or why it is not imported. */
+function pathInCluster(
   path: string,
   { names, same }: PoolNames,
   { node, guests, storages }: Joiner,
@@ -170,12 +170,12 @@ function placeIn(
   return { path, why: "it would apply to the whole cluster" };
 }
 
-/** The lines "bob:$5$..." of these users. */
+/** Selects these users' lines from shadow.cfg. */
 function passwordsOf(text: string, users: ReadonlySet<string>): string[] {
   return text.split("\n").filter((line) => users.has(`${line.split(":")[0]}@pve`));
 }
 
-/** Without it somebody who needs two factors on the joiner would need one in the cluster. */
+/** Imports second factors, or a user who needed two factors on the host would need only a password in the cluster. */
 function mergeFactors(own: string, cluster: string, users: ReadonlySet<string>): string {
   const mine = factorsJson.safeParse(parseJson(own)).data;
   const moved = Object.entries(mine?.users ?? {}).filter(([name]) => users.has(name));

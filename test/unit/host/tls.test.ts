@@ -44,7 +44,7 @@ test("all that speaks TLS to a server of somebody's own believes the authorities
     fetch: () => Response.json({ status: "pass" }),
   });
   const url = `https://127.0.0.1:${server.port}`;
-  const tell = () => webhook(url).tell({ title: "", text: "", level: "good" });
+  const tell = () => webhook(url).send({ title: "", text: "", level: "good" });
   const open = () => openControlPlane(url, parseCredential("hskey-api-x"));
   const tls = () => tryTls({ address: "127.0.0.1", port: server.port ?? 0, name: "own" });
   try {

@@ -1,53 +1,55 @@
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
 import type { ClusterView, HistoryView, Span } from "../view.ts";
 
-/** The newest view, and how old it is by this browser's own clock: the members' clocks are theirs. */
+/** The newest view. Its age is measured by the browser's clock, because the nodes' clocks may differ from it. */
 export interface Seen {
   readonly view: ClusterView;
-  /** ms since 1970 by this browser. */
+  /** When it arrived, in ms since 1970. */
   readonly newAt: number;
 }
 
-/** Why there is no new view. "starting": the monitor answers, and has not read anything yet. */
-export type Trouble = "silent" | "starting" | undefined;
+/** Why there is no new view. "starting" means that the monitor responds but has no data yet. */
+export type ViewProblem = "silent" | "starting" | undefined;
 
 const VIEW_EVERY_MS = 3_000;
 
-/** Asks again and again while somebody looks at the page. */
-export function useView(): { seen: Seen | undefined; trouble: Trouble; now: number } {
+/** Polls the view while the dashboard is visible. */
+export function useView(): { seen: Seen | undefined; problem: ViewProblem; now: number } {
   const [seen, setSeen] = useState<Seen>();
-  const [trouble, setTrouble] = useState<Trouble>();
+  const [problem, setProblem] = useState<ViewProblem>();
   const [now, setNow] = useState(Date.now());
-  const look = useCallback(async () => {
+  const refresh = useCallback(async () => {
     const view = await read<ClusterView>("api/view");
     const newAt = Date.now();
     setNow(newAt);
-    setTrouble(typeof view === "string" ? view : undefined);
-    // A monitor that hangs goes on to give the same old view.
+    setProblem(typeof view === "string" ? view : undefined);
+    // A monitor that hangs keeps serving the same view, which must not count as new.
     if (typeof view === "object") setSeen((last) => (last?.view.time === view.time ? last : { view, newAt }));
   }, []);
-  useRepeated(look, VIEW_EVERY_MS);
-  return { seen, trouble, now };
+  useRepeated(refresh, VIEW_EVERY_MS);
+  return { seen, problem, now };
 }
 
 const HISTORY_EVERY_MS = 60_000;
 
-/** The last history of this span, or of the one before until the new one is there, so that nothing jumps. */
+/**
+ * The history of this span. The previous span's stays until the new one has arrived, so that the layout does not jump.
+ */
 export function useHistory(span: Span): HistoryView | undefined {
   const [history, setHistory] = useState<HistoryView>();
-  const look = useCallback(async () => {
+  const refresh = useCallback(async () => {
     const value = await read<HistoryView>(`api/history?span=${span}`);
     if (typeof value === "object") setHistory(sinceBegun(value));
   }, [span]);
-  useRepeated(look, HISTORY_EVERY_MS);
+  useRepeated(refresh, HISTORY_EVERY_MS);
   return history;
 }
 
-/** Without the time before the monitor was there, of which a new one has nothing else to show; an hour is left of a day. */
+/** Cuts off the time before the monitor was installed, but leaves at least 30 steps. */
 export function sinceBegun(history: HistoryView): HistoryView {
   const { start, stepSeconds, lines, quorate } = history;
   const lists = [quorate, ...lines.flatMap(({ rttSeconds, lossRatio }) => [rttSeconds, lossRatio])];
-  const first = quorate.findIndex((_, place) => lists.some((list) => (list[place] ?? null) !== null));
+  const first = quorate.findIndex((_, index) => lists.some((list) => (list[index] ?? null) !== null));
   const cut = Math.max(0, Math.min(first, quorate.length - LEAST_STEPS));
   return {
     ...history,
@@ -73,7 +75,7 @@ async function read<T extends object>(path: string): Promise<T | "silent" | "sta
   }
 }
 
-/** One run after the other, none while the page is in the background, and one at once when somebody comes back. */
+/** Calls `run` repeatedly without overlap. It pauses while the tab is hidden, and resumes at once when it is shown. */
 function useRepeated(run: () => Promise<void>, everyMs: number): void {
   const timer = useRef<number>(undefined);
   useEffect(() => {

@@ -1,28 +1,30 @@
 import { FELT_LOSS } from "../../../links/forecast/loss.ts";
 
-export interface LineHistory {
+export interface LinkHistory {
   readonly rttSeconds: readonly (number | null)[];
   readonly lossRatio: readonly (number | null)[];
 }
 
-/** Hours of the day, by the reader's clock, in which a line is bad on most days: "19:00 to 22:00 on 20 of 28 days". */
+/**
+ * The hours in the browser's time zone in which a link is bad on most days, such as "19:00 to 22:00 on 20 of 28 days".
+ */
 interface DayPattern {
   readonly fromHour: number;
-  /** The hour in which it is over. */
+  /** The first hour after the bad period. */
   readonly toHour: number;
   readonly badDays: number;
   readonly days: number;
 }
 
-/** Fewer are chance. */
+/** With fewer days a pattern could be chance. */
 const LEAST_DAYS = 5;
 
 /**
- * "Every evening at eight", as many home lines are. An hour counts as bad when it lost packets, or took half as long again
- * as usual; a pattern is hours that were bad on most days, while most other hours were not.
+ * Finds a daily pattern, such as the evening congestion of many residential uplinks. An hour is bad if it has packet
+ * loss or 1.5 times the usual latency. A pattern is a period that is bad on most days, while most other hours are not.
  */
 export function dayPattern(
-  { rttSeconds, lossRatio }: LineHistory,
+  { rttSeconds, lossRatio }: LinkHistory,
   { start, stepSeconds }: { start: number; stepSeconds: number },
   hourAndDay: (time: number) => { hour: number; day: string } = byLocalClock,
 ): DayPattern | undefined {
@@ -42,7 +44,7 @@ export function dayPattern(
     (days, hour) => days.size >= LEAST_DAYS && (badDays[hour] ?? 0) >= 0.6 * days.size,
   );
   const first = isUsual.findIndex((bad, hour) => bad && !isUsual[(hour + 23) % 24]);
-  // None, or all day long: that is no pattern of the day.
+  // A link that is bad for most of the day has no daily pattern.
   if (first === -1 || isUsual.filter(Boolean).length > 12) return undefined;
   let length = 1;
   while (isUsual[(first + length) % 24]) length += 1;

@@ -1,4 +1,4 @@
-/** "12 min", "3 h", "5 days": how long ago or since when; rough, since the exact time stands beside it. */
+/** A rough duration such as "12 min", "3 h" or "5 days". The dashboard shows the exact time beside it. */
 export function duration(seconds: number): string {
   const minutes = Math.floor(seconds / 60);
   if (minutes < 1) return "less than a minute";
@@ -8,12 +8,12 @@ export function duration(seconds: number): string {
   return days < 730 ? `${days} days` : `${Math.floor(days / 365)} years`;
 }
 
-/** Of a time that may lie a little ahead: members' clocks differ. */
+/** The time may be slightly in the future, because the nodes' clocks differ. */
 export function ago(time: number, now: number): string {
   return now - time < 60 ? "just now" : `${duration(now - time)} ago`;
 }
 
-/** In the reader's own time zone and manner. */
+/** Formats a time in the browser's time zone and locale. */
 export function exactTime(time: number): string {
   return new Date(time * 1000).toLocaleString(undefined, {
     dateStyle: "medium",
@@ -26,7 +26,7 @@ export function clock(time: number): string {
   return new Date(time * 1000).toLocaleTimeString(undefined, { timeStyle: "medium", hourCycle: "h23" });
 }
 
-/** A round trip: "0.4 ms", "21 ms", "1.2 s". */
+/** A round-trip time such as "0.4 ms", "21 ms" or "1.2 s". */
 export function roundTrip(seconds: number | null): string {
   if (seconds === null) return "–";
   const ms = seconds * 1000;
@@ -34,13 +34,13 @@ export function roundTrip(seconds: number | null): string {
   return `${ms < 9.95 ? ms.toFixed(1) : Math.round(ms)} ms`;
 }
 
-/** What somebody waits for: "0.22 s". */
+/** A waiting time such as "0.22 s". */
 export function wait(seconds: number | null): string {
   if (seconds === null) return "–";
   return seconds < 0.095 ? `${Math.max(1, Math.round(seconds * 1000))} ms` : `${seconds.toPrecision(2)} s`;
 }
 
-/** A little is never shown as nothing. */
+/** A small ratio is never rounded to 0. */
 export function percent(ratio: number | null): string {
   if (ratio === null) return "–";
   if (ratio > 0 && ratio < 0.001) return "< 0.1 %";

@@ -2,14 +2,14 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import type { HistoryView, Span } from "../view.ts";
 import { useHistory } from "./data.ts";
-import { dayPattern, type LineHistory, median } from "./day-pattern.ts";
+import { dayPattern, type LinkHistory, median } from "./day-pattern.ts";
 import { percent, roundTrip } from "./format.ts";
 import { worst } from "./link-states.ts";
 import { Fold, Section } from "./parts.tsx";
 
 const SPANS: Readonly<Record<Span, string>> = { day: "Day", month: "Month", year: "Year" };
 
-/** Every line's round trip and loss over a day, a month or a year, below each other, so that times can be compared. */
+/** Shows the latency and packet loss of every link in charts below each other, so that their times can be compared. */
 export function History() {
   const [span, setSpan] = useState<Span>("day");
   const history = useHistory(span);
@@ -46,11 +46,11 @@ export function History() {
   );
 }
 
-interface Chart extends LineHistory {
+interface Chart extends LinkHistory {
   readonly name: string;
 }
 
-/** Both directions as one, by the worse figure of each moment; lines that lose most come first. */
+/** Merges both directions of a link by taking the worse value of each step. Links with the most loss come first. */
 function chartsOf({ lines }: HistoryView): Chart[] {
   const pairs = new Map<string, HistoryView["lines"]>();
   for (const line of lines) {
@@ -65,7 +65,7 @@ function chartsOf({ lines }: HistoryView): Chart[] {
     rttSeconds: join(both.map(({ rttSeconds }) => rttSeconds)),
     lossRatio: join(both.map(({ lossRatio }) => lossRatio)),
   }));
-  // By whole percents, so that good ones keep their places.
+  // Sorting by whole percents keeps the order of good links stable.
   return charts
     .filter(({ rttSeconds, lossRatio }) => worst(rttSeconds) !== null || worst(lossRatio) !== null)
     .toSorted((a, b) => meanPercent(b.lossRatio) - meanPercent(a.lossRatio));
@@ -88,7 +88,7 @@ function Quorum({ quorate }: { quorate: HistoryView["quorate"] }) {
   );
 }
 
-/** 99.996 % is not "100 %". */
+/** Rounds down, so that 99.996 % is not shown as "100 %". */
 function floorPercent(share: number): string {
   return `${(Math.floor(share * 10_000) / 100).toFixed(2)} %`;
 }
@@ -123,7 +123,7 @@ function LineChart({ chart, history }: { chart: Chart; history: HistoryView }) {
 const HEIGHT = 110;
 const bars = uPlot.paths.bars?.({ size: [1, Infinity, 2] });
 
-/** Gives what takes it away again. The page's own colours are used, also when night mode begins. */
+/** Draws a chart in the dashboard's colours, also after a switch to dark mode. Returns a function that removes it. */
 function draw(place: HTMLDivElement, chart: Chart, { start, stepSeconds, span }: HistoryView): () => void {
   const times = chart.rttSeconds.map((_, index) => start + index * stepSeconds);
   const data: uPlot.AlignedData = [
@@ -141,7 +141,7 @@ function draw(place: HTMLDivElement, chart: Chart, { start, stepSeconds, span }:
     padding: [8, 0, 0, 0],
     scales: {
       ms: { range: (_, __, high) => [0, Math.max(high * 1.1, 1)] },
-      // A little loss stays little: full height is a tenth of the packets, or more.
+      // The axis reaches at least 10 %, so that a small loss looks small.
       lost: { range: (_, __, high) => [0, Math.max(high, 10)] },
     },
     axes: [

@@ -1,26 +1,28 @@
 import { FELT_LOSS } from "../../../links/forecast/loss.ts";
 import type { ClusterView } from "../view.ts";
 
-/** Worst first. "away": the member at one end is off, and that is what there is to say. */
-const LINE_STATES = ["down", "bad", "lossy", "relay", "unknown", "away", "good"] as const;
-export type LineState = (typeof LINE_STATES)[number];
+/** The worst state comes first. "away" means that the node at one end is offline. */
+const LINK_STATES = ["down", "bad", "lossy", "relay", "unknown", "away", "good"] as const;
+export type LinkState = (typeof LINK_STATES)[number];
 
-/** Both directions between two members. */
+/** Both directions of the link between two nodes. */
 export interface Line {
   readonly ends: readonly [string, string];
-  readonly state: LineState;
+  readonly state: LinkState;
   readonly rttSeconds: number | null;
   readonly lossRatio: number | null;
-  /** In words, for those who do not see the colour. */
+  /** The state as text, for users who cannot see the colour. */
   readonly words: string;
 }
 
-/** The timers of `tailmox up` were seen to bear 10 % in each direction, and no more was tried (docs/evidence). */
+/** The timeouts that `tailmox up` sets were tested with up to 10 % loss in each direction (docs/evidence). */
 const BAD = 0.2;
 
 type Link = ClusterView["links"][number];
 
-/** One for each pair, worst first. Of what the two ends saw the worse counts: one of them is enough to break a ring. */
+/**
+ * Returns one link per pair of nodes, worst first. The worse direction counts, because it is enough to break the ring.
+ */
 export function linesOf({ members, links }: Pick<ClusterView, "members" | "links">): Line[] {
   const isOff = new Map(members.map(({ name, online }) => [name, online === false]));
   const lines = pairsOf(members.map(({ name }) => name)).map(([a, b]): Line => {
@@ -30,17 +32,17 @@ export function linesOf({ members, links }: Pick<ClusterView, "members" | "links
     const off = [a, b].filter((name) => isOff.get(name));
     const isHeard = seen.some(({ up }) => up === true);
     const state = off.length > 0 && !isHeard ? "away" : stateOf(seen, lossRatio);
-    const words = state === "away" ? `${off.join(" and ")} offline` : wordsOf(state, seen);
-    // That nothing comes back from a member that is off says nothing of the line.
+    const words = state === "away" ? `${off.join(" and ")} offline` : formatState(state, seen);
+    // Missing replies from an offline node say nothing about the link.
     return { ends: [a, b], state, rttSeconds, lossRatio: state === "away" ? null : lossRatio, words };
   });
   return lines.toSorted(
     (a, b) =>
-      LINE_STATES.indexOf(a.state) - LINE_STATES.indexOf(b.state) || (b.lossRatio ?? 0) - (a.lossRatio ?? 0),
+      LINK_STATES.indexOf(a.state) - LINK_STATES.indexOf(b.state) || (b.lossRatio ?? 0) - (a.lossRatio ?? 0),
   );
 }
 
-function stateOf(seen: readonly Link[], lossRatio: number | null): LineState {
+function stateOf(seen: readonly Link[], lossRatio: number | null): LinkState {
   if (seen.some(({ up }) => up === false)) return "down";
   if (lossRatio !== null && lossRatio >= BAD) return "bad";
   if (lossRatio !== null && lossRatio >= FELT_LOSS) return "lossy";
@@ -48,7 +50,7 @@ function stateOf(seen: readonly Link[], lossRatio: number | null): LineState {
   return seen.some(({ up, rttSeconds }) => up === true || rttSeconds !== null) ? "good" : "unknown";
 }
 
-function wordsOf(state: LineState, seen: readonly Link[]): string {
+function formatState(state: LinkState, seen: readonly Link[]): string {
   if (state === "unknown") return "unknown";
   if (state === "down") {
     const deaf = seen.filter(({ up }) => up === false);
@@ -61,12 +63,12 @@ function wordsOf(state: LineState, seen: readonly Link[]): string {
   return seen.some(({ path }) => path === "direct") ? "direct" : "up";
 }
 
-/** The higher of what is known. */
+/** The highest known value. */
 export function worst(values: readonly (number | null)[]): number | null {
   const known = values.filter((value) => value !== null);
   return known.length === 0 ? null : Math.max(...known);
 }
 
 export function pairsOf(names: readonly string[]): [string, string][] {
-  return names.flatMap((a, place) => names.slice(place + 1).map((b): [string, string] => [a, b]));
+  return names.flatMap((a, index) => names.slice(index + 1).map((b): [string, string] => [a, b]));
 }

@@ -1,7 +1,7 @@
-/** Where things stand on the map of lines: pure, in units of about a pixel on a phone. */
+/** The layout of the map of links. One unit is about one pixel on a phone. */
 
 export interface Box {
-  /** Its middle. */
+  /** `x` and `y` are the centre of the box. */
   readonly x: number;
   readonly y: number;
   readonly width: number;
@@ -18,33 +18,33 @@ interface MapLayout {
   readonly nodes: readonly (Box & { readonly label: string })[];
 }
 
-/** Members on an ellipse, in their order, the first at the top (or at its left). */
+/** Places the nodes on an ellipse in their order, starting at the top or the top left. */
 export function layOut(names: readonly string[]): MapLayout {
   const labels = names.map(shorten);
   const widest = Math.max(...labels.map(nodeWidth));
   const count = names.length;
   const radiusX = (MAP_WIDTH - widest) / 2 - 2;
   const radiusY = count <= 2 ? 0 : count === 3 ? 85 : Math.min(165, 50 + 18 * count);
-  const turn = count === 2 ? 0.5 : count % 2 === 0 ? 0.75 - 0.5 / count : 0.75;
-  const places: MapLayout["nodes"][number][] = [];
-  for (const [place, label] of labels.entries()) {
-    const angle = 2 * Math.PI * (turn + place / count);
+  const startTurn = count === 2 ? 0.5 : count % 2 === 0 ? 0.75 - 0.5 / count : 0.75;
+  const boxes: MapLayout["nodes"][number][] = [];
+  for (const [index, label] of labels.entries()) {
+    const angle = 2 * Math.PI * (startTurn + index / count);
     const x = MAP_WIDTH / 2 + radiusX * Math.cos(angle);
     let node = { label, x, y: radiusY * Math.sin(angle), width: nodeWidth(label), height: NODE_HEIGHT };
-    // Two long names side by side: the second goes below.
-    while (places.some((other) => overlap(node, other))) node = { ...node, y: node.y + 6 };
-    places.push(node);
+    // If two long names would overlap, the second one moves down.
+    while (boxes.some((other) => overlap(node, other))) node = { ...node, y: node.y + 6 };
+    boxes.push(node);
   }
-  const top = Math.min(...places.map(({ y }) => y)) - NODE_HEIGHT / 2 - 4;
-  const bottom = Math.max(...places.map(({ y }) => y)) + NODE_HEIGHT / 2 + 4;
-  return { height: bottom - top, nodes: places.map((node) => ({ ...node, y: node.y - top })) };
+  const top = Math.min(...boxes.map(({ y }) => y)) - NODE_HEIGHT / 2 - 4;
+  const bottom = Math.max(...boxes.map(({ y }) => y)) + NODE_HEIGHT / 2 + 4;
+  return { height: bottom - top, nodes: boxes.map((node) => ({ ...node, y: node.y - top })) };
 }
 
 function nodeWidth(label: string): number {
   return [...label].reduce((sum, letter) => sum + letterWidth(letter), 0) + 38;
 }
 
-/** About, in the widest of the usual system fonts, so that a name never leaves its box. */
+/** Estimates a letter's width in the widest common system font, so that a name always fits its box. */
 function letterWidth(letter: string): number {
   if (/[mwMW…]/.test(letter)) return 13;
   if (/[A-Z]/.test(letter)) return 10;
@@ -63,8 +63,8 @@ interface Edge {
 }
 
 /**
- * A place for the label of each edge, on its line, where it covers no member and no other label; undefined where there is
- * none. The first edges choose first.
+ * Finds a position on each edge where its label covers no node and no other label, or undefined if there is none.
+ * Earlier edges choose first.
  */
 export function placeLabels(edges: readonly Edge[], nodes: readonly Box[]): (Box | undefined)[] {
   const taken: Box[] = [...nodes];
@@ -76,7 +76,7 @@ export function placeLabels(edges: readonly Edge[], nodes: readonly Box[]): (Box
       const y = edge.from.y + (edge.to.y - edge.from.y) * share;
       return { x, y, width, height: LABEL_HEIGHT };
     }).filter((box) => !taken.some((other) => overlap(box, other)));
-    // On a crossing nobody knows whose figure it is.
+    // A label on a crossing could belong to either edge.
     const crossed = (box: Box) => edges.filter((other) => other !== edge && crosses(other, box)).length;
     const [best] = free.toSorted((a, b) => crossed(a) - crossed(b));
     if (best) taken.push(best);
@@ -84,10 +84,10 @@ export function placeLabels(edges: readonly Edge[], nodes: readonly Box[]): (Box
   });
 }
 
-/** As a share of the way, the middle first. */
+/** The positions to try, as fractions of the edge's length. */
 const PLACES = [0.5, 0.46, 0.54, 0.42, 0.58, 0.38, 0.62, 0.34, 0.66, 0.3, 0.7, 0.26, 0.74, 0.22, 0.78];
 
-/** Two figures side by side would read as one. */
+/** Two labels without a gap would read as one. */
 const GAP = 4;
 
 export function overlap(a: Box, b: Box): boolean {
@@ -97,7 +97,7 @@ export function overlap(a: Box, b: Box): boolean {
   );
 }
 
-/** Whether the line of an edge passes a box: seen at enough points of it. */
+/** Whether an edge passes through a box, judged by sampling points along it. */
 function crosses({ from, to }: Edge, box: Box): boolean {
   const steps = 40;
   return Array.from({ length: steps + 1 }, (_, step) => step / steps).some(

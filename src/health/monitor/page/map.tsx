@@ -1,10 +1,10 @@
 import type { ClusterView } from "../view.ts";
 import { percent, roundTrip } from "./format.ts";
-import { type Line, type LineState, linesOf } from "./link-states.ts";
+import { type Line, type LinkState, linesOf } from "./link-states.ts";
 import { layOut, MAP_WIDTH, placeLabels } from "./map-layout.ts";
 import { Fold, type Level, levelOf, Section, Sign } from "./parts.tsx";
 
-/** Which lines there are between the members, and how good each is: as a picture, and as a table. */
+/** Shows the links between the nodes and their quality, as a map and as a table. */
 export function Lines({ view }: { view: ClusterView }) {
   const lines = linesOf(view);
   return (
@@ -21,7 +21,7 @@ export function Lines({ view }: { view: ClusterView }) {
   );
 }
 
-const LEVELS: Readonly<Record<LineState, Level>> = {
+const LEVELS: Readonly<Record<LinkState, Level>> = {
   down: "broken",
   bad: "broken",
   lossy: "danger",
@@ -96,7 +96,7 @@ function LineMap({ members, lines }: { members: ClusterView["members"]; lines: r
   );
 }
 
-/** Of many lines only those that lose packets have a figure: 21 figures are a map that nobody reads. */
+/** In a large cluster only links with packet loss get a label, because 21 labels would make the map unreadable. */
 function labelOf({ state, rttSeconds, lossRatio }: Line, members: number): string {
   if (state === "down") return "down";
   if (state === "away" || state === "unknown") return "";

@@ -6,9 +6,9 @@ import { Lines } from "./map.tsx";
 import { Copies, Events, Findings, Ring } from "./sections.tsx";
 import { Connection, headlineOf, Verdict } from "./verdict.tsx";
 
-/** The verdict first, the evidence below. It only shows: nothing here can change the cluster. */
+/** The dashboard shows the verdict first and the evidence below it. It cannot change the cluster. */
 function Page() {
-  const { seen, trouble, now } = useView();
+  const { seen, problem, now } = useView();
   const view = seen?.view;
   const title = view && `${headlineOf(view).words} (${view.cluster})`;
   useEffect(() => {
@@ -16,10 +16,10 @@ function Page() {
   }, [title]);
   return (
     <>
-      <Connection seen={seen} trouble={trouble} now={now} />
+      <Connection seen={seen} problem={problem} now={now} />
       {view && <Verdict view={view} />}
       <main>
-        {!view && !trouble && <p>Loading the cluster status.</p>}
+        {!view && !problem && <p>Loading the cluster status.</p>}
         {view && (
           <>
             <Lines view={view} />

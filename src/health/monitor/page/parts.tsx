@@ -2,7 +2,7 @@ import type { ComponentChildren } from "preact";
 import type { ClusterView } from "../view.ts";
 import { ago, exactTime } from "./format.ts";
 
-/** What the parts of the page share. */
+/** Components that several sections of the dashboard use. */
 
 export type Level = "good" | "advice" | "danger" | "broken" | "unknown";
 
@@ -18,7 +18,7 @@ const SHAPES: Readonly<Record<Level, { name: string; outline: string; sign: stri
   unknown: { name: "Unknown", outline: "M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1z", sign: "M5 8H11" },
 };
 
-/** Told by shape as well as by colour. */
+/** The level is shown by shape as well as by colour. */
 export function Sign({ level, onMap }: { level: Level; onMap?: { x: number; y: number } }) {
   const { name, outline, sign } = SHAPES[level];
   return (
@@ -40,7 +40,7 @@ export function levelOf({ online, offOnPurpose }: ClusterView["members"][number]
   return online ? "good" : offOnPurpose ? "advice" : "broken";
 }
 
-/** "12 min ago", with the exact time for those who point at it. */
+/** Shows a text such as "12 min ago", with the exact time as a tooltip. */
 export function Ago({ time, now }: { time: number; now: number }) {
   return (
     <time dateTime={new Date(time * 1000).toISOString()} title={exactTime(time)}>
@@ -58,7 +58,7 @@ export function Section({ id, title, children }: { id: string; title: string; ch
   );
 }
 
-/** The first rows, and the rest for who asks. */
+/** Shows the first rows, and the rest on request. */
 export function Fold<Row>({
   rows,
   what,
@@ -84,5 +84,5 @@ export function Fold<Row>({
   );
 }
 
-/** All lines between five members. */
+/** This is enough for all links between five nodes. */
 const MOST = 10;

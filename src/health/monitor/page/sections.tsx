@@ -2,9 +2,9 @@ import type { ClusterView } from "../view.ts";
 import { wait } from "./format.ts";
 import { Ago, Fold, levelOf, Section, Sign } from "./parts.tsx";
 
-/** The parts of the page below the map that only list something. */
+/** The lists below the map. */
 
-/** The members in the order of corosync's ring, and what a change costs. */
+/** Lists the nodes in the order of corosync's ring, with the duration of a write. */
 export function Ring({ view: { ring, members } }: { view: ClusterView }) {
   const place = ({ name }: { name: string }) =>
     ring.order.includes(name) ? ring.order.indexOf(name) : Infinity;
@@ -75,7 +75,7 @@ export function Findings({ findings }: { findings: ClusterView["findings"] }) {
   );
 }
 
-/** Copies that failed first, then by guest. */
+/** Lists replicas and backups, with the failed ones first and the rest by guest. */
 export function Copies({
   copies,
   firstCopies,
@@ -147,7 +147,7 @@ export function Copies({
   );
 }
 
-/** Of a backup only the log of the last try is left. */
+/** vzdump keeps only the log of the last attempt, so the time of an earlier success is unknown. */
 function untimed(kind: "replica" | "backup", ok: boolean): string {
   if (kind === "replica") return "never";
   return ok ? "not finished" : "unknown";

@@ -1,10 +1,10 @@
 import type { ClusterView } from "../view.ts";
-import type { Seen, Trouble } from "./data.ts";
+import type { Seen, ViewProblem } from "./data.ts";
 import { ago, clock, duration, exactTime, percent } from "./format.ts";
 import { linesOf } from "./link-states.ts";
 import { type Level, Sign } from "./parts.tsx";
 
-/** Before how long it has been so. */
+/** The text that precedes the duration of each level. */
 const SINCE: Readonly<Record<Level, string>> = {
   good: "Healthy for",
   advice: "In this state for",
@@ -16,15 +16,15 @@ const SINCE: Readonly<Record<Level, string>> = {
 interface Headline {
   readonly level: Level;
   readonly words: string;
-  /** What is left to say of the votes, or the first advice. */
+  /** More detail about the votes, or the first piece of advice. */
   readonly more: string;
-  /** Nobody has noted since when it is so. */
+  /** It is set if the start of this state was not recorded. */
   readonly isOfNow?: true;
 }
 
 /**
- * Advice leaves a cluster healthy; one whose votes nobody has read is not called so. corosync's timers may bear what a
- * line loses: then nothing is wrong, and yet it is what people want to know.
+ * A cluster with only advice counts as healthy, but one whose votes are unknown does not. Packet loss is mentioned even
+ * if corosync's timeouts tolerate it, because users want to know about it.
  */
 export function headlineOf({
   verdict,
@@ -42,7 +42,7 @@ export function headlineOf({
   return { level: level === "advice" ? "advice" : "good", words: "Healthy", more: text };
 }
 
-/** Whether the cluster is well, how many may fail, since when. Read out by a screen reader when it changes. */
+/** Shows the cluster's health, its duration, and how many nodes may fail. A screen reader announces each change. */
 export function Verdict({ view }: { view: ClusterView }) {
   const { verdict, findings, cluster, time, asked } = view;
   const { level, words, more, isOfNow } = headlineOf(view);
@@ -76,32 +76,32 @@ export function Verdict({ view }: { view: ClusterView }) {
   );
 }
 
-/** The monitor looks every minute: with a view of this age two have not come. */
+/** The monitor updates the view every minute, so at this age two updates are missing. */
 const OLD_MS = 150_000;
 
-/** Says how old the figures are when no new ones come, and who else could be asked. */
+/** Shows the age of the data when updates stop, and links to the other nodes' dashboards. */
 export function Connection({
   seen,
-  trouble,
+  problem,
   now,
 }: {
   seen: Seen | undefined;
-  trouble: Trouble;
+  problem: ViewProblem;
   now: number;
 }) {
   const ageMs = seen ? now - seen.newAt : 0;
-  const isOld = ageMs >= (trouble ? FEW_ANSWERS_MS : OLD_MS);
+  const isOld = ageMs >= (problem ? FEW_ANSWERS_MS : OLD_MS);
   return (
     <div class="connection">
-      {!seen && trouble === "silent" && <p role="alert">The monitor is not responding. Retrying.</p>}
-      {!seen && trouble === "starting" && (
+      {!seen && problem === "silent" && <p role="alert">The monitor is not responding. Retrying.</p>}
+      {!seen && problem === "starting" && (
         <p>The monitor has just started and is collecting its first data.</p>
       )}
       {seen && isOld && (
         <>
           <p>
             <strong role="alert">
-              {seen.view.asked} {trouble === "silent" ? "is not responding." : "has no new data."}
+              {seen.view.asked} {problem === "silent" ? "is not responding." : "has no new data."}
             </strong>{" "}
             The data below is from {clock(seen.view.time)}, {ago(0, ageMs / 1000)}.
           </p>
@@ -112,7 +112,7 @@ export function Connection({
   );
 }
 
-/** One answer may be lost on its way. */
+/** A single lost response is not worth a warning. */
 const FEW_ANSWERS_MS = 20_000;
 
 function OtherMembers({ view }: { view: ClusterView }) {
@@ -130,7 +130,7 @@ function OtherMembers({ view }: { view: ClusterView }) {
   );
 }
 
-/** The same page on another member: its name or address takes the place of this one's in what the reader has typed. */
+/** The URL of another node's dashboard, formed by replacing this node's name or address in the current URL. */
 export function pageOf(
   { name, address }: Pick<ClusterView["members"][number], "name" | "address">,
   { asked }: Pick<ClusterView, "asked">,

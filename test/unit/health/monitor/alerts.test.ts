@@ -2,9 +2,9 @@ import { describe, expect, test } from "bun:test";
 import { isTold } from "../../../../src/health/age.ts";
 import type { Finding } from "../../../../src/health/finding.ts";
 import {
-  isSpeaker,
+  isNotifier,
   messageOf,
-  toTell,
+  toNotify,
   type Watched,
   watchFindings,
 } from "../../../../src/health/monitor/alerts.ts";
@@ -17,12 +17,12 @@ const away: Finding = {
 const SPEAKERS = { here: "pve1", heard: ["pve1", "pve2"], total: 3, quorate: true };
 
 /** Rounds of 15 s, told after 60 s. Gives what was told, as "+3" for round 3, and "-20" where it went. */
-function tell(isThere: (round: number) => boolean, rounds = 60, speakers = () => SPEAKERS): string[] {
+function tell(isThere: (round: number) => boolean, rounds = 60, notifiers = () => SPEAKERS): string[] {
   let watched: readonly Watched[] = [];
   const told: string[] = [];
   for (let round = 0; round < rounds; round++) {
     const watch = watchFindings(watched, isThere(round) ? [away] : [], 15, 60);
-    const news = toTell(watch, speakers(), {});
+    const news = toNotify(watch, notifiers(), {});
     watched = news.watched;
     told.push(...news.came.map(() => `+${round}`), ...news.went.map(() => `-${round}`));
   }
@@ -85,26 +85,26 @@ describe("one member speaks", () => {
   const watch = { watched, came: watched, went: [] };
 
   test("the first of those that hear each other", () => {
-    expect(isSpeaker(SPEAKERS)).toBe(true);
-    expect(isSpeaker({ ...SPEAKERS, here: "pve2" })).toBe(false);
-    expect(isSpeaker({ ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] })).toBe(true);
+    expect(isNotifier(SPEAKERS)).toBe(true);
+    expect(isNotifier({ ...SPEAKERS, here: "pve2" })).toBe(false);
+    expect(isNotifier({ ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] })).toBe(true);
   });
 
   test("and none that is cut off from the others, but the one that is left of two", () => {
-    expect(isSpeaker({ ...SPEAKERS, heard: ["pve1"], quorate: false })).toBe(false);
-    expect(isSpeaker({ ...SPEAKERS, heard: ["pve1"], quorate: false, total: 2 })).toBe(true);
+    expect(isNotifier({ ...SPEAKERS, heard: ["pve1"], quorate: false })).toBe(false);
+    expect(isNotifier({ ...SPEAKERS, heard: ["pve1"], quorate: false, total: 2 })).toBe(true);
   });
 
   test("another one does not repeat what was told", () => {
     const second = { ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] };
-    expect(toTell(watch, second, { "member-away pve3": "pve1" }).came).toEqual([]);
-    expect(toTell(watch, second, {}).came).toHaveLength(1);
+    expect(toNotify(watch, second, { "member-away pve3": "pve1" }).came).toEqual([]);
+    expect(toNotify(watch, second, {}).came).toHaveLength(1);
   });
 
   test("and says that something is over, where the one that told it is gone", () => {
     const went = watched.map((one) => ({ ...one, toldBy: "pve1" }));
     const over = (here: string, heard: string[]) =>
-      toTell({ watched: [], came: [], went }, { ...SPEAKERS, here, heard }, {}).went.length;
+      toNotify({ watched: [], came: [], went }, { ...SPEAKERS, here, heard }, {}).went.length;
     expect(over("pve2", ["pve1", "pve2"])).toBe(0);
     expect(over("pve1", ["pve1", "pve2"])).toBe(1);
     expect(over("pve2", ["pve2", "pve3"])).toBe(1);

@@ -38,22 +38,22 @@ describe("the heartbeat", () => {
   test("says once that its calls fail, and once that they arrive again", async () => {
     const heartbeat = openHeartbeat(address);
     answer = () => new Response("", { status: 503 });
-    const words = "The heartbeat cannot be sent: the server returned HTTP 503";
-    expect(await heartbeat.beat(true, 0)).toEqual([{ ok: false, words }]);
+    const message = "The heartbeat cannot be sent: the server returned HTTP 503";
+    expect(await heartbeat.beat(true, 0)).toEqual([{ ok: false, message }]);
     expect(await heartbeat.beat(true, 60_000)).toEqual([]);
     expect(heartbeat.isBeating).toBe(false);
     answer = () => new Response(null, { status: 204 });
     expect(await heartbeat.beat(true, 120_000)).toEqual([
-      { ok: true, words: "The heartbeat is being sent again" },
+      { ok: true, message: "The heartbeat is being sent again" },
     ]);
   });
 
   test.each([
     ["the service does not recognize this URL", () => new Response("OK (not found)")],
     ["the server returned HTTP 302", () => Response.redirect(`${service.url}login`)],
-  ])("does not count a call where %s", async (words, response) => {
+  ])("does not count a call where %s", async (message, response) => {
     answer = response;
-    expect(await heartbeatProblem(address)).toBe(words);
+    expect(await heartbeatProblem(address)).toBe(message);
     expect(calls).toHaveLength(1);
   });
 });

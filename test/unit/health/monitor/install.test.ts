@@ -10,7 +10,7 @@ test("the time before an alert is read from the units as they are written, so th
     dnsName: undefined,
   } as const;
   const units = monitorUnits({ ...common, program: ["/usr/bin/tailmox"], afterS: 600 });
-  const text = async (path: string) => units.get(path.replace("/etc/systemd/system/", ""));
+  const text = async (path: string) => units.find((unit) => unit.path === path)?.text;
   expect(await readAfterS({ text })).toBe(600);
   expect(await readAfterS({ text: async () => undefined })).toBeUndefined();
 });

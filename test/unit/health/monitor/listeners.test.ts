@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { openEars } from "../../../../src/health/monitor/listeners.ts";
+import { openListeners } from "../../../../src/health/monitor/listeners.ts";
 import { MONITOR_PORT } from "../../../../src/health/monitor/peers.ts";
 import { listen } from "../../../../src/health/monitor/server.ts";
 
@@ -10,7 +10,7 @@ test("an address that comes late is no news; a port that is taken is said once, 
   const said: string[] = [];
   const nothing = () => undefined;
   const [late, taken] = [false, true].map((onLoopback) =>
-    openEars(onLoopback, nothing, (_, words) => said.push(words)),
+    openListeners(onLoopback, nothing, (_, message) => said.push(message)),
   );
   const other = await listen("127.0.0.1", MONITOR_PORT, nothing);
   try {

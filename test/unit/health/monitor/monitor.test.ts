@@ -72,7 +72,7 @@ async function writeAll(ids: readonly number[]): Promise<void> {
   });
 }
 
-function start(channel: { tell(message: Message): Promise<void> } = { tell: async () => undefined }) {
+function start(channel: { send(message: Message): Promise<void> } = { send: async () => undefined }) {
   return startMonitor({
     node: "pve1",
     factsDir: join(folder, "facts"),
@@ -185,7 +185,7 @@ describe("the monitor", () => {
 
   test("tells once that a member is off, and once that it is back, also after a restart in between", async () => {
     const told: string[] = [];
-    const channel = { tell: async ({ title }: Message) => void told.push(title) };
+    const channel = { send: async ({ title }: Message) => void told.push(title) };
     const rounds = async (monitor: ReturnType<typeof start>) => {
       for (let round = 0; round < 5; round++) {
         await monitor.round();
@@ -213,7 +213,7 @@ describe("the monitor", () => {
       .replace(/1 100.64.0.2$/m, "1         NR 100.64.0.2");
     await write("often", { masterConf: conf });
     await write("now", { conf, quorum: seen });
-    const monitor = start({ tell: async ({ title, level }) => void told.push(`${level}: ${title}`) });
+    const monitor = start({ send: async ({ title, level }) => void told.push(`${level}: ${title}`) });
     for (let round = 0; round < 3; round++) {
       await monitor.round();
       await Bun.sleep(60);
@@ -224,7 +224,7 @@ describe("the monitor", () => {
 
   test("is silent of a host that is off on purpose, also where it was told of before", async () => {
     const told: string[] = [];
-    const channel = { tell: async ({ title }: Message) => void told.push(title) };
+    const channel = { send: async ({ title }: Message) => void told.push(title) };
     await writeAll([1, 2]);
     const monitor = start(channel);
     const rounds = async () => {

@@ -44,7 +44,7 @@ function mailServer(refuses = false) {
 describe("mail to root", () => {
   test("arrives whole, umlauts and lone dots included", async () => {
     const server = mailServer();
-    await mailToRoot("pve1", server.port).tell(message);
+    await mailToRoot("pve1", server.port).send(message);
     server.stop();
     const [head = "", body = ""] = server.mails[0]?.split("\r\n\r\n") ?? [];
     expect(head).toContain("To: root@localhost");
@@ -53,10 +53,10 @@ describe("mail to root", () => {
 
   test("says why it was refused, or that nobody is there", async () => {
     const server = mailServer(true);
-    expect(mailToRoot("pve1", server.port).tell(message)).rejects.toThrow("550 no such user");
+    expect(mailToRoot("pve1", server.port).send(message)).rejects.toThrow("550 no such user");
     await Bun.sleep(100);
     server.stop();
-    expect(mailToRoot("pve1", 1).tell(message)).rejects.toThrow("cannot connect to a mail server");
+    expect(mailToRoot("pve1", 1).send(message)).rejects.toThrow("cannot connect to a mail server");
   });
 });
 
@@ -78,7 +78,7 @@ describe("a webhook", () => {
     const said: string[] = [];
     for (let round = 0; round < 20; round++) {
       if (round === 10) status = 200;
-      said.push(...(await outbox.flush()).map(({ words }) => words));
+      said.push(...(await outbox.flush()).map(({ message }) => message));
     }
     await server.stop(true);
     expect(said).toEqual([
@@ -100,7 +100,7 @@ describe("a webhook", () => {
         return new Response("");
       },
     });
-    await webhook(`ntfy+http://127.0.0.1:${server.port}/topic`).tell(message);
+    await webhook(`ntfy+http://127.0.0.1:${server.port}/topic`).send(message);
     await server.stop(true);
     expect(String(title)).toBe(message.title);
     expect(body).toBe(message.text);

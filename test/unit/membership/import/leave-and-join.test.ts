@@ -1,8 +1,9 @@
 import { describe, expect, test } from "bun:test";
-import { guestsOf, mergePve, type PveFiles } from "../../../../src/membership/import/merge.ts";
+import { guestsOf, mergePve } from "../../../../src/membership/import/merge.ts";
 import { withoutGone } from "../../../../src/membership/import/user-config.ts";
 import { ownPart } from "../../../../src/membership/leave/own-part.ts";
 import { JOB_FILES, type Parting, withoutNode } from "../../../../src/membership/remove/references.ts";
+import type { PveFiles } from "../../../../src/pve/files/pve-files.ts";
 import { ownConfig } from "./samples.ts";
 
 const NODE = "pve3";

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { mergePve, type PveFiles, withoutChanges } from "../../../../src/membership/import/merge.ts";
+import { mergePve, withoutChanges } from "../../../../src/membership/import/merge.ts";
+import type { PveFiles } from "../../../../src/pve/files/pve-files.ts";
 import { ownConfig } from "./samples.ts";
 
 const FRESH = {

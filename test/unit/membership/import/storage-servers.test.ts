@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { TRY_PORTS } from "../../../../src/host/host.ts";
-import { lookAtServers } from "../../../../src/membership/import/storage-servers.ts";
+import { probeServers } from "../../../../src/membership/import/storage-servers.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const STORAGES = `nfs: nas
@@ -58,7 +58,7 @@ test("a private address is one machine where the same network card answers both 
     { ...NAS, "192.168.1.20": "00:11:32:cc:cc:cc", "10.0.0.5": "bc:24:11:00:00:01" },
     { "nas.lan 2049": "2049 open\n", "192.168.1.20 8008": "8008 silent\n" },
   );
-  expect(await lookAtServers(joiner, member, STORAGES)).toEqual({
+  expect(await probeServers(joiner, member, STORAGES)).toEqual({
     by: "pve1",
     // The third is the member itself.
     same: new Set(["nas.lan", "10.0.0.5"]),
@@ -68,6 +68,6 @@ test("a private address is one machine where the same network card answers both 
 
 test("a card that is made from an address proves nothing, nor does an address that nobody answers for", async () => {
   const cards = { "192.168.1.10": "02:42:c0:a8:01:0a", "192.168.1.20": "00:00:5e:00:01:14" };
-  const seen = await lookAtServers(hostWith("pve3", cards), hostWith("pve1", cards), STORAGES);
+  const seen = await probeServers(hostWith("pve3", cards), hostWith("pve1", cards), STORAGES);
   expect(seen.same).toEqual(new Set());
 });
