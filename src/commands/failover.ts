@@ -1,44 +1,31 @@
 import { z } from "zod";
+import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, longTime, wrap } from "../format.ts";
-import {
-  applyFailover,
-  type FailoverOptions,
-  type FailoverResult,
-  failOver,
-} from "../guests/failover/failover.ts";
+import { type FailoverOptions, type FailoverResult, failOver } from "../guests/failover/failover.ts";
 import { compareHolds } from "../guests/failover/holds.ts";
 import { readRecords } from "../guests/failover/records.ts";
-import {
-  findKept,
-  listLines,
-  planDelete,
-  planShow,
-  type Shown,
-  shownLines,
-  stillKept,
-  wholeDiskLines,
-} from "../guests/failover/saved-data.ts";
-import { serve } from "../guests/failover/service.ts";
+import { formatFailovers, formatMounted, formatWholeDisks } from "../guests/failover/report.ts";
+import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
+import { serveFailovers } from "../guests/failover/service.ts";
 import { testFailover } from "../guests/failover/test-failover.ts";
-import { serviceJournal } from "../guests/replication/unit.ts";
 import { clock } from "../host/clock.ts";
-import { closedGate, type Host, openGate } from "../host/host.ts";
+import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
-import { agreed, type Ui } from "../host/ui.ts";
-import { readClusterConfig } from "../pve/nodes.ts";
+import { serviceJournal } from "../host/service.ts";
+import type { Ui } from "../host/ui.ts";
+import { type Cluster, openCluster } from "../pve/cluster.ts";
 import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
-import { guestNumbers, typedCommand } from "./replicate.ts";
 
 const bootTime = duration("1s", "1h");
 
-const takeoverFlags = {
+const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],
   acceptRisks: riskFlag({
     alone: {
@@ -75,13 +62,13 @@ const takeoverFlags = {
   compare: ["--compare", ""],
   ...changeFlags,
 } as const satisfies Flags;
-type TakeoverFlags = Given<typeof takeoverFlags>;
+type FailoverFlags = Given<typeof failoverFlags>;
 
 export const failoverCommand = defineCommand({
   name: "failover",
   summary: "Start the guests of a failed node from their replicas.",
   args: "[NODE] [VMID...]",
-  flags: takeoverFlags,
+  flags: failoverFlags,
   help: `Run this on one of the remaining nodes; NODE is the failed node. It starts the
 guests that have "Start at boot" set, or the guests that you name. If the
 remaining nodes have no quorum, it lowers the expected votes first.
@@ -104,15 +91,16 @@ Examples:
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
-    if (flags.service) await serve(await ownHost(openGate(serviceJournal), noJournal));
-    else if (flags.compare) await compareHolds(await ownHost(openGate(serviceJournal), noJournal));
-    else if (args.length === 0 && flags.kept === undefined) await list(flags);
-    else return changeHere("tailmox failover", flags, (place) => act(flags, args, place));
+    if (flags.service || flags.compare) {
+      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      await (flags.service ? serveFailovers(cluster) : compareHolds(cluster));
+    } else if (args.length === 0 && flags.kept === undefined) await list(flags);
+    else return changeHere("tailmox failover", flags, (context) => act(flags, args, context));
     return 0;
   },
 });
 
-function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
+function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
   const rules = [
     [flags.delete && !flags.kept, "--delete needs --unreplicated"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
@@ -128,7 +116,7 @@ function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
     ],
     [flags.all && args.length > 1, "give VMIDs or --all, not both"],
   ] as const;
-  const broken = rules.find(([isSo]) => isSo);
+  const broken = rules.find(([isBroken]) => isBroken);
   if (!broken) return;
   throw new UserError("E_USAGE", broken[1], {
     likely: "the usual form is: tailmox failover pve1",
@@ -136,14 +124,14 @@ function assertUsage(flags: TakeoverFlags, args: readonly string[]): void {
   });
 }
 
-async function list(flags: TakeoverFlags): Promise<void> {
+async function list(flags: FailoverFlags): Promise<void> {
   const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
-  const [cluster, { takeovers, rehearsals }] = await Promise.all([
-    readClusterConfig(here),
+  const [config, { takeovers, rehearsals }] = await Promise.all([
+    openCluster(here).config(),
     readRecords(here),
   ]);
   const holds = await readHolds(here);
-  const tried = rehearsals.flatMap((one) =>
+  const tests = rehearsals.flatMap((one) =>
     wrap(
       `Test failover of ${one.node}, ${longTime(clock.now() - one.atMs)} ago: ${formatTestFailover(one)}.`,
       "",
@@ -154,7 +142,7 @@ async function list(flags: TakeoverFlags): Promise<void> {
   console.log(
     flags.json
       ? envelope({ ok: true, result })
-      : [...listLines(takeovers, cluster, holds), ...tried].join("\n"),
+      : [...formatFailovers(takeovers, config, holds), ...tests].join("\n"),
   );
 }
 
@@ -165,17 +153,18 @@ const DRY_RUN: Done = {
 };
 
 async function act(
-  flags: TakeoverFlags,
+  flags: FailoverFlags,
   [node = "", ...named]: readonly string[],
-  place: CommandContext,
+  context: CommandContext,
 ): Promise<Done> {
-  const ui = { ...place, progress: place.screen };
-  const here = await ownHost(place.gate, place.journal);
-  const options = { ...flags, node, guests: guestNumbers(named), command: typedCommand() };
-  if (flags.kept !== undefined) return onKept(here, flags.kept, flags, ui);
+  const ui = { ...context, progress: context.screen };
+  const cluster = openCluster(await ownHost(context.gate, context.journal));
+  const options = { ...flags, node, guests: parseVmids(named), command: typedCommand() };
+  if (flags.kept !== undefined)
+    return (flags.delete ? runDelete : runShow)(cluster, { ...options, id: flags.kept }, ui);
   if (flags.rehearse)
-    return onRehearsal(here, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
-  const result = await failOver(here, options, ui);
+    return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? 180_000 }, ui);
+  const result = await failOver(cluster, options, ui);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix =
     `correct the cause (the guest configurations are in /etc/pve/nodes/${node}), then run this command again. ` +
@@ -214,15 +203,19 @@ function notRunning(left: FailoverResult["left"], fix: string): UserError | unde
   });
 }
 
-async function onRehearsal(here: Host, options: FailoverOptions & { waitMs: number }, ui: Ui): Promise<Done> {
-  const rehearsal = await testFailover(await readClusterConfig(here), options, ui);
-  if (!rehearsal) return DRY_RUN;
-  const failed = rehearsal.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
-  const outcome = rehearsal.guests.length > 0 ? "rehearsed" : "nothing to do";
+async function runTest(
+  cluster: Cluster,
+  options: FailoverOptions & { waitMs: number },
+  ui: Ui,
+): Promise<Done> {
+  const report = await testFailover(cluster, options, ui);
+  if (!report) return DRY_RUN;
+  const failed = report.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
+  const outcome = report.guests.length > 0 ? "rehearsed" : "nothing to do";
   return {
     outcome,
-    result: { outcome, ...rehearsal },
-    lines: ["", outcome === "rehearsed" ? `${formatTestFailover(rehearsal)}.` : "No guest was tested."],
+    result: { outcome, ...report },
+    lines: ["", outcome === "rehearsed" ? `${formatTestFailover(report)}.` : "No guest was tested."],
     failure: notRunning(
       failed,
       "correct the cause, then repeat the test. tailmox replicate shows which guests have a replica",
@@ -230,23 +223,25 @@ async function onRehearsal(here: Host, options: FailoverOptions & { waitMs: numb
   };
 }
 
-async function onKept(here: Host, word: string, flags: TakeoverFlags, ui: Ui): Promise<Done> {
-  const cluster = await readClusterConfig(here);
-  const takeover = findKept((await readRecords(here)).takeovers, word);
-  const existing = await stillKept(cluster, takeover);
-  const volumes: Shown[] = [];
-  const plan = flags.delete
-    ? planDelete(cluster, takeover, existing, flags.acceptRisks.includes("whole-disk"))
-    : planShow(cluster, { ...takeover, kept: existing }, volumes);
-  if (!(await agreed({ ...plan, command: typedCommand() }, flags, ui))) return DRY_RUN;
-  await applyFailover(here, plan.steps, ui.progress);
-  const outcome = flags.delete ? "deleted" : "shown";
+async function runShow(cluster: Cluster, options: SavedDataOptions, ui: Ui): Promise<Done> {
+  const shown = await showSavedData(cluster, options, ui);
+  if (!shown) return DRY_RUN;
+  const { failover, volumes } = shown;
   const lines = [
     "",
-    ...shownLines(volumes).map(plain),
-    ...wholeDiskLines({ ...takeover, kept: existing }, volumes).map(plain),
+    ...[...formatMounted(volumes), ...formatWholeDisks(failover, volumes)].map(plain),
     "",
-    `Copy the files that you need. Then, to delete the changes permanently:\n  tailmox failover --unreplicated ${word} --delete`,
+    `Copy the files that you need. Then, to delete the changes permanently:\n  tailmox failover --unreplicated ${options.id} --delete`,
   ];
-  return { outcome, result: { outcome, name: nameOf(takeover), volumes }, lines: flags.delete ? [] : lines };
+  return { outcome: "shown", result: { outcome: "shown", name: nameOf(failover), volumes }, lines };
+}
+
+async function runDelete(cluster: Cluster, options: SavedDataOptions, ui: Ui): Promise<Done> {
+  const failover = await deleteSavedData(cluster, options, ui);
+  if (!failover) return DRY_RUN;
+  return {
+    outcome: "deleted",
+    result: { outcome: "deleted", name: nameOf(failover), volumes: [] },
+    lines: [],
+  };
 }

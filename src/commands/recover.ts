@@ -4,6 +4,7 @@ import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { counted } from "../membership/import/format.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
+import { openCluster } from "../pve/cluster.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",
@@ -51,9 +52,9 @@ Examples:
       after a split brain, keep the side that pve1 is on`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox recover", flags, async ({ host, gate, screen, journal, ask }) => {
+    return changeHere("tailmox recover", flags, async ({ host, screen, journal, ask }) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const result = await recoverCluster(host, options, { progress: screen, ask, journal, gate });
+      const result = await recoverCluster(openCluster(host), options, { progress: screen, ask, journal });
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
@@ -62,11 +63,11 @@ Examples:
 function closing(result: RecoverResult): string[] {
   const { outcome, living, yielding, joined, putBack, aside, copies } = result;
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
-  const alive = living.join(" and ");
+  const kept = living.join(" and ");
   if (yielding.length === 0) {
     return [
       "",
-      `Quorum is restored on ${alive}.`,
+      `Quorum is restored on ${kept}.`,
       "The expected votes reset automatically when a missing node returns.",
       "If this node reboots before then, run tailmox recover again.",
       `Configuration backup: ${copies}`,
@@ -77,7 +78,7 @@ function closing(result: RecoverResult): string[] {
   const others = yielding.join(" and ");
   return [
     "",
-    `The configuration of ${alive} now also applies on ${others}.`,
+    `The configuration of ${kept} now also applies on ${others}.`,
     ...(joined
       ? ["The cluster is connected again."]
       : [

@@ -1,67 +1,77 @@
+/**
+ * A failover starts the guests of a failed node from their replicas, without destroying what they wrote on that node
+ * after their last sync. Each guest gets a record in /etc/pve (`Failover`), whose `stage` goes through these states:
+ *
+ *   away    The command (steps.ts) writes the record, disables the guest's replication jobs and starts the service.
+ *           Only then does it reassign and start the guest. The service (service.ts) waits for the failed node.
+ *   saving  That node is reachable again. The service has stopped the guest there and pinned its volumes (pins.ts), and
+ *           now sends their unreplicated changes to a read-only clone on the guest's new node (save.ts).
+ *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
+ *           replicas, and reverses and enables the jobs. If there was nothing to save, it deletes the record.
+ *   kept    The service is done, and the saved data waits for the user (saved-data.ts).
+ *   shown   The user has mounted the data. Deleting the data deletes the record.
+ *
+ * Failback is then an ordinary `tailmox migrate`. A node can also find unreplicated data by itself, for example after
+ * HA has moved a guest. It then opens a record in the stage "saving" (holds.ts).
+ *
+ * In a record, `lost` is the failed node, `keeper` is the node whose service works on the record, `kept` lists the saved
+ * datasets, and `trouble` is the service's last error.
+ */
+
 import { afterChanges, UserError } from "../../errors.ts";
-import { assertNotShutOut } from "../../health/checks/votes.ts";
-import type { Gate, Host } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
-import { readSides, type Side, sideName } from "../../membership/recover/facts.ts";
-import {
-  assertOff,
-  assertSilent,
-  forceQuorum,
-  formatAbsence,
-  lanFallbackWarnings,
-  probeMissingNodes,
-} from "../../membership/recover/force-quorum.ts";
-import { type Inspection, inspectCluster } from "../../pve/inspect.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { addressOf, readClusterConfig } from "../../pve/nodes.ts";
-import { type Choice, type Found, findGuests, foundLines } from "./find.ts";
-import { takeoverSteps } from "./steps.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readDatabase } from "../../pve/database.ts";
+import { assertOff, assertSilent, forceQuorum, formatAbsence, formatNames, lanFallbackWarnings, probeMissingNodes } from "../../pve/force-quorum.ts";
+import type { Inspection } from "../../pve/inspect.ts";
+import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
+import { type Partition, readPartitions } from "../../pve/partitions.ts";
+import { assertNotShutOut } from "../../pve/votes.ts";
+import { type Candidates, findGuests, formatCandidates, type Selection } from "./find.ts";
+import { failoverSteps } from "./steps.ts";
 
-export interface FailoverOptions extends Choice {
-  /** As it was typed, without "tailmox". */
+export interface FailoverOptions extends Selection {
+  /** The command line as the user typed it, without "tailmox". */
   readonly command: string;
   readonly yes: boolean;
   readonly dryRun: boolean;
 }
 
-/** The `result` of `tailmox takeover NODE --json`. Times are seconds since 1970. */
+/** The `result` of `tailmox failover NODE --json`. Times are in seconds since 1970. */
 export interface FailoverResult {
   readonly outcome: "taken over" | "nothing to do" | "dry run";
   readonly node: string;
-  /** The living members have a quorum only by this command. */
+  /** Whether this command had to force quorum on the remaining nodes. */
   readonly alone: boolean;
   readonly guests: readonly { readonly guest: string; readonly on: string; readonly copied: number | null }[];
   readonly byHa: readonly string[];
   readonly left: readonly { readonly guest: string; readonly why: string }[];
 }
 
-/** Starts the guests of a lost member from their copies. Run again it goes on where it stopped. */
-export async function failOver(
-  here: Host,
-  options: FailoverOptions,
-  ui: Ui & { readonly gate: Gate },
-): Promise<FailoverResult> {
+/** Starts the guests of a failed node from their replicas. A second run resumes an interrupted one. */
+export async function failOver(cluster: Cluster, options: FailoverOptions, ui: Ui): Promise<FailoverResult> {
+  const { here } = cluster;
   const { node } = options;
-  assertOther(await readClusterConfig(here), node);
-  const { seen, side } = await lookAtSides(here, node, ui);
-  const cluster = await readClusterConfig(here);
-  const living = side.members.map(({ shell }) => shell).filter(({ name }) => name !== node);
-  const isBack = side.names.includes(node);
+  assertOtherNode(await cluster.config(), node);
+  const { inspection, partition } = await findOwnPartition(cluster, node, ui);
+  const remaining = partition.members.map(({ shell }) => shell).filter(({ name }) => name !== node);
+  const isBack = partition.names.includes(node);
 
   const phase = ui.progress.phase("Guests", "checking their replicas");
-  const found = await findGuests(cluster, living, options, isBack);
-  const { placed, left, byHa, earlier } = found;
+  const candidates = await findGuests(cluster, remaining, options, isBack);
+  const { placed, left, byHa, earlier } = candidates;
   const hasWork = placed.length + byHa.length + earlier.length > 0;
-  if (isBack && !hasWork) throw isThere(node, here.name);
+  if (isBack && !hasWork) throw hasNotFailed(node, here.name);
   phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
-  ui.progress.note(...foundLines(found, node));
+  ui.progress.note(...formatCandidates(candidates, node));
   const result = {
     node,
-    alone: hasWork && !side.quorate,
-    guests: placed.map(({ guest, room, copiedMs }) => ({
+    alone: hasWork && !partition.quorate,
+    guests: placed.map(({ guest, node: on, copiedMs }) => ({
       guest: guest.id,
-      on: room.name,
+      on,
       copied: copiedMs ? copiedMs / 1000 : null,
     })),
     byHa: byHa.map(({ guest }) => guest.id),
@@ -69,10 +79,10 @@ export async function failOver(
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
 
-  if (placed.length > 0 || !side.quorate) await makeSureItIsOff(here, seen, side, found, options, ui);
+  if (placed.length > 0 || !partition.quorate) await assertNodeIsOff(here, inspection, partition, candidates, options, ui);
   const steps = [
-    ...(side.quorate ? [] : [forceQuorum(side)]),
-    ...(await takeoverSteps(cluster, living, node, found)),
+    ...(partition.quorate ? [] : [forceQuorum(partition)]),
+    ...(await failoverSteps(cluster, remaining, node, candidates)),
   ];
   const losses =
     placed.length === 0
@@ -83,7 +93,7 @@ export async function failOver(
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
           ...lanFallbackWarnings(
-            side.quorate ? [] : seen.facts.members.filter(({ name }) => !side.names.includes(name)),
+            partition.quorate ? [] : inspection.facts.members.filter(({ name }) => !partition.names.includes(name)),
           ),
         ];
   const plan = { command: options.command, title: `Plan: fail over the guests of ${node}`, steps, losses };
@@ -105,48 +115,55 @@ export async function applyFailover(
   }
 }
 
-/** Throws E_NODE_ALIVE where it is this host that is cut off. */
-async function lookAtSides(here: Host, node: string, { progress }: Ui) {
+/** Throws E_NODE_ALIVE if another partition has quorum, because this node is then the one that is isolated. */
+async function findOwnPartition(cluster: Cluster, node: string, { progress }: Ui) {
+  const { here } = cluster;
   const phase = progress.phase("Cluster", "checking all nodes");
-  // A member that is only slow must not be taken for one that is off.
-  const seen = await inspectCluster(here, { withinMs: 45_000 });
-  const [side, ...others] = seen ? await readSides(seen) : [];
-  if (!seen || !side || side.votes === 0) {
+  // The timeout is long so that a slow node is not mistaken for a failed one.
+  const inspection = await cluster.inspect({ withinMs: 45_000 });
+  const partitions = inspection ? await readPartitions(inspection) : [];
+  // This throws if pmxcfs is writing to a deleted log, in which case a power failure would undo the failover.
+  await Promise.all(partitions.map(({ members: [first] }) => readDatabase(first.shell)));
+  const [partition, ...others] = partitions;
+  if (!inspection || !partition || partition.votes === 0) {
     throw new UserError("E_TAKEOVER", `corosync is not running on ${here.name}`, {
       likely: "it has stopped, or the node is still booting",
       fix: `on ${here.name}: tailmox doctor --fix`,
     });
   }
-  const deciding = others.find(({ quorate }) => quorate);
-  if (deciding) {
+  const quorateElsewhere = others.find(({ quorate }) => quorate);
+  if (quorateElsewhere) {
     throw new UserError(
       "E_NODE_ALIVE",
-      `the cluster has quorum on ${sideName(deciding)}, without ${here.name}`,
+      `the cluster has quorum on ${formatNames(quorateElsewhere)}, without ${here.name}`,
       {
         likely: "this node is the one that is cut off, or the network is partitioned",
         fix: "run the failover on a node that has quorum; tailmox doctor shows the state of each node",
       },
     );
   }
-  const state = side.names.includes(node) ? "online" : "offline";
-  phase[side.quorate ? "ok" : "warn"](
-    `"${seen.facts.name}" has ${side.quorate ? "quorum" : "no quorum"}; ${node} is ${state}`,
+  const state = partition.names.includes(node) ? "online" : "offline";
+  phase[partition.quorate ? "ok" : "warn"](
+    `"${inspection.facts.name}" has ${partition.quorate ? "quorum" : "no quorum"}; ${node} is ${state}`,
   );
-  return { seen, side };
+  return { inspection, partition };
 }
 
-/** A guest that runs twice on copies loses nothing. On a shared disk it destroys it, so somebody has to have looked. */
-async function makeSureItIsOff(
+/**
+ * A guest that runs twice on replicas loses no data, so it is enough that its node is silent. Forcing quorum or
+ * starting a guest on shared storage can destroy data, so the user has to confirm that the node is off.
+ */
+async function assertNodeIsOff(
   here: Host,
   { facts }: Inspection,
-  side: Side,
-  { placed }: Found,
+  partition: Partition,
+  { placed }: Candidates,
   options: FailoverOptions,
   ui: Ui,
 ): Promise<void> {
   const phase = ui.progress.phase("Failed node", `checking whether ${options.node} is still running`);
-  const missing = (await probeMissingNodes(here, facts, side)).filter(
-    ({ name }) => name === options.node || !side.quorate,
+  const missing = (await probeMissingNodes(here, facts, partition)).filter(
+    ({ name }) => name === options.node || !partition.quorate,
   );
   phase.warn(missing.map(formatAbsence).join("; "));
   const shared = placed.filter(({ guest }) => guest.disks.some(({ isShared }) => isShared));
@@ -158,20 +175,20 @@ async function makeSureItIsOff(
   );
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (options.dryRun) return;
-  if (side.quorate && shared.length === 0) assertSilent(missing, options.acceptRisks);
-  else await assertOff(side, missing, options, ui, options.command);
+  if (partition.quorate && shared.length === 0) assertSilent(missing, options.acceptRisks);
+  else await assertOff(partition, missing, options, ui, options.command);
 }
 
-function assertOther(cluster: ClusterConfig, node: string): void {
-  addressOf(cluster, node);
-  if (node !== cluster.here.name) return;
+function assertOtherNode(config: ClusterConfig, node: string): void {
+  addressOf(config, node);
+  if (node !== config.here.name) return;
   throw new UserError("E_OWN_NODE", `${node} is the node that you are logged in to`, {
     likely: "NODE must be the failed node, and the command must run on one of the remaining nodes",
     fix: `run it on another node. To move the guests off a working node: tailmox migrate --all --from ${node} NODE`,
   });
 }
 
-function isThere(node: string, here: string): UserError {
+function hasNotFailed(node: string, here: string): UserError {
   return new UserError("E_NODE_ALIVE", `${node} has not failed: corosync still sees it`, {
     likely: "it is back online, or it failed less than a minute ago",
     fix: `try again in a minute. To move the guests off a working node: tailmox migrate --all --from ${node} ${here}`,

@@ -1,70 +1,70 @@
 import { UserError } from "../../errors.ts";
 import { formatGuests, longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import type { Host } from "../../host/host.ts";
-import { type GuestSetup, isSet, readSetup } from "../../pve/guests/guests.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { isSet } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type Left, type Placed, placeGuests, readCapacity } from "../../pve/guests/placement.ts";
-import { HA_MEMORY, parseHaMemory } from "../../pve/ha/stuck.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
-import { ownerOf } from "../../pve/nodes.ts";
-import { REPLICATION_STATE } from "../../pve/replication/state.ts";
-import { type Failover, isOpen, untriedJobs } from "../../pve/state/failovers.ts";
-import { readDatasets } from "../../pve/zfs/zfs.ts";
-import { lastSyncMs } from "../replication/compare.ts";
+import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
+import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
+import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { readDatasets } from "../../pve/zfs/datasets.ts";
+import { lastSyncMs } from "../../pve/zfs/names.ts";
 import { haObstacle, isFrozen } from "./frozen.ts";
-import { readRecords } from "./records.ts";
+import { readFailovers } from "./records.ts";
 
-/** Which guests of which member. */
-export interface Choice {
+/** The guests that the user wants to fail over from `node`. */
+export interface Selection {
   readonly node: string;
-  /** None: those that start at boot. */
+  /** An empty list selects the guests that start at boot. */
   readonly guests: readonly string[];
   readonly all: boolean;
   readonly acceptRisks: readonly string[];
 }
 
-export interface Found {
+export interface Candidates {
   readonly placed: readonly Placed[];
-  /** They were chosen, and cannot start anywhere. */
+  /** The selected guests that cannot start on any node. */
   readonly left: readonly Left[];
   readonly unchosen: readonly GuestSetup[];
-  /** HA has moved them, or is going to: only their data is ours to look after. */
+  /** The guests that HA has moved or is going to move. tailmox only has to protect their unreplicated data. */
   readonly byHa: readonly Pick<Placed, "guest" | "copiedMs">[];
-  /** Of earlier runs. */
+  /** The unfinished records of earlier runs. */
   readonly earlier: readonly Failover[];
 }
 
-/** The guests of a member but its templates, which never run. */
-export async function guestsOn(cluster: ClusterConfig, node: string): Promise<GuestSetup[]> {
-  const ids = [...cluster.homes].filter(([, home]) => home === node).map(([id]) => id);
-  const guests = await Promise.all(ids.map((id) => readSetup(cluster, id)));
+/** Returns a node's guests, except its templates, which never run. */
+export async function guestsOn(config: ClusterConfig, node: string): Promise<GuestSetup[]> {
+  const ids = [...config.homes].filter(([, home]) => home === node).map(([id]) => id);
+  const guests = await Promise.all(ids.map((id) => readSetup(config, id)));
   return guests.filter((guest) => !isSet(guest, "template"));
 }
 
-export function isChosen({ guests, all }: Choice, guest: GuestSetup): boolean {
+export function isChosen({ guests, all }: Selection, guest: GuestSetup): boolean {
   if (guests.length > 0) return guests.includes(guest.id);
   return (
     all || (guest.ha === undefined ? isSet(guest, "onboot") : !["stopped", "disabled"].includes(guest.ha))
   );
 }
 
-/** Whoever names guests knows that the others stay. */
-export function leftOut(choice: Choice, guests: readonly GuestSetup[]): GuestSetup[] {
-  return choice.guests.length > 0 ? [] : guests.filter((guest) => !isChosen(choice, guest));
+/** Returns the guests to mention as skipped. A user who names guests knows that the others stay. */
+export function skippedGuests(selection: Selection, guests: readonly GuestSetup[]): GuestSetup[] {
+  return selection.guests.length > 0 ? [] : guests.filter((guest) => !isChosen(selection, guest));
 }
 
-/** Throws E_COPY_GUEST for a guest that was named, and is none of these. */
-export function assertAmong(
-  cluster: ClusterConfig,
-  { node, guests }: Choice,
+/** Throws E_COPY_GUEST if the user has named a guest that is not in `known`. */
+export function assertSelectable(
+  config: ClusterConfig,
+  { node, guests }: Selection,
   known: readonly string[],
 ): void {
-  const stray = guests.find((id) => !known.includes(id));
-  if (stray === undefined) return;
-  const home = ownerOf(cluster, stray);
+  const unknown = guests.find((id) => !known.includes(id));
+  if (unknown === undefined) return;
+  const home = ownerOf(config, unknown);
   throw new UserError(
     "E_COPY_GUEST",
-    `guest ${stray} is ${home === node ? "a template" : `on ${home}, not on ${node}`}`,
+    `guest ${unknown} is ${home === node ? "a template" : `on ${home}, not on ${node}`}`,
     {
       likely: "a typo",
       fix: "tailmox replicate lists all guests",
@@ -72,24 +72,27 @@ export function assertAmong(
   );
 }
 
-/** Changes nothing. A member that `isBack` keeps the guests that it still has. */
+/**
+ * Decides what happens to each guest of the failed node. If that node `isBack`, it keeps the guests that it still has.
+ */
 export async function findGuests(
-  cluster: ClusterConfig,
-  living: readonly Host[],
-  choice: Choice,
+  cluster: Cluster,
+  remaining: readonly Reader[],
+  selection: Selection,
   isBack: boolean,
-): Promise<Found> {
-  const { node } = choice;
-  const [own, gone, { takeovers }, memory = ""] = await Promise.all([
-    guestsOn(cluster, node),
-    Promise.all(living.map((host) => takenAlready(cluster, host, node))).then((found) => found.flat()),
-    readRecords(cluster.here),
-    cluster.here.text(HA_MEMORY),
+): Promise<Candidates> {
+  const { node } = selection;
+  const config = await cluster.config();
+  const [own, moved, failovers, ha] = await Promise.all([
+    guestsOn(config, node),
+    Promise.all(remaining.map((host) => findMovedGuests(config, host, node))).then((found) => found.flat()),
+    readFailovers(cluster.here),
+    cluster.ha.memory(),
   ]);
-  const earlier = takeovers.filter((one) => one.lost === node && (isOpen(one) || one.mustStart));
-  assertAmong(cluster, choice, [
+  const earlier = failovers.filter((one) => one.lost === node && (isOpen(one) || one.mustStart));
+  assertSelectable(config, selection, [
     ...own.map(({ id }) => id),
-    ...gone.map(({ guest }) => guest.id),
+    ...moved.map(({ guest }) => guest.id),
     ...earlier.map(({ guest }) => guest),
   ]);
   // An interrupted run may have left a frozen guest in HA's state "ignored".
@@ -97,52 +100,51 @@ export async function findGuests(
     ...guest,
     ha: guest.ha ?? earlier.find((one) => one.guest === guest.id)?.haState,
   }));
-  const ha = parseHaMemory(memory);
-  const isOurs = (guest: GuestSetup) =>
+  const isLeftToUs = (guest: GuestSetup) =>
     guest.ha === undefined ||
     isFrozen(guest, ha) ||
     haObstacle(guest, ha) !== undefined ||
     earlier.some((one) => one.guest === guest.id && one.haState !== undefined);
-  const ofHa = stranded.filter((guest) => !isOurs(guest));
-  const wanted = stranded.filter((guest) => isOurs(guest) && isChosen(choice, guest));
-  const rooms = await Promise.all(living.map((host) => readCapacity(host, [...wanted, ...ofHa])));
-  const overcommit = choice.acceptRisks.includes("memory");
+  const ofHa = stranded.filter((guest) => !isLeftToUs(guest));
+  const wanted = stranded.filter((guest) => isLeftToUs(guest) && isChosen(selection, guest));
+  const capacities = await Promise.all(remaining.map((host) => readCapacity(host, [...wanted, ...ofHa])));
+  const overcommit = selection.acceptRisks.includes("memory");
   const blocked = wanted.flatMap((guest) => {
     const why = haObstacle(guest, ha);
     return why === undefined ? [] : [{ guest, why }];
   });
   const { placed, left } = placeGuests(
-    cluster,
+    config,
     wanted.filter((guest) => !blocked.some((one) => one.guest === guest)),
-    rooms,
+    capacities,
     overcommit,
   );
-  const coming = ofHa.map((guest) => ({
+  const recoveredByHa = ofHa.map((guest) => ({
     guest,
-    copiedMs: placeGuests(cluster, [guest], rooms, true).placed[0]?.copiedMs,
+    copiedMs: placeGuests(config, [guest], capacities, true).placed[0]?.copiedMs,
   }));
   return {
     placed,
     left: [...left, ...blocked],
-    unchosen: leftOut(
-      choice,
+    unchosen: skippedGuests(
+      selection,
       stranded.filter((guest) => !ofHa.includes(guest)),
     ),
-    byHa: [...gone, ...coming],
+    byHa: [...moved, ...recoveredByHa],
     earlier,
   };
 }
 
-/** Guests that run from a copy on `host`, and whose job has not rolled `node` back yet. */
-async function takenAlready(cluster: ClusterConfig, host: Host, node: string): Promise<Found["byHa"]> {
+/** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on `node`. */
+async function findMovedGuests(config: ClusterConfig, host: Reader, node: string): Promise<Candidates["byHa"]> {
   const untried = untriedJobs(
     host.name,
-    cluster.homes,
-    cluster.jobs,
+    config.homes,
+    config.jobs,
     (await host.text(REPLICATION_STATE)) ?? "",
   );
   const guests = await Promise.all(
-    untried.filter(({ target }) => target === node).map(({ guest }) => readSetup(cluster, guest)),
+    untried.filter(({ target }) => target === node).map(({ guest }) => readSetup(config, guest)),
   );
   const namesOf = ({ disks }: GuestSetup) => disks.flatMap(({ dataset }) => dataset ?? []);
   const datasets = await readDatasets(host, guests.flatMap(namesOf));
@@ -154,12 +156,11 @@ async function takenAlready(cluster: ClusterConfig, host: Host, node: string): P
     .filter((one) => one.copiedMs > 0);
 }
 
-/** A line for each guest. */
-export function foundLines({ placed, left, unchosen, byHa }: Omit<Found, "earlier">, node: string): string[] {
+export function formatCandidates({ placed, left, unchosen, byHa }: Omit<Candidates, "earlier">, node: string): string[] {
   const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
   return [
-    ...placed.flatMap(({ guest, room, copiedMs: ms, remarks }) => [
-      `${guest.title}: starts on ${room.name}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}`,
+    ...placed.flatMap(({ guest, node: target, copiedMs: ms, remarks }) => [
+      `${guest.title}: starts on ${target}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}`,
       ...(guest.ha === undefined
         ? []
         : [`${guest.title}: HA has frozen this guest and will not recover it, so tailmox starts it`]),

@@ -1,9 +1,9 @@
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
-import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import type { GuestSetup } from "../../pve/guests/guests.ts";
-import { HA_MEMORY, type HaMemory, parseHaMemory, setHaStates } from "../../pve/ha/stuck.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { HA_MEMORY, type HaMemory } from "../../pve/ha/memory.ts";
 import type { Failover } from "../../pve/state/failovers.ts";
 
 /*
@@ -18,7 +18,7 @@ export function isFrozen({ id }: HaGuest, memory: HaMemory | undefined): boolean
   return memory?.states.get(id) === "freeze";
 }
 
-/** Says why neither HA nor tailmox can start a guest that HA manages; undefined where one of them can. */
+/** Returns why neither HA nor tailmox can start a guest that HA manages, or undefined if one of them can. */
 export function haObstacle({ id, ha }: HaGuest, memory: HaMemory | undefined): string | undefined {
   const ignore = `ha-manager set ${id} --state ignored`;
   if (ha === undefined) return undefined;
@@ -30,36 +30,34 @@ export function haObstacle({ id, ha }: HaGuest, memory: HaMemory | undefined): s
   return `it is in HA's error state. To let tailmox start it: ha-manager set ${id} --state disabled; ${ignore}`;
 }
 
-/** HA's leader looks at its resources every 10 s, and is replaced within 2 minutes if it has failed. */
+/** HA's master checks its resources every 10 s, and is replaced within 2 minutes if it has failed. */
 const FORGET_MS = 180_000;
 
-/** Returns when HA has forgotten those of the guests that it manages. Throws E_GUEST_FAILED. */
-export async function takeFromHa(here: Host, guests: readonly HaGuest[]): Promise<void> {
+/** Sets the guests that HA manages to "ignored", and waits until HA has forgotten them. Throws E_GUEST_FAILED. */
+export async function takeFromHa(cluster: Cluster, guests: readonly HaGuest[]): Promise<void> {
   const ids = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
   if (ids.length === 0) return;
-  await here.change(
+  await cluster.ha.setStates(
     { what: `let HA ignore ${formatGuests(ids)}`, undo: "ha-manager set --state started" },
-    (writer) => setHaStates(writer, new Map(ids.map((id) => [id, "ignored"]))),
+    new Map(ids.map((id) => [id, "ignored"])),
   );
   const isForgotten = await poll(FORGET_MS, 1_000, async () => {
-    const memory = parseHaMemory((await here.text(HA_MEMORY)) ?? "");
+    const memory = await cluster.ha.memory();
     return (memory !== undefined && !ids.some((id) => memory.states.has(id))) || undefined;
   });
   if (isForgotten) return;
   throw new UserError("E_GUEST_FAILED", `HA keeps ${formatGuests(ids)} frozen`, {
     likely: "HA has no active master, so the request to ignore these guests was not processed",
-    fix: `on ${here.name}: systemctl restart pve-ha-crm; then run the same command again`,
+    fix: `on ${cluster.here.name}: systemctl restart pve-ha-crm; then run the same command again`,
   });
 }
 
-/** Gives the guests of these records back to HA, in `state` or else in the one that they had. */
-export async function restoreHa(here: Host, takeovers: readonly Failover[], state?: string): Promise<void> {
+/** Returns the guests of these records to HA, in `state` or else in the state that they had before. */
+export async function restoreHa(cluster: Cluster, failovers: readonly Failover[], state?: string): Promise<void> {
   const states = new Map(
-    takeovers.flatMap(({ guest, haState }) => (haState ? [[guest, state ?? haState] as const] : [])),
+    failovers.flatMap(({ guest, haState }) => (haState ? [[guest, state ?? haState] as const] : [])),
   );
   if (states.size === 0) return;
   const what = `give ${formatGuests([...states.keys()])} back to HA`;
-  await here.change({ what, undo: "ha-manager set --state ignored" }, (writer) =>
-    setHaStates(writer, states, "ignored"),
-  );
+  await cluster.ha.setStates({ what, undo: "ha-manager set --state ignored" }, states, "ignored");
 }

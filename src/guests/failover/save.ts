@@ -1,185 +1,166 @@
 import { basename, dirname } from "node:path/posix";
-import type { Host, Reader } from "../../host/host.ts";
-import { type Section, setting } from "../../pve/files/section-file.ts";
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import { readAttachedDatasets } from "../../pve/guests/attached.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import { type Failover, nameOf } from "../../pve/state/failovers.ts";
-import {
-  change,
-  type Dataset,
-  type Datasets,
-  endReceiver,
-  failure,
-  readDatasets,
-  receiver,
-  type Snapshot,
-  streamSize,
-} from "../../pve/zfs/zfs.ts";
-import {
-  commonSnapshot,
-  extraSnapshots,
-  missingStreams,
-  runTime,
-  writtenSince,
-} from "../replication/compare.ts";
-import { feed, outputOf, paced } from "../replication/pipe.ts";
-import { assertCapacity } from "../replication/refusals.ts";
-import { dropPart } from "../replication/snapshots.ts";
-import { isPin, isPinned, readFlushed, readKept, readVolumes, type Scope } from "./pins.ts";
+import { assertCapacity } from "../../pve/zfs/capacity.ts";
+import { commonSnapshot, extraSnapshots, missingStreams, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
+import { paced } from "../../pve/zfs/pipe.ts";
+import { isPin, isPinned, readFlushed, readSaved, readVolumes, type Scope } from "./pins.ts";
 import { isCloudInit, isOfJob, mustSetAside } from "./unreplicated.ts";
 
-/** The end of its journal before this boot; else the time of the takeover. */
+/**
+ * Estimates when a node failed from the last entry in the journal of its previous boot. The fallback is the time of the
+ * failover.
+ */
 export async function lastSignOfLife(
-  lost: Reader,
+  failed: Reader,
   { copiedMs, takenMs }: Pick<Failover, "copiedMs" | "takenMs">,
 ): Promise<number> {
-  const { stdout } = await lost.run([
-    "journalctl",
-    "--no-pager",
-    "-q",
-    "-b",
-    "-1",
-    "-n",
-    "1",
-    "-o",
-    "short-unix",
-  ]);
+  const lastEntry = ["-b", "-1", "-n", "1", "-o", "short-unix"];
+  const { stdout } = await failed.run(["journalctl", "--no-pager", "-q", ...lastEntry]);
   const ms = Number.parseInt(stdout, 10) * 1000;
   return ms >= copiedMs ? ms : takenMs;
 }
 
-/** Beside the volume, so that it is encrypted like it, under a name that Proxmox does not see. */
-function keptName(takeover: Failover, dataset: string): string {
-  return `${dirname(dataset)}/kept-${nameOf(takeover)}-${basename(dataset)}`;
+/**
+ * A saved dataset is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form.
+ */
+function savedName(failover: Failover, dataset: string): string {
+  return `${dirname(dataset)}/kept-${nameOf(failover)}-${basename(dataset)}`;
 }
 
-/**
- * Returns the datasets with this guest's VMID that any guest's configuration names. Reading all configurations is slow,
- * so it is done only where some volume has no counterpart in `live`.
- */
+/** Searching all configurations is slow, so it is done only if some volume has no counterpart in `live`. */
 export async function readAttached(
-  { here, storages }: ClusterConfig,
+  config: ClusterConfig,
   guest: string,
   volumes: Datasets,
   live: Datasets,
 ): Promise<Set<string>> {
-  if ([...volumes.keys()].every((name) => live.has(name))) return new Set();
-  const volid = `[[:alnum:]_.-]+:([^ ,/]+/)?(vm|subvol)-${guest}-[[:alnum:]_.-]+`;
-  const argv = ["grep", "-E", "-rho", "--include=*.conf", volid, "/etc/pve/nodes"] as const;
-  const result = await here.run(argv, { timeoutMs: 120_000 });
-  if (result.exitCode !== 0 && result.exitCode !== 1) throw failure(here.name, argv, result);
-  return new Set(
-    result.stdout.split("\n").flatMap((found) => {
-      const storage = storages.find(({ id }) => id === found.split(":")[0]);
-      return storage ? [`${setting(storage, "pool")}/${found.split(/[:/]/).at(-1)}`] : [];
-    }),
-  );
+  const hasOrphans = [...volumes.keys()].some((name) => !live.has(name));
+  return hasOrphans ? readAttachedDatasets(config, guest) : new Set();
 }
 
-/** Takes one step towards having all that the guest's home lacks out of the jobs' way. False where none is left. */
+/**
+ * Makes progress in saving what the guest's current node lacks, and returns false once nothing is left. It sends
+ * changes to a clone on `home`. A volume that shares no snapshot with that node is renamed where it is, so that no job
+ * can touch it.
+ */
 export async function saveMore(
-  cluster: ClusterConfig,
-  lost: PveNode,
+  config: ClusterConfig,
+  failed: PveNode,
   home: PveNode | undefined,
-  takeover: Failover,
-  jobs: readonly Section[],
+  failover: Failover,
 ): Promise<boolean> {
-  const [old, live, kept] = await Promise.all([
-    readVolumes(lost, takeover),
-    home && readVolumes(home, takeover),
-    home && readKept(home, takeover),
+  const [old, live, saved] = await Promise.all([
+    readVolumes(failed, failover),
+    home && readVolumes(home, failover),
+    home && readSaved(home, failover),
   ]);
-  const attached = await readAttached(cluster, takeover.guest, old, live ?? new Map());
-  let didMore = false;
+  const attached = await readAttached(config, failover.guest, old, live ?? new Map());
+  const limits = jobsOf(config, failover.guest).flatMap(({ limitMbit }) => limitMbit ?? []);
+  const limitMbit = limits.length > 0 ? Math.min(...limits) : undefined;
+  let hasSent = false;
   for (const volume of old.values()) {
     const running = live?.get(volume.name);
-    const name = keptName(takeover, volume.name);
+    const name = savedName(failover, volume.name);
     const base = running && commonSnapshot(running, volume);
     if (!home || !base) {
-      if (mustSetAside(volume, running, attached)) await change(lost, ["zfs", "rename", volume.name, name]);
+      if (mustSetAside(volume, running, attached)) await failed.zfs.rename(volume.name, name);
       continue;
     }
     if (!isPinned(volume)) return true;
     if (writtenSince(volume, base) === 0) continue;
-    const clone = kept?.get(name);
+    const clone = saved?.get(name);
     const hasBegun = clone !== undefined && clone.snapshots.length > 0;
     const stream = nextStream(volume, hasBegun ? clone : running);
     if (!stream) continue;
-    const origin = hasBegun ? [] : ["-o", `origin=${volume.name}@${base.name}`];
-    await send({ lost, home, name, origin, words: stream.words, jobs });
-    didMore = true;
+    const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;
+    await send({ failed, home, name, origin, stream, limitMbit });
+    hasSent = true;
   }
-  return didMore;
+  return hasSent;
 }
 
-/** Snapshots that were taken after the last copy come along: one may have what was deleted later. */
+/**
+ * The guest's own snapshots since the last sync are sent too, because one of them may have data that was deleted later.
+ */
 export function nextStream(volume: Dataset, arrived: Dataset) {
   if (writtenSince(volume, commonSnapshot(volume, arrived)) === 0) return undefined;
   return missingStreams(volume, arrived, (one) => !isOfJob(one))[0];
 }
 
 interface Transfer {
-  readonly lost: PveNode;
+  readonly failed: PveNode;
   readonly home: PveNode;
+  /** The dataset that receives the stream. */
   readonly name: string;
-  /** For `zfs recv` and for `zfs send`. */
-  readonly origin: readonly string[];
-  readonly words: readonly string[];
-  readonly jobs: readonly Section[];
+  /** For the first stream, the snapshot on `home` of which that dataset becomes a clone. */
+  readonly origin: string | undefined;
+  readonly stream: Stream;
+  /** The lowest rate limit of the guest's jobs. */
+  readonly limitMbit: number | undefined;
 }
 
-/** A stream that hangs is given up after this, and one that is only long resumes. */
+/** A stream is aborted after this time in case it hangs. One that is merely long resumes in the next round. */
 const STREAM_MS = 30 * 60_000;
 
-/** No faster than the guest's jobs may. */
-async function send({ lost, home, name, origin, words: whole, jobs }: Transfer): Promise<void> {
-  await endReceiver(home, name);
-  const there = await readDatasets(home, [name]);
-  const token = there.get(name)?.token;
-  const words = token === undefined ? whole : ["-t", token];
-  const bytes = await streamSize(lost, words);
-  if (bytes === undefined) return dropPart(home, there.get(name));
-  assertCapacity(home.name, there, [{ dataset: name, bytes }]);
-  const rates = jobs.flatMap((job) => Number(setting(job, "rate")) * 8 || []);
-  const signal = AbortSignal.timeout(STREAM_MS);
-  const output = outputOf({ host: lost, signal, argv: ["zfs", "send", ...words] });
-  const input = paced(output, rates.length > 0 ? Math.min(...rates) : undefined, () => undefined);
-  const argv = receiver(name, [...(token === undefined ? origin : []), "-o", "readonly=on"]);
-  await home
-    .change({ what: `receive ${name}`, undo: "tailmox failover --unreplicated" }, () =>
-      feed({ host: home, signal, argv }, input),
-    )
-    .catch((error: unknown) => {
-      if (!signal.aborted) throw error;
+async function send({ failed, home, name, origin, stream, limitMbit }: Transfer): Promise<void> {
+  await home.zfs.endReceiver(name);
+  const datasets = await home.zfs.datasets([name]);
+  const token = datasets.get(name)?.token;
+  const rest = await failed.zfs.remainder(stream, token);
+  if (!rest) return home.zfs.discardPartial(datasets.get(name));
+  assertCapacity(home.name, datasets, [{ dataset: name, bytes: rest.bytes }]);
+  const controller = new AbortController();
+  const { signal } = controller;
+  const cancelTimeout = clock.after(STREAM_MS, () => controller.abort());
+  try {
+    await home.zfs.receive(name, paced(failed.zfs.send(rest, signal), limitMbit), {
+      what: `receive ${name}`,
+      undo: "tailmox failover --unreplicated",
+      properties: { ...(token === undefined && origin !== undefined && { origin }), readonly: "on" },
+      signal,
     });
+  } catch (error) {
+    if (!signal.aborted) throw error;
+  } finally {
+    cancelTimeout();
+  }
 }
 
-export async function keptVolumes(
-  hosts: readonly Reader[],
-  takeover: Scope & Pick<Failover, "takenMs">,
+/** Lists the datasets that have been saved for a failover on these nodes. */
+export async function listSaved(
+  nodes: readonly PveNode[],
+  failover: Scope & Pick<Failover, "takenMs">,
 ): Promise<Failover["kept"]> {
-  const found = hosts.map(async (host) => {
-    const [kept, volumes] = await Promise.all([readKept(host, takeover), readVolumes(host, takeover)]);
-    return [...kept.values()].map(({ name, used, origin = "" }) => {
+  const found = nodes.map(async (node) => {
+    const [saved, volumes] = await Promise.all([readSaved(node, failover), readVolumes(node, failover)]);
+    return [...saved.values()].map(({ name, used, origin = "" }) => {
       const [volume = "", snapshot] = origin.split("@");
       const guid = volumes.get(volume)?.snapshots.find((one) => one.name === snapshot)?.guid;
-      return { node: host.name, dataset: name, bytes: used, origin: guid };
+      return { node: node.name, dataset: name, bytes: used, origin: guid };
     });
   });
   return (await Promise.all(found)).flat();
 }
 
 /**
- * Asks ZFS, not the record: an older /etc/pve may have brought back a record that says "saved" about a volume that has
- * been written since.
+ * This asks ZFS and not the record, because an older /etc/pve may have brought back a record that says "saved" about a
+ * volume that has been written to since.
  */
-export async function isAllSaved(lost: Host, home: Reader | undefined, takeover: Failover): Promise<boolean> {
-  const [old, live, kept] = await Promise.all([
-    readFlushed(lost, takeover),
-    home && readVolumes(home, takeover),
-    home && readKept(home, takeover),
+export async function isAllSaved(failed: PveNode, home: PveNode | undefined, failover: Failover): Promise<boolean> {
+  const [old, live, saved] = await Promise.all([
+    readFlushed(failed, failover),
+    home && readVolumes(home, failover),
+    home && readSaved(home, failover),
   ]);
   return [...old.values()].every((volume) => {
-    const copies = [live?.get(volume.name), kept?.get(keptName(takeover, volume.name))];
+    const copies = [live?.get(volume.name), saved?.get(savedName(failover, volume.name))];
     const isRolledBack = !extraSnapshots(copies[0], volume).some(isPin);
     const isReplicated = volume.snapshots.some(isOfJob) || commonSnapshot(volume, copies[0]) !== undefined;
     if (isRolledBack || !isReplicated) return true;
@@ -188,20 +169,20 @@ export async function isAllSaved(lost: Host, home: Reader | undefined, takeover:
 }
 
 /**
- * Rolls the lost host's volumes back, as the job would, once all is saved. Gives the time of the job's newest snapshot
- * that all of them share with the guest's home; 0 where there is none.
+ * Rolls the failed node's volumes back, as the job would. Everything must have been saved before. Returns the time of
+ * the job's newest snapshot that all of them share with the guest's current node, or 0 if there is none.
  */
-export async function makeCopyAgain(
-  lost: Host,
-  home: Host,
-  takeover: Failover,
+export async function turnIntoReplicas(
+  failed: PveNode,
+  home: PveNode,
+  failover: Failover,
   job: string | undefined,
 ): Promise<number> {
-  const [old, live] = await Promise.all([readVolumes(lost, takeover), readVolumes(home, takeover)]);
+  const [old, live] = await Promise.all([readVolumes(failed, failover), readVolumes(home, failover)]);
   const runs: number[][] = [];
   for (const volume of old.values()) {
     const running = live.get(volume.name);
-    if (running && isCloudInit(volume)) await change(lost, ["zfs", "destroy", "-r", volume.name]);
+    if (running && isCloudInit(volume)) await failed.zfs.destroy(volume.name);
     const base = commonSnapshot(volume, running);
     if (!base) continue;
     const later = extraSnapshots(running, volume);
@@ -210,19 +191,18 @@ export async function makeCopyAgain(
       // The holds make these snapshots disappear together. One that outlived the snapshot that was saved would look
       // like new data to a service that was killed in between.
       const pathOf = ({ name }: Snapshot) => `${volume.name}@${name}`;
-      const unheld = later.filter(({ isHeld }) => !isHeld).map(pathOf);
-      if (unheld.length > 0) await change(lost, ["zfs", "hold", "tailmox", ...unheld]);
-      // By name, and not by rollback -r: HA's migration home may bring a snapshot meanwhile, and builds on it.
-      const names = later.map(({ name }) => name).join(",");
-      await change(lost, ["zfs", "destroy", "-d", `${volume.name}@${names}`]);
-      await change(lost, ["zfs", "release", "tailmox", ...later.map(pathOf)]);
+      await failed.zfs.hold(later.filter(({ isHeld }) => !isHeld).map(pathOf));
+      // They are destroyed by name and not with rollback -r, because a failback by HA may add a snapshot in the
+      // meantime, and builds on it.
+      await failed.zfs.destroySnapshots(volume.name, later.map(({ name }) => name));
+      await failed.zfs.release(later.map(pathOf));
     }
     // The service may have been killed between the release and the rollback.
-    const isUnfinished = later.length === 0 && takeover.kept.some(({ origin }) => origin === base.guid);
+    const isUnfinished = later.length === 0 && failover.kept.some(({ origin }) => origin === base.guid);
     if (hasPin || (isUnfinished && volume.written > 0))
-      await change(lost, ["zfs", "rollback", `${volume.name}@${base.name}`]);
+      await failed.zfs.rollback(`${volume.name}@${base.name}`);
     const shared = volume.snapshots.filter(({ guid }) => running?.snapshots.some((one) => one.guid === guid));
-    runs.push(shared.filter(({ name }) => name.startsWith(`__replicate_${job}_`)).map(runTime));
+    runs.push(shared.filter(({ name }) => job && name.startsWith(jobPrefix(job))).map(runTime));
   }
   return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
 }

@@ -1,10 +1,11 @@
-import type { Dataset, Snapshot } from "../../pve/zfs/zfs.ts";
-import { commonSnapshot, extraSnapshots, runTime, writtenSince } from "../replication/compare.ts";
+import { commonSnapshot, extraSnapshots, writtenSince } from "../../pve/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../pve/zfs/datasets.ts";
+import { jobPrefix, jobSnapshot, runTime } from "../../pve/zfs/names.ts";
 
 /** What a node's volume has that the guest's current node lacks. */
 type Unreplicated = "nothing" | "changes" | "whole disk";
 
-/** What is known besides ZFS. Times are seconds since 1970. */
+/** What is known from sources other than ZFS. Times are in seconds since 1970. */
 export interface Evidence {
   /** The replication job that leads to this node, and the start of its last good run from the guest's current node. */
   readonly job: { readonly id: string; readonly lastSync: number } | undefined;
@@ -36,8 +37,8 @@ export function unreplicatedIn(volume: Dataset, live: Dataset | undefined, evide
 }
 
 /**
- * For a volume that shares no snapshot with the guest's current node. A job would delete it as stale or fail at it; and
- * one that no configuration names would be forgotten.
+ * Decides whether to rename a volume that shares no snapshot with the guest's current node. A job would delete such a
+ * volume as stale or fail at it, and one that no configuration names would be forgotten.
  */
 export function mustSetAside(
   volume: Dataset,
@@ -60,9 +61,8 @@ function isLeftByFailedRun(
   { job }: Evidence,
 ): boolean {
   if (!job || job.lastSync === 0) return false;
-  const prefix = `__replicate_${job.id}_`;
-  const lastGood = live.snapshots.find(({ name }) => name === `${prefix}${job.lastSync}__`);
-  const received = extra.findLast(({ name }) => name.startsWith(prefix));
+  const lastGood = live.snapshots.find(({ name }) => name === jobSnapshot(job.id, job.lastSync));
+  const received = extra.findLast(({ name }) => name.startsWith(jobPrefix(job.id)));
   return (
     volume.snapshots.some(({ guid }) => guid === lastGood?.guid) &&
     received !== undefined &&
@@ -101,7 +101,7 @@ export function isOfJob({ name }: Snapshot): boolean {
   return name.startsWith("__replicate_");
 }
 
-/** Proxmox generates it at each start, and refuses to migrate a guest to a node that has an old one. */
+/** Proxmox generates a cloud-init drive at each start, and refuses to migrate a guest to a node that has an old one. */
 export function isCloudInit({ name }: Dataset): boolean {
   return /\/vm-\d+-cloudinit$/.test(name);
 }

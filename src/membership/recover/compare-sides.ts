@@ -1,69 +1,49 @@
-import { z } from "zod";
-import { UserError } from "../../errors.ts";
-import { lastLines } from "../../format.ts";
-import type { Reader } from "../../host/host.ts";
-import { line, parseJson } from "../../host/json.ts";
-import { ASK_DATABASE, LOST_LOG } from "../../host/pve-database.ts";
+import type { PveDatabase, PveEntry } from "../../pve/database.ts";
 
-/** What one side of a split cluster has in /etc/pve. */
-export interface SideFiles {
-  /** Of the whole database: it grows with each change, and the higher one wins when the sides meet. */
-  readonly version: number;
-  /** Seconds since 1970: of two equal versions the newer one wins. */
-  readonly mtime: number;
-  readonly entries: ReadonlyMap<string, PveEntry>;
-  /** Node ids of the members on this side. */
+/** What one side of a split brain has in /etc/pve. */
+export interface SideFiles extends PveDatabase {
+  /** The IDs of the nodes on this side. */
   readonly ids: readonly number[];
 }
 
-interface PveEntry {
-  readonly path: string;
-  /** The database's, when this was changed last. */
-  readonly version: number;
-  /** Node id of the member that changed it last. */
-  readonly writer: number;
-  readonly mtime: number;
-  readonly type: number;
-  readonly digest: string;
-}
-
-/** A file that one side has changed since the other went its own way. */
+/** A file that one side has changed since the split. */
 export interface SideChange {
   readonly path: string;
   readonly how: "new" | "changed" | "deleted";
-  /** Seconds since 1970; 0 for what is deleted. */
+  /** In seconds since 1970. It is 0 for a deleted file. */
   readonly mtime: number;
 }
 
-/** What becomes of the changes of the side that gives way. */
-export interface Salvage {
-  /** Files that go into the /etc/pve of the side that lives. */
-  readonly back: readonly SideChange[];
-  /** Files that stay in the copy alone, and why. */
+/** What happens to the changes of the discarded side. */
+export interface MergePlan {
+  /** The files that are copied into the kept side's /etc/pve. */
+  readonly merged: readonly SideChange[];
+  /** The files that remain only in the backup, each with the reason. */
   readonly aside: readonly (SideChange & { readonly why: string })[];
-  /** What it had deleted, and is there again. */
+  /** The files that the discarded side has deleted, and that will reappear. */
   readonly undeleted: readonly SideChange[];
 }
 
-/** Who would win if the sides met now (docs/facts/proxmox.md#after-a-split). */
+/** Whether the first side's files would win if the sides reconnected now (docs/facts/proxmox.md#after-a-split). */
 export function wins(one: SideFiles, other: SideFiles): boolean {
   return one.version > other.version || (one.version === other.version && one.mtime > other.mtime);
 }
 
 /**
- * What `own` has changed since `other` went its own way. Where nobody can tell on which side of that moment a change
- * was made, it counts: to keep a file too many costs nothing. So it is after a second split, in which a member changed
- * sides: the other side may have lost what this one takes for common. `nodes` are the names of the members of `own`.
+ * Returns what `own` has changed since it lost contact with `other`. `nodes` are the names of its nodes. A change that
+ * may have been made before or after the split is included, because keeping a file unnecessarily costs nothing. That
+ * doubt arises after a second split in which a node changed sides: the other side may then have lost a file that looks
+ * common to both.
  */
 export function changesOf(own: SideFiles, other: SideFiles, nodes: readonly string[]): SideChange[] {
   const common = lastCommonVersion(own, other);
   const theirGuests = new Set([...other.entries.keys()].flatMap((path) => guestOf(path)?.id ?? []));
-  /** Only the host that has a guest deletes it, so nobody on the other side did. */
+  /** Only the node that owns a guest can delete it, so the other side has lost this guest and not deleted it. */
   const isLostThere = (path: string) => {
     const guest = guestOf(path);
     return guest !== undefined && nodes.includes(guest.node) && !theirGuests.has(guest.id);
   };
-  const files = [...own.entries.values()].filter(isWritten);
+  const files = [...own.entries.values()].filter(isUserFile);
   const made = files.flatMap(({ path, version, mtime, digest }): SideChange[] => {
     const theirs = other.entries.get(path);
     if (theirs?.digest === digest) return [];
@@ -71,55 +51,56 @@ export function changesOf(own: SideFiles, other: SideFiles, nodes: readonly stri
     return isCommon ? [] : [{ path, how: theirs ? "changed" : "new", mtime }];
   });
   const deleted = [...other.entries.values()]
-    .filter((entry) => isWritten(entry) && entry.version <= common && !own.entries.has(entry.path))
+    .filter((entry) => isUserFile(entry) && entry.version <= common && !own.entries.has(entry.path))
     .map(({ path }): SideChange => ({ path, how: "deleted", mtime: 0 }));
   return [...made, ...deleted].sort((a, b) => a.path.localeCompare(b.path));
 }
 
 /**
- * Sorts the changes of the side that gives way. A guest goes back only under a number that nobody has, and to a host of
- * that side: its configuration must never be there twice. `nodes` are the names of that side's members.
+ * Decides which changes of the discarded side are merged. `nodes` are the names of that side's nodes. A guest's
+ * configuration must never exist twice, so it is merged only if it belongs to one of those nodes and no other node has
+ * its VMID.
  */
-export function salvage(yielding: SideFiles, living: SideFiles, nodes: readonly string[]): Salvage {
-  const common = lastCommonVersion(yielding, living);
-  const homes = new Map(
-    [...living.entries.keys()].flatMap((path) => {
+export function planMerge(discarded: SideFiles, kept: SideFiles, nodes: readonly string[]): MergePlan {
+  const common = lastCommonVersion(discarded, kept);
+  const owners = new Map(
+    [...kept.entries.keys()].flatMap((path) => {
       const guest = guestOf(path);
       return guest ? [[guest.id, guest.node] as const] : [];
     }),
   );
-  const changes = changesOf(yielding, living, nodes);
+  const changes = changesOf(discarded, kept, nodes);
   const why = ({ path }: SideChange): string | undefined => {
-    const theirs = living.entries.get(path);
-    const own = yielding.entries.get(path)?.version ?? 0;
+    const theirs = kept.entries.get(path);
+    const own = discarded.entries.get(path)?.version ?? 0;
     if (theirs && (theirs.version > common || theirs.version > own)) return "both sides changed it";
     const guest = guestOf(path);
-    const home = guest && homes.get(guest.id);
-    if (guest && home !== undefined && home !== guest.node)
-      return `the kept side has guest ${guest.id} on ${home}`;
+    const owner = guest && owners.get(guest.id);
+    if (guest && owner !== undefined && owner !== guest.node)
+      return `the kept side has guest ${guest.id} on ${owner}`;
     const node = /^nodes\/([^/]+)\//.exec(path)?.[1];
     if (node !== undefined && !nodes.includes(node)) return `it belongs to ${node}`;
-    if (BONDS.test(path)) return "it holds cluster-wide HA, replication, corosync or SSH settings";
-    return PLAIN.test(path) ? undefined : "its name contains unusual characters";
+    if (CLUSTER_WIDE.test(path)) return "it holds cluster-wide HA, replication, corosync or SSH settings";
+    return SAFE_PATH.test(path) ? undefined : "its name contains unusual characters";
   };
   const written = changes.filter(({ how }) => how !== "deleted");
-  const guests = new Set([...yielding.entries.keys()].flatMap((path) => guestOf(path)?.id ?? []));
+  const guests = new Set([...discarded.entries.keys()].flatMap((path) => guestOf(path)?.id ?? []));
   return {
-    back: written.filter((change) => why(change) === undefined),
+    merged: written.filter((change) => why(change) === undefined),
     aside: written.flatMap((change) => {
       const reason = why(change);
       return reason === undefined ? [] : [{ ...change, why: reason }];
     }),
-    // A guest that it has moved is not deleted.
+    // A guest that the discarded side has moved to another node does not count as deleted.
     undeleted: changes.filter(({ path, how }) => how === "deleted" && !guests.has(guestOf(path)?.id ?? "")),
   };
 }
 
-/** HA, replication and the keys: what they say is of a cluster that the others do not know. */
-const BONDS = /^(?:ha\/|replication\.cfg$|corosync\.conf|priv\/(?:authorized_keys|known_hosts)$)/;
+/** These files describe a state of the cluster that the kept side does not share. */
+const CLUSTER_WIDE = /^(?:ha\/|replication\.cfg$|corosync\.conf|priv\/(?:authorized_keys|known_hosts)$)/;
 
-/** What becomes a path on another host; not with "..". */
-const PLAIN = /^(?!.*\.\.)[\w.+@:/-]+$/;
+/** These paths are used on another node, so they must not contain "..". */
+const SAFE_PATH = /^(?!.*\.\.)[\w.+@:/-]+$/;
 
 export function guestOf(path: string): { readonly id: string; readonly node: string } | undefined {
   const [, node, id] = /^nodes\/([^/]+)\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
@@ -127,8 +108,8 @@ export function guestOf(path: string): { readonly id: string; readonly node: str
 }
 
 /**
- * The highest version that both have surely seen. Versions count changes, so they are the same on both sides up to the
- * split; what a member of the other side wrote came before it.
+ * Returns the highest version that both sides have certainly seen. Versions count changes, so they agree up to the
+ * split. An entry that a node of the other side wrote is from before the split.
  */
 function lastCommonVersion(one: SideFiles, other: SideFiles): number {
   const seen = [...one.entries.values()].filter((entry) => {
@@ -144,46 +125,11 @@ function lastCommonVersion(one: SideFiles, other: SideFiles): number {
   return Math.max(0, ...[...seen, ...foreign].map(({ version }) => version));
 }
 
-/** By a person or for one, and not what Proxmox's services write by themselves. */
-function isWritten({ path, type }: PveEntry): boolean {
-  return type === FILE && !SERVICES.test(path);
+/** Excludes directories, and the files that Proxmox's services rewrite automatically. */
+function isUserFile({ path, type }: PveEntry): boolean {
+  return type === FILE && !WRITTEN_BY_SERVICES.test(path);
 }
 
 const FILE = 8;
-const SERVICES =
+const WRITTEN_BY_SERVICES =
   /lrm_status|^priv\/lock\/|^ha\/(?:manager_status|crm_commands)|^authkey\.pub|^priv\/authkey\.key|\.srl$|\.tmp\.\d+$|\.tailmox$/;
-
-/** Reads a member's database, whether its pmxcfs runs or not. Throws E_COMMAND_FAILED. */
-export async function readSideFiles(reader: Reader, ids: readonly number[]): Promise<SideFiles> {
-  const { exitCode, stdout, stderr } = await reader.run([...ASK_DATABASE, ROWS], { timeoutMs: 30_000 });
-  const rows = z.array(row).safeParse(parseJson(stdout)).data;
-  const root = rows?.find(({ path }) => path === "");
-  if (!rows || !root) {
-    throw new UserError("E_COMMAND_FAILED", `could not read the /etc/pve database on ${reader.name}`, {
-      likely: lastLines(stderr, 3) || "sqlite3 is not installed on that node, or the file is damaged",
-      fix:
-        exitCode === LOST_LOG
-          ? "run tailmox doctor --fix (guests keep running), then run the same command again"
-          : `on ${reader.name}, save what is still readable with cp -r /etc/pve /root/etc-pve, then check journalctl -u pve-cluster`,
-    });
-  }
-  const entries = rows.filter((entry) => entry !== root).map((entry) => [entry.path, entry] as const);
-  return { version: root.version, mtime: root.mtime, entries: new Map(entries), ids };
-}
-
-const row = z.object({
-  path: line,
-  version: z.int(),
-  writer: z.int(),
-  mtime: z.int(),
-  type: z.int(),
-  digest: line,
-});
-
-/** sha3 is a function of the sqlite3 program. */
-const ROWS = `with recursive p(inode, path) as (
-  select inode, name from tree where parent = 0 and inode <> 0
-  union all select t.inode, p.path || '/' || t.name from tree t join p on t.parent = p.inode
-) select '' as path, version, writer, mtime, type, '' as digest from tree where inode = 0
-union all select path, version, writer, mtime, type, lower(hex(sha3(coalesce(data, ''), 256)))
-  from p join tree using (inode)`;

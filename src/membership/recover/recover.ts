@@ -1,25 +1,46 @@
+/**
+ * `tailmox recover` handles two situations, which it tells apart by the partitions that it can log in to:
+ *
+ * - One partition without quorum. Once the user has confirmed that the other nodes are off, it gets quorum
+ *   (src/pve/force-quorum.ts).
+ * - Several partitions that have changed /etc/pve separately, which is a split brain. The user chooses the side to keep,
+ *   and split-brain.ts makes the others adopt its files.
+ *
+ * Source: docs/facts/proxmox.md#after-a-split.
+ */
+
 import { UserError } from "../../errors.ts";
 import { alignColumns } from "../../format.ts";
-import { assertNotShutOut } from "../../health/checks/votes.ts";
 import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Gate, type Host } from "../../host/host.ts";
+import { BACKUPS, type Host } from "../../host/host.ts";
+import type { Plan } from "../../host/step.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import { type Inspection, inspectCluster } from "../../pve/inspect.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import {
+  type Absence,
+  assertOff,
+  forceQuorum,
+  formatAbsence,
+  formatNames,
+  lanFallbackWarnings,
+  probeMissingNodes,
+} from "../../pve/force-quorum.ts";
+import { fencingDanger } from "../../pve/ha/fencing.ts";
+import type { Inspection } from "../../pve/inspect.ts";
 import { noCluster } from "../../pve/membership.ts";
+import type { Partition } from "../../pve/partitions.ts";
 import { sameName } from "../../pve/types.ts";
-import { changesOf, type SideChange, salvage, wins } from "./compare-sides.ts";
-import { hasRemoved, ownGuests, readSides, runningTwice, type Side, sideName, speaker } from "./facts.ts";
-import { assertOff, formatAbsence, planAlone, probeMissingNodes } from "./force-quorum.ts";
-import { hears, planSplit, unfinished } from "./split-brain.ts";
-
-/** What --yes does not cover. */
-const RECOVER_RISKS = ["alone", "alive"] as const;
+import { assertNotShutOut } from "../../pve/votes.ts";
+import { copyState } from "../remove/plan.ts";
+import { changesOf, planMerge, type SideChange, wins } from "./compare-sides.ts";
+import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";
+import { isReconnected, planSplitBrain } from "./split-brain.ts";
 
 interface RecoverOptions {
-  /** A member of the side that is to live. */
+  /** A node of the side to keep after a split brain. */
   readonly keep: string | undefined;
-  readonly acceptRisks: readonly (typeof RECOVER_RISKS)[number][];
+  readonly acceptRisks: readonly ("alone" | "alive")[];
   readonly yes: boolean;
   readonly dryRun: boolean;
 }
@@ -28,68 +49,63 @@ interface RecoverOptions {
 export interface RecoverResult {
   readonly outcome: "recovered" | "dry run";
   readonly cluster: string;
-  /** The members that decide now. */
+  /** The nodes whose configuration applies now. */
   readonly living: readonly string[];
-  /** Those that took over their /etc/pve; none where they are off. */
+  /** The nodes of the discarded sides. There are none if only quorum was restored. */
   readonly yielding: readonly string[];
-  /** Whether corosync joins all of them. */
+  /** Whether corosync has reconnected all sides. */
   readonly joined: boolean;
-  /** Files of the yielding side that were put back, and those that stay in its copy. */
+  /** The files that were merged from the discarded sides. `aside` lists those that are only in the backup. */
   readonly putBack: readonly string[];
   readonly aside: readonly { readonly path: string; readonly why: string }[];
-  /** The folder with the state before, on each host that was changed. */
+  /** The backup directory on each node that was changed. */
   readonly copies: string;
 }
 
-type RecoverUi = Ui & { readonly gate: Gate };
-
-/**
- * Brings a cluster back that has no quorum, or is split in two that both wrote. Run again it goes on where it stopped.
- * Source: docs/facts/proxmox.md#after-a-split.
- */
+/** Restores quorum, or resolves a split brain. A second run resumes an interrupted one. */
 export async function recoverCluster(
-  here: Host,
+  cluster: Cluster,
   options: RecoverOptions,
-  ui: RecoverUi,
+  ui: Ui,
 ): Promise<RecoverResult> {
+  const { here } = cluster;
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  // A member that is only slow must not be taken for one that is off; ssh gives those up after 5 s.
-  const seen = await inspectCluster(here, { withinMs: 45_000 });
-  if (!seen) throw noCluster(here.name);
-  const { facts } = seen;
-  const sides = await readSides(seen);
+  // The timeout is long so that a slow node is not mistaken for a failed one. ssh gives up on those after 5 s.
+  const inspection = await cluster.inspect({ withinMs: 45_000 });
+  if (!inspection) throw noCluster(here.name);
+  const { facts } = inspection;
+  const sides = await readSides(inspection);
   const [own] = sides;
   if (!own) throw new Error("this host is on no side");
-  const keep = keptMember(options.keep, seen);
+  const keep = resolveNodeName(options.keep, inspection);
   if (sides.length > 1) {
     phase.warn(
-      `"${facts.name}" is split into ${sides.length} partitions: ${sides.map(sideName).join(" / ")}`,
+      `"${facts.name}" is split into ${sides.length} partitions: ${sides.map(formatNames).join(" / ")}`,
     );
-    return joinSides(here, sides, { ...options, keep }, ui, facts.name);
+    return resolveSplitBrain(here, sides, { ...options, keep }, ui, facts.name);
   }
   const missing = facts.members.filter(({ name }) => !own.names.includes(name)).map(({ name }) => name);
-  const begun = unfinished(own.members);
-  if (begun) throw notReached(begun.keep);
-  if (own.quorate) phase.ok(`"${facts.name}" has quorum with ${sideName(own)}`);
+  if (own.interrupted) throw notReached(own.interrupted.keep);
+  if (own.quorate) phase.ok(`"${facts.name}" has quorum with ${formatNames(own)}`);
   if (own.quorate || own.votes === 0) throw nothingToRecover(facts.name, own, missing);
-  phase.warn(`"${facts.name}" has no quorum with only ${sideName(own)}`);
-  return goOnAlone(here, seen, own, options, ui);
+  phase.warn(`"${facts.name}" has no quorum with only ${formatNames(own)}`);
+  return restoreQuorum(here, inspection, own, options, ui);
 }
 
-async function goOnAlone(
+async function restoreQuorum(
   here: Host,
   { facts }: Inspection,
   own: Side,
   options: RecoverOptions,
-  ui: RecoverUi,
+  ui: Ui,
 ): Promise<RecoverResult> {
   const phase = ui.progress.phase("Missing", "checking whether the missing nodes are running");
   const missing = await probeMissingNodes(here, facts, own);
   phase.warn(missing.map(formatAbsence).join("; "));
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
-  const copies = newFolder();
-  const plan = planAlone(own, missing, copies);
+  const backupDir = newBackupDir();
+  const plan = planForcedQuorum(own, missing, backupDir);
   const result = {
     cluster: facts.name,
     living: own.names,
@@ -97,49 +113,69 @@ async function goOnAlone(
     joined: false,
     putBack: [],
     aside: [],
-    copies,
+    copies: backupDir,
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   await applySteps(here, plan.steps, ui.progress);
   return { outcome: "recovered", ...result };
 }
 
-async function joinSides(
+export function planForcedQuorum(side: Partition, missing: readonly Absence[], backupDir: string): Plan {
+  const names = missing.map(({ name }) => name).join(" and ");
+  const usesHa = side.members[0].facts.usesHa;
+  const danger = fencingDanger(side.names.map((name) => ({ name, votes: 1, online: true })));
+  return {
+    command: "recover",
+    title: `Plan: restore quorum on ${formatNames(side)} without ${names}`,
+    steps: [copyState(backupDir), forceQuorum(side)],
+    losses: [
+      `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
+      "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +
+        "Use tailmox remove NODE only if the node will never return, because removal is permanent.",
+      ...lanFallbackWarnings(missing),
+      ...(usesHa
+        ? [`After about 3 min, HA restarts the HA-managed guests of ${names} on the remaining nodes.`]
+        : []),
+      ...(usesHa && danger ? [`!! HA is in use, and without ${names}, ${danger}.`] : []),
+    ],
+  };
+}
+
+async function resolveSplitBrain(
   here: Host,
   sides: readonly Side[],
   options: RecoverOptions,
-  ui: RecoverUi,
-  cluster: string,
+  ui: Ui,
+  clusterName: string,
 ): Promise<RecoverResult> {
-  const begun = unfinished(sides.flatMap(({ members }) => members));
+  const interrupted = sides.find((side) => side.interrupted)?.interrupted;
   const changes = sides.map((side) => changesOfSide(side, sides));
   ui.progress.note("", ...sideLines(sides, changes), "");
   const winner = sides.reduce((best, side) => (wins(side.files, best.files) ? side : best));
   const losers = sides.filter((side, index) => side !== winner && (changes[index]?.length ?? 0) > 0);
-  if (losers.length === 0 && !begun) throw nothingToChoose(winner, sides);
-  const keep = options.keep ?? begun?.keep ?? (await askWhich(sides, winner, losers, options, ui));
-  const living = sides.find(({ names }) => names.includes(keep));
-  if (!living) throw notReached(keep);
-  const yielding = sides.filter((side) => side !== living);
-  await assertCanYield(living, yielding);
-  const saved = yielding.map((side) => salvage(side.files, living.files, side.names));
-  const copies = begun?.copies ?? newFolder();
-  const plan = planSplit({ living, yielding, saved, copies });
-  const members = yielding.flatMap((side) => side.members);
+  if (losers.length === 0 && !interrupted) throw nothingToChoose(winner, sides);
+  const keep = options.keep ?? interrupted?.keep ?? (await askSideToKeep(sides, winner, losers, options, ui));
+  const kept = sides.find(({ names }) => names.includes(keep));
+  if (!kept) throw notReached(keep);
+  const discarded = sides.filter((side) => side !== kept);
+  await assertCanDiscard(kept, discarded);
+  const merges = discarded.map((side) => planMerge(side.files, kept.files, side.names));
+  const backupDir = interrupted?.backupDir ?? newBackupDir();
+  const plan = planSplitBrain({ kept, discarded, merges, backupDir });
   const result = {
-    cluster,
-    living: living.names,
-    yielding: yielding.flatMap(({ names }) => names),
-    putBack: saved.flatMap(({ back }) => back.map(({ path }) => path)),
-    aside: saved.flatMap(({ aside }) => aside.map(({ path, why }) => ({ path, why }))),
-    copies,
+    cluster: clusterName,
+    living: kept.names,
+    yielding: discarded.flatMap(({ names }) => names),
+    putBack: merges.flatMap(({ merged }) => merged.map(({ path }) => path)),
+    aside: merges.flatMap(({ aside }) => aside.map(({ path, why }) => ({ path, why }))),
+    copies: backupDir,
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", joined: false, ...result };
   await applySteps(here, plan.steps, ui.progress);
-  return { outcome: "recovered", joined: await hears(speaker(living).shell, members), ...result };
+  return { outcome: "recovered", joined: await isReconnected(kept, discarded), ...result };
 }
 
-/** Since it went its own way, against any of the others. */
+/** Returns the files that a side has changed since it lost contact with any of the others. */
 function changesOfSide(side: Side, sides: readonly Side[]): SideChange[] {
   const all = sides
     .filter((other) => other !== side)
@@ -149,14 +185,14 @@ function changesOfSide(side: Side, sides: readonly Side[]): SideChange[] {
 
 function sideLines(sides: readonly Side[], changes: readonly (readonly SideChange[])[]): string[] {
   const rows = sides.map((side, index) => {
-    const running = side.members.flatMap((member) => member.running).length;
+    const running = side.members.flatMap((node) => node.running).length;
     const own = changes[index] ?? [];
     const last = Math.max(0, ...own.map(({ mtime }) => mtime));
     return [
-      `  ${sideName(side)}`,
+      `  ${formatNames(side)}`,
       String(side.votes),
       side.quorate ? "yes" : "no",
-      `${running} of ${ownGuests(side)}`,
+      `${running} of ${countOwnGuests(side)}`,
       String(side.files.version),
       `${own.length}${last === 0 ? "" : `, last ${new Date(last * 1000).toISOString().slice(0, 16).replace("T", " ")}`}`,
     ];
@@ -166,25 +202,25 @@ function sideLines(sides: readonly Side[], changes: readonly (readonly SideChang
     const own = changes[index] ?? [];
     const shown = own.slice(0, MOST_SHOWN).map(({ path, how }) => `    ${how.padEnd(8)} ${path}`);
     const more = own.length > MOST_SHOWN ? [`    and ${own.length - MOST_SHOWN} more`] : [];
-    return own.length === 0 ? [] : ["", `  Only on ${sideName(side)}:`, ...shown, ...more];
+    return own.length === 0 ? [] : ["", `  Only on ${formatNames(side)}:`, ...shown, ...more];
   });
   return [...alignColumns([head, ...rows]), ...names];
 }
 
 const MOST_SHOWN = 12;
 
-async function askWhich(
+async function askSideToKeep(
   sides: readonly Side[],
   winner: Side,
   losers: readonly Side[],
   { dryRun }: RecoverOptions,
-  { ask, progress }: RecoverUi,
+  { ask, progress }: Ui,
 ): Promise<string> {
-  const lost = losers.map(sideName).join(" and ");
+  const lost = losers.map(formatNames).join(" and ");
   progress.note(
-    `If the sides reconnected now, the configuration of ${sideName(winner)} would win because it has more writes${lost === "" ? "" : `, and the changes made on ${lost} would be lost`}.`,
+    `If the sides reconnected now, the configuration of ${formatNames(winner)} would win because it has more writes${lost === "" ? "" : `, and the changes made on ${lost} would be lost`}.`,
   );
-  const names = sides.map((side) => speaker(side).facts.name);
+  const names = sides.map((side) => firstName(side));
   const chosen = dryRun ? undefined : await ask?.choose("Which side do you want to keep?", names);
   if (chosen !== undefined) return chosen;
   throw new UserError("E_NOT_AGREED", "no side was chosen to keep; nothing was changed", {
@@ -196,10 +232,10 @@ async function askWhich(
   });
 }
 
-/** Throws where a guest would be left running without its configuration, or a host is no member any more. */
-async function assertCanYield(living: Side, yielding: readonly Side[]): Promise<void> {
-  for (const side of yielding) {
-    const [twice] = runningTwice(living, side);
+/** Throws if a guest would be left running without its configuration, or if the kept side has removed a node. */
+async function assertCanDiscard(kept: Side, discarded: readonly Side[]): Promise<void> {
+  for (const side of discarded) {
+    const [twice] = runningTwice(kept, side);
     if (twice) {
       const [, there] = twice.on;
       throw new UserError("E_RUNS_TWICE", `guest ${twice.id} is running on both ${twice.on.join(" and ")}`, {
@@ -208,12 +244,12 @@ async function assertCanYield(living: Side, yielding: readonly Side[]): Promise<
         fix: `check which instance you need. If it is the one on ${twice.on[0]}, run on ${there}: qm shutdown ${twice.id} (for a container: pct shutdown ${twice.id}), then run tailmox recover again. Otherwise shut it down on ${twice.on[0]} and keep the other side`,
       });
     }
-    const removed = await Promise.all(side.names.map((name) => hasRemoved(living, name)));
+    const removed = await Promise.all(side.names.map((name) => hasRemoved(kept, name)));
     const gone = side.names.find((_, index) => removed[index]);
     if (gone === undefined) continue;
     throw new UserError(
       "E_RECOVER_REMOVED",
-      `${gone} has been removed from the cluster on ${sideName(living)}`,
+      `${gone} has been removed from the cluster on ${formatNames(kept)}`,
       {
         likely: "someone assumed that it had failed permanently, and ran pvecm delnode or tailmox remove",
         fix: `on ${gone}, run tailmox leave --accept-risk no-contact, then tailmox up, which rejoins and imports its guests`,
@@ -222,21 +258,21 @@ async function assertCanYield(living: Side, yielding: readonly Side[]): Promise<
   }
 }
 
-/** The member that was named, as the cluster writes it. */
-function keptMember(wanted: string | undefined, { facts, shells }: Inspection): string | undefined {
+/** Resolves the name or address that the user gave. Throws E_NO_SUCH_NODE or E_MEMBER_UNREACHED. */
+function resolveNodeName(wanted: string | undefined, { facts, shells }: Inspection): string | undefined {
   if (wanted === undefined) return undefined;
-  const member = facts.members.find(({ name, address }) => sameName(name, wanted) || address === wanted);
-  if (!member) {
+  const node = facts.members.find(({ name, address }) => sameName(name, wanted) || address === wanted);
+  if (!node) {
     throw new UserError("E_NO_SUCH_NODE", `"${facts.name}" has no node named ${wanted}`, {
       likely: `its nodes are ${facts.members.map(({ name }) => name).join(", ")}`,
       fix: "use one of these names",
     });
   }
-  if (!shells.has(member.name)) throw notReached(member.name);
-  return member.name;
+  if (!shells.has(node.name)) throw notReached(node.name);
+  return node.name;
 }
 
-function newFolder(): string {
+function newBackupDir(): string {
   return `${BACKUPS}/recover-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
 }
 
@@ -248,9 +284,9 @@ function notReached(name: string): UserError {
 }
 
 function nothingToRecover(cluster: string, own: Side, missing: readonly string[]): UserError {
-  const away = missing.join(" and ");
+  const offline = missing.join(" and ");
   if (own.votes === 0) {
-    return new UserError("E_NOTHING_TO_RECOVER", `corosync is not running on ${sideName(own)}`, {
+    return new UserError("E_NOTHING_TO_RECOVER", `corosync is not running on ${formatNames(own)}`, {
       likely: "it crashed or was stopped; this is not a split brain",
       fix: "on this node, run tailmox doctor --fix",
     });
@@ -267,9 +303,9 @@ function nothingToRecover(cluster: string, own: Side, missing: readonly string[]
   }
   return new UserError(
     "E_NOTHING_TO_RECOVER",
-    `there is nothing to recover: the cluster has quorum without ${away}`,
+    `there is nothing to recover: the cluster has quorum without ${offline}`,
     {
-      likely: `no response from ${away}; a node that returns receives the changes made in the meantime`,
+      likely: `no response from ${offline}; a node that returns receives the changes made in the meantime`,
       fix:
         `to start the guests of ${missing[0]} from their replicas, run on this node: tailmox failover ${missing[0]}. ` +
         `Only if it will never return, remove it permanently: tailmox remove ${missing[0]} (guests whose disks exist only there are lost). ` +
@@ -280,13 +316,13 @@ function nothingToRecover(cluster: string, own: Side, missing: readonly string[]
 
 function nothingToChoose(winner: Side, sides: readonly Side[]): UserError {
   const others = sides.filter((side) => side !== winner);
-  const names = others.map(sideName).join(" and ");
+  const names = others.map(formatNames).join(" and ");
   return new UserError(
     "E_NOTHING_TO_RECOVER",
     `no side has to be discarded: nothing was changed separately on ${names}`,
     {
       likely: "corosync cannot connect the sides, or is not running; nothing is lost when they reconnect",
-      fix: `on this node, run tailmox doctor, and test the network with tailmox check ${speaker(others[0] ?? winner).facts.name}`,
+      fix: `on this node, run tailmox doctor, and test the network with tailmox check ${firstName(others[0] ?? winner)}`,
     },
   );
 }

@@ -1,62 +1,72 @@
-import { dirname } from "node:path";
+/**
+ * Resolves a split brain by making the discarded sides adopt the files of the kept side:
+ *
+ * 1. Back up the kept side's /etc/pve.
+ * 2. Stop and mask corosync on the discarded nodes, and write YIELDS_TO there. From then on, the sides cannot reconnect
+ *    and let pmxcfs choose a winner, not even after a power failure.
+ * 3. Back up /etc/pve on the discarded nodes.
+ * 4. Give the kept side quorum if it has none, and merge the files that only a discarded side has changed.
+ * 5. Replace the database on the discarded nodes with that of the kept side.
+ * 6. Start corosync there, and delete YIELDS_TO.
+ *
+ * Each step can be repeated. A second run reads the choice and the backup directory from YIELDS_TO, and starts again at
+ * step 1. Source: docs/facts/proxmox.md#after-a-split.
+ */
+
 import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Host, type Writer } from "../../host/host.ts";
+import type { Argv, Host, Writer } from "../../host/host.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
-import { orFail, poll } from "../../host/run.ts";
+import { poll, runOrThrow } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { must as mustWrite, replacePveFile } from "../../pve/files/config-files.ts";
-import { parseMembers, parsePvecmStatus } from "../../pve/membership.ts";
+import { runTransient } from "../../host/transient.ts";
+import { LOCAL_CONF } from "../../pve/corosync/files.ts";
+import { readQuorum } from "../../pve/corosync/runtime.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
+import { parseMembers } from "../../pve/membership.ts";
+import type { PartitionNode } from "../../pve/partitions.ts";
 import { counted } from "../import/format.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
 import { makeBackups } from "../rollback/backups.ts";
 import { endUnits } from "../rollback/restore.ts";
-import { readSideFiles, type Salvage, salvage } from "./compare-sides.ts";
-import { type Side, type SideMember, sideName, speaker, YIELDS_TO } from "./facts.ts";
-import { forceQuorum } from "./force-quorum.ts";
+import { type MergePlan, planMerge } from "./compare-sides.ts";
+import { firstName, readSideFiles, type Side, YIELDS_TO } from "./facts.ts";
 import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
 
-const CONF = "/etc/corosync/corosync.conf";
-
-/** What is to become of a split. */
-interface Choice {
-  readonly living: Side;
-  readonly yielding: readonly Side[];
-  /** Of each yielding side, in the same order. */
-  readonly saved: readonly Salvage[];
-  /** The folder for the state before, on each host. */
-  readonly copies: string;
+/** The side to keep, and what happens to the others. */
+interface Resolution {
+  readonly kept: Side;
+  readonly discarded: readonly Side[];
+  /** One for each discarded side, in the same order. */
+  readonly merges: readonly MergePlan[];
+  /** The directory for the backups on each node. */
+  readonly backupDir: string;
 }
 
-/**
- * Brings the yielding sides back under the files of the living one. First their corosync is off, so that nothing is
- * decided by who meets whom; then what they changed goes over; then they start with the living side's database. It can
- * be cut off anywhere and begun again. Source: docs/facts/proxmox.md#after-a-split.
- */
-export function planSplit({ living, yielding, saved, copies }: Choice): Plan {
-  const members = yielding.flatMap((side) => side.members);
-  const names = yielding.map(sideName).join(" and ");
-  const back = saved.flatMap((one) => one.back.map(({ path }) => path));
+export function planSplitBrain({ kept, discarded, merges, backupDir }: Resolution): Plan {
+  const members = discarded.flatMap((side) => side.members);
+  const names = discarded.map(formatNames).join(" and ");
+  const merged = merges.flatMap((one) => one.merged.map(({ path }) => path));
   return {
-    command: `recover --keep ${speaker(living).facts.name}`,
-    title: `Plan: keep the configuration of ${sideName(living)}, discard that of ${names}`,
+    command: `recover --keep ${firstName(kept)}`,
+    title: `Plan: keep the configuration of ${formatNames(kept)}, discard that of ${names}`,
     steps: [
-      copyOf(living.members.slice(0, 1), copies),
-      stopCorosync(members, living, copies),
-      copyOf(members, copies),
-      ...(living.quorate ? [] : [forceQuorum(living)]),
-      putBack(yielding, living, copies, back),
-      takeOver(members, living, copies),
-      startCorosync(members, living),
+      backUp(kept.members.slice(0, 1), backupDir),
+      stopCorosync(members, kept, backupDir),
+      backUp(members, backupDir),
+      ...(kept.quorate ? [] : [forceQuorum(kept)]),
+      mergeChanges(discarded, kept, backupDir, merged),
+      replaceDatabases(members, kept, backupDir),
+      startCorosync(discarded, kept),
     ],
-    losses: saved.flatMap(({ aside, undeleted }) => [
+    losses: merges.flatMap(({ aside, undeleted }) => [
       ...aside.map(({ path, why }) => `Not merged, but kept in the backup: ${path} (${why}).`),
       ...undeleted.map(({ path }) => `${path} was deleted on the discarded side, and will reappear.`),
     ]),
   };
 }
 
-function stopCorosync(members: readonly SideMember[], living: Side, copies: string): Step {
+function stopCorosync(members: readonly PartitionNode[], kept: Side, backupDir: string): Step {
   const names = members.map(({ facts }) => facts.name).join(" and ");
   return {
     name: "stop",
@@ -68,13 +78,13 @@ function stopCorosync(members: readonly SideMember[], living: Side, copies: stri
         members.map(({ shell, facts }) => {
           const undo = `systemctl unmask corosync; systemctl start corosync; rm ${YIELDS_TO}`;
           return shell.change({ what: `stop corosync on ${facts.name}`, undo }, async (writer) => {
-            await assertApart(writer, living);
-            await writer.write(YIELDS_TO, `${speaker(living).facts.name} ${copies}\n`, 0o600);
+            await assertStillSplit(writer, kept);
+            await writer.write(YIELDS_TO, `${firstName(kept)} ${backupDir}\n`, 0o600);
             await stopHa(writer);
             await endUnits(writer, ["corosync"]);
-            // pve-cluster wants corosync: it would start it, also after a power cut.
-            await must(writer, ["systemctl", "mask", "corosync"]);
-            await must(writer, ["sync", "--file-system", "/etc/systemd/system"]);
+            // pve-cluster wants corosync, and would start it again, also after a power failure.
+            await runOrThrow(writer, ["systemctl", "mask", "corosync"], failed);
+            await runOrThrow(writer, ["sync", "--file-system", "/etc/systemd/system"], failed);
           });
         }),
       );
@@ -83,31 +93,33 @@ function stopCorosync(members: readonly SideMember[], living: Side, copies: stri
   };
 }
 
-/** Between the plan and somebody's yes they may have met: then one side has won already. */
-async function assertApart(writer: Writer, living: Side): Promise<void> {
-  const { stdout } = await writer.run(["corosync-quorumtool", "-siH"], { timeoutMs: 10_000 });
-  const present = parsePvecmStatus(stdout)?.presentIds ?? [];
-  if (!living.members.some(({ facts }) => present.includes(facts.id))) return;
+/** If the sides have reconnected while the user was reading the plan, one of them has already won. */
+async function assertStillSplit(writer: Writer, kept: Side): Promise<void> {
+  const present = (await readQuorum(writer))?.presentIds ?? [];
+  if (!kept.members.some(({ facts }) => present.includes(facts.id))) return;
   throw new UserError("E_CLUSTER_CHANGED", "the two sides reconnected after the plan was made", {
     likely: "the network between them works again, and the side with more writes has overwritten the other",
     fix: "if changes are missing, see tailmox help recovery",
   });
 }
 
-/** A second run finds the copy of the first: what gives way has had its corosync off since. */
-function copyOf(members: readonly SideMember[], copies: string): Step {
+/** A second run keeps the backup of the first, because the discarded nodes may have a new database by then. */
+function backUp(members: readonly PartitionNode[], backupDir: string): Step {
   return {
     name: "backup",
-    title: `back up /etc/pve on ${members.map(({ facts }) => facts.name).join(" and ")} to ${copies}`,
+    title: `back up /etc/pve on ${members.map(({ facts }) => facts.name).join(" and ")} to ${backupDir}`,
     usually: "usually 2 s",
     check: async () => false,
     do: async () => {
       await Promise.all(
         members.map(({ shell }) =>
-          shell.change({ what: `back up /etc/pve to ${copies}`, undo: `rm -r ${copies}` }, async (writer) => {
-            // The last file of a copy that is whole.
-            if (!(await writer.list(copies)).includes("digests")) await makeBackups(writer, copies);
-          }),
+          shell.change(
+            { what: `back up /etc/pve to ${backupDir}`, undo: `rm -r ${backupDir}` },
+            async (writer) => {
+              // This is the last file that a backup gets, so it marks a complete one.
+              if (!(await writer.list(backupDir)).includes("digests")) await makeBackups(writer, backupDir);
+            },
+          ),
         ),
       );
       return "saved";
@@ -115,7 +127,12 @@ function copyOf(members: readonly SideMember[], copies: string): Step {
   };
 }
 
-function putBack(yielding: readonly Side[], living: Side, copies: string, paths: readonly string[]): Step {
+function mergeChanges(
+  discarded: readonly Side[],
+  kept: Side,
+  backupDir: string,
+  paths: readonly string[],
+): Step {
   const few = `${paths.slice(0, 3).join(", ")}${paths.length > 3 ? ` and ${paths.length - 3} more` : ""}`;
   return {
     name: "merge",
@@ -127,73 +144,64 @@ function putBack(yielding: readonly Side[], living: Side, copies: string, paths:
     check: async () => false,
     do: async () => {
       let count = 0;
-      for (const side of yielding) count += await putBackOf(side, living, copies);
+      for (const side of discarded) count += await mergeSide(side, kept, backupDir);
       return `${counted(count, "file")} merged`;
     },
   };
 }
 
-/** By what the databases say now: what an earlier run has put back is the same on both sides. */
-async function putBackOf(side: Side, living: Side, copies: string): Promise<number> {
-  const { shell: from } = speaker(side);
-  const { shell: to } = speaker(living);
-  const [theirs, ours] = await Promise.all([
-    readSideFiles(from, side.files.ids),
-    readSideFiles(to, living.files.ids),
-  ]);
-  const { back, aside } = salvage(theirs, ours, side.names);
+/** The databases are read again, so that files that an earlier run has merged are skipped. */
+async function mergeSide(side: Side, kept: Side, backupDir: string): Promise<number> {
+  const [{ shell: from }] = side.members;
+  const [{ shell: to }] = kept.members;
+  const [theirs, ours] = await Promise.all([readSideFiles(side), readSideFiles(kept)]);
+  const { merged, aside } = planMerge(theirs, ours, side.names);
   if (aside.length > 0) {
     await from.change(
-      { what: `save ${counted(aside.length, "file")} in ${copies}/aside`, undo: "nothing" },
+      { what: `save ${counted(aside.length, "file")} in ${backupDir}/aside`, undo: "nothing" },
       async (writer) => {
-        await must(writer, ["install", "-d", "-m", "0700", `${copies}/aside`]);
+        await runOrThrow(writer, ["install", "-d", "-m", "0700", `${backupDir}/aside`], failed);
         const paths = aside.map(({ path }) => `./${path}`);
-        await must(writer, [
-          "tar",
-          "-x",
-          "-C",
-          `${copies}/aside`,
-          "-f",
-          `${copies}/etc-pve.tar`,
-          "--",
-          ...paths,
-        ]);
+        const tar: Argv = ["tar", "-x", "-C", `${backupDir}/aside`, "-f", `${backupDir}/etc-pve.tar`];
+        await runOrThrow(writer, [...tar, "--", ...paths], failed);
       },
     );
   }
-  if (back.length === 0) return 0;
-  const undo = `restore the files from ${copies}/etc-pve.tar`;
+  if (merged.length === 0) return 0;
+  const undo = `restore the files from ${backupDir}/etc-pve.tar`;
   await to.change(
-    { what: `merge ${counted(back.length, "file")} from ${sideName(side)}`, undo },
+    { what: `merge ${counted(merged.length, "file")} from ${formatNames(side)}`, undo },
     async (writer) => {
-      for (const { path } of back) {
+      for (const { path } of merged) {
         const text = await from.text(`/etc/pve/${path}`);
-        if (text === undefined) continue;
-        await mustWrite(writer, ["mkdir", "-p", `/etc/pve/${path.split("/").slice(0, -1).join("/")}`]);
-        await replacePveFile(writer, `/etc/pve/${path}`, text);
+        if (text !== undefined) await updatePveFile(writer, `/etc/pve/${path}`, () => text);
       }
     },
   );
-  return back.length;
+  return merged.length;
 }
 
-/** A copy of the living side's database: so it has its guests at once, and loses to no older one. */
-function takeOver(members: readonly SideMember[], living: Side, copies: string): Step {
-  const { shell: source, facts } = speaker(living);
-  const names = members.map((member) => member.facts.name).join(" and ");
+/**
+ * With a copy of the kept side's database, the discarded nodes have their guests at once, and cannot win with old
+ * files.
+ */
+function replaceDatabases(members: readonly PartitionNode[], kept: Side, backupDir: string): Step {
+  const [{ shell: source, facts }] = kept.members;
+  const names = members.map((node) => node.facts.name).join(" and ");
   return {
     name: "replace",
     title: `replace /etc/pve on ${names} with that of ${facts.name}`,
     usually: "usually 5 s",
     check: async () => false,
-    do: async (_, doing) => {
-      const { database, version } = await exportDatabase(source, copies);
-      const conf = await source.text(CONF);
-      for (const { shell, facts: member } of members) {
-        doing(member.name);
-        const undo = `restore ${copies}/config.db; see tailmox help recovery`;
-        await shell.change({ what: `replace ${DATABASE} on ${member.name}`, undo }, async (writer) => {
-          if (conf !== undefined && (await writer.text(CONF)) !== conf) await writer.write(CONF, conf, 0o644);
+    do: async (_, onProgress) => {
+      const { database, version } = await exportDatabase(source, backupDir);
+      const conf = await source.text(LOCAL_CONF);
+      for (const { shell, facts: node } of members) {
+        onProgress(node.name);
+        const undo = `restore ${backupDir}/config.db; see tailmox help recovery`;
+        await shell.change({ what: `replace ${DATABASE} on ${node.name}`, undo }, async (writer) => {
+          if (conf !== undefined && (await writer.text(LOCAL_CONF)) !== conf)
+            await writer.write(LOCAL_CONF, conf, 0o644);
           await swapDatabase(writer, database, version);
         });
       }
@@ -202,16 +210,19 @@ function takeOver(members: readonly SideMember[], living: Side, copies: string):
   };
 }
 
-/** As text on its way, since it is none. There are keys in it: it is never an argument, and in no log. */
-async function exportDatabase(source: Host, copies: string): Promise<{ database: string; version: string }> {
-  const file = `${copies}/for-the-others.db`;
+/** The database travels as base64. It contains keys, so it is never passed as an argument and never logged. */
+async function exportDatabase(
+  source: Host,
+  backupDir: string,
+): Promise<{ database: string; version: string }> {
+  const file = `${backupDir}/for-the-others.db`;
   return source.change(
     { what: "export the database for the other nodes", undo: `rm ${file}` },
     async (writer) => {
-      await must(writer, [...COPY_DATABASE, file]);
-      const { stdout: version } = await must(writer, ["sqlite3", file, CHECK]);
-      const { stdout: database } = await must(writer, ["sh", "-c", PACK, "tailmox", file]);
-      await must(writer, ["rm", "-f", "--", file]);
+      await runOrThrow(writer, [...COPY_DATABASE, file], failed);
+      const { stdout: version } = await runOrThrow(writer, ["sqlite3", file, CHECK], failed);
+      const { stdout: database } = await runOrThrow(writer, ["sh", "-c", PACK, "tailmox", file], failed);
+      await runOrThrow(writer, ["rm", "-f", "--", file], failed);
       return { database, version: version.trim().replace(/^ok\n/, "") };
     },
   );
@@ -227,11 +238,16 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
     timeoutMs: 300_000,
     input: database,
   });
-  const { stdout } = await must(writer, ["sqlite3", ready, CHECK]);
+  const { stdout } = await runOrThrow(writer, ["sqlite3", ready, CHECK], failed);
   if (exitCode !== 0 || stdout.trim() !== `ok\n${version}`) throw failed("transferring the database", stderr);
-  // In a unit of its own: without /etc/pve root's keys are gone, and nobody could log in to go on.
-  const unit = ["systemd-run", "--wait", "--quiet", "--collect", "--unit=tailmox-take-over"] as const;
-  await must(writer, [...unit, "sh", "-c", SWAP_DATABASE, "tailmox", ready, DATABASE]);
+  // This runs as a unit because root's authorized keys are gone while /etc/pve is unmounted. If it were interrupted,
+  // nobody could log in to finish it.
+  await runTransient(writer, ["sh", "-c", SWAP_DATABASE, "tailmox", ready, DATABASE], {
+    unit: "tailmox-take-over",
+    mode: "wait",
+    timeoutMs: 120_000,
+    failure: failed,
+  });
   const mounted = await poll(30_000, 300, async () => {
     const text = await writer.text("/etc/pve/.members").catch(() => undefined);
     return parseMembers(text ?? "") ? true : undefined;
@@ -239,60 +255,46 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
   if (!mounted) throw failed("systemctl start pve-cluster", "/etc/pve was not mounted within 30 s");
 }
 
-function startCorosync(members: readonly SideMember[], living: Side): Step {
+function startCorosync(discarded: readonly Side[], kept: Side): Step {
+  const members = discarded.flatMap((side) => side.members);
   const names = members.map(({ facts }) => facts.name).join(" and ");
   return {
     name: "start",
     title: `start corosync on ${names}`,
     usually: "usually 10 s",
     check: async () => false,
-    do: async (_, doing) => {
+    do: async (_, onProgress) => {
       await Promise.all(
         members.map(({ shell, facts }) =>
           shell.change({ what: `start corosync on ${facts.name}`, undo: "nothing" }, async (writer) => {
-            await must(writer, ["systemctl", "unmask", "corosync"]);
-            // Before corosync: a run that ends after that has nothing left to do. Some are not there on all releases.
+            await runOrThrow(writer, ["systemctl", "unmask", "corosync"], failed);
+            // HA starts first, because a run that is interrupted once corosync is up will not be resumed. Failures are
+            // ignored, because not every release has all of these units.
             for (const unit of HA_UNITS)
               await writer.run(["systemctl", "start", unit], { timeoutMs: 60_000 });
             await writer.run(["systemctl", "reset-failed", "corosync"], { timeoutMs: 20_000 });
-            await must(writer, ["systemctl", "start", "corosync"]);
+            await runOrThrow(writer, ["systemctl", "start", "corosync"], failed);
             await writer.remove(YIELDS_TO);
           }),
         ),
       );
-      doing(`waiting for ${names} to reconnect to ${speaker(living).facts.name}`);
-      return (await untilJoined(members, living)) ? "reconnected" : "not connected yet";
+      onProgress(`waiting for ${names} to reconnect to ${firstName(kept)}`);
+      const hasJoined = await poll(
+        45_000,
+        500,
+        async () => (await isReconnected(kept, discarded)) || undefined,
+      );
+      return hasJoined ? "reconnected" : "not connected yet";
     },
   };
 }
 
-async function untilJoined(members: readonly SideMember[], living: Side): Promise<boolean> {
-  const { shell } = speaker(living);
-  const joined = await poll(45_000, 500, async () => ((await hears(shell, members)) ? true : undefined));
-  return joined === true;
+/** Whether the kept side has quorum, and sees all nodes of the discarded sides. */
+export async function isReconnected(kept: Side, discarded: readonly Side[]): Promise<boolean> {
+  const quorum = await readQuorum(kept.members[0].shell);
+  const ids = discarded.flatMap(({ members }) => members.map(({ facts }) => facts.id));
+  return quorum?.quorate === true && ids.every((id) => quorum.presentIds.includes(id));
 }
-
-export async function hears(shell: Host, members: readonly SideMember[]): Promise<boolean> {
-  const { stdout } = await shell.run(["corosync-quorumtool", "-siH"], { timeoutMs: 10_000 });
-  const status = parsePvecmStatus(stdout);
-  return (status?.quorate && members.every(({ facts }) => status.presentIds.includes(facts.id))) ?? false;
-}
-
-/** The side that a run had chosen before it was cut off, and its folder. */
-export function unfinished(members: readonly SideMember[]): { keep: string; copies: string } | undefined {
-  for (const { yieldsTo, facts } of members) {
-    const [, keep, folder, day] =
-      /^([\w-]+) (\S+\/recover-(\d{4}-\d\d-\d\d)T[\w-]+)$/.exec(yieldsTo ?? "") ?? [];
-    if (keep === undefined || folder === undefined || day === undefined) continue;
-    // An old note is of another split: with its folder there would be no copy of this one.
-    const isRecent = clock.now() - Date.parse(day) < 2 * 86_400_000;
-    const isOwn = dirname(folder) === BACKUPS;
-    if (isRecent && isOwn && facts.units.get("corosync") !== "active") return { keep, copies: folder };
-  }
-  return undefined;
-}
-
-const must = orFail(failed);
 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_RECOVER", `the recovery is not finished: ${what} failed`, {

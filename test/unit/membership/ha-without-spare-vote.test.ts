@@ -6,13 +6,13 @@ import { readMovable } from "../../../src/membership/lan/nodes.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { removeQdeviceHere } from "../../../src/membership/qdevice/qdevice.ts";
-import type { Side } from "../../../src/membership/recover/facts.ts";
-import { planAlone } from "../../../src/membership/recover/force-quorum.ts";
+import { planForcedQuorum } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { joinFencingWarnings } from "../../../src/membership/up/warnings.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { HA_RESOURCES } from "../../../src/pve/ha/fencing.ts";
 import { readMembership } from "../../../src/pve/membership.ts";
+import type { Partition } from "../../../src/pve/partitions.ts";
 import type { NodeFacts } from "../../../src/pve/probes.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
@@ -122,11 +122,13 @@ describe("a plan warns before HA is left without a spare vote", () => {
   test("recover", () => {
     const shell = member({ nodes: 4, resources: HA });
     const members = clusterOf({ pve1: { usesHa: true } }).members.map((facts) => ({
-      ...{ facts, shell, quorum: undefined, running: [], yieldsTo: undefined },
+      ...{ facts, shell, quorum: undefined, running: [] },
     }));
     const recover = (names: readonly string[]) => {
-      const side = { members, names, votes: names.length, quorate: false } as Partial<Side> as Side;
-      return planAlone(side, [], "/backup").losses.filter((line) => line.startsWith("!! HA"));
+      const side = { members, names, votes: names.length, quorate: false } as Partial<
+        Omit<Partition, "members">
+      > as Partition;
+      return planForcedQuorum(side, [], "/backup").losses.filter((line) => line.startsWith("!! HA"));
     };
     expect(recover(["pve1", "pve2"])).toEqual(about("pve1 or pve2"));
     expect(recover(["pve1"])).toEqual([]);

@@ -1,8 +1,10 @@
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
-import { planDelete, stillKept } from "../../../../src/guests/failover/saved-data.ts";
-import { serve } from "../../../../src/guests/failover/service.ts";
+import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
+import { serveFailovers } from "../../../../src/guests/failover/service.ts";
 import { listCopies } from "../../../../src/guests/replication/list.ts";
+import { noJournal } from "../../../../src/host/log.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { readClusterConfig } from "../../../../src/pve/nodes.ts";
 import { REPLICATION_STATE } from "../../../../src/pve/replication/state.ts";
 import {
@@ -10,7 +12,9 @@ import {
   type Failover,
   failoversWith,
   formatSavedData,
+  nameOf,
 } from "../../../../src/pve/state/failovers.ts";
+import { silentProgress } from "../../membership/up/options.ts";
 import { POOL, synced, ZfsCluster } from "./zfs-cluster.ts";
 
 const PIN = "tailmox-lost-1";
@@ -32,7 +36,7 @@ function jobState(cluster: ZfsCluster, state: object): void {
 
 /** Runs one pass on pve1, and says what became of its hold. */
 async function outcome(cluster: ZfsCluster, name?: string): Promise<string> {
-  const [held] = (await comparePass(cluster.host("pve1"))) ?? [];
+  const [held] = (await comparePass(openCluster(cluster.host("pve1")))) ?? [];
   expect(cluster.hasHold("pve1", name)).toBe(held !== undefined);
   return held ? `${held.state}: ${held.reason}` : "released";
 }
@@ -79,7 +83,7 @@ describe("a node that does not have the guest", () => {
 
   test("stops a second instance of the guest, and records that it ran twice", async () => {
     const cluster = booted({ [synced(1000)]: 9, [PIN]: 0 });
-    cluster.answers.set(/^pve1: sh -c vm=/, { stdout: "stopped\n" });
+    cluster.answers.set(/^pve1: sh -c .*qemu-server/s, { stdout: "stopped\n" });
     expect(await outcome(cluster)).toStartWith("saving");
     expect(cluster.records).toMatchObject([{ ranTwice: true }]);
   });
@@ -185,7 +189,7 @@ describe("a node that does not have the guest", () => {
     const cluster = booted({});
     const [, theirs] = cluster.volume("pve1", { [synced(1000)]: 9, "recv-5-1": 4 }).snapshots;
     theirs?.holds.splice(0, 1, "backup");
-    expect(await comparePass(cluster.host("pve1"))).toBeUndefined();
+    expect(await comparePass(openCluster(cluster.host("pve1")))).toBeUndefined();
     expect(cluster.commands.join()).not.toMatch(/zfs (release|destroy)/);
   });
 });
@@ -265,7 +269,7 @@ describe("the service that saves", () => {
     const cluster = booted({ [synced(1000)]: 9, [PIN]: 4 });
     cluster.records = [{ ...RECORD, stage: "away" }];
     cluster.files.set("pve1:/etc/pve/.vmlist", '{"version":1,"ids":{"100":{"node":"pve1"}}}');
-    cluster.answers.set(/^pve1: sh -c vm=/, { stdout: "stopped\n" });
+    cluster.answers.set(/^pve1: sh -c .*qemu-server/s, { stdout: "stopped\n" });
 
     await serveUntil(cluster, () => cluster.records[0]?.stage === "saving");
     expect(cluster.commands.join()).not.toContain("pkill");
@@ -301,7 +305,7 @@ describe("the service that saves", () => {
     if (hasNewDisk) cluster.volume("pve2", {}, "vm-100-disk-1");
     cluster.records = [RECORD];
 
-    await serve(cluster.host("pve2"));
+    await serveFailovers(openCluster(cluster.host("pve2")));
 
     expect(cluster.records.map(formatSavedData)).toEqual(
       Array(wholeDisks).fill("1 whole disk from guest 100"),
@@ -337,7 +341,7 @@ describe("the service that saves", () => {
   async function serveUntil(cluster: ZfsCluster, isDone: () => boolean): Promise<void> {
     const errors = spyOn(console, "error").mockImplementation(() => undefined);
     let hasEnded = false;
-    const serving = serve(cluster.host("pve2"))
+    const serving = serveFailovers(openCluster(cluster.host("pve2")))
       .catch(() => undefined)
       .then(() => {
         hasEnded = true;
@@ -361,17 +365,27 @@ describe("what is kept", () => {
     cluster.volume("pve1", { [synced(1400)]: 9 });
     cluster.volume("pve1", { saved: 4 }, CHANGES).origin = `${POOL}/vm-100-disk-0@${synced(1400)}`;
     cluster.volume("pve1", {}, DISK);
-    await comparePass(cluster.host("pve1"));
-    await comparePass(cluster.host("pve1"));
+    await comparePass(openCluster(cluster.host("pve1")));
+    await comparePass(openCluster(cluster.host("pve1")));
     return cluster;
   }
 
   async function deletion(cluster: ZfsCluster, withDisks: boolean) {
-    const files = await readClusterConfig(cluster.host("pve1"));
-    const [record = RECORD] = cluster.records;
-    const plan = planDelete(files, record, await stillKept(files, record), withDisks);
-    await plan.steps[0]?.do(files.here, () => undefined);
-    return plan.losses.join("\n");
+    let losses = "";
+    const plan = (_: string, __: unknown, lines: readonly string[]) => {
+      losses = lines.join("\n");
+    };
+    const ui = { progress: { ...silentProgress, plan }, journal: noJournal, ask: undefined };
+    const id = nameOf(cluster.records[0] ?? RECORD);
+    const options = {
+      id,
+      acceptRisks: withDisks ? ["whole-disk"] : [],
+      command: "",
+      yes: true,
+      dryRun: false,
+    };
+    await deleteSavedData(openCluster(cluster.host("pve1")), options, ui);
+    return losses;
   }
 
   test("is listed again when its record has been lost", async () => {
@@ -399,7 +413,7 @@ describe("what is kept", () => {
     cluster.volume("pve1", { [synced(1400)]: 9 }).snapshots[0]?.holds.push("tailmox");
     for (const name of [CHANGES, CHANGES.replace("003320", "003321")])
       cluster.volume("pve1", { saved: 4 }, name).origin = `${POOL}/vm-100-disk-0@${synced(1400)}`;
-    await comparePass(cluster.host("pve1"));
+    await comparePass(openCluster(cluster.host("pve1")));
 
     await deletion(cluster, false);
     expect(cluster.hasHold("pve1")).toBe(true);

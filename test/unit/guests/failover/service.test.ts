@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { nextStream } from "../../../../src/guests/failover/save.ts";
-import { findKept } from "../../../../src/guests/failover/saved-data.ts";
-import { freeJobs } from "../../../../src/guests/failover/service.ts";
-import { withTakeovers } from "../../../../src/guests/failover/steps.ts";
+import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
+import { resumableJobs } from "../../../../src/guests/failover/service.ts";
+import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/stuck.ts";
 import { type Failover, nameOf, parseFailovers, untriedJobs } from "../../../../src/pve/state/failovers.ts";
@@ -21,7 +21,7 @@ const JOBS = ["b", "c", "d"]
 test("a job is enabled only if tailmox disabled it, and it leads to no host that is awaited", () => {
   const cluster = { jobs: parseSections(JOBS), homes: new Map([["100", "b"]]) };
   const free = (...open: Failover[]) =>
-    freeJobs(cluster, TAKEOVER, open).map(({ id, target }) => `${id} to ${target}`);
+    resumableJobs(cluster, TAKEOVER, open).map(({ id, target }) => `${id} to ${target}`);
   expect(free(TAKEOVER)).toEqual(["100-1 to c"]);
   expect(free()).toEqual(["100-0 to a", "100-1 to c"]);
   expect(free({ ...TAKEOVER, lost: "b" })).toEqual([]);
@@ -32,8 +32,8 @@ test("a member takes on the open takeovers of this lost host, and leaves all oth
     { ...TAKEOVER, stage: "kept" },
     { ...TAKEOVER, guest: "200", lost: "d" },
   ];
-  const cluster = { here: { name: "c" }, jobs: [], storages: [] };
-  const after = withTakeovers([...others, TAKEOVER], cluster, "a", { placed: [], byHa: [] });
+  const cluster = { here: { name: "c" }, jobs: [], homes: new Map(), storages: [] };
+  const after = withNewRecords([...others, TAKEOVER], cluster, "a", { placed: [], byHa: [] });
   expect(after).toEqual([...others, { ...TAKEOVER, keeper: "c" }]);
 });
 
@@ -70,23 +70,23 @@ function volume(snapshots: Readonly<Record<string, number>>): Dataset {
 
 test("the guest's own snapshots after the copy are saved, but none of a job; without a write nothing is", () => {
   const lost = volume({ __replicate_1: 9, __replicate_2: 1, own: 1, pin: 1 });
-  expect(nextStream(lost, volume({ __replicate_1: 9 }))?.words).toEqual([
+  expect(nextStream(lost, volume({ __replicate_1: 9 }))?.args).toEqual([
     "-c",
     "-i",
     "p/v@__replicate_1",
     "p/v@own",
   ]);
-  expect(nextStream(lost, volume({ own: 2 }))?.words).toEqual(["-c", "-i", "p/v@own", "p/v@pin"]);
+  expect(nextStream(lost, volume({ own: 2 }))?.args).toEqual(["-c", "-i", "p/v@own", "p/v@pin"]);
   expect(nextStream(volume({ __replicate_1: 9, pin: 0 }), volume({ __replicate_1: 9 }))).toBeUndefined();
 });
 
 test("what is kept of a guest that was taken over twice goes only by its whole name", () => {
   const first: Failover = { ...TAKEOVER, stage: "kept" };
   const second = { ...first, takenMs: first.takenMs + 1_000 };
-  expect(findKept([first], "100")).toBe(first);
-  expect(() => findKept([first, second], "100")).toThrow("has 2 saved sets of unreplicated changes");
-  expect(findKept([first, second], nameOf(second))).toBe(second);
-  expect(() => findKept([TAKEOVER], "100")).toThrow('no unreplicated changes have been saved for "100" yet');
+  expect(findSaved([first], "100")).toBe(first);
+  expect(() => findSaved([first, second], "100")).toThrow("has 2 saved sets of unreplicated changes");
+  expect(findSaved([first, second], nameOf(second))).toBe(second);
+  expect(() => findSaved([TAKEOVER], "100")).toThrow('no unreplicated changes have been saved for "100" yet');
 });
 
 test("a record cannot have --delete destroy a guest's disk", () => {

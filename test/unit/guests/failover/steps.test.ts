@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { applyFailover } from "../../../../src/guests/failover/failover.ts";
 import { findGuests } from "../../../../src/guests/failover/find.ts";
-import { takeoverSteps } from "../../../../src/guests/failover/steps.ts";
+import { failoverSteps } from "../../../../src/guests/failover/steps.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { HA_MEMORY } from "../../../../src/pve/ha/stuck.ts";
-import { readClusterConfig } from "../../../../src/pve/nodes.ts";
 import { VERSION } from "../../../../src/version.ts";
 import { synced, ZfsCluster } from "./zfs-cluster.ts";
 
@@ -33,14 +33,14 @@ function failed(ha?: string, more: object = {}): ZfsCluster {
 }
 
 async function plan(cluster: ZfsCluster, guests: readonly string[] = []) {
-  const files = await readClusterConfig(cluster.host("pve2"));
+  const files = openCluster(cluster.host("pve2"));
   const found = await findGuests(
     files,
     [files.here],
     { node: "pve1", guests, all: false, acceptRisks: [] },
     false,
   );
-  const steps = await takeoverSteps(files, [files.here], "pve1", found);
+  const steps = await failoverSteps(files, [files.here], "pve1", found);
   const nothing = () => undefined;
   const progress = { step: () => ({ update: nothing, ok: nothing, warn: nothing }), note: nothing };
   return { found, apply: () => applyFailover(files.here, steps, progress) };

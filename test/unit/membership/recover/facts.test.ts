@@ -3,7 +3,7 @@ import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { ASK_DATABASE } from "../../../../src/host/pve-database.ts";
 import { readSides } from "../../../../src/membership/recover/facts.ts";
-import { lanFallbackWarnings } from "../../../../src/membership/recover/force-quorum.ts";
+import { lanFallbackWarnings } from "../../../../src/pve/force-quorum.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { clusterOf } from "../../health/cluster-of.ts";
 
@@ -20,7 +20,7 @@ test("a corosync that systemd knows as ended has no votes", async () => {
   expect(await votesOf([REFUSED], "failed\n")).toEqual([0]);
 });
 
-test("going on without several members warns that they could get a quorum on their LAN, and one cannot", () => {
+test("several missing nodes, but not a single one, cause a warning about a quorum on their LAN", () => {
   expect(lanFallbackWarnings([{ name: "pve2" }, { name: "pve3" }]).join()).toContain(
     "If pve2 and pve3 share a LAN",
   );

@@ -1,50 +1,54 @@
-import { UserError } from "../../errors.ts";
-import { timeSpan } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
-import { pingHost } from "../../host/ping.ts";
-import { poll } from "../../host/run.ts";
-import { presentedHostKey } from "../../host/ssh.ts";
-import type { Plan, Step } from "../../host/step.ts";
-import type { Ui } from "../../host/ui.ts";
-import { PROXMOX_MS } from "../../pve/ask.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { fencingDanger } from "../../pve/ha/fencing.ts";
-import { parsePvecmStatus } from "../../pve/membership.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
-import { copyState } from "../remove/plan.ts";
-import { type Side, sideName, speaker } from "./facts.ts";
+/**
+ * Giving quorum to a minority, which `failover` and `recover` share. If the missing nodes are in fact running, this
+ * causes a split brain. The caller therefore probes them with `probeMissingNodes`, and passes `assertOff` before it
+ * applies `forceQuorum`.
+ */
 
-/** What is known of a member that corosync does not hear. */
-interface Absence {
+import { UserError } from "../errors.ts";
+import { timeSpan } from "../format.ts";
+import { clock } from "../host/clock.ts";
+import type { Reader } from "../host/host.ts";
+import { pingHost } from "../host/ping.ts";
+import { poll } from "../host/run.ts";
+import { presentedHostKey } from "../host/ssh.ts";
+import type { Step } from "../host/step.ts";
+import type { Ui } from "../host/ui.ts";
+import { parseCorosyncConf } from "./corosync/conf.ts";
+import { readQuorum } from "./corosync/runtime.ts";
+import type { Partition } from "./partitions.ts";
+import type { ClusterFacts, NodeFacts } from "./probes.ts";
+import { expectVotes } from "./pvecm.ts";
+
+/** What is known about a node that corosync does not see. */
+export interface Absence {
   readonly name: string;
-  /** What speaks for it being on. */
+  /** The evidence that it is running. */
   readonly signs: readonly string[];
-  /** What speaks for it being off. */
+  /** A sentence about where it did not respond. */
   readonly silence: string;
 }
 
-/** Looks for the members that are missing in every way that there is. */
-export function probeMissingNodes(here: Reader, facts: ClusterFacts, side: Side): Promise<Absence[]> {
-  const { facts: own } = speaker(side);
-  const missing = facts.members.filter(({ name }) => !side.names.includes(name));
-  return Promise.all(missing.map((member) => lookFor(here, member, own)));
+/** Probes each node outside the partition at all its known addresses, and asks the tailnet about it. */
+export function probeMissingNodes(here: Reader, facts: ClusterFacts, partition: Partition): Promise<Absence[]> {
+  const [{ facts: own }] = partition.members;
+  const missing = facts.members.filter(({ name }) => !partition.names.includes(name));
+  return Promise.all(missing.map((node) => probeNode(here, node, own)));
 }
 
-async function lookFor(here: Reader, { name, address }: NodeFacts, own: NodeFacts): Promise<Absence> {
+async function probeNode(here: Reader, { name, address }: NodeFacts, own: NodeFacts): Promise<Absence> {
   const links = parseCorosyncConf(own.conf ?? "")?.nodes.find((node) => node.name === name)?.links;
   const known = [address, ...(links?.values() ?? []), own.published?.get(name) ?? ""];
   const addresses = [...new Set(known)].filter((one) => one !== "");
   const answers = addresses.map(async (one) => {
-    const [echoes, key] = await Promise.all([pingHost(here, one, 3), presentedHostKey(here, one)]);
+    const [ping, key] = await Promise.all([pingHost(here, one, 3), presentedHostKey(here, one)]);
     if (key) return [`its SSH server responds at ${one}`];
-    return echoes.rttMs.length > 0 ? [`it responds to ping at ${one}`] : [];
+    return ping.rttMs.length > 0 ? [`it responds to ping at ${one}`] : [];
   });
   const peer = own.tailnet?.peers.find((one) => one.address !== undefined && addresses.includes(one.address));
   const online = peer?.online ? ["the tailnet still lists it as online"] : [];
   const ago = peer?.lastSeen === undefined ? undefined : clock.now() - Date.parse(peer.lastSeen);
   const seen =
-    ago === undefined || Number.isNaN(ago) ? "" : `; last seen in the tailnet ${agoWords(ago)} ago`;
+    ago === undefined || Number.isNaN(ago) ? "" : `; last seen in the tailnet ${formatAge(ago)} ago`;
   return {
     name,
     signs: [...(await Promise.all(answers)).flat(), ...online],
@@ -52,7 +56,12 @@ async function lookFor(here: Reader, { name, address }: NodeFacts, own: NodeFact
   };
 }
 
-function agoWords(ms: number): string {
+/** For example "pve1 and pve2". */
+export function formatNames({ names }: Pick<Partition, "names">): string {
+  return names.join(" and ");
+}
+
+function formatAge(ms: number): string {
   return ms < 7_200_000 ? timeSpan(Math.max(0, ms)) : `${Math.round(ms / 3_600_000)} h`;
 }
 
@@ -60,7 +69,7 @@ export function formatAbsence({ name, silence, signs }: Absence): string {
   return signs.length === 0 ? silence : `${name} appears to be running: ${signs.join(", ")}`;
 }
 
-/** Throws E_NODE_ALIVE. */
+/** Throws E_NODE_ALIVE if a missing node shows signs of life, unless the user has accepted that risk. */
 export function assertSilent(missing: readonly Absence[], acceptRisks: readonly string[]): void {
   const alive = missing.filter(({ signs }) => signs.length > 0);
   if (alive.length > 0 && !acceptRisks.includes("alive")) {
@@ -72,9 +81,12 @@ export function assertSilent(missing: readonly Absence[], acceptRisks: readonly 
   }
 }
 
-/** Throws E_NODE_ALIVE or E_RISK where somebody has to know more than can be seen from here. */
+/**
+ * Silence does not prove that a node is powered off, so the user has to confirm it, by typing "yes" or by accepting the
+ * risk. `--yes` never counts as that confirmation. Throws E_NODE_ALIVE or E_RISK.
+ */
 export async function assertOff(
-  side: Side,
+  partition: Partition,
   missing: readonly Absence[],
   { acceptRisks, yes }: { readonly acceptRisks: readonly string[]; readonly yes: boolean },
   { ask }: Pick<Ui, "ask">,
@@ -86,7 +98,7 @@ export async function assertOff(
   const are = missing.length === 1 ? "is" : "are";
   const question = `Has someone confirmed that ${names} ${are} powered off? Type yes`;
   if (ask && !yes && (await ask.typedYes(question))) return;
-  throw new UserError("E_RISK", `cannot confirm from ${sideName(side)} that ${names} ${are} powered off`, {
+  throw new UserError("E_RISK", `cannot confirm from ${formatNames(partition)} that ${names} ${are} powered off`, {
     likely:
       `${missing.map(({ silence }) => silence).join("; ")}. An unreachable node may still be running. In that case guests can run twice, and ` +
       "one side's changes are lost later (split brain)",
@@ -94,29 +106,7 @@ export async function assertOff(
   });
 }
 
-/** Gives this side its quorum. corosync takes that back by itself when a missing member returns. */
-export function planAlone(side: Side, missing: readonly Absence[], copies: string): Plan {
-  const names = missing.map(({ name }) => name).join(" and ");
-  const usesHa = speaker(side).facts.usesHa;
-  const danger = fencingDanger(side.names.map((name) => ({ name, votes: 1, online: true })));
-  return {
-    command: "recover",
-    title: `Plan: restore quorum on ${sideName(side)} without ${names}`,
-    steps: [copyState(copies), forceQuorum(side)],
-    losses: [
-      `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
-      "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +
-        "Use tailmox remove NODE only if the node will never return, because removal is permanent.",
-      ...lanFallbackWarnings(missing),
-      ...(usesHa
-        ? [`After about 3 min, HA restarts the HA-managed guests of ${names} on the remaining nodes.`]
-        : []),
-      ...(usesHa && danger ? [`!! HA is in use, and without ${names}, ${danger}.`] : []),
-    ],
-  };
-}
-
-/** Of the members that are missing on a side without quorum: they may have the majority (src/membership/steps/lan-fallback.ts). */
+/** Several missing nodes may form a majority over their LAN (src/membership/steps/lan-fallback.ts). */
 export function lanFallbackWarnings(missing: readonly { readonly name: string }[]): string[] {
   if (missing.length < 2) return [];
   const names = missing.map(({ name }) => name).join(" and ");
@@ -125,23 +115,21 @@ export function lanFallbackWarnings(missing: readonly { readonly name: string }[
   ];
 }
 
-/** Lets a side decide with the votes that it has. */
-export function forceQuorum(side: Side): Step {
-  const { shell, facts } = speaker(side);
-  // Source: docs/facts/corosync.md#votes.
-  const needsQDevice = side.votes === 1 && parseCorosyncConf(facts.conf ?? "")?.qdevice === true;
+/** Makes a partition quorate with the votes that it has. corosync reverts this when a missing node returns. */
+export function forceQuorum(partition: Partition): Step {
+  const [{ shell, facts }] = partition.members;
+  // With a QDevice, a single node cannot lower the expected votes below 2 (docs/facts/corosync.md#votes).
+  const needsQDevice = partition.votes === 1 && parseCorosyncConf(facts.conf ?? "")?.qdevice === true;
   return {
     name: "quorum",
-    title: `lower the expected votes to ${side.votes} on ${sideName(side)}, until the other nodes return`,
+    title: `lower the expected votes to ${partition.votes} on ${formatNames(partition)}, until the other nodes return`,
     usually: "usually 5 s",
     check: () => canWrite(shell),
-    do: async (_, doing) => {
-      const argv = ["pvecm", "expected", String(side.votes)] as const;
-      const change = { what: argv.join(" "), undo: "systemctl restart corosync" };
+    do: async (_, onProgress) => {
+      const change = { what: `pvecm expected ${partition.votes}`, undo: "systemctl restart corosync" };
       await shell.change(change, async (writer) => {
-        const { exitCode, stderr } = await writer.run(argv, { timeoutMs: PROXMOX_MS });
-        if (exitCode !== 0) throw noQuorum(shell.name, stderr);
-        doing("waiting for /etc/pve to become writable");
+        await expectVotes(writer, partition.votes, (_command, _likely, { stderr }) => noQuorum(shell.name, stderr));
+        onProgress("waiting for /etc/pve to become writable");
         const isWritable = await poll(60_000, 500, async () => ((await canWrite(shell)) ? true : undefined));
         if (!isWritable && needsQDevice) throw qdeviceStillExpected(shell.name);
         if (!isWritable) throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
@@ -151,15 +139,20 @@ export function forceQuorum(side: Side): Step {
   };
 }
 
-/** By what corosync says, and by the mode of a folder, which follows some seconds later. */
+/** pmxcfs follows corosync's quorum a few seconds later, which shows in the mode of its directories. */
 async function canWrite(reader: Reader): Promise<boolean> {
-  const [{ stdout }, mode] = await Promise.all([
-    reader.run(["corosync-quorumtool", "-siH"], { timeoutMs: 10_000 }),
+  const [quorum, mode] = await Promise.all([
+    readQuorum(reader),
     reader.run(["stat", "--dereference", "--format=%a", "/etc/pve/nodes"], { timeoutMs: 10_000 }),
   ]);
-  return parsePvecmStatus(stdout)?.quorate === true && mode.stdout.trim() === "755";
+  return quorum?.quorate === true && mode.stdout.trim() === "755";
 }
 
+/**
+ * tailmox does not remove the QDevice's vote by itself. Unlike the expected votes, that vote does not come back when the
+ * other node does, and this node's corosync-qdevice fails. The QDevice would then vote for the other node even if that
+ * one had no contact with this node, so that both would be quorate (docs/facts/corosync.md#votes).
+ */
 function qdeviceStillExpected(name: string): UserError {
   return new UserError("E_RECOVER", `could not restore quorum on ${name}`, {
     likely: "the QDevice gives this node no vote, and corosync keeps expecting that vote",

@@ -1,10 +1,10 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
-import { openGate, openHost } from "../../../../src/host/host.ts";
-import { noJournal } from "../../../../src/host/log.ts";
-import type { Side } from "../../../../src/membership/recover/facts.ts";
-import { forceQuorum } from "../../../../src/membership/recover/force-quorum.ts";
-import { fakeHost } from "../../fake-host.ts";
-import { clusterOf } from "../../health/cluster-of.ts";
+import { openGate, openHost } from "../../../src/host/host.ts";
+import { noJournal } from "../../../src/host/log.ts";
+import { forceQuorum } from "../../../src/pve/force-quorum.ts";
+import type { Partition } from "../../../src/pve/partitions.ts";
+import { fakeHost } from "../fake-host.ts";
+import { clusterOf } from "../health/cluster-of.ts";
 
 afterEach(() => mock.restore());
 
@@ -18,9 +18,11 @@ test.each([
   const shell = openHost(transport, openGate(noJournal), noJournal);
   const conf = `totem {\n cluster_name: lab\n config_version: 1\n}\nquorum {\n ${device}}\nnodelist {\n node {\n name: pve1\n nodeid: 1\n ring0_addr: 100.64.0.1\n }\n}\n`;
   const members = clusterOf({ pve1: { conf } }).members.map((facts) => ({
-    ...{ facts, shell, quorum: undefined, running: [], yieldsTo: undefined },
+    ...{ facts, shell, quorum: undefined, running: [] },
   }));
-  const side = { members, names: ["pve1"], votes: 1, quorate: false } as Partial<Side> as Side;
+  const side = { members, names: ["pve1"], votes: 1, quorate: false } as Partial<
+    Omit<Partition, "members">
+  > as Partition;
 
   await expect(forceQuorum(side).do(shell, () => undefined)).rejects.toMatchObject({
     code: "E_RECOVER",
