@@ -2,7 +2,7 @@ import { randomBytes } from "node:crypto";
 import { UserError } from "../errors.ts";
 import type { Argv, Host, Writer } from "../host/host.ts";
 import { poll, type RunOptions, runOrThrow } from "../host/run.ts";
-import { PROXMOX_MS } from "../pve/ask.ts";
+import { createMissingCertificate } from "../pve/pvecm.ts";
 import { lanAddresses } from "./guest.ts";
 
 /** What a clone shares with its template until it gets its own. */
@@ -113,7 +113,7 @@ async function renameNode(writer: Writer, name: string): Promise<void> {
   // pmxcfs may take a moment to become writable. Creating the certificates also creates the directory
   // (docs/facts/proxmox.md#certificates).
   const nodes = await poll(60_000, 1_000, async () => {
-    await writer.run(["pvecm", "updatecerts"], { timeoutMs: PROXMOX_MS });
+    await createMissingCertificate(writer);
     const now = await writer.list("/etc/pve/nodes");
     return now.includes(name) ? now : undefined;
   });

@@ -1,7 +1,6 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { openCluster } from "../../pve/cluster.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf, type PveNode } from "../../pve/nodes.ts";
 import { findJob, type ReplicaId, type ReplicationJob } from "../../pve/replication/jobs.ts";
@@ -93,6 +92,4 @@ function noVolume({ title }: ReplicatedGuest, node: string, dataset: string): Us
 }
 
 // DEPRECATED: everything below goes when its last user has moved.
-export { findJob as jobOf, isSameReplica as isSame } from "../../pve/replication/jobs.ts";
-export const readReplicaFacts = (config: ClusterConfig, id: ReplicaId) =>
-  readReplica(openCluster(config.here), config, id);
+export { isSameReplica as isSame } from "../../pve/replication/jobs.ts";

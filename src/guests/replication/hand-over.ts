@@ -1,7 +1,5 @@
 import { UserError } from "../../errors.ts";
-import type { Host } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { openCluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import { commonSnapshot } from "../../pve/zfs/compare.ts";
@@ -78,6 +76,3 @@ export async function handOver(
   const prefixes = [initialSyncPrefix(target.name), jobSnapshot(job, 0)];
   await Promise.all([source, target].map((node) => dropSnapshots(node, datasets, prefixes)));
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export const runJob = (source: Host, job: string) => openCluster(source).replication.run(source, job);

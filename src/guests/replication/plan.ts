@@ -5,11 +5,8 @@ import { clock } from "../../host/clock.ts";
 import { type Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { openCluster } from "../../pve/cluster.ts";
-import type { Section } from "../../pve/files/section-file.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { addressOf } from "../../pve/nodes.ts";
-import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { MIN_LIMIT_MBIT, updateArgs } from "../../pve/replication/replication.ts";
@@ -254,23 +251,3 @@ export function syncNotes(planned: readonly PlannedSync[], { schedule, limitMbit
 
 // DEPRECATED: everything below goes when its last user has moved.
 export { programSteps } from "../../host/program.ts";
-export type Planned = PlannedSync & { readonly copy: InitialSync };
-export async function findCopies(config: ClusterConfig, request: SyncRequest) {
-  const { planned, replicated } = await findSyncs(openCluster(config.here), config, request);
-  const old = (facts: ReplicaFacts) => ({
-    ...facts,
-    job: config.jobs.find(({ id }) => id === facts.job?.id) as (Section & ReplicationJob) | undefined,
-  });
-  return {
-    planned: planned.map(({ facts, sync }) => ({ facts: old(facts), sync, copy: sync })),
-    whole: replicated.map(old),
-  };
-}
-export async function planCopies(
-  { planned }: { planned: readonly Planned[]; whole: []; skipped: [] },
-  request: SyncRequest,
-): Promise<Plan> {
-  const [first] = planned;
-  if (!first) return { title: "Plan", steps: [], losses: [] };
-  return planSyncs(openCluster(first.facts.source), { planned, replicated: [] }, request);
-}
