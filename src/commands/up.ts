@@ -173,7 +173,8 @@ Examples:
       const { mesh, ...end } = await up(host, options, { progress, ask, journal, fitTimers: fits });
       const result: UpResult = moved ? { ...end, outcome: "changed", changed: true } : end;
       const cluster = tunableCluster(result);
-      const timers = cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, ui));
+      const timers =
+        cluster && (await checkTimeouts(ownCluster, { mesh, node: result.node, status: cluster }, ui));
       const bandwidth =
         cluster && result.outcome === "joined"
           ? await slowLinkAdvice(ownCluster, { node: result.node, status: cluster }, ui)

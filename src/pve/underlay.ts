@@ -1,18 +1,18 @@
 import { inTailnetRange } from "../ip.ts";
 
-/** What of a host's own network can hurt it, as far as the rule needs it. */
+/** The parts of a host's own network that can conflict with a cluster on the tailnet. */
 interface Underlay {
   readonly addresses: readonly { readonly device: string; readonly address: string }[];
   readonly gateways: readonly string[];
   readonly resolvers: readonly string[];
   readonly controlAddresses?: readonly string[];
-  /** Its own tailnet addresses: those are meant to be in 100.64.0.0/10. */
+  /** The host's tailnet addresses, which belong in 100.64.0.0/10. */
   readonly ownTailnet: readonly string[];
 }
 
 /**
- * What of the host's own network lies in 100.64.0.0/10, in words: tailscaled's firewall drops packets from
- * there that do not come through the tunnel. Source: docs/facts/tailscale.md#packet-filter.
+ * Describes the parts of the host's own network that are in 100.64.0.0/10. tailscaled's firewall drops packets from
+ * that range unless they come through the tunnel (docs/facts/tailscale.md#packet-filter).
  */
 export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: Underlay): string[] {
   return [
@@ -21,14 +21,17 @@ export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: U
       .filter(({ address }) => inTailnetRange(address))
       .map(({ device, address }) => `${device} has the address ${address}`),
     ...gateways.filter(inTailnetRange).map((address) => `the gateway is ${address}`),
-    // MagicDNS answers on this one by itself.
+    // This is the address of MagicDNS, which tailscaled serves itself.
     ...resolvers
       .filter((address) => inTailnetRange(address) && address !== "100.100.100.100")
       .map((address) => `the DNS server is ${address}`),
   ];
 }
 
-/** Gateways, name servers and control servers that are guests of this very host, in words, by the MACs that answer for them. */
+/**
+ * Describes the gateways, DNS servers and control servers that are guests of this host, as identified by their MAC
+ * addresses.
+ */
 export function guestsOnTheWay(
   {
     gateways,

@@ -3,32 +3,32 @@ import type { Reader } from "../host/host.ts";
 import { parseGateways, parseNeighbours } from "../host/network.ts";
 import { nodeName } from "./membership.ts";
 
-/** Mbit/s on the wire. Below 1 there is no room for corosync beside anything else. */
+/** A rate on the wire, in Mbit/s. Below 1, corosync cannot share the link with anything else. */
 export const rate = z.number().min(1).max(100_000);
 
 export const hardwareAddress = z.string().regex(/^[0-9a-f:]{1,60}$/);
 
-/** What one host's line carries to and from the other members. */
+/** The rates of one node's uplink to and from the other nodes. */
 const line = z.object({
   up: rate,
   down: rate,
   how: z.enum(["measured", "given"]),
   time: z.iso.datetime(),
-  /** Hardware address of its router then: another one means another place or another contract. */
+  /** The MAC address of the node's router at that time. A different one suggests another site or contract. */
   router: hardwareAddress.nullable(),
 });
 export type Line = z.output<typeof line>;
 
-/** One direction between two members, as it was measured: narrower than both lines where it goes by a relay. */
+/** One measured direction between two nodes. It is slower than both uplinks if it uses a relay. */
 const way = z.object({ from: nodeName, to: nodeName, mbit: rate });
 export type Way = z.output<typeof way>;
 
-/** All that is known, in one file of /etc/pve, which every member sees. */
+/** The content of the bandwidth file in /etc/pve. `lines` holds the uplinks, and `ways` the measured directions. */
 export const uplinksJson = z.object({
   schemaVersion: z.literal(1),
   lines: z.record(nodeName, line),
   ways: z.array(way).max(4096),
-  /** Proxmox's `migration` before `apply` changed it, "" for none; absent: it was not changed. */
+  /** Proxmox's `migration` setting before `apply` changed it, or "" for none. It is absent if it was not changed. */
   migration: z.string().max(200).optional(),
 });
 export type Uplinks = z.output<typeof uplinksJson>;
@@ -36,20 +36,20 @@ export type Uplinks = z.output<typeof uplinksJson>;
 export const NO_UPLINKS: Uplinks = { schemaVersion: 1, lines: {}, ways: [] };
 
 /**
- * Share of the line that is used: the rest keeps the queue in the router empty (docs/evidence/README.md). htb
- * adds the tunnel's bytes once to several packets that come as one, so up to 96 % go over the wire.
+ * The share of the uplink that is used. The rest keeps the router's queue empty (docs/evidence/README.md). htb adds the
+ * tunnel's overhead only once to packets that arrive merged, so up to 96 % goes over the wire.
  */
 const USED = 0.92;
 
-/** What a host sends at most, in kbit/s: in all, and to each other member. */
+/** The limits of a node in kbit/s: in total, and towards each other node. */
 export interface Shape {
   readonly total: number;
   readonly members: ReadonlyMap<string, number>;
-  /** What it may receive in all; 0 where the others together cannot send more than its line carries. */
+  /** The total that it may receive, or 0 if the other nodes together cannot saturate its downlink. */
   readonly received: number;
 }
 
-/** Undefined for a host of which nothing is known. */
+/** Returns undefined for a node whose rates are unknown. */
 export function shapeOf(host: string, known: Uplinks): Shape | undefined {
   const { lines } = known;
   const own = lines[host];
@@ -64,7 +64,7 @@ export function shapeOf(host: string, known: Uplinks): Shape | undefined {
   };
 }
 
-/** What gets from one host to another, Mbit/s: no more than either line carries. Undefined where that is not known. */
+/** Returns the rate from one node to another in Mbit/s, limited by both uplinks, or undefined if it is unknown. */
 export function between(from: string, to: string, { lines, ways }: Uplinks): number | undefined {
   const [up, down] = [lines[from]?.up, lines[to]?.down];
   if (up === undefined || down === undefined) return undefined;
@@ -73,8 +73,8 @@ export function between(from: string, to: string, { lines, ways }: Uplinks): num
 }
 
 /**
- * New figures beside the old ones. A host sends as fast as to the fastest of the others, and receives likewise: where
- * both ends could be the narrow one, neither is called wider than what was seen.
+ * Merges new measurements into the record. A node's rates are the highest that were seen to and from any other node, so
+ * no uplink is assumed to be faster than what was measured.
  */
 export function withMeasured(
   old: Uplinks,
@@ -88,7 +88,7 @@ export function withMeasured(
   const lines = { ...old.lines };
   for (const name of hosts) {
     const [up, down] = [ways.filter(({ from }) => from === name), ways.filter(({ to }) => to === name)];
-    // What its owner gave stands: a measurement sees no more than the other end takes.
+    // Entered rates are kept, because a measurement cannot exceed what the other end accepts.
     if (lines[name]?.how === "given" || up.length === 0 || down.length === 0) continue;
     const router = routers.get(name) ?? null;
     lines[name] = { up: best(up), down: best(down), how: "measured", time, router };
@@ -96,13 +96,13 @@ export function withMeasured(
   return { ...old, lines, ways };
 }
 
-/** The owner's word replaces what was measured from and to this host. */
+/** Entered rates replace the measurements from and to this node. */
 export function withGiven(old: Uplinks, host: string, given: Omit<Line, "how">): Uplinks {
   const ways = old.ways.filter(({ from, to }) => from !== host && to !== host);
   return { ...old, lines: { ...old.lines, [host]: { ...given, how: "given" } }, ways };
 }
 
-/** Without hosts that are no members any more. */
+/** Drops the entries of hosts that are no longer nodes. */
 export function onlyOf(members: readonly string[], { lines, ways, ...rest }: Uplinks): Uplinks {
   const isMember = (name: string) => members.includes(name);
   return {
@@ -112,16 +112,16 @@ export function onlyOf(members: readonly string[], { lines, ways, ...rest }: Upl
   };
 }
 
-/** One backup fills a line below this for minutes, and every change in /etc/pve waits behind it. */
+/** One backup saturates a slower link for minutes, and every change in /etc/pve has to wait behind it. */
 export const SLOW_MBIT = 100;
 
-/** "36 Mbit/s", "1.5 Mbit/s", "1.2 Gbit/s". */
+/** Formats a rate, such as "36 Mbit/s", "1.5 Mbit/s" or "1.2 Gbit/s". */
 export function formatRate(mbit: number): string {
   if (mbit >= 1000) return `${Number((mbit / 1000).toFixed(1))} Gbit/s`;
   return `${Number(mbit.toFixed(mbit < 10 ? 1 : 0))} Mbit/s`;
 }
 
-/** A rate as a contract or `tc` writes it: 40mbit, 1gbit, 500kbit; in Mbit/s. */
+/** Parses a rate such as 40mbit, 1gbit or 500kbit into Mbit/s. */
 export const rateFlag = z
   .string()
   .regex(/^\d{1,9}(?:\.\d{1,3})?[kmg]bit$/i, "expected a number with a unit, such as 40mbit or 1gbit")
@@ -130,7 +130,7 @@ export const rateFlag = z
 
 const UNITS: Readonly<Record<string, number>> = { k: 0.001, m: 1, g: 1000 };
 
-/** The hardware address of the router by which a host reaches the internet. */
+/** Returns the MAC address of the router through which a host reaches the internet. */
 export async function readRouter(reader: Reader): Promise<string | null> {
   const ip = async (...words: readonly string[]) =>
     (await reader.run(["ip", "-json", ...words], { timeoutMs: 10_000 })).stdout;
@@ -138,7 +138,7 @@ export async function readRouter(reader: Reader): Promise<string | null> {
   return parseRouter(routes, neighbours);
 }
 
-/** Of `ip -json`; null where there is none, as on a host with a tunnel to its provider. */
+/** Parses the output of `ip -json`. Returns null if there is no router, as with a tunnel to the provider. */
 export function parseRouter(routes: string, neighbours: string): string | null {
   const [gateway = ""] = parseGateways(routes);
   return hardwareAddress.safeParse(parseNeighbours(neighbours).get(gateway)).data ?? null;

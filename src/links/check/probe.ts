@@ -1,7 +1,7 @@
 import { askWebClock, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Host, TcpAnswer } from "../../host/host.ts";
 import { type Echoes, type PacketSizes, pingHost, tryPacketSizes } from "../../host/ping.ts";
-import { type KnetStats } from "../../pve/corosync/cmap.ts";
+import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { parsePveVersion, readNodeVersion } from "../../pve/node.ts";
 import type { Finding, Membership, Obstacle } from "../../pve/types.ts";

@@ -1,6 +1,6 @@
 import type { Argv, Reader } from "../../host/host.ts";
 import { assertPresent } from "../../host/run.ts";
-import { type KnetStats } from "../../pve/corosync/cmap.ts";
+import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { formatPath, parseStatus } from "../../tailnet/cli/tailnet.ts";
 

@@ -1,8 +1,7 @@
 import { randomBytes } from "node:crypto";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Reader } from "../../host/host.ts";
-import { type Host } from "../../host/host.ts";
+import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
 import type { Progress, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";

@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import type { Failure } from "../../host/run.ts";
 import { fillIn } from "../../host/script.ts";
 import { installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
 import { GUARD_UNIT } from "../../pve/lock.ts";
@@ -22,14 +23,12 @@ export async function armTuneGuard(host: Host, spec: TuneGuardSpec, texts: TuneT
       writer.write(`${directory}/guard.sh`, guardScript(spec), 0o700),
     ]);
     const unit = unitFile(GUARD_UNIT, guardUnit(spec));
-    await installUnit(writer, {
-      files: [unit],
-      enable: [unit],
-      flush: [directory],
-      start: [GUARD_UNIT],
-      timeoutMs: 30_000,
-      failure: (command, likely) => guardFailed(host.name, `${command}: ${likely}`),
-    });
+    const failure: Failure = (command, likely) => guardFailed(host.name, `${command}: ${likely}`);
+    const options = { failure, timeoutMs: 30_000 };
+    // It is started before it is enabled. A run that was killed in between would otherwise leave a service that blocks
+    // the cluster lock, and that never removes itself because it is not running.
+    await installUnit(writer, { files: [unit], start: [GUARD_UNIT], ...options });
+    await installUnit(writer, { enable: [unit], flush: [directory], ...options });
   });
   if (!(await isGuarded(host))) throw guardFailed(host.name, "its service is not running");
 }

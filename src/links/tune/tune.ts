@@ -4,7 +4,7 @@ import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { ShownStep, StepDisplay } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { type ConfEdit } from "../../pve/corosync/conf.ts";
+import type { ConfEdit } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
 import { writeState } from "../../pve/state/access.ts";

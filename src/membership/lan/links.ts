@@ -2,7 +2,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { type Cmap } from "../../pve/corosync/cmap.ts";
+import type { Cmap } from "../../pve/corosync/cmap.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, readRunningLinks, reloadAll } from "../../pve/corosync/runtime.ts";

@@ -8,7 +8,7 @@ import { parseCorosyncConf, parseSections } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { FENCING_REASON, fencingDanger, WITHOUT_HA } from "../../pve/ha/fencing.ts";
 import { addressOfLink, type LanRecord } from "../../pve/state/lan-move.ts";
-import { type ClusterNode, type ClusterStatus } from "../../pve/types.ts";
+import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { Addresses } from "./link-edits.ts";
 import { moveLinks } from "./links.ts";
 

@@ -27,7 +27,7 @@ nodelist {
 `;
 
 /** The script with programs that note what they are asked, since a shaped interface takes root and a kernel. */
-describe("the script that shapes a line", () => {
+describe("the shaper script", () => {
   let folder: string;
   const program = async (name: string, text: string) => {
     await writeFile(join(folder, name), `#!/bin/sh\n${text}\n`);
@@ -72,7 +72,7 @@ describe("the script that shapes a line", () => {
   });
   afterAll(() => rm(folder, { recursive: true, force: true }));
 
-  test("puts corosync first, limits each member that is known, and sends the rest with what is left", async () => {
+  test("gives corosync priority, limits each known node, and leaves the remainder to other traffic", async () => {
     const { log, exitCode, stdout, stderr } = await shaper("start", "noqueue 0:");
     expect({ exitCode, stdout, stderr }).toEqual({ exitCode: 0, stdout: "", stderr: "" });
     expect(log).toContain("classid 7a11:1 htb rate 9200kbit ceil 9200kbit");
@@ -91,7 +91,7 @@ describe("the script that shapes a line", () => {
     expect((await shaper("start", "noqueue 0:")).log).not.toContain("dev tailmox-in parent");
   });
 
-  test("gives members that joined later BBR, and no class", async () => {
+  test("gives nodes that joined later BBR, but no class", async () => {
     const { log } = await shaper("start", "noqueue 0:");
     expect(log).toContain("ip route add 100.64.0.9 dev tailscale0 table 5260 congctl bbr");
     expect(log).not.toContain("dst 100.64.0.9");

@@ -21,7 +21,7 @@ test("one burst out of a queue does not count", () => {
   expect(arrivalRate(samples(3_000, (ms) => (ms === 2_000 ? 400 : 10)))).toBeCloseTo(10);
 });
 
-test("a fast line that has sent its amount in a moment has a rate, too", () => {
+test("a link that is too fast to sample still gets a rate", () => {
   expect(arrivalRate(samples(400, () => 4_000))).toBeCloseTo(4_000);
 });
 

@@ -51,7 +51,7 @@ describe("two hosts on which tailmox runs", () => {
     expect(facts).toEqual(factsOf());
   });
 
-  test("notice quickly that no tailmox runs on a member, whose corosync is silent", async () => {
+  test("quickly detect that tailmox is not running on a node whose corosync does not reply", async () => {
     const here = await answer(OWN);
     const corosync = createSocket("udp4");
     await new Promise<void>((done) => {

@@ -150,7 +150,7 @@ describe("one login", () => {
   const pair = clusterOf("pve1", "pve2");
   const member = { verdict: { kind: "member", cluster: pair }, answered: true } as const;
 
-  test("opens the whole cluster, through a member that others or the user confirm", async () => {
+  test("gives access to the whole cluster through a node that others or the user confirm", async () => {
     const ran: string[] = [];
     const first: Contact = { ...unanswered(), ...member, named: true, shell: shellOn("pve1", pair, ran) };
     const known = [
@@ -164,7 +164,7 @@ describe("one login", () => {
     expect(ran.at(-1)).toEndWith("root@100.64.0.2 -- LC_ALL=C uname -n");
   });
 
-  test("to a host that only claims to be a member opens nothing", async () => {
+  test("to a host that only claims to be a node gives no further access", async () => {
     const claim: Contact = { ...unanswered(), ...member, shell: shellOn("pve1", pair) };
     const known = [
       { name: "pve1", address: "100.64.0.1", contact: claim },
@@ -223,7 +223,7 @@ describe("one login", () => {
     expect(logins).toEqual([]);
   });
 
-  test("for a host that nobody is called is said where no way in was found", async () => {
+  test("for an unknown host is reported if a login failed", async () => {
     const notesOf = async (key: boolean) => {
       const { how, visible } = asking({ pve1: { cluster: pair, key } }, "pve9=right\n");
       const notes: string[] = [];

@@ -75,7 +75,7 @@ describe("the verdict", () => {
 });
 
 describe("beyond what was measured", () => {
-  test("there is no green for loss, and a word for RTT and for the number of hosts", () => {
+  test("high loss rules out green, and a high RTT or host count is mentioned", () => {
     const lossy = judge(meshOf(3, (a, b) => ({ rttMs: 20, loss: a + b === 1 ? 0.15 : 0 })));
     expect(lossy.verdict).toMatchObject({
       colour: "amber",
@@ -133,12 +133,12 @@ describe("the weakest", () => {
     expect(weakest.pair.names).toContain("h2");
   });
 
-  test("line is the one that loses packets, as doctor and the monitor have it, also where the timers bear it", () => {
+  test("link is the one with packet loss, as in doctor and the monitor, even if the timeouts tolerate it", () => {
     const mesh = meshOf(3, (a, b) => ({ rttMs: a + b === 3 ? 200 : 20, loss: a + b === 1 ? 0.1 : 0 }));
     expect(judge(mesh).weakest.pair.names).toEqual(["h0", "h1"]);
   });
 
-  test("host is nobody of two, of whom none can be spared", () => {
+  test("host is not named among two, because neither can be spared", () => {
     expect(judge(evenMesh(2, 50, 0)).weakest.host).toBeUndefined();
   });
 });
@@ -193,7 +193,7 @@ test("any full mesh gets a forecast of finite figures in bounded time", () => {
   );
 });
 
-describe("other timers are worth a word", () => {
+describe("other timeouts are worth mentioning", () => {
   const fitting = (mesh: Mesh) => tuned(mesh, ringOrder(mesh));
   const far = evenMesh(3, 90, 0);
 
@@ -206,18 +206,18 @@ describe("other timers are worth a word", () => {
     }
   });
 
-  test("never since ten echoes leave much loss possible", () => {
+  test("never merely because ten pings cannot rule out loss", () => {
     const mesh = evenMesh(5, 35, 0, { sent: 10, lost: 0 });
     expect(isWorthTuning(mesh, FOUNDERS_SETTINGS, fitting(mesh))).toBe(false);
   });
 
-  test("where Proxmox's are in force, or a token that makes a power cut last for a minute", () => {
+  test("if Proxmox's defaults are in force, or the token blocks writes for a minute after a power failure", () => {
     expect(isWorthTuning(far, PROXMOX_DEFAULTS["pve-9"], fitting(far))).toBe(true);
     expect(isWorthTuning(far, PROXMOX_DEFAULTS["pve-8"], fitting(far))).toBe(true);
     expect(isWorthTuning(far, { ...FOUNDERS_SETTINGS, token: 30_000 }, fitting(far))).toBe(true);
   });
 
-  test("where packets are larger than some path carries: those are lost without a word", () => {
+  test("if packets exceed the MTU of a path, where they are dropped silently", () => {
     const then = { ...FOUNDERS_SETTINGS, knet_mtu: 1100 };
     expect(isWorthTuning(far, FOUNDERS_SETTINGS, then)).toBe(true);
   });

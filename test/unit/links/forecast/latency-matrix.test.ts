@@ -19,7 +19,7 @@ const errorOf = (work: () => unknown): UserError => {
 };
 
 describe("a latency matrix from JSON", () => {
-  test("keeps ids and what was told of a link", () => {
+  test("keeps the node IDs and the given figures of each link", () => {
     const matrix = json([
       { from: "a", to: "b", rttMs: 20, jitterMs: 2, sent: 40, lost: 1, mtu: 1280, path: "direct" },
     ]);
@@ -43,7 +43,7 @@ describe("a latency matrix from JSON", () => {
     expect(matrix.links[1]?.[0]).toEqual({ rttMs: 100, oneWayMs: 30, jitterMs: 3, loss: 0.01 });
   });
 
-  test("takes half the RTT where neither direction was told, and the rest where one was", () => {
+  test("uses half the RTT if no one-way delay is given, and the remainder if one is", () => {
     const matrix = json([
       { from: "a", to: "b", rttMs: 100, oneWayMs: 70 },
       { from: "b", to: "a", rttMs: 102 },
@@ -53,7 +53,7 @@ describe("a latency matrix from JSON", () => {
     expect(matrix.links[2]?.[0]?.oneWayMs).toBe(5);
   });
 
-  test("leaves a pair unknown that nobody measured", () => {
+  test("leaves an unmeasured pair unknown", () => {
     expect(json([]).links[0]?.[1]).toBeUndefined();
   });
 

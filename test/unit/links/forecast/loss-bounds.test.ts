@@ -29,7 +29,7 @@ describe("what probes say of loss", () => {
     expect(high).toBeLessThan(0.09);
   });
 
-  test("a loss that nobody measured may be several per cent; one told without probes is taken as told", () => {
+  test("unmeasured loss may be several per cent, and loss without a ping count is taken as given", () => {
     expect(lossBounds(link)).toEqual({ low: 0, high: UNMEASURED_LOSS });
     expect(lossBounds({ ...link, loss: 0.02 })).toEqual({ low: 0.02, high: 0.02 });
   });

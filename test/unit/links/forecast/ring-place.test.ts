@@ -22,7 +22,7 @@ test("a joiner goes where the ring grows least, into the gap between the ids", (
   });
 });
 
-test("where two places are as good, the end leaves the gaps to those who need them", () => {
+test("of two equal positions, the end is chosen, which saves the gaps", () => {
   const members = [member("home1", 10), member("home2", 20), member("home3", 30)];
   expect(ringPosition(members, "home4", twoSites).nodeid).toBe(40);
 });
@@ -32,7 +32,7 @@ test("up to three hosts are one ring in any order, and nothing needs to be measu
   expect(ringPosition([member("a", 10), member("b", 20)], "c", () => undefined).nodeid).toBe(30);
 });
 
-test("what nobody measured is said, and guessed by nobody", () => {
+test("an unknown latency is reported and not guessed", () => {
   const members = [member("a", 10), member("b", 20), member("c", 30)];
   const place = ringPosition(members, "d", (a, b) => (a === "b" && b === "c" ? undefined : 20));
   expect(place).toEqual({

@@ -74,17 +74,17 @@ describe("nodeids", () => {
     expect(insertionId(mesh, 1)).toEqual({ nodeid: 15, after: "h0", before: "h2", addsMs: 0 });
   });
 
-  test("among equal places it takes the end, so that gaps stay for those who need them", () => {
+  test("prefers the end among equal positions, which saves the gaps", () => {
     const mesh = withIds(evenMesh(3, 50, 0), [10, 20, undefined]);
     expect(insertionId(mesh, 2)).toMatchObject({ nodeid: 30, after: "h1", before: "h0", addsMs: 25 });
   });
 
-  test("a gap that is used up is passed over for the next best place", () => {
+  test("a position without a free ID is skipped for the next best one", () => {
     const mesh = withIds(siteMesh("aabb", 100), [10, undefined, 11, 30]);
     expect(insertionId(mesh, 1).nodeid).toBe(40);
   });
 
-  test("after 65535 the place before the lowest is the same place; without any the joiner is told", () => {
+  test("after 65535 an ID below the lowest is used, and without a free ID it is an error", () => {
     const high = withIds(evenMesh(3, 50, 0), [10, 65_535, undefined]);
     expect(insertionId(high, 2).nodeid).toBe(5);
     const full = withIds(evenMesh(2, 50, 0), [1, undefined]);

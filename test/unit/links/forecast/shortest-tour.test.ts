@@ -45,7 +45,7 @@ describe("the shortest tour", () => {
     );
   });
 
-  test("the exact search is for twelve places, not for more", () => {
+  test("the exact search handles at most twelve hosts", () => {
     expect(() => exactTour(13, () => 1)).toThrow(RangeError);
   });
 });

@@ -39,7 +39,7 @@ describe("a host that is cut off", () => {
   });
 });
 
-describe("bursts of loss on a host's line", () => {
+describe("bursts of loss on a host's uplink", () => {
   const changes = (perHour: number, loss: number) => {
     const mesh = evenMesh(3, 50, 0.0001);
     const [first, ...others] = mesh.hosts;

@@ -35,7 +35,7 @@ test("the new text holds exactly the settings, and the old ones come back with t
   expect(replaced.totem).toMatchObject({ token: 6000, consensus: 9000, knet_mtu: null });
 });
 
-test("timers that hung on the old token go, so that they follow the new one", () => {
+test("timeouts that were derived from the old token are removed, so that they follow the new one", () => {
   expect(tuneTexts(old, settingsEdit(tuned)).texts.new).not.toContain("consensus");
 });
 

@@ -40,7 +40,7 @@ function codeOf(measured: Measurement): string {
 const silent = { rttMs: undefined, lost: 40, mtu: undefined } as const;
 
 describe("a measurement as a matrix", () => {
-  test("is read back with the loss of the pair, of both ends' echoes", () => {
+  test("is read back with the pair's loss, from the pings of both ends", () => {
     const { hosts, links } = read(measurement(link("a", "b", { lost: 4 }), link("b", "a"), link("a", "c")));
     expect(hosts.map(({ nodeid }) => nodeid)).toEqual([10, 20, 30]);
     expect(links[0]?.[1]).toMatchObject({
@@ -78,7 +78,7 @@ describe("a measurement as a matrix", () => {
     expect(links[0]?.[1]?.loss).toBeUndefined();
   });
 
-  test("one end that gets no echoes does not make the pair lossy", () => {
+  test("one end that gets no replies does not make the pair lossy", () => {
     const { links } = read(measurement(link("a", "b", { ...silent, knet: undefined }), link("b", "a")));
     expect(links[0]?.[1]).toMatchObject({ rttMs: 20, loss: 0, sent: 40 });
   });

@@ -33,8 +33,8 @@ function look(timers: object, { at = mesh, conf = "", measured = true, answers =
   }));
 }
 
-describe("the timers at the end of up", () => {
-  test("are told with old and new and a reason where others fit these distances", async () => {
+describe("the timeouts at the end of up", () => {
+  test("are shown with old and new values and a reason if others suit the latency better", async () => {
     const pve9 = { token: 3000, token_coefficient: 125 };
     const { outcome, lines, changes } = await look(pve9);
     expect(outcome).toBe("would change");
@@ -44,7 +44,7 @@ describe("the timers at the end of up", () => {
     expect(changes).toEqual([]);
   });
 
-  test("that tune would leave alone are not worth a line", async () => {
+  test("are not mentioned if tune would leave them alone", async () => {
     const { settings } = tunedSettings(mesh, inOrder(3));
     expect(await look(settings)).toMatchObject({
       outcome: "they fit",
@@ -67,7 +67,7 @@ describe("the timers at the end of up", () => {
     }
   });
 
-  test("of a ring that nothing fits, or of a file that nobody understands, do not make up fail", async () => {
+  test("do not make up fail if no settings fit or the file cannot be parsed", async () => {
     const far = await look(FOUNDERS_SETTINGS, { at: evenMesh(3, 2500, 0) });
     expect(far.lines.join()).toContain("E_TUNE_NO_FIT");
     const odd = await look({}, { conf: "totem {" });
@@ -76,7 +76,7 @@ describe("the timers at the end of up", () => {
   });
 });
 
-test("without a measurement the ways are measured by ten echoes, and one end is enough", async () => {
+test("without a measurement, the links are measured with ten pings, and one end is enough", async () => {
   const echoes = Array.from(
     { length: 11 },
     (_, seq) => `64 bytes from 127.0.0.2: icmp_seq=${seq + 1} ttl=64 time=90 ms`,

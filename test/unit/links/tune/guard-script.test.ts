@@ -8,7 +8,7 @@ import { guardScript } from "../../../../src/links/tune/tune-guard.ts";
  * The guard itself, in a folder that plays the host: corosync's and systemd's programs are small real programs that
  * look at files there. Its 20 s of patience are 2.
  */
-describe("the guard of a tuning", () => {
+describe("the rollback service of a tuning", () => {
   let root = "";
   let guard: Bun.Subprocess | undefined;
   const id = "00112233445566ff";
@@ -109,7 +109,7 @@ describe("the guard of a tuning", () => {
     expect(await Bun.file(at("etc/systemd/system/tailmox-tune.service")).exists()).toBe(false);
   });
 
-  test("gives all members the old settings when the time is over, and reloads twice", async () => {
+  test("gives all nodes the old settings at the deadline, and reloads twice", async () => {
     await Promise.all([isQuorate(true), master("new\n"), local("new\n")]);
     await start();
     await looksTwice();
@@ -126,7 +126,7 @@ describe("the guard of a tuning", () => {
     expect(await read("systemctl")).not.toContain("restart");
   });
 
-  test("members with a later rank let the first one act", async () => {
+  test("nodes with a later rank let the first one act", async () => {
     await Promise.all([isQuorate(true), master("new\n"), local("new\n")]);
     await start({ rank: 2 });
     await looksTwice();

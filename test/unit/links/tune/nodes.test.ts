@@ -40,8 +40,8 @@ function member(name: string, given: Partial<CorosyncState> = {}): CorosyncState
 const three = (third: Partial<CorosyncState>) => [member("pve1"), member("pve2"), member("pve3", third)];
 const found = (third: Partial<CorosyncState>) => faults(three(third), { conf: "new", settings });
 
-describe("what is wrong with the members of a ring", () => {
-  test("nothing when each has the file, the timers, quorum, all members and links", () => {
+describe("the faults of a ring include", () => {
+  test("nothing if each node has the file, the timeouts, quorum and all links", () => {
     expect(found({})).toEqual([]);
   });
 
@@ -66,7 +66,7 @@ describe("what is wrong with the members of a ring", () => {
     ]);
   });
 
-  test("a member that left, a link that is down, quorum that is gone", () => {
+  test("a node that left, a link that is down, and lost quorum", () => {
     const left = parseCmap(
       runtime.replace("members.2.status (str) = joined", "members.2.status (str) = left"),
     );
@@ -77,7 +77,7 @@ describe("what is wrong with the members of a ring", () => {
     ]);
   });
 
-  test("everything on a member that does not answer", () => {
+  test("everything on a node that does not respond", () => {
     expect(found({ conf: undefined, quorate: false, runtime: parseCmap("") })).toContain(
       "pve3 has no quorum",
     );

@@ -55,7 +55,7 @@ test("each edit is on the disks before the next one is made", async () => {
   expect(order.join(" ")).toBe("write sync write sync write sync write sync");
 });
 
-test("an edit that costs the quorum is taken back by each member's own file", async () => {
+test("an edit that costs the quorum is rolled back through each node's own file", async () => {
   const { here, ring, changes } = member(true);
   await expect(moveLinks(ring, TAILNET)).rejects.toMatchObject({
     code: "E_LAN_MOVE",
@@ -66,7 +66,7 @@ test("an edit that costs the quorum is taken back by each member's own file", as
   expect(await here.text(MASTER_CONF)).toContain("ring0_addr: 10.0.0.2\n    ring1_addr: 100.64.0.2");
 });
 
-test("a member is not ready while it runs other links, or small packets alone get through", () => {
+test("a node is not ready while it runs other links, or while only small packets get through", () => {
   const faults = (cmap: string) => linkFaults("pve1", parseCmap(cmap), ON_LAN)[0];
   expect(faults(cmapOf(ON_LAN))).toBeUndefined();
   expect(faults("")).toBe("corosync on pve1 does not respond");
@@ -76,7 +76,7 @@ test("a member is not ready while it runs other links, or small packets alone ge
   );
 });
 
-test("a third vote, a link of the owner's, and IPv6 alone are refused", () => {
+test("a QDevice, a second link and IPv6-only corosync are refused", () => {
   const second = ON_LAN.replaceAll("nodeid:", "ring1_addr: 10.1.0.1\n nodeid:");
   const refused = [
     `${ON_LAN}quorum {\n device {\n model: net\n }\n}\n`,
