@@ -6,7 +6,7 @@ import { nodeName } from "./membership.ts";
 /** A rate on the wire, in Mbit/s. Below 1, corosync cannot share the link with anything else. */
 export const rate = z.number().min(1).max(100_000);
 
-export const hardwareAddress = z.string().regex(/^[0-9a-f:]{1,60}$/);
+const hardwareAddress = z.string().regex(/^[0-9a-f:]{1,60}$/);
 
 /** The rates of one node's uplink to and from the other nodes. */
 const line = z.object({

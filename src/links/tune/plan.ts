@@ -48,7 +48,7 @@ export async function readNodeRoster(here: Reader): Promise<Roster> {
 }
 
 /** What is known before anything is changed. */
-export interface TunePlan {
+interface TunePlan {
   readonly nodes: readonly Host[];
   /** The nodes that are offline on purpose. They are not in `nodes`. */
   readonly away: readonly RosterHost[];

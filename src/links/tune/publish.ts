@@ -56,7 +56,7 @@ export async function publishConf(
 }
 
 /** Throws E_TUNE_CHANGED unless the cluster's corosync.conf still is this text. */
-export async function assertConf(reader: Pick<Reader, "text">, text: string): Promise<void> {
+async function assertConf(reader: Pick<Reader, "text">, text: string): Promise<void> {
   if ((await reader.text(MASTER_CONF)) === text) return;
   throw new UserError("E_TUNE_CHANGED", "the cluster's corosync.conf has changed since the plan was made", {
     likely: "someone edited it, or a node has joined",
