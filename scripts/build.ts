@@ -5,15 +5,18 @@ import manifest from "../package.json" with { type: "json" };
 import { run, runOk } from "../src/host/run.ts";
 
 export interface Sources {
-  /** Of a release "0.2.0"; else with the time, "0.2.0-dev.20261222083528", so that builds that differ are told apart. */
+  /** A release has a version such as "0.2.0". Other builds add the time, as in "0.2.0-dev.20261222083528". */
   readonly version: string;
-  /** When they were last changed. */
+  /** When the sources were last changed. */
   readonly date: Date;
 }
 
-/** Of the last commit, so that the same sources give the same bytes; what is not committed, or without git, is of now. */
+/**
+ * Uses the time of the last commit, so that builds are reproducible. With uncommitted changes or without git it uses
+ * the current time.
+ */
 export async function readSources(folder = project): Promise<Sources> {
-  // It is named, since git would also take a repository around this one.
+  // The repository is named explicitly, because git would otherwise accept one in a parent directory.
   const git = ["git", `--git-dir=${join(folder, ".git")}`, `--work-tree=${folder}`] as const;
   const [commit, changed] = await Promise.all([
     run([...git, "log", "-1", "--format=%ct"]),
@@ -26,7 +29,7 @@ export async function readSources(folder = project): Promise<Sources> {
   return { version: manifest.version.replace(/-dev$/, `-dev.${time}`), date };
 }
 
-/** Writes all executables into dist/. Prints and gives what it wrote. */
+/** Writes all executables to dist/, and prints and returns their paths. */
 export async function buildAll({ version }: Sources): Promise<string[]> {
   for (const system of allSystems) {
     const started = performance.now();
@@ -36,10 +39,7 @@ export async function buildAll({ version }: Sources): Promise<string[]> {
   return allSystems.map(target);
 }
 
-/**
- * Writes into a folder of its own what somebody with a machine like this one needs for `tailmox up HOST...`: the
- * executable for that machine, and those for the hosts.
- */
+/** Writes what `tailmox up HOST...` needs to a directory: the executable for this machine and those for the hosts. */
 export async function buildForSeat({ version }: Sources, into: string): Promise<void> {
   const own = `${process.platform === "win32" ? "windows" : process.platform}-${process.arch}`;
   const system = allSystems.find((name) => name === own);
@@ -66,7 +66,7 @@ async function compileIfStale(): Promise<string> {
   const digest = await sourcesDigest();
   const built = await readFile(stamp, "utf8").catch(() => "");
   if (built !== digest || !(await Bun.file(target(system)).exists())) {
-    // The time in it is that of the commit that it was built at: later ones that change nothing in it build nothing.
+    // The executable keeps the version of the commit at which it was built until one of its sources changes.
     await compile(system, (await readSources()).version, dist);
     await mkdir(cache, { recursive: true });
     await writeFile(stamp, digest);
@@ -81,8 +81,8 @@ export const dist = join(project, "dist");
 const SUMS = "SHA256SUMS";
 
 /**
- * Baseline: many a home server's processor has no AVX2. Hosts run Linux; the others are for laptops from which
- * `tailmox up HOST...` is started, and were never run (docs/decisions.md#executable).
+ * The baseline targets are used because many small servers lack AVX2. The targets other than Linux are for laptops that
+ * run `tailmox up HOST...`, and have never been run (docs/decisions.md#executable).
  */
 const SYSTEMS = {
   "linux-x64": "bun-linux-x64-baseline",
@@ -103,15 +103,16 @@ export function target(system: System): string {
 }
 
 /**
- * An executable of Bun's runs the `preload` of a bunfig.toml, and takes the variables of an .env, from whatever directory
- * it is started in: /tmp, a user's home. tailmox runs as root. The last two are off by default, and stay so.
+ * By default a Bun executable loads bunfig.toml and .env from its working directory, which is unsafe for a program that
+ * root may start in /tmp. The last two kinds are already off by default.
  */
 const NOTHING_FROM_HERE = ["bunfig", "dotenv", "tsconfig", "package-json"].map(
   (kind) => `--no-compile-autoload-${kind}`,
 );
 
 async function compile(system: System, version: string, into: string): Promise<void> {
-  // A build that is interrupted leaves no half executable under the real name; the file's name is in its bytes.
+  // It builds in a temporary directory, so that an interruption leaves no partial executable. The file keeps its name,
+  // because the name is embedded in it.
   const folder = join(into, `unfinished-${process.pid}-${system}`);
   const unfinished = join(folder, fileName(system));
   await mkdir(folder, { recursive: true });
@@ -123,7 +124,7 @@ async function compile(system: System, version: string, into: string): Promise<v
         "--compile",
         `--target=${SYSTEMS[system]}`,
         "--minify",
-        // Bytecode halves the start: the parser has nothing left to do (docs/decisions.md#executable).
+        // Bytecode halves the start-up time (docs/decisions.md#executable).
         "--bytecode",
         "--format=esm",
         ...NOTHING_FROM_HERE,

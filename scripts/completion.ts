@@ -4,7 +4,7 @@ import { TOPICS } from "../src/commands/help.ts";
 import { COMMANDS } from "../src/program.ts";
 
 /** What a shell can offer after `tailmox PATH`. */
-interface Place {
+interface Completions {
   /** Such as "tailnet policy"; "" is tailmox itself. */
   readonly path: string;
   readonly words: readonly Word[];
@@ -12,10 +12,10 @@ interface Place {
   readonly more?: "files" | "members" | undefined;
 }
 type Word = { readonly name: string; readonly help: string };
-/** Of a flag: it takes none, one of these, a file, or something that nobody can guess. */
+/** The value of a flag: none, a file, any text, or one of a list. */
 type Value = "none" | "file" | "any" | readonly string[];
 
-const places: readonly Place[] = [
+const places: readonly Completions[] = [
   placeOf("", {
     name: "tailmox",
     summary: "",
@@ -29,12 +29,12 @@ const places: readonly Place[] = [
     .flatMap((command) => placesOf(command.name, command)),
 ];
 
-function placesOf(path: string, command: Command | CommandGroup): Place[] {
+function placesOf(path: string, command: Command | CommandGroup): Completions[] {
   const below = "commands" in command ? command.commands : [];
   return [placeOf(path, command), ...below.flatMap((one) => placesOf(`${path} ${one.name}`, one))];
 }
 
-function placeOf(path: string, command: Command | CommandGroup): Place {
+function placeOf(path: string, command: Command | CommandGroup): Completions {
   if ("commands" in command) {
     const usual = command.commands.find(({ name }) => name === command.usual);
     const { flags } = usual ? placeOf(path, usual) : { flags: [] };
@@ -59,24 +59,24 @@ function wordOf({ name, summary }: Command | CommandGroup): Word {
 function valueWords([words, , takes, risks]: Flag): Value {
   if (risks) return risks.shown.map(([name]) => name);
   if (takes === undefined) return "none";
-  const known = wordsOf(takes);
+  const known = choicesOf(takes);
   if (known.length > 0) return known;
   return /<(?:FILE|DIR)>/.test(words) ? "file" : "any";
 }
 
-/** The words that a schema takes, where it takes nothing else. */
-function wordsOf(takes: unknown): readonly string[] {
+/** The values that a schema accepts, if it is an enumeration. */
+function choicesOf(takes: unknown): readonly string[] {
   if (takes instanceof z.ZodEnum) return takes.options.map(String);
   if (takes instanceof z.ZodLiteral) return [...takes.values].map(String);
-  if (takes instanceof z.ZodArray) return wordsOf(takes.element);
+  if (takes instanceof z.ZodArray) return choicesOf(takes.element);
   const isAround =
     takes instanceof z.ZodOptional || takes instanceof z.ZodDefault || takes instanceof z.ZodPrefault;
-  return isAround ? wordsOf(takes.unwrap()) : [];
+  return isAround ? choicesOf(takes.unwrap()) : [];
 }
 
 const MEMBERS = "$(ls /etc/pve/nodes 2>/dev/null)";
 
-/** Both shells find out where they are in the same way. */
+/** The code with which both shells find the current subcommand. */
 function whereAmI(typed: string): string {
   const paths = places.slice(1).map(({ path }) => quoted(path));
   return `  local command= word
@@ -87,7 +87,7 @@ function whereAmI(typed: string): string {
   done`;
 }
 
-/** A case for each flag that takes something. */
+/** Generates a case for each flag that takes a value. */
 function valueCases(offer: (value: Exclude<Value, "none">) => string): string {
   return places
     .flatMap(({ path, flags }) =>
@@ -156,7 +156,7 @@ _tailmox "$@"
 `;
 }
 
-/** One word for a shell, whatever is in it. */
+/** Quotes any text as one shell word. */
 function quoted(text: string): string {
   return `'${text.replaceAll("'", `'\\''`)}'`;
 }

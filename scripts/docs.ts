@@ -4,9 +4,9 @@ import type { Command } from "commander";
 import {
   type CommandGroup,
   changeFlags,
-  defaultWords,
   type Flag,
   type Flags,
+  formatDefault,
   helpText,
   type Command as OwnCommand,
   readOnlyFlags,
@@ -23,7 +23,7 @@ export const WRITTEN: Readonly<Record<string, () => string>> = {
   "docs/host-changes.md": hostChanges,
 };
 
-/** The reference of all commands, from the words of their own help. */
+/** The reference of all commands, generated from their help. */
 function commandReference(): string {
   const program = makeProgram(() => undefined);
   const sections = allCommands(program).map((command) => {
@@ -54,7 +54,7 @@ ${[changeFlags.yes, changeFlags.dryRun, changeFlags.json, changeFlags.verbose].m
 /** Takes the common options out of a command's help, unless it describes them in its own way. Returns their names. */
 function hideCommonOptions(command: Command): string[] {
   const common = [...Object.values<Flag>(readOnlyFlags), ...Object.values<Flag>(changeFlags)].map(
-    ([words, help, takes]) => `${words} ${help}${defaultWords(takes)}`,
+    ([words, help, takes]) => `${words} ${help}${formatDefault(takes)}`,
   );
   const hidden = command.options.filter(({ flags, description }) =>
     common.includes(`${flags} ${description}`),
@@ -65,7 +65,7 @@ function hideCommonOptions(command: Command): string[] {
   return hidden.flatMap(({ long }) => long ?? []);
 }
 
-/** Each command before those that it holds. */
+/** Lists each command before its subcommands. */
 function allCommands(command: Command): Command[] {
   return [command, ...command.commands.flatMap(allCommands)];
 }
@@ -74,7 +74,7 @@ function fullName(command: Command): string {
   return command.parent ? `${fullName(command.parent)} ${command.name()}` : command.name();
 }
 
-/** As it is printed, with what addHelpText adds. */
+/** A command's help as it is printed, including the text from addHelpText. */
 function helpOf(command: Command): string {
   let text = "";
   command.configureOutput({ writeOut: (more) => (text += more) });
@@ -102,7 +102,7 @@ The codes are grouped by the page that has the background. \`npm run docs\` gene
 ${sections.join("\n")}`;
 }
 
-/** tailmox(1), in the man(7) macros, from the same words; version and date are those of the sources. */
+/** Generates tailmox(1) in man(7) macros from the commands' help. */
 export function manPage(version: string, date: Date): string {
   const groups = Object.entries(COMMANDS).map(([title, commands]) =>
     [`.SH ${title.replace(":", "").toUpperCase()}`, ...commands.flatMap((one) => commandPart("", one))].join(
@@ -179,12 +179,12 @@ function flagParts(flags: Flags): string {
     .filter(([, help]) => help !== "")
     .map(([words, help, takes]) => {
       const [name = "", ...value] = words.split(" ");
-      return `.TP\n\\fB${roff(name)}\\fR \\fI${roff(value.join(" "))}\\fR\n${roff(`${help}${defaultWords(takes)}`)}`;
+      return `.TP\n\\fB${roff(name)}\\fR \\fI${roff(value.join(" "))}\\fR\n${roff(`${help}${formatDefault(takes)}`)}`;
     })
     .join("\n");
 }
 
-/** Paragraphs flow; lines that are indented, or stand under "Examples:", stay as they are. */
+/** Paragraphs are filled. Indented lines and those under "Examples:" stay as they are. */
 function roff(text: string): string {
   return text
     .split("\n\n")
@@ -206,7 +206,7 @@ function roff(text: string): string {
     .join("\n.PP\n");
 }
 
-/** As it is to be read and copied: troff would make typographer's signs of some (groff_char(7)). */
+/** Escapes the characters that troff would turn into typographic ones, so that they can be copied (groff_char(7)). */
 function escaped(text: string): string {
   const signs: Readonly<Record<string, string>> = {
     "\\": "\\e",

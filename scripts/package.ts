@@ -10,11 +10,11 @@ import { buildAll, dist, readSources, target, writeSums } from "./build.ts";
 import { bashCompletion, zshCompletion } from "./completion.ts";
 import { manPage } from "./docs.ts";
 
-/** `npm run package`: all that a release is made of, in dist/; docs/releasing.md says what is done with it. */
+/** `npm run package` writes all files of a release to dist/ (docs/releasing.md). */
 async function makeRelease(keyFile: string | undefined): Promise<void> {
   const sources = await readSources();
   const executables = await buildAll(sources);
-  // Packages of before have other names, and would be taken for a part of this.
+  // Older packages have other names, and would be mistaken for a part of this release.
   const old = (await readdir(dist)).filter((name) => name.endsWith(".deb") || name === "npm");
   for (const name of old) await rm(join(dist, name), { recursive: true });
   const packages: string[] = [];
@@ -33,7 +33,7 @@ async function makeRelease(keyFile: string | undefined): Promise<void> {
 
 /** Writes FILE.sig beside the file; ssh-keygen asks for the key's passphrase. Throws E_COMMAND_FAILED. */
 export async function sign(file: string, keyFile: string): Promise<string> {
-  // It would ask whether to overwrite.
+  // ssh-keygen would ask whether to overwrite it.
   await rm(`${file}.sig`, { force: true });
   await runOk(["ssh-keygen", "-Y", "sign", "-f", keyFile, "-n", "file", file], { timeoutMs: 300_000 });
   return `${file}.sig`;
@@ -42,9 +42,9 @@ export async function sign(file: string, keyFile: string): Promise<string> {
 export interface PackageSpec {
   readonly arch: "amd64" | "arm64";
   readonly executable: string;
-  /** As tailmox says it. */
+  /** The version as tailmox prints it. */
   readonly version: string;
-  /** Of the sources: the package has no other time in it, so that the same sources give the same bytes. */
+  /** The date of the sources. It is the only time in the package, so that the build is reproducible. */
   readonly date: Date;
   readonly into: string;
 }
@@ -52,7 +52,7 @@ export interface PackageSpec {
 /** Writes the Debian package, and gives its path. */
 export async function makePackage(spec: PackageSpec): Promise<string> {
   const { arch, executable, date, into } = spec;
-  // For apt "~" comes before the end: what leads to a release is older than the release (deb-version(7)).
+  // apt sorts "~" before the end of a version, so a prerelease is older than its release (deb-version(7)).
   const version = spec.version.replace("-", "~");
   await mkdir(into, { recursive: true });
   const root = await mkdtemp(join(into, "package-"));
@@ -85,7 +85,7 @@ export async function makePackage(spec: PackageSpec): Promise<string> {
       await put(`DEBIAN/${script}`, await readFile(part(script), "utf8"), 0o755);
     }
     await chmod(root, 0o755);
-    // It sorts the files, and gives them this date. xz takes four times as long and saves a seventh.
+    // dpkg-deb sorts the files and gives them this date. xz would take four times as long and save a seventh.
     await runOk(["dpkg-deb", "-Zgzip", "-z6", "--root-owner-group", "--build", root, path], {
       timeoutMs: 600_000,
       env: { SOURCE_DATE_EPOCH: String(Math.floor(date.getTime() / 1000)) },

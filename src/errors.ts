@@ -1,10 +1,10 @@
 /**
- * An error meant for the person at the keyboard: what happened, why it probably did, what to do.
- * `npm run docs` lists the codes in docs/errors.md.
+ * An error for the user, which says what happened, its likely cause, and what to do. `npm run docs` lists the codes in
+ * docs/errors.md.
  */
 export class UserError extends Error {
   readonly code: ErrorCode;
-  /** The likely cause, one sentence. */
+  /** The likely cause, in one sentence. */
   readonly likely: string;
   /** What to do now: a sentence or a command. */
   readonly fix: string;
@@ -29,19 +29,19 @@ export function afterChanges(error: unknown, code: ErrorCode): unknown {
   return new UserError(code, error.message, { likely: error.likely, fix: error.fix, cause: error });
 }
 
-/** What anything that was thrown says, in words. */
+/** The message of any thrown value. */
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** The same with the likely cause, where one is known. */
+/** The message, followed by the likely cause if one is known. */
 export function reasonOf(error: unknown): string {
   return error instanceof UserError ? `${error.message}: ${error.likely}` : messageOf(error);
 }
 
 /**
- * Every code and its exit status: 1 a fault of the environment, 2 wrong usage, 3 not agreed to,
- * 4 refused after looking (nothing was changed), 5 failed while changing.
+ * Every code with its exit status: 1 for a fault of the environment, 2 for wrong usage, 3 for missing consent, 4 for a
+ * refusal before any change, and 5 for a failure during a change.
  */
 export const ERROR_CODES = {
   E_USAGE: 2,

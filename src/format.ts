@@ -1,6 +1,6 @@
 /**
- * Lines of at most `width` columns: the first begins with `first`, the others with `rest`. Keeps own breaks. No text
- * fills more than some 100 lines: what others say must not push the plan off the screen.
+ * Wraps a text to `width` columns and keeps its line breaks. The first line starts with `first`, and the others with
+ * `rest`. It cuts the text at about 100 lines, so that another program's output cannot push the plan off the screen.
  */
 export function wrap(text: string, first: string, rest: string, width = 80): string[] {
   const lines: string[] = [];
@@ -25,7 +25,7 @@ export function wrap(text: string, first: string, rest: string, width = 80): str
 const LONGEST = 4_000;
 const SHOWN = /^(?:[^\n]*\n){0,50}[^\n]*/;
 
-/** Rows as lines: columns padded to their widest cell, two blanks between where nothing else is said. */
+/** Formats rows as lines, with each column padded to its widest cell. */
 export function alignColumns(rows: readonly (readonly string[])[], gap = 2): string[] {
   const widths: number[] = [];
   for (const row of rows) {
@@ -41,13 +41,13 @@ export function alignColumns(rows: readonly (readonly string[])[], gap = 2): str
   );
 }
 
-/** One decimal below 10 ms. */
+/** Formats milliseconds, with one decimal below 10 ms. */
 export function milliseconds(value: number | undefined): string {
   if (value === undefined) return "-";
   return `${value.toFixed(value < 10 ? 1 : 0)} ms`;
 }
 
-/** How long somebody or something is waited for: "90 s", "5 min". */
+/** Formats a timeout, such as "90 s" or "5 min". */
 export function timeSpan(ms: number): string {
   return ms < 120_000 ? `${Math.ceil(ms / 1000)} s` : `${Math.round(ms / 60_000)} min`;
 }
@@ -58,12 +58,12 @@ export function seconds(ms: number): string {
   return ms < 10_000 ? `${(ms / 1000).toFixed(ms < 1000 ? 2 : 1)} s` : `${Math.round(ms / 1000)} s`;
 }
 
-/** The end of what a program printed: there stands why it failed. */
+/** The last lines of a program's output, which usually say why it failed. */
 export function lastLines(text: string, most = 1): string {
   return text.trim().split("\n").slice(-most).join("\n");
 }
 
-/** "12 min", "3 h 20 min", "2 days 5 h"; never less than a minute. */
+/** Formats a duration of at least a minute, such as "12 min", "3 h 20 min" or "2 days 5 h". */
 export function longTime(ms: number): string {
   const minutes = Math.max(1, Math.round(ms / 60_000));
   if (minutes < 60) return `${minutes} min`;
@@ -74,7 +74,7 @@ export function longTime(ms: number): string {
   return `${days} ${days === 1 ? "day" : "days"}${hours % 24 > 0 ? ` ${hours % 24} h` : ""}`;
 }
 
-/** In powers of ten, as lines are sold: "57 kB", "1.2 GB". */
+/** Formats a size in decimal units, such as "57 kB" or "1.2 GB". */
 export function size(bytes: number): string {
   const units = ["kB", "MB", "GB", "TB"];
   const power = units.findLastIndex((_, at) => at === 0 || bytes >= 999.5 * 1000 ** at);
@@ -82,7 +82,7 @@ export function size(bytes: number): string {
   return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${units[power]}`;
 }
 
-/** "guest 104", "guests 100, 104". */
+/** Such as "guest 104" or "guests 100, 104". */
 export function formatGuests(ids: readonly string[]): string {
   return `${ids.length === 1 ? "guest" : "guests"} ${ids.join(", ")}`;
 }

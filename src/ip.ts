@@ -1,13 +1,13 @@
 import { BlockList, isIPv4, isIPv6 } from "node:net";
 
-/** An address, or a network and any address in it. */
+/** An address or a network. */
 export interface Prefix {
   readonly family: "ipv4" | "ipv6";
   readonly address: string;
   readonly bits: number;
 }
 
-/** Reads an address or network; undefined when it is neither. */
+/** Parses an address or a network, and returns undefined for anything else. */
 export function parsePrefix(text: string): Prefix | undefined {
   const [, address = "", bitsText] = /^([\d.]+|[\da-fA-F:.]+)(?:\/(\d{1,3}))?$/.exec(text) ?? [];
   const family = isIPv4(address) ? "ipv4" : isIPv6(address) ? "ipv6" : undefined;
@@ -24,7 +24,7 @@ export function covers(outer: Prefix, inner: Prefix): boolean {
   return block.check(inner.address, inner.family);
 }
 
-/** The tailnet's, and providers' for NAT of their own (RFC 6598). */
+/** The range of tailnet addresses, which providers also use for carrier-grade NAT (RFC 6598). */
 export const TAILNET_RANGE: Prefix = { family: "ipv4", address: "100.64.0.0", bits: 10 };
 
 /** Whether an IPv4 address is in 100.64.0.0/10. */
@@ -32,7 +32,7 @@ export function inTailnetRange(address: string): boolean {
   return isIPv4(address) && covers(TAILNET_RANGE, { family: "ipv4", address, bits: 32 });
 }
 
-/** Whether nobody on the internet is at this IPv4 address: the host itself, a LAN, a tailnet. */
+/** Whether an IPv4 address is loopback, private or in the tailnet's range. */
 export function isPrivate(address: string): boolean {
   return isIPv4(address) && PRIVATE.check(address);
 }

@@ -3,26 +3,26 @@ import { VERSION } from "./version.ts";
 
 hideSecrets();
 
-// The answer that must be quick, and needs none of the rest.
+// --version must be fast, so it loads nothing else.
 if (process.argv.length === 3 && process.argv[2] === "--version") {
   console.log(`tailmox ${VERSION}`);
 } else if (process.env.TAILMOX_ASKPASS_SOCKET !== undefined) {
   // ssh started this to ask for a password (src/host/askpass.ts).
-  const { hear } = await import("./host/askpass.ts");
-  console.log(await hear(process.env.TAILMOX_ASKPASS_SOCKET));
+  const { readSecret } = await import("./host/askpass.ts");
+  console.log(await readSecret(process.env.TAILMOX_ASKPASS_SOCKET));
   process.exit();
 } else if (process.argv[2] === "guard") {
-  // systemd starts this one (src/membership/rollback/arm.ts); it is in no help.
+  // systemd starts this hidden command (src/membership/rollback/arm.ts).
   const { runGuardCommand } = await import("./commands/guard.ts");
   process.exitCode = await runGuardCommand(process.argv.slice(3));
   process.exit();
 } else if (process.argv[2] === "monitor" && process.argv[3] === "run") {
-  // And this one (src/health/monitor/install.ts), without the commands, which would only take memory.
+  // systemd starts the monitor too (src/health/monitor/install.ts). The other commands are not loaded, to save memory.
   const { runMonitor } = await import("./health/monitor/monitor.ts");
   await runMonitor(process.env);
 } else {
   const { runProgram } = await import("./program.ts");
   process.exitCode = await runProgram(process.argv.slice(2));
-  // Sockets that a deadline left behind must not keep the process.
+  // Sockets that remain after a timeout must not keep the process alive.
   process.exit();
 }

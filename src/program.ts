@@ -57,7 +57,7 @@ export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)
   "Try it in test VMs:": [testbedCommands],
 };
 
-/** Reads argv (without program and script), runs the command, and gives the exit status. Never throws. */
+/** Runs the command in `argv`, which starts after the program's name, and returns the exit status. It never throws. */
 export async function runProgram(argv: readonly string[]): Promise<number> {
   takeSecrets();
   let status = 0;
@@ -68,7 +68,7 @@ export async function runProgram(argv: readonly string[]): Promise<number> {
     await program.parseAsync(whatIsMeant(argv), { from: "user" });
     return status;
   } catch (error) {
-    // commander has printed its own words already.
+    // commander has already printed its message.
     if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;
     return reportError(error, argv.includes("--json"));
   } finally {
@@ -100,7 +100,7 @@ function isCommand(
   return "commands" in command && isCommand(command.commands, rest);
 }
 
-/** All commands; `done` is told the exit status of the one that ran. */
+/** Builds the parser for all commands. `done` receives the exit status of the one that runs. */
 export function makeProgram(done: (status: number) => void): Parser {
   const program = inherit(new Parser("tailmox"))
     .description(

@@ -5,10 +5,10 @@ import { wrap } from "../format.ts";
 import { VERSION } from "../version.ts";
 
 /**
- * A flag: its words as they are typed, what it is for, and what it takes; without the last it is only given or not. One
- * that is for nothing is in no help.
+ * A flag: its syntax, its help, and the schema of its value. Without a schema it is a switch, and with empty help it is
+ * hidden.
  */
-export type Flag = readonly [words: string, help: string, takes?: z.ZodType, risks?: RiskNames];
+export type Flag = readonly [syntax: string, help: string, takes?: z.ZodType, risks?: RiskNames];
 export type Flags = Readonly<Record<string, Flag>>;
 
 /** What `--accept-risk` takes in one command. */
@@ -19,7 +19,7 @@ interface RiskNames {
   readonly accepted: readonly string[];
 }
 
-/** What a command gets for its flags. */
+/** The parsed values of a command's flags. */
 export type Given<F extends Flags> = {
   readonly [Name in keyof F]: F[Name] extends readonly [
     string,
@@ -31,14 +31,14 @@ export type Given<F extends Flags> = {
     : boolean;
 };
 
-/** Flags of every command. A command that only looks leaves no trace, unless it is told to. */
+/** The flags of read-only commands, which write no log unless asked to. */
 export const readOnlyFlags = {
   json: ["--json", "print only the result, as JSON, on stdout"],
   verbose: ["--verbose", "show each command and change as it happens"],
   logFile: ["--log-file <FILE>", "write a log to FILE (default: none)", z.string().optional()],
 } as const satisfies Flags;
 
-/** Flags of every command that changes something. */
+/** The flags of every command that changes something. */
 export const changeFlags = {
   yes: ["--yes", "confirm the plan without asking"],
   dryRun: ["--dry-run", "show the plan and change nothing"],
@@ -49,19 +49,19 @@ export const changeFlags = {
 
 interface Described {
   readonly name: string;
-  /** One sentence. */
+  /** The summary is one sentence. */
   readonly summary: string;
-  /** Below the flags: what they do not say, then examples. */
+  /** The text below the flags: further explanation, then examples. */
   readonly help: string;
 }
 
 export interface Command extends Described {
   /** Such as "<ID>" or "[PEER...]". */
   readonly args?: string;
-  /** What is one of them also behind a flag that takes several words, as in `--without old root@home.lan`. */
+  /** Recognizes an argument that follows a flag with several values, as in `--without old root@home.lan`. */
   readonly isArg?: RegExp;
   readonly flags: Flags;
-  /** Takes the flags as they were typed. Gives the exit status; throws E_USAGE. */
+  /** Takes the unparsed flags and returns the exit status. Throws E_USAGE. */
   readonly run: (
     typed: Readonly<Record<string, unknown>>,
     args: readonly string[],
@@ -70,11 +70,11 @@ export interface Command extends Described {
 
 export interface CommandGroup extends Described {
   readonly commands: readonly (Command | CommandGroup)[];
-  /** Name of the command that the group's own name stands for. */
+  /** The subcommand that runs if none is given. */
   readonly usual?: string;
 }
 
-/** A command is data, and stands in one file: what it takes, its help, and what it does. */
+/** Declares a command with its flags, its help and its action. */
 export function defineCommand<const F extends Flags>(
   command: Omit<Command, "flags" | "run"> & {
     readonly flags: F;
@@ -84,24 +84,24 @@ export function defineCommand<const F extends Flags>(
   return { ...command, run: (typed, args) => command.run(readFlags(command.flags, typed), args) };
 }
 
-/** Checks and converts what was typed. Throws E_USAGE. */
+/** Validates and converts the typed flags. Throws E_USAGE. */
 export function readFlags<F extends Flags>(flags: F, typed: Readonly<Record<string, unknown>>): Given<F> {
   const shape = Object.entries(flags).map(([name, [, , takes]]) => [
     name,
     takes ?? z.boolean().default(false),
   ]);
   const parsed = z.object(Object.fromEntries(shape)).safeParse(typed);
-  // The schema was made of this very table.
+  // The cast is safe, because the schema was built from `flags`.
   if (parsed.success) return parsed.data as Given<F>;
   const [issue] = parsed.error.issues;
-  const [words] = flags[String(issue?.path[0])] ?? ["a flag"];
-  throw new UserError("E_USAGE", `${words.split(" ")[0]}: ${issue?.message ?? "invalid value"}`, {
+  const [syntax] = flags[String(issue?.path[0])] ?? ["a flag"];
+  throw new UserError("E_USAGE", `${syntax.split(" ")[0]}: ${issue?.message ?? "invalid value"}`, {
     likely: "this option does not accept that value",
     fix: "run the command with --help to see the accepted values",
   });
 }
 
-/** Gives a parser a command, or a group with all of its own; `done` is told the exit status of the one that ran. */
+/** Adds a command or a group of commands to a parser. `done` receives the exit status of the one that runs. */
 export function addCommand(
   parent: Parser,
   command: Command | CommandGroup,
@@ -118,8 +118,8 @@ export function addCommand(
   // The parser allows nothing after a list, so it reads "[VMID... NODE]" as one list.
   if (command.args !== undefined)
     parser.arguments(command.args.replace(/\.\.\. \w+/, "...")).usage(`[options] ${command.args}`);
-  const names = Object.entries(command.flags).map(([name, [words, help, takes]]) => {
-    const option = new Option(words, `${help}${defaultWords(takes)}`).hideHelp(help === "");
+  const names = Object.entries(command.flags).map(([name, [syntax, help, takes]]) => {
+    const option = new Option(syntax, `${help}${formatDefault(takes)}`).hideHelp(help === "");
     parser.addOption(option);
     return [name, option.attributeName()] as const;
   });
@@ -129,15 +129,15 @@ export function addCommand(
     const given = names.map(([name, attribute]) => {
       const value = typed[attribute];
       if (!Array.isArray(value)) return [name, value];
-      const words = value.flatMap((word: string) => word.split(",")).filter((word) => word !== "");
-      args.push(...words.filter((word) => command.isArg?.test(word)));
-      return [name, words.filter((word) => !command.isArg?.test(word))];
+      const items = value.flatMap((item: string) => item.split(",")).filter((item) => item !== "");
+      args.push(...items.filter((item) => command.isArg?.test(item)));
+      return [name, items.filter((item) => !command.isArg?.test(item))];
     });
     done(await command.run(Object.fromEntries(given), args));
   });
 }
 
-/** What stands below the flags: the risks that the command reads, then its own help. */
+/** The text below the flags: the risks that the command accepts, then its own help. */
 export function helpText(command: Command | CommandGroup): string {
   const risks =
     "flags" in command ? Object.values(command.flags).flatMap((flag) => flag[3]?.shown ?? []) : [];
@@ -149,7 +149,7 @@ export function helpText(command: Command | CommandGroup): string {
   return ["Risks for --accept-risk:", ...lines, "", command.help].join("\n");
 }
 
-/** How a parser behaves. */
+/** Applies the settings that all parsers share. */
 export function inherit(parser: Parser): Parser {
   return parser
     .version(`tailmox ${VERSION}`, "--version", "print the version")
@@ -159,8 +159,8 @@ export function inherit(parser: Parser): Parser {
     .configureHelp({ helpWidth: 80, subcommandTerm: (command) => command.name() });
 }
 
-/** The value that a flag has by itself, as it would be typed. */
-export function defaultWords(takes: z.ZodType | undefined): string {
+/** The note about a flag's default value for its help, or "". */
+export function formatDefault(takes: z.ZodType | undefined): string {
   if (!(takes instanceof z.ZodDefault || takes instanceof z.ZodPrefault)) return "";
   const { defaultValue } = takes.def;
   return ["string", "number"].includes(typeof defaultValue) ? ` (default: ${defaultValue})` : "";

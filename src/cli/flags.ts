@@ -5,7 +5,7 @@ import { keepSecret } from "../host/log.ts";
 import { isNodeName } from "../pve/node.ts";
 import type { Flag, Flags, Given } from "./command.ts";
 
-/** A time such as 500ms, 90s, 10m, 12h or 7d, between two others; in ms. */
+/** A schema for a duration such as 500ms, 90s, 10m, 12h or 7d within a range. It yields milliseconds. */
 export function duration(least: string, most: string) {
   return z
     .string()
@@ -30,7 +30,7 @@ export const clusterName = z
     "1 to 15 letters, digits and hyphens, with no hyphen at either end",
   );
 
-/** The explanation of a risk; with `name` if people know it under another name than the code does. */
+/** The explanation of a risk. It has a `name` if users type another name than the code uses. */
 type RiskHelp = string | { readonly name: string; readonly help: string };
 
 /**
@@ -61,7 +61,7 @@ export function riskFlag<Risk extends string>(
   ] as const satisfies Flag;
 }
 
-/** Secrets that may come by the environment. */
+/** The secrets that can be passed in the environment. */
 const NAMES = [
   "TAILMOX_AUTH_KEY",
   "TAILMOX_API_TOKEN",
@@ -72,7 +72,7 @@ type Name = (typeof NAMES)[number];
 
 const taken = new Map<Name, string>();
 
-/** Takes them out of the environment, which every program that tailmox starts inherits. Before any command runs. */
+/** Removes the secrets from the environment before any command runs, so that child processes do not inherit them. */
 export function takeSecrets(): void {
   for (const name of NAMES) {
     const value = process.env[name];
@@ -81,7 +81,7 @@ export function takeSecrets(): void {
   }
 }
 
-/** What stood in the environment when tailmox began. */
+/** The value that the variable had when tailmox started. */
 export function givenSecret(name: Name): string | undefined {
   return taken.get(name);
 }
@@ -93,7 +93,7 @@ export const loginFlags = {
     "read the tailnet auth key from FILE, or from standard input if FILE is -",
     z.string().optional(),
   ],
-  // As Tailscale itself takes it, file:PATH included. In no help: others on this host see it for a moment.
+  // It works like Tailscale's flag, including file:PATH. It is hidden, because other users can briefly see its value.
   authKey: ["--auth-key <KEY>", "", z.string().optional()],
   loginServer: [
     "--login-server <URL>",
@@ -102,7 +102,7 @@ export const loginFlags = {
   ],
 } as const satisfies Flags;
 
-/** The auth key from a flag, a file, standard input or the environment. Throws E_SECRET for what is none. */
+/** Reads the auth key from a flag, a file, standard input or the environment. Throws E_SECRET if it is not one. */
 export async function readAuthKey(
   given: Partial<Pick<Given<typeof loginFlags>, "authKey" | "authKeyFile">>,
 ): Promise<string | undefined> {
@@ -126,18 +126,18 @@ export async function readAuthKey(
   );
 }
 
-/** Said before anything is installed: a control server that refuses such a key says only that it is invalid. */
+/** The key is checked before anything is installed, because a control server would only call it invalid. */
 function whyNoAuthKey(key: string, more: number): string | undefined {
   if (key === "") return "it is empty";
   if (more > 0) return `it has ${more + 1} lines`;
   if (/^(?:tskey|hskey)-api-/.test(key)) return "it looks like an API token";
-  // A client's secret may have settings behind it: "tskey-client-...?ephemeral=false".
+  // An OAuth client secret may be followed by options, as in "tskey-client-...?ephemeral=false".
   return /^[\w.-]+(?:\?[\w=&.:,%-]*)?$/.test(key)
     ? undefined
     : "it contains characters that are not valid in a key";
 }
 
-/** What a file with a secret holds; "-" is standard input. Throws E_SECRET. */
+/** Reads a file that contains a secret. "-" is standard input. Throws E_SECRET. */
 export async function readSecretFile(path: string): Promise<string> {
   try {
     return await readGiven(path);

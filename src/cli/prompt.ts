@@ -2,7 +2,7 @@ import { redact } from "../host/log.ts";
 import type { Ask } from "../host/ui.ts";
 import type { Output } from "./screen.ts";
 
-/** Questions on the terminal; undefined when there is none to ask on. */
+/** Returns undefined if there is no terminal to ask on. */
 export function askOnTerminal(): Ask | undefined {
   if (!process.stdin.isTTY || !process.stdout.isTTY) return undefined;
   return {
@@ -27,19 +27,20 @@ export function askOnTerminal(): Ask | undefined {
   };
 }
 
-/** The terminal that a run was started on, as long as it is there. */
+/** The terminal on which a run was started, which may be closed at any time. */
 interface Terminal {
   readonly isGone: boolean;
-  /** What is written when nobody reads any more is lost, and does no harm. */
+  /** Wraps a stream so that output is dropped once the terminal is gone. */
   output(stream: NodeJS.WriteStream): Output;
-  /** The same questions, each told before; once the terminal is gone each is answered with No. */
-  asking(ask: Ask | undefined, tell: (question: string) => void): Ask | undefined;
+  /**
+   * Wraps the prompts so that each is passed to `onQuestion` first, and is answered with No once the terminal is gone.
+   */
+  asking(ask: Ask | undefined, onQuestion: (question: string) => void): Ask | undefined;
 }
 
 /**
- * Notices that the terminal was closed, or its connection lost: a hangup signal, an end of what can be read, an error
- * where something is written. Measured (Bun 1.4.5): a question that is open then never gets an answer, and its library
- * throws when it sets a terminal to rights that is no more.
+ * Detects a closed terminal by SIGHUP, the end of the input or a write error. With Bun 1.4.5, an open prompt then never
+ * returns, and its library throws when it tries to restore the terminal's mode.
  */
 export function watchTerminal(): Terminal {
   let isGone = false;
@@ -54,14 +55,14 @@ export function watchTerminal(): Terminal {
   for (const stream of [process.stdout, process.stderr]) stream.on("error", hangUp);
   process.on("uncaughtException", (error) => {
     if (isGone && /setRawMode|EIO|EPIPE/.test(error.message)) return;
-    // As without this handler.
+    // Any other error ends the process, as it would without this handler.
     console.error(error);
     process.exit(1);
   });
   const orNo =
-    <T>(no: T, ask: (question: string) => Promise<T>, tell: (question: string) => void) =>
+    <T>(no: T, ask: (question: string) => Promise<T>, onQuestion: (question: string) => void) =>
     (question: string) => {
-      tell(question);
+      onQuestion(question);
       process.stdin.off("end", hangUp).once("end", hangUp);
       return Promise.race([ask(question), gone.then(() => no)]);
     };
@@ -76,13 +77,13 @@ export function watchTerminal(): Terminal {
       },
       write: (text) => !isGone && stream.write(text),
     }),
-    asking: (ask, tell) =>
+    asking: (ask, onQuestion) =>
       ask && {
-        goOn: orNo(false, ask.goOn, tell),
-        typedYes: orNo(false, ask.typedYes, tell),
+        goOn: orNo(false, ask.goOn, onQuestion),
+        typedYes: orNo(false, ask.typedYes, onQuestion),
         choose: (question, from) =>
-          orNo<string | undefined>(undefined, (asked) => ask.choose(asked, from), tell)(question),
-        password: orNo<string | undefined>(undefined, ask.password, tell),
+          orNo<string | undefined>(undefined, (asked) => ask.choose(asked, from), onQuestion)(question),
+        password: orNo<string | undefined>(undefined, ask.password, onQuestion),
       },
   };
 }

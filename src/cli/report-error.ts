@@ -4,27 +4,27 @@ import { plain, redact } from "../host/log.ts";
 import type { ShownPlan } from "../host/ui.ts";
 
 interface Circumstances {
-  /** How many changes were made; undefined where that is not counted. */
+  /** The number of changes that were made, or undefined if they are not counted. */
   readonly changes?: number | undefined;
   readonly logPath?: string | undefined;
 }
 
-/** Shows an error to the person (stderr) or the program (stdout, JSON), and gives the exit status. */
+/** Prints an error on stderr, or as JSON on stdout, and returns the exit status. */
 export function reportError(error: unknown, json: boolean, circumstances: Circumstances = {}): number {
   if (json) process.stdout.write(`${errorEnvelope(error)}\n`);
   else process.stderr.write(`${errorLines(error, circumstances).join("\n")}\n`);
   return asUserError(error).exitCode;
 }
 
-/** An error for programs, secrets taken out; with what was reached all the same. */
+/** Formats an error as redacted JSON, together with any partial result. */
 export function errorEnvelope(error: unknown, result?: unknown): string {
   const { code, message, likely, fix, exitCode } = asUserError(error);
-  // "mend" is what programs of the first release read.
-  const said = { code, what: message, likely, fix, mend: fix, exitCode };
-  return redact(envelope({ ok: false, error: said, ...(result !== undefined && { result }) }));
+  // Scripts for the first release read `mend`.
+  const details = { code, what: message, likely, fix, mend: fix, exitCode };
+  return redact(envelope({ ok: false, error: details, ...(result !== undefined && { result }) }));
 }
 
-/** An error for people, secrets taken out. */
+/** Formats an error as redacted lines of text. */
 export function errorLines(error: unknown, { changes, logPath }: Circumstances = {}): string[] {
   const { code, message, likely, fix, exitCode } = asUserError(error);
   const log = logPath === undefined ? "" : `    Log: ${logPath}`;
@@ -37,7 +37,7 @@ export function errorLines(error: unknown, { changes, logPath }: Circumstances =
   ].map(redact);
 }
 
-/** One place that turns what the system says into advice. */
+/** Turns any other error into one with a cause and a fix. */
 function asUserError(error: unknown): UserError {
   if (error instanceof UserError) return error;
   const cause = error instanceof Error ? error : new Error(String(error));
@@ -73,10 +73,10 @@ const ADVICE: Readonly<Record<string, readonly [code: ErrorCode, likely: string,
   ],
 };
 
-/** What a dry run has shown, for programs. */
+/** What a dry run has shown, for `--json`. */
 interface DryRun {
   readonly plans: readonly ShownPlan[];
-  /** Notes that begin with "!!". */
+  /** The notes that begin with "!!". */
   readonly warnings: readonly string[];
 }
 
@@ -86,6 +86,6 @@ export function envelope(
     | { readonly ok: true; readonly result: unknown; readonly dryRun?: DryRun }
     | { readonly ok: false; readonly error: unknown; readonly result?: unknown },
 ): string {
-  // JSON itself escapes only the first 32 control characters.
+  // JSON.stringify escapes only the first 32 control characters.
   return plain(JSON.stringify({ schemaVersion: 1, ...answer }, null, 2));
 }

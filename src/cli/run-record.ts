@@ -6,7 +6,7 @@ import { parseJson } from "../host/json.ts";
 import { recordedCommand } from "./aliases.ts";
 import type { Output } from "./screen.ts";
 
-/** What the last run that changed this host said: text, mode 0600. */
+/** The output of the last run that changed this host. */
 export const APPLY_LOG = "/run/tailmox/apply.log";
 const APPLY_FILE = "/run/tailmox/apply.json";
 
@@ -14,17 +14,17 @@ const applyJson = z.object({
   /** Such as "tailmox up". */
   command: z.string(),
   pid: z.number(),
-  /** When the process began, in clock ticks since boot: a process id alone may be another's by now. */
+  /** The process's start in clock ticks since boot, which tells it from a later process with the same ID. */
   ticks: z.string(),
-  /** ISO 8601. */
+  /** The time is in ISO 8601. */
   startedAt: z.string(),
-  /** Absent while it runs, and for good where it was killed. */
+  /** It is absent while the process runs, and stays absent if it is killed. */
   end: z
     .object({
-      /** ISO 8601. */
+      /** The time is in ISO 8601. */
       at: z.string(),
       status: z.number(),
-      /** Of the error that it ended with. */
+      /** The code of the error with which it ended. */
       code: z.string().optional(),
     })
     .optional(),
@@ -32,7 +32,7 @@ const applyJson = z.object({
 
 export type ApplyRecord = z.infer<typeof applyJson>;
 
-/** The last run that changed this host since it booted; undefined when there is none. */
+/** The last run that changed this host since it booted, or undefined if there is none. */
 export function readApply(path = APPLY_FILE): ApplyRecord | undefined {
   try {
     return applyJson.safeParse(parseJson(readFileSync(path, "utf8"))).data;
@@ -41,27 +41,27 @@ export function readApply(path = APPLY_FILE): ApplyRecord | undefined {
   }
 }
 
-/** Whether that very process is still there. */
+/** Whether the recorded process is still running. */
 export function isRunning({ pid, ticks, end }: ApplyRecord): boolean {
   return end === undefined && startTicks(pid) === ticks;
 }
 
-/** What a run shows, kept for `tailmox attach` from its first line on, once it changes something. */
-export interface KeptApply {
+/** Records all output of a run for `tailmox attach`, but saves it only once the run changes something. */
+export interface RunRecorder {
   readonly output: Output;
-  /** From here on it is on the disk, in place of what the last run left. */
+  /** Starts saving to disk, and replaces the record of the previous run. */
   begin(): void;
   end(status: number, code?: string): void;
 }
 
-/** Nothing of this may keep a run from its work: a full /run costs only what `attach` would show. */
-export function keepApply(command: string, { log = APPLY_LOG, file = APPLY_FILE } = {}): KeptApply {
+/** Write errors are ignored, so that a full /run affects only what `attach` can show. */
+export function recordRun(command: string, { log = APPLY_LOG, file = APPLY_FILE } = {}): RunRecorder {
   const early: string[] = [];
   let record: ApplyRecord | undefined;
   return {
     output: {
       write: (text) => {
-        if (record) harmless(() => appendFileSync(log, text));
+        if (record) ignoreErrors(() => appendFileSync(log, text));
         else early.push(text);
       },
     },
@@ -73,7 +73,7 @@ export function keepApply(command: string, { log = APPLY_LOG, file = APPLY_FILE 
         ticks: startTicks(pid),
         startedAt: new Date(clock.now()).toISOString(),
       };
-      harmless(() => {
+      ignoreErrors(() => {
         mkdirSync(dirname(log), { recursive: true, mode: 0o700 });
         replace(log, early.join(""));
         replace(file, JSON.stringify(record));
@@ -83,29 +83,29 @@ export function keepApply(command: string, { log = APPLY_LOG, file = APPLY_FILE 
       if (!record || record.end) return;
       const end = { at: new Date(clock.now()).toISOString(), status, ...(code !== undefined && { code }) };
       record = { ...record, end };
-      harmless(() => replace(file, JSON.stringify(record)));
+      ignoreErrors(() => replace(file, JSON.stringify(record)));
     },
   };
 }
 
-/** As a whole, for whoever reads at this moment. */
+/** Replaces a file atomically, because `attach` may be reading it. */
 function replace(path: string, text: string): void {
   writeFileSync(`${path}.new`, text, { mode: 0o600 });
   renameSync(`${path}.new`, path);
 }
 
-function harmless(write: () => void): void {
+function ignoreErrors(write: () => void): void {
   try {
     write();
   } catch {
-    // See above.
+    // The run matters more than its record.
   }
 }
 
-/** Field 22 of /proc/PID/stat (proc_pid_stat(5)); "" when there is no such process. */
+/** Field 22 of /proc/PID/stat (proc_pid_stat(5)), or "" if there is no such process. */
 function startTicks(pid: number): string {
   try {
-    // The second field is the program's name in brackets, and may hold anything.
+    // The second field is the program's name in parentheses, and may contain any character.
     return readFileSync(`/proc/${pid}/stat`, "utf8").split(") ").at(-1)?.split(" ")[19] ?? "";
   } catch {
     return "";

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { closedGate, type Gate, type Host, openGate, openHost } from "../host/host.ts";
-import { interrupted, outliveTerminal, type StopPlace, stopBetweenChanges } from "../host/interrupt.ts";
+import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from "../host/interrupt.ts";
 import { localTransport } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { poll } from "../host/run.ts";
@@ -11,63 +11,63 @@ import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
 import { envelope, errorEnvelope, errorLines, reportError } from "./report-error.ts";
-import { type KeptApply, keepApply, readApply } from "./run-record.ts";
+import { type RunRecorder, readApply, recordRun } from "./run-record.ts";
 import { makeScreen, type Output, type Screen, silentScreen } from "./screen.ts";
 
 type ChangeFlags = Omit<Given<typeof changeFlags>, "yes" | "logFile"> & {
-  /** undefined: none is kept. */
+  /** Without a path no log is written. */
   readonly logFile: string | undefined;
 };
 export type ReadOnlyFlags = Given<typeof readOnlyFlags>;
 
 /** What a command that changes this host works with. */
 export interface CommandContext {
-  /** Behind the gate, which is closed for a dry run. */
+  /** This host. Its gate is closed in a dry run. */
   readonly host: Host;
   readonly gate: Gate;
   readonly journal: Journal;
   readonly screen: Screen;
-  /** undefined where nobody can be asked. */
+  /** It is undefined if the user cannot be asked. */
   readonly ask: Ask | undefined;
 }
 
 interface ChangeScope {
-  /** Nothing of this host is changed, which may be any machine. */
+  /** The command changes only the tailnet, and may run on any machine. */
   readonly isTailnetOnly?: boolean;
-  /** Where it speaks: not on stdout where the result alone belongs there. */
+  /** The stream for progress, for commands whose stdout must contain only the result. */
   readonly stream?: NodeJS.WriteStream;
 }
 
-/** What came of it. */
+/** The result of a command. */
 export interface Done {
   readonly outcome: string;
-  /** For --json. */
+  /** This is printed with --json. */
   readonly result: unknown;
-  /** The closing lines, for people. */
+  /** These closing lines are printed without --json. */
   readonly lines: readonly string[];
-  /** What of it failed, while the rest stands: the end is this error's. */
+  /** The error of a partial failure. The result is still printed, and the exit status is the error's. */
   readonly failure?: UserError | undefined;
 }
 
 /**
- * The frame of every command that changes something: a journal, Ctrl-C between two steps only. On this host one run at a
- * time, and with its first change it leaves its terminal behind: from there on it ends well though that is closed, and
- * `tailmox attach` shows it (docs/decisions.md#closed-terminals). Gives the exit status.
+ * Runs a command that changes something, and returns its exit status. It opens the journal, defers Ctrl-C to the end of
+ * a step, and allows one run per host. At its first change the run detaches from its terminal, so that it finishes even
+ * if that is closed, and `tailmox attach` can follow it (docs/decisions.md#closed-terminals).
  */
 export async function changeHere(
   command: string,
   flags: ChangeFlags,
-  work: (place: CommandContext) => Promise<Done>,
+  work: (context: CommandContext) => Promise<Done>,
   { isTailnetOnly = false, stream = process.stdout }: ChangeScope = {},
 ): Promise<number> {
   const terminal = watchTerminal();
-  const kept = keepApply(command);
-  const said: Said = { done: [], plans: [], warnings: [] };
-  const { done, plans, warnings } = said;
-  const screen = noting(openScreen(flags, terminal.output(stream), kept), said);
+  const recorder = recordRun(command);
+  const shownSoFar: Shown = { done: [], plans: [], warnings: [] };
+  const { done, plans, warnings } = shownSoFar;
+  const screen = recordingScreen(openScreen(flags, terminal.output(stream), recorder), shownSoFar);
   const log = flags.dryRun || flags.logFile === undefined ? noJournal : openJournal(flags.logFile);
-  const journal = flags.verbose ? telling(log, screen) : log;
-  const begin = isTailnetOnly ? async () => undefined : () => beginApply(kept, screen, journal);
+  const journal = flags.verbose ? verboseJournal(log, screen) : log;
+  const begin = isTailnetOnly ? async () => undefined : () => beginApply(recorder, screen, journal);
   const gate = flags.dryRun ? closedGate : withBeginning(openGate(journal), begin);
   const host = openHost(localTransport("this host"), gate, journal);
   const fail = (error: unknown): number => {
@@ -78,13 +78,13 @@ export async function changeHere(
     if (code === "E_INTERRUPTED" && done.length > 0) screen.note(`Done: ${done.join(", ")}.`);
     journal.write({ event: "end", code, error: String(error) });
     const circumstances = { changes: gate.passed, logPath: journal.path };
-    kept.output.write(`${errorLines(error, circumstances).join("\n")}\n`);
+    recorder.output.write(`${errorLines(error, circumstances).join("\n")}\n`);
     const status = reportError(error, flags.json, circumstances);
-    kept.end(status, code);
+    recorder.end(status, code);
     return status;
   };
-  const leave = (place: StopPlace) =>
-    process.exit(fail(gate.passed === 0 ? stoppedEarly() : interrupted(place)));
+  const leave = (point: StopPoint) =>
+    process.exit(fail(gate.passed === 0 ? stoppedEarly() : interrupted(point)));
   stopBetweenChanges((line) => screen.note(line), leave);
   try {
     screen.say(`tailmox ${VERSION}\n`);
@@ -94,19 +94,19 @@ export async function changeHere(
     }
     const ask = flags.json
       ? undefined
-      : terminal.asking(askOnTerminal(), (question) => kept.output.write(redact(`  ?   ${question}\n`)));
+      : terminal.asking(askOnTerminal(), (question) => recorder.output.write(redact(`  ?   ${question}\n`)));
     const { outcome, result, lines, failure } = await work({ host, gate, journal, screen, ask });
     journal.write({ event: "end", outcome });
     for (const line of lines) screen.say(line);
     if (failure) {
       if (flags.json) process.stdout.write(`${errorEnvelope(failure, result)}\n`);
       else reportError(failure, false, { logPath: journal.path });
-      kept.end(failure.exitCode, failure.code);
+      recorder.end(failure.exitCode, failure.code);
       return failure.exitCode;
     }
     const dryRun = flags.dryRun && { dryRun: { plans, warnings } };
     if (flags.json) process.stdout.write(`${envelope({ ok: true, result, ...dryRun })}\n`);
-    kept.end(0);
+    recorder.end(0);
     return 0;
   } catch (error) {
     return fail(error);
@@ -127,12 +127,12 @@ async function waitForKilledRun(screen: Screen): Promise<void> {
   else phase.warn(`was killed; still running: ${left.join(", ")}`);
 }
 
-/** On stdout, or for --json not at all; and into the record of the run. */
-function openScreen({ json, verbose }: ChangeFlags, stream: Output, { output }: KeptApply): Screen {
+/** Progress goes to the run's record, and also to the terminal unless --json is given without --verbose. */
+function openScreen({ json, verbose }: ChangeFlags, stream: Output, { output }: RunRecorder): Screen {
   if (!json) return makeScreen(stream, output);
   if (verbose && process.stderr.isTTY) return makeScreen(process.stderr, output);
   const nobody = { write: () => true };
-  // For whoever follows it from elsewhere: what goes on now, too, each on a line of its own.
+  // A caller that follows stderr also gets each intermediate status, on a line of its own.
   const both = {
     write(text: string) {
       output.write(text);
@@ -143,16 +143,16 @@ function openScreen({ json, verbose }: ChangeFlags, stream: Output, { output }: 
   return { ...makeScreen(nobody, output), visit: silentScreen.visit };
 }
 
-/** What a run has told so far. */
-interface Said {
-  /** Names of steps that were done. */
+/** What a run has shown so far. */
+interface Shown {
+  /** The names of the completed steps. */
   readonly done: string[];
   readonly plans: ShownPlan[];
   readonly warnings: string[];
 }
 
-/** The screen, which notes what it shows. */
-function noting(screen: Screen, { done, plans, warnings }: Said): Screen {
+/** Wraps a screen so that it also collects what it shows. */
+function recordingScreen(screen: Screen, { done, plans, warnings }: Shown): Screen {
   return {
     ...screen,
     note(...lines) {
@@ -177,7 +177,7 @@ function noting(screen: Screen, { done, plans, warnings }: Said): Screen {
   };
 }
 
-/** The gate, with something that has to be there before the first change. */
+/** Wraps a gate so that `begin` completes before the first change. */
 function withBeginning(gate: Gate, begin: () => Promise<void>): Gate {
   let begun: Promise<void> | undefined;
   return {
@@ -192,14 +192,14 @@ function withBeginning(gate: Gate, begin: () => Promise<void>): Gate {
   };
 }
 
-async function beginApply(kept: KeptApply, screen: Screen, journal: Journal): Promise<void> {
+async function beginApply(recorder: RunRecorder, screen: Screen, journal: Journal): Promise<void> {
   outliveTerminal();
-  const trouble = await leaveSession();
-  kept.begin();
-  journal.write({ event: "apply", unit: APPLY_UNIT, ...(trouble !== undefined && { trouble }) });
-  if (trouble === undefined) return;
+  const problem = await leaveSession();
+  recorder.begin();
+  journal.write({ event: "apply", unit: APPLY_UNIT, ...(problem !== undefined && { trouble: problem }) });
+  if (problem === undefined) return;
   screen.note(
-    `!! tailmox could not detach from this session (${trouble}). Stay logged in until it finishes. It survives a ` +
+    `!! tailmox could not detach from this session (${problem}). Stay logged in until it finishes. It survives a ` +
       "closed terminal, but a web shell or session manager may kill every process of the session.",
   );
 }
@@ -211,19 +211,19 @@ function stoppedEarly(): UserError {
   });
 }
 
-/** This host for a command that only looks: its gate stays closed. */
+/** Opens this host for a read-only command, with a closed gate. */
 export function openReadOnlyHost(flags: ReadOnlyFlags): Host {
   return openHost(localTransport("this host"), closedGate, readOnlyJournal(flags));
 }
 
-/** Told on stderr with --verbose, and kept only where --log-file names a place: looking leaves no trace. */
+/** The journal of a read-only command. It is printed on stderr with --verbose, and saved only with --log-file. */
 export function readOnlyJournal({ verbose, logFile }: ReadOnlyFlags): Journal {
-  const kept = logFile === undefined ? noJournal : openJournal(logFile);
-  return verbose ? telling(kept, makeScreen(process.stderr)) : kept;
+  const journal = logFile === undefined ? noJournal : openJournal(logFile);
+  return verbose ? verboseJournal(journal, makeScreen(process.stderr)) : journal;
 }
 
-/** Keeps the journal, and tells every change and command as well. */
-function telling(journal: Journal, screen: Screen): Journal {
+/** Wraps a journal so that each change, command and request is also shown. */
+function verboseJournal(journal: Journal, screen: Screen): Journal {
   return {
     ...journal,
     write(entry) {
@@ -237,7 +237,7 @@ function telling(journal: Journal, screen: Screen): Journal {
   };
 }
 
-/** Throws E_NOT_ROOT for anybody else: Proxmox's own tools would, one after the other. */
+/** Throws E_NOT_ROOT early, because each of Proxmox's tools would otherwise fail on its own. */
 export function assertRoot(): void {
   if (process.getuid?.() === 0) return;
   throw new UserError("E_NOT_ROOT", "this command must run as root", {

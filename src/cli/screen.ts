@@ -1,106 +1,107 @@
 import { renderUnicodeCompact } from "uqr";
 import { wrap } from "../format.ts";
+import { clock } from "../host/clock.ts";
 import { redact } from "../host/log.ts";
 import type { Phase, Progress, Together } from "../host/ui.ts";
 
 export interface Screen extends Progress, Together {
-  /** A line on its own. */
+  /** Prints a line as it is. */
   say(line: string): void;
-  /** What was under way has failed: its line ends with "!!". */
+  /** Marks the line in progress as failed. */
   fail(): void;
 }
 
 /**
- * Shows a report on a stream: on a terminal the current line lives, elsewhere only finished lines come. Where all of
- * it is kept as well, what goes on meanwhile has lines of its own.
+ * Shows progress on a stream. A terminal gets the current line redrawn, and any other stream only finished lines. The
+ * transcript also gets each intermediate status as a line.
  */
-export function makeScreen(stream: Output, kept?: Output): Screen {
+export function makeScreen(stream: Output, transcript?: Output): Screen {
   let pending: Pending | undefined;
   const print = (lines: readonly string[]) => {
     const text = redact(lines.map((line) => `${line}\n`).join(""));
     pending?.live?.hide();
     stream.write(text);
-    kept?.write(text);
+    transcript?.write(text);
   };
   const begin = (head: string, first: string, form: Form) => {
-    const row: Row = { head, words: first, since: performance.now() };
+    const row: Row = { head, message: first, since: clock.monotonic() };
     pending?.live?.stop();
-    const keep = (words: string) => {
-      const lines = wrap(words, `${head}..   `, " ".repeat(head.length + 5));
-      kept?.write(redact(`${lines.join("\n")}\n`));
+    const record = (message: string) => {
+      const lines = wrap(message, `${head}..   `, " ".repeat(head.length + 5));
+      transcript?.write(redact(`${lines.join("\n")}\n`));
     };
-    keep(first);
+    record(first);
     const current: Pending = {
       live: stream.isTTY ? startLive(stream, () => [row]) : undefined,
-      end(mark, words = row.words) {
+      end(mark, message = row.message) {
         current.live?.stop();
         if (pending === current) pending = undefined;
-        print(form(head, mark, words, secondsOf(row)));
+        print(form(head, mark, message, secondsOf(row)));
       },
     };
     pending = current;
     return {
-      update(words: string) {
-        if (words !== row.words) keep(words);
-        row.words = words;
+      update(message: string) {
+        if (message !== row.message) record(message);
+        row.message = message;
         current.live?.draw();
       },
-      ok: (words: string) => current.end("ok", words),
-      absent: (words: string) => current.end("--", words),
-      warn: (words: string) => current.end("!!", words),
+      ok: (message: string) => current.end("ok", message),
+      absent: (message: string) => current.end("--", message),
+      warn: (message: string) => current.end("!!", message),
       pause: () => current.live?.stop(),
     };
   };
-  const together: Together["together"] = (names, doing) => {
+  const together: Together["together"] = (names, status) => {
     const width = Math.max(NAME_WIDTH, ...names.map((name) => name.length + 2));
-    const since = performance.now();
-    const rows = names.map((name): Row => ({ head: `  ${name.padEnd(width)}`, words: doing, since }));
+    const since = clock.monotonic();
+    const rows = names.map((name): Row => ({ head: `  ${name.padEnd(width)}`, message: status, since }));
     const open = new Set(rows);
     pending?.live?.stop();
     const live = stream.isTTY ? startLive(stream, () => [...open]) : undefined;
-    const end = (row: Row, mark: string, words: string) => {
+    const end = (row: Row, mark: string, message: string) => {
       if (!open.delete(row)) return;
       if (open.size === 0) {
         live?.stop();
         if (pending === current) pending = undefined;
       }
-      print(phaseLines(row.head, mark, words, secondsOf(row)));
+      print(phaseLines(row.head, mark, message, secondsOf(row)));
       if (open.size > 0) live?.draw();
     };
     const current: Pending = {
       live,
       end: (mark) => {
-        for (const row of rows) end(row, mark, row.words);
+        for (const row of rows) end(row, mark, row.message);
       },
     };
     pending = current;
     return rows.map(
       (row): Phase => ({
-        update(words) {
-          row.words = words;
+        update(message) {
+          row.message = message;
           if (open.has(row)) live?.draw();
         },
-        ok: (words) => end(row, "ok", words),
-        absent: (words) => end(row, "--", words),
-        warn: (words) => end(row, "!!", words),
+        ok: (message) => end(row, "ok", message),
+        absent: (message) => end(row, "--", message),
+        warn: (message) => end(row, "!!", message),
         pause: () => live?.stop(),
       }),
     );
   };
   return {
     together,
-    phase: (name, doing) => begin(`  ${name.padEnd(NAME_WIDTH)}`, doing, phaseLines),
+    phase: (name, status) => begin(`  ${name.padEnd(NAME_WIDTH)}`, status, phaseLines),
     step(count, name, usually) {
       const shown = begin(`  ${count}  `, `${name} (${usually})`, stepLines);
       return {
-        update: (words) => shown.update(`${name}: ${words} (${usually})`),
+        update: (message) => shown.update(`${name}: ${message} (${usually})`),
         ok: (result) => shown.ok(`${name}: ${result}`),
         warn: (result) => shown.warn(`${name}: ${result}`),
       };
     },
     note: (...lines) => print(lines.flatMap((line) => wrap(line, NOTE, `${NOTE}${hang(line)}`))),
-    visit(words, url) {
-      print([...wrap(`${words}:`, NOTE, NOTE), "", `${NOTE}${url}`, "", ...qrLines(url, stream)]);
+    visit(message, url) {
+      print([...wrap(`${message}:`, NOTE, NOTE), "", `${NOTE}${url}`, "", ...qrLines(url, stream)]);
     },
     plan(title, steps, losses) {
       print([
@@ -116,9 +117,9 @@ export function makeScreen(stream: Output, kept?: Output): Screen {
   };
 }
 
-/** Shows nothing but what cannot wait, and that not on stdout: for --json. */
+/** The screen for --json. It shows only URLs that the user must open, on stderr. */
 export const silentScreen: Screen = {
-  visit: (words, url) => makeScreen(process.stderr).visit(words, url),
+  visit: (message, url) => makeScreen(process.stderr).visit(message, url),
   phase: () => NO_PHASE,
   together: (names) => names.map(() => NO_PHASE),
   step: () => NO_PHASE,
@@ -138,48 +139,48 @@ const NO_PHASE = {
 
 interface Pending {
   readonly live: Live | undefined;
-  /** With its last words, where there are no others. */
-  end(mark: string, words?: string): void;
+  /** Without a message, the line keeps its last status. */
+  end(mark: string, message?: string): void;
 }
 
-/** Something that lasts. */
+/** A line that is in progress. */
 interface Row {
   readonly head: string;
-  words: string;
+  message: string;
   readonly since: number;
 }
 
 function secondsOf({ since }: Row): number {
-  return (performance.now() - since) / 1000;
+  return (clock.monotonic() - since) / 1000;
 }
 
-type Form = (head: string, mark: string, words: string, seconds: number) => string[];
+type Form = (head: string, mark: string, message: string, seconds: number) => string[];
 
 const NAME_WIDTH = 12;
 const NOTE = "      ";
 const WIDTH = 80;
 
-/** Name, verdict, evidence; the time at the right where it took long enough to be of interest. */
-function phaseLines(head: string, mark: string, words: string, seconds: number): string[] {
-  const lines = wrap(words, `${head}${mark}   `, " ".repeat(head.length + 5));
+/** Formats a phase as name, mark and message, with its duration on the right if it took at least a second. */
+function phaseLines(head: string, mark: string, message: string, seconds: number): string[] {
+  const lines = wrap(message, `${head}${mark}   `, " ".repeat(head.length + 5));
   const last = lines.pop() ?? "";
-  const time = timeWords(seconds);
+  const time = formatSeconds(seconds);
   if (last.length + 1 + time.length > WIDTH) return [...lines, last, time.padStart(WIDTH)];
   return [...lines, time === "" ? last : last.padEnd(WIDTH - time.length) + time];
 }
 
-/** A step's verdict stands at the right, under those of the others. */
-function stepLines(head: string, mark: string, words: string, seconds: number): string[] {
-  const lines = wrap(words, head, " ".repeat(head.length), WIDTH - 12);
+/** Formats a step, with its duration and mark aligned on the right. */
+function stepLines(head: string, mark: string, message: string, seconds: number): string[] {
+  const lines = wrap(message, head, " ".repeat(head.length), WIDTH - 12);
   const last = lines.pop() ?? "";
-  return [...lines, `${last.padEnd(WIDTH - 11)}${timeWords(seconds).padStart(7)}  ${mark}`];
+  return [...lines, `${last.padEnd(WIDTH - 11)}${formatSeconds(seconds).padStart(7)}  ${mark}`];
 }
 
-function timeWords(seconds: number): string {
+function formatSeconds(seconds: number): string {
   return seconds < 1 ? "" : `${seconds.toFixed(1)} s`;
 }
 
-/** A line goes on below its words: not below its mark, nor left of its own margin. */
+/** The indent of continuation lines, which start below the text and not below its mark. */
 function hang(line: string): string {
   return " ".repeat(/^(?:!! |-- | *)/.exec(line)?.[0].length ?? 0);
 }
@@ -189,23 +190,23 @@ function planLines({ title, why }: { title: string; why?: string }, index: numbe
   return why === undefined ? head : [...head, ...wrap(why, "       ", "       ")];
 }
 
-/** Where lines are written: a terminal or not. */
+/** A stream for output, which may be a terminal. */
 export interface Output {
   readonly isTTY?: boolean;
   readonly columns?: number;
   write(text: string): unknown;
 }
 
-/** The last lines of a terminal while something lasts. */
+/** The lines at the bottom of a terminal that show work in progress. */
 interface Live {
   draw(): void;
-  /** Makes room for a finished line; they come back by themselves. */
+  /** Erases the lines until the next redraw, so that a finished line can be printed. */
   hide(): void;
-  /** Takes them away. */
+  /** Erases the lines permanently. */
   stop(): void;
 }
 
-/** Lines that are written over twice a second: what goes on, and for how long already. */
+/** Redraws the status and elapsed time of each row twice a second. */
 function startLive(stream: Output, rows: () => readonly Row[]): Live {
   let drawn = 0;
   const hide = () => {
@@ -216,27 +217,27 @@ function startLive(stream: Output, rows: () => readonly Row[]): Live {
     const lines = rows().map((row) => {
       const seconds = Math.floor(secondsOf(row));
       const time = seconds < 1 ? "" : `  ${seconds} s`;
-      // The whole line has to fit, or the terminal would break it and keep the first half for good.
-      const room = (stream.columns || 80) - 1 - time.length;
-      return `${redact(`${row.head}..   ${row.words}`).slice(0, room)}${time}`;
+      // The line must fit, because the first part of a wrapped line would not be erased.
+      const width = (stream.columns || 80) - 1 - time.length;
+      return `${redact(`${row.head}..   ${row.message}`).slice(0, width)}${time}`;
     });
     hide();
     stream.write(lines.join("\n"));
     drawn = lines.length;
   };
   draw();
-  const timer = setInterval(draw, 500);
+  const stopDrawing = clock.every(500, draw);
   return {
     draw,
     hide,
     stop() {
-      clearInterval(timer);
+      stopDrawing();
       hide();
     },
   };
 }
 
-/** A QR code of a page that somebody opens on a telephone; none off a terminal, or where it does not fit. */
+/** A QR code for opening a URL on a phone. It is left out without a terminal, or if it does not fit. */
 function qrLines(url: string, { isTTY, columns }: Output): string[] {
   if (!isTTY || !speaksUtf8()) return [];
   const lines = renderUnicodeCompact(url, { border: 2 }).split("\n");
@@ -246,7 +247,7 @@ function qrLines(url: string, { isTTY, columns }: Output): string[] {
 
 const INDENT = "      ";
 
-/** Half blocks need UTF-8; the first of these that is set decides (POSIX, locale). */
+/** Half blocks need UTF-8. The first of these variables that is set decides (POSIX, locale). */
 function speaksUtf8(): boolean {
   const { LC_ALL, LC_CTYPE, LANG } = process.env;
   return /utf-?8/i.test(LC_ALL || LC_CTYPE || LANG || "");

@@ -12,7 +12,7 @@ import { givenSecret, readSecretFile } from "./flags.ts";
 import { askOnTerminal } from "./prompt.ts";
 import { type CommandContext, changeHere, type Done } from "./run.ts";
 
-/** Flags of every command that speaks to the control server's API. */
+/** The flags of every command that uses the control server's API. */
 export const apiFlags = {
   apiUrl: [
     "--api-url <URL>",
@@ -38,7 +38,7 @@ export const serviceName = z
   .string()
   .regex(/^svc:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?$/, "a Service name is svc: followed by a DNS label");
 
-/** Flags that say what of a cluster is used. */
+/** The flags that name the features that a cluster uses. */
 export const featureFlags = {
   ...tagFlag,
   admins: [
@@ -61,7 +61,7 @@ export const featureFlags = {
     "--service <SERVICE>",
     "name of the Tailscale Service for the web interface, or none (default: svc:tailmox)",
     z.preprocess(
-      // --no-service is an older way to say it.
+      // --no-service is an older spelling of "none".
       (given) => (given === false ? "none" : given),
       z
         .union([serviceName, z.literal("none")], "a Service name is svc: followed by a DNS label, or none")
@@ -86,8 +86,8 @@ export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect):
 }
 
 /**
- * Opens the control server's API with the credential from file, environment or prompt; argv has no place for it.
- * Throws E_API_CREDENTIALS.
+ * Opens the control server's API with a credential from a file, the environment or a prompt, but never from an
+ * argument. Throws E_API_CREDENTIALS.
  */
 export async function openPlane(
   { apiUrl, credentials }: Given<typeof apiFlags>,
@@ -98,7 +98,7 @@ export async function openPlane(
   return openControlPlane(url, await credentialFor(credentials, url), { onRetry: tell, journal });
 }
 
-/** The same where a credential was given, for commands that only do more with it: they ask for none. */
+/** Opens the API only if a credential was given, for commands that also work without one. */
 export async function planeIfGiven(
   flags: Given<typeof apiFlags>,
   tell: (words: string) => void,
@@ -108,7 +108,7 @@ export async function planeIfGiven(
   return flags.credentials === undefined && !inEnvironment ? undefined : openPlane(flags, tell, journal);
 }
 
-/** The frame of every command that changes the tailnet, and nothing of this host. */
+/** Runs a command that changes the tailnet and nothing on this host. */
 export function changeTailnet(
   command: string,
   flags: Given<typeof apiFlags & typeof changeFlags>,
@@ -136,7 +136,7 @@ async function credentialFor(file: string | undefined, url: string): Promise<Cre
   });
 }
 
-/** Words that can stand in `src`; nothing that could end a string of the file. */
+/** Whether a value is allowed in `src`. Nothing that could end a string in the policy file is. */
 function isSource(word: string): boolean {
   return !/["\\\s]/.test(word) && !["unknown", "host", "service"].includes(parseSelector(word).kind);
 }

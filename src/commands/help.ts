@@ -184,40 +184,40 @@ export function titleOf(page: string): string {
   return page.slice(0, page.indexOf("\n")).replace(/^# |`/g, "");
 }
 
-/** By less(1) where somebody reads it on a terminal. */
+/** Shows a text, in less(1) if the output is a terminal. */
 async function show(text: string): Promise<void> {
   const less = process.stdout.isTTY ? Bun.which("less") : null;
   if (less === null) {
     process.stdout.write(`${text}\n`);
     return;
   }
-  // Ctrl-C is for the pager, which would be left behind.
+  // Ctrl-C is left to the pager, which would otherwise keep running without this process.
   process.on("SIGINT", () => undefined);
-  // -F: what fits on the screen needs no pager; -X: it stays there afterwards.
+  // With -F a text that fits on the screen is just printed, and with -X it stays visible afterwards.
   const pager = Bun.spawn([less, "-RFX"], { stdin: new Blob([`${text}\n`]), stdout: "inherit" });
   await pager.exited;
 }
 
-/** Markdown as plain text of 80 columns, from which commands can be copied. */
+/** Renders Markdown as plain text of 80 columns, from which commands can be copied. */
 export function readable(markdown: string): string {
   const text = markdown
     .replace(/^!\[.*\n/gm, "")
     .replace(/^ *<!--.*-->\n/gm, "")
     .replace(/^\|.*\|\n\|[-|: ]+\|\n(?:\|.*\|(?:\n|$))*/gm, listOfTable)
-    .replace(/\[([^\]]+)\]\(([^)\s]+)\)/g, linkWords);
+    .replace(/\[([^\]]+)\]\(([^)\s]+)\)/g, formatLink);
   let isCode = false;
   let isList = false;
-  // Not broken there: it breaks a long command in the middle of a word.
+  // Bun must not wrap the text, because it would break a long command in the middle of a word.
   const lines = Bun.markdown.ansi(text, { colors: false, columns: 0 }).split("\n");
   const shown = lines.flatMap((line) => {
-    // Around code, the first with its language; inside, each line has a bar before it.
+    // These lines enclose a code block, and the first names its language. Each line inside starts with a bar.
     if (/^ *\+-(?: \S+)?$/.test(line)) {
       isCode = !isCode;
       return [""];
     }
     if (isCode) return [line.replace(/\| ?/, "    ").trimEnd()];
     const [lead = ""] = /^ *(?:\* |\d+\. )?/.exec(line) ?? [];
-    // An address in the text is shown as a link to itself.
+    // A bare URL is rendered as a link to itself, and would appear twice.
     const words = line.slice(lead.length).replace(/(https?:\S+) \(\1\)/g, "$1");
     const isFirst = lead.trim() !== "" && !isList;
     isList = lead !== "" || line === "";
@@ -229,7 +229,7 @@ export function readable(markdown: string): string {
     .trim();
 }
 
-/** Columns of 80 would break every word: each row becomes an entry of a list, its cells below. */
+/** Turns each row of a table into a list item, because the cells would be too narrow in 80 columns. */
 function listOfTable(table: string): string {
   const [head = [], , ...rows] = table.trimEnd().split("\n").map(cellsOf);
   const entries = rows.map(([first = "", ...cells]) => {
@@ -242,7 +242,7 @@ function listOfTable(table: string): string {
   return `${entries.join("\n")}\n`;
 }
 
-/** A pipe inside a cell stands behind a backslash. */
+/** A pipe inside a cell is escaped with a backslash. */
 function cellsOf(row: string): string[] {
   return row
     .replace(/^\||\|$/g, "")
@@ -250,8 +250,8 @@ function cellsOf(row: string): string[] {
     .map((cell) => cell.trim().replaceAll("\\|", "|"));
 }
 
-/** A link to another page names the command that shows it; one to what is not in here is only its words. */
-function linkWords(link: string, words: string, target: string): string {
+/** A link to a built-in page names the command that shows it. Any other page is reduced to the link's text. */
+function formatLink(link: string, words: string, target: string): string {
   if (/^https?:/.test(target)) return link;
   const [, name = ""] = /^(?:docs\/|\.\.\/)?([\w-]+)\.md/.exec(target) ?? [];
   const topic = name.toLowerCase();

@@ -3,30 +3,30 @@ import { createConnection, createServer } from "node:net";
 import { dirname } from "node:path";
 import { ownProgram } from "./run.ts";
 
-/** The name of the variable that makes tailmox answer as ssh's askpass program; its value is a socket's path. */
+/** With this variable set to the path of a socket, tailmox acts as ssh's askpass program. */
 export const ASKPASS_SOCKET = "TAILMOX_ASKPASS_SOCKET";
 
 /**
- * Lets ssh ask for a password: gives the environment for it. The password itself stands in no environment, argv
- * or file, but is told over a socket (0600, in a folder 0700) for as long as this process lives. undefined when
- * this program runs from source, since ssh starts an askpass program without arguments of ours.
+ * Returns the environment with which ssh obtains a password. The password is in no environment, argument or file, and
+ * is served on a socket that only root can open until this process ends. Returns undefined when tailmox runs from
+ * source, because ssh cannot pass the script's path to an askpass program.
  */
 export async function offerPassword(password: string): Promise<Readonly<Record<string, string>> | undefined> {
   const [file, ...script] = ownProgram();
   if (script.length > 0) return undefined;
   offered += 1;
   const path = `/run/tailmox/askpass-${process.pid}-${offered}.sock`;
-  await serve(path, password);
+  await serveSecret(path, password);
   return { SSH_ASKPASS: file, SSH_ASKPASS_REQUIRE: "force", [ASKPASS_SOCKET]: path };
 }
 
-/** Tells whoever connects to the socket, which only root can, the words. */
-export async function serve(path: string, words: string): Promise<void> {
+/** Sends the secret to each client of a socket that only root can open. */
+export async function serveSecret(path: string, secret: string): Promise<void> {
   mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
   rmSync(path, { force: true });
   const server = createServer((client) => {
     client.on("error", () => undefined);
-    client.end(words);
+    client.end(secret);
   });
   await new Promise<void>((resolve, reject) => {
     server.once("error", reject);
@@ -37,17 +37,17 @@ export async function serve(path: string, words: string): Promise<void> {
   process.once("exit", () => rmSync(path, { force: true }));
 }
 
-/** What the socket tells; "" after 5 s. */
-export function hear(path: string): Promise<string> {
+/** Reads the secret from the socket, or returns "" after 5 s. */
+export function readSecret(path: string): Promise<string> {
   return new Promise((resolve) => {
-    let heard = "";
+    let received = "";
     const client = createConnection(path);
     client.setEncoding("utf8").setTimeout(5_000, () => client.destroy());
     client.on("data", (text) => {
-      heard += String(text);
+      received += String(text);
     });
     client.on("error", () => undefined);
-    client.on("close", () => resolve(heard));
+    client.on("close", () => resolve(received));
   });
 }
 

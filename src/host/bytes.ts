@@ -1,6 +1,6 @@
 /**
- * A host's files are mostly UTF-8, and people's comments in them are not always. Text keeps such a byte as half of a
- * surrogate pair, U+DC80 to U+DCFF, which no text has by itself: what is written back has each byte that nobody changed.
+ * Decodes UTF-8 without losing invalid bytes, which users' comments in a file may contain. Each such byte becomes a
+ * lone surrogate from U+DC80 to U+DCFF, which valid text never has, so that `bytesOf` can restore it.
  */
 export function textOf(bytes: Uint8Array): string {
   try {
@@ -11,7 +11,7 @@ export function textOf(bytes: Uint8Array): string {
 }
 
 function textWithStrayBytes(bytes: Uint8Array): string {
-  // One character a byte, in which the valid sequences stand as RFC 3629 lists them.
+  // In latin1 each byte is one character, so a regular expression can match the valid sequences of RFC 3629.
   const raw = Buffer.from(bytes).toString("latin1");
   return raw.replace(SEQUENCES, (valid, stray: string | undefined) =>
     stray === undefined
@@ -30,9 +30,9 @@ const SEQUENCES = new RegExp(
   "g",
 );
 
-/** The bytes that such a text stands for. */
+/** The inverse of `textOf`. */
 export function bytesOf(text: string): Uint8Array {
-  // With "u" both halves of a pair are one character, which this does not match.
+  // With the flag "u" a surrogate pair is one character, and does not match.
   const parts = text.split(/([\uDC80-\uDCFF])/u);
   return Buffer.concat(
     parts.map((part, index) =>

@@ -1,15 +1,15 @@
 import { clock } from "./clock.ts";
 import type { Reader } from "./host.ts";
 
-/** How far another host's clock is ahead of this one's, in ms, and by how much that may be wrong. */
+/** How far another host's clock is ahead of this one's, and the possible error. */
 export interface ClockSkew {
   readonly aheadMs: number;
   readonly accuracyMs: number;
 }
 
 /**
- * Asks a web server that speaks TLS for the time of day, without a login and without telling it anything. Undefined
- * when it gives none; never throws. Good to half a second, since HTTP writes whole ones, and half of what it took.
+ * Reads the time from an HTTPS server without logging in, or returns undefined. It never throws. The error is half a
+ * second, because HTTP dates have whole seconds, plus half of the request's duration.
  */
 export async function askWebClock(
   address: string,
@@ -20,7 +20,7 @@ export async function askWebClock(
   const answer = await fetch(`https://${address}:${port}/`, {
     redirect: "manual",
     signal: AbortSignal.timeout(timeoutMs),
-    // The tunnel has proven whose clock it is; the certificate is of Proxmox's own authority.
+    // The tunnel has authenticated the server, and the certificate is from Proxmox's own CA.
     tls: { rejectUnauthorized: false },
   }).catch(() => undefined);
   const got = clock.now();
@@ -28,7 +28,7 @@ export async function askWebClock(
   return skewOfDate(answer?.headers.get("date") ?? "", sent, got);
 }
 
-/** From a header Date, and when it was asked for and came, in ms since 1970; undefined of another text. */
+/** Computes the skew from a Date header and the times of request and response. Returns undefined for an invalid date. */
 export function skewOfDate(date: string, sent: number, got: number): ClockSkew | undefined {
   const second = /^\w{3}, \d{2} \w{3} \d{4} \d{2}:\d{2}:\d{2} GMT$/.test(date)
     ? Date.parse(date)
@@ -37,10 +37,10 @@ export function skewOfDate(date: string, sent: number, got: number): ClockSkew |
   return { aheadMs: second + 500 - (sent + got) / 2, accuracyMs: 500 + Math.abs(got - sent) / 2 };
 }
 
-/** Whether something keeps this host's clock right; "unknown" where systemd does not say. */
+/** Whether this host's clock is synchronised. It is "unknown" if systemd does not say. */
 export type ClockSync = "synchronised" | "not synchronised" | "unknown";
 
-/** Asks systemd, which asks the kernel: chrony, timesyncd and ntpd all tell it. */
+/** systemd gets the answer from the kernel, so it covers chrony, timesyncd and ntpd. */
 export async function readClockSync(reader: Reader): Promise<ClockSync> {
   const argv = ["timedatectl", "show", "--property=NTPSynchronized"] as const;
   const { stdout } = await reader.run(argv, { timeoutMs: 10_000 });

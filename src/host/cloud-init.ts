@@ -1,6 +1,6 @@
 import type { Reader } from "./host.ts";
 
-/** Where Debian's cloud-init takes the text of /etc/hosts from, when it is told to write it. */
+/** The template from which Debian's cloud-init generates /etc/hosts. */
 export const HOSTS_TEMPLATE = "/etc/cloud/templates/hosts.debian.tmpl";
 
 /** Who writes /etc/hosts at each boot. */
@@ -8,10 +8,10 @@ type HostsManager =
   | { readonly kind: "nobody" }
   /** cloud-init renders its template. */
   | { readonly kind: "template"; readonly text: string }
-  /** cloud-init in another way, told in words: nothing of ours would last. */
+  /** cloud-init writes the file in a way that no edit would survive. `words` names the setting. */
   | { readonly kind: "cloud-init"; readonly words: string };
 
-/** Asks cloud-init's configuration; what the instance was given counts more than what the image has. */
+/** Reads cloud-init's configuration, in which the instance's settings override those of the image. */
 export async function readHostsManager(reader: Pick<Reader, "text" | "list">): Promise<HostsManager> {
   const names = await reader.list("/etc/cloud");
   if (names.length === 0 || names.includes("cloud-init.disabled")) return { kind: "nobody" };
@@ -32,7 +32,7 @@ export async function readHostsManager(reader: Pick<Reader, "text" | "list">): P
   return { kind: "cloud-init", words: `manage_etc_hosts is ${value}${missing}` };
 }
 
-/** The value of manage_etc_hosts in a cloud-config, in lower case; undefined where it is not set. */
+/** The value of manage_etc_hosts in lower case, or undefined if it is not set. */
 export function managesHosts(text: string): string | undefined {
   return /^manage_etc_hosts:[ \t]*["']?(\w+)/m.exec(text)?.[1]?.toLowerCase();
 }

@@ -2,41 +2,42 @@ import { randomBytes } from "node:crypto";
 import { clock } from "./clock.ts";
 import gatherScript from "./scripts/gather.pl" with { type: "text" };
 
-/** A command of several that run at once, and how long it is waited for. */
+/** One of several commands that run concurrently, with its timeout. */
 export interface Probe {
   readonly argv: readonly [string, ...string[]];
   readonly seconds: number;
 }
 
-/** What a command printed on stdout; undefined when it did not end in time, or there is no such program. */
+/** The result of a probe. A probe that timed out or whose program is missing has none. */
 export interface Answer {
   readonly exitCode: number;
   readonly stdout: string;
 }
 
-/** Answers by the names of their probes. */
+/** The answers of a host, by the names of their probes. */
 export interface Gathered {
   readonly answers: ReadonlyMap<string, Answer>;
-  /** Those that had not ended after their seconds. */
+  /** The probes that timed out. */
   readonly late: ReadonlySet<string>;
-  /** When it began, by the host's own clock: ms since 1970, good to half a second. */
+  /** When the probes started, by the host's own clock, in ms since 1970. It is accurate to half a second. */
   readonly clockMs: number;
-  /** How far its clock is ahead of this host's, and by how much that may be wrong. */
+  /** How far that host's clock is ahead of this one's, and the possible error. */
   readonly clock: { readonly aheadMs: number; readonly accuracyMs: number };
 }
 
 /**
- * Runs many commands on a host at once, and so asks it for everything in one round trip. Whoever reads a file system
- * that hangs (/etc/pve) may not even end when it is killed: nobody waits for it, and it ends with the file system's
- * hang. In perl, of which perl-base is enough, without modules, which cost more than all else in it; and files are read
- * by it as cat would do, because the monitor asks again and again. Words after it: a mark that no answer can have, then
- * for each command its name, seconds, number of words, words.
+ * Runs many commands concurrently, so that one round trip is enough for all facts of a host. It does not wait for a
+ * command that has timed out, because one that is blocked on /etc/pve survives even SIGKILL. It loads no Perl modules
+ * and reads files itself instead of starting cat, because the monitor runs it all day.
+ *
+ * Arguments: a marker that occurs in no output, then for each command its name, timeout in seconds, argument count and
+ * arguments.
  */
 const GATHER = ["perl", "-e", gatherScript, "--"] as const;
 
-/** Runs all of them on a host; what has not ended when the time is over is left out. Undefined when nothing came. */
+/** Runs the probes on a host, and leaves out those that do not finish in time. Returns undefined if nothing arrived. */
 export async function gather(
-  reader: Asked,
+  reader: Runner,
   probes: Readonly<Record<string, Probe>>,
   timeoutMs: number,
 ): Promise<Gathered | undefined> {
@@ -46,41 +47,40 @@ export async function gather(
   const read = readGathered(stdout, mark);
   if (!read) return undefined;
   const gotMs = clock.now();
-  // Its clock was read somewhere between the question and the answer.
+  // The host read its clock at some time between the request and the response.
   const skew = { aheadMs: read.clockMs - (sentMs + gotMs) / 2, accuracyMs: 500 + (gotMs - sentMs) / 2 };
   return { ...read, clock: skew };
 }
 
-/** As much of a host as this needs. */
-interface Asked {
+interface Runner {
   run(
     argv: readonly [string, ...string[]],
     options: { readonly timeoutMs: number },
   ): Promise<{ readonly stdout: string }>;
 }
 
-/** The command that runs all of them. */
+/** The command that runs these probes. */
 export function gatherArgv(
   probes: Readonly<Record<string, Probe>>,
   mark: string,
 ): readonly [string, ...string[]] {
-  const words = Object.entries(probes).flatMap(([name, { argv, seconds }]) => [
+  const args = Object.entries(probes).flatMap(([name, { argv, seconds }]) => [
     name,
     String(seconds),
     String(argv.length),
     ...argv,
   ]);
-  return [...GATHER, mark, ...words];
+  return [...GATHER, mark, ...args];
 }
 
-/** The commands that such a command runs; undefined when it is another one. */
+/** The inverse of `gatherArgv`. Returns undefined for any other command. */
 export function gatheredCommands(argv: readonly string[]): string[][] | undefined {
-  if (!GATHER.every((word, index) => argv[index] === word)) return undefined;
+  if (!GATHER.every((arg, index) => argv[index] === arg)) return undefined;
   const commands: string[][] = [];
   for (let at = GATHER.length + 1; at < argv.length; ) {
     const first = at + 3;
     const next = first + Number(argv[at + 2]);
-    // Anything but a number of words would leave some unread.
+    // With an invalid count some commands would go unchecked, so an empty command is returned, which is not read-only.
     if (!(next > first)) return [[]];
     commands.push(argv.slice(first, next));
     at = next;
@@ -88,7 +88,7 @@ export function gatheredCommands(argv: readonly string[]): string[][] | undefine
   return commands;
 }
 
-/** Reads what it printed so far; undefined when it did not even begin. */
+/** Parses the output, which may be incomplete. Returns undefined if the script did not start. */
 export function readGathered(stdout: string, mark: string): Omit<Gathered, "clock"> | undefined {
   const [head = "", ...parts] = stdout.split(`${mark} `).slice(1);
   const clockMs = Number.parseInt(head, 10);

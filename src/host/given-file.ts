@@ -1,12 +1,12 @@
 import { createReadStream } from "node:fs";
 import { stat } from "node:fs/promises";
 
-/** A matrix of 300 hosts has 3 MB; what is larger is another file than the one that was meant. */
+/** The latency matrix of 300 hosts has 3 MB, so a much larger file must be the wrong one. */
 const MOST_BYTES = 16_000_000;
 
 /**
- * The text of a file that somebody names, however an editor, a spreadsheet or a shell saved it; "-" is standard input.
- * Throws an Error that says why it cannot be read, or how large it is.
+ * Reads a file that the user has named, in any common encoding. "-" is standard input. Throws an Error if it is
+ * unreadable or too large.
  */
 export async function readGiven(path: string): Promise<string> {
   if (path !== "-") {
@@ -15,7 +15,7 @@ export async function readGiven(path: string): Promise<string> {
   }
   const chunks: Uint8Array[] = [];
   let size = 0;
-  // Not /dev/stdin: sshd gives commands a socket, which cannot be opened by a path.
+  // /dev/stdin does not work here, because sshd gives commands a socket, which cannot be opened by path.
   for await (const chunk of path === "-" ? Bun.stdin.stream() : createReadStream(path)) {
     chunks.push(chunk);
     size += chunk.length;
@@ -24,10 +24,10 @@ export async function readGiven(path: string): Promise<string> {
   return decodeText(Buffer.concat(chunks));
 }
 
-/** UTF-8 or UTF-16, with or without a byte order mark; else what Windows wrote before: its code page 1252. */
+/** Decodes UTF-8 or UTF-16 with or without a byte order mark, and anything else as Windows-1252. */
 export function decodeText(bytes: Uint8Array): string {
   const [first, second] = bytes;
-  // Without a mark UTF-16 shows by the zero beside its first letter.
+  // Without a byte order mark, UTF-16 is recognized by the zero byte in its first character.
   if ((first === 0xff && second === 0xfe) || (first && second === 0)) return decode("utf-16le", bytes);
   if ((first === 0xfe && second === 0xff) || (first === 0 && second)) return decode("utf-16be", bytes);
   try {
@@ -42,8 +42,8 @@ function decode(encoding: "utf-16le" | "utf-16be" | "windows-1252", bytes: Uint8
 }
 
 /**
- * The lines of a file that holds keys: without comments, characters that nobody sees, quotes, and the name of the
- * environment variable that may stand before a value, as in TS_AUTHKEY=tskey-auth-...
+ * The keys in a file, without comments, invisible characters, quotes, or a variable name as in
+ * TS_AUTHKEY=tskey-auth-...
  */
 export function keyLines(text: string): string[] {
   return text
@@ -54,7 +54,7 @@ export function keyLines(text: string): string[] {
     .map((line) => unquoted(line.replace(/^(?:export\s+)?[A-Z][A-Z0-9_]*=(?=.)/, "")));
 }
 
-/** Without one pair of quotes around it. */
+/** Removes one pair of surrounding quotes. */
 export function unquoted(text: string): string {
   return /^(["'])(.*)\1$/s.exec(text)?.[2] ?? text;
 }

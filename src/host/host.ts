@@ -8,23 +8,23 @@ import { abridge } from "./script.ts";
 export { closedGate, type Gate, openGate } from "./gate.ts";
 export { PROGRAM, READ_PVE, TRY_PORTS, UDP_ECHO } from "./programs.ts";
 
-/** Copies of what tailmox replaces on a host; never pruned. */
+/** Backups of what tailmox replaces on a host. They are never pruned. */
 export const BACKUPS = "/var/lib/tailmox/backups";
 
 export type Argv = readonly [string, ...string[]];
 
-/** Looks at a host, and can change nothing: `run` takes only the commands that src/host/host.ts lists. */
+/** Reads a host and cannot change it, because `run` accepts only the commands in src/host/read-only.ts. */
 export interface Reader {
-  /** What people call it: its node name. */
+  /** The host's name in messages, which is usually its node name. */
   readonly name: string;
   run(argv: Argv, options?: RunOptions): Promise<RunResult>;
-  /** The text of a file, undefined when there is none. */
+  /** The text of a file, or undefined if it does not exist. */
   text(path: string): Promise<string | undefined>;
-  /** The names in a folder, sorted; none when there is no such folder. */
+  /** The sorted names in a directory, or none if it does not exist. */
   list(path: string): Promise<readonly string[]>;
 }
 
-/** A file as it is, by way of base64: what a command prints is taken for text. Throws E_COMMAND_FAILED. */
+/** Reads a binary file. It uses base64, because the output of a command is decoded as text. Throws E_COMMAND_FAILED. */
 export async function readBytes(host: Reader, path: string): Promise<Uint8Array> {
   const { exitCode, stdout, stderr } = await host.run(["base64", "-w0", path], { timeoutMs: 20_000 });
   if (exitCode === 0) return Uint8Array.from(Buffer.from(stdout, "base64"));
@@ -34,9 +34,9 @@ export async function readBytes(host: Reader, path: string): Promise<Uint8Array>
   });
 }
 
-/** Changes a host. To be had only inside `Host.change`. */
+/** Changes a host. A writer is only available inside `Host.change`. */
 export interface Writer extends Reader {
-  /** Replaces a file in one go (temporary file and rename), with these permissions. Makes its folder. */
+  /** Replaces a file atomically and syncs it. It creates the directory if necessary. */
   write(path: string, content: string | Uint8Array, mode: number): Promise<void>;
   /** Does nothing when there is no such file. */
   remove(path: string): Promise<void>;
@@ -89,7 +89,7 @@ export interface Transport extends Writer {
   readonly connections?: Connections;
 }
 
-/** A host as the rest of tailmox sees it. Everything that changes it goes through `change`. */
+/** A host as features see it. Every change goes through `change`. */
 export interface Host extends Reader {
   change<T>(change: Change, apply: (writer: Writer) => Promise<T>): Promise<T>;
   /** Starts a program for streaming. A caller that changes something with it does so inside `change`. */
@@ -104,7 +104,7 @@ export interface Host extends Reader {
   beyond(reach: (outer: Writer) => Writer): Host;
 }
 
-/** A host over a transport (this machine, or ssh): reading is free, changing passes the gate, all is journalled. */
+/** Opens a host over a transport. Every command is journalled, and every change has to pass the gate. */
 export function openHost(
   transport: Transport,
   gate: Gate,
@@ -114,7 +114,7 @@ export function openHost(
   let last = "";
   const run = async (argv: Argv, options?: RunOptions) => {
     const result = await transport.run(argv, options);
-    // What is asked again and again while waiting is written once.
+    // A command that is repeated with the same result, as in a polling loop, is journalled once.
     const same = `${argv.join(" ")} ${result.exitCode}`;
     if (same !== last) journal.write({ event: "run", host: transport.name, ...summary(result) });
     last = same;
@@ -131,7 +131,7 @@ export function openHost(
   };
   const writer: Writer = {
     ...reader,
-    // A change that has begun is not torn by a Ctrl-C: tailmox stops after it (src/host/interrupt.ts).
+    // Ctrl-C does not reach a change that has begun. tailmox stops after it (src/host/interrupt.ts).
     run: (argv, options) => run(argv, { ...options, ownSession: true }),
     write: (path, content, mode) => {
       journal.write({ event: "write", host: transport.name, path, mode: mode.toString(8) });
@@ -162,26 +162,30 @@ function unsupported(name: string, ability: string): never {
   });
 }
 
-/** What a command said is kept only when it failed: answers can be long, and most are of no interest. */
+/**
+ * The journal entry for a command. It includes the output only after a failure, because most output is long and
+ * routine.
+ */
 function summary({ argv, exitCode, stdout, stderr, timedOut, durationMs }: RunResult) {
   const failed = exitCode !== 0;
-  const said = argv.some((word) => PRINTS_FILES.test(word)) ? "" : stdout;
+  const output = argv.some((word) => PRINTS_FILES.test(word)) ? "" : stdout;
   return {
     argv: argv.map(abridge),
     exit: exitCode,
     ms: Math.round(durationMs),
     ...(timedOut && { timedOut }),
-    ...(failed && { stdout: end(said), stderr: end(stderr) }),
+    ...(failed && { stdout: redactedTail(output), stderr: redactedTail(stderr) }),
   };
 }
 
 /**
- * Of commands that print files in base64 or hexadecimal digits: corosync's key, /etc/pve with its passwords. Where ssh
- * loses the connection after that, they have failed, and nobody would know a secret in such a text.
+ * Matches commands that print encoded files, such as corosync's key or the passwords in /etc/pve. Their output is never
+ * journalled: they can fail after printing it if SSH loses the connection, and `redact` cannot recognize encoded
+ * secrets.
  */
 const PRINTS_FILES = /\bbase64\b|\bunpack\("H\*"/;
 
-/** Redacted before the last cut: of half a key nobody would know what it is. */
-function end(text: string): string {
+/** The text is redacted before the final cut, because half of a key would not be recognized. */
+function redactedTail(text: string): string {
   return redact(text.slice(-10_000)).slice(-2_000);
 }

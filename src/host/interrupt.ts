@@ -4,17 +4,16 @@ let asked = false;
 let outlives = false;
 let changesUnderWay = 0;
 
-/** `between` two changes, or in the `middle` of one. */
-export type StopPlace = "between" | "middle";
+/** Whether a run stopped between two changes or in the middle of one. */
+export type StopPoint = "between" | "middle";
 
 /**
- * Ctrl-C, a signal or a closed terminal: ends this process at once while it only looks, and after the change
- * under way otherwise, since half a change is worse than a whole one. A second time ends it in any case. `leave`
- * has the last word, and ends the process.
+ * Handles Ctrl-C, signals and a closed terminal. The process ends at once unless a change is in progress, which is
+ * finished first. A second signal ends it in any case. `leave` reports the interruption and exits.
  */
 export function stopBetweenChanges(
-  tell: (line: string) => void,
-  leave: (place: StopPlace) => void = () => process.exit(130),
+  notify: (line: string) => void,
+  leave: (point: StopPoint) => void = () => process.exit(130),
 ): void {
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     process.on(signal, () => {
@@ -22,7 +21,7 @@ export function stopBetweenChanges(
       if (changesUnderWay === 0) return leave("between");
       if (asked) return leave("middle");
       asked = true;
-      tell("Stopping after this step. Press Ctrl-C again to stop now and leave the step unfinished.");
+      notify("Stopping after this step. Press Ctrl-C again to stop now and leave the step unfinished.");
     });
   }
 }
@@ -32,25 +31,22 @@ export function outliveTerminal(): void {
   outlives = true;
 }
 
-/** True when programs are to be started out of reach of the terminal's signals. */
+/** Whether programs must be started out of reach of the terminal's signals. */
 export function outlivesTerminal(): boolean {
   return outlives;
 }
 
-/** True once somebody asked to stop: for what waits for a person, and may be left at any time. */
+/** Whether the user has asked to stop. Loops that can safely be left at any time check it. */
 export function stopAsked(): boolean {
   return asked;
 }
 
-/** For what waits inside a step for something that may take minutes: throws E_INTERRUPTED once somebody asked to stop. */
+/** Throws E_INTERRUPTED if the user has asked to stop. Long waits inside a step call it. */
 export function assertNotStopped(): void {
   if (asked) throw interrupted("between");
 }
 
-/**
- * Runs a change, or a step of several, to its end. Throws E_INTERRUPTED instead when somebody asked to stop before
- * it began.
- */
+/** Runs a change or a whole step to its end. Throws E_INTERRUPTED instead if the user has already asked to stop. */
 export async function uninterrupted<T>(change: () => Promise<T>): Promise<T> {
   if (asked && changesUnderWay === 0) throw interrupted("between");
   changesUnderWay += 1;
@@ -61,9 +57,9 @@ export async function uninterrupted<T>(change: () => Promise<T>): Promise<T> {
   }
 }
 
-export function interrupted(place: StopPlace): UserError {
+export function interrupted(point: StopPoint): UserError {
   const again = "run the same command again to resume";
-  return place === "between"
+  return point === "between"
     ? new UserError("E_INTERRUPTED", "interrupted between two steps", {
         likely:
           "Ctrl-C, a signal or a closed terminal stopped the run; the steps marked ok above are complete",

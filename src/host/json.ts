@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { plain } from "./log.ts";
 
-/** JSON.parse that gives undefined instead of throwing: for what other programs print. */
+/** Parses another program's output, and returns undefined if it is not JSON. */
 export function parseJson(text: string): unknown {
   try {
     return JSON.parse(text);
@@ -10,5 +10,5 @@ export function parseJson(text: string): unknown {
   }
 }
 
-/** Words of another program or host, as one line of plain text: for schemas of what is shown. */
+/** A schema for text from another program or host that will be shown. It reduces the text to one plain line. */
 export const line = z.string().transform((text) => plain(text.slice(0, 1_000)).replace(/\s+/g, " "));

@@ -1,30 +1,32 @@
-/** How a host is connected at its place. */
+/** How a host is connected at its site. */
 export interface HomeLan {
   readonly address: string;
-  /** Such as 192.168.1.0/24: many houses have that one. */
+  /** A network such as 192.168.1.0/24, which many sites use. */
   readonly network: string;
-  /** The hardware address of its router, which tells them apart. */
+  /** The MAC address of the router, which identifies the site. */
   readonly router: string;
 }
 
-/** A member, as far as its house is concerned. */
+/** What the LAN fallback needs to know about a node. */
 export interface LanFallback {
   readonly name: string;
-  /** In the tailnet. */
+  /** The node's tailnet address. */
   readonly address: string;
-  /** "unknown": it could not be asked. */
+  /** It is "unknown" if the node was unreachable. */
   readonly lan: HomeLan | "unknown" | undefined;
 }
 
-/** On each member that shares its LAN with another: a line "TAILNET-ADDRESS LAN-ADDRESS NAME" for each of them. */
+/**
+ * A node that shares its LAN with others has a line "TAILNET-ADDRESS LAN-ADDRESS NAME" here for each node of the site.
+ */
 export const LAN_FALLBACK_FILE = "/etc/tailmox/house";
 
-/** The first line of a member's own corosync.conf while it uses the LAN. */
+/** The first line of a node's local corosync.conf while it uses the LAN. */
 export const ON_LAN_MARK = "# tailmox: link 1 is the LAN, until the tailnet is back";
 
 /**
- * What that file should say on `own`; "" where no other member is in its house. Of a member that could not be asked
- * it says what it said before.
+ * The text of that file on the node `own`, or "" if it is alone at its site. An unreachable node keeps its previous
+ * line.
  */
 export function formatLanFallback(own: LanFallback, members: readonly LanFallback[], before: string): string {
   const home = own.lan;

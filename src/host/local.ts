@@ -10,13 +10,13 @@ import { run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
 import { sshTransport } from "./ssh.ts";
 
-/** This machine. `root` lets tests use a folder instead of /. */
+/** The transport for this machine. Tests set `root` to a temporary directory. */
 export function localTransport(name: string, root = "/"): Transport {
   return {
     name,
     spawn,
     connections: { ssh: sshTransport, tryTcp },
-    // In the language that the parsers know: a German ping writes "21,0 ms".
+    // The parsers expect the C locale. A German ping prints "21,0 ms".
     run: (argv, options) => run(argv, { ...options, env: { LC_ALL: "C", ...options?.env } }),
     text: async (path) => {
       const bytes = await bounded(path, readFile(join(root, path)).catch(undefinedIfMissing));
@@ -31,7 +31,7 @@ export function localTransport(name: string, root = "/"): Transport {
   };
 }
 
-/** A file system in user space (/etc/pve) can hang for ever, and a reader with it. */
+/** Limits the time of a file operation, because a FUSE file system such as /etc/pve can hang forever. */
 function bounded<T>(path: string, work: Promise<T>, done = "read", seconds = 10): Promise<T> {
   return withDeadline(
     work,
@@ -44,19 +44,19 @@ function bounded<T>(path: string, work: Promise<T>, done = "read", seconds = 10)
   );
 }
 
-/** There a change waits for all members; a disk that is slow is waited for. */
+/** Only writes to /etc/pve have a limit, because they wait for all nodes. A slow disk is simply waited for. */
 function boundedInPve(path: string, work: Promise<void>): Promise<void> {
   return path.startsWith("/etc/pve/") ? bounded(path, work, "changed", 60) : work;
 }
 
-/** For `catch` of what reads a file: any other error says nothing of whether it is there. */
+/** A `catch` handler for reading a file. It rethrows any error that does not prove that the file is missing. */
 export function undefinedIfMissing(error: unknown): undefined {
   const code = error instanceof Error && "code" in error ? error.code : undefined;
   if (code === "ENOENT" || code === "ENOTDIR") return undefined;
   throw error;
 }
 
-/** With what a run that was killed had not finished of it. */
+/** This also removes temporary files that a killed run has left. */
 async function removeFile(path: string): Promise<void> {
   const names = (await readdir(dirname(path)).catch(undefinedIfMissing)) ?? [];
   const unfinished = names.filter((name) => name.startsWith(`${basename(path)}.tailmox-`));
@@ -70,7 +70,7 @@ async function replaceFile(path: string, content: string | Uint8Array, mode: num
     const file = await open(unfinished, "wx", mode);
     try {
       await file.writeFile(typeof content === "string" ? bytesOf(content) : content);
-      // The umask may have taken bits away; a power cut after the rename must not leave an empty file.
+      // The umask may have cleared bits. The sync keeps a power failure after the rename from leaving an empty file.
       await file.chmod(mode);
       await file.sync();
     } finally {
@@ -84,7 +84,7 @@ async function replaceFile(path: string, content: string | Uint8Array, mode: num
   await folder.sync().finally(() => folder.close());
 }
 
-/** This machine under its node name, which is its hostname without the domain. */
+/** Opens this machine under its node name, which is its host name without the domain. */
 export async function ownHost(gate: Gate, journal: Journal): Promise<Host> {
   const { stdout } = await run(["uname", "-n"]);
   return openHost(localTransport(stdout.trim().split(".")[0] || "this host"), gate, journal);

@@ -3,15 +3,15 @@ import { dirname } from "node:path";
 import { messageOf, UserError } from "../errors.ts";
 import { clock } from "./clock.ts";
 
-/** What was done, line by line, for whoever has to find out later. */
+/** A log of everything that tailmox does, for later diagnosis. */
 export interface Journal {
-  /** Where it is kept; undefined when nothing is. */
+  /** The log file, or undefined if nothing is saved. */
   readonly path?: string;
-  /** Never throws: what is logged is worth more than the log. */
+  /** It never throws, because the work matters more than its log. */
   write(entry: Readonly<Record<string, unknown>>): void;
 }
 
-/** JSON lines with time, secrets taken out, mode 0600. Throws E_LOG_FILE when the file cannot be opened. */
+/** Opens a log of timestamped, redacted JSON lines with mode 0600. Throws E_LOG_FILE. */
 export function openJournal(path: string): Journal {
   let lost = 0;
   const append = (entry: Readonly<Record<string, unknown>>) => {
@@ -46,47 +46,48 @@ export function openJournal(path: string): Journal {
   return { path, write };
 }
 
-/** Before a run writes, so that a run stands in one file: FILE, then FILE.1, FILE.2, FILE.3, the oldest goes. */
+/** Rotates FILE to FILE.1 and so on. That happens only at the start of a run, so that each run is in one file. */
 function rotate(path: string): void {
   const size = statSync(path, { throwIfNoEntry: false })?.size ?? 0;
   if (size < LONGEST_BYTES) return;
-  for (let age = KEPT; age > 0; age--) {
+  for (let age = ROTATED_FILES; age > 0; age--) {
     const younger = age === 1 ? path : `${path}.${age - 1}`;
     if (statSync(younger, { throwIfNoEntry: false })) renameSync(younger, `${path}.${age}`);
   }
 }
 
-/** A run writes some 50 kB. */
+/** A run writes about 50 kB. */
 const LONGEST_BYTES = 5_000_000;
-const KEPT = 3;
+const ROTATED_FILES = 3;
 
-/** Keeps nothing: for dry runs and for commands that only look. */
+/** The journal of dry runs and read-only commands, which saves nothing. */
 export const noJournal: Journal = { write: () => undefined };
 
 const known = new Set<string>();
 
 /**
- * Makes a key, a token or a ticket known to this process, so that it is taken out of whatever is logged or shown.
- * Shorter ones are left alone: they are passwords that people chose, and where such a one is a word, "[secret]-ve" in the
- * place of "proxmox-ve" would tell it to every reader of the log. Passwords need no such net, as they come into no text:
- * they go to ssh by a socket and to pvecm by its standard input, and neither repeats them.
+ * Registers a key, token or ticket, so that it is removed from everything that is logged or shown.
+ *
+ * Short secrets are ignored. They are passwords, which may be ordinary words, and "[secret]-ve" instead of "proxmox-ve"
+ * would reveal one. Passwords never reach any text: ssh gets them through a socket and pvecm on its standard input, and
+ * neither echoes them.
  */
 export function keepSecret(secret: string): void {
   if (secret.length >= SHORTEST_KEY) known.add(secret);
 }
 
-/** Made by machines they are longer: an API token of Proxmox has 36 characters, keys of tailnets more. */
+/** Generated secrets are longer than this. A Proxmox API token has 36 characters, and an auth key has more. */
 const SHORTEST_KEY = 20;
 
 /**
- * The text as it may be logged or shown: plain, without the secrets that this process knows, and without anything that
- * has the form of a key.
+ * Makes a text safe to log or show, by removing control characters, registered secrets and anything that looks like a
+ * key.
  */
 export function redact(text: string): string {
   let clean = plain(text);
   for (const secret of known) {
     clean = clean.replaceAll(secret, "[secret]");
-    // Inside a JSON line a quote or backslash of the secret stands escaped.
+    // In a JSON line, quotes and backslashes in the secret are escaped.
     const escaped = JSON.stringify(secret).slice(1, -1);
     if (escaped !== secret) clean = clean.replaceAll(escaped, "[secret]");
   }
@@ -94,16 +95,16 @@ export function redact(text: string): string {
 }
 
 /**
- * Keys of Tailscale and headscale, Proxmox tickets and API tokens (docs/facts/tailscale.md#tags-and-keys,
- * docs/facts/proxmox.md#tickets-and-errors). No part is looked for behind another: a peer could make that take
- * minutes.
+ * Matches the keys of Tailscale and Headscale, and Proxmox's tickets and API tokens
+ * (docs/facts/tailscale.md#tags-and-keys, docs/facts/proxmox.md#tickets-and-errors). It avoids backtracking, with which
+ * a peer's output could stall it for minutes.
  */
 const KEY_FORMS =
   /\b(?:tskey|hskey)-[A-Za-z0-9-]+|\b(?:privkey|nlpriv):[0-9a-f]+|\bPVE:[^\s":][^\s"]*|\bPVEAPIToken=\S+/g;
 
 /**
- * The text without what a terminal obeys and nobody sees: control characters, those that turn the direction of writing,
- * those without a width. Line breaks and tabs stay. What a peer says could otherwise write over the lines above it.
+ * Removes control, bidirectional and zero-width characters, except line breaks and tabs. A peer's output could
+ * otherwise overwrite earlier lines on the terminal.
  */
 export function plain(text: string): string {
   return text.replace(/\r\n?/g, "\n").replace(/[^\P{Cc}\n\t]|[\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu, "");

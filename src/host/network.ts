@@ -6,21 +6,21 @@ import type { Reader, TcpAnswer } from "./host.ts";
 import { parseJson } from "./json.ts";
 import type { HomeLan } from "./lan-fallback-file.ts";
 
-/** What this host's way into the internet is made of. */
+/** How this host is connected to the internet. */
 export interface Network {
   readonly addresses: readonly DeviceAddress[];
-  /** Routers of the default routes, IPv4 and IPv6. */
+  /** The gateways of the IPv4 and IPv6 default routes. */
   readonly gateways: readonly string[];
-  /** Name servers of /etc/resolv.conf. */
+  /** The DNS servers in /etc/resolv.conf. */
   readonly resolvers: readonly string[];
-  /** Addresses of the neighbours that answered lately, with their MAC in lower case. */
+  /** Maps each neighbour that has responded recently to its MAC address in lower case. */
   readonly neighbours: ReadonlyMap<string, string>;
 }
 
-/** Reads addresses, default routes, name servers and neighbours; empty where iproute2 does not say. */
+/** Reads the network configuration. A part is empty if iproute2 does not report it. */
 export async function readNetwork(reader: Reader): Promise<Network> {
-  const ip = async (...words: readonly string[]) =>
-    (await reader.run(["ip", "-json", ...words], { timeoutMs: 5_000 })).stdout;
+  const ip = async (...args: readonly string[]) =>
+    (await reader.run(["ip", "-json", ...args], { timeoutMs: 5_000 })).stdout;
   const [addresses, routes, routes6, neighbours, resolver] = await Promise.all([
     readAddresses(reader),
     ip("route", "show", "default"),
@@ -36,7 +36,7 @@ export async function readNetwork(reader: Reader): Promise<Network> {
   };
 }
 
-/** The kernel forgets a neighbour that was silent for long: one ping brings it back. */
+/** Returns the neighbours after pinging those that are missing, because the kernel forgets idle ones. */
 export async function pingedNeighbours(
   reader: Reader,
   network: Network,
@@ -51,14 +51,14 @@ export async function pingedNeighbours(
   return (await readNetwork(reader)).neighbours;
 }
 
-/** Reads `ip -json route show default`; a route with several next hops has them all. */
+/** Parses `ip -json route show default`, including every next hop of a multipath route. */
 export function parseGateways(text: string): string[] {
   const routes = routeJson.safeParse(parseJson(text)).data ?? [];
   const hops = routes.flatMap(({ gateway, nexthops }) => [gateway, ...nexthops.map((hop) => hop.gateway)]);
   return [...new Set(hops.flatMap((hop) => (hop === undefined ? [] : [hop])))];
 }
 
-/** Reads `ip -json neigh show`; those without a MAC did not answer. */
+/** Parses `ip -json neigh show`. An entry without a MAC address did not respond, and is left out. */
 export function parseNeighbours(text: string): Map<string, string> {
   const rows = neighbourJson.safeParse(parseJson(text)).data ?? [];
   return new Map(
@@ -68,7 +68,6 @@ export function parseNeighbours(text: string): Map<string, string> {
   );
 }
 
-/** The name servers in resolv.conf. */
 export function parseResolvers(text: string): string[] {
   return [...text.matchAll(/^[ \t]*nameserver[ \t]+(\S+)/gm)].flatMap(([, server]) => server ?? []);
 }
@@ -84,11 +83,11 @@ const neighbourJson = z.array(
 interface DeviceAddress {
   readonly device: string;
   readonly address: string;
-  /** Length of its network's prefix; undefined where it is not told. */
+  /** The prefix length, if it is reported. */
   readonly bits: number | undefined;
 }
 
-/** All addresses of a host, IPv4 and IPv6, loopback among them; none where iproute2 does not say. */
+/** All IPv4 and IPv6 addresses of a host, including loopback. The list is empty if iproute2 reports none. */
 export async function readAddresses(reader: Reader): Promise<DeviceAddress[]> {
   const { stdout } = await reader.run(["ip", "-json", "address", "show"], { timeoutMs: 5_000 });
   return parseAddresses(stdout);
@@ -125,12 +124,12 @@ export interface Lan {
   readonly network: string;
 }
 
-/** The IPv4 networks of this host, those of Tailscale and loopback left out; none where iproute2 does not say. */
+/** The IPv4 networks of a host, without Tailscale and loopback. */
 export async function readLans(reader: Reader): Promise<Lan[]> {
   return lansOf(await readAddresses(reader));
 }
 
-/** The IPv4 networks that these addresses are in, those of Tailscale and loopback left out. */
+/** The IPv4 networks of these addresses, without Tailscale and loopback. */
 export function lansOf(addresses: readonly DeviceAddress[]): Lan[] {
   return addresses.flatMap(({ device, address, bits }) =>
     device === "lo" || device.startsWith("tailscale") || !isIPv4(address) || bits === undefined
@@ -140,9 +139,9 @@ export function lansOf(addresses: readonly DeviceAddress[]): Lan[] {
 }
 
 export async function readHomeLan(reader: Reader): Promise<HomeLan | undefined> {
-  const ip = async (...words: readonly string[]) => {
-    const { exitCode, stdout, stderr } = await reader.run(["ip", "-json", ...words], { timeoutMs: 15_000 });
-    // No answer does not mean no LAN.
+  const ip = async (...args: readonly string[]) => {
+    const { exitCode, stdout, stderr } = await reader.run(["ip", "-json", ...args], { timeoutMs: 15_000 });
+    // A failure must not be taken to mean that there is no LAN.
     if (exitCode !== 0) throw new Error(stderr);
     return stdout;
   };
@@ -152,8 +151,8 @@ export async function readHomeLan(reader: Reader): Promise<HomeLan | undefined> 
 }
 
 /**
- * The LAN that has this host's router, by what `ip -json` says. None where neighbours are fixed, as with providers:
- * nobody can see there whether another host is on.
+ * Finds the LAN of this host's router in the output of `ip -json`. Returns undefined if neighbour entries are
+ * permanent, as at hosting providers, because they do not show whether another host is running.
  */
 export function homeLanOf(addresses: string, routes: string, neighbours: string): HomeLan | undefined {
   const [gateway = ""] = parseGateways(routes);
@@ -166,7 +165,7 @@ export function homeLanOf(addresses: string, routes: string, neighbours: string)
   return lan && { address: lan.address, network: lan.network, router: router.lladdr.toLowerCase() };
 }
 
-/** Connects and hangs up at once; never throws. Bounded by `timeoutMs`. */
+/** Opens a TCP connection and closes it at once. It never throws. */
 export function tryTcp(address: string, port: number, timeoutMs = 5_000): Promise<TcpAnswer> {
   const started = clock.monotonic();
   return new Promise((resolve) => {

@@ -1,17 +1,17 @@
 import type { Reader } from "./host.ts";
 import { assertPresent } from "./run.ts";
 
-/** Echoes to one address: round-trip times in ms, in the order of the answers. */
+/** The pings to one address, with their round-trip times in the order of the replies. */
 export interface Echoes {
   readonly sent: number;
   readonly rttMs: readonly number[];
-  /** What was said instead of an answer, such as "Destination Host Prohibited"; undefined: silence. */
+  /** An error that arrived instead of a reply, such as "Destination Host Prohibited". */
   readonly refusal?: string | undefined;
 }
 
 /**
- * `count` ICMP echoes, after one more that is not counted: the first pays for what the path has forgotten meanwhile.
- * Takes `count * intervalMs`, and 2 s more where none comes back. Throws E_TOOL_MISSING without ping.
+ * Sends `count` pings after one that is not counted, because the first may have to set up the path. It takes `count *
+ * intervalMs`, and 2 s more without any reply. Throws E_TOOL_MISSING.
  */
 export async function pingHost(
   reader: Reader,
@@ -29,7 +29,7 @@ export async function pingHost(
   return { sent: count, rttMs, ...(refusal !== undefined && { refusal }) };
 }
 
-/** The echoes in the output of iputils' ping: number and round-trip time. */
+/** Parses the sequence numbers and round-trip times from the output of iputils' ping. */
 export function parseEchoes(text: string): { seq: number; ms: number }[] {
   return [...text.matchAll(/^\d+ bytes from \S+: icmp_seq=(\d+) .*time=([\d.]+) ms$/gm)].map(
     ([, seq, ms]) => ({
@@ -39,25 +39,25 @@ export function parseEchoes(text: string): { seq: number; ms: number }[] {
   );
 }
 
-/** What a router, the other host or the own kernel said in the place of an echo; undefined of silence. */
+/** The error from a router, the other host or the local kernel, or undefined if there was none. */
 export function parsePingRefusal(stdout: string, stderr: string): string | undefined {
   const answered = /^From (\S+) icmp_seq=\d+ (.+)$/m.exec(stdout);
   if (answered) return `${answered[2]} (from ${answered[1]})`;
   return /^ping: (.+)$/m.exec(stderr)?.[1];
 }
 
-/** Which of the tried packets got through unfragmented; sizes in bytes with the headers of IP and ICMP. */
+/** Which packet sizes got through without fragmentation. Sizes are in bytes, including the IP and ICMP headers. */
 export interface PacketSizes {
   readonly tried: readonly number[];
-  /** undefined: none. */
+  /** It is undefined if no size got through. */
   readonly largest: number | undefined;
-  /** The MTU of this host's own interface, where it did not even let the larger ones out. */
+  /** The MTU of this host's own interface, if that is what rejected the larger packets. */
   readonly ownMtu: number | undefined;
 }
 
 /**
- * Three unfragmentable echoes of each size, all sizes at once, 3 s at most; one that comes back is enough, since
- * what is lost by chance says nothing of sizes. Throws E_TOOL_MISSING without ping.
+ * Sends three unfragmentable pings of each size, all sizes concurrently, in at most 3 s. One reply is enough, because
+ * random loss says nothing about the MTU. Throws E_TOOL_MISSING.
  */
 export async function tryPacketSizes(
   reader: Reader,
@@ -80,28 +80,28 @@ export async function tryPacketSizes(
   };
 }
 
-/** "ping: local error: message too long, mtu=1200", as iputils says it; undefined where it does not. */
+/** Parses the MTU from iputils' "ping: local error: message too long, mtu=1200". */
 export function parseOwnMtu(text: string): number | undefined {
   const mtu = /local error: message too long, mtu[=: ]+(\d+)/i.exec(text)?.[1];
   return mtu === undefined ? undefined : Number(mtu);
 }
 
-/** 20 bytes of IPv4, 8 of ICMP. */
+/** The IPv4 header has 20 bytes, and the ICMP header 8. */
 const HEADERS = 28;
 
-/** What the echoes of one direction come to; times in ms. */
+/** Statistics of round-trip times, in ms. */
 export interface RttFigures {
   readonly median: number;
   readonly p95: number;
   readonly max: number;
   /**
-   * Spread of the delay of one direction, as the latency matrix has it: if both directions delay by up to this much
-   * more, evenly, then 90 % of the round trips lie within 1.37 times it. Rare spikes do not count.
+   * The jitter of one direction, as in the latency matrix. If each direction adds a uniform delay of up to this much,
+   * 90 % of the round-trip times lie within a range of 1.37 times it. Rare spikes do not count.
    */
   readonly jitter: number;
 }
 
-/** Undefined of no echoes. */
+/** Returns undefined for an empty list. */
 export function rttFigures(rttMs: readonly number[]): RttFigures | undefined {
   const sorted = [...rttMs].sort((a, b) => a - b);
   const max = sorted.at(-1);
@@ -110,17 +110,14 @@ export function rttFigures(rttMs: readonly number[]): RttFigures | undefined {
   return { median: quantile(sorted, 0.5), p95, max, jitter: (p95 - quantile(sorted, 0.05)) / 1.37 };
 }
 
-/**
- * Loss of one direction from lost echoes, a fraction: an echo needs both directions, and which of them failed cannot
- * be told, so half the blame goes to each.
- */
+/** Estimates the packet loss of one direction from lost pings, assuming that both directions lose equally. */
 export function oneWayLoss(sent: number, lost: number): number {
   return 1 - Math.sqrt(1 - lost / sent);
 }
 
-/** Between the two nearest values; `sorted` has at least one. */
+/** Interpolates between the two nearest values. `sorted` must not be empty. */
 function quantile(sorted: readonly number[], share: number): number {
-  const place = share * (sorted.length - 1);
-  const [low, high] = [sorted[Math.floor(place)] ?? 0, sorted[Math.ceil(place)] ?? 0];
-  return low + (high - low) * (place % 1);
+  const position = share * (sorted.length - 1);
+  const [low, high] = [sorted[Math.floor(position)] ?? 0, sorted[Math.ceil(position)] ?? 0];
+  return low + (high - low) * (position % 1);
 }

@@ -12,20 +12,20 @@ import PUT_PROGRAM from "./scripts/put-program.sh" with { type: "text" };
 import { quote } from "./ssh.ts";
 import type { Step } from "./step.ts";
 
-/** The executable for a host's processor, on this machine. */
+/** A local copy of the executable for a host's CPU. */
 export interface Program {
   readonly path: string;
   readonly sha256: string;
 }
 
-/** By what `uname -m` says there. */
+/** Maps the output of `uname -m` to the architecture in the names of the released files. */
 const ARCHES: Readonly<Record<string, string>> = { x86_64: "x64", aarch64: "arm64" };
 
 const found = new Map<string, Promise<Program>>();
 
 /**
- * This very file where it runs on such a host, too; else the one that lies beside it under the name that it was released
- * with. Throws E_SEAT_PROGRAM.
+ * Finds the executable for a host: this one if the platform matches, otherwise the one beside it that has its release
+ * name. Throws E_SEAT_PROGRAM.
  */
 export async function programFor(host: Reader): Promise<Program> {
   const machine = (await host.run(["uname", "-m"], { timeoutMs: 20_000 })).stdout.trim();
@@ -63,13 +63,13 @@ function noProgram(what: string, fix: string): UserError {
   });
 }
 
-/** Whether the host has this very program already. */
+/** Whether the host already has exactly this executable. */
 export async function hasProgram(host: Reader, { sha256 }: Program): Promise<boolean> {
   const { stdout } = await host.run(["sha256sum", PROGRAM], { timeoutMs: 60_000 });
   return stdout.startsWith(sha256);
 }
 
-/** The version of the tailmox that a host has, where that is newer than this one. */
+/** The version of tailmox on a host, if it is newer than `own`. */
 export async function newerThere(host: Reader, own: string): Promise<string | undefined> {
   const there = await versionThere(host);
   return there !== undefined && Bun.semver.order(there, own) > 0 ? there : undefined;
@@ -98,13 +98,13 @@ export async function programSteps(host: Host): Promise<Step[]> {
   return [step];
 }
 
-/** Of the tailmox on a host; undefined where it has none that runs. */
+/** The version of tailmox on a host, or undefined if it has none that runs. */
 export async function versionThere(host: Reader): Promise<string | undefined> {
   const { stdout } = await host.run([PROGRAM, "--version"], { timeoutMs: 20_000 });
   return /^tailmox (\d+\.\d+\.\d+(?:-[\w.]{1,40})?)$/.exec(stdout.trim())?.[1];
 }
 
-/** The command that removes the program from a host; null if it has none. One that was copied there is not a package. */
+/** The command that uninstalls tailmox from a host, or null if it has none. A copied binary is not a package. */
 export async function uninstallCommand(host: Reader): Promise<string | null> {
   const query = ["dpkg-query", "-W", "-f", `\${db:Status-Status}`, "tailmox"] as const;
   if ((await host.run(query, { timeoutMs: 20_000 })).stdout === "installed") return "apt purge tailmox";
@@ -112,10 +112,13 @@ export async function uninstallCommand(host: Reader): Promise<string | null> {
   return (await versionThere(host)) === undefined ? null : `rm ${PROGRAM}`;
 }
 
-/** What to say of each program that a shell there could take for this one, such as an old /usr/local/bin/tailmox. */
+/**
+ * Returns a warning for each executable that a shell could run instead of tailmox, such as an old
+ * /usr/local/bin/tailmox.
+ */
 export async function otherCopies(host: Reader): Promise<string[]> {
   const { stdout } = await host.run([...FIND_OTHER_COPIES, PROGRAM], { timeoutMs: 60_000 });
-  // /sbin and /usr/sbin are one folder.
+  // /sbin and /usr/sbin are the same directory, so lines may repeat.
   const lines = new Set(stdout.replace(/[^\n\x20-\x7e]/g, "").split("\n"));
   return [...lines].flatMap((line) => {
     const [, first, path, is = ""] = /^([01]) (\/\S+) (.*)$/.exec(line) ?? [];
@@ -127,8 +130,8 @@ export async function otherCopies(host: Reader): Promise<string[]> {
 }
 
 /**
- * Puts it there as a whole, once it has said there what it is: until then the one of before stays. Throws
- * E_COMMAND_FAILED, or E_SEAT_PROGRAM where it does not run there, or is another version.
+ * Copies the executable to a host, and replaces the old one only after the new one has run there. Throws
+ * E_COMMAND_FAILED, or E_SEAT_PROGRAM if it does not run or has another version.
  */
 export async function copyProgram(host: Host, { path }: Program, version: string): Promise<void> {
   const change = { what: `copy tailmox to ${host.name}:${PROGRAM}`, undo: `on ${host.name}: rm ${PROGRAM}` };
@@ -138,11 +141,11 @@ export async function copyProgram(host: Host, { path }: Program, version: string
     writer.run(["sh", "-c", PUT_PROGRAM, "tailmox", PROGRAM, wanted], { inputBytes, timeoutMs: COPY_MS }),
   );
   if (exitCode === OTHER_PROGRAM) {
-    const says =
+    const problem =
       stdout.trim() === ""
         ? `does not run on ${host.name}`
         : `is "${stdout.trim()}", but ${wanted} is needed`;
-    throw noProgram(`${path} ${says}`, `on this machine, save ${wanted} for that host's CPU as ${path}`);
+    throw noProgram(`${path} ${problem}`, `on this machine, save ${wanted} for that host's CPU as ${path}`);
   }
   if (exitCode !== 0) {
     throw new UserError("E_COMMAND_FAILED", `tailmox could not be copied to ${host.name}`, {
@@ -152,7 +155,7 @@ export async function copyProgram(host: Host, { path }: Program, version: string
   }
 }
 
-/** Half the size, which counts where the line up is slow; packed once for all. */
+/** Compression halves the size, which matters on a slow uplink. Each executable is compressed only once. */
 function packed(path: string): Promise<Uint8Array> {
   const pack = async () => promisify(gzip)(await Bun.file(path).bytes(), { level: 1 });
   const now = packing.get(path) ?? pack();
@@ -165,5 +168,5 @@ const packing = new Map<string, Promise<Uint8Array>>();
 /** The exit status of put-program.sh when the binary does not run or reports another version. */
 const OTHER_PROGRAM = 90;
 
-/** 60 MB at 1 Mbit/s. */
+/** This is enough for 60 MB at 1 Mbit/s. */
 const COPY_MS = 600_000;

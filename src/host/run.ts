@@ -9,37 +9,34 @@ import { plain } from "./log.ts";
 
 export interface RunResult {
   readonly argv: readonly string[];
-  /** null when a signal ended the command, or it could not be started. */
+  /** It is null if a signal ended the command or it could not be started. */
   readonly exitCode: number | null;
-  /** As it came; "" when it was longer than any answer is. */
+  /** The unmodified output, or "" if it exceeded the size limit. */
   readonly stdout: string;
-  /** Words for people: plain text, whatever the program or the host behind it sent; of a time-out it says so. */
+  /** The error output without control characters. After a timeout it ends with a note about that. */
   readonly stderr: string;
   readonly timedOut: boolean;
   readonly durationMs: number;
 }
 
 export interface RunOptions {
-  /** Written to standard input, which is closed otherwise. The place for secrets: never in argv. */
+  /** The standard input, which is empty by default. Secrets go here and never into argv. */
   readonly input?: string;
-  /** The same for what is no text. */
+  /** Binary standard input. */
   readonly inputBytes?: Uint8Array;
-  /** Called with each piece of standard error, as it comes: not cleaned. */
+  /** Is called with each raw chunk of the error output. */
   readonly onStderr?: (text: string) => void;
-  /** After this many ms the command gets SIGTERM, 2 s later SIGKILL. Default 60000. */
+  /** After this time the command gets SIGTERM, and SIGKILL 2 s later. The default is 1 minute. */
   readonly timeoutMs?: number;
-  /** Added to the environment of this process. */
+  /** These variables are added to the environment of this process. */
   readonly env?: Readonly<Record<string, string>>;
   readonly cwd?: string;
   readonly signal?: AbortSignal;
-  /** true: in a session of its own, so that a Ctrl-C meant for this program does not reach it. */
+  /** Starts the command in its own session, so that Ctrl-C does not reach it. */
   readonly ownSession?: boolean;
 }
 
-/**
- * Runs a program by its argument list, never through a shell, and gives back what came of it.
- * Does not throw for a failing command: look at `exitCode` and `timedOut`.
- */
+/** Runs a program without a shell. It does not throw if the program fails, so callers check `exitCode` and `timedOut`. */
 export async function run(
   argv: readonly [string, ...string[]],
   options: RunOptions = {},
@@ -49,7 +46,7 @@ export async function run(
   const child = execa(file, args, {
     reject: false,
     stripFinalNewline: false,
-    // Gathered here: execa writes all of it into the text of its errors, character by character.
+    // The output is collected here, because execa would copy all of it into its error messages, which is slow.
     buffer: false,
     timeout: timeoutMs,
     forceKillAfterDelay: FORCE_MS,
@@ -65,19 +62,19 @@ export async function run(
   const tooLong = () => {
     isTooLong = true;
     child.kill();
-    letGo();
+    closePipes();
   };
   const [stdout, stderr] = [gather(child.stdout, tooLong), gather(child.stderr, tooLong)];
-  // What the program left behind may hold its pipes open; that must not keep us waiting.
-  const letGo = () => {
+  // A process that the program left behind may hold the pipes open, and must not keep this waiting.
+  const closePipes = () => {
     child.stdout.destroy();
     child.stderr.destroy();
   };
   const lastMs = timeoutMs + FORCE_MS + 500;
-  const late = setTimeout(letGo, lastMs);
-  const onAbort = () => setTimeout(letGo, FORCE_MS + 500).unref();
+  const late = setTimeout(closePipes, lastMs);
+  const onAbort = () => setTimeout(closePipes, FORCE_MS + 500).unref();
   options.signal?.addEventListener("abort", onAbort, { once: true });
-  // No signal ends a program that waits for an answer of /etc/pve (docs/facts/proxmox.md#a-full-disk).
+  // No signal ends a program that is blocked on /etc/pve (docs/facts/proxmox.md#a-full-disk).
   const unkilled = { exitCode: undefined, originalMessage: "", timedOut: true, durationMs: lastMs };
   const result = await withDeadline(child, lastMs + 500, () => new Error("it lives on")).catch(
     () => unkilled,
@@ -86,28 +83,28 @@ export async function run(
   options.signal?.removeEventListener("abort", onAbort);
   const { timedOut, durationMs } = result;
   if (isTooLong) {
-    // Half an answer must not be read as a whole one.
-    const words = `${file} printed more than ${MOST_BYTES / 1e6} MB and was terminated`;
-    return { argv, exitCode: null, stdout: "", stderr: words, timedOut, durationMs };
+    // Truncated output must not be mistaken for complete output.
+    const message = `${file} printed more than ${MOST_BYTES / 1e6} MB and was terminated`;
+    return { argv, exitCode: null, stdout: "", stderr: message, timedOut, durationMs };
   }
   const notStarted = result.exitCode === undefined && !timedOut ? (result.originalMessage ?? "") : "";
   return {
     argv,
     exitCode: result.exitCode ?? null,
     stdout: stdout(),
-    stderr: timedOut ? lateWords(plain(stderr()), timeoutMs) : plain(stderr() || notStarted),
+    stderr: timedOut ? withTimeoutNote(plain(stderr()), timeoutMs) : plain(stderr() || notStarted),
     timedOut,
     durationMs,
   };
 }
 
-/** At the end, which is what errors show: whoever quotes a command that gave no reason has one. */
-function lateWords(said: string, timeoutMs: number): string {
-  const before = said === "" || said.endsWith("\n") ? said : `${said}\n`;
+/** The note goes last, because error messages quote the end of the output. */
+function withTimeoutNote(output: string, timeoutMs: number): string {
+  const before = output === "" || output.endsWith("\n") ? output : `${output}\n`;
   return `${before}it timed out after ${timeSpan(timeoutMs)}`;
 }
 
-/** Gives what the stream has brought so far. */
+/** Collects a stream, and returns a function that yields its text so far. */
 function gather(stream: Readable, tooLong: () => void): () => string {
   const chunks: Buffer[] = [];
   let bytes = 0;
@@ -119,27 +116,29 @@ function gather(stream: Readable, tooLong: () => void): () => string {
   return () => textOf(Buffer.concat(chunks));
 }
 
-/** Room for the status of a tailnet of ten thousand hosts; a peer that never stops to speak is stopped. */
+/** This is enough for the status of a tailnet with 10,000 hosts, and stops a peer whose output never ends. */
 const MOST_BYTES = 16_000_000;
 
-/** Between SIGTERM and SIGKILL. */
+/** The time between SIGTERM and SIGKILL. */
 const FORCE_MS = 2_000;
 
-/** For a `sync` after which the work goes on whatever it says: busy disks take minutes. */
+/** The timeout for a `sync` whose failure is ignored. Busy disks take minutes. */
 export const SYNC_MS = 600_000;
 
-/** As `run`, but throws E_COMMAND_FAILED or E_COMMAND_TIMEOUT unless the command exits 0; gives its stdout. */
+/**
+ * Like `run`, but returns the output, and throws E_COMMAND_FAILED or E_COMMAND_TIMEOUT unless the command exits with 0.
+ */
 export async function runOk(argv: readonly [string, ...string[]], options: RunOptions = {}): Promise<string> {
   const result = await run(argv, options);
   if (result.exitCode === 0) return result.stdout;
-  const words = result.stderr.trim() || result.stdout.trim() || "it printed nothing";
+  const message = result.stderr.trim() || result.stdout.trim() || "it printed nothing";
   throw result.timedOut
     ? new UserError("E_COMMAND_TIMEOUT", `${argv[0]} timed out after ${result.durationMs.toFixed(0)} ms`, {
         likely: `the command is hanging, or this machine is overloaded: ${argv.join(" ")}`,
         fix: "run the command manually to see what it is waiting for",
       })
     : new UserError("E_COMMAND_FAILED", `${argv.join(" ")} failed (exit ${result.exitCode})`, {
-        likely: lastLines(words, 4),
+        likely: lastLines(message, 4),
         fix: "check the command's output above, or run it manually",
       });
 }
@@ -178,7 +177,7 @@ export function orFail(failed: (command: string, likely: string) => Error, timeo
   };
 }
 
-/** Waits for the promise, but no longer than `ms`: then throws what `late` makes. */
+/** Waits at most `ms` for the promise, and then throws the error that `late` makes. */
 export async function withDeadline<T>(promise: Promise<T>, ms: number, late: () => Error): Promise<T> {
   const { promise: deadline, reject } = Promise.withResolvers<never>();
   const cancel = clock.after(ms, () => reject(late()));
@@ -189,7 +188,7 @@ export async function withDeadline<T>(promise: Promise<T>, ms: number, late: () 
   }
 }
 
-/** Asks until the answer is not undefined, every `everyMs`, for at most `ms`; then gives undefined. */
+/** Calls `ask` every `everyMs` until it returns a value. Returns undefined after `ms`. */
 export async function poll<T>(
   ms: number,
   everyMs: number,
@@ -203,13 +202,13 @@ export async function poll<T>(
   }
 }
 
-/** True when there is no such program: locally it could not be started, over ssh the shell says 127. */
+/** Whether the program does not exist. Locally it then fails to start, and over SSH the shell exits with 127. */
 export function isMissing(result: RunResult): boolean {
   const notStarted = result.exitCode === null && /ENOENT|Executable not found/.test(result.stderr);
   return notStarted || result.exitCode === 127;
 }
 
-/** Throws E_TOOL_MISSING when the program is not there: that must never be read as an answer. */
+/** Throws E_TOOL_MISSING if the program does not exist, so that its empty output is not taken for an answer. */
 export function assertPresent(result: RunResult, debianPackage: string): RunResult {
   if (!isMissing(result)) return result;
   throw new UserError("E_TOOL_MISSING", `the program ${result.argv[0]} is missing on this host`, {
@@ -218,9 +217,9 @@ export function assertPresent(result: RunResult, debianPackage: string): RunResu
   });
 }
 
-/** How this very program is started again: its file, and the script where Bun runs it from source. */
+/** The command that starts tailmox again: the executable, followed by the script if Bun runs it from source. */
 export function ownProgram(): readonly [string, ...string[]] {
   const isCompiled = import.meta.path.startsWith("/$bunfs/");
-  // So Linux names a file that an upgrade has replaced: the new one stands in its place (proc_pid_exe(5)).
+  // Linux appends " (deleted)" when an upgrade has replaced the executable (proc_pid_exe(5)).
   return [process.execPath.replace(/ \(deleted\)$/, ""), ...(isCompiled ? [] : process.argv.slice(1, 2))];
 }

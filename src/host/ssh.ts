@@ -8,9 +8,8 @@ import WRITE_FILE from "./scripts/write-file.sh" with { type: "text" };
 import { spawn } from "./spawn.ts";
 
 /**
- * Another host, as root, by the system's OpenSSH and never with a question: keys, or the password that `askpass`
- * (src/host/askpass.ts) offers. Only the given host key is accepted; root's own known_hosts is neither read nor
- * written.
+ * Connects to another host as root with the system's OpenSSH. It never prompts, and authenticates with root's keys or
+ * the password from `askpass`. Only the given host key is accepted, and root's known_hosts is neither read nor written.
  */
 export function sshTransport({ name, address, key: hostKey, askpass }: SshLogin): Transport {
   const login = [...(askpass ? BY_KEY_OR_PASSWORD : ["BatchMode=yes"]), CONTROL_PATH];
@@ -36,8 +35,8 @@ export function sshTransport({ name, address, key: hostKey, askpass }: SshLogin)
 }
 
 /**
- * The ssh that runs a command with hours of input. On a connection of its own, so that short questions do not wait behind
- * the data, and with patience for 30 s of silence. Of an option that is given twice ssh takes the first.
+ * The ssh command for a transfer that may take hours. It has its own connection, so that short commands do not queue
+ * behind the data, and it tolerates 30 s of silence. ssh uses the first value of an option that is given twice.
  */
 function streamingSsh(address: string, hostKey: HostKey, argv: Argv): Argv {
   const own = ["BatchMode=yes", "ControlPath=none", "ServerAliveCountMax=6"].flatMap((option) => [
@@ -49,8 +48,8 @@ function streamingSsh(address: string, hostKey: HostKey, argv: Argv): Argv {
 }
 
 /**
- * Another member of the cluster, from one that is reached already: by root's key and the host key that Proxmox keeps
- * for logins between members (docs/facts/proxmox.md#ssh-between-members).
+ * Reaches another node through one that is already connected, with root's key and the host key that Proxmox keeps for
+ * logins between nodes (docs/facts/proxmox.md#ssh-between-members).
  */
 export function sshFromMember(
   outer: Writer,
@@ -74,7 +73,7 @@ export function sshFromMember(
   return { name, run: remote, ...filesByCommand(name, remote, `ssh root@${address}`) };
 }
 
-/** Ends this process's connections, which would stay open after it. Never throws. */
+/** Closes this process's SSH connections, which would otherwise outlive it. It never throws. */
 export async function closeConnections(): Promise<void> {
   const names = await readdir(CONTROL_DIR).catch(() => []);
   const own = names.filter((name) => /^ssh-(\d+)-/.exec(name)?.[1] === String(process.pid));
@@ -88,12 +87,12 @@ export async function closeConnections(): Promise<void> {
 }
 
 /**
- * The key that a host presents at its tailnet address, undefined when nothing answers. The tunnel has proven
- * who holds that address, so this is more than trust on first use.
+ * The host key at a tailnet address, or undefined if nothing responds. This is stronger than trust on first use,
+ * because the tunnel has already authenticated the address.
  */
 export async function presentedHostKey(reader: Reader, address: string): Promise<HostKey | undefined> {
-  // Each type is a connection without a login, and sshd of Debian 13 shuts out an address for a while after some of
-  // these and of logins that fail (sshd_config(5), PerSourcePenalties).
+  // ssh-keyscan opens a connection without a login for each key type, and sshd on Debian 13 blocks an address for a
+  // while after several of those (sshd_config(5), PerSourcePenalties).
   for (const types of ["ed25519", "ecdsa,rsa"]) {
     const { stdout, stderr } = await reader.run(["ssh-keyscan", "-T", "5", "-t", types, address], {
       timeoutMs: 15_000,
@@ -108,18 +107,18 @@ export async function presentedHostKey(reader: Reader, address: string): Promise
 }
 
 const CONTROL_DIR = "/run/tailmox";
-/** Of this process alone: over the open connection of an earlier run even a key that was withdrawn gets in. */
+/** Connections are not shared between runs, because an open one would keep working after its key was revoked. */
 const CONTROL_PATH = `ControlPath=${CONTROL_DIR}/ssh-${process.pid}-%C`;
-/** In one connection, and asked once: each login that fails brings sshd's penalty and a lock on the account nearer. */
+/** Both methods are tried once in one connection, because failed logins lead to sshd's penalty or a locked account. */
 const BY_KEY_OR_PASSWORD = ["PreferredAuthentications=publickey,password", "NumberOfPasswordPrompts=1"];
 
 /**
- * Without the settings of root and of this host, which are meant for hosts that root knows: ForwardAgent, RemoteForward
- * and LocalCommand would open this host to whoever has the tag. Root's default keys and agent are offered all the same.
+ * The host's own SSH configuration is ignored, because ForwardAgent, RemoteForward or LocalCommand would expose this
+ * host to any device with the tag. Root's default keys and agent are still used.
  */
 const NO_CONFIG = ["-F", "none"] as const;
 
-/** How every ssh and scp of tailmox goes: bounded, to this host key alone, and by no other settings than these. */
+/** The options of every ssh and scp: timeouts, one accepted host key, and no other configuration. */
 export function sshOptions(address: string, { type, key }: HostKey): string[] {
   const algorithms = type === "ssh-rsa" ? "rsa-sha2-512,rsa-sha2-256" : type;
   const options = [
@@ -131,22 +130,22 @@ export function sshOptions(address: string, { type, key }: HostKey): string[] {
     "GlobalKnownHostsFile=/dev/null",
     "UpdateHostKeys=no",
     `HostKeyAlgorithms=${algorithms}`,
-    // No file needed: a dry run leaves no trace on the disk.
+    // This needs no file, so a dry run writes nothing to the disk.
     `KnownHostsCommand=/bin/echo ${address} ${type} ${key}`,
-    // One login for all commands: at a round trip of 100 ms each further one would cost a second.
+    // All commands share one login, because each further login costs a second at a round-trip time of 100 ms.
     "ControlMaster=auto",
-    // As long as what a member or a joiner is busy with meanwhile.
+    // The connection stays open while the other end of a join is busy.
     "ControlPersist=60",
   ];
   return [...NO_CONFIG, ...options.flatMap((option) => ["-o", option])];
 }
 
-/** sshd hands one string to the login shell, so words are quoted for it. */
-export function quote(word: string): string {
-  return /^[\w./:=@%+,-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
+/** Quotes an argument for a shell, because sshd passes the command to the login shell as one string. */
+export function quote(arg: string): string {
+  return /^[\w./:=@%+,-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", `'\\''`)}'`;
 }
 
-/** Files of a host where nothing but commands can be run; `fix` is the command that leads there by hand. */
+/** Implements file access with commands. `fix` is the command with which the user can log in to that host. */
 export function filesByCommand(
   name: string,
   run: Writer["run"],
@@ -160,7 +159,7 @@ export function filesByCommand(
       fix,
     });
   };
-  /** What reads it printed; undefined where there is no such file or folder. */
+  /** Returns the command's output, or undefined if the path does not exist. */
   const read = async (argv: Argv, path: string) => {
     const result = await run([...argv, path], { timeoutMs: 20_000 });
     if (result.exitCode === 0) return result.stdout;
@@ -182,24 +181,21 @@ export function filesByCommand(
       await runOk(["sh", "-c", WRITE_FILE, "tailmox", path, unfinished, mode.toString(8), size], bytes);
     },
     remove: async (path) => {
-      // With what a run that was killed had not finished of it.
+      // This also removes temporary files that a killed run has left.
       await runOk(["sh", "-c", 'rm -f -- "$1" "$1".tailmox-*', "tailmox", path]);
     },
   };
 }
 
-/**
- * Puts a finished file in the place of another, and both on the disk: after a power cut the old one stands there or the
- * new one, and neither is empty.
- */
+/** Renames a complete file into place and syncs it, so that a power failure leaves either the old or the new content. */
 function moveIntoPlace(unfinished: string, path: string): Argv {
   return ["sh", "-c", MOVE, "tailmox", path, unfinished];
 }
 
 const MOVE = 'sync "$2" && mv -f -T "$2" "$1" && sync "$(dirname "$1")"';
 /**
- * By the word of cat or ls on this very path, at the end of a line. A login shell says "No such file or directory" as
- * well, of a locale that is missing, while the file is there and cannot be read.
+ * Whether cat or ls has reported that this path does not exist. A login shell also prints "No such file or directory"
+ * about a missing locale, even if the file exists and could not be read for another reason.
  */
 function isAbsent(path: string, { stderr }: RunResult): boolean {
   return stderr
@@ -210,7 +206,7 @@ function isAbsent(path: string, { stderr }: RunResult): boolean {
     );
 }
 
-/** Copies a file of this host to another one by scp, whatever its size; there it appears as a whole. */
+/** Copies a file of any size to another host with scp, where it appears atomically. */
 export async function copyFile(
   here: Host,
   there: { readonly name: string; readonly inside: Host; readonly address: string; readonly key: HostKey },
@@ -238,7 +234,7 @@ function failed(name: string, stderr: string): UserError {
   });
 }
 
-/** Of a public ssh key (type and key), as ssh-keygen -l shows it. */
+/** The fingerprint of a public SSH key ("TYPE KEY"), as `ssh-keygen -l` shows it. */
 export function fingerprint(key: string): string {
   const [, blob = ""] = key.split(" ");
   const digest = createHash("sha256").update(Buffer.from(blob, "base64")).digest("base64");

@@ -3,32 +3,35 @@ import type { Host } from "./host.ts";
 import { uninterrupted } from "./interrupt.ts";
 import type { Progress, ShownPlan } from "./ui.ts";
 
-/** One step of a plan. Steps that hold already are skipped, so a second run resumes the first. */
+/** One step of a plan. Steps that are already done are skipped, so a second run resumes the first. */
 export interface Step {
-  /** Two or three words: its name while it runs. */
+  /** The short name that is shown while it runs. */
   readonly name: string;
   /** Its line in the plan. */
   readonly title: string;
-  /** Why it is there; undefined when the title says it. */
+  /** The reason for the step, unless the title makes that clear. */
   readonly why?: string;
   /** How long it usually takes, such as "usually 10-20 s". */
   readonly usually: string;
-  /** What it is a part of, and a host can do without: if it fails, that is told, and the others of that part are left out. */
+  /**
+   * The name of an optional group of steps. If one of them fails, the run warns, skips the rest of the group and
+   * continues.
+   */
   readonly optional?: string | undefined;
-  /** True when there is nothing to do. */
+  /** Whether there is nothing to do. */
   check(host: Host): Promise<boolean>;
-  /** Does it, and gives the result in words. `doing` tells what goes on right now. */
-  do(host: Host, doing: (words: string) => void): Promise<string>;
+  /** Performs the step, and returns its result as a message. */
+  do(host: Host, onProgress: (message: string) => void): Promise<string>;
 }
 
-/** What is shown, agreed to and done. */
+/** A plan whose steps can be applied. */
 export interface Plan extends ShownPlan {
   readonly steps: readonly Step[];
 }
 
 /**
- * Does the steps in their order, each only where it does not hold already. `all` are those of the plan, where these are a
- * part of it. Gives what optional steps have failed with.
+ * Applies the steps in order, and skips those that are already done. `all` is the whole plan, for numbering. Returns
+ * the errors of the optional groups that failed.
  */
 export async function applySteps(
   host: Host,
@@ -49,7 +52,7 @@ export async function applySteps(
       continue;
     }
     try {
-      // Whole, with all changes that it is made of: a Ctrl-C ends the run between two steps.
+      // Ctrl-C takes effect between two steps, even if a step consists of several changes.
       shown.ok(await uninterrupted(() => step.do(host, shown.update)));
     } catch (error) {
       if (optional === "" || !(error instanceof UserError)) throw error;

@@ -2,27 +2,27 @@ import { readFile } from "node:fs/promises";
 import { connect } from "node:tls";
 import { clock } from "./clock.ts";
 
-/** `fetch`, which by itself knows only the authorities that were built into this program. */
+/** Like `fetch`, but with the host's CA certificates instead of those that are built into the executable. */
 export async function trustedFetch(url: string | URL, options: BunFetchRequestInit): Promise<Response> {
   const ca = await authorities();
   return fetch(url, { ...options, ...(ca !== undefined && { tls: { ca } }) });
 }
 
 /**
- * The host's own list, or the one that is named as for OpenSSL: servers at home often have an authority of their own,
- * and a company's TLS gateway has one.
+ * Reads the host's CA certificates, or the file in SSL_CERT_FILE. Self-hosted servers and corporate TLS gateways often
+ * use a private CA.
  */
 function authorities(): Promise<string | undefined> {
   const path = process.env.SSL_CERT_FILE || "/etc/ssl/certs/ca-certificates.crt";
   return readFile(path, "utf8").catch(() => undefined);
 }
 
-/** What a TLS connection showed: a certificate that this host's own authorities vouch for, or why not. */
+/** Whether a server's certificate is trusted by this host, or why not. */
 export type TlsAnswer =
   | { readonly kind: "verified"; readonly validTo: Date }
   | { readonly kind: "not verified"; readonly reason: string };
 
-/** Connects to an address as a browser would by that name, and hangs up; never throws. Bounded by `timeoutMs`. */
+/** Connects to an address and verifies its certificate for a name, as a browser would. It never throws. */
 export async function tryTls(
   { address, port, name }: { address: string; port: number; name: string },
   timeoutMs = 15_000,
@@ -49,8 +49,8 @@ export async function tryTls(
 }
 
 /**
- * Asks until several connections in a row were verified, for `ms` at most: then gives the reason why one was not. A
- * server that was just reloaded presents its old certificate beside the new one for a while, by its old workers.
+ * Repeats until several connections in a row are verified, and returns the last failure after `ms`. After a reload, a
+ * server's old workers present the old certificate for a while.
  */
 export async function untilSteady(
   ask: () => Promise<TlsAnswer>,

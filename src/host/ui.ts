@@ -1,85 +1,85 @@
 import { UserError } from "../errors.ts";
 import type { Journal } from "./log.ts";
 
-/** Whom a command tells, and whom it asks. */
+/** How a feature reports to the user and asks questions. */
 export interface Ui {
   readonly progress: Progress;
   readonly journal: Journal;
-  /** undefined without a terminal. */
+  /** It is undefined without a terminal. */
   readonly ask: Ask | undefined;
 }
 
-/** How `up` speaks while it works; src/cli/screen.ts shows it, tests collect it. */
+/** Reports a command's progress. src/cli/screen.ts shows it, and tests collect it. */
 export interface Progress extends StepDisplay {
-  /** A line of the report: a name, and what is going on until the verdict is there. */
-  phase(name: string, doing: string): Phase;
-  /** Lines below the last verdict. */
+  /** Starts a line of the report, which shows `status` until it has a result. */
+  phase(name: string, status: string): Phase;
+  /** Adds lines below the last result. */
   note(...lines: readonly string[]): void;
-  /** A page that a person has to open now; shown whatever else is kept still. */
-  visit(words: string, url: string): void;
-  /** A plan as it is shown before the question. */
+  /** Shows a URL that the user must open now, even if other output is suppressed. */
+  visit(message: string, url: string): void;
+  /** Shows a plan before the user is asked to confirm it. */
   plan(title: string, steps: readonly { title: string; why?: string }[], losses: readonly string[]): void;
 }
 
 export interface Phase {
-  update(words: string): void;
-  ok(words: string): void;
-  /** Nothing wrong, but nothing there yet. */
-  absent(words: string): void;
-  warn(words: string): void;
-  /** Keeps still, because a question is asked now. */
+  update(message: string): void;
+  ok(message: string): void;
+  /** Reports that something does not exist yet, which is not a problem. */
+  absent(message: string): void;
+  warn(message: string): void;
+  /** Stops redrawing the line, because a question follows. */
   pause(): void;
 }
 
 /** Shows several hosts that are busy at the same time. */
 export interface Together {
-  /** A line for each name, in this order; all are under way. */
-  together(names: readonly string[], doing: string): readonly Phase[];
+  /** Starts one line for each name, in this order. */
+  together(names: readonly string[], status: string): readonly Phase[];
 }
 
-/** Questions to the person at the terminal; there is none of these without a terminal. */
+/** Asks the user at the terminal. */
 export interface Ask {
-  /** Default no. */
+  /** Asks for confirmation. The default answer is no. */
   goOn(question: string): Promise<boolean>;
-  /** True only when the word yes is typed. */
+  /** Returns true only if the user types "yes". */
   typedYes(question: string): Promise<boolean>;
-  /** One of these; undefined when none is chosen. */
+  /** Returns the user's choice, or undefined if there is none. */
   choose(question: string, from: readonly string[]): Promise<string | undefined>;
-  /** undefined when nothing is typed. */
+  /** Returns undefined if the user types nothing. */
   password(question: string): Promise<string | undefined>;
 }
 
-/** How a step under way is shown. */
+/** Shows the steps of a plan while they run. */
 export interface StepDisplay {
   /** `count` is such as "2 of 4". */
   step(count: string, name: string, usually: string): ShownStep;
 }
 
 export interface ShownStep {
-  /** What goes on right now. */
-  update(words: string): void;
+  /** Shows what the step is doing now. */
+  update(message: string): void;
   ok(result: string): void;
-  warn(words: string): void;
+  warn(message: string): void;
 }
 
 export interface ShownPlan {
-  /** The command that has it; default "up". */
+  /** The command that applies the plan. The default is "up". */
   readonly command?: string;
   readonly title: string;
   readonly steps: readonly { readonly title: string; readonly why?: string }[];
-  /** What the cluster will be like with it, in words. */
+  /** A sentence about how the cluster will perform afterwards. */
   readonly forecast?: string | undefined;
-  /** What is lost by it, in plain words. */
+  /** What the user loses by applying the plan. */
   readonly losses: readonly string[];
-  /** What somebody has to agree to by name: the question wants the word yes, and --yes is not enough. */
+  /** The risks that have not been accepted. The user must type "yes" for them, and --yes is not enough. */
   readonly risks?: readonly UserError[];
-  /** Default: "Continue?". */
+  /** The default is "Continue?". */
   readonly question?: string;
 }
 
 /**
- * Shows a plan and gets the word for it: true to go on, false for a dry run, which ends here. Throws the first risk, or
- * E_NOT_AGREED, on a no, and where nobody can be asked.
+ * Shows a plan and asks for consent. Returns true to continue, and false in a dry run. Without consent it throws the
+ * first risk or E_NOT_AGREED.
  */
 export async function agreed(
   plan: ShownPlan,

@@ -75,7 +75,7 @@ export async function readSettings(
 }
 
 /** The reader runs as root and accepts no input. The monitor listens on the network and has no privileges. */
-export function monitorUnits({ program, afterS, dnsName }: MonitorSettings): UnitFile[] {
+function monitorUnits({ program, afterS, dnsName }: MonitorSettings): UnitFile[] {
   const command = program.map(unitArgument).join(" ");
   const reader = `# Written by tailmox monitor on.
 [Unit]

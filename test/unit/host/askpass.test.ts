@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { mkdtemp, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { projectDir } from "../../../lab/paths.ts";
-import { ASKPASS_SOCKET, hear, offerPassword, serve } from "../../../src/host/askpass.ts";
+import { ASKPASS_SOCKET, offerPassword, readSecret, serveSecret } from "../../../src/host/askpass.ts";
 import { run } from "../../../src/host/run.ts";
 
 const PASSWORD = "pass wörd $(x)";
@@ -10,7 +10,7 @@ const PASSWORD = "pass wörd $(x)";
 test("ssh's askpass program prints what the socket tells, and only its owner can ask", async () => {
   const folder = await mkdtemp("/tmp/tailmox-askpass-");
   const path = join(folder, "a.sock");
-  await serve(path, PASSWORD);
+  await serveSecret(path, PASSWORD);
   expect((await stat(path)).mode & 0o777).toBe(0o600);
   const argv = [process.execPath, join(projectDir, "src/main.ts"), "root@100.64.0.1's password: "] as const;
   const asked = await run(argv, { env: { [ASKPASS_SOCKET]: path } });
@@ -19,7 +19,7 @@ test("ssh's askpass program prints what the socket tells, and only its owner can
 });
 
 test("a socket that is gone tells nothing, at once", async () => {
-  expect(await hear("/run/tailmox/no-such.sock")).toBe("");
+  expect(await readSecret("/run/tailmox/no-such.sock")).toBe("");
 });
 
 test("run from source there is no askpass program, and so no offer", async () => {

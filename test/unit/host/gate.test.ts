@@ -110,3 +110,17 @@ describe("the gate", () => {
       expect(text).toContain("refused [secret] and [secret] and [secret]");
     }));
 });
+
+test("the journal identifies a script by its first and last statement, not by its comments", async () => {
+  const entries: Readonly<Record<string, unknown>>[] = [];
+  const journal = { write: (entry: (typeof entries)[number]) => void entries.push(entry) };
+  const host = openHost(localTransport("pve1"), openGate(journal), journal);
+  const script = "# shellcheck shell=sh\n\nfirst=1\nif true; then\n: last\nfi\n";
+  await host.change({ what: "test", undo: "" }, (writer) => writer.run(["sh", "-c", script, "a b"]));
+  expect(entries.find(({ event }) => event === "run")?.argv).toEqual([
+    "sh",
+    "-c",
+    "first=1 ... : last",
+    "a b",
+  ]);
+});

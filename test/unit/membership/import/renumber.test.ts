@@ -25,13 +25,14 @@ nfs: nas
 `;
 
 /** A stopped VM 105 with this configuration, beside VM 106, which has a disk of its own. */
-function hostWith(config: string) {
+function hostWith(config: string, more: Record<string, string> = {}, status = "stopped") {
   const files = {
     "/etc/pve/nodes/pve1/qemu-server/105.conf": config,
     "/etc/pve/nodes/pve1/qemu-server/106.conf": "scsi0: local-zfs:vm-106-disk-0\n",
     "/etc/pve/storage.cfg": STORAGES,
+    ...more,
   };
-  const { transport } = fakeHost(files, { "pvesh get": '{"status":"stopped"}' });
+  const { transport } = fakeHost(files, { "pvesh get": JSON.stringify({ status }) });
   return openHost(transport, openGate(noJournal), noJournal);
 }
 
@@ -64,10 +65,32 @@ describe("a VM keeps its number", () => {
     ],
     ["with a disk on a storage that is gone", "scsi0: old:vm-105-disk-0\n", "type unknown"],
     ["with a disk that clones stand on", "unused0: local-zfs:base-105-disk-0\n", "linked clones"],
+    ["while it is locked", "lock: backup\n", "locked (backup)"],
+    ["as a template", "template: 1\n", "template"],
     ["with another VM's disk", "scsi0: local-zfs:vm-106-disk-0\n", "another guest's VMID"],
   ])("%s", async (_, config, why) => {
     expect(await whyNotRenumbered(hostWith(config), "pve1", { kind: "qemu", id: 105 })).toContain(why);
   });
+});
+
+test.each([
+  ["ha/resources.cfg", "vm: 105\n\tstate ignored\n", "it is managed by HA"],
+  ["ha/resources.cfg", "vm: 1050\n", undefined],
+  ["replication.cfg", "local: 105-0\n\ttarget pve2\n", "it has a replication job"],
+  ["replication.cfg", "local: 1050-0\n\ttarget pve2\n", undefined],
+  [
+    "nodes/pve1/qemu-server/107.conf",
+    "unused0: local-zfs:vm-105-disk-0\n",
+    "VM 107 also uses its disk local-zfs:vm-105-disk-0",
+  ],
+])("only a reference to this VM in %s prevents renumbering: %j", async (path, text, why) => {
+  const host = hostWith("scsi0: local-zfs:vm-105-disk-0\n", { [`/etc/pve/${path}`]: text });
+  expect<unknown>(await whyNotRenumbered(host, "pve1", { kind: "qemu", id: 105 })).toBe(why);
+});
+
+test("a running VM is not renumbered", async () => {
+  const host = hostWith("name: x\n", {}, "running");
+  expect(await whyNotRenumbered(host, "pve1", { kind: "qemu", id: 105 })).toBe("it is not stopped");
 });
 
 test("what was begun is found by the configuration itself, also when somebody unlocked and edited it", async () => {
