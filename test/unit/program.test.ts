@@ -46,7 +46,7 @@ describe("tailmox", () => {
     expect(exitCode).toBe(2);
   });
 
-  test("a key file that is not there is said before anything else", async () => {
+  test("a missing key file is reported before anything else", async () => {
     const { exitCode, stderr } = await tailmox("up", "--auth-key-file", "/nowhere/key");
     expect(stderr).toContain("/nowhere/key could not be read");
     expect(exitCode).toBe(2);

@@ -17,7 +17,7 @@ const places = (name: string) => ({
   file: join(folder, name, "apply.json"),
 });
 
-test("a run that changes nothing leaves no record, and none in place of the last one's", () => {
+test("a run that changes nothing leaves the previous run's record alone", () => {
   const { log, file } = places("looked");
   const kept = recordRun("tailmox up", { log, file });
   kept.output.write("looked at all\n");
@@ -51,7 +51,7 @@ test("a run is shown from its first line on, as soon as it changes something", a
   expect(ended && isRunning(ended)).toBe(false);
 });
 
-test("a process id that another program has by now is not taken for the run", () => {
+test("a reused process ID is not mistaken for the run", () => {
   const { log, file } = places("killed");
   recordRun("tailmox up", { log, file }).begin();
   const record = readApply(file);

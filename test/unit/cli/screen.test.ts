@@ -29,7 +29,7 @@ describe("the report", () => {
     expect(first).toEndWith("  ok");
   });
 
-  test("ends what was under way with !! when it fails", () => {
+  test("marks the line in progress with !! when it fails", () => {
     const text = shown((screen) => {
       screen.step("4 of 4", "join through pve1", "usually 10-20 s").update("waiting for quorum");
       screen.fail();
@@ -52,7 +52,7 @@ describe("the report", () => {
     expect(drawn.split("\n").every((line) => line.length <= 80)).toBe(true);
   });
 
-  test("shows what others say without what would write over the plan, or push it away", () => {
+  test("removes control characters from other programs' output, and limits its length", () => {
     const text = shown((screen) => {
       screen.plan("This would change:", [{ title: "join \x1b[9A\x1b[J\u009b2J\rpve1\u202e" }], []);
       screen.note(`pve2: ${"\n!! ".repeat(100_000)}`);
@@ -141,7 +141,7 @@ describe("the status", () => {
     ]);
   });
 
-  test("names the host that may not fail, and one that is off on purpose, within 80 columns", () => {
+  test("names the node that must not fail and one that is offline as planned, within 80 columns", () => {
     const votes = { quorate: true, presentVotes: 5, expectedVotes: 6, mayFail: 0, mayNotFail: ["pve1"] };
     const members =
       report.cluster?.members.map((one) => ({ ...one, offOnPurpose: one.online === false })) ?? [];

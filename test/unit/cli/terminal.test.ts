@@ -25,7 +25,7 @@ async function asked(then: (terminal: Bun.Terminal) => void): Promise<string[]> 
   return (await readFile(notes, "utf8")).trim().split("\n");
 }
 
-test("a terminal that is closed answers No to what it was asked, and to all that comes", async () => {
+test("a closed terminal answers No to the open question and to all later ones", async () => {
   expect(await asked((terminal) => terminal.close())).toEqual([
     "asked Go on?",
     "answer false",
@@ -35,7 +35,7 @@ test("a terminal that is closed answers No to what it was asked, and to all that
   ]);
 });
 
-test("a terminal that is there is believed", async () => {
+test("the answers of an open terminal are passed on", async () => {
   const notes = await asked((terminal) => {
     terminal.write("y");
     // The password, typed ahead.

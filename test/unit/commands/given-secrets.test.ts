@@ -39,7 +39,7 @@ test("a credential is read with its variables' names, and in either order", () =
   });
 });
 
-test("webhooks are one a line; what stands behind an address is never a part of it", () => {
+test("webhook URLs are read one per line, and text after a URL is refused", () => {
   expect(checkedHooks("# phones\nhttps://ntfy.sh/familie\r\n")).toBe("https://ntfy.sh/familie\n");
   for (const text of ["https://ntfy.sh/familie # my phone", "https://ntfy.sh/a https://x.example.com/b"]) {
     expect(() => checkedHooks(text)).toThrow(expect.objectContaining({ code: "E_SECRET" }));

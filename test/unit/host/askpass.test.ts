@@ -7,7 +7,7 @@ import { run } from "../../../src/host/run.ts";
 
 const PASSWORD = "pass wörd $(x)";
 
-test("ssh's askpass program prints what the socket tells, and only its owner can ask", async () => {
+test("the askpass program prints the socket's secret, and only the owner can open the socket", async () => {
   const folder = await mkdtemp("/tmp/tailmox-askpass-");
   const path = join(folder, "a.sock");
   await serveSecret(path, PASSWORD);
@@ -18,10 +18,10 @@ test("ssh's askpass program prints what the socket tells, and only its owner can
   await rm(folder, { recursive: true });
 });
 
-test("a socket that is gone tells nothing, at once", async () => {
+test("a missing socket yields an empty secret at once", async () => {
   expect(await readSecret("/run/tailmox/no-such.sock")).toBe("");
 });
 
-test("run from source there is no askpass program, and so no offer", async () => {
+test("no password is offered when tailmox runs from source", async () => {
   expect(await offerPassword(PASSWORD)).toBeUndefined();
 });

@@ -11,7 +11,7 @@ import { filesByCommand } from "../../../src/host/ssh.ts";
 const dir = mkdtempSync(join(tmpdir(), "bytes-"));
 afterAll(() => rmSync(dir, { recursive: true }));
 
-test("any bytes come back as they were, and valid text is that text", () => {
+test("any bytes survive a round trip, and valid UTF-8 decodes normally", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 40 }), (bytes) => {
       expect(Buffer.from(bytesOf(textOf(bytes))).equals(Buffer.from(bytes))).toBe(true);

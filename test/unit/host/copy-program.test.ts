@@ -28,7 +28,7 @@ async function copied(program: string | Uint8Array): Promise<string> {
   return readFile(join(folder, "tailmox"), "utf8");
 }
 
-test("a tailmox that says there what it should be takes the place of the one of before", async () => {
+test("a copied binary that reports the right version replaces the old one", async () => {
   const program = "#!/bin/sh\necho tailmox 0.2.0\n";
   expect(await copied(program)).toBe(program);
 });
@@ -62,7 +62,7 @@ test.each([
     'is "tailmox 0.1.0", but tailmox 0.2.0 is needed',
   ],
   ["ends at once", "#!/bin/sh\nexit 1\n", "does not run on pve2"],
-])("one that %s leaves the one of before as it is", async (_, program, words) => {
+])("a binary that %s leaves the old one in place", async (_, program, words) => {
   await expect(copied(program)).rejects.toMatchObject({
     code: "E_SEAT_PROGRAM",
     message: expect.stringContaining(words),

@@ -25,13 +25,13 @@ test("a file is written whole, with its mode, whatever its name and its text are
   expect(await files.text(path)).toBe(text);
 });
 
-test("bytes that are no text arrive as they are", async () => {
+test("binary content arrives unchanged", async () => {
   const bytes = Uint8Array.from({ length: 256 }, (_, byte) => byte);
   await files.write(join(dir, "key"), bytes, 0o400);
   expect(await readBytes({ ...files, name: "here", run }, join(dir, "key"))).toEqual(bytes);
 });
 
-test("a file that cannot be written is an error, and what stood there stays", async () => {
+test("a failed write is an error, and the old content stays", async () => {
   const path = join(dir, "old");
   await files.write(path, "old\n", 0o644);
   await expect(files.write(join(path, "below"), "new\n", 0o644)).rejects.toMatchObject({
@@ -40,7 +40,7 @@ test("a file that cannot be written is an error, and what stood there stays", as
   expect(await files.text(path)).toBe("old\n");
 });
 
-test("a file of which only a part arrived does not take the place of what stood there", async () => {
+test("a partly transferred file does not replace the old one", async () => {
   const path = join(dir, "hosts");
   await files.write(path, "127.0.0.1 localhost\n", 0o644);
   for (const arrived of [0, 5]) {
@@ -56,7 +56,7 @@ test("a file of which only a part arrived does not take the place of what stood 
   }
 });
 
-test("a file is removed with what a killed run had not finished of it", async () => {
+test("removing a file also removes the temporary files of a killed run", async () => {
   for (const host of [files, localTransport("here")]) {
     const path = join(dir, "units/tailmox.service");
     for (const name of [path, `${path}.tailmox-12`, `${path}.d`]) await host.write(name, "text\n", 0o644);
@@ -67,7 +67,7 @@ test("a file is removed with what a killed run had not finished of it", async ()
   }
 });
 
-test("a file is on the disk before it takes its place, and its folder after that; an unfinished one goes", async () => {
+test("a file is synced before the rename and its directory afterwards, and a partial one is removed", async () => {
   const bin = join(dir, "bin");
   for (const program of ["head", "mv", "sync"]) {
     const real = `exec env PATH="${process.env.PATH}" ${program} "$@"`;
@@ -96,7 +96,7 @@ test("a file is on the disk before it takes its place, and its folder after that
   expect(await readdir(join(dir, "full"))).toEqual([]);
 });
 
-test("only what is not there is absent: what cannot be read is an error, whatever the login shell says", async () => {
+test("only a missing file counts as absent, whatever the login shell prints", async () => {
   expect([await files.text(join(dir, "none")), await files.list(join(dir, "none"))]).toEqual([undefined, []]);
   const stderr =
     "bash: warning: setlocale: LC_ALL: cannot change locale (de_DE.UTF-8): No such file or directory\n" +

@@ -75,7 +75,7 @@ describe("the gate", () => {
       expect(await host.list("/")).toEqual([]);
     }));
 
-  test("what is printed as base64 or in hexadecimal digits does not reach it, though the connection broke after that", () =>
+  test("output in base64 or hexadecimal stays out of the journal, even if the connection then breaks", () =>
     inFolder(async (folder) => {
       const journal = openJournal(join(folder, "log"));
       const lost: Writer = {

@@ -27,7 +27,7 @@ test("all commands run at once, and one that hangs costs its own time only", asy
   expect(Math.abs((read?.clockMs ?? 0) - Date.now())).toBeLessThan(10_000);
 });
 
-test("files come whole, and a missing one as what cat would say", async () => {
+test("files are read completely, and a missing one fails as it does with cat", async () => {
   const folder = await mkdtemp("/tmp/tailmox-gather-");
   // More than one read takes.
   const text = `${"é\n\0".repeat(100_000)}no newline`;
@@ -46,7 +46,7 @@ test("files come whole, and a missing one as what cat would say", async () => {
   await rm(folder, { recursive: true });
 });
 
-test("what was cut off in the middle is no answer", () => {
+test("truncated output does not count as an answer", () => {
   const read = readGathered(`${MARK} 1700000000000\n${MARK} a 0\nwhole\n\n${MARK} b 0\nhal`, MARK);
   expect([...(read?.answers.keys() ?? [])]).toEqual(["a"]);
   expect(readGathered("", MARK)).toBeUndefined();

@@ -23,7 +23,7 @@ test("an empty file is empty, and a code page has its euro sign", () => {
   expect(decodeText(new Uint8Array([0x80, 0x35]))).toBe("€5");
 });
 
-test("what is no such file is refused at once, also where nobody knows its size", async () => {
+test("an oversized file is refused at once, even if its size is not known in advance", async () => {
   const file = join(dir, "disk.img");
   writeFileSync(file, "");
   truncateSync(file, 213_000_000);

@@ -12,7 +12,7 @@ async function interrupted(times: number): Promise<{ said: string[]; code: numbe
   return { said: text.trim().split("\n"), code: await child.exited };
 }
 
-test("Ctrl-C lets the change under way end with all that it is made of, and begins no other", async () => {
+test("Ctrl-C lets the current step finish, and starts no other", async () => {
   const { said } = await interrupted(1);
   expect(said[0]).toBe("first begun");
   expect(said[1]).toStartWith("Stopping after this step");

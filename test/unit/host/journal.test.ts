@@ -20,7 +20,7 @@ test("a journal is JSON lines for root alone, without the secrets that the proce
   expect(statSync(path).mode & 0o777).toBe(0o600);
 });
 
-test("never throws once it is open, and says what is missing when it can write again", () => {
+test("the journal never throws once it is open, and notes lost lines when it can write again", () => {
   const path = join(folder, "full.log");
   const journal = openJournal(path);
   rmSync(path);
@@ -37,7 +37,7 @@ test("never throws once it is open, and says what is missing when it can write a
   ]);
 });
 
-test("a long one is put aside before a run begins, three old ones are kept", () => {
+test("a long journal is rotated before a run, and three old ones are kept", () => {
   const path = join(folder, "long.log");
   for (const mark of ["a", "b", "c", "d", "e"]) {
     writeFileSync(path, mark.repeat(5_000_001));

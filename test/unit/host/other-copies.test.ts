@@ -38,7 +38,7 @@ test("a script that comes first in PATH is named, with the command that removes 
   expect(await access(join(folder, "started")).catch(() => "never started")).toBe("never started");
 });
 
-test("a program that comes later says what it is, once", async () => {
+test("a binary later in PATH is reported once, with its version", async () => {
   const path = join(folder, "late/tailmox");
   const [said, ...more] = await copiesIn("own", "late", "late-again");
   expect(said).toMatch(
@@ -48,7 +48,7 @@ test("a program that comes later says what it is, once", async () => {
   expect(more).toEqual([]);
 });
 
-test("this program under a second name, and a host without another, are no news", async () => {
+test("a link to this binary and a host without another copy cause no warning", async () => {
   await cp("/bin/true", join(folder, "own/tailmox"));
   await symlink(join(folder, "own/tailmox"), join(folder, "linked/tailmox"));
   expect(await copiesIn("linked", "own")).toEqual([]);

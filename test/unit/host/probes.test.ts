@@ -37,7 +37,7 @@ describe("ping", () => {
     );
   });
 
-  test("does not count its first echo, and tells a refusal from silence", async () => {
+  test("does not count its first packet, and tells a rejection from silence", async () => {
     const some = answering({ stdout: reply(1) + reply(2) + reply(4) });
     expect(await pingHost(some, "100.64.0.2", 3)).toEqual({ sent: 3, rttMs: [21.5, 21.5] });
     const refused = answering({ exitCode: 1, stdout: "From 100.64.0.2 icmp_seq=1 Packet filtered\n" });
@@ -71,7 +71,7 @@ describe("ping", () => {
 });
 
 describe("a web server's clock", () => {
-  test("is read from its header Date, to half a second and half of what asking took", () => {
+  test("is read from the Date header, to half a second plus half of the request's duration", () => {
     const at = Date.parse("2026-11-23T09:00:10Z");
     expect(skewOfDate("Mon, 23 Nov 2026 09:00:10 GMT", at - 100, at + 100)).toEqual({
       aheadMs: 500,

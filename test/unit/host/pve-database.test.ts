@@ -36,7 +36,7 @@ afterEach(async () => {
 });
 
 describe("while pmxcfs writes", () => {
-  test("copies are whole, have what was written last, and leave its log and its life alone", async () => {
+  test("copies are consistent and current, and harm neither pmxcfs nor its log", async () => {
     await tell("write for ever");
     for (let count = 0; count < 8; count++) {
       expect(await inRoot([...COPY_DATABASE, copy()])).toMatchObject({ exitCode: 0, stderr: "" });
@@ -49,7 +49,7 @@ describe("while pmxcfs writes", () => {
     expect(pmxcfs.exitCode).toBeNull();
   }, 60_000);
 
-  test("the index that it shares with other programs stays as it is: to truncate it can kill pmxcfs", async () => {
+  test("the shared index is not truncated, which could crash pmxcfs", async () => {
     await tell("write 400");
     const index = () => readFile(`${join(root, DATABASE)}-shm`);
     const before = await index();
@@ -58,7 +58,7 @@ describe("while pmxcfs writes", () => {
     expect((await index()).equals(before)).toBe(true);
   });
 
-  test("a question is answered with what was written last, and leaves nothing", async () => {
+  test("a query sees the latest write, and leaves no files", async () => {
     await tell("write 7");
     const { stdout } = await inRoot([...ASK_DATABASE, "select version from tree where inode = 0"]);
     expect(JSON.parse(stdout)).toEqual([{ version: 7 }]);
@@ -66,8 +66,8 @@ describe("while pmxcfs writes", () => {
   });
 });
 
-describe("a log that a program of SQLite's has deleted under pmxcfs", () => {
-  test("is found, and no old copy is made until pmxcfs was started again", async () => {
+describe("a write-ahead log that an SQLite client has deleted under pmxcfs", () => {
+  test("is detected, and prevents copies until pmxcfs is restarted", async () => {
     expect((await inRoot(FIND_LOST_LOG)).stdout).toBe("");
     const careless = new Database(join(root, DATABASE));
     careless.query("select count(*) from tree").all();
@@ -82,7 +82,7 @@ describe("a log that a program of SQLite's has deleted under pmxcfs", () => {
   });
 });
 
-test("a damaged database gives no copy, and SQLite's words", async () => {
+test("a damaged database is not copied, and SQLite's message is shown", async () => {
   await end();
   await Bun.write(join(root, DATABASE), "SQLite format 3\0 and nothing else");
   const { exitCode, stderr } = await inRoot([...COPY_DATABASE, copy()]);

@@ -16,12 +16,12 @@ test("keys, tokens and tickets are taken out of a text, also where they stand in
   expect(redact("PVE::Cluster died")).toBe("PVE::Cluster died");
 });
 
-test("a password that is a word is not told by the gap that it would leave", () => {
+test("a password that is an ordinary word is not revealed by redacting it", () => {
   keepSecret("proxmox");
   expect(redact("proxmox-ve 9.1.2")).toBe("proxmox-ve 9.1.2");
 });
 
-test("nothing that a terminal obeys is left of a text, but its line breaks and tabs", () => {
+test("all control characters are removed except line breaks and tabs", () => {
   expect(plain("1. join\x1b[2A\x1b]0;x\x07 \u009b2K\u202egnp.\u2066\u200b\r\n\tend")).toBe(
     "1. join[2A]0;x 2Kgnp.\n\tend",
   );

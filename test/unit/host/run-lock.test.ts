@@ -11,7 +11,7 @@ beforeAll(async () => {
 
 afterAll(() => rm(folder, { recursive: true }));
 
-test("a second run is told the process id of the first, and gets in when that lets go", () => {
+test("a second run learns the process ID of the first, and gets the lock once it is released", () => {
   const path = join(folder, "run.lock");
   const release = lockRun(path);
   expect(() => lockRun(path)).toThrow(`process ${process.pid}`);
@@ -19,7 +19,7 @@ test("a second run is told the process id of the first, and gets in when that le
   lockRun(path)();
 });
 
-test("a run that was killed bars nobody, and neither do the children that it left", async () => {
+test("neither a killed run nor its children keep the lock", async () => {
   const path = join(folder, "killed.lock");
   const holder = Bun.spawn([process.execPath, join(import.meta.dir, "fixtures/hold-lock.ts"), path], {
     stdout: "pipe",

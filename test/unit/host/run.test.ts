@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { run } from "../../../src/host/run.ts";
 
-test("a program that leaves a child with its pipes behind is waited for no longer than it may take", async () => {
+test("a child that holds the pipes open does not extend the timeout", async () => {
   const started = performance.now();
   const result = await run(["sh", "-c", "echo first; sleep 8; echo second"], { timeoutMs: 300 });
   expect(performance.now() - started).toBeLessThan(5_000);
@@ -9,7 +9,7 @@ test("a program that leaves a child with its pipes behind is waited for no longe
   expect(result.stderr).toBe("it timed out after 1 s");
 });
 
-test("a program that is called off ends at once", async () => {
+test("an aborted program ends at once", async () => {
   const off = new AbortController();
   setTimeout(() => off.abort(), 200);
   const started = performance.now();
@@ -17,13 +17,13 @@ test("a program that is called off ends at once", async () => {
   expect(performance.now() - started).toBeLessThan(3_000);
 });
 
-test("a program that never stops to speak is ended, and nothing that it said passes for an answer", async () => {
+test("a program with endless output is terminated, and its output is discarded", async () => {
   const result = await run(["yes"]);
   expect(result).toMatchObject({ exitCode: null, stdout: "", timedOut: false });
   expect(result.stderr).toBe("yes printed more than 16 MB and was terminated");
 }, 30_000);
 
-test("complaints come as plain text, answers as they are", async () => {
+test("error output is reduced to plain text, and standard output is unchanged", async () => {
   const { stdout, stderr } = await run(["sh", "-c", "say() { printf 'a\\033[2Jb\\r\\n'; }; say; say >&2"]);
   expect({ stdout, stderr }).toEqual({ stdout: "a\x1b[2Jb\r\n", stderr: "a[2Jb\n" });
 });

@@ -23,13 +23,13 @@ test("a server that was just reloaded is asked until its old workers are gone", 
   expect(await settled(mixed, 10_000)).toEqual({ answer: NEW, asked: 9 });
 });
 
-test("one that goes on presenting another certificate is told, after a bounded time", async () => {
+test("a server that keeps presenting another certificate is reported after a bounded time", async () => {
   expect((await settled([OLD], 20)).answer).toBe(OLD);
   const half = Array.from({ length: 10_000 }, (_, index) => (index % 2 === 0 ? OLD : NEW));
   expect((await settled(half, 20)).answer).toBe(OLD);
 });
 
-test("all that speaks TLS to a server of somebody's own believes the authorities of this host", async () => {
+test("every TLS client for self-hosted servers trusts this host's CA certificates", async () => {
   const folder = await mkdtemp(join(tmpdir(), "authority-"));
   const key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "key"];
   const names = ["-subj", "/CN=own", "-addext", "subjectAltName=IP:127.0.0.1,DNS:own"];

@@ -30,27 +30,27 @@ function tell(isThere: (round: number) => boolean, rounds = 60, notifiers = () =
 }
 
 describe("an alert", () => {
-  test("comes once when something has lasted, and once when it is over", () => {
+  test("is sent once when a problem has lasted, and once when it is resolved", () => {
     expect(tell((round) => round < 20)).toEqual(["+4", "-27"]);
   });
 
-  test("does not come for what ends soon", () => {
+  test("is not sent for a brief problem", () => {
     expect(tell((round) => round < 3)).toEqual([]);
   });
 
-  test("is one message, however often a line comes and goes", () => {
+  test("is sent only once for a flapping link", () => {
     const told = tell((round) => round % 3 !== 0, 200);
     expect(told).toHaveLength(1);
   });
 
-  test("that is over is called what it was told as", () => {
+  test("is resolved under the text with which it was sent", () => {
     const booted = { ...away, what: "pve3 was just booted" };
     let watch = watchFindings([], [away], 15, 10);
     for (const found of [[away], [booted], [], []]) watch = watchFindings(watch.watched, found, 15, 10);
     expect(watch.went.map(({ what }) => what)).toEqual(["pve3 is off"]);
   });
 
-  test("is not over because nobody tells of it any more", () => {
+  test("is not resolved just because the node has stopped reporting", () => {
     const down = { ...away, id: "service-down", what: "pveproxy does not run on pve3" };
     const ends = (found: Finding, member: Parameters<typeof clusterOf>[0]) => {
       const facts = clusterOf(member);
@@ -66,13 +66,13 @@ describe("an alert", () => {
     expect([ends(away, silent), ends(away, { pve1: silent.pve3 })]).toEqual([true, false]);
   });
 
-  test("is not for advice", () => {
+  test("is not sent for advice", () => {
     const watch = watchFindings([], [{ ...away, level: "advice" }], 15, 0);
     expect(watch.watched).toEqual([]);
   });
 });
 
-describe("one member speaks", () => {
+describe("the node that sends alerts", () => {
   const watched: Watched[] = [
     {
       ...{ key: "member-away pve3", level: "broken", what: "", why: "", fix: "" },
@@ -84,24 +84,24 @@ describe("one member speaks", () => {
   ];
   const watch = { watched, came: watched, went: [] };
 
-  test("the first of those that hear each other", () => {
+  test("is the first of those that reach each other", () => {
     expect(isNotifier(SPEAKERS)).toBe(true);
     expect(isNotifier({ ...SPEAKERS, here: "pve2" })).toBe(false);
     expect(isNotifier({ ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] })).toBe(true);
   });
 
-  test("and none that is cut off from the others, but the one that is left of two", () => {
+  test("is not an isolated node, unless it is the remaining one of two", () => {
     expect(isNotifier({ ...SPEAKERS, heard: ["pve1"], quorate: false })).toBe(false);
     expect(isNotifier({ ...SPEAKERS, heard: ["pve1"], quorate: false, total: 2 })).toBe(true);
   });
 
-  test("another one does not repeat what was told", () => {
+  test("does not repeat an alert that another node has sent", () => {
     const second = { ...SPEAKERS, here: "pve2", heard: ["pve2", "pve3"] };
     expect(toNotify(watch, second, { "member-away pve3": "pve1" }).came).toEqual([]);
     expect(toNotify(watch, second, {}).came).toHaveLength(1);
   });
 
-  test("and says that something is over, where the one that told it is gone", () => {
+  test("reports a resolution if the node that sent the alert is unreachable", () => {
     const went = watched.map((one) => ({ ...one, toldBy: "pve1" }));
     const over = (here: string, heard: string[]) =>
       toNotify({ watched: [], came: [], went }, { ...SPEAKERS, here, heard }, {}).went.length;

@@ -7,7 +7,7 @@ const history = (known: number) => {
   return { span: "day" as const, start: 1_000, stepSeconds: 120, lines, quorate: list };
 };
 
-test("a monitor that is new does not show a day of nothing", () => {
+test("a new monitor does not show a day without data", () => {
   const { start, quorate, lines } = sinceBegun(history(100));
   expect(start).toBe(1_000 + 620 * 120);
   expect([quorate.length, lines[0]?.rttSeconds.length, lines[0]?.lossRatio.length]).toEqual([100, 100, 100]);

@@ -17,7 +17,7 @@ function pattern(lossOf: (hour: number, day: number) => number | null, stepSecon
   return dayPattern({ rttSeconds, lossRatio }, { start: 0, stepSeconds }, utc);
 }
 
-test("a line that loses packets every evening says when", () => {
+test("packet loss every evening is reported with its hours", () => {
   expect(pattern((hour) => (hour >= 20 && hour < 22 ? 0.03 : 0))).toEqual({
     fromHour: 20,
     toHour: 22,
@@ -26,17 +26,17 @@ test("a line that loses packets every evening says when", () => {
   });
 });
 
-test("hours over midnight are one time", () => {
+test("bad hours across midnight form one period", () => {
   const found = pattern((hour, day) => ((hour >= 23 || hour < 2) && day % 7 !== 0 ? 0.05 : 0));
   expect(found).toEqual({ fromHour: 23, toHour: 2, badDays: 24, days: DAYS });
 });
 
-test("one bad night, a line that is always bad, and a few days are no pattern", () => {
+test("one bad night, a link that is always bad, and a few days of data are no pattern", () => {
   expect(pattern((_, day) => (day === 9 ? 0.2 : 0))).toBeUndefined();
   expect(pattern(() => 0.05)).toBeUndefined();
   expect(pattern((hour, day) => (day > 3 ? null : hour === 20 ? 0.05 : 0))).toBeUndefined();
 });
 
-test("figures of whole days know nothing of hours", () => {
+test("averages over half a day give no hourly pattern", () => {
   expect(pattern((hour) => (hour === 20 ? 0.05 : 0), 24 * HOUR)).toBeUndefined();
 });

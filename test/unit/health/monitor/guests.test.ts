@@ -43,7 +43,7 @@ async function asked(
 
 const own = "etc/pve/nodes/pve1";
 
-test("the last backup of each guest is told with its place, and who has none", async () => {
+test("each guest's last backup is listed with its target, and so are the guests without one", async () => {
   const pve1 = await asked(
     {
       [`${own}/qemu-server/100.conf`]: "cores: 2\nname: web\n\n[before]\nname: old\n",
@@ -87,7 +87,7 @@ test.each(RELEASES)("backups as vzdump of %s logs them", (release) => {
   expect(notSaved).toEqual([]);
 });
 
-test("a guest that has moved keeps its backup, and the newest counts", async () => {
+test("a migrated guest keeps its backup, and the newest one counts", async () => {
   const toServer = begun("100", "Proxmox Backup Server archive 'vm/100/2025-12-20T00:00:02Z'");
   const log = "var/log/vzdump/qemu-100.log";
   const before = await asked({ [log]: `${toServer}${FINISHED}` }, 2000);
@@ -109,6 +109,6 @@ test("a guest that has moved keeps its backup, and the newest counts", async () 
   });
 });
 
-test("a member that says nothing of its guests has none", () => {
+test("a node that reports nothing about guests adds none to the list", () => {
   expect(replicasOf(new Map([["pve1", { answers: new Map() }]]))).toEqual({ copies: [], notSaved: [] });
 });

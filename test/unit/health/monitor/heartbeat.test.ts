@@ -20,7 +20,7 @@ beforeEach(() => {
 afterAll(() => service.stop(true));
 
 describe("the heartbeat", () => {
-  test("calls the address as it was given, twice a minute at most, and only while that is wanted", async () => {
+  test("requests the URL unchanged, at most twice a minute, and only while that is wanted", async () => {
     const heartbeat = openHeartbeat(address);
     for (const nowMs of [0, 3_000, 29_000, 30_000]) expect(await heartbeat.beat(true, nowMs)).toEqual([]);
     expect(heartbeat.isBeating).toBe(true);
@@ -29,13 +29,13 @@ describe("the heartbeat", () => {
     expect(calls).toEqual(Array(2).fill("GET /api/push/secret?status=up"));
   });
 
-  test("never beats without an address", async () => {
+  test("sends nothing without a URL", async () => {
     const heartbeat = openHeartbeat("");
     expect(await heartbeat.beat(true, 0)).toEqual([]);
     expect(heartbeat.isBeating).toBe(false);
   });
 
-  test("says once that its calls fail, and once that they arrive again", async () => {
+  test("reports once that its requests fail, and once that they work again", async () => {
     const heartbeat = openHeartbeat(address);
     answer = () => new Response("", { status: 503 });
     const message = "The heartbeat cannot be sent: the server returned HTTP 503";
@@ -51,28 +51,28 @@ describe("the heartbeat", () => {
   test.each([
     ["the service does not recognize this URL", () => new Response("OK (not found)")],
     ["the server returned HTTP 302", () => Response.redirect(`${service.url}login`)],
-  ])("does not count a call where %s", async (message, response) => {
+  ])("does not count a request if %s", async (message, response) => {
     answer = response;
     expect(await heartbeatProblem(address)).toBe(message);
     expect(calls).toHaveLength(1);
   });
 });
 
-describe("who calls", () => {
+describe("the heartbeat is sent by", () => {
   const members = (third: { online: boolean | null; offOnPurpose?: boolean }) => [
     { name: "pve1", here: false, online: true },
     { name: "pve2", here: true, online: true },
     { name: "pve3", here: false, ...third },
   ];
 
-  test("the first member whose calls arrive", () => {
+  test("the first node whose requests succeed", () => {
     const all = members({ online: true });
     expect(isToBeat(all, true, (name) => name === "pve1")).toBe(false);
     expect(isToBeat(all, true, (name) => name !== "pve1")).toBe(true);
     expect(isToBeat(all, true, () => false)).toBe(true);
   });
 
-  test("nobody without a quorum, or while a member is missing that should be there", () => {
+  test("no node without quorum, or while a node is unexpectedly offline", () => {
     const nobody = () => false;
     expect(isToBeat(members({ online: true }), false, nobody)).toBe(false);
     expect(isToBeat(members({ online: false }), true, nobody)).toBe(false);

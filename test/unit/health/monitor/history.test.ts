@@ -24,7 +24,7 @@ const figures = (rttSeconds: number | null) => ({
   quorate: true,
 });
 
-test("a day is kept finely, a year as means, and all of it in little room", async () => {
+test("a day is kept in detail and a year as averages, in a small file", async () => {
   const history = open();
   const day = 86_400;
   for (let time = START; time < START + 2 * day; time += 60) history.add(figures(0.02), time);
@@ -55,7 +55,7 @@ test("a clock that jumps a century ahead and back takes nothing away", () => {
   history.close();
 });
 
-test("a damaged file is set aside, said once, and a new one begun", async () => {
+test("a damaged database is renamed, reported once and replaced", async () => {
   const history = open();
   for (let time = START; time < START + 86_400; time += 60) history.add(figures(0.02), time);
   history.close();
@@ -74,7 +74,7 @@ test("a damaged file is set aside, said once, and a new one begun", async () => 
   expect(said[0]).toContain("damaged");
 });
 
-test("without a place to write it goes on, and says so once", async () => {
+test("without a writable directory it keeps working, and reports that once", async () => {
   await rm(folder, { recursive: true });
   const history = open();
   for (let time = START; time < START + 3_600; time += 60) history.add(figures(0.02), time);

@@ -6,7 +6,7 @@ import { listen } from "../../../../src/health/monitor/server.ts";
 /** In the tailnet's range, and not this machine's: as at boot, before Tailscale is up. */
 const LATE = "100.127.255.254";
 
-test("an address that comes late is no news; a port that is taken is said once, and used when it is free", async () => {
+test("a late address is not reported; a port in use is reported once, and bound when it is free", async () => {
   const said: string[] = [];
   const nothing = () => undefined;
   const [late, taken] = [false, true].map((onLoopback) =>

@@ -85,7 +85,7 @@ function start(channel: { send(message: Message): Promise<void> } = { send: asyn
 }
 
 describe("the monitor", () => {
-  test("shows what this member sees, and leaves out what it cannot know", async () => {
+  test("shows what this node sees, and leaves out what it cannot know", async () => {
     const monitor = start();
     await monitor.round();
     expect(monitor.served).toBeUndefined();
@@ -131,7 +131,7 @@ describe("the monitor", () => {
     monitor.close();
   });
 
-  test("names the host that may not fail where one has more votes", async () => {
+  test("names the node that must not fail if one has more votes", async () => {
     await writeAll([1, 2, 3]);
     const heavy = quorum([1, 2, 3])
       .replace("1 100.64.0.1", "3 100.64.0.1")
@@ -147,7 +147,7 @@ describe("the monitor", () => {
     monitor.close();
   });
 
-  test("promises no time for a change where nothing can be changed", async () => {
+  test("shows no write time without quorum", async () => {
     await writeAll([1]);
     const monitor = start();
     await monitor.round();
@@ -156,7 +156,7 @@ describe("the monitor", () => {
     monitor.close();
   });
 
-  test("takes an exchange of states that was read a minute ago for no frozen /etc/pve", async () => {
+  test("does not mistake a state exchange that was read a minute ago for a frozen /etc/pve", async () => {
     await writeAll([1, 2, 3]);
     const readMs = Date.now() - 80_000;
     const pmxcfs = `${Math.floor(readMs / 1000) - 1}.5 pve1 pmxcfs[9]: [dcdb] notice: starting data synchronisation\n`;
@@ -169,7 +169,7 @@ describe("the monitor", () => {
     monitor.close();
   });
 
-  test("tells the other monitors what it read, and its clock as it is when they ask", async () => {
+  test("sends its facts to the other monitors, with its time at the moment of the request", async () => {
     await writeAll([1, 2, 3]);
     const monitor = start();
     await monitor.round();
@@ -183,7 +183,7 @@ describe("the monitor", () => {
     monitor.close();
   });
 
-  test("tells once that a member is off, and once that it is back, also after a restart in between", async () => {
+  test("alerts once when a node goes offline and once when it returns, even across a restart", async () => {
     const told: string[] = [];
     const channel = { send: async ({ title }: Message) => void told.push(title) };
     const rounds = async (monitor: ReturnType<typeof start>) => {
@@ -204,7 +204,7 @@ describe("the monitor", () => {
     expect(told[1]).toContain("resolved: pve3 is off");
   });
 
-  test("tells of a third vote that has given up one member, while all are up", async () => {
+  test("alerts when the QDevice stops voting for one node while all are online", async () => {
     const told: string[] = [];
     await writeAll([1, 2, 3]);
     const conf = `${confOf(5)}quorum {\n  device {\n    net {\n      host: 100.64.0.9\n    }\n  }\n}\n`;
@@ -222,7 +222,7 @@ describe("the monitor", () => {
     expect(told).toEqual(["danger: tailmox: the QDevice on 100.64.0.9 is not voting for pve2"]);
   });
 
-  test("is silent of a host that is off on purpose, also where it was told of before", async () => {
+  test("sends no alert for a planned absence, even if the node was reported before", async () => {
     const told: string[] = [];
     const channel = { send: async ({ title }: Message) => void told.push(title) };
     await writeAll([1, 2]);
@@ -246,7 +246,7 @@ describe("the monitor", () => {
     monitor.close();
   });
 
-  test("says once that the clock jumped, and goes on", async () => {
+  test("reports a jump of the clock once, and keeps working", async () => {
     await writeAll([1, 2, 3]);
     const monitor = start();
     try {
@@ -267,7 +267,7 @@ describe("the monitor", () => {
 });
 
 describe("its server", () => {
-  test("answers ten thousand requests, while somebody holds all connections that he gets", async () => {
+  test("answers 10,000 requests while one client holds as many connections as it can", async () => {
     await writeAll([1, 2, 3]);
     const monitor = start();
     await monitor.round();
@@ -305,14 +305,14 @@ describe("its server", () => {
     monitor.close();
   }, 60_000);
 
-  test("that has just begun is told from one that does not run", async () => {
+  test("can be told from a stopped one while it is starting", async () => {
     const server = await listen("127.0.0.1", 28_019, () => undefined);
     expect(await monitorState("127.0.0.1", 28_019)).toBe("starting");
     server.stop();
     expect(await monitorState("127.0.0.1", 28_020)).toBe("off");
   });
 
-  test("can only be read, and is read under this host's own names alone", async () => {
+  test("is read-only, and responds only to this node's own names", async () => {
     await writeAll([1, 2, 3]);
     const monitor = start();
     await monitor.round();

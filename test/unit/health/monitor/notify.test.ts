@@ -51,7 +51,7 @@ describe("mail to root", () => {
     expect(Buffer.from(body.replaceAll("\r\n", ""), "base64").toString()).toBe(message.text);
   });
 
-  test("says why it was refused, or that nobody is there", async () => {
+  test("reports a rejection, and a missing mail server", async () => {
     const server = mailServer(true);
     expect(mailToRoot("pve1", server.port).send(message)).rejects.toThrow("550 no such user");
     await Bun.sleep(100);
@@ -61,7 +61,7 @@ describe("mail to root", () => {
 });
 
 describe("a webhook", () => {
-  test("that is broken is said once, and gets what is left when it works again", async () => {
+  test("that fails is reported once, and gets the pending alerts when it recovers", async () => {
     const got: unknown[] = [];
     let status = 500;
     const server = Bun.serve({

@@ -11,7 +11,7 @@ const PROGRAMS = {
   journalctl: `case "$*" in *--follow*) while [ ! -e "$NEWS" ]; do sleep 0.1; done; echo "link: host: 3 link: 0 is down"; exec sleep 100 ;; esac`,
 } as const;
 
-test("the reader asks for all, and again as soon as corosync says that something has changed", async () => {
+test("the reader runs all probes, and runs them again as soon as corosync logs a change", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
   const conf = join(folder, "corosync.conf");
   const news = join(folder, "news");
@@ -51,7 +51,7 @@ test("the reader asks for all, and again as soon as corosync says that something
   }
 }, 70_000);
 
-test("what was read last counts, whatever the clock said, also that nothing came", async () => {
+test("the latest round counts regardless of the clock, also if its probe timed out", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
   try {
     const answer = (mark: string, name: string, text: string) => `${mark} ${name} 0\n${text}\n`;
@@ -77,7 +77,7 @@ test("what was read last counts, whatever the clock said, also that nothing came
   }
 });
 
-test("what cannot be read is no absence: a monitor without files to open is still that of a member", async () => {
+test("a read error is not mistaken for a host that is in no cluster", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
   try {
     expect(await readAnswers(folder)).toBeUndefined();

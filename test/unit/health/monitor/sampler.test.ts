@@ -19,7 +19,7 @@ test("pings that got no answer are loss", () => {
   expect(loss([0, 1_000, 1_000], [60, 1_120, 1_096], [120, 1_240, 1_192])).toEqual([undefined, 19, 20]);
 });
 
-test("the time in which the other host was off is no loss of the line, neither then nor after", () => {
+test("an outage of the other node does not count as packet loss, during it or afterwards", () => {
   const isOff = [
     [0, 1_000, 1_000],
     [60, 1_120, 1_110],

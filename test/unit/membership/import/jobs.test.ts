@@ -15,7 +15,7 @@ const merge = (own: string, cluster: string, more = {}) => {
 };
 
 describe("a backup job of the cluster for all guests", () => {
-  test("includes the joiner's where its storage is there, and the plan says so", () => {
+  test("includes the joining host's guests if its storage is available there, and the plan says so", () => {
     const job = "vzdump: nightly\n\tall 1\n\tschedule 02:00\n\tstorage local\n";
     const { text, holds } = merge("", job);
     expect(text).toBe(job);
@@ -44,7 +44,7 @@ describe("a backup job of the cluster for all guests", () => {
   });
 });
 
-test("the joiner's own jobs are for its guests alone, with the names that hold in the cluster", () => {
+test("the joining host's jobs cover only its guests, and use the cluster's names", () => {
   const own =
     "vzdump: a\n\tall 1\n\tfleecing 1,storage=nas\n\tstorage nas\n\nvzdump: b\n\tpool shop\n\nrealm-sync: c\n";
   const { text, added, left } = merge(own, "vzdump: b\n\tvmid 200\n");

@@ -35,7 +35,7 @@ describe("a host that joins a cluster that has none of its things", () => {
     expect(renamed).toEqual(['firewall ipset "management" becomes "management-pve3"']);
   });
 
-  test("has its guests there first, which keeps their numbers free, and its storages before what uses them", () => {
+  test("imports its guests first, which reserves their VMIDs, and its storages before their users", () => {
     const groups = changes.map((group) => group.map(({ path }) => path));
     expect(groups[0]).toHaveLength(3);
     expect(groups[0]?.every((path) => /\/\d+\.conf$/.test(path))).toBe(true);
@@ -52,14 +52,14 @@ describe("a host that joins a cluster that has none of its things", () => {
     }
   });
 
-  test("gives nobody more than he had: no token of root, no right on everything", () => {
+  test("grants nobody more access: no token of root, and no cluster-wide permission", () => {
     expect(after["user.cfg"]).toContain("user:anna@pve:");
     expect(after["user.cfg"]).not.toMatch(/root@pam!metrics|acl:1:\/:/);
     expect(after["priv/token.cfg"]).toBe("anna@pve!deploy 3f1c6a52-0b5d-4a77-9a43-5d1f0c9e7b11\n");
     expect(left.join("\n")).toMatch(/root@pam!metrics.*\n.*anna@pve on \//);
   });
 
-  test("lets in whom it let in, and widens for nobody who reaches the others", () => {
+  test("stays reachable from its management addresses without opening the other nodes to them", () => {
     expect(after["firewall/cluster.fw"]).not.toMatch(/\[IPSET management\]/);
     expect(after["nodes/pve3/host.fw"]).toMatch(
       /ACCEPT -source \+dc\/management-pve3 -p tcp -dport 22,.*8006/,
@@ -70,7 +70,7 @@ describe("a host that joins a cluster that has none of its things", () => {
     expect(merged.left.join()).toMatch(/alias "local_network".*ipset "blacklist"/);
   });
 
-  test("has the rules of its datacenter in its host's own file, and says that the switch is off there", () => {
+  test("moves its datacenter rules to its node's file, and reports that the cluster's firewall is off", () => {
     expect(after["nodes/pve3/host.fw"]).toContain(
       "# Metrics\nIN SSH(ACCEPT) -source +dc/office -log nolog\n",
     );
@@ -78,7 +78,7 @@ describe("a host that joins a cluster that has none of its things", () => {
     expect(firewall).toEqual({ on: false, guests: ["100", "102"] });
   });
 
-  test("is told of options and notes of its datacenter that they stay behind", () => {
+  test("is told that its datacenter options and notes are not imported", () => {
     const noted = {
       ...FRESH,
       "datacenter.cfg": "#Second shelf%3A backups\nkeyboard: de\nmac_prefix: BC:24:11\n",
@@ -86,11 +86,11 @@ describe("a host that joins a cluster that has none of its things", () => {
     expect(merge(noted, FRESH).left).toEqual(['datacenter option "mac_prefix"', "the datacenter's notes"]);
   });
 
-  test("is told in few words what comes along", () => {
+  test("gets a short summary of what is imported", () => {
     expect(comes[0]).toBe('storages "disks", "nas", "vault"');
   });
 
-  test("leaves nothing there when it is taken back", () => {
+  test("leaves nothing in the cluster when the import is reverted", () => {
     const there = files(Object.fromEntries(Object.entries(after).map(([path, text]) => [path, text ?? ""])));
     expect(withoutChanges(there, changes.flat())).toEqual(files(FRESH));
   });
@@ -120,7 +120,7 @@ describe("a host that joins a cluster with things of the same names", () => {
     expect(after["storage.cfg"]).toMatch(/nfs: nas-pve3\n\texport .*\n\tpath \/mnt\/pve\/nas\n/);
   });
 
-  test("does not take somebody else for its own user, nor an old right for one on the cluster's guests", () => {
+  test("merges no users by name alone, and applies no stale permission to the cluster's guests", () => {
     const own = ownConfig({ node: "pve3" });
     own["priv/shadow.cfg"] = "anna:$5$another$password:\n";
     own["priv/token.cfg"] = "anna@pve!deploy 00000000-0b5d-4a77-9a43-5d1f0c9e7b11\n";
@@ -153,7 +153,7 @@ describe("a host that joins a cluster with things of the same names", () => {
     expect(after["nodes/pve3/host.fw"]).not.toMatch(/office /);
   });
 
-  test("has a line of its own in a mapping that both know, and takes over none of an earlier host of its name", () => {
+  test("gets its own entry in a common mapping, and inherits none from an earlier node of its name", () => {
     const own = ownConfig({ node: "pve3" });
     const old = `${theirs["mapping/usb.cfg"]?.trimEnd()}\n\tmap id=dead:beef,node=pve3\n\n`;
     for (const before of [theirs["mapping/usb.cfg"] ?? "", old]) {
@@ -176,7 +176,7 @@ describe("a host that joins a cluster with things of the same names", () => {
   });
 });
 
-test("a new host brings nothing, and a host with HA or replication cannot come along", () => {
+test("a new host imports nothing, and a host with HA or replication cannot join", () => {
   expect(merge(FRESH, FRESH).changes).toEqual([]);
   // Of a cluster that is in use, the storages that it does not have stay away from it, and what needs them.
   const changed = merge(FRESH, ownConfig({ node: "pve1" })).changes.flat();

@@ -34,7 +34,7 @@ vmstate: local-zfs:vm-105-state-one
 const KINDS = ["block", "folder", "clone", "linked", "free name"] as const;
 
 describe("a VM's configuration", () => {
-  test("gets the new number in the names of its own disks, in all sections, and nowhere else", () => {
+  test("gets the new VMID in the names of its own disks, in all sections, and nowhere else", () => {
     const changed = renumberConfig(CONFIG, 105, 110).split("\n");
     const differing = CONFIG.split("\n").flatMap((line, index) =>
       line === changed[index] ? [] : [changed[index]],
@@ -62,7 +62,7 @@ describe("a VM's configuration", () => {
     ]);
   });
 
-  test("is the same again after a number and back, whatever is in it", () => {
+  test("is unchanged by renumbering and renumbering back, whatever it contains", () => {
     const id = fc.integer({ min: 100, max: 120 });
     const volume = fc.tuple(id, id, fc.nat(3), fc.constantFrom(...KINDS)).map(([owner, base, disk, kind]) => {
       const name = `vm-${owner}-disk-${disk}`;
@@ -99,7 +99,7 @@ describe("a VM's configuration", () => {
   });
 });
 
-test("backup jobs include and exclude the new number, and keep all else", () => {
+test("backup jobs get the new VMID, and are otherwise unchanged", () => {
   const jobs =
     "vzdump: a-105\n\tvmid 1050,105\n\tmaxfiles 105\n\nvzdump: b\n\tall 1\n\texclude 105\n\texclude-path /105\n";
   expect(renumberJobs(jobs, 105, 110)).toBe(
@@ -107,7 +107,7 @@ test("backup jobs include and exclude the new number, and keep all else", () => 
   );
 });
 
-test("pools and rights have the new number, and names and comments keep theirs", () => {
+test("pools and permissions get the new VMID, but names and comments do not", () => {
   const users = `user:105@pve:1:0::::105::
 group:105:105@pve::
 pool:105:room 105:105,1050:local:

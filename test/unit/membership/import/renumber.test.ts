@@ -36,7 +36,7 @@ function hostWith(config: string, more: Record<string, string> = {}, status = "s
   return openHost(transport, openGate(noJournal), noJournal);
 }
 
-describe("a stopped VM can have another number", () => {
+describe("a stopped VM can be renumbered", () => {
   test.each([
     ["without a disk", "name: x\n"],
     [
@@ -50,7 +50,7 @@ describe("a stopped VM can have another number", () => {
   });
 });
 
-describe("a VM keeps its number", () => {
+describe("a VM cannot be renumbered", () => {
   test.each([
     [
       "with snapshots on LVM-thin",
@@ -93,7 +93,7 @@ test("a running VM is not renumbered", async () => {
   expect(await whyNotRenumbered(host, "pve1", { kind: "qemu", id: 105 })).toBe("it is not stopped");
 });
 
-test("what was begun is found by the configuration itself, also when somebody unlocked and edited it", async () => {
+test("an interrupted renumbering is found in the configuration, even after it was unlocked and edited", async () => {
   const mark = '#tailmox is giving this VM the number 110, and "tailmox up" finishes it\n';
   for (const config of [`${mark}lock: migrate\nname: x\n`, `#mine\n${mark}memory: 5\nname: x\n`]) {
     expect(await unfinishedRenumbering(hostWith(config), "pve1")).toEqual([

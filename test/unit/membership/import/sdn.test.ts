@@ -24,7 +24,7 @@ const OWN: Texts = {
     '{"zones":{"shop":{"subnets":{"10.10.0.0/24":{"ips":{"10.10.0.5":{"vmid":"100"}}}}},"old":{}}}',
 };
 
-test("networks come along with controllers, IPAM, DNS, addresses and firewall", () => {
+test("networks are imported with their controllers, IPAM, DNS, addresses and firewall", () => {
   const { after, comes, left } = merge(OWN, { "sdn/pve-ipam-state.json": '{"zones":{"a":{}}}' });
   expect(Object.keys(after).toSorted()).toEqual(Object.keys(OWN).toSorted());
   expect(after["sdn/firewall/shopnet.fw"]).toContain("GROUP web-pve3");
@@ -36,14 +36,14 @@ test("networks come along with controllers, IPAM, DNS, addresses and firewall", 
   expect(left).toEqual([]);
 });
 
-test("a zone that both have is for the joiner, too", () => {
+test("a zone that is identical on both sides is extended to the joining host", () => {
   const zones = `${(OWN["sdn/zones.cfg"] ?? "").trimEnd()}\n\tnodes pve1,pve2\n`;
   expect(merge(OWN, { ...OWN, "sdn/zones.cfg": zones }).after).toEqual({
     "sdn/zones.cfg": zones.replace("pve1,pve2", "pve1,pve2,pve3"),
   });
 });
 
-test("what is in a zone that is another one there stays behind with it, and is named", () => {
+test("the networks of a zone that differs in the cluster are not imported, and are reported", () => {
   const { after, left } = merge(OWN, { "sdn/zones.cfg": "simple: shop\n" });
   expect(after["sdn/vnets.cfg"]).toBeUndefined();
   expect(after["sdn/subnets.cfg"]).toBeUndefined();

@@ -51,7 +51,7 @@ function hostWith(
 
 const NAS = { "192.168.1.10": "00:11:32:AA:BB:01", "192.168.1.20": "00:11:32:aa:bb:02" };
 
-test("a private address is one machine where the same network card answers both hosts", async () => {
+test("a private address is the same machine if both hosts find the same MAC address for it", async () => {
   const member = hostWith("pve1", NAS);
   const joiner = hostWith(
     "pve3",
@@ -66,7 +66,7 @@ test("a private address is one machine where the same network card answers both 
   });
 });
 
-test("a card that is made from an address proves nothing, nor does an address that nobody answers for", async () => {
+test("a MAC address that is not unique proves nothing, nor does an address that does not respond", async () => {
   const cards = { "192.168.1.10": "02:42:c0:a8:01:0a", "192.168.1.20": "00:00:5e:00:01:14" };
   const seen = await probeServers(hostWith("pve3", cards), hostWith("pve1", cards), STORAGES);
   expect(seen.same).toEqual(new Set());

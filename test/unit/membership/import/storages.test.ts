@@ -119,7 +119,7 @@ describe("two storages of one name", () => {
   }
 });
 
-test("one with another key is another one, since it could not read its own backups any more", () => {
+test("are different if their encryption keys differ, because the host could not read its backups otherwise", () => {
   const vault = "pbs: vault\n\tdatastore a\n\tserver 192.0.2.7\n";
   const keys = (text: string) => ({ "priv/storage/vault.enc": text, "priv/storage/vault.master.pem": "pem" });
   expect(merge(vault, vault, undefined, [keys("a"), keys("a")]).secrets).toEqual(new Map());
@@ -131,7 +131,7 @@ test("one with another key is another one, since it could not read its own backu
   );
 });
 
-test("keys of Ceph, of ZFS over iSCSI and of plugins come along, or the plan names them", () => {
+test("keys for Ceph, ZFS over iSCSI and plugins are imported, or the plan names them", () => {
   const own =
     "rbd: ceph\n\tmonhost 10.0.0.1\n\tpool vms\n\nzfs: san\n\tportal 10.0.0.2\n\tpool tank\n\ttarget iqn\n";
   const keys = {
@@ -152,15 +152,15 @@ test("keys of Ceph, of ZFS over iSCSI and of plugins come along, or the plan nam
   expect(taken.left.join()).toMatch(/SSH key of storage "san"/);
 });
 
-describe("a storage of the cluster that the joiner did not know", () => {
-  test("stays with the members where the joiner cannot reach it, and is told", () => {
+describe("a storage of the cluster that the joining host does not have", () => {
+  test("is restricted to the existing nodes if the host cannot reach it, and that is reported", () => {
     const { nodes, holds, here } = merge("", nfs("192.168.1.10"));
     expect(nodes).toEqual({ local: undefined, nas: "pve1,pve2" });
     expect(holds.join()).toMatch(/"nas" is restricted to pve1, pve2: .*pvesm set nas --nodes pve1,pve2,pve3/);
     expect(here).toEqual(new Set(["local"]));
   });
 
-  test("is for the joiner, too, where its server answers there, and is the same machine", () => {
+  test("is offered to the host if its server responds there and is the same machine", () => {
     expect(merge("", nfs("192.168.1.10"), SEEN)).toMatchObject({
       nodes: ONE,
       holds: [],
@@ -171,7 +171,7 @@ describe("a storage of the cluster that the joiner did not know", () => {
   });
 });
 
-test("the storage that Proxmox has on every host is never another one", () => {
+test("the storage 'local' is never renamed", () => {
   const merged = (own: string, cluster: string) =>
     mergeStorages(new Map([["storage.cfg", own]]), new Map([["storage.cfg", cluster]]), {
       ...{ node: "pve3", members: MEMBERS },
@@ -189,7 +189,7 @@ test("a volume group on a SAN follows the new name of what it is on", () => {
   );
 });
 
-test("what was one for both when this host left the cluster is so again, unless somebody changed it", () => {
+test("a storage that was common before the host left is merged again, unless it was changed", () => {
   const files = (text: string) => new Map([["storage.cfg", text]]);
   const nas = nfs("192.168.1.10");
   const again = (cluster: string, before: string) =>

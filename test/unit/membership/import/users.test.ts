@@ -28,7 +28,7 @@ function merge(own: UserFiles, cluster: UserFiles, joiner: Partial<Joiner> = {})
   return { added, left, renamed, users, tokens };
 }
 
-describe("nobody gets a right over what was there by his name", () => {
+describe("a matching user name alone grants no access to the cluster's resources", () => {
   const own =
     "user:terraform@pve:1:0::::::\ntoken:terraform@pve!tf:0:0::\nacl:1:/vms/300:terraform@pve!tf:PVEVMAdmin:\n";
   const theirs = "user:terraform@pve:1:0::::::\nacl:1:/:terraform@pve:Administrator:\n";
@@ -44,7 +44,7 @@ describe("nobody gets a right over what was there by his name", () => {
     ]);
   });
 
-  test("it comes along where both have a secret in common, or ask the same directory", () => {
+  test("permissions are imported if both sides share a secret or a directory", () => {
     const hash = { passwords: "terraform:$5$salt$hash:\n" };
     const tokens = "terraform@pve!tf 11111111-0000-4000-8000-000000000000\n";
     const same = merge(side(own, { ...hash, tokens }), side(theirs, hash));
@@ -59,7 +59,7 @@ describe("nobody gets a right over what was there by his name", () => {
     ]);
   });
 
-  test("a group of strangers comes without them, and a user of another directory does not come", () => {
+  test("a group is imported without users who may be different people, and a user of another directory is skipped", () => {
     const own =
       "user:bob@pve:1:0::::::\nuser:dora@pve:1:0::::::\nuser:eva@lab:1:0::::::\ngroup:admins:bob@pve,dora@pve::\nacl:1:/vms/300:@admins,eva@lab:PVEVMUser:\n";
     const { added, left, renamed } = merge(
@@ -85,14 +85,14 @@ test.each([
   ["/vms/200", "it would apply to the whole cluster"],
   ["/mapping/usb/key", "it would apply to the whole cluster"],
   ["/nodes/n1", "it would apply to the whole cluster"],
-])("a right on %s stays behind, and is named", (path, why) => {
+])("a permission on %s is not imported, and is reported", (path, why) => {
   const own = side(`user:dora@pve:1:0::::::\nacl:1:${path}:dora@pve:PVEAdmin:\n`);
   const { added, left } = merge(own, side(""));
   expect(added).toEqual(["user:dora@pve:1:0::::::"]);
   expect(left).toEqual([`permission of dora@pve on ${path}: ${why}`]);
 });
 
-test("a line of several people and roles, with blanks and semicolons, is compared one by one", () => {
+test("a line with several users and roles, spaces and semicolons is compared pair by pair", () => {
   const own = `user:dora@pve:1:0::::::
 user:bob@pve:1:0::::::
 role:Ops:VM.Audit,VM.PowerMgmt:
@@ -120,7 +120,7 @@ describe("a pool that the cluster has, too", () => {
   const own =
     "user:dora@pve:1:0::::::\npool:web:Mine:300:local,disks:\npool:web/shop::301::\npool:web-n3:By hand:::\nacl:1:/pool/web:dora@pve:PVEVMAdmin:\n";
 
-  test("is another one, under a name that nobody has, and takes no storage along that is not his", () => {
+  test("gets an unused name, and keeps only the host's own storages", () => {
     const { added, users, renamed } = merge(side(own), side("pool:web:Theirs:100:local:\n"));
     expect(added).toEqual([
       "user:dora@pve:1:0::::::",
@@ -133,7 +133,7 @@ describe("a pool that the cluster has, too", () => {
     expect(renamed).toEqual([]);
   });
 
-  test("is the same one where this host left the cluster with it: its guests come back, and the cluster's rights hold", () => {
+  test("is merged if the host left the cluster with it: its guests return, and the cluster's permissions apply", () => {
     const before = `${ROOT}user:dora@pve:1:0::::::\npool:web:Mine:100,300:local:\npool:web/shop::301::\n`;
     const theirs = "user:dora@pve:1:0::::::\npool:web:Ours:100:local:\npool:web/shop::::\n";
     const { added, left } = merge(side(own), side(theirs), { before });
@@ -148,13 +148,13 @@ describe("a pool that the cluster has, too", () => {
   });
 });
 
-test("what an earlier guest of that number had in the cluster is not the joiner's", () => {
+test("the permissions of an earlier guest with the same VMID do not apply to the imported one", () => {
   const theirs = "user:bob@pve:1:0::::::\npool:old::100,300::\nacl:1:/vms/300:bob@pve:PVEVMAdmin:\n";
   const { users } = merge(side(""), side(theirs));
   expect(users).toBe(`${ROOT}user:bob@pve:1:0::::::\npool:old::100::\n`);
 });
 
-test("whom the cluster has deleted since this host left it does not come back", () => {
+test("a user whom the cluster has deleted since this host left is not restored", () => {
   const own =
     "user:eva@pve:1:0::::::\nuser:dora@pve:1:0::::::\ntoken:dora@pve!old:0:0::\ntoken:dora@pve!new:0:0::\nacl:1:/vms/300:eva@pve,dora@pve:PVEVMUser:\n";
   const before = `${ROOT}user:eva@pve:1:0::::::\nuser:dora@pve:1:0::::::\ntoken:dora@pve!old:0:0::\n`;

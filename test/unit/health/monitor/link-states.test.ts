@@ -5,13 +5,13 @@ import { healthy, lossy, off } from "../../../contract/monitor-page/views.ts";
 const between = (lines: readonly Line[], a: string, b: string) =>
   lines.find(({ ends }) => ends.includes(a) && ends.includes(b));
 
-describe("the lines of the page", () => {
-  test("each pair of members is one line", () => {
+describe("the links on the dashboard", () => {
+  test("each pair of nodes has one link", () => {
     expect(linesOf(healthy(5))).toHaveLength(10);
     expect(linesOf(healthy(5)).every(({ state }) => state === "good")).toBe(true);
   });
 
-  test("a line that loses packets comes first", () => {
+  test("a link with packet loss comes first", () => {
     expect(linesOf(lossy(5))[0]).toMatchObject({
       ends: ["parents", "vps"],
       state: "lossy",
@@ -19,7 +19,7 @@ describe("the lines of the page", () => {
     });
   });
 
-  test("one end that hears nothing is enough for a line to be down, and is named", () => {
+  test("a link is down if one end receives nothing, and that end is named", () => {
     const view = healthy(3);
     const links = view.links.map((link) =>
       link.from === "vps" && link.to === "home" ? { ...link, up: false } : link,
@@ -30,7 +30,7 @@ describe("the lines of the page", () => {
     });
   });
 
-  test("lines to a member that is off are no faults of their own", () => {
+  test("links to an offline node are not shown as faulty", () => {
     const lines = linesOf(off(3, ["vps"]));
     expect(between(lines, "home", "vps")).toMatchObject({
       state: "away",
@@ -40,7 +40,7 @@ describe("the lines of the page", () => {
     expect(between(lines, "home", "parents")?.state).toBe("good");
   });
 
-  test("what nobody has measured is not called good", () => {
+  test("a link without measurements is not shown as good", () => {
     const view = healthy(2);
     const links = view.links.map((link) => ({ ...link, up: null, rttSeconds: null, lossRatio: null }));
     expect(linesOf({ ...view, links })[0]?.state).toBe("unknown");

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { ago, percent, roundTrip, wait } from "../../../../src/health/monitor/page/format.ts";
 
-test("times are as rough as people say them", () => {
+test("durations are rounded to everyday units", () => {
   const seen = [-5, 59, 60, 719, 7_140, 7_200, 86_400, 200_000].map((age) => ago(1_000_000 - age, 1_000_000));
   expect(seen).toEqual([
     "just now",
@@ -15,7 +15,7 @@ test("times are as rough as people say them", () => {
   ]);
 });
 
-test("a little loss is not shown as none, and what is not known not as 0", () => {
+test("a small loss is not rounded to 0, and an unknown one is not shown as 0", () => {
   expect([null, 0, 0.0004, 0.004, 0.031, 0.0996, 1].map(percent)).toEqual([
     "–",
     "0 %",
@@ -27,7 +27,7 @@ test("a little loss is not shown as none, and what is not known not as 0", () =>
   ]);
 });
 
-test("round trips and waits have as many figures as one can use", () => {
+test("round-trip and waiting times have a useful number of digits", () => {
   expect([null, 0.0004, 0.0214, 1.24].map(roundTrip)).toEqual(["–", "0.4 ms", "21 ms", "1.2 s"]);
   expect([null, 0.021, 0.2211, 1.24, 12.4].map(wait)).toEqual(["–", "21 ms", "0.22 s", "1.2 s", "12 s"]);
 });

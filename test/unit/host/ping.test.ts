@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { oneWayLoss, rttFigures } from "../../../src/host/ping.ts";
 import { gentlePace } from "../../../src/links/latency/probe-host.ts";
 
-test("figures of echoes are the middle, the 95th of a hundred and the worst", () => {
+test("the statistics of pings are the median, the 95th percentile and the maximum", () => {
   const rtt = Array.from({ length: 101 }, (_, i) => 100 - i);
   expect(rttFigures(rtt)).toMatchObject({ median: 50, p95: 95, max: 100 });
   expect(rttFigures([])).toBeUndefined();
@@ -17,7 +17,7 @@ test("jitter is the spread of one direction, and a rare spike does not change it
   expect(rttFigures([...rtt, 900])?.jitter).toBeCloseTo(8, 0);
 });
 
-test("an echo that needs two directions is lost more often than either loses", () => {
+test("the loss of one direction is lower than the loss of pings", () => {
   // 5 % each way: 1 - 0.95 x 0.95 of the echoes.
   expect(oneWayLoss(10_000, 975)).toBeCloseTo(0.05, 4);
   expect(oneWayLoss(40, 0)).toBe(0);
@@ -31,6 +31,6 @@ test.each([2, 3, 5, 7, 12])("%i hosts stay below 1 % of a line of 10 Mbit/s each
   expect(bits / (count * intervalMs + 2_000)).toBeLessThan(100);
 });
 
-test("seven hosts send enough echoes in 5 s for usable figures", () => {
+test("seven hosts send enough pings in 5 s for usable statistics", () => {
   expect(gentlePace(7, 5_000).count).toBeGreaterThanOrEqual(25);
 });
