@@ -1,6 +1,7 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
+import { openCluster } from "../pve/cluster.ts";
 
 export const awayCommand = defineCommand({
   name: "away",
@@ -19,7 +20,7 @@ they are offline.
 
 Examples:
   tailmox away pve5 pve6`,
-  run: (flags, nodes) => note("away", flags, nodes),
+  run: (flags, nodes) => mark("away", flags, nodes),
 });
 
 export const backCommand = defineCommand({
@@ -32,10 +33,10 @@ they are offline.
 
 Examples:
   tailmox back pve5`,
-  run: (flags, nodes) => note("back", flags, nodes),
+  run: (flags, nodes) => mark("back", flags, nodes),
 });
 
-function note(
+function mark(
   command: "away" | "back",
   flags: Given<typeof changeFlags>,
   nodes: readonly string[],
@@ -43,7 +44,11 @@ function note(
   assertRoot();
   return changeHere(`tailmox ${command}`, flags, async ({ host, screen, journal, ask }) => {
     const ui = { progress: screen, journal, ask };
-    const result = await setPlannedAbsence(host, { ...flags, nodes, undo: command === "back" }, ui);
+    const result = await setPlannedAbsence(
+      openCluster(host),
+      { ...flags, nodes, undo: command === "back" },
+      ui,
+    );
     return { outcome: result.outcome, result, lines: closing(result) };
   });
 }

@@ -2,6 +2,7 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
+import { openCluster } from "../pve/cluster.ts";
 
 export const leaveCommand = defineCommand({
   name: "leave",
@@ -36,7 +37,7 @@ Examples:
     assertRoot();
     return changeHere("tailmox leave", flags, async ({ host, screen, journal, ask }) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const result = await leaveCluster(host, options, { progress: screen, ask, journal });
+      const result = await leaveCluster(openCluster(host), options, { progress: screen, ask, journal });
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },

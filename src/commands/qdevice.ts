@@ -8,6 +8,7 @@ import type { Host } from "../host/host.ts";
 import { counted } from "../membership/import/format.ts";
 import { addQdevice, type QdeviceResult, removeQdeviceHere } from "../membership/qdevice/qdevice.ts";
 import { makeConnections, needsPerson, parseTargets } from "../membership/remote/ssh.ts";
+import { openCluster } from "../pve/cluster.ts";
 
 const addCommand = defineCommand({
   name: "add",
@@ -36,11 +37,13 @@ Examples:
   async run(flags, [host = ""]) {
     assertRoot();
     const [target] = parseTargets([host]);
-    return changeHere("tailmox qdevice add", flags, async (place) => {
-      const there = target && (await openWitness(place, target));
+    return changeHere("tailmox qdevice add", flags, async (context) => {
+      const there = target && (await logIn(context, target));
       if (!there) throw new Error("a host was named, and none was parsed");
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      return closing(await addQdevice(place.host, there, options, { ...place, progress: place.screen }));
+      return closing(
+        await addQdevice(openCluster(context.host), there, options, { ...context, progress: context.screen }),
+      );
     });
   },
 });
@@ -58,8 +61,10 @@ Examples:
   tailmox qdevice remove`,
   async run(flags) {
     assertRoot();
-    return changeHere("tailmox qdevice remove", flags, async (place) =>
-      closing(await removeQdeviceHere(place.host, flags, { ...place, progress: place.screen })),
+    return changeHere("tailmox qdevice remove", flags, async (context) =>
+      closing(
+        await removeQdeviceHere(openCluster(context.host), flags, { ...context, progress: context.screen }),
+      ),
     );
   },
 });
@@ -81,8 +86,8 @@ Examples:
   tailmox qdevice remove`,
 };
 
-/** By the user's own ssh, which may have a question: a host key, a password. */
-async function openWitness(
+/** Logs in with the user's own SSH configuration, which may ask about a host key or for a password. */
+async function logIn(
   { host, screen, ask }: CommandContext,
   target: ReturnType<typeof parseTargets>[number],
 ): Promise<Host> {

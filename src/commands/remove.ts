@@ -3,6 +3,7 @@ import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { apiFlags, planeIfGiven } from "../cli/tailnet-flags.ts";
 import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
+import { openCluster } from "../pve/cluster.ts";
 
 export const removeCommand = defineCommand({
   name: "remove",
@@ -47,11 +48,11 @@ Examples:
       in a two-node cluster, after confirming that pve2 is powered off`,
   async run(flags, [node = ""]) {
     assertRoot();
-    return changeHere("tailmox remove", flags, async (place) => {
-      const { host, gate, screen, journal, ask } = place;
-      const plane = await planeIfGiven(flags, (words) => screen.say(words), journal);
+    return changeHere("tailmox remove", flags, async (context) => {
+      const { host, screen, journal, ask } = context;
+      const plane = await planeIfGiven(flags, (message) => screen.say(message), journal);
       const options = { ...flags, node, acceptRisks: flags.acceptRisk, plane };
-      const result = await removeFromCluster(host, options, { progress: screen, ask, journal, gate });
+      const result = await removeFromCluster(openCluster(host), options, { progress: screen, ask, journal });
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },

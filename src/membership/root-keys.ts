@@ -1,15 +1,15 @@
-/** A node that goes, as the keys tell it from those that stay. */
+/** A departing node, and what distinguishes its SSH keys from those of the remaining nodes. */
 export interface GoingRoot {
   readonly node: string;
-  /** Its root key (type and key), where it could be asked. */
+  /** Its root key as "TYPE KEY", if it could be read. */
   readonly key?: string | undefined;
-  /** Members that stay. */
+  /** The names of the remaining nodes. */
   readonly names: readonly string[];
-  /** Their root keys, as far as they could be asked: one of these is never taken away, whatever name stands behind it. */
+  /** Their root keys, as far as they could be read. These are never revoked, whatever their comment says. */
   readonly keys: readonly string[];
 }
 
-/** The public key in a line of authorized_keys, as type and key; undefined where there is none. */
+/** The public key in a line of authorized_keys as "TYPE KEY", or undefined if there is none. */
 export function keyIn(line: string): string | undefined {
   return line.startsWith("#")
     ? undefined
@@ -17,8 +17,8 @@ export function keyIn(line: string): string | undefined {
 }
 
 /**
- * The keys by which a node's root gets in: its own, and those that pvecm wrote under its name. That name is the one of the
- * day on which the key was made, so it proves nothing where the key is known.
+ * The keys with which a node's root can log in: its own, and those that pvecm labelled with its name. The label is the
+ * hostname from when the key was created, so it does not count for a key of a remaining node.
  */
 export function keysOfNode(text: string, { node, key, keys }: GoingRoot): string[] {
   const found = text.split("\n").flatMap((line) => {
@@ -30,8 +30,8 @@ export function keysOfNode(text: string, { node, key, keys }: GoingRoot): string
 }
 
 /**
- * What somebody has to look at, since a lost login is worse than a key too many: lines with an RSA key, as Proxmox makes
- * them, that are of no member. None where the node's own key is known.
+ * The lines with an RSA key, as Proxmox creates them, that belong to no known node. They are reported and not removed,
+ * because a lost login is worse than a surplus key. There are none if the node's own key was found.
  */
 export function keysOfNobody(text: string, going: GoingRoot): string[] {
   if (going.key !== undefined || keysOfNode(text, going).length > 0) return [];
@@ -43,7 +43,7 @@ export function keysOfNobody(text: string, going: GoingRoot): string[] {
   });
 }
 
-/** Whether the node has the root key of a member that stays: one disk was copied from the other. */
+/** Whether the node has the same root key as a remaining node, as happens when one disk was cloned from the other. */
 export function sharesKey(text: string, { node, key, keys }: GoingRoot): boolean {
   const named = text.split("\n").filter((line) => line.endsWith(` root@${node}`));
   return [key, ...named.map(keyIn)].some((one) => one !== undefined && keys.includes(one));

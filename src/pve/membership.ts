@@ -1,14 +1,13 @@
 import { basename } from "node:path";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
-import { clock } from "../host/clock.ts";
-import { type Reader, TRY_PORTS, type Writer } from "../host/host.ts";
+import { type Reader, TRY_PORTS } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
-import { parseState, readState, type StateFile, stateError } from "../host/state-file.ts";
 import { ask } from "./ask.ts";
 import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
+import { isYoung } from "./state/created.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";
 import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
@@ -261,55 +260,3 @@ const membersJson = z.object({
 });
 
 export { type PvecmStatus, parsePvecmStatus };
-
-/** What created this host's cluster, and when; and whether it is being dissolved. */
-const createdJson = z.object({
-  cluster: z.string(),
-  /** What made it. */
-  by: z.string(),
-  /** ISO 8601. */
-  at: z.string(),
-  /** The folder with the copies, while the cluster is dissolved. */
-  dissolving: z.string().optional(),
-});
-
-type Created = z.infer<typeof createdJson>;
-
-const CREATED_FILE = "/var/lib/tailmox/created.json";
-
-export const CREATED_STATE: StateFile<Created> = {
-  path: CREATED_FILE,
-  schema: createdJson,
-  records: "that tailmox created this node's cluster, and whether it has begun to dissolve it",
-  fix:
-    `if pvecm status shows the cluster as you expect it, the record is no longer needed: rm ${CREATED_FILE}. ` +
-    "Otherwise first restore the newest dissolve-TIME backup; see tailmox help recovery",
-};
-
-/** What `tailmox up` noted when it made this host's cluster; undefined when it made none. Throws E_STATE_FILE. */
-export function readCreated(reader: Pick<Reader, "text">): Promise<Created | undefined> {
-  return readState(reader, CREATED_STATE);
-}
-
-export async function noteCreated(writer: Writer, created: Created): Promise<void> {
-  await writer.write(CREATED_FILE, `${JSON.stringify(created, null, 1)}\n`, 0o600);
-}
-
-export async function forgetCreated(writer: Writer): Promise<void> {
-  await writer.remove(CREATED_FILE);
-}
-
-/** Whether `tailmox up` created this cluster within the last hour, by this host's clock. */
-export async function isYoung(
-  reader: Pick<Reader, "text">,
-  cluster: string,
-  now = clock.now(),
-): Promise<boolean> {
-  // Only a young cluster may be dissolved, so "no" is the safe answer if the record is unreadable.
-  const text = await reader.text(CREATED_FILE);
-  const created = stateError(CREATED_STATE, text) ? undefined : parseState(CREATED_STATE, text);
-  if (created?.cluster !== cluster) return false;
-  const ageMs = now - Date.parse(created.at);
-  // Clocks of two hosts differ by seconds; one that is minutes ahead is wrong, and proves nothing.
-  return ageMs > -60_000 && ageMs < 3_600_000;
-}

@@ -1,17 +1,23 @@
 import { describe, expect, test } from "bun:test";
-import { readdirSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { readApply } from "../../src/cli/run-record.ts";
 import { readAnswers } from "../../src/health/monitor/reader.ts";
-import { readState } from "../../src/host/state-file.ts";
+import type { StateFile } from "../../src/host/state-file.ts";
+import { formatState, parseState, readState } from "../../src/host/state-file.ts";
 import { hasDropIn } from "../../src/membership/steps/corosync-order.ts";
 import { planRestoredHosts } from "../../src/membership/steps/hosts-file.ts";
-import { readCreated } from "../../src/pve/membership.ts";
 import { readUplinks } from "../../src/pve/state/bandwidth.ts";
+import { CREATED_STATE } from "../../src/pve/state/created.ts";
 import { readRecords } from "../../src/pve/state/imports.ts";
 import { isJoining, readArmed } from "../../src/pve/state/join-guard.ts";
-import { readLeaving } from "../../src/pve/state/leave.ts";
+import { LAN_STATE } from "../../src/pve/state/lan-move.ts";
+import { LEAVE_STATE } from "../../src/pve/state/leave.ts";
+import { LEFT_CLUSTER_STATE } from "../../src/pve/state/left-cluster.ts";
+import { PLANNED_ABSENCE_STATE } from "../../src/pve/state/planned-absence.ts";
+import { FILES } from "../../src/pve/state/registry.ts";
 import { TUNE_STATE } from "../../src/pve/state/tune.ts";
+import { TRIAL_STATE, UPGRADE_STATE } from "../../src/pve/state/upgrade.ts";
 import { fakeHost } from "./fake-host.ts";
 
 /**
@@ -38,7 +44,7 @@ describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
   });
 
   test("the cluster that it created", async () => {
-    expect(await readCreated(host)).toMatchObject({ cluster: "tailmox", by: "tailmox up" });
+    expect(await readState(host, CREATED_STATE)).toMatchObject({ cluster: "tailmox", by: "tailmox up" });
   });
 
   test("the timers before the last tuning", async () => {
@@ -74,7 +80,7 @@ describe("what c7967ee wrote is read", () => {
   });
 
   test("a host that began to leave", async () => {
-    const leaving = await readLeaving(host);
+    const leaving = await readState(host, LEAVE_STATE);
     expect(leaving).toMatchObject({ node: "pve2", guests: ["102"], place: { kind: "member" } });
     expect(Object.keys(leaving?.hostKeys ?? {})).toEqual(["pve1"]);
   });
@@ -93,5 +99,48 @@ describe("what c7967ee wrote is read", () => {
   test("the figures of its monitor", async () => {
     const answers = await readAnswers(join(folder, "c7967ee/run/tailmox-monitor/facts"));
     expect(answers?.answers.get("quorum")?.stdout).toContain("Quorate:          Yes");
+  });
+});
+
+/** The schemas of 4ea26a3, c7967ee and 890053c drop unknown fields, so they read a file to which only a version was added. */
+describe("what this release writes differs from earlier releases only by the version", () => {
+  const recorded = ["4ea26a3", "c7967ee"].flatMap((commit) =>
+    FILES.flatMap(({ state }) => {
+      const path = join(folder, commit, state?.path ?? "none");
+      return state && existsSync(path)
+        ? [[state.path, commit, state, readFileSync(path, "utf8")] as const]
+        : [];
+    }),
+  );
+  const address = { link0: "192.168.1.11", published: "192.168.1.11" };
+  const samples: readonly (readonly [StateFile<unknown>, object])[] = [
+    [LAN_STATE, { moving: null, members: { pve1: address } }],
+    [
+      UPGRADE_STATE,
+      { node: "pve1", moving: ["100"], mayCostQuorum: false, reboot: { bootId: "b", running: [] } },
+    ],
+    [TRIAL_STATE, { bootId: "b", fallback: "6.14.8-2-pve", kernel: "6.17.2-1-pve" }],
+    [LEFT_CLUSTER_STATE, { authority: "a", files: [["user.cfg", "caf\xe9"]] }],
+  ];
+
+  test.each([
+    ...recorded,
+    ...samples.map(([file, value]) => [file.path, "890053c", file, JSON.stringify(value)] as const),
+  ])("%s of %s", (_path, _commit, file, text) => {
+    const written = JSON.parse(formatState(file, parseState(file, text)));
+    // Only 4ea26a3 wrote `applyUnit`, and its own reader treats it as optional.
+    const { applyUnit: _, ...fields } = JSON.parse(text);
+    expect(written).toMatchObject({ ...fields, schemaVersion: 1 });
+  });
+
+  test("the tune record keeps the spelling that installed rollback scripts search for", async () => {
+    const record = await readState(hostOf("c7967ee"), TUNE_STATE);
+    expect(record && formatState(TUNE_STATE, record)).toContain(`"id": "${record?.id}"`);
+  });
+
+  test("the list of nodes that are away gains a line whose first word is no node's address", () => {
+    const text = "100.64.0.2 pve2 catches-up\n100.64.0.3 pve3\n";
+    const nodes = parseState(PLANNED_ABSENCE_STATE, text);
+    expect(nodes && formatState(PLANNED_ABSENCE_STATE, nodes)).toBe(`# schemaVersion 1\n${text}`);
   });
 });

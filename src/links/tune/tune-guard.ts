@@ -98,4 +98,3 @@ export function guardScript({ id, rank, withinS }: TuneGuardSpec): string {
 }
 
 /** @deprecated Import these from src/pve/corosync/files.ts. */
-export { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";

@@ -1,24 +1,21 @@
 import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Host } from "../../host/host.ts";
+import { type Host } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import { withClusterLock } from "../../pve/lock.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { assertSameNodes } from "../../pve/membership.ts";
 import { type Failover, failoversWith, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { readHolds } from "../../pve/state/holds.ts";
-import { forgetLeaving, type Leaving } from "../../pve/state/leave.ts";
+import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { isListed } from "../remove/forget-node.ts";
-import { findKeeper, type Keeper, readLeaveFacts } from "./facts.ts";
-import { planLeaving, sharedStorages } from "./plan.ts";
+import { backupDirectory, withShownLock } from "../shared-steps.ts";
+import { type Contact, connectAll, findContact, readLeaveFacts } from "./facts.ts";
+import { planLeaving } from "./plan.ts";
 import { isStandalone } from "./standalone.ts";
 
-/** What --yes does not cover. */
-const LEAVE_RISKS = ["alone", "away"] as const;
-
 interface LeaveOptions {
-  readonly acceptRisks: readonly (typeof LEAVE_RISKS)[number][];
+  readonly acceptRisks: readonly ("alone" | "away")[];
   readonly yes: boolean;
   readonly dryRun: boolean;
 }
@@ -28,70 +25,69 @@ export interface LeaveResult {
   readonly outcome: "left" | "dry run";
   readonly node: string;
   readonly cluster: string;
-  /** The numbers of the guests that stay here. */
+  /** The VMIDs of the guests that stay on this host. */
   readonly guests: readonly string[];
-  /** The member that forgot this host; null where none could be asked, or there is none. */
+  /** The node that removed this host from the cluster, or null if there was none. */
   readonly forgottenBy: string | null;
-  /** What stood before. */
+  /** The directory of the configuration backup. */
   readonly copies: string;
 }
 
 /**
- * Makes this member standalone with its own guests and settings; the others forget it. Run again it goes on where it
- * stopped. Source: docs/facts/proxmox.md#leaving-a-cluster.
+ * Makes this node standalone with its own guests and settings, and removes it from the other nodes' configuration
+ * (docs/facts/proxmox.md#leaving-a-cluster).
+ *
+ * The first step records the cluster as it was, because this host cannot read that any more once it is standalone. HA and
+ * replication end while both sides can still talk. Then this host's database is replaced, and a remaining node, the
+ * contact, deletes what refers to it, ending with its SSH key. A second run resumes from the record, which goes last.
  */
-export async function leaveCluster(here: Host, options: LeaveOptions, ui: Ui): Promise<LeaveResult> {
+export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: Ui): Promise<LeaveResult> {
+  const { here } = cluster;
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const copies = `${BACKUPS}/leave-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-  const leaving = await readLeaveFacts(here, copies);
-  const { node, place, guests } = leaving;
-  const cluster = place.kind === "member" ? place.cluster : undefined;
-  if (!cluster) throw new Error("the record of an unfinished leave describes no cluster");
-  const keeper = await keeperFor(here, leaving, cluster, options);
+  const leaving = await readLeaveFacts(cluster, backupDirectory("leave"));
+  const { node, address, place: membership, guests, copies } = leaving;
+  if (membership.kind !== "member") throw new Error("the record of an unfinished leave describes no cluster");
+  const status = membership.cluster;
+  const contact = await contactFor(cluster, leaving, status, options);
   phase.ok(
-    `${node} is in "${cluster.name}"; ${keeper ? `${keeper.host.name} will remove it from the cluster` : "no other node is involved"}`,
+    `${node} is in "${status.name}"; ${contact ? `${contact.host.name} will remove it from the cluster` : "no other node is involved"}`,
   );
-  const facts = { leaving, cluster, keeper, shared: await sharedStorages(here, node) };
-  const plan = await planLeaving(here, facts);
-  const result = {
-    node,
-    cluster: cluster.name,
-    guests,
-    forgottenBy: keeper?.host.name ?? null,
-    copies: leaving.copies,
-  };
+  const plan = await planLeaving(cluster, { leaving, status, contact });
+  const result = { node, cluster: status.name, guests, forgottenBy: contact?.host.name ?? null, copies };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   const apply = () => applySteps(here, plan.steps, ui.progress);
-  if (keeper) {
-    const holder = { name: node, address: leaving.address, work: "is leaving" };
-    const waiting = ui.progress.phase("Lock", "acquiring the cluster's join lock");
-    await withClusterLock(keeper.host, holder, { waitMs: 120_000, doing: waiting.update }, async () => {
-      waiting.ok(`acquired on ${keeper.host.name}; joins are blocked until this is done`);
-      await assertSameNodes(keeper.host, keeper.cluster.members);
+  if (contact) {
+    const nodes = contact.status.members;
+    const reached = connectAll(cluster, leaving.hostKeys, nodes).map(({ host }) => host);
+    const lock = { purpose: "is leaving", nodes, without: node, reached, address };
+    await withShownLock(cluster, ui.progress, lock, async () => {
+      await assertSameNodes(contact.host, nodes);
       await apply();
     });
   } else await apply();
-  await verify(here, node, keeper);
-  await here.change({ what: "delete the record of the unfinished leave", undo: "nothing" }, forgetLeaving);
+  await verify(here, node, contact);
+  const change = { what: "delete the record of the unfinished leave", undo: "nothing" };
+  await cluster.state(LEAVE_STATE).update(change, () => undefined);
   return { outcome: "left", ...result };
 }
 
-/** undefined where there is nobody who would have to forget it, or that risk was taken. Throws E_RISK and others. */
-async function keeperFor(
-  here: Host,
+/** Throws if this node must not leave. Returns undefined if it is the only node, or if no contact was accepted as a risk. */
+async function contactFor(
+  cluster: Cluster,
   leaving: Leaving,
-  cluster: ClusterStatus,
+  status: ClusterStatus,
   { acceptRisks }: LeaveOptions,
-): Promise<Keeper | undefined> {
+): Promise<Contact | undefined> {
+  const { here } = cluster;
   if ((await here.text("/etc/pve/ceph.conf")) !== undefined) throw hasCeph(leaving.node);
-  if (cluster.members.length === 1) return undefined;
-  const found = await findKeeper(here, leaving);
+  if (status.members.length === 1) return undefined;
+  const found = await findContact(cluster, leaving, status);
   if (!("host" in found)) {
-    // It has left, and was cut off between the last change there and the end.
+    // A host that is standalone and rejected has left already, and was interrupted just before the end.
     if ((found.refused && (await isStandalone(here))) || acceptRisks.includes("alone")) return undefined;
     throw new UserError(
       "E_RISK",
-      `no other node can remove ${leaving.node} from "${cluster.name}": ${found.words}`,
+      `no other node can remove ${leaving.node} from "${status.name}": ${found.reasons}`,
       {
         likely: found.refused
           ? `${leaving.node} has already been removed; its guests may now be on another node, and would then exist twice`
@@ -100,9 +96,9 @@ async function keeperFor(
       },
     );
   }
-  if (found.cluster.qdevice) throw hasQdevice(cluster.name);
-  const [takeover] = await failoversWith(found.host, leaving.node);
-  if (takeover) throw hasTakeover(takeover);
+  if (found.status.qdevice) throw hasQdevice(status.name);
+  const [failover] = await failoversWith(found.host, leaving.node);
+  if (failover) throw hasFailover(failover);
   const held = (await readHolds(here)).find(({ isOwn }) => !isOwn);
   if (held) {
     throw new UserError(
@@ -114,7 +110,7 @@ async function keeperFor(
       },
     );
   }
-  const away = found.cluster.members.filter(({ name, online }) => !online && !sameName(name, leaving.node));
+  const away = found.status.members.filter(({ name, online }) => !online && !sameName(name, leaving.node));
   if (away.length > 0 && !acceptRisks.includes("away")) {
     const names = away.map(({ name }) => name).join(", ");
     throw new UserError(
@@ -129,14 +125,16 @@ async function keeperFor(
   return found;
 }
 
-async function verify(here: Host, node: string, keeper: Keeper | undefined): Promise<void> {
+async function verify(here: Host, node: string, contact: Contact | undefined): Promise<void> {
   const left = (await isStandalone(here)) ? [] : [`${node} is not standalone`];
-  // Its root key is not accepted there any more: only over a connection that is still open.
-  const isThere = keeper && (await isListed(keeper.host, node).catch(() => false));
-  const listed = isThere ? [`${keeper.host.name} still lists it`] : [];
-  const folders = (await here.list("/etc/pve/nodes")).filter((name) => name !== node);
+  // This host's key has been revoked, so this works only over a connection that is still open.
+  const isThere = contact && (await isListed(contact.host, node).catch(() => false));
+  const listed = isThere ? [`${contact.host.name} still lists it`] : [];
+  const directories = (await here.list("/etc/pve/nodes")).filter((name) => name !== node);
   const foreign =
-    folders.length === 0 ? [] : [`the directories of ${folders.join(", ")} are still in /etc/pve/nodes`];
+    directories.length === 0
+      ? []
+      : [`the directories of ${directories.join(", ")} are still in /etc/pve/nodes`];
   const wrong = [...left, ...listed, ...foreign];
   if (wrong.length === 0) return;
   throw new UserError("E_VERIFY_FAILED", `${node} has not left yet: ${wrong.join(", ")}`, {
@@ -145,12 +143,12 @@ async function verify(here: Host, node: string, keeper: Keeper | undefined): Pro
   });
 }
 
-function hasTakeover(takeover: Failover): UserError {
-  return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${takeover.guest} is not finished`, {
-    likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${takeover.lost}`,
-    fix: isOpen(takeover)
+function hasFailover(failover: Failover): UserError {
+  return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${failover.guest} is not finished`, {
+    likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${failover.lost}`,
+    fix: isOpen(failover)
       ? "wait until tailmox failover (without arguments) shows that the unreplicated changes are saved"
-      : `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(takeover)} --delete`,
+      : `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete`,
   });
 }
 

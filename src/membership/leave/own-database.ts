@@ -1,35 +1,37 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
-import type { Writer } from "../../host/host.ts";
+import type { Argv, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
-import { orFail } from "../../host/run.ts";
+import { runOrThrow } from "../../host/run.ts";
 import type { Leaving } from "../../pve/state/leave.ts";
 import { readRootKey } from "../steps/authorize.ts";
-import { ownPart, READ_FILES } from "./own-part.ts";
+import { isClusterRecord, ownPart, READ_FILES } from "./own-part.ts";
 
-/** Where the database for the time after is made; a rename puts it in place. */
+/** The database for the standalone host is prepared here, and then renamed into place. */
 export const OWN_DATABASE = `${DATABASE}.own`;
 
 /**
- * Makes OWN_DATABASE of the present database, pmxcfs being off: the same files, without all that is the cluster's or
- * the others'. So /etc/pve is never empty while guests and a firewall depend on it, and one rename is the whole change.
- * Gives false where the present database is in no cluster any more. Throws E_LEAVE. Source of the format:
- * docs/facts/proxmox.md#cluster-file-system.
+ * Creates OWN_DATABASE from the present database while pmxcfs is stopped, leaving out everything that belongs to the
+ * cluster or to other nodes. /etc/pve is thus never empty while guests and the firewall depend on it, and a single
+ * rename makes the whole change. Returns false if the present database is already standalone. Throws E_LEAVE. The
+ * format is in docs/facts/proxmox.md#cluster-file-system.
  */
 export async function makeOwnDatabase(
   writer: Writer,
   { node, rootKeys }: Pick<Leaving, "node" | "rootKeys">,
 ): Promise<boolean> {
-  await must(writer, [...COPY_DATABASE, OWN_DATABASE]);
+  await run(writer, [...COPY_DATABASE, OWN_DATABASE]);
   const rows = await readRows(writer);
   const files = rows.filter(({ type }) => type === FILE);
   if (!files.some(({ path }) => path === "corosync.conf")) return false;
-  // A host whose disk was copied from a member keeps the key that both have.
+  // A host that was cloned from another node keeps the key that both have.
   const own = await readRootKey(writer);
   const theirs = rootKeys.filter((key) => key !== own);
   const { drop, change } = ownPart(files, node, theirs);
-  const gone = rows.filter(({ path, type }) => drop.has(path) || (type !== FILE && isOthers(path, node)));
+  const gone = rows.filter(
+    ({ path, type }) => drop.has(path) || (type !== FILE && isDroppedDirectory(path, node)),
+  );
   const texts = files.flatMap(({ inode, path }) => {
     const text = change.get(path);
     return text === undefined || drop.has(path) ? [] : [[inode, text] as const];
@@ -49,14 +51,16 @@ export async function makeOwnDatabase(
   });
   if (exitCode !== 0) throw failed("writing the database", stderr);
   await assertWhole(writer, files.length - drop.size);
-  await must(writer, ["sync", OWN_DATABASE]);
+  await run(writer, ["sync", OWN_DATABASE]);
   return true;
 }
 
-/** Folders of other nodes, and of what all of is dropped. */
-function isOthers(path: string, node: string): boolean {
+/** The directories of other nodes, and those whose files are all dropped. */
+function isDroppedDirectory(path: string, node: string): boolean {
   const [, host] = /^nodes\/([^/]+)/.exec(path) ?? [];
-  return (host !== undefined && host !== node) || /^(?:ha|priv\/lock)(?:\/|$)/.test(path);
+  return (
+    (host !== undefined && host !== node) || /^(?:ha|priv\/lock)(?:\/|$)/.test(path) || isClusterRecord(path)
+  );
 }
 
 const FILE = 8;
@@ -65,7 +69,7 @@ const row = z.object({
   inode: z.int().positive(),
   type: z.int(),
   path: z.string(),
-  /** Each character is one byte, so that what people wrote in another encoding stays. */
+  /** Each character is one byte, which preserves text in any encoding. */
   text: z
     .string()
     .transform((hex) => Buffer.from(hex, "hex").toString("latin1"))
@@ -73,7 +77,7 @@ const row = z.object({
 });
 
 async function readRows(writer: Writer): Promise<z.infer<typeof row>[]> {
-  const { stdout } = await must(writer, ["sqlite3", "-json", OWN_DATABASE, ROWS]);
+  const { stdout } = await run(writer, ["sqlite3", "-json", OWN_DATABASE, ROWS]);
   const rows = z.array(row).safeParse(parseJson(stdout));
   if (!rows.success) throw failed("reading the database", "tailmox does not recognize its format");
   return rows.data;
@@ -85,10 +89,10 @@ const ROWS = `with recursive p(inode, path) as (
 ) select inode, type, path, case when path in (${READ_FILES.map((path) => `'${path}'`).join(", ")})
   then hex(data) end as text from p join tree using (inode)`;
 
-/** pmxcfs refuses an entry whose folder is not there. */
+/** pmxcfs refuses a database with an entry whose directory is missing. */
 async function assertWhole(writer: Writer, wanted: number): Promise<void> {
   const orphans = "select count(*) from tree where parent <> 0 and parent not in (select inode from tree)";
-  const { stdout } = await must(writer, [
+  const { stdout } = await run(writer, [
     "sqlite3",
     OWN_DATABASE,
     `pragma integrity_check; ${orphans}; select count(*) from tree where type = ${FILE} and inode <> 0`,
@@ -96,7 +100,9 @@ async function assertWhole(writer: Writer, wanted: number): Promise<void> {
   if (stdout.trim() !== `ok\n0\n${wanted}`) throw failed("checking the new database", stdout);
 }
 
-const must = orFail(failed, 60_000);
+function run(writer: Writer, argv: Argv) {
+  return runOrThrow(writer, argv, failed, { timeoutMs: 60_000 });
+}
 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_LEAVE", `could not extract this node's part of /etc/pve (${what})`, {

@@ -1,3 +1,4 @@
+import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   editSections,
   listOf,
@@ -6,38 +7,41 @@ import {
   type SectionEdit,
   setting,
 } from "../../pve/files/section-file.ts";
+import { isConfiguredFor } from "../../pve/guests/storage.ts";
+import { pathsDeletedBy, planMigrationRevert } from "../../pve/state/clean-up.ts";
 import { oldJobs } from "../import/old-jobs.ts";
 import { storagesNamedIn } from "../import/storage-names.ts";
-import { isFor, storageOfSecret } from "../import/storages.ts";
 import { editUserConfig, parseUserConfig, placeOf, rightOf, withoutGone } from "../import/user-config.ts";
 import { keyIn } from "../root-keys.ts";
 
-/** A file of /etc/pve as its database has it: the path without the folder, and the text where it was asked for. */
+/** A file in the database of /etc/pve. The path is relative, and only READ_FILES have a text. */
 interface PveFile {
   readonly path: string;
   readonly text: string | null;
 }
 
-/** What of a cluster's /etc/pve stays with a host that leaves it. */
+/** How a cluster's /etc/pve becomes that of the leaving host. */
 interface OwnPart {
   readonly drop: ReadonlySet<string>;
   /** New texts, by path. */
   readonly change: ReadonlyMap<string, string>;
 }
 
-/** The files whose text decides, or is changed. */
+/** The files whose text is needed or changed. */
 export const READ_FILES = [
   "storage.cfg",
   "jobs.cfg",
   "vzdump.cron",
   "user.cfg",
   "priv/authorized_keys",
+  "datacenter.cfg",
+  "tailmox-bandwidth.json",
 ] as const;
 
 /**
- * Keeps what is the host's own, and what all members shared and it may need: its guests, storages, users, tokens. The
- * others' guests and keys go, and so does all that would bind it to them: HA that still knew their guests started one of
- * them on such a host (docs/facts/proxmox.md#leaving-a-cluster). `rootKeys` are those of the others' roots.
+ * Keeps the host's own guests, and the shared storages, users and tokens that it may need. It drops the other nodes'
+ * guests and keys, and everything that would tie the host to them: HA that still knew their guests has started one of
+ * them on such a host (docs/facts/proxmox.md#leaving-a-cluster). `rootKeys` are the other nodes' root keys.
  */
 export function ownPart(files: readonly PveFile[], node: string, rootKeys: readonly string[]): OwnPart {
   const paths = files.map(({ path }) => path);
@@ -48,14 +52,17 @@ export function ownPart(files: readonly PveFile[], node: string, rootKeys: reado
     paths.flatMap((path) => (path.startsWith(`nodes/${node}/`) ? (GUEST.exec(path)?.[1] ?? []) : [])),
   );
   const all = parseSections(textOf("storage.cfg"));
-  const storages = new Set(["local", ...all.filter((one) => isFor(one, node)).map(({ id }) => id)]);
+  const storages = new Set(["local", ...all.filter((one) => isConfiguredFor(one, node)).map(({ id }) => id)]);
+  const record = paths.includes("tailmox-bandwidth.json") ? textOf("tailmox-bandwidth.json") : undefined;
+  const migration = planMigrationRevert(textOf("datacenter.cfg"), record);
   const isKept = (path: string) => {
+    if (isClusterRecord(path)) return path === "tailmox-bandwidth.json" && migration.kind === "unknown";
     const [, firewallOf] = /^firewall\/(\d+)\.fw$/.exec(path) ?? [];
     const secretOf = storageOfSecret(
       path,
       all.map(({ id }) => id),
     );
-    if (BONDS.some((bond) => bond.test(path)) || keysOf(node).includes(path)) return false;
+    if (CLUSTER_ONLY.some((pattern) => pattern.test(path)) || keysOf(node).includes(path)) return false;
     if ([...others].some((other) => path.startsWith(`nodes/${other}/`))) return false;
     if (firewallOf !== undefined) return guests.has(firewallOf);
     return secretOf === undefined || storages.has(secretOf);
@@ -68,6 +75,7 @@ export function ownPart(files: readonly PveFile[], node: string, rootKeys: reado
     ["jobs.cfg", ownJobs(textOf("jobs.cfg"), here)],
     ["vzdump.cron", ownLines(textOf("vzdump.cron"), here)],
     ["user.cfg", users],
+    ["datacenter.cfg", migration.kind === "revert" ? migration.datacenter : textOf("datacenter.cfg")],
     ["priv/authorized_keys", ownKeys(textOf("priv/authorized_keys"), others, rootKeys)],
   ]);
   const changed = [...wanted].filter(([path, text]) => paths.includes(path) && text !== textOf(path));
@@ -76,7 +84,7 @@ export function ownPart(files: readonly PveFile[], node: string, rootKeys: reado
 
 const GUEST = /\/(?:qemu-server|lxc)\/(\d+)\.conf$/;
 
-/** The keys and certificates in /etc/pve that a node shares with its cluster: `pvecm updatecerts` makes new ones. */
+/** The keys and certificates that a node shares with its cluster. `pvecm updatecerts` creates new ones. */
 export function keysOf(node: string): string[] {
   return [
     ...["priv/authkey.key", "authkey.pub", "authkey.pub.old", "pve-www.key"],
@@ -85,21 +93,27 @@ export function keysOf(node: string): string[] {
   ];
 }
 
-/** The cluster itself, and what only it needs. */
-const BONDS = [
+/** Proxmox's files that only a cluster needs. */
+const CLUSTER_ONLY = [
   /^corosync\.conf/,
   /^ha\//,
   /^replication\.cfg$/,
-  /^tailmox-(?:tune\.json|takeovers\.json|ha-disarmed)$/,
-  /^tailmox-moves\//,
   /^priv\/lock\//,
   /^priv\/known_hosts$/,
   /^nodes\/[^/]+\/lrm_status/,
 ];
 
+/** Whether the registry has `leave` delete this path, which includes unfinished versions of such a file. */
+export function isClusterRecord(path: string): boolean {
+  const absolute = `/etc/pve/${path}`;
+  return pathsDeletedBy("leave").some(
+    (own) => `${absolute}/`.startsWith(`${own}/`) || absolute.startsWith(`${own}.`),
+  );
+}
+
 function ownStorages(text: string, node: string): string {
   return editSections(text, (storage) => {
-    if (!isFor(storage, node)) return undefined;
+    if (!isConfiguredFor(storage, node)) return undefined;
     return [undefined, node].includes(setting(storage, "nodes")) ? {} : { nodes: node };
   });
 }
@@ -112,8 +126,8 @@ interface Here {
 }
 
 /**
- * Backup jobs that can do something here. One whose storage or pool is not here any more would fail each night; a number
- * that is excluded would keep another guest from being backed up later.
+ * Keeps the backup jobs that can still run here. One whose storage or pool is gone would fail every night, and an
+ * excluded VMID would keep a future guest from being backed up.
  */
 function ownJobs(text: string, { node, guests, storages, pools }: Here): string {
   return editSections(text, (job): SectionEdit => {
@@ -136,7 +150,7 @@ function ownJobs(text: string, { node, guests, storages, pools }: Here): string 
   });
 }
 
-/** The same for jobs that cron runs: `30 2 * * *  root vzdump 100 101 --storage nas`. */
+/** The same for the jobs of vzdump.cron, such as `30 2 * * *  root vzdump 100 101 --storage nas`. */
 function ownLines(text: string, here: Here): string {
   const lines = text.split("\n").flatMap((line) => {
     const { jobs } = oldJobs(line);
@@ -155,8 +169,8 @@ function ownLines(text: string, here: Here): string {
 }
 
 /**
- * Rights on a number would be rights on another guest later. Pools that had only others' guests go, with the rights on
- * them: this host would bring them into the next cluster that it joins.
+ * Permissions on a VMID would later apply to another guest. Pools that had only other nodes' guests are dropped with
+ * their permissions, because this host would import them into the next cluster that it joins.
  */
 function ownUsers(
   text: string,
@@ -180,7 +194,6 @@ function ownUsers(
   });
 }
 
-/** Each with whether no guest is in it. */
 function poolsOf(text: string): (readonly [name: string, isEmpty: boolean])[] {
   return parseUserConfig(text).flatMap(({ kind, name, fields }) =>
     kind === "pool" ? [[name, listOf(fields[3]).length === 0] as const] : [],

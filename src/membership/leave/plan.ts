@@ -1,22 +1,29 @@
 import { formatGuests } from "../../format.ts";
 import { isInstalled, switchOff } from "../../health/monitor/install.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
+import { readState } from "../../host/state-file.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { PROXMOX_MS } from "../../pve/ask.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
+import { isShared } from "../../pve/guests/storage.ts";
+import { armHaAgain, HA_NOTE, withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
-import { armHaAgain, HA_NOTE, withHaDisarmed } from "../../pve/ha/ha.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { removeNode } from "../../pve/pvecm.ts";
-import { type Leaving, noteLeaving, readLeaving } from "../../pve/state/leave.ts";
+import { guestOfJob } from "../../pve/replication/jobs.ts";
+import { requestJobRemoval } from "../../pve/replication/replication.ts";
+import { writeState } from "../../pve/state/access.ts";
+import { readMigrationRevert } from "../../pve/state/clean-up.ts";
+import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { noteCluster } from "../../pve/state/left-cluster.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { forgetHa } from "../remove/forget-ha.ts";
+import type { RemainingNode } from "../remove/forget-node.ts";
 import {
   editEntries,
+  forgetDirectory,
   forgetEntries,
-  forgetFolder,
   forgetKey,
   forgetName,
   isListed,
@@ -26,61 +33,57 @@ import {
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
-import { isShared } from "../remove/stranded-guests.ts";
 import { makeBackups } from "../rollback/backups.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { writeHosts } from "../steps/hosts-file.ts";
-import type { ReachNode } from "../steps/names-everywhere.ts";
-import { type Keeper, reachNoted } from "./facts.ts";
+import { type Contact, connectAll } from "./facts.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 
 interface LeaveFacts {
   readonly leaving: Leaving;
-  readonly cluster: ClusterStatus;
-  readonly keeper: Keeper | undefined;
-  /** Storages that this host and the members will both write to. */
-  readonly shared: readonly string[];
+  readonly status: ClusterStatus;
+  readonly contact: Contact | undefined;
 }
 
-/** What leaving does, in an order that can be cut off anywhere and begun again. */
-export async function planLeaving(
-  here: Host,
-  { leaving, cluster, keeper, shared }: LeaveFacts,
-): Promise<Plan> {
+/** The steps are ordered so that leaving can be interrupted anywhere and run again. */
+export async function planLeaving(cluster: Cluster, { leaving, status, contact }: LeaveFacts): Promise<Plan> {
+  const { here } = cluster;
   const { node, guests } = leaving;
   const gone = new Set(guests);
   const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone };
-  const staying = (keeper?.cluster.members ?? []).filter(({ name }) => !sameName(name, node));
-  const reach: ReachNode = async (member) => reachNoted(here, leaving.hostKeys, member);
-  const isLeft = await isStandalone(here);
-  const there = keeper
-    ? await planForgetting(keeper, {
+  const staying = (contact?.status.members ?? []).filter(({ name }) => !sameName(name, node));
+  const reached = connectAll(cluster, leaving.hostKeys, staying).filter((one) => one.node.online);
+  const hasLeft = await isStandalone(here);
+  const shared = await sharedStorages(here, node);
+  const migration = await readMigrationRevert(here);
+  const there = contact
+    ? await planForgetting(contact, {
         ownKey: await readRootKey(here),
         leaving,
         parting,
         staying,
-        reach,
-        copiesMs: isLeft ? 0 : 120_000,
+        reached,
+        hasLeft,
       })
     : { before: [], after: [] };
-  const isForgotten = keeper !== undefined || cluster.members.length === 1 || isLeft;
-  const usesHa = hasHaResources(await keeper?.host.text(HA_RESOURCES), gone);
+  const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
+  const usesHa = hasHaResources(await contact?.host.text(HA_RESOURCES), gone);
   const owned = guests.length === 0 ? "" : `; its ${formatGuests(guests)} will not be interrupted`;
   return {
     command: "leave",
-    title: `Plan for ${node} to leave "${cluster.name}"`,
+    title: `Plan for ${node} to leave "${status.name}"`,
     steps: [
-      copyState(leaving),
+      recordAndBackUp(leaving),
       ...there.before,
-      standalone(leaving, keeper && { ...keeper, sync: () => syncNodes(staying, reach) }, owned),
+      standalone(leaving, contact, reached, owned),
       ownKeys(node),
       ...there.after,
       ...(await ownName(here, node, leaving.address)),
       ...((await isInstalled(here)) ? [switchOff({ forget: false })] : []),
     ],
     losses: [
-      cluster.members.length === 1
-        ? `${node} is the only node, so "${cluster.name}" will no longer exist.`
+      status.members.length === 1
+        ? `${node} is the only node, so "${status.name}" will no longer exist.`
         : "The guests of the other nodes stay in the cluster, and their configuration is removed from this host.",
       ...(shared.length === 0
         ? []
@@ -92,91 +95,91 @@ export async function planLeaving(
         : [
             `The other nodes will still list ${node}: run tailmox remove ${node} on one of them. Do not start the guests of ${node} there.`,
           ]),
+      ...(migration.kind === "revert" ? [`On ${node} only, this will also ${migration.title}.`] : []),
+      ...(migration.kind === "unknown" ? [migration.warning] : []),
       ...fencingWarnings(usesHa, staying),
     ],
   };
 }
 
-/** What the members do: HA first, which would take over what is missing; the key last, by which this host gets in. */
+/**
+ * The steps on the contact. HA comes first, because it would recover the guests that go missing. The SSH key comes
+ * last, because this host logs in with it.
+ */
 async function planForgetting(
-  keeper: Keeper,
+  contact: Contact,
   {
     ownKey,
     leaving: { node, copies, rootKeys },
     parting,
     staying,
-    reach,
-    copiesMs,
+    reached,
+    hasLeft,
   }: {
     ownKey: string | undefined;
     leaving: Leaving;
     parting: Parting;
     staying: readonly ClusterNode[];
-    reach: ReachNode;
-    /** How long Proxmox has for the copies that replication made: none where this host is gone already. */
-    copiesMs: number;
+    reached: readonly RemainingNode[];
+    hasLeft: boolean;
   },
 ): Promise<{ before: Step[]; after: Step[] }> {
   const [ha, replicated, jobs, rights, haNote, knownBy] = await Promise.all([
-    namedEntries(keeper.host, HA_FILES, parting),
-    replicationJobs(keeper.host, parting),
-    namedEntries(keeper.host, JOB_FILES, parting),
-    forgetRights(keeper.host, parting),
-    keeper.host.text(HA_NOTE),
-    whoKnows(
-      node,
-      staying.filter(({ online }) => online),
-      reach,
-    ),
+    namedEntries(contact.host, HA_FILES, parting),
+    replicationJobs(contact.host, parting),
+    namedEntries(contact.host, JOB_FILES, parting),
+    forgetRights(contact.host, parting),
+    contact.host.text(HA_NOTE),
+    whoKnows(node, reached),
   ]);
   // Replication has a step of its own.
   const others = jobs.filter((entry) => !entry.startsWith("replication"));
   const on = (step: Step): Step => ({
     ...step,
-    title: `on ${keeper.host.name}: ${step.title}`,
-    check: () => step.check(keeper.host),
-    do: (_, doing) => step.do(keeper.host, doing),
+    title: `on ${contact.host.name}: ${step.title}`,
+    check: () => step.check(contact.host),
+    do: (_, onProgress) => step.do(contact.host, onProgress),
   });
   return {
     before: [
       ...(ha.length > 0 ? [on(forgetHa(parting, ha))] : []),
-      ...(replicated.length > 0 ? [on(endReplication(replicated, parting, copiesMs))] : []),
+      ...(replicated.length > 0 ? [on(endReplication(replicated, parting, hasLeft ? 0 : 120_000))] : []),
     ],
     after: [
       ...rights.map(on),
       ...(others.length > 0 ? [on(forgetEntries("jobs and storages", JOB_FILES, parting, others))] : []),
-      on(forgetFolder(node, copies)),
-      ...(knownBy.length > 0 ? [on(forgetName(node, staying, knownBy, reach))] : []),
+      on(forgetDirectory(node, copies)),
+      ...(knownBy.length > 0 ? [on(forgetName(node, staying, knownBy))] : []),
       ...(haNote === undefined ? [] : [on(ARM_HA)]),
       on(forgetKey({ node, key: ownKey, names: staying.map(({ name }) => name), keys: rootKeys })),
     ],
   };
 }
 
-/** Before the key goes: after that nobody could do it from here. */
+/** This must precede revoking the key, after which this host could no longer do it. */
 const ARM_HA: Step = {
   name: "arm HA",
   title: "re-arm HA, which an interrupted run left disarmed",
   usually: "usually 10 s",
   check: async (host) => (await host.text(HA_NOTE)) === undefined,
-  do: async (host, doing) => {
-    await armHaAgain(host, doing);
+  do: async (host, onProgress) => {
+    await armHaAgain(host, onProgress);
     return "armed";
   },
 };
 
-function copyState(leaving: Leaving): Step {
+function recordAndBackUp(leaving: Leaving): Step {
   return {
     name: "backup",
     title: `back up /etc/pve and the corosync files to ${leaving.copies}`,
     usually: "usually 2 s",
-    // An earlier run has made it, when this host still was a member as before.
+    // An earlier run made the backup while this host was still an unchanged node.
     check: async () => leaving.saved.length > 0,
     do: async (host) => {
       const change = { what: `back up /etc/pve to ${leaving.copies}`, undo: `rm -r ${leaving.copies}` };
       await host.change(change, async (writer) => {
         await noteCluster(writer, leaving.node);
-        await noteLeaving(writer, { ...leaving, ...(await makeBackups(writer, leaving.copies)) });
+        await writeState(writer, LEAVE_STATE, { ...leaving, ...(await makeBackups(writer, leaving.copies)) });
       });
       return "saved";
     },
@@ -185,7 +188,8 @@ function copyState(leaving: Leaving): Step {
 
 function standalone(
   leaving: Leaving,
-  keeper: (Keeper & { readonly sync: () => Promise<void> }) | undefined,
+  contact: Contact | undefined,
+  reached: readonly RemainingNode[],
   owned: string,
 ): Step {
   const { node, address } = leaving;
@@ -193,17 +197,17 @@ function standalone(
     name: "leave",
     title: `make ${node} standalone${owned}`,
     usually: "usually 10-20 s, or 1 min with HA",
-    check: async (host) => (await isStandalone(host)) && !(keeper && (await isListed(keeper.host, node))),
-    do: async (host, doing) => {
+    check: async (host) => (await isStandalone(host)) && !(contact && (await isListed(contact.host, node))),
+    do: async (host, onProgress) => {
       const leave = async () => {
-        const noted = (await readLeaving(host)) ?? leaving;
-        if (!(await isStandalone(host))) await leaveHere(host, noted, doing);
-        if (!keeper) return;
-        doing(`pvecm delnode on ${keeper.host.name}`);
-        await removeNode(keeper.host, { name: node, address });
-        await keeper.sync();
+        const recorded = (await readState(host, LEAVE_STATE)) ?? leaving;
+        if (!(await isStandalone(host))) await leaveHere(host, recorded, onProgress);
+        if (!contact) return;
+        onProgress(`pvecm delnode on ${contact.host.name}`);
+        await removeNode(contact.host, { name: node, address });
+        await syncNodes(reached);
       };
-      await (keeper ? withHaDisarmed(keeper.host, doing, leave) : leave());
+      await (contact ? withHaDisarmed(contact.host, onProgress, leave) : leave());
       return "standalone";
     },
   };
@@ -211,15 +215,16 @@ function standalone(
 
 async function replicationJobs(reader: Reader, { node, gone }: Parting): Promise<string[]> {
   const jobs = parseSections((await reader.text("/etc/pve/replication.cfg")) ?? "");
-  const ending = jobs.filter(
-    (job) => setting(job, "target") === node || gone.has(job.id.replace(/-\d+$/, "")),
-  );
+  const ending = jobs.filter((job) => setting(job, "target") === node || gone.has(guestOfJob(job.id)));
   return ending.map(({ id }) => id);
 }
 
 const REPLICATION = JOB_FILES.filter(({ path }) => path.endsWith("/replication.cfg"));
 
-/** In good order, while both sides are there: Proxmox deletes the copies, which would be left as disks of nobody. */
+/**
+ * While both sides are still nodes, Proxmox deletes the replicas, which would otherwise remain as orphaned disks.
+ * `waitMs` is how long it gets for that.
+ */
 function endReplication(ids: readonly string[], parting: Parting, waitMs: number): Step {
   const areGone = async (reader: Reader) => {
     const text = (await reader.text("/etc/pve/replication.cfg")) ?? "";
@@ -230,14 +235,14 @@ function endReplication(ids: readonly string[], parting: Parting, waitMs: number
     title: `remove the replication jobs ${ids.join(", ")} and delete their replicas`,
     usually: "usually 1 min",
     check: areGone,
-    do: async (host, doing) => {
+    do: async (host, onProgress) => {
       const change = {
         what: `remove the replication jobs ${ids.join(", ")}`,
         undo: "pvesr create-local-job",
       };
       return host.change(change, async (writer) => {
-        for (const id of ids) await writer.run(["pvesr", "delete", id], { timeoutMs: PROXMOX_MS });
-        doing("waiting for Proxmox to delete the replicas");
+        await requestJobRemoval(writer, ids);
+        onProgress("waiting for Proxmox to delete the replicas");
         const gone = await poll(waitMs, 2_000, async () => ((await areGone(writer)) ? true : undefined));
         if (gone) return "removed";
         await editEntries(writer, REPLICATION, parting);
@@ -260,7 +265,7 @@ function ownKeys(node: string): Step {
   };
 }
 
-/** Only where tailmox wrote the names of the members. */
+/** Returns a step only if tailmox has written other nodes into /etc/hosts. */
 async function ownName(here: Reader, node: string, address: string): Promise<Step[]> {
   const block = readBlock((await here.text("/etc/hosts")) ?? "") ?? [];
   const own = block.find(({ name }) => sameName(name, node)) ?? { name: node, address, dnsName: "" };
@@ -279,8 +284,8 @@ async function ownName(here: Reader, node: string, address: string): Promise<Ste
   ];
 }
 
-/** Storages that both sides will write to. */
-export async function sharedStorages(here: Reader, node: string): Promise<string[]> {
+/** The storages that both this host and the cluster will keep writing to. */
+async function sharedStorages(here: Reader, node: string): Promise<string[]> {
   const text = (await here.text("/etc/pve/storage.cfg")) ?? "";
   return parseSections(text).flatMap((storage) => {
     const nodes = listOf(setting(storage, "nodes"));

@@ -1,197 +1,178 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Gate, type Host } from "../../host/host.ts";
+import { type Host } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { RECEIVE_STREAM } from "../../host/stream-programs.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import { MASTER_CONF } from "../../links/tune/tune-guard.ts";
+import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
+import { networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
+import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../../pve/ha/fencing.ts";
-import { armHaAgain } from "../../pve/ha/ha.ts";
-import { withClusterLock } from "../../pve/lock.ts";
-import { assertSameNodes, noCluster, readMembership } from "../../pve/membership.ts";
+import { assertSameNodes, noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { formatMayFail, majorityOf, spareOf } from "../../pve/quorum.ts";
-import { allReached, reachHost } from "../../pve/ssh.ts";
-import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { counted } from "../import/format.ts";
-import {
-  formatVoters,
-  formatVotes,
-  type Voter,
-  type Votes,
-  votesNow,
-  votesOfVoters,
-} from "../remove/plan.ts";
+import { backupDirectory, backupStep, withShownLock } from "../shared-steps.ts";
+import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
 import {
   assertPortOpen,
   CONNECT_S,
-  copyState,
-  giveVote,
+  enableQdevice,
   installPackages,
   makeCertificates,
+  type QdeviceHost,
+  QNETD_PORT,
   removeQdevice,
   untilVoting,
-  VOTE_PORT,
-  type Witness,
 } from "./steps.ts";
 
-/** What --yes does not cover. */
-const VOTE_RISKS = ["guest"] as const;
-
-interface VoteOptions {
+interface QdeviceOptions {
   readonly yes: boolean;
   readonly dryRun: boolean;
 }
 
-interface AddOptions extends VoteOptions {
-  /** Where the members reach the vote host; undefined: at its tailnet address. */
+interface AddOptions extends QdeviceOptions {
+  /** The address at which the nodes reach the QDevice host. The default is its tailnet address. */
   readonly address: string | undefined;
-  readonly acceptRisks: readonly (typeof VOTE_RISKS)[number][];
+  readonly acceptRisks: readonly "guest"[];
 }
 
-type VoteUi = Ui & { readonly gate: Gate };
-
-/** The `result` of `tailmox vote add --json` and `tailmox vote remove --json`. */
+/** The `result` of `tailmox qdevice add --json` and `tailmox qdevice remove --json`. */
 export interface QdeviceResult {
   readonly outcome: "added" | "removed" | "nothing to do" | "dry run";
   readonly cluster: string;
-  /** Whose vote it is; null where there is none. */
+  /** The address of the QDevice host, or null if there is none. */
   readonly address: string | null;
   readonly votes: { readonly before: Votes; readonly after: Votes };
-  /** Which side goes on after a cut. */
+  /** Which side keeps quorum in a network partition. */
   readonly sides: readonly string[];
-  /** What stood before; null where nothing was changed. */
+  /** The directory of the configuration backup, or null if nothing was changed. */
   readonly copies: string | null;
 }
 
 /**
- * Gives an even number of members one more vote, of a host outside of the cluster. Run again it begins anew, unless
- * every member gets the vote already. Source: docs/facts/proxmox.md#third-vote.
+ * Gives an even number of nodes one more vote, from a host outside the cluster. A second run starts from the
+ * beginning, unless every node already gets the vote (docs/facts/proxmox.md#third-vote).
  */
 export async function addQdevice(
-  here: Host,
+  cluster: Cluster,
   there: Host,
   options: AddOptions,
-  ui: VoteUi,
+  ui: Ui,
 ): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const known = await readCluster(here);
-  const { cluster, conf } = known;
-  if (cluster.members.length % 2 === 1) throw isOdd(cluster);
-  phase.ok(`"${cluster.name}", ${formatVotes(votesNow(cluster))}`);
-  const looking = ui.progress.phase("QDevice", `checking ${there.name}`);
-  const witness = { host: there, address: await assertFit(here, there, cluster, options) };
+  const { status, conf } = await readWholeCluster(cluster);
+  if (status.members.length % 2 === 1) throw isOdd(status);
+  phase.ok(`"${status.name}", ${formatVotes(votesNow(status))}`);
+  const checking = ui.progress.phase("QDevice", `checking ${there.name}`);
+  const qdevice = { host: there, address: await assertFit(cluster.here, there, status, options) };
   const present = qdeviceAddress(conf);
-  if (present !== undefined && present !== witness.address) throw hasAnother(present);
-  // Throws where it cannot be edited.
-  withQdevice(conf, witness.address);
-  const members = await reachAll(here, known);
-  const seats = [...seatsOf(cluster), { name: there.name, votes: 1, online: true }];
+  if (present !== undefined && present !== qdevice.address) throw hasAnother(present);
+  // This throws if the file cannot be edited.
+  withQdevice(conf, qdevice.address);
+  const nodes = await reachAll(cluster, status);
+  const voters = [...status.members, { name: there.name, votes: 1, online: true }];
   const result = {
-    cluster: cluster.name,
-    address: witness.address,
-    votes: { before: votesNow(cluster), after: votesOfVoters(seats) },
-    sides: sidesOf(cluster, there.name),
+    cluster: status.name,
+    address: qdevice.address,
+    votes: { before: votesNow(status), after: votesOfVoters(voters) },
+    sides: sidesOf(status, there.name),
     copies: null,
   };
-  if (present !== undefined && (await untilVoting(members, 0)).length === 0) {
-    looking.ok(`${there.name} is already the QDevice, and its vote reaches every node`);
+  if (present !== undefined && (await untilVoting(nodes, 0)).length === 0) {
+    checking.ok(`${there.name} is already the QDevice, and its vote reaches every node`);
     return { outcome: "nothing to do", ...result };
   }
-  looking.update(`testing TCP ${VOTE_PORT} from each node (usually 8 s)`);
-  const missing = await missingPackages(witness, members);
-  await assertWayOpen(witness, members);
-  looking.ok(`${there.name}, ${witness.address}; every node can reach TCP ${VOTE_PORT}`);
-  const copies = copiesOf("vote-add");
+  checking.update(`testing TCP ${QNETD_PORT} from each node (usually 8 s)`);
+  const missing = await missingPackages(qdevice, nodes);
+  await assertReachable(qdevice, nodes);
+  checking.ok(`${there.name}, ${qdevice.address}; every node can reach TCP ${QNETD_PORT}`);
+  const copies = backupDirectory("vote-add");
   const plan = {
     command: `qdevice add ${there.name}`,
-    title: `Plan to add a QDevice to "${cluster.name}"`,
+    title: `Plan to add a QDevice to "${status.name}"`,
     steps: [
-      copyState(copies),
-      ...(missing.size > 0 ? [installPackages(witness, members, missing)] : []),
-      makeCertificates(witness, members, cluster.name),
-      giveVote(witness, members),
+      backupStep(copies, "/etc/pve and /etc/corosync"),
+      ...(missing.size > 0 ? [installPackages(qdevice, nodes, missing)] : []),
+      makeCertificates(qdevice, nodes, status.name),
+      enableQdevice(cluster, qdevice, nodes),
     ],
-    forecast: `Votes afterwards: ${formatVoters(seats)}.`,
+    forecast: `Votes afterwards: ${formatVoters(voters)}.`,
     losses: result.sides,
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
-  await underLock(here, { ...known, members }, plan.steps, ui);
-  const silent = await untilVoting(members, 10_000);
+  await applyLocked(cluster, status, nodes, plan.steps, ui);
+  const silent = await untilVoting(nodes, 10_000);
   if (silent.length > 0) throw notVoting(there.name, silent);
   return { outcome: "added", ...result, copies };
 }
 
-/** Takes the third vote away, whoever gave it. What a broken attempt has left goes, too. */
+/** Removes the QDevice, whoever set it up, and whatever a failed attempt has left. */
 export async function removeQdeviceHere(
-  here: Host,
-  options: VoteOptions,
-  ui: VoteUi,
+  cluster: Cluster,
+  options: QdeviceOptions,
+  ui: Ui,
 ): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const known = await readCluster(here);
-  const { cluster, conf } = known;
+  const { status, conf } = await readWholeCluster(cluster);
   const address = qdeviceAddress(conf);
   withQdevice(conf, undefined);
-  const members = await reachAll(here, known);
-  const before = votesNow(cluster);
-  const seats = seatsOf(cluster);
-  const after = votesOfVoters(seats);
-  const result = { cluster: cluster.name, address: address ?? null, votes: { before, after }, copies: null };
-  const isClean = address === undefined && (await leftOvers(members)).length === 0;
-  phase.ok(`"${cluster.name}", ${formatVotes(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
+  const nodes = await reachAll(cluster, status);
+  const before = votesNow(status);
+  const voters = status.members;
+  const after = votesOfVoters(voters);
+  const result = { cluster: status.name, address: address ?? null, votes: { before, after }, copies: null };
+  const isClean = address === undefined && (await nodesWithCertificates(nodes)).length === 0;
+  phase.ok(`"${status.name}", ${formatVotes(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
   if (isClean) return { outcome: "nothing to do", ...result, sides: [] };
-  const copies = copiesOf("vote-remove");
+  const copies = backupDirectory("vote-remove");
   const plan = {
     command: "qdevice remove",
-    title: `Plan to remove the QDevice from "${cluster.name}"`,
-    steps: [copyState(copies), removeQdevice(members)],
-    forecast: `Votes afterwards: ${formatVoters(seats)}.`,
-    losses: fencingWarnings(address !== undefined && hasHaResources(await here.text(HA_RESOURCES)), seats),
+    title: `Plan to remove the QDevice from "${status.name}"`,
+    steps: [backupStep(copies, "/etc/pve and /etc/corosync"), removeQdevice(cluster, nodes)],
+    forecast: `Votes afterwards: ${formatVoters(voters)}.`,
+    losses: fencingWarnings(
+      address !== undefined && hasHaResources(await cluster.here.text(HA_RESOURCES)),
+      voters,
+    ),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result, sides: [] };
-  await underLock(here, { ...known, members }, plan.steps, ui);
-  if (qdeviceAddress((await here.text(MASTER_CONF)) ?? "") !== undefined) throw stillThere();
+  await applyLocked(cluster, status, nodes, plan.steps, ui);
+  if (qdeviceAddress((await cluster.corosync.read()) ?? "") !== undefined) throw stillThere();
   return { outcome: "removed", ...result, sides: [], copies };
 }
 
 interface Known {
-  readonly own: ClusterNode;
-  readonly cluster: ClusterStatus;
-  /** The cluster's corosync.conf. */
+  readonly status: ClusterStatus;
+  /** The text of the cluster's corosync.conf. */
   readonly conf: string;
 }
 
-/** Throws where not all members are there: one that is away would come back with an old corosync.conf. */
-async function readCluster(here: Host): Promise<Known> {
-  const local = await readLocalNode(here);
-  const place = await readMembership(here);
-  const cluster = place.kind === "member" ? place.cluster : undefined;
-  const own = cluster?.members.find(({ name }) => sameName(name, local.name));
-  if (!cluster || !own) throw noCluster(local.name);
-  const away = cluster.members.filter(({ online }) => !online).map(({ name }) => name);
-  if (!cluster.quorate || away.length > 0) throw notWhole(cluster, away);
-  return { own, cluster, conf: (await here.text(MASTER_CONF)) ?? "" };
+/** Throws unless all nodes are online, because one that is offline would return with an outdated corosync.conf. */
+async function readWholeCluster(cluster: Cluster): Promise<Known> {
+  const local = await readLocalNode(cluster.here);
+  const status = await cluster.status();
+  if (!status.members.some(({ name }) => sameName(name, local.name))) throw noCluster(local.name);
+  const offline = status.members.filter(({ online }) => !online).map(({ name }) => name);
+  if (!status.quorate || offline.length > 0) throw notWhole(status, offline);
+  return { status, conf: (await cluster.corosync.read()) ?? "" };
 }
 
-/** All members, this host among them. Throws E_MEMBER_UNREACHED. */
-async function reachAll(here: Host, { own, cluster }: Known): Promise<readonly Host[]> {
-  const reached = cluster.members.map(async ({ name, link0 }) => {
-    const host = { name, address: link0, here: name === own.name };
-    return [name, await reachHost(here, host)] as const;
-  });
-  return [...allReached(new Map(await Promise.all(reached))).values()];
+/** Connects to all nodes, including this one. Throws E_MEMBER_UNREACHED. */
+async function reachAll(cluster: Cluster, status: ClusterStatus): Promise<readonly Host[]> {
+  const nodes = await cluster.nodes(status.members.map(({ name, link0 }) => ({ name, address: link0 })));
+  return [...nodes.values()];
 }
 
-/** Gives the address at which the members reach it. Throws E_VOTE_HOST, E_RISK. */
+/** Checks the QDevice host, and returns the address at which the nodes reach it. Throws E_VOTE_HOST or E_RISK. */
 async function assertFit(
   here: Host,
   there: Host,
-  cluster: ClusterStatus,
+  status: ClusterStatus,
   { address, acceptRisks }: AddOptions,
 ): Promise<string> {
   const [links, tailnet, apt, nested] = await Promise.all([
@@ -202,9 +183,9 @@ async function assertFit(
   ]);
   const unfit = (what: string, why: { likely: string; fix: string }) =>
     new UserError("E_VOTE_HOST", `${there.name} ${what}`, why);
-  const member = cluster.members.find(({ link0 }) => links.stdout.includes(`"${link0}"`));
-  if (member) {
-    throw unfit(`is a node of "${cluster.name}"`, {
+  const node = status.members.find(({ link0 }) => links.stdout.includes(`"${link0}"`));
+  if (node) {
+    throw unfit(`is a node of "${status.name}"`, {
       likely: "a node already has a vote; the QDevice must run on a host outside the cluster",
       fix: "use a host at another site, such as a VPS or a Raspberry Pi",
     });
@@ -238,28 +219,25 @@ async function assertFit(
   });
 }
 
-/** MAC addresses of all VMs and containers of the cluster, in lower case, each with its number. */
+/** The VMID for each MAC address of the cluster's guests. The addresses are in lower case. */
 async function guestsWithMac(here: Host): Promise<Map<string, string>> {
-  const folders = (await here.list("/etc/pve/nodes")).flatMap((node) =>
-    ["qemu-server", "lxc"].map((kind) => `/etc/pve/nodes/${node}/${kind}`),
-  );
-  const found = folders.map(async (folder) => {
-    const files = (await here.list(folder)).filter((name) => name.endsWith(".conf"));
-    const texts = files.map(async (file): Promise<[string, string][]> => {
-      const macs = ((await here.text(`${folder}/${file}`)) ?? "").match(
-        /\b(?:[0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}\b/g,
+  const names = await here.list("/etc/pve/nodes");
+  const files = (await Promise.all(names.map((node) => readConfigFiles(here, node)))).flat();
+  return new Map(
+    files.flatMap(({ id, text }) => {
+      const config = parseGuestConfig(text);
+      const cards = [config.settings, ...config.sections.values()].flatMap((settings) =>
+        networkCardsOf({ settings }),
       );
-      return (macs ?? []).map((mac) => [mac.toLowerCase(), file.replace(".conf", "")]);
-    });
-    return (await Promise.all(texts)).flat();
-  });
-  return new Map((await Promise.all(found)).flat());
+      return cards.flatMap(({ mac }) => (mac === undefined ? [] : [[mac, id] as const]));
+    }),
+  );
 }
 
-async function missingPackages({ host }: Witness, members: readonly Host[]): Promise<Map<Host, string>> {
+async function missingPackages({ host }: QdeviceHost, nodes: readonly Host[]): Promise<Map<Host, string>> {
   const wanted = [
     [host, "corosync-qnetd"] as const,
-    ...members.map((one) => [one, "corosync-qdevice"] as const),
+    ...nodes.map((one) => [one, "corosync-qdevice"] as const),
   ];
   const lacking = wanted.map(async ([one, name]): Promise<[Host, string][]> => {
     // biome-ignore lint/suspicious/noTemplateCurlyInString: dpkg-query's own format, not a template of ours.
@@ -270,63 +248,59 @@ async function missingPackages({ host }: Witness, members: readonly Host[]): Pro
   return new Map((await Promise.all(lacking)).flat());
 }
 
-/** As long as nothing answers there, something is put up for some seconds that takes connections and nothing else. */
-async function assertWayOpen(witness: Witness, members: readonly Host[]): Promise<void> {
-  // From an address that nobody has: it lets all others go at once.
-  const taker = [...RECEIVE_STREAM, "0.0.0.0", String(VOTE_PORT), "0.0.0.0", String(CONNECT_S + 1)] as const;
-  const taking = witness.host.run(taker, { timeoutMs: 20_000 });
+/** corosync-qnetd may not be installed yet, so a temporary listener accepts the test connections. */
+async function assertReachable(qdevice: QdeviceHost, nodes: readonly Host[]): Promise<void> {
+  // It expects a sender that does not exist, so it closes every connection at once.
+  const listener = [
+    ...RECEIVE_STREAM,
+    "0.0.0.0",
+    String(QNETD_PORT),
+    "0.0.0.0",
+    String(CONNECT_S + 1),
+  ] as const;
+  const listening = qdevice.host.run(listener, { timeoutMs: 20_000 });
   try {
-    await assertPortOpen(witness, members);
+    await assertPortOpen(qdevice, nodes);
   } finally {
-    await taking;
+    await listening;
   }
 }
 
-async function underLock(
-  here: Host,
-  { own, cluster, members }: Known & { readonly members: readonly Host[] },
+function applyLocked(
+  cluster: Cluster,
+  status: ClusterStatus,
+  reached: readonly Host[],
   steps: readonly Step[],
-  { progress }: VoteUi,
+  { progress }: Ui,
 ): Promise<void> {
-  const [keeper = here] = members;
-  const holder = { name: own.name, address: own.link0, work: "is changing the QDevice" };
-  const waiting = progress.phase("Lock", "acquiring the cluster's join lock");
-  await withClusterLock(keeper, holder, { waitMs: 120_000, doing: waiting.update }, async () => {
-    waiting.ok(`acquired on ${keeper.name}; joins to "${cluster.name}" are blocked until this is done`);
-    await assertSameNodes(here, cluster.members);
-    await applySteps(here, steps, progress);
+  const blocked = `joins to "${status.name}"`;
+  const lock = { purpose: "is changing the QDevice", blocked, nodes: status.members, reached };
+  return withShownLock(cluster, progress, lock, async () => {
+    await assertSameNodes(cluster.here, status.members);
+    await applySteps(cluster.here, steps, progress);
     // A run that was killed may have left HA disarmed.
-    await armHaAgain(here, () => undefined);
+    await cluster.ha.armAgain(() => undefined);
   });
 }
 
-/** Members where a broken attempt has left certificates. */
-async function leftOvers(members: readonly Host[]): Promise<string[]> {
-  const found = members.map(async (member) =>
-    (await member.list("/etc/corosync")).includes("qdevice") ? [member.name] : [],
+/** The nodes on which a failed attempt has left certificates. */
+async function nodesWithCertificates(nodes: readonly Host[]): Promise<string[]> {
+  const found = nodes.map(async (node) =>
+    (await node.list("/etc/corosync")).includes("qdevice") ? [node.name] : [],
   );
   return (await Promise.all(found)).flat();
 }
 
-function copiesOf(what: string): string {
-  return `${BACKUPS}/${what}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-}
-
-/** Of the members alone, all of them present. */
-function seatsOf({ members }: ClusterStatus): readonly Voter[] {
-  return members.map((member) => ({ ...member, online: true }));
-}
-
-/** Measured: docs/facts/proxmox.md#third-vote. */
-function sidesOf({ members }: ClusterStatus, witness: string): string[] {
+/** Describes which side keeps quorum in a network partition (measured: docs/facts/proxmox.md#third-vote). */
+function sidesOf({ members }: ClusterStatus, qdevice: string): string[] {
   const [first, second] = members;
   const isPair = members.length === 2;
   const [one, other] = isPair
     ? [first?.name, second?.name]
     : [`the half with ${first?.name}`, "the other half"];
   return [
-    `If the ${isPair ? "nodes" : "two halves"} lose contact and both reach ${witness}, ${one} keeps quorum, and ${other} is read-only until they reconnect.`,
-    `If only one side reaches ${witness}, that side keeps quorum. Writes to /etc/pve then pause once, for about 20 s.`,
+    `If the ${isPair ? "nodes" : "two halves"} lose contact and both reach ${qdevice}, ${one} keeps quorum, and ${other} is read-only until they reconnect.`,
+    `If only one side reaches ${qdevice}, that side keeps quorum. Writes to /etc/pve then pause once, for about 20 s.`,
   ];
 }
 
@@ -343,7 +317,7 @@ function notWhole({ name, presentVotes, expectedVotes }: ClusterStatus, away: re
 
 function isOdd({ name, members }: ClusterStatus): UserError {
   const { length } = members;
-  const votes = members.reduce((sum, member) => sum + member.votes, 0);
+  const votes = members.reduce((sum, node) => sum + node.votes, 0);
   const why =
     length === 1 ? "a single node always has quorum" : formatMayFail(spareOf(members, majorityOf(votes)));
   return new UserError(

@@ -1,29 +1,33 @@
 import type { Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { configPath } from "../../pve/guests/guest.ts";
+import { absentDisks } from "../../pve/guests/stranded.ts";
+import { usesHa } from "../../pve/ha/resources.ts";
 import { leftToHa, readHaStatus, untilHaIsLed } from "../../pve/ha/status.ts";
 import { forgetEntries } from "./forget-node.ts";
 import { HA_FILES, type Parting } from "./references.ts";
-import { absentDisks } from "./stranded-guests.ts";
 
 /**
- * Takes a node and its guests out of HA, while a member leads it. Without a leader HA does not look at its files any more,
- * and keeps what stood in them; whoever leads it next fails at the dead host's guests, and so does HA for all others
- * (docs/facts/proxmox.md#high-availability). `dead` is the node where it can lead nothing any more.
+ * Takes a node and its guests out of HA while HA has a master. Without one, HA does not read its files and remembers
+ * their old content, and the next master then fails on the removed guests, which stops HA for all others
+ * (docs/facts/proxmox.md#high-availability). `failedNode` does not count as a master.
  */
-export function forgetHa(parting: Parting, entries: readonly string[], dead?: string): Step {
+export function forgetHa(parting: Parting, entries: readonly string[], failedNode?: string): Step {
   const { do: edit, ...step } = forgetEntries("HA", HA_FILES, parting, entries);
   return {
     ...step,
     usually: "usually 15 s, or 3 min if the failed node was HA master",
-    do: async (host, doing) => {
-      doing("waiting for an HA master");
-      await untilHaIsLed(host, dead);
-      doing("removing the entries");
-      const said = await edit(host, doing);
-      doing("waiting for HA to apply the change");
+    do: async (host, onProgress) => {
+      onProgress("waiting for an HA master");
+      await untilHaIsLed(host, failedNode);
+      onProgress("removing the entries");
+      const result = await edit(host, onProgress);
+      onProgress("waiting for HA to apply the change");
       const left = await untilForgotten(host, parting);
-      return left.length === 0 ? said : `${said}; HA still lists ${left.join(", ")} (see ha-manager status)`;
+      return left.length === 0
+        ? result
+        : `${result}; HA still lists ${left.join(", ")} (see ha-manager status)`;
     },
   };
 }
@@ -39,58 +43,53 @@ async function untilForgotten(reader: Reader, { outOfHa }: Parting): Promise<str
 }
 
 /**
- * HA takes over the guests of a host that died by itself, some 3 min later: what is left in its folder after that is no
- * business of HA's. Changes nothing; it does not wait for ever for what HA cannot place.
+ * Waits until HA has recovered the guests of a failed node, which it begins after about 3 min. The guests that are
+ * left after that are not HA's concern. It changes nothing, and gives up on guests that HA cannot place.
  */
 export async function letHaFinish(
   reader: Reader,
   node: string,
-  doing: (words: string) => void,
+  onProgress: (message: string) => void,
 ): Promise<void> {
-  if (!(await isInUse(reader))) return;
-  doing(`waiting up to 2 min for an HA master other than ${node}`);
+  if (!(await usesHa(reader))) return;
+  onProgress(`waiting up to 2 min for an HA master other than ${node}`);
   await untilHaIsLed(reader, node);
   await poll(DONE_MS, 3_000, async () => {
     const left = leftToHa(await readHaStatus(reader), node).map(({ sid }) => sid);
-    doing(`waiting up to 4 min for HA to recover ${left.join(", ")}`);
+    onProgress(`waiting up to 4 min for HA to recover ${left.join(", ")}`);
     return left.length === 0 ? true : undefined;
   });
 }
 
 const DONE_MS = 300_000;
 
-/** What HA is going to take over, for a plan that nobody carries out. */
+/** The resources that HA has yet to recover. A dry run shows them instead of waiting. */
 export async function waitingForHa(reader: Reader, node: string): Promise<string[]> {
-  if (!(await isInUse(reader))) return [];
+  if (!(await usesHa(reader))) return [];
   return leftToHa(await readHaStatus(reader), node).map(({ sid }) => sid);
 }
 
 /**
- * HA takes over a guest whether its disks are shared or were on the dead host alone. What became of those that do not run,
- * in words.
+ * Describes the HA resources that are not running because a disk is missing. HA recovers a guest even if its disks
+ * were only on the failed node.
  */
 export async function takenWithoutDisks(
   here: Reader,
-  members: ReadonlyMap<string, Reader | string>,
+  remaining: ReadonlyMap<string, Reader | string>,
 ): Promise<string[]> {
-  if (!(await isInUse(here))) return [];
+  if (!(await usesHa(here))) return [];
   const { services } = await readHaStatus(here);
   const found = services
     .filter(({ state }) => state !== "started")
     .map(async ({ sid, node }) => {
-      const [type, id] = sid.split(":");
-      const member = members.get(node);
-      const folder = type === "ct" ? "lxc" : "qemu-server";
-      const text = await here.text(`/etc/pve/nodes/${node}/${folder}/${id}.conf`);
-      if (member === undefined || typeof member === "string" || text === undefined) return [];
-      const absent = await absentDisks(member, node, text);
+      const [type, id = ""] = sid.split(":");
+      const host = remaining.get(node);
+      const text = await here.text(configPath({ id, tool: type === "ct" ? "pct" : "qm" }, node));
+      if (host === undefined || typeof host === "string" || text === undefined) return [];
+      const absent = await absentDisks(host, node, text);
       return absent.length === 0
         ? []
         : [`${sid} is on ${node}, which does not have its disk ${absent.join(", ")}`];
     });
   return (await Promise.all(found)).flat();
-}
-
-async function isInUse(reader: Reader): Promise<boolean> {
-  return ((await reader.text("/etc/pve/ha/resources.cfg")) ?? "").trim() !== "";
 }

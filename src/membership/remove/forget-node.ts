@@ -1,25 +1,27 @@
 import { dirname } from "node:path";
 import { messageOf } from "../../errors.ts";
-import type { Reader, Writer } from "../../host/host.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
+import { runOrThrow } from "../../host/run.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { editPveFile, must } from "../../pve/files/config-files.ts";
+import { MASTER_CONF } from "../../pve/corosync/files.ts";
+import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { type GoingRoot, keyIn, keysOfNobody, keysOfNode, sharesKey } from "../root-keys.ts";
 import { forgetRootKey, readClusterKeys, readRootKey } from "../steps/authorize.ts";
-import { distributeNodeNames, type ReachNode } from "../steps/names-everywhere.ts";
+import { distributeNodeNames } from "../steps/names-everywhere.ts";
 import { type ConfigFile, changedEntries, type Parting, withoutNode } from "./references.ts";
 
-/** True as well where nobody can tell. */
+/** Also returns true if the node list cannot be read. */
 export async function isListed(reader: Reader, node: string): Promise<boolean> {
-  const conf = parseCorosyncConf((await reader.text("/etc/pve/corosync.conf")) ?? "");
+  const conf = parseCorosyncConf((await reader.text(MASTER_CONF)) ?? "");
   return conf?.nodes.some(({ name }) => name === node) ?? true;
 }
 
-/** Entries of `files` that name a node or its guests. */
+/** Removes a node and its guests from the entries of `files`. */
 export function forgetEntries(
   name: string,
   files: readonly ConfigFile[],
@@ -42,7 +44,7 @@ export function forgetEntries(
   };
 }
 
-/** What names the node, such as "replication job 300-0". */
+/** The entries that refer to the node, such as "replication job 300-0". */
 export async function namedEntries(
   reader: Reader,
   files: readonly ConfigFile[],
@@ -60,60 +62,55 @@ export async function editEntries(
   files: readonly ConfigFile[],
   parting: Parting,
 ): Promise<void> {
-  for (const file of files) await editPveFile(writer, file, (text) => withoutNode(text, file, parting));
+  for (const file of files)
+    await updatePveFile(writer, file.path, (text) => text && withoutNode(text, file, parting));
+}
+
+/** A remaining node that is online, with a connection to it. */
+export interface RemainingNode {
+  readonly node: ClusterNode;
+  readonly host: Host;
 }
 
 /**
- * Brings the new node list to the members' disks: one that lost its power now would start with the old one
+ * Flushes the new node list to each node's disk, because one that lost power now would start with the old list
  * (docs/facts/proxmox.md#after-a-split).
  */
-export async function syncNodes(members: readonly ClusterNode[], reach: ReachNode): Promise<void> {
-  await Promise.all(
-    members
-      .filter(({ online }) => online)
-      .map(async (member) => {
-        const shell = await reach(member);
-        if (typeof shell === "string") return;
-        await shell.change({ what: "sync", undo: "nothing" }, syncDisk).catch(() => undefined);
-      }),
+export async function syncNodes(remaining: readonly RemainingNode[]): Promise<void> {
+  await Promise.allSettled(
+    remaining.map(({ host }) => host.change({ what: "sync", undo: "nothing" }, syncDisk)),
   );
 }
 
-/** Its root could log in to all members. */
-export function forgetKey(going: GoingRoot): Step {
-  const { node } = going;
+/** Revokes the key with which the departing node's root can log in to every node. */
+export function forgetKey(departing: GoingRoot): Step {
+  const { node } = departing;
   return {
     name: "SSH key",
     title: `remove the root SSH key of ${node}, so that no node accepts it`,
     usually: "usually under 1 s",
-    check: async (host) => keysOfNode(await readClusterKeys(host), going).length === 0,
+    check: async (host) => keysOfNode(await readClusterKeys(host), departing).length === 0,
     do: async (host) => {
       const change = {
         what: `remove the root key of ${node} from the cluster`,
         undo: `tailmox up on ${node}`,
       };
-      await host.change(change, (writer) => forgetRootKey(writer, going));
+      await host.change(change, (writer) => forgetRootKey(writer, departing));
       return "removed";
     },
   };
 }
 
-/** Root keys of members, by which a line is theirs whatever name stands behind it. */
-export async function readRootKeys(members: readonly ClusterNode[], reach: ReachNode): Promise<string[]> {
-  const keys = members
-    .filter(({ online }) => online)
-    .map(async (member) => {
-      const shell = await reach(member);
-      const key = typeof shell === "string" ? undefined : await readRootKey(shell).catch(() => undefined);
-      return key === undefined ? [] : [key];
-    });
-  return (await Promise.all(keys)).flat();
+/** The root keys of these nodes, which identify their lines in authorized_keys whatever the comment says. */
+export async function readRootKeys(remaining: readonly RemainingNode[]): Promise<string[]> {
+  const keys = await Promise.all(remaining.map(({ host }) => readRootKey(host).catch(() => undefined)));
+  return keys.filter((key) => key !== undefined);
 }
 
-/** What nobody but an administrator can decide: whose keys these are. */
-export function keyWarnings(text: string, going: GoingRoot): string[] {
-  const { node } = going;
-  const unknown = keysOfNobody(text, going).map(
+/** Warns about the keys whose owner only an administrator can determine. */
+export function keyWarnings(text: string, departing: GoingRoot): string[] {
+  const { node } = departing;
+  const unknown = keysOfNobody(text, departing).map(
     (line) =>
       `${fingerprint(keyIn(line) ?? "")} (${line.replace(/.*[=A-Za-z0-9+/]{40,}\s*/, "") || "no name"})`,
   );
@@ -123,7 +120,7 @@ export function keyWarnings(text: string, going: GoingRoot): string[] {
           `No key in /etc/pve/priv/authorized_keys is labelled ${node}, and these keys belong to no known node: ${unknown.join(", ")}. If one of them belongs to ${node}, it can still log in as root: delete that line from the file.`,
         ]
       : []),
-    ...(sharesKey(text, going)
+    ...(sharesKey(text, departing)
       ? [
           `${node} has the same root SSH key as a remaining node, so it can still log in. Give the remaining node a new key.`,
         ]
@@ -131,40 +128,42 @@ export function keyWarnings(text: string, going: GoingRoot): string[] {
   ];
 }
 
-/** Its folder in /etc/pve, of which a copy stays in `copies`, also of the guests that nobody could take over. */
-export function forgetFolder(node: string, copies: string): Step {
-  const folder = `/etc/pve/nodes/${node}`;
+/**
+ * Deletes the node's directory in /etc/pve after copying it to `backup`, including the guests that no other node could
+ * take.
+ */
+export function forgetDirectory(node: string, backup: string): Step {
+  const directory = `/etc/pve/nodes/${node}`;
   return {
     name: "node directory",
-    title: `back up and delete ${folder}`,
+    title: `back up and delete ${directory}`,
     usually: "usually under 1 s",
     check: async (host) => !(await host.list("/etc/pve/nodes")).includes(node),
     do: async (host) => {
-      const change = { what: `remove ${folder}`, undo: `cp -r ${copies}/${node} /etc/pve/nodes/` };
-      await host.change(change, (writer) => removeFolder(writer, folder, `${copies}/${node}`));
+      const change = { what: `remove ${directory}`, undo: `cp -r ${backup}/${node} /etc/pve/nodes/` };
+      await host.change(change, (writer) => removeDirectory(writer, directory, `${backup}/${node}`));
       return "removed";
     },
   };
 }
 
-/** What was cut off in the middle of its removal has a copy that is whole in the folder of the run before. */
-async function removeFolder(writer: Writer, folder: string, copy: string): Promise<void> {
-  await must(writer, ["install", "-d", "-m", "0700", dirname(copy)]);
-  await must(writer, ["cp", "-r", "-T", "--", folder, copy]);
-  await must(writer, ["sync", "--file-system", dirname(copy)]);
-  await must(writer, ["rm", "-r", "--", folder]);
+/** If an earlier run was interrupted while deleting the directory, that run's backup has the complete copy. */
+async function removeDirectory(writer: Writer, directory: string, saved: string): Promise<void> {
+  await runOrThrow(writer, ["install", "-d", "-m", "0700", dirname(saved)], writeFailed);
+  await runOrThrow(writer, ["cp", "-r", "-T", "--", directory, saved], writeFailed);
+  await runOrThrow(writer, ["sync", "--file-system", dirname(saved)], writeFailed);
+  await runOrThrow(writer, ["rm", "-r", "--", directory], writeFailed);
 }
 
-/** The names that tailmox wrote into /etc/hosts on the members; what others wrote there stays. */
+/** Removes the node from tailmox's block in /etc/hosts. Other lines are left alone. */
 export function forgetName(
   node: string,
-  members: readonly ClusterNode[],
-  knownBy: readonly string[],
-  reach: ReachNode,
+  nodes: readonly ClusterNode[],
+  knownBy: readonly RemainingNode[],
 ): Step {
   return {
     name: "hosts file",
-    title: `remove ${node} from /etc/hosts on ${knownBy.join(", ")}`,
+    title: `remove ${node} from /etc/hosts on ${knownBy.map((one) => one.node.name).join(", ")}`,
     usually: "usually 2-5 s",
     check: async () => false,
     do: async (host) => {
@@ -173,13 +172,12 @@ export function forgetName(
         undo: "restore /etc/hosts from /var/lib/tailmox/backups on each node",
       };
       return host.change(change, async () => {
-        const wanted = members.filter(({ name }) => knownBy.includes(name));
-        const missed = wanted.map(async (member) => {
-          const shell = await reach(member);
-          if (typeof shell === "string") return [`${member.name} (${shell})`];
-          const trouble = await distributeNodeNames(shell, member, members).then(() => undefined, messageOf);
-          return trouble === undefined ? [] : [`${member.name} (${trouble})`];
-        });
+        const missed = knownBy.map((one) =>
+          distributeNodeNames(one.host, one.node, nodes).then(
+            () => [],
+            (error: unknown) => [`${one.node.name} (${messageOf(error)})`],
+          ),
+        );
         const left = (await Promise.all(missed)).flat();
         return left.length === 0
           ? "updated"
@@ -189,18 +187,12 @@ export function forgetName(
   };
 }
 
-/** The members on which tailmox's own lines have the name; those that cannot be asked are not among them. */
-export async function whoKnows(
-  node: string,
-  members: readonly ClusterNode[],
-  reach: ReachNode,
-): Promise<string[]> {
-  const found = members.map(async (member) => {
-    const shell = await reach(member);
-    const text =
-      typeof shell === "string" ? undefined : await shell.text("/etc/hosts").catch(() => undefined);
-    const isNamed = readBlock(text ?? "")?.some(({ name }) => sameName(name, node));
-    return isNamed ? [member.name] : [];
-  });
-  return (await Promise.all(found)).flat();
+/** The nodes whose block in /etc/hosts has this name. A node whose file cannot be read is left out. */
+export async function whoKnows(node: string, remaining: readonly RemainingNode[]): Promise<RemainingNode[]> {
+  const texts = await Promise.all(
+    remaining.map(({ host }) => host.text("/etc/hosts").catch(() => undefined)),
+  );
+  return remaining.filter((_, index) =>
+    readBlock(texts[index] ?? "")?.some(({ name }) => sameName(name, node)),
+  );
 }

@@ -1,17 +1,19 @@
 import type { Reader } from "../../host/host.ts";
+import { runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { editPveFile, must } from "../../pve/files/config-files.ts";
+import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
-import { storageOfSecret } from "../import/storages.ts";
+import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
 import { parseUserConfig, rightOf, withoutGone } from "../import/user-config.ts";
 import type { Parting } from "./references.ts";
 
-const USERS = { path: "/etc/pve/user.cfg", lock: "file-user_cfg" } as const;
+const USERS = "/etc/pve/user.cfg";
 
 /**
- * Takes away what belongs to a node's guests and storages by their numbers and names alone, as Proxmox does when it
- * deletes them: rights, places in pools, firewall rules, passwords. The next of that number would have them. A guest that
- * lives on elsewhere keeps its own. No step where there is nothing. Before the storages go, which tell what is the node's.
+ * Removes the permissions, pool memberships, firewall rules and passwords of the guests and storages that go with a
+ * node, as Proxmox does when it deletes them. The next guest or storage with the same ID would inherit them. It
+ * returns no step if there is nothing to remove. The step must run before the storages are deleted, because their
+ * entries show which ones were the node's.
  */
 export async function forgetRights(reader: Reader, { node, gone }: Parting): Promise<Step[]> {
   const all = parseSections((await reader.text("/etc/pve/storage.cfg")) ?? "");
@@ -27,11 +29,11 @@ export async function forgetRights(reader: Reader, { node, gone }: Parting): Pro
       storage: (id) => storages.includes(id),
     });
   const find = async (host: Reader) => {
-    const folders = ["firewall", "priv/storage", "priv/ceph"];
+    const directories = ["firewall", "priv/storage", "priv/ceph"];
     const [users = "", ...names] = await Promise.all([
-      host.text(USERS.path),
-      ...folders.map(async (folder) =>
-        (await host.list(`/etc/pve/${folder}`)).map((name) => `${folder}/${name}`),
+      host.text(USERS),
+      ...directories.map(async (directory) =>
+        (await host.list(`/etc/pve/${directory}`)).map((name) => `${directory}/${name}`),
       ),
     ]);
     const files = names.flat().filter((path) => {
@@ -39,25 +41,27 @@ export async function forgetRights(reader: Reader, { node, gone }: Parting): Pro
       const storage = storageOfSecret(path, known);
       return guest === undefined ? storage !== undefined && storages.includes(storage) : gone.has(guest);
     });
-    return { files, words: [...namedIn(users, without), ...(files.length > 0 ? [files.join(", ")] : [])] };
+    return { files, settings: [...namedIn(users, without), ...(files.length > 0 ? [files.join(", ")] : [])] };
   };
-  const { words } = await find(reader);
-  if (words.length === 0) return [];
+  const { settings } = await find(reader);
+  if (settings.length === 0) return [];
   return [
     {
       name: "permissions",
-      title: `remove settings that a new guest or storage with the same ID would inherit: ${words.join("; ")}`,
+      title: `remove settings that a new guest or storage with the same ID would inherit: ${settings.join("; ")}`,
       usually: "usually 1 s",
-      check: async (host) => (await find(host)).words.length === 0,
+      check: async (host) => (await find(host)).settings.length === 0,
       do: async (host) => {
         const change = {
           what: `remove the permissions on ${node} and its guests`,
           undo: "restore the files from the backup of /etc/pve",
         };
         await host.change(change, async (writer) => {
-          await editPveFile(writer, USERS, without);
+          await updatePveFile(writer, USERS, (text) => text && without(text));
           const { files } = await find(writer);
-          for (const path of files) await must(writer, ["rm", "-f", "--", `/etc/pve/${path}`]);
+          // These files are deleted without being read, because they contain secrets.
+          for (const path of files)
+            await runOrThrow(writer, ["rm", "-f", "--", `/etc/pve/${path}`], writeFailed);
         });
         return "removed";
       },
@@ -65,13 +69,13 @@ export async function forgetRights(reader: Reader, { node, gone }: Parting): Pro
   ];
 }
 
-/** Which lines change: "places in pools shop", "rights on /vms/100, /vms/101". */
+/** Describes the lines that change, such as "permissions on /vms/100, /vms/101". */
 function namedIn(text: string, without: (text: string) => string): string[] {
   const kept = new Set(without(text).split("\n"));
   const changed = parseUserConfig(text).filter(({ line }) => !kept.has(line));
   const pools = changed.flatMap(({ kind, name }) => (kind === "pool" ? [name] : []));
-  const places = changed.flatMap((entry) => (entry.kind === "acl" ? [rightOf(entry).path] : []));
+  const paths = changed.flatMap((entry) => (entry.kind === "acl" ? [rightOf(entry).path] : []));
   const some = (what: string, names: readonly string[]) =>
     names.length === 0 ? [] : [`${what} ${[...new Set(names)].join(", ")}`];
-  return [...some("membership in pools", pools), ...some("permissions on", places)];
+  return [...some("membership in pools", pools), ...some("permissions on", paths)];
 }

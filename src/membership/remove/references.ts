@@ -7,53 +7,51 @@ import {
   setting,
 } from "../../pve/files/section-file.ts";
 
-/** A node that is in the cluster no longer, and what became of the guests. */
+/** A node that leaves or is removed, and what becomes of the guests. */
 export interface Parting {
   readonly node: string;
-  /** Guests that the cluster does not have any more. */
+  /** The guests that the cluster no longer has. */
   readonly gone: ReadonlySet<string>;
-  /** On which member each other guest is. */
+  /** The node of every other guest, by VMID. */
   readonly homes: ReadonlyMap<string, string>;
-  /** Guests that HA is not to look after any more. */
+  /** The guests that HA must stop managing. */
   readonly outOfHa: ReadonlySet<string>;
 }
 
-/** A file of /etc/pve in which a node or its guests stand, and Proxmox's own lock for it. */
+/** A file of /etc/pve whose entries can name a node or its guests. */
 export interface ConfigFile {
   readonly path: string;
-  readonly lock: string;
-  /** What its entries are called. */
+  /** What a plan calls one of its entries. */
   readonly what: string;
   readonly edit: (section: Section, parting: Parting) => SectionEdit;
 }
 
 /**
- * What names a node or its guests, in the order in which it is taken out. It is what `pvecm delnode` leaves behind:
- * docs/facts/proxmox.md#removing-a-node.
+ * `pvecm delnode` leaves the entries of these files behind (docs/facts/proxmox.md#removing-a-node). They are edited in
+ * this order.
  */
 export const HA_FILES: readonly ConfigFile[] = [
-  { path: "/etc/pve/ha/rules.cfg", lock: "domain-ha", what: "HA rule", edit: haRule },
-  { path: "/etc/pve/ha/resources.cfg", lock: "domain-ha", what: "HA resource", edit: haResource },
-  { path: "/etc/pve/ha/groups.cfg", lock: "domain-ha", what: "HA group", edit: haGroup },
+  { path: "/etc/pve/ha/rules.cfg", what: "HA rule", edit: haRule },
+  { path: "/etc/pve/ha/resources.cfg", what: "HA resource", edit: haResource },
+  { path: "/etc/pve/ha/groups.cfg", what: "HA group", edit: haGroup },
 ];
 
 export const JOB_FILES: readonly ConfigFile[] = [
   {
     path: "/etc/pve/replication.cfg",
-    lock: "file-replication_cfg",
     what: "replication job",
     edit: replicationJob,
   },
-  { path: "/etc/pve/jobs.cfg", lock: "file-jobs_cfg", what: "backup job", edit: backupJob },
-  { path: "/etc/pve/storage.cfg", lock: "file-storage_cfg", what: "storage", edit: storage },
+  { path: "/etc/pve/jobs.cfg", what: "backup job", edit: backupJob },
+  { path: "/etc/pve/storage.cfg", what: "storage", edit: storage },
 ];
 
-/** The text of one of these files without the node; the same text where nothing of it stands there. */
+/** Returns the same text if it does not refer to the node. */
 export function withoutNode(text: string, { edit }: ConfigFile, parting: Parting): string {
   return editSections(text, (section) => edit(section, parting));
 }
 
-/** Which entries differ, such as "replication job 300-0". */
+/** Names the entries that differ, such as "replication job 300-0". */
 export function changedEntries({ path, what }: ConfigFile, before: string, after: string): string[] {
   return changedSections(before, after).map(({ type, id }) =>
     path.endsWith("/resources.cfg") ? `${what} ${type}:${id}` : `${what} ${id}`,
@@ -64,11 +62,11 @@ function haResource({ type, id }: Section, { outOfHa }: Parting): SectionEdit {
   return (type === "vm" || type === "ct") && outOfHa.has(id) ? undefined : {};
 }
 
-/** Nodes may have a priority behind them: "pve1:2". */
+/** A node in a rule may be followed by a priority, as in "pve1:2". */
 function haRule(section: Section, { node, outOfHa }: Parting): SectionEdit {
   const resources = listOf(setting(section, "resources"));
   const staying = resources.filter((sid) => !outOfHa.has(sid.replace(/^\w+:/, "")));
-  // A rule about the distance of guests needs two of them.
+  // An affinity rule between guests needs at least two of them.
   if (staying.length < (section.type === "resource-affinity" ? 2 : 1)) return undefined;
   const nodes = listOf(setting(section, "nodes"));
   const others = withoutName(nodes, node);
@@ -76,21 +74,24 @@ function haRule(section: Section, { node, outOfHa }: Parting): SectionEdit {
   return { ...changed("resources", resources, staying), ...changed("nodes", nodes, others) };
 }
 
-/** One without nodes stays: resources may name it, and HA takes it for one without a wish. */
+/**
+ * A group that would become empty is left as it is, because resources may name it. HA then treats it as having no
+ * preference.
+ */
 function haGroup(section: Section, { node }: Parting): SectionEdit {
   const nodes = listOf(setting(section, "nodes"));
   const others = withoutName(nodes, node);
   return others.length === 0 ? {} : changed("nodes", nodes, others);
 }
 
-/** A guest that lives now where its copies went would be copied back to the node, as Proxmox turns such a job round. */
+/** If a guest is now on its job's target, Proxmox would reverse the job and replicate to the removed node. */
 function replicationJob(section: Section, { node, gone, homes }: Parting): SectionEdit {
   const guest = section.id.replace(/-\d+$/, "");
   const target = setting(section, "target");
   return gone.has(guest) || target === node || target === homes.get(guest) ? undefined : {};
 }
 
-/** A job for some guests follows them; one for all of the node's guests has nothing left to do. */
+/** A job for particular guests follows them. A job for all guests of the node has nothing left to do. */
 function backupJob(section: Section, { node, gone }: Parting): SectionEdit {
   if (section.type !== "vzdump") return {};
   const guests = listOf(setting(section, "vmid"));
@@ -100,7 +101,7 @@ function backupJob(section: Section, { node, gone }: Parting): SectionEdit {
   return { ...changed("vmid", guests, staying), ...(isOfNode && { node: null }) };
 }
 
-/** One that only the node had goes: without its list all members would look for it. */
+/** A storage that only this node had is deleted, because without a node list every node would look for it. */
 function storage(section: Section, { node }: Parting): SectionEdit {
   const nodes = listOf(setting(section, "nodes"));
   const others = withoutName(nodes, node);

@@ -6,7 +6,7 @@
 import { UserError } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Reader, Writer } from "../../host/host.ts";
-import { type Failure, poll } from "../../host/run.ts";
+import { type Failure, poll, runOrThrow } from "../../host/run.ts";
 import script from "./change-pve.pl" with { type: "text" };
 import { readPveFile } from "./pve-files.ts";
 
@@ -60,6 +60,11 @@ export async function swapPveFile(
   if (reason === undefined) return { kind: "done" };
   if (reason.endsWith("it was changed meanwhile")) return { kind: "changed", reason };
   return { kind: reason.endsWith("another program is changing it") ? "locked" : "failed", reason };
+}
+
+/** Renames a file. Moving a guest's configuration to another node's directory gives it to that node. Throws E_PVE_WRITE. */
+export async function movePveFile(writer: Writer, from: string, to: string): Promise<void> {
+  await runOrThrow(writer, ["mv", "-T", "--", from, to], writeFailed);
 }
 
 /** Waits until a file's lock is free or has expired, and returns false if another program keeps it. Throws E_PVE_WRITE. */

@@ -4,8 +4,9 @@ import { parseJson } from "../../host/json.ts";
 import { isMissing } from "../../host/run.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { NO_UPLINKS, type Uplinks, uplinksJson } from "../uplinks.ts";
+import { writeState } from "./access.ts";
 
-/** In /etc/pve, so that every member knows the lines of all. */
+/** It is in /etc/pve, so that every node knows the bandwidth of all others. */
 export const BANDWIDTH_FILE = "/etc/pve/tailmox-bandwidth.json";
 
 export const BANDWIDTH_STATE: StateFile<Uplinks> = {
@@ -17,7 +18,7 @@ export const BANDWIDTH_STATE: StateFile<Uplinks> = {
   code: "E_BANDWIDTH_FILE",
 };
 
-/** What is known of the lines. Throws E_BANDWIDTH_FILE where the file is damaged. */
+/** Throws E_BANDWIDTH_FILE if the file is damaged. */
 export async function readUplinks(reader: Reader): Promise<Uplinks> {
   return parseUplinks(await reader.text(BANDWIDTH_FILE));
 }
@@ -29,15 +30,13 @@ export function parseUplinks(text: string | undefined): Uplinks {
 
 export async function writeUplinks(host: Host, lines: Uplinks): Promise<void> {
   const change = { what: `write ${BANDWIDTH_FILE}`, undo: `rm ${BANDWIDTH_FILE}` };
-  await host.change(change, (writer) =>
-    writer.write(BANDWIDTH_FILE, `${JSON.stringify(lines, null, 2)}\n`, 0o640),
-  );
+  await host.change(change, (writer) => writeState(writer, BANDWIDTH_STATE, lines));
 }
 
 /** The script that `tailmox bandwidth apply` installs on each node. */
 export const SHAPER = "/var/lib/tailmox/bandwidth.sh";
 
-/** What shapes the tunnel's interface of a host. */
+/** Whose traffic shaping is on a node's tailscale0. */
 export type Shaping = "ours" | "nothing" | "no tc" | { readonly foreign: string };
 
 export async function readShaping(reader: Reader): Promise<Shaping> {
@@ -50,7 +49,7 @@ export async function readShaping(reader: Reader): Promise<Shaping> {
 /** Reads `tc -json qdisc show dev tailscale0`. */
 export function parseShaping(text: string): Exclude<Shaping, "no tc"> {
   const root = qdiscs.safeParse(parseJson(text)).data?.find((one) => one.root);
-  // What the kernel gives an interface by itself has the handle 0.
+  // The qdisc that the kernel creates by default has the handle 0.
   if (!root || root.handle === "0:") return "nothing";
   return root.handle === "7a11:" ? "ours" : { foreign: `${root.kind} ${root.handle}` };
 }

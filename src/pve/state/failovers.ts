@@ -7,31 +7,37 @@ import { isOn, type Section, setting } from "../files/section-file.ts";
 import { nodeName } from "../membership.ts";
 import { parseReplicationState } from "../replication/state.ts";
 
-/** What `tailmox takeover` has done, and still has to do. In /etc/pve, so that any member can go on with it. */
+/** It records what `tailmox failover` has done and has yet to do. It is in /etc/pve, so that any node can continue. */
 export const FAILOVERS_FILE = "/etc/pve/tailmox-takeovers.json";
 export const FAILOVER_UNIT = "tailmox-takeover.service";
 
 const guest = z.string().regex(/^\d{1,9}$/);
 
-const takeover = z.object({
+const failoverJson = z.object({
   guest,
+  /** The failed node. */
   lost: nodeName,
-  /** The member whose service waits for the lost one. */
+  /** The node whose service waits for the failed one. */
   keeper: nodeName,
+  /** The time of the failover. */
   takenMs: z.number(),
-  /** When the copy was made that the guest went on from. */
+  /** The last sync of the replica from which the guest was started. */
   copiedMs: z.number(),
-  /** The latest time at which it can have written on the lost host. */
+  /** The latest time at which the guest can have written on the failed node. */
   endedMs: z.number().optional(),
-  /** Of the ZFS storages that it has disks on. */
+  /** The pools of the ZFS storages on which it has disks. */
   pools: z.array(line),
-  /** Of the other ZFS storages, which may have a disk that was removed from its configuration. */
+  /** The pools of the other ZFS storages, which may have a disk that was removed from its configuration. */
   otherPools: z.array(line).optional(),
-  /** Those that tailmox has disabled. */
+  /** The replication jobs that tailmox has disabled. */
   jobs: z.array(line),
   mustStart: z.boolean(),
-  /** "saved": all is safe, but the jobs are still held. "shown": somebody has looked at what is kept. */
+  /**
+   * "away": the failed node has not returned. "saved": the data is safe, but the jobs are still disabled. "kept": only
+   * the saved data is left. "shown": somebody has looked at it.
+   */
   stage: z.enum(["away", "saving", "saved", "kept", "shown"]),
+  /** The datasets with the saved unreplicated data. */
   kept: z.array(
     z.object({
       node: nodeName,
@@ -41,17 +47,18 @@ const takeover = z.object({
       origin: line.optional(),
     }),
   ),
+  /** The last error. */
   trouble: line.optional(),
-  /** A node found this data by itself, without `tailmox takeover`. It may have had only a replica. */
+  /** A node found this data by itself, without `tailmox failover`. It may have had only a replica. */
   detected: z.boolean().optional(),
-  /** The guest was still running on the lost node, and was stopped there. */
+  /** The guest was still running on the failed node, and was stopped there. */
   ranTwice: z.boolean().optional(),
   /** HA had frozen the guest, so tailmox lets HA ignore it until it has started. This is the state to restore. */
   haState: z.string().regex(/^\w+$/).optional(),
 });
-export type Failover = z.output<typeof takeover>;
+export type Failover = z.output<typeof failoverJson>;
 
-const rehearsal = z.object({
+const testFailoverJson = z.object({
   node: nodeName,
   atMs: z.number(),
   guests: z.array(
@@ -59,25 +66,26 @@ const rehearsal = z.object({
       guest,
       on: nodeName.nullable(),
       ok: z.boolean(),
+      /** The result as a message. */
       words: line,
       startMs: z.number(),
       ageMs: z.number(),
     }),
   ),
 });
-export type TestFailover = z.output<typeof rehearsal>;
+export type TestFailover = z.output<typeof testFailoverJson>;
 
 const records = z.object({
   schemaVersion: z.literal(1),
-  takeovers: z.array(takeover),
-  /** The last one of each member. */
-  rehearsals: z.array(rehearsal),
+  takeovers: z.array(failoverJson),
+  /** The last test failover of each node. */
+  rehearsals: z.array(testFailoverJson),
 });
 export type FailoverRecords = z.output<typeof records>;
 
 /** For `status` and `doctor`, which report a damaged file as a finding: returns undefined for one. */
 export function parseFailovers(text: string): FailoverRecords | undefined {
-  return stateError(FAILOVERS_STATE, text || undefined) ? undefined : failoversIn(text);
+  return stateError(FAILOVERS_STATE, text) ? undefined : failoversIn(text);
 }
 
 export const FAILOVERS_STATE: StateFile<FailoverRecords> = {
@@ -92,19 +100,17 @@ export const FAILOVERS_STATE: StateFile<FailoverRecords> = {
   code: "E_TAKEOVER",
 };
 
-/** Throws E_TAKEOVER for a damaged or newer file. An empty one is left by a power failure while it was created. */
+/** Throws E_TAKEOVER for a damaged or newer file. */
 export function failoversIn(text: string | undefined): FailoverRecords {
-  return (
-    parseState(FAILOVERS_STATE, text || undefined) ?? { schemaVersion: 1, takeovers: [], rehearsals: [] }
-  );
+  return parseState(FAILOVERS_STATE, text) ?? { schemaVersion: 1, takeovers: [], rehearsals: [] };
 }
 
-/** The service still has work with it. */
+/** Whether the failover service still has work to do for it. */
 export function isOpen({ stage }: Failover): boolean {
   return stage !== "kept" && stage !== "shown";
 }
 
-/** Those that a member has a part in; throws E_TAKEOVER for a damaged or newer file. */
+/** The failovers that involve a node. Throws E_TAKEOVER for a damaged or newer file. */
 export async function failoversWith(reader: Reader, node: string): Promise<Failover[]> {
   const { takeovers } = failoversIn(await reader.text(FAILOVERS_FILE));
   return takeovers.filter(
@@ -112,17 +118,17 @@ export async function failoversWith(reader: Reader, node: string): Promise<Failo
   );
 }
 
-/** "104-20261225-171203", in UTC: a guest may be taken over more than once. */
+/** Such as "104-20261225-171203". The time, in UTC, tells several failovers of one guest apart. */
 export function nameOf({ guest, takenMs }: Pick<Failover, "guest" | "takenMs">): string {
   return `${guest}-${new Date(takenMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
 }
 
-/** What to give to --kept: the VMID, unless the guest has several records. */
-export function shortName(takeover: Failover, all: readonly Failover[]): string {
-  return all.filter(({ guest }) => guest === takeover.guest).length > 1 ? nameOf(takeover) : takeover.guest;
+/** The argument for --unreplicated: the VMID, unless the guest has several records. */
+export function shortName(failover: Failover, all: readonly Failover[]): string {
+  return all.filter(({ guest }) => guest === failover.guest).length > 1 ? nameOf(failover) : failover.guest;
 }
 
-/** A kept dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. */
+/** A saved dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. */
 export function isWholeDisk({ origin }: Failover["kept"][number]): boolean {
   return origin === undefined;
 }
@@ -138,8 +144,8 @@ export function formatSavedData({ guest, copiedMs, takenMs, endedMs = takenMs, k
 }
 
 /** For example "unreplicated data has been saved: 12 min of changes from guest 104". */
-export function describeSavedData(takeovers: readonly Failover[]): string {
-  const list = takeovers.map(formatSavedData).join(", ");
+export function describeSavedData(failovers: readonly Failover[]): string {
+  const list = failovers.map(formatSavedData).join(", ");
   return `unreplicated data has been saved: ${list}`;
 }
 

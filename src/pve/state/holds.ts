@@ -2,12 +2,12 @@ import { z } from "zod";
 import { lastLines } from "../../format.ts";
 import type { Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import { line, parseJson } from "../../host/json.ts";
+import { line } from "../../host/json.ts";
 import { plain } from "../../host/log.ts";
-import { readState, type StateFile } from "../../host/state-file.ts";
+import { readState, type StateFile, usableState } from "../../host/state-file.ts";
 import { parseSections } from "../files/section-file.ts";
+import { jobsOf } from "../replication/jobs.ts";
 import { COMPARE_UNIT, HOLD_ERRORS_FILE, LIST_POOLS, PROTECT_UNIT } from "../zfs/protection.ts";
-import { targetOf } from "./failovers.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */
 export const HOLDS_FILE = "/run/tailmox/holds.json";
@@ -67,15 +67,13 @@ export function protectionOf(
   const units = text("protectUnits")?.split("\n\n");
   if (!units) return undefined;
   const unit = (name: string) => units.find((one) => one.includes(`Id=${name}`)) ?? "";
-  const takesPart = parseSections(text("copyJobs") ?? "").some((job) => {
-    const home = homes.get(job.id.split("-")[0] ?? "");
-    return home === node || targetOf(job, home) === node;
-  });
+  const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes });
+  const takesPart = jobs.some(({ source, target }) => source === node || target === node);
   return {
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
     isRunning: /^ActiveState=active$/m.test(unit(PROTECT_UNIT)),
     isComparisonBroken: /^Result=exit-code$/m.test(unit(COMPARE_UNIT)),
     holdErrors: plain(lastLines(text("holdErrors") ?? "", 2)),
-    held: holdsJson.safeParse(parseJson(text("holds") ?? "")).data?.guests ?? [],
+    held: usableState(HOLDS_STATE, text("holds"))?.guests ?? [],
   };
 }

@@ -1,12 +1,13 @@
 import { z } from "zod";
 import { longTime, size } from "../../format.ts";
-import { line, parseJson } from "../../host/json.ts";
+import { line } from "../../host/json.ts";
 import { quote } from "../../host/ssh.ts";
 import type { StateFile } from "../../host/state-file.ts";
+import { usableState } from "../../host/state-file.ts";
 import { nodeName } from "../membership.ts";
 import { rate } from "../uplinks.ts";
 
-/** The first copies that a host still has to send, in their order. It is there only while there are any. */
+/** The queue of initial syncs that this node has yet to send. The file exists only while there are any. */
 export const QUEUE_FILE = "/var/lib/tailmox/copies.json";
 
 export const timeWindow = z
@@ -17,33 +18,34 @@ export const timeWindow = z
   )
   .refine((text) => lengthOf(text) > 0, "the start and end times are the same");
 
-const firstCopy = z.object({
+const initialSyncJson = z.object({
   guest: z.string().regex(/^\d{1,9}$/),
   target: nodeName,
   askedMs: z.number(),
+  /** The hours during which it may send. */
   only: timeWindow.optional(),
   limitMbit: rate.optional(),
-  /** Absent: that of its job, or Proxmox's default. */
+  /** By default, the schedule of an existing job or else Proxmox's default applies. */
   schedule: line.optional(),
   stage: z.enum(["by disk", "queued", "sending", "handing over"]),
-  /** All that it has made snapshots of: the guest may have dropped some since, or be gone. */
+  /** Every dataset that it has snapshotted. The guest may have dropped some since, or may no longer exist. */
   datasets: z.array(line),
-  /** Guids of the snapshots that it began to send. Only these may it delete on the target. */
+  /** The guids of the snapshots that it began to send. It may delete only these on the target. */
   sent: z.array(z.string()),
   totalBytes: z.number(),
   leftBytes: z.number(),
-  /** As last measured; expected, before that. */
+  /** The last measured rate, or the expected one before the first measurement. */
   mbit: z.number().positive(),
-  /** Without a fix it is the line, or a host that is off: that passes by itself. */
+  /** The last error. One without a fix is a failed link or an offline node, which resolves itself. */
   trouble: z.object({ sinceMs: z.number(), what: line, fix: line.optional() }).optional(),
 });
-export type InitialSync = z.output<typeof firstCopy>;
+export type InitialSync = z.output<typeof initialSyncJson>;
 
 const queueJson = z.object({
   schemaVersion: z.literal(1),
   /** The service writes it every few seconds. */
   writtenMs: z.number(),
-  copies: z.array(firstCopy),
+  copies: z.array(initialSyncJson),
 });
 export type Queue = z.output<typeof queueJson>;
 
@@ -56,48 +58,49 @@ export const QUEUE_STATE: StateFile<Queue> = {
 };
 
 export function parseQueue(text: string): Queue | undefined {
-  return queueJson.safeParse(parseJson(text)).data;
+  return usableState(QUEUE_STATE, text);
 }
 
-/** How a first copy stands, for the list, the page and `doctor`. */
+/** The progress of an initial sync, for the list, the dashboard and `doctor`. */
 export interface SyncProgress
   extends Pick<InitialSync, "guest" | "target" | "stage" | "totalBytes" | "leftBytes"> {
+  /** The progress as a message. */
   readonly words: string;
-  /** What somebody has to do before it can go on; null where nothing. */
+  /** What the user must do before it can continue, or null. */
   readonly fix: string | null;
 }
 
 const SILENT_MS = 5 * 60_000;
-/** A line may be down for a night. */
+/** An internet connection may be down for a night without anything being wrong. */
 const NIGHT_MS = 12 * 3_600_000;
 
-/** From the text of QUEUE_FILE; `nowMs` by the clock of its host, which has been up for `upMs`. */
+/** Reads the text of QUEUE_FILE. `nowMs` is the time on its node, which has been up for `upMs`. */
 export function initialSyncs(text: string, nowMs: number, upMs = nowMs): SyncProgress[] {
   const { copies = [], writtenMs = nowMs } = parseQueue(text) ?? {};
   let aheadMs = 0;
-  const stateOf = (copy: InitialSync): readonly [words: string, fix?: string | undefined] => {
-    const { target, stage, trouble, only } = copy;
+  const stateOf = (sync: InitialSync): readonly [state: string, fix?: string | undefined] => {
+    const { target, stage, trouble, only } = sync;
     if (stage === "by disk" && !trouble) return ["waiting for the seed disk"];
-    if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service is not running", commandOf(copy)];
+    if (Math.min(upMs, nowMs - writtenMs) > SILENT_MS) return ["its service is not running", commandOf(sync)];
     if (trouble) {
       const ms = nowMs - trouble.sinceMs;
       const fix = trouble.fix ?? (ms > NIGHT_MS ? `tailmox check ${target}` : undefined);
       return [`stalled for ${longTime(ms)}: ${trouble.what}`, fix];
     }
     if (stage === "handing over") return ["handing over to Proxmox"];
-    aheadMs += sendingMs(copy.leftBytes, copy.mbit);
+    aheadMs += sendingMs(sync.leftBytes, sync.mbit);
     return [`${stage === "queued" ? "queued, " : ""}needs ${formatDuration(aheadMs, only)}`];
   };
-  return copies.map((copy) => {
-    const { guest, target, stage, totalBytes, leftBytes } = copy;
-    const [state, fix = null] = stateOf(copy);
+  return copies.map((sync) => {
+    const { guest, target, stage, totalBytes, leftBytes } = sync;
+    const [state, fix = null] = stateOf(sync);
     const percent = totalBytes > 0 ? Math.floor(100 * (1 - leftBytes / totalBytes)) : 0;
     const words = `${percent} % of ${size(totalBytes)}, ${state}`;
     return { guest, target, stage, totalBytes, leftBytes, words, fix };
   });
 }
 
-/** What asks for it again, with the same settings. */
+/** The command that requests it again with the same settings. */
 export function commandOf({ guest, target, only, limitMbit, schedule }: InitialSync): string {
   const given = Object.entries({ window: only, rate: limitMbit && `${limitMbit}mbit`, schedule });
   const flags = given.flatMap(([flag, value]) => (value ? [`--${flag}`, quote(value)] : []));
@@ -115,13 +118,13 @@ export function formatDuration(ms: number, only: string | undefined): string {
   return `about ${days > 1 ? `${days} days` : longTime(ms)}, sending only during ${only}`;
 }
 
-/** By this host's time zone. */
+/** Whether `now` is within the window, in this host's time zone. */
 export function isWithin(only: string | undefined, now: Date): boolean {
   if (only === undefined) return true;
   return lengthOf(`${only.split("-")[0]}-${now.getHours()}:${now.getMinutes()}`) < lengthOf(only);
 }
 
-/** Of "23:00-07:00", in minutes. */
+/** The length in minutes of a window such as "23:00-07:00". */
 function lengthOf(window: string): number {
   const [fromHour = 0, fromMinute = 0, toHour = 0, toMinute = 0] = window.split(/[:-]/).map(Number);
   return ((toHour - fromHour + 24) * 60 + toMinute - fromMinute) % 1_440;

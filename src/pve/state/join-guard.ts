@@ -5,38 +5,38 @@ import type { Reader } from "../../host/host.ts";
 import { readState, type StateFile, stateError, usableState } from "../../host/state-file.ts";
 import { backupOf, isThere } from "../../membership/rollback/backups.ts";
 
-/** What the guard has to know to restore this host on its own. */
+/** What the automatic rollback of a join, called the guard on disk, needs to restore this host. */
 const armedJson = z.object({
   node: z.string(),
   cluster: z.string(),
   /** The systemd unit that pvecm runs in. */
   unit: z.string(),
-  /** The folder with the copies. */
+  /** The directory of the configuration backup. */
   copies: z.string(),
-  /** Files and folders that have a copy there. */
+  /** The files and directories that are in the backup. */
   saved: z.array(z.string()),
-  /** Files that were not there when the copies were made. */
+  /** The files that did not exist when the backup was made. */
   absent: z.array(z.string()),
   /** ISO 8601. */
   armedAt: z.string(),
-  /** When it fires, unless the host is switched off before. ISO 8601. */
+  /** When the rollback starts, unless the host is powered off first. ISO 8601. */
   firesAt: z.string(),
-  /** The kernel's name for the boot in which it was armed; not told by release 0.1. */
+  /** The ID of the boot in which it was armed. Release 0.1 did not record it. */
   boot: z.string().optional(),
 });
 
 export type Armed = z.infer<typeof armedJson>;
 
-/** What the guard guards; undefined when none is armed. Throws E_STATE_FILE. */
+/** Returns undefined if no rollback is armed. Throws E_STATE_FILE. */
 export async function readArmed(reader: Reader): Promise<Armed | undefined> {
   const armed = await readState(reader, ARMED_STATE);
-  return armed && isOfFirstRelease(armed) ? withAllCopies(reader, armed) : armed;
+  return armed && isOfFirstRelease(armed) ? withAllBackups(reader, armed) : armed;
 }
 
-/** Whether the guard may still restore this host: not once the join has succeeded. */
+/** Whether the rollback may still restore this host, which ends when the join has succeeded. */
 export async function isJoining(reader: Reader): Promise<boolean> {
   if ((await reader.list(GUARD_DIR)).includes(basename(JOINING_FILE))) return true;
-  // Release 0.1 had no such file: its guard was armed until the join had succeeded.
+  // Release 0.1 had no such file. Its rollback was armed exactly until the join had succeeded.
   const armed = await readArmed(reader);
   return armed !== undefined && isOfFirstRelease(armed);
 }
@@ -45,8 +45,8 @@ function isOfFirstRelease({ boot }: Armed): boolean {
   return boot === undefined;
 }
 
-/** Release 0.1 noted files as absent that it had copied, on Debian 12; a restore would delete them. */
-async function withAllCopies(reader: Reader, armed: Armed): Promise<Armed> {
+/** On Debian 12, release 0.1 recorded files as absent although it had backed them up. A restore would delete them. */
+async function withAllBackups(reader: Reader, armed: Armed): Promise<Armed> {
   const { copies, saved, absent } = armed;
   const copied = await Promise.all(absent.map((path) => isThere(reader, backupOf(copies, path))));
   return {
@@ -56,13 +56,13 @@ async function withAllCopies(reader: Reader, armed: Armed): Promise<Armed> {
   };
 }
 
-/** When an armed guard acts. After a reboot the timer of the boot counts. */
+/** When an armed rollback starts. After a reboot, the boot timer applies. */
 export function whenItFires({ firesAt }: Armed, now = new Date(clock.now())): string {
   const time = new Date(firesAt);
   return time > now ? `at ${time.toTimeString().slice(0, 8)}` : `${AFTER_BOOT_S} s after boot`;
 }
 
-/** What an armed guard means for this host, and what to do; undefined when none is armed. */
+/** Tells the user about an armed rollback and what to do. Returns undefined if there is none. */
 export async function formatGuard(reader: Reader): Promise<string | undefined> {
   if (stateError(ARMED_STATE, await reader.text(ARMED_FILE)))
     return "A join of this host may be unfinished, and its automatic rollback cannot run.";
@@ -84,25 +84,25 @@ const reportJson = z.object({
   outcome: z.enum(["restored", "kept", "untouched", "failed"]),
   node: z.string(),
   cluster: z.string(),
-  /** When: ISO 8601. */
+  /** ISO 8601. */
   at: z.string(),
-  /** Files of /etc/pve that are as they were before the join. */
+  /** The number of files in /etc/pve that are as they were before the join. */
   files: z.number(),
-  /** Files that are not, outside of /etc/pve, too: changed, missing or new. */
+  /** The files that are changed, missing or new, including those outside /etc/pve. */
   differing: z.array(z.string()),
   copies: z.string(),
-  /** In words, where something went wrong. */
+  /** The error, if there was one. */
   trouble: z.string().optional(),
 });
 
 export type GuardReport = z.infer<typeof reportJson>;
 
-/** What the guard did last; undefined when nothing is new, or it could not write it down. Only history depends on it. */
+/** The result of the last rollback, or undefined if none was recorded. Only messages depend on it. */
 export async function readReport(reader: Reader): Promise<GuardReport | undefined> {
   return usableState(REPORT_STATE, await reader.text(REPORT_FILE));
 }
 
-/** What of a restored host is not as it was before the join; undefined when all is. */
+/** Describes how a restored host differs from before the join. Returns undefined if it does not. */
 export function notAsBefore({
   differing,
   trouble,
@@ -117,10 +117,10 @@ export function notAsBefore({
 
 export const BOOT_ID = "/proc/sys/kernel/random/boot_id";
 
-/** The guard's own folder; it is removed with the guard. */
+/** This directory is removed when the rollback is disarmed. */
 export const GUARD_DIR = "/var/lib/tailmox/guard";
 
-/** What the guard guards. Written last when it is armed: without this file its service does nothing. */
+/** It is written last when the rollback is armed, because the service does nothing without it. */
 export const ARMED_FILE = `${GUARD_DIR}/armed.json`;
 
 export const ARMED_STATE: StateFile<Armed> = {
@@ -134,17 +134,18 @@ export const ARMED_STATE: StateFile<Armed> = {
 };
 
 /**
- * There until the join has succeeded. Without it nothing restores this host any more, whatever its quorum. The file is
- * removed and not created at that moment, since that works on a full disk, too.
+ * This file exists until the join has succeeded, and without it nothing restores the host, whatever its quorum.
+ * Success is marked by deleting a file because that also works on a full disk.
  */
 export const JOINING_FILE = `${GUARD_DIR}/joining`;
 
 /**
- * The scope of the run that joins, which the guard stops first. A run that starts the guard itself removes this file.
+ * It names the scope of the joining run, which the rollback stops first. A run that starts the rollback itself deletes
+ * it.
  */
 export const RUN_FILE = `${GUARD_DIR}/run`;
 
-/** What the guard did, for the next run to report; it stays when the guard is removed. */
+/** The next run reports the result from this file, which outlasts GUARD_DIR. */
 export const REPORT_FILE = "/var/lib/tailmox/guard-report.json";
 
 export const REPORT_STATE: StateFile<GuardReport> = {
@@ -155,20 +156,20 @@ export const REPORT_STATE: StateFile<GuardReport> = {
   fix: `rm ${REPORT_FILE}. The same result is in journalctl -u tailmox-guard`,
 };
 
-/** Restores the host, or finds that there is nothing to restore. systemd runs it once at a time. */
+/** This service restores the host, or finds that there is nothing to restore. systemd runs one instance at a time. */
 export const GUARD_SERVICE = "tailmox-guard.service";
 
-/** Fires some time after arming; a reboot forgets it. */
+/** This timer fires some time after arming, and does not survive a reboot. */
 export const GUARD_TIMER = "tailmox-guard.timer";
 
-/** Fires some time after the next boot; it is not started when it is armed. */
+/** This timer fires some time after the next boot. It is enabled but not started. */
 export const BOOT_TIMER = "tailmox-guard-boot.timer";
 
-/** Where units survive a power cut. */
+/** Units in this directory survive a power failure. */
 export const UNIT_DIR = "/etc/systemd/system";
 
-/** How long the host has after a boot to become a quorate member by itself. */
+/** How long the host has after a boot to become a quorate node by itself. */
 export const AFTER_BOOT_S = 120;
 
-/** How long the guard waits beyond the time that the join itself has. */
+/** How long the rollback waits beyond the timeout of the join. */
 export const AFTER_TIMEOUT_S = 60;

@@ -3,23 +3,23 @@ import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readAddresses } from "../../host/network.ts";
 import { parseState, readState, type StateFile, stateError } from "../../host/state-file.ts";
-import { parseCorosyncConf } from "../corosync/conf.ts";
-import { must, replacePveFile } from "../files/config-files.ts";
+import { readNodeList } from "../corosync/files.ts";
 import { sameName } from "../types.ts";
+import { writeState } from "./access.ts";
 
-/** In /etc/pve, so that any member can go on with a move, or lead back. */
+/** It is in /etc/pve, so that any node can resume or reverse a move. */
 export const LAN_RECORD = "/etc/pve/tailmox-lan.json";
 
 const address = z.string().refine((text) => isIP(text) !== 0);
 
 const recordJson = z.object({
-  /** Where the cluster is on its way to; null when it has arrived in the tailnet. */
+  /** Where the cluster is moving to. It is null once the cluster has arrived on the tailnet. */
   moving: z.enum(["tailnet", "lan"]).nullable(),
-  /** By name: its link 0 on the LAN, and where ssh and the web page found it. */
+  /** For each node, its link 0 on the LAN, and the address that SSH and the web interface used. */
   members: z.record(z.string(), z.object({ link0: address, published: address })),
 });
 
-/** Of a cluster that was made on a LAN, and that tailmox has moved onto the tailnet. */
+/** The record of a cluster that was created on a LAN, and that tailmox has moved to the tailnet. */
 export type LanRecord = z.output<typeof recordJson>;
 
 export const LAN_STATE: StateFile<LanRecord> = {
@@ -42,20 +42,19 @@ export function movingTo(text: string | undefined): "tailnet" | "lan" | "unknown
   return stateError(LAN_STATE, text) ? "unknown" : (parseState(LAN_STATE, text)?.moving ?? undefined);
 }
 
-/** undefined removes it. Throws E_PVE_WRITE. */
+/** Deletes the record for undefined. Throws E_PVE_WRITE. */
 export function writeLanRecord(host: Host, record: LanRecord | undefined): Promise<void> {
-  return host.change({ what: `write ${LAN_RECORD}`, undo: "tailmox up --to-lan" }, async (writer) => {
-    if (record) await replacePveFile(writer, LAN_RECORD, `${JSON.stringify(record, null, 2)}\n`);
-    else await must(writer, ["rm", "-f", "--", LAN_RECORD]);
-  });
+  return host.change({ what: `write ${LAN_RECORD}`, undo: "tailmox up --to-lan" }, (writer) =>
+    writeState(writer, LAN_STATE, record),
+  );
 }
 
-/** Whether this host is a member whose corosync runs over a LAN, is on its way between the two, or neither. Throws E_STATE_FILE. */
+/** Whether this host is a node whose corosync runs over a LAN, one that is moving, or neither. Throws E_STATE_FILE. */
 export async function readLanState(host: Reader, node: string): Promise<"on lan" | "moving" | undefined> {
-  const nodes = parseCorosyncConf((await host.text("/etc/corosync/corosync.conf")) ?? "")?.nodes ?? [];
+  const nodes = await readNodeList(host);
   const own = nodes.find(({ name }) => sameName(name, node));
   if (!own) return undefined;
-  // Without /etc/pve `up` has other things to mend.
+  // If /etc/pve is down, `up` has to repair that first.
   const text = await host.text(LAN_RECORD).catch(() => undefined);
   if (parseState(LAN_STATE, text)?.moving) return "moving";
   const link0 = own.links.get(0);
@@ -65,7 +64,7 @@ export async function readLanState(host: Reader, node: string): Promise<"on lan"
   return device === undefined || device.startsWith("tailscale") ? undefined : "on lan";
 }
 
-/** A link may be written as a name, of the LAN or of the tailnet; "" where that means nothing. */
+/** Resolves a link that is given as a hostname. Returns "" if the name does not resolve. */
 export async function addressOfLink(host: Reader, link: string): Promise<string> {
   if (isIP(link) !== 0) return link;
   return (await host.run(["getent", "ahosts", link], { timeoutMs: 10_000 })).stdout.split(/\s/)[0] ?? "";

@@ -1,12 +1,12 @@
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { readState, type StateFile } from "../../host/state-file.ts";
-import { must, replacePveFile } from "../files/config-files.ts";
 import { nodeName } from "../membership.ts";
+import { writeState } from "./access.ts";
 
 /**
- * One file for each guest that was running when `tailmox move` began to migrate it, until it is seen running again.
- * Without it, a guest that an interrupted move left off would look like one that is meant to be off. It is in /etc/pve
+ * One file for each guest that was running when `tailmox migrate` began to migrate it, until it is seen running again.
+ * Without it, a guest that an interrupted migration left off would look like one that is meant to be off. It is in /etc/pve
  * so that the next run can be on any node.
  */
 export const MIGRATIONS_DIR = "/etc/pve/tailmox-moves";
@@ -54,25 +54,23 @@ export async function writeMigrationRecord(
   guest: string,
   record: MigrationRecord,
 ): Promise<void> {
-  const { path } = migrationState(guest);
-  await here.change({ what: `write ${path}`, undo: `rm ${path}` }, async (writer) => {
-    await must(writer, ["mkdir", "-p", MIGRATIONS_DIR]);
-    await replacePveFile(writer, path, `${JSON.stringify(record)}\n`);
-  });
+  const file = migrationState(guest);
+  const change = { what: `write ${file.path}`, undo: `rm ${file.path}` };
+  await here.change(change, (writer) => writeState(writer, file, record));
 }
 
 /** Throws E_PVE_WRITE. */
 export async function removeMigrationRecord(here: Host, guest: string): Promise<void> {
-  const { path } = migrationState(guest);
-  await here.change({ what: `remove ${path}`, undo: "nothing" }, (writer) =>
-    must(writer, ["rm", "-f", "--", path]),
+  const file = migrationState(guest);
+  await here.change({ what: `remove ${file.path}`, undo: "nothing" }, (writer) =>
+    writeState(writer, file, undefined),
   );
 }
 
 /** Prints all records, each line after its file's path. */
 export const PRINT_MIGRATION_RECORDS = ["grep", "-E", "-r", "--include=*.json", "^", MIGRATIONS_DIR] as const;
 
-/** Splits what PRINT_MOVE_RECORDS printed into each guest's text. */
+/** Splits what PRINT_MIGRATION_RECORDS printed into each guest's text. */
 export function splitMigrationRecords(output: string): Map<string, string> {
   const texts = new Map<string, string>();
   for (const [, guest = "", text = ""] of output.matchAll(/^[^:\n]*\/(\d+)\.json:(.*)$/gm))

@@ -1,13 +1,15 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import type { Reader } from "../../../src/host/host.ts";
+import { readState } from "../../../src/host/state-file.ts";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
 import { mergePve } from "../../../src/membership/import/merge.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { macsOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
-import { describeCluster, parseMembers, parsePvecmStatus, readCreated } from "../../../src/pve/membership.ts";
+import { describeCluster, parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
+import { CREATED_STATE } from "../../../src/pve/state/created.ts";
 import { daysLeft } from "../../../src/pve/web-certificate.ts";
 import { ownConfig } from "../membership/import/samples.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
@@ -75,7 +77,7 @@ test("Proxmox's files and the words of its tools are read without a fault", asyn
         parsePublishedAddress(text, "pve1");
         daysLeft(text);
         const reader: Pick<Reader, "text"> = { text: async () => text };
-        await readCreated(reader).catch((error: unknown) =>
+        await readState(reader, CREATED_STATE).catch((error: unknown) =>
           expect(error).toMatchObject({ code: "E_STATE_FILE" }),
         );
       },

@@ -81,14 +81,14 @@ const about = (nodes: string) => [expect.stringContaining(`losing ${nodes} reboo
 describe("a plan warns before HA is left without a spare vote", () => {
   test("vote remove", async () => {
     const remove = (setup: Setup) =>
-      warningsOf((ui) => removeQdeviceHere(member({ ...setup, qdevice: true }), DRY, ui));
+      warningsOf((ui) => removeQdeviceHere(openCluster(member({ ...setup, qdevice: true })), DRY, ui));
     expect(await remove({ nodes: 2, resources: HA })).toEqual(about("pve1 or pve2"));
     expect(await remove({ nodes: 2, resources: "" })).toEqual([]);
     expect(await remove({ nodes: 4, resources: HA })).toEqual([]);
   });
 
   test("leave", async () => {
-    const leave = (setup: Setup) => warningsOf((ui) => leaveCluster(member(setup), DRY, ui));
+    const leave = (setup: Setup) => warningsOf((ui) => leaveCluster(openCluster(member(setup)), DRY, ui));
     expect(await leave({ nodes: 3, resources: "vm: 200\n" })).toEqual(about("pve2 or pve3"));
     expect(await leave({ nodes: 4, resources: "vm: 200\n" })).toEqual([]);
     // The only HA resource leaves with its node.
@@ -98,7 +98,11 @@ describe("a plan warns before HA is left without a spare vote", () => {
   test("remove", async () => {
     const remove = (setup: Setup) =>
       warningsOf((ui) =>
-        removeFromCluster(member({ ...setup, offline: 3 }), { ...DRY, node: "pve3", plane: undefined }, ui),
+        removeFromCluster(
+          openCluster(member({ ...setup, offline: 3 })),
+          { ...DRY, node: "pve3", plane: undefined },
+          ui,
+        ),
       );
     expect(await remove({ nodes: 3, resources: HA })).toEqual(about("pve1 or pve2"));
     expect(await remove({ nodes: 3, resources: "" })).toEqual([]);
@@ -109,7 +113,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
     const away = (nodes: number) =>
       warningsOf((ui) =>
         setPlannedAbsence(
-          member({ nodes, resources: HA, offline: 2 }),
+          openCluster(member({ nodes, resources: HA, offline: 2 })),
           { ...DRY, nodes: ["pve2"], undo: false },
           ui,
         ),

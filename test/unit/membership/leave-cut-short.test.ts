@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { openGate, openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import { fakeHost } from "../fake-host.ts";
 import { endedAfter } from "./ended-after.ts";
 import { silentProgress } from "./up/options.ts";
@@ -39,7 +40,7 @@ async function leave(transport: Writer): Promise<unknown> {
   const gate = openGate(noJournal);
   const ui = { progress: silentProgress, journal: noJournal, ask: undefined };
   return leaveCluster(
-    openHost(transport, gate, noJournal),
+    openCluster(openHost(transport, gate, noJournal)),
     { yes: true, dryRun: false, acceptRisks: [] },
     ui,
   );

@@ -3,7 +3,8 @@ import { openGate, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-order.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/pve/planned-absence-file.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
 import { fakeHost } from "../fake-host.ts";
 import { silentProgress } from "./up/options.ts";
 
@@ -24,10 +25,6 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
       "pvecm status": `Quorate:          Yes\nExpected votes:   5\nTotal votes:      5\n${rows.join("")}`,
       "uname -n": "pve1",
     },
-    (line, files) => {
-      if (line.startsWith("rm -f")) files.delete(PLANNED_ABSENCE_FILE);
-      return undefined;
-    },
   );
   const shown: string[] = [];
   const progress = {
@@ -37,7 +34,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
   const here = openHost(fake.transport, openGate(noJournal), noJournal);
   const set = (nodes: readonly string[], undo = false) =>
     setPlannedAbsence(
-      here,
+      openCluster(here),
       { nodes, undo, yes: true, dryRun: false },
       { progress, journal: noJournal, ask: undefined },
     );
@@ -47,7 +44,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
 test("spare hosts are noted for all members, added to those before, and taken out again", async () => {
   const { set, noted } = five("100.64.0.9 gone\n100.64.0.4 pve4\n");
   expect(await set(["PVE5"])).toEqual({ outcome: "changed", cluster: "farm", spare: ["pve4", "pve5"] });
-  expect(await noted()).toBe("100.64.0.4 pve4\n100.64.0.5 pve5\n");
+  expect(await noted()).toBe("# schemaVersion 1\n100.64.0.4 pve4\n100.64.0.5 pve5\n");
   expect(await set(["pve5"])).toMatchObject({ outcome: "nothing to do" });
   expect(await set(["pve4", "pve5"], true)).toMatchObject({ outcome: "changed", spare: [] });
   expect(await noted()).toBeUndefined();
@@ -68,10 +65,10 @@ test("that a host catches up at boot is noted where it was seen, and kept where 
   const before = "100.64.0.1 pve1\n100.64.0.5 pve5 catches-up\n";
   const { set, noted } = five(before, Object.fromEntries(DROP_IN_FILES));
   expect(await set(["pve1", "pve5"])).toMatchObject({ outcome: "changed" });
-  expect(await noted()).toBe("100.64.0.1 pve1 catches-up\n100.64.0.5 pve5 catches-up\n");
+  expect(await noted()).toBe("# schemaVersion 1\n100.64.0.1 pve1 catches-up\n100.64.0.5 pve5 catches-up\n");
   const without = five("100.64.0.1 pve1 catches-up\n");
   await without.set(["pve1"]);
-  expect(await without.noted()).toBe("100.64.0.1 pve1\n");
+  expect(await without.noted()).toBe("# schemaVersion 1\n100.64.0.1 pve1\n");
 });
 
 test("a name that no member has is refused", async () => {

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { openGate, openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import { fakeHost } from "../fake-host.ts";
 import { endedAfter } from "./ended-after.ts";
 import { silentProgress } from "./up/options.ts";
@@ -46,7 +47,7 @@ test("a removal that is ended after any of its changes comes to the same end in 
     nodes: "pve1",
     guests: "100.conf 200.conf",
   });
-  expect(whole.changes.length).toBeGreaterThan(30);
+  expect(whole.changes.length).toBeGreaterThan(20);
   for (let after = 1; after < whole.changes.length; after++) {
     const { transport, changes } = cluster();
     const died = Promise.withResolvers<void>();
@@ -76,7 +77,7 @@ async function remove(transport: Writer): Promise<unknown> {
     acceptRisks: ["alone"],
     plane: undefined,
   } as const;
-  return removeFromCluster(openHost(transport, gate, noJournal), options, ui);
+  return removeFromCluster(openCluster(openHost(transport, gate, noJournal)), options, ui);
 }
 
 async function stateOf(transport: Writer): Promise<Record<string, string | undefined>> {

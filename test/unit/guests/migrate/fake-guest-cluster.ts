@@ -6,6 +6,7 @@ import { openCluster } from "../../../../src/pve/cluster.ts";
 import { MIGRATIONS_DIR } from "../../../../src/pve/state/migration.ts";
 import { confOf } from "../../health/cluster-of.ts";
 import { endedAfter } from "../../membership/ended-after.ts";
+import { fakeChangePve } from "../../pve/files/fake-change-pve.ts";
 
 const NODES = ["pve1", "pve2", "pve3"];
 
@@ -127,15 +128,16 @@ export class FakeGuestCluster {
     const [program, first = "", ...rest] = argv;
     if (this.unreachable.includes(node)) return failure("ssh: Connection timed out");
     const isReading = ["true", "grep", "dpkg-query"].includes(program) || first === "status";
+    const written = fakeChangePve(argv, input, this.files);
+    if (written) {
+      this.changes.push(`${node} write ${written.paths.join(" ")}`);
+      return written;
+    }
     if (!isReading) this.changes.push(`${node} ${argv.join(" ")}`);
     const replaced = this.intercept(node, argv.join(" "));
     if (replaced) return replaced;
     if (program === this.tool) return this.guestCommand(node, first, rest);
     if (program === "ha-manager") return this.haCommand(first, rest);
-    const [from = "", to = ""] = argv.slice(-2);
-    if (program === "dd") this.files.set(first.replace("of=", ""), input);
-    if (program === "mv") this.files.set(to, this.files.get(from) ?? "");
-    if (program === "mv" || program === "rm") this.files.delete(program === "mv" ? from : to);
     return {};
   }
 

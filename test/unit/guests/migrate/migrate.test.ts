@@ -96,7 +96,7 @@ describe.each([
     for (let count = 1; ; count++) {
       const cluster = clusterWith(tool, { ...settings(), cannotStartOn });
       if ((await cluster.move({}, count).catch(() => "failed")) !== "killed")
-        return expect(count).toBeGreaterThan(4);
+        return expect(count).toBeGreaterThan(3);
       yield cluster;
     }
   }

@@ -17,9 +17,9 @@ import { readRecords } from "../../../../src/pve/state/imports.ts";
 import { LAN_RECORD, LAN_STATE, readLanRecord, readLanState } from "../../../../src/pve/state/lan-move.ts";
 import { readLeftCluster } from "../../../../src/pve/state/left-cluster.ts";
 import { TUNE_STATE } from "../../../../src/pve/state/tune.ts";
+import { UPGRADE_STATE } from "../../../../src/pve/state/upgrade.ts";
 import { undoPolicy } from "../../../../src/tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
-import { UPGRADE_STATE } from "../../../../src/pve/state/upgrade.ts";
 import { recordedHost } from "../../../recordings/recorded.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { clusterOf, confOf } from "../cluster-of.ts";
@@ -46,7 +46,7 @@ const PROBED: readonly Reading[] = [
 const LOCAL: readonly Reading[] = [
   ["/var/lib/tailmox/guard/armed.json", runGuard],
   ["/var/lib/tailmox/created.json", unfinishedDissolving],
-  ["/var/lib/tailmox/leaving.json", (host) => readLeaveFacts(host, "/backup")],
+  ["/var/lib/tailmox/leaving.json", (host) => readLeaveFacts(openCluster(host), "/backup")],
   ["/var/lib/tailmox/left-cluster.json", (host) => readLeftCluster(host, host)],
   ["/var/lib/tailmox/brought-along.json", readRecords],
   ["/var/lib/tailmox/brought-along-17.json", readRecords],

@@ -12,7 +12,21 @@ const FILES: Readonly<Record<string, string>> = {
   "corosync.conf": "totem {\n}\n",
   "vzdump.cron":
     "# schedule\n30 2 * * * root vzdump 100 300 --quiet 1\n0 3 * * 6 root vzdump 100\n0 4 * * 6 root vzdump --all 1 --storage own1\n",
-  "datacenter.cfg": "keyboard: de\n",
+  "datacenter.cfg": "keyboard: de\n#caf\xe9\nmigration: insecure,network=100.64.0.0/10\n",
+  "tailmox-bandwidth.json": '{"schemaVersion":1,"lines":{},"ways":[],"migration":"secure"}',
+  ...Object.fromEntries(
+    [
+      "lan.json",
+      "tune.json",
+      "spare-hosts",
+      "takeovers.json",
+      "moves/300.json",
+      "upgrade.json",
+      "ha-disarmed",
+    ]
+      .concat("lan.json.tmp.4711")
+      .map((name) => [`tailmox-${name}`, "{}"]),
+  ),
   "storage.cfg":
     "dir: local\n\tpath /var/lib/vz\n\nzfspool: tank\n\tpool tank\n\tnodes pve1,pve3\n\nlvm: own1\n\tvgname a\n\tnodes pve1\n\n",
   "jobs.cfg":
@@ -58,12 +72,12 @@ beforeEach(async () => {
 });
 afterEach(() => rm(root, { recursive: true, force: true }));
 
-test("a host that leaves keeps its own guests and settings, and nothing of the others", async () => {
+test("a host that leaves keeps its own guests and settings, and none of the other nodes' or tailmox's records", async () => {
   expect(await makeOwnDatabase(inRoot(), { node: "pve3", rootKeys: ["ssh-rsa B"] })).toBe(true);
   const { "storage.cfg": storages, "jobs.cfg": jobs, "user.cfg": users, ...rest } = readDatabase();
   expect(rest).toEqual({
     "vzdump.cron": "# schedule\n30 2 * * * root vzdump 300 --quiet 1\n",
-    "datacenter.cfg": "keyboard: de\n",
+    "datacenter.cfg": "keyboard: de\n#caf\xe9\nmigration: secure\n",
     "firewall/cluster.fw": "[OPTIONS]\nenable: 1\n",
     "firewall/300.fw": "[RULES]\n",
     "priv/shadow.cfg": "a:$5$x:\n",
@@ -81,7 +95,17 @@ test("a host that leaves keeps its own guests and settings, and nothing of the o
   );
 });
 
-test("a host whose database is in no cluster any more is left as it is", async () => {
+test("a bandwidth record that cannot be read is kept, because the migration setting cannot be restored", async () => {
+  await rm(join(root, "/var/lib/pve-cluster/config.db"));
+  makeDatabase(join(root, "/var/lib/pve-cluster/config.db"), { ...FILES, "tailmox-bandwidth.json": "{" });
+  await makeOwnDatabase(inRoot(), { node: "pve3", rootKeys: [] });
+  expect(readDatabase()).toMatchObject({
+    "datacenter.cfg": FILES["datacenter.cfg"],
+    "tailmox-bandwidth.json": "{",
+  });
+});
+
+test("a database that is already standalone is not changed", async () => {
   await rm(join(root, "/var/lib/pve-cluster/config.db"));
   makeDatabase(join(root, "/var/lib/pve-cluster/config.db"), { "datacenter.cfg": "" });
   expect(await makeOwnDatabase(inRoot(), { node: "pve3", rootKeys: ["ssh-rsa B"] })).toBe(false);

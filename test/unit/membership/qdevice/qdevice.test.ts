@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "../up/options.ts";
 
@@ -50,7 +51,7 @@ async function add(here: ReturnType<typeof fakeHost>, there = witness()) {
   const gate = openGate(noJournal);
   const ui = { progress: silentProgress, journal: noJournal, ask: undefined, gate };
   const open = ({ transport }: typeof here) => openHost(transport, gate, noJournal);
-  const refused = await addQdevice(open(here), open(there), OPTIONS, ui).then(
+  const refused = await addQdevice(openCluster(open(here)), open(there), OPTIONS, ui).then(
     () => "it was not refused",
     (error: { code: string; message: string }) => `${error.code}: ${error.message}`,
   );

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
 import { closedGate, type Gate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { formatVoters, seatsWithout } from "../../../../src/membership/remove/plan.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
+import { formatVoters, votersWithout } from "../../../../src/membership/votes.ts";
+import { openCluster } from "../../../../src/pve/cluster.ts";
 import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import type { ControlPlane, Device } from "../../../../src/tailnet/api/server.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
@@ -41,7 +42,7 @@ test("votes are those of the members that stay, whatever corosync was told to ex
   const members = [member(1, true), member(2, true), member(3, false), member(4, false)];
   const told = { name: "tailmox", quorate: true, expectedVotes: 2, presentVotes: 2, members, qdevice: false };
   const after = (cluster: ClusterStatus, listed: ClusterNode | undefined) =>
-    formatVoters(seatsWithout(cluster, listed));
+    formatVoters(votersWithout(cluster, listed));
   expect(after(told, members[3])).toBe("2 of 3 votes, 2 needed; no further node may fail");
   const three = { ...told, expectedVotes: 4, presentVotes: 3, members: members.slice(0, 3), qdevice: true };
   expect(after(three, members[2])).toBe("3 of 3 votes, 2 needed; one more node may fail");
@@ -117,5 +118,8 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
       void plan.push(...steps.map(({ title }) => title), ...losses),
   };
   const ui = { progress, journal: noJournal, ask: undefined, gate };
-  return { result: removeFromCluster(openHost(transport, gate, noJournal), options, ui), changes };
+  return {
+    result: removeFromCluster(openCluster(openHost(transport, gate, noJournal)), options, ui),
+    changes,
+  };
 }

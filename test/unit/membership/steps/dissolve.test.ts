@@ -1,12 +1,13 @@
 import { describe, expect, test } from "bun:test";
 import { openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { readState } from "../../../../src/host/state-file.ts";
 import {
   dissolveCluster,
   finishDissolving,
   unfinishedDissolving,
 } from "../../../../src/membership/steps/dissolve-cluster.ts";
-import { isYoung, readCreated } from "../../../../src/pve/membership.ts";
+import { CREATED_STATE, isYoung } from "../../../../src/pve/state/created.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 
@@ -92,7 +93,7 @@ describe("dissolving a single-node cluster", () => {
     const places = order.map((words) => fake.changes.findIndex((change) => words.test(change)));
     expect(places).not.toContain(-1);
     expect(places).toEqual([...places].sort((a, b) => a - b));
-    expect(await readCreated(fake.transport)).toBeUndefined();
+    expect(await readState(fake.transport, CREATED_STATE)).toBeUndefined();
   });
 
   test.each([
@@ -115,7 +116,7 @@ describe("dissolving a single-node cluster", () => {
     expect(fake.changes).toContain(
       "run mv -f -T -- /var/lib/pve-cluster/config.db.tailmox /var/lib/pve-cluster/config.db",
     );
-    expect((await readCreated(fake.transport))?.dissolving).toBeUndefined();
+    expect((await readState(fake.transport, CREATED_STATE))?.dissolving).toBeUndefined();
     expect(await unfinishedDissolving(open(fake))).toBeUndefined();
   });
 
