@@ -36,12 +36,22 @@ test("files in the directory that the executable is started in have no say", asy
   }
 }, 120_000);
 
-test("the executable contains the text of the shell and Perl scripts", async () => {
-  const bytes = Buffer.from(await Bun.file(await ensureExecutable()).bytes());
-  expect(bytes.includes("sub rename_disk {")).toBe(true);
-  expect(bytes.includes("find-lost-log) lost ;;")).toBe(true);
-  // A file that is embedded as an asset is imported as such a path.
-  expect(bytes.toString("latin1")).not.toMatch(/\$bunfs\/root\/[\w-]+\.(pl|sh)\b/);
+test("a compiled executable imports shell and Perl scripts as their text", async () => {
+  const folder = await mkdtemp("/tmp/tailmox-scripts-");
+  try {
+    const cwd = join(import.meta.dir, "../../src");
+    const files = [...new Bun.Glob("**/*.{sh,pl}").scanSync({ cwd, absolute: true })];
+    const imports = files.map((file, index) => `import s${index} from "${file}" with { type: "text" };\n`);
+    const print = `console.log(JSON.stringify([${files.map((_, index) => `s${index}`)}]));`;
+    await writeFile(join(folder, "main.ts"), imports.join("") + print);
+    const flags = ["--compile", "--minify", "--bytecode", "--format=esm", "--outfile=main"];
+    await runOk([process.execPath, "build", ...flags, "main.ts"], { cwd: folder, timeoutMs: 100_000 });
+    const texts = await Promise.all(files.map((file) => Bun.file(file).text()));
+    expect(texts.length).toBeGreaterThan(0);
+    expect(JSON.parse(await runOk([join(folder, "main")]))).toEqual(texts);
+  } finally {
+    await rm(folder, { recursive: true });
+  }
 }, 120_000);
 
 test("each commit has a version of its own, and so has what is not committed", async () => {
