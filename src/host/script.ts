@@ -15,6 +15,8 @@ export function fillIn(template: string, values: Readonly<Record<string, string 
 /** Shortens a script for the journal to its first and last statement, which tell it from the others. */
 export function abridge(arg: string): string {
   if (!arg.includes("\n")) return arg;
-  const lines = arg.split("\n").filter((line) => !/^\s*(#.*|use .*;|[{}]|fi|done|esac)?$/.test(line));
-  return lines.length > 1 ? `${lines[0]} ... ${lines.at(-1)}` : (lines[0] ?? "");
+  // Over SSH the script is quoted inside the remote command line, whose other parts are kept.
+  const [, before = "", script = arg, after = ""] = /^([^\n]*?')((?:#|use ).*\n)('[^\n]*)$/s.exec(arg) ?? [];
+  const lines = script.split("\n").filter((line) => !/^\s*(#.*|use .*;|[{}]|fi|done|esac)?$/.test(line));
+  return `${before}${lines.length > 1 ? `${lines[0]} ... ${lines.at(-1)}` : (lines[0] ?? "")}${after}`;
 }

@@ -144,6 +144,6 @@ export function messageOf(
 
 const LONGEST_TITLE = 250;
 
-function sentence(texts: string): string {
-  return `${texts.replace(/^resolved/, "Resolved")}.`;
+function sentence(text: string): string {
+  return `${text.replace(/^resolved/, "Resolved")}.`;
 }
