@@ -17,9 +17,16 @@ import type { ProbeName } from "./node-probes.ts";
 import { hasFailedToWrite, hasLeftGroup, parseGroup, waitingMs } from "./pmxcfs.ts";
 import { migrationsIn, type UnfinishedMigration, type UnreadableFile, unreadableIn } from "./probed-state.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
-import { type FailedCopy, failedCopies, type LateCopy, lateCopies } from "./replication/state.ts";
+import type { ReplicaId } from "./replication/jobs.ts";
+import {
+  type FailedCopy,
+  failedCopies,
+  type LateCopy,
+  lateCopies,
+  untriedJobs,
+} from "./replication/state.ts";
 import { parseShaping, type Shaping } from "./state/bandwidth.ts";
-import { type FailoverRecords, parseFailovers, type UntriedJob, untriedJobs } from "./state/failovers.ts";
+import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
 import { type Protection, protectionOf } from "./state/holds.ts";
 import { initialSyncs, type SyncProgress } from "./state/initial-syncs.ts";
 import { movingTo } from "./state/lan-move.ts";
@@ -107,7 +114,7 @@ export interface NodeFacts {
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
   readonly firstCopies?: readonly SyncProgress[];
-  readonly untriedJobs?: readonly UntriedJob[];
+  readonly untriedJobs?: readonly ReplicaId[];
   readonly takeovers?: FailoverRecords | undefined;
   readonly protection?: Protection | undefined;
   /** Whether the service of `tailmox failover` is running on the node. */

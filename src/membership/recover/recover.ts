@@ -32,7 +32,7 @@ import { noCluster } from "../../pve/membership.ts";
 import type { Partition } from "../../pve/partitions.ts";
 import { sameName } from "../../pve/types.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
-import { copyState } from "../remove/plan.ts";
+import { backupStep } from "../shared-steps.ts";
 import { changesOf, planMerge, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";
 import { isReconnected, planSplitBrain } from "./split-brain.ts";
@@ -127,7 +127,7 @@ export function planForcedQuorum(side: Partition, missing: readonly Absence[], b
   return {
     command: "recover",
     title: `Plan: restore quorum on ${formatNames(side)} without ${names}`,
-    steps: [copyState(backupDir), forceQuorum(side)],
+    steps: [backupStep(backupDir), forceQuorum(side)],
     losses: [
       `${names} must be powered off, not just unreachable. Otherwise guests could run twice.`,
       "This only restores quorum. To start a failed node's guests from their replicas, use tailmox failover NODE. " +

@@ -25,8 +25,6 @@ import {
 import { JOB_FILES, type Parting } from "./references.ts";
 import { hasReturned } from "./refusals.ts";
 
-export { backupStep as copyState } from "../shared-steps.ts";
-
 /** Everything that is read before the first change. */
 export interface RemovalFacts {
   readonly status: ClusterStatus;

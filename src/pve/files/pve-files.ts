@@ -3,8 +3,6 @@ import { UserError } from "../../errors.ts";
 import { READ_PVE, type Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 
-export { changePve } from "./write.ts";
-
 /**
  * Texts of files by their path relative to /etc/pve, such as "storage.cfg". Each character is one byte (latin1), unlike
  * in the result of `Reader.text`. State files contain texts in this form, so it cannot change.

@@ -3,9 +3,7 @@ import { longTime } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile, stateError } from "../../host/state-file.ts";
-import { isOn, type Section, setting } from "../files/section-file.ts";
 import { nodeName } from "../membership.ts";
-import { parseReplicationState } from "../replication/state.ts";
 
 /** It records what `tailmox failover` has done and has yet to do. It is in /etc/pve, so that any node can continue. */
 export const FAILOVERS_FILE = "/etc/pve/tailmox-takeovers.json";
@@ -155,31 +153,4 @@ export function formatTestFailover({ guests }: TestFailover): string {
   if (good.length === 0) return count;
   const slowest = Math.ceil(Math.max(...good.map(({ startMs }) => startMs)) / 1000);
   return `${count}${good.length === 1 ? "" : ", each"} within ${slowest} s, with data up to ${longTime(Math.max(...good.map(({ ageMs }) => ageMs)))} old`;
-}
-
-/** Where a job copies to: one whose guest has come to its target turns round (docs/facts/zfs.md#a-lost-host). */
-export function targetOf(job: Section, home: string | undefined): string {
-  const target = setting(job, "target") ?? "";
-  return target === home ? (setting(job, "source") ?? "") : target;
-}
-
-/** A job that is enabled, and has never run from the member that has its guest now: it is new, or HA moved the guest. */
-export interface UntriedJob {
-  readonly guest: string;
-  readonly target: string;
-}
-
-/** Of one member, by the text of its REPLICATION_STATE. */
-export function untriedJobs(
-  home: string,
-  homes: ReadonlyMap<string, string>,
-  jobs: readonly Section[],
-  state: string,
-): UntriedJob[] {
-  const done = parseReplicationState(state).filter(({ last_sync: last }) => last > 0);
-  return jobs
-    .filter((job) => !isOn(job, "disable"))
-    .map((job) => ({ guest: job.id.split("-")[0] ?? "", target: targetOf(job, home) }))
-    .filter(({ guest }) => homes.get(guest) === home)
-    .filter(({ guest, target }) => !done.some((one) => one.guest === guest && one.target === target));
 }

@@ -5,7 +5,8 @@ import { resumableJobs } from "../../../../src/guests/failover/service.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/stuck.ts";
-import { type Failover, nameOf, parseFailovers, untriedJobs } from "../../../../src/pve/state/failovers.ts";
+import { untriedJobs } from "../../../../src/pve/replication/state.ts";
+import { type Failover, nameOf, parseFailovers } from "../../../../src/pve/state/failovers.ts";
 import type { Dataset } from "../../../../src/pve/zfs/zfs.ts";
 
 const TAKEOVER: Failover = {
