@@ -160,23 +160,6 @@ export async function runOrThrow(
   throw failure(command, lastLines(result.stderr, 3) || "it gave no reason", result);
 }
 
-/**
- * Gives a function that runs a command on a host, and throws what `failed` makes of the command and its last words
- * unless it exits 0.
- */
-export function orFail(failed: (command: string, likely: string) => Error, timeoutMs = 120_000) {
-  return async (
-    host: { run(argv: readonly [string, ...string[]], options: RunOptions): Promise<RunResult> },
-    argv: readonly [string, ...string[]],
-  ): Promise<RunResult> => {
-    const result = await host.run(argv, { timeoutMs });
-    if (result.exitCode === 0) return result;
-    // Of a program in an argument nobody wants to read the text.
-    const command = argv.map((word) => (word.includes("\n") ? "..." : word)).join(" ");
-    throw failed(command, lastLines(result.stderr, 3) || "it gave no reason");
-  };
-}
-
 /** Waits at most `ms` for the promise, and then throws the error that `late` makes. */
 export async function withDeadline<T>(promise: Promise<T>, ms: number, late: () => Error): Promise<T> {
   const { promise: deadline, reject } = Promise.withResolvers<never>();
