@@ -1,10 +1,10 @@
 import { oneWayLoss, rttFigures } from "../../host/ping.ts";
-import { FELT_LOSS } from "../../links/forecast/loss.ts";
 import type { Link } from "../../links/forecast/matrix.ts";
 import type { Mesh } from "../../links/forecast/mesh.ts";
 import { ringOrder } from "../../links/forecast/ring.ts";
 import { FOUNDERS_SETTINGS, type TotemSettings } from "../../links/forecast/timers.ts";
 import { GREEN_BELOW, perTime, roughChanges } from "../../links/forecast/verdict.ts";
+import { FELT_LOSS } from "../../pve/corosync/felt-loss.ts";
 import type { ClusterFacts, NodeFacts, PingCount } from "../../pve/probes.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";

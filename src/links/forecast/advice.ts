@@ -1,5 +1,5 @@
+import { FELT_LOSS } from "../../pve/corosync/felt-loss.ts";
 import { ringFigures } from "./delays.ts";
-import { FELT_LOSS } from "./loss.ts";
 import type { Link } from "./matrix.ts";
 import { linkOf, linksOf, type Mesh, nameOf, without } from "./mesh.ts";
 import { ringOrder, rotationMs } from "./ring.ts";

@@ -6,11 +6,6 @@ import type { TotemTimers } from "./timers.ts";
 export const UNSEEN_LOSS = 0.0005;
 /** Up to this much loss is considered possible on a link whose loss was not measured. */
 export const UNMEASURED_LOSS = 0.05;
-/**
- * From this round-trip loss on, corosync retransmits so often that changes are noticeably slower. `doctor`, the monitor
- * and the forecast share the threshold, so that they name the same links.
- */
-export const FELT_LOSS = 0.01;
 /** The z-score of a one-sided 95 % confidence bound. */
 const Z = 1.645;
 
