@@ -1,7 +1,8 @@
 import { UserError } from "../errors.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import { fencingWarnings, HA_RESOURCES, hasHaResources } from "../pve/ha/fencing.ts";
+import { fencingWarnings } from "../pve/ha/fencing.ts";
+import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../pve/state/planned-absence.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../pve/types.ts";

@@ -7,7 +7,7 @@ import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
 import { readLoadedVersion } from "../../pve/corosync/runtime.ts";
-import { withHaDisarmed } from "../../pve/ha/ha.ts";
+import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { withClusterLock } from "../../pve/lock.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { expectVotes, readPvecmStatus } from "../../pve/pvecm.ts";

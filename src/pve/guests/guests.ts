@@ -4,24 +4,19 @@ import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { poll, runOrThrow } from "../../host/run.ts";
 import { ask, pveshGet } from "../ask.ts";
-import { writeFailed } from "../files/write.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
+import { writeFailed } from "../files/write.ts";
 import { listRunning } from "../membership.ts";
 import type { Nodes } from "../nodes.ts";
 import { parseGuestConfig, volumeRole } from "./config.ts";
 import { byBootOrder, configPath, type GuestId, type GuestSetup, readSetup } from "./guest.ts";
 import { endedWell, listTasks } from "./qm.ts";
 
-export { isSet, startupOf } from "./config.ts";
-export { byBootOrder, configPath, type GuestSetup, readSetup, setupOf } from "./guest.ts";
-
 /**
  * The VMs and containers of a cluster. `node` is always the node that owns the guest, except in `reassign`. An operation
  * that runs `qm` or `pct` throws E_GUEST_FAILED, and one that changes something is one change.
  */
 export interface Guests {
-  /** Throws E_COPY_GUEST if there is no such guest. */
-  read(id: string): Promise<GuestSetup>;
   /** The guests of a node in boot order, including its templates. With `ids`, only those among them. */
   list(node: string, ids?: readonly string[]): Promise<GuestSetup[]>;
   /** The guests that run on a node, in boot order. */
@@ -63,7 +58,6 @@ export function openGuests(nodes: Nodes): Guests {
     return (await Promise.all(own.map((id) => readSetup(config, id)))).sort(byBootOrder);
   };
   return {
-    read: async (id) => readSetup(await nodes.config(), id),
     list,
     async listRunning(node) {
       const candidates = await list(node.name, await listRunning(node));
@@ -97,7 +91,7 @@ export function openGuests(nodes: Nodes): Guests {
       const texts = await Promise.all(names.map((name) => here.text(configPath(guest, name))));
       return texts.some((text = "") => parseGuestConfig(text).settings.get("lock") === "migrate");
     },
-    reassign: handTo,
+    reassign,
     hasArrived: (id, node) => hasArrived(here, id, node),
     responds: (node, { tool, id }) =>
       order(
@@ -111,7 +105,7 @@ export function openGuests(nodes: Nodes): Guests {
   };
 }
 
-export async function isRunning(node: Reader, { id, tool }: GuestId): Promise<boolean> {
+async function isRunning(node: Reader, { id, tool }: GuestId): Promise<boolean> {
   const { stdout, stderr } = await ask(node, [tool, "status", id]);
   const state = /^status: (\w+)/m.exec(stdout)?.[1];
   if (state === undefined) throw failed(node, [tool, "status", id], stderr);
@@ -137,7 +131,7 @@ export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promis
   if (exitCode !== 0) throw failed(node, argv, /ERROR: (.*)/.exec(stdout)?.[1] ?? (stderr.trim() || stdout));
 }
 
-export async function handTo(node: Host, guest: GuestSetup): Promise<void> {
+async function reassign(node: Host, guest: GuestSetup): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
   await node.change(
     { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
@@ -145,7 +139,7 @@ export async function handTo(node: Host, guest: GuestSetup): Promise<void> {
   );
 }
 
-export async function hasArrived(here: Reader, id: string, node: string): Promise<boolean> {
+async function hasArrived(here: Reader, id: string, node: string): Promise<boolean> {
   const isThere = async () => (await readGuestNumbers(here)).get(id) === node || undefined;
   return (await poll(5_000, 200, isThere)) === true;
 }

@@ -130,8 +130,6 @@ export interface Placed {
   readonly guest: GuestSetup;
   /** The node on which it starts. */
   readonly node: string;
-  /** Use `node`. This goes with its last user. */
-  readonly room: Capacity;
   /** The last sync of the replica that is furthest behind, or undefined if the guest needs no replica. */
   readonly copiedMs: number | undefined;
   /** What the user must know before agreeing. */
@@ -186,7 +184,7 @@ export function placeGuests(
       ),
     ];
     node.freeBytes -= guest.memoryBytes;
-    placed.push({ guest, node: node.name, room: node, copiedMs: syncedMs, remarks });
+    placed.push({ guest, node: node.name, copiedMs: syncedMs, remarks });
   }
   return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };
 }

@@ -7,8 +7,6 @@
 import { majorityOf } from "../quorum.ts";
 import type { ClusterNode } from "../types.ts";
 
-export { HA_RESOURCES, hasHaResources } from "./resources.ts";
-
 /** A node, or the QDevice. */
 type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
 

@@ -6,9 +6,7 @@ import type { Nodes } from "../nodes.ts";
 import { armHaAgain, withHaDisarmed } from "./disarm.ts";
 import { HA_MEMORY, type HaMemory, isFencing, parseHaMemory } from "./memory.ts";
 import { setHaStates, usesHa } from "./resources.ts";
-import { type HaService, type HaStatus, readHaStatus, untilHaIsLed } from "./status.ts";
-
-export { armHaAgain, HA_NOTE, withHaDisarmed } from "./disarm.ts";
+import { type HaService, type HaStatus, readHaStatus } from "./status.ts";
 
 type OnProgress = (message: string) => void;
 
@@ -20,8 +18,6 @@ export interface Ha {
   status(node?: Reader): Promise<HaStatus>;
   /** The guest's line in that status, if it has one. */
   service(guest: GuestId): Promise<HaService | undefined>;
-  /** Waits until HA has a master other than the `failed` node, or has no services. Throws E_HA_UNKNOWN. */
-  untilLed(failed?: string): Promise<HaStatus>;
   /** The master's saved state, or undefined if that is damaged. Unlike `status`, it starts no program. */
   memory(): Promise<HaMemory | undefined>;
   /** Whether the master is fencing a node, or has yet to find another node for one of its guests. */
@@ -59,7 +55,6 @@ export function openHa({ here }: Nodes): Ha {
     isUsed: () => usesHa(here),
     status: (node = here) => readHaStatus(node),
     service: async (guest) => (await readHaStatus(here)).services.find(({ sid }) => sid === serviceId(guest)),
-    untilLed: (failed) => untilHaIsLed(here, failed),
     memory: async () => parseHaMemory(await memoryText()),
     isFencing: async (node) => isFencing(await memoryText(), node),
     setState: (guest, state) => order(here, ["ha-manager", "set", serviceId(guest), "--state", state]),

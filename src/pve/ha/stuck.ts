@@ -12,9 +12,6 @@ import { parseSections, setting } from "../files/section-file.ts";
 import { HA_MEMORY, serviceNodes, vmidOf } from "./memory.ts";
 import { HA_RESOURCES, setHaStates } from "./resources.ts";
 
-export { HA_MEMORY, type HaMemory, isFencing, parseHaMemory } from "./memory.ts";
-export { setHaStates } from "./resources.ts";
-
 /** It says which node has which guest. */
 export const GUEST_LIST = "/etc/pve/.vmlist";
 

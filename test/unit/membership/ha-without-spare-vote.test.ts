@@ -10,7 +10,7 @@ import { planForcedQuorum } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { joinFencingWarnings } from "../../../src/membership/up/warnings.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
-import { HA_RESOURCES } from "../../../src/pve/ha/fencing.ts";
+import { HA_RESOURCES } from "../../../src/pve/ha/resources.ts";
 import { readMembership } from "../../../src/pve/membership.ts";
 import type { Partition } from "../../../src/pve/partitions.ts";
 import type { NodeFacts } from "../../../src/pve/probes.ts";

@@ -1,5 +1,6 @@
 import { beforeEach, describe, expect, spyOn, test } from "bun:test";
 import * as movePlan from "../../../src/guests/migrate/plan.ts";
+import { readSetup } from "../../../src/pve/guests/guest.ts";
 import { UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import { OFF, votes } from "../health/cluster-of.ts";
 import {
@@ -454,7 +455,10 @@ describe("a guest that the node needs", () => {
     let way: movePlan.Migration["way"] = "restart";
     spyOn(movePlan, "findMigrations").mockImplementation(async (nodes, { target }) => {
       tried.push(target);
-      const [guest, host] = await Promise.all([nodes.guests.read("250"), nodes.node(target)]);
+      const [guest, host] = await Promise.all([
+        nodes.config().then((config) => readSetup(config, "250")),
+        nodes.node(target),
+      ]);
       return {
         migrations: [{ guest, source: host, target: host, way, summary: "", initialSyncs: [] }],
         left: [],

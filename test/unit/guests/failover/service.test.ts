@@ -4,7 +4,7 @@ import { findSaved } from "../../../../src/guests/failover/saved-data.ts";
 import { resumableJobs } from "../../../../src/guests/failover/service.ts";
 import { withNewRecords } from "../../../../src/guests/failover/steps.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
-import { isFencing } from "../../../../src/pve/ha/stuck.ts";
+import { isFencing } from "../../../../src/pve/ha/memory.ts";
 import { untriedJobs } from "../../../../src/pve/replication/state.ts";
 import { type Failover, nameOf, parseFailovers } from "../../../../src/pve/state/failovers.ts";
 import type { Dataset } from "../../../../src/pve/zfs/zfs.ts";

@@ -3,7 +3,7 @@ import { applyFailover } from "../../../../src/guests/failover/failover.ts";
 import { findGuests } from "../../../../src/guests/failover/find.ts";
 import { failoverSteps } from "../../../../src/guests/failover/steps.ts";
 import { openCluster } from "../../../../src/pve/cluster.ts";
-import { HA_MEMORY } from "../../../../src/pve/ha/stuck.ts";
+import { HA_MEMORY } from "../../../../src/pve/ha/memory.ts";
 import { VERSION } from "../../../../src/version.ts";
 import { synced, ZfsCluster } from "./zfs-cluster.ts";
 

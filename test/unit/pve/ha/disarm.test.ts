@@ -2,8 +2,9 @@ import { expect, test } from "bun:test";
 import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { withHaDisarmed } from "../../../../src/pve/ha/disarm.ts";
+import { HA_MEMORY } from "../../../../src/pve/ha/memory.ts";
 import { parseHaStatus } from "../../../../src/pve/ha/status.ts";
-import { freeHa, HA_MEMORY } from "../../../../src/pve/ha/stuck.ts";
+import { freeHa } from "../../../../src/pve/ha/stuck.ts";
 import { type Failure, fakeHost } from "../../fake-host.ts";
 import { confOf } from "../../health/cluster-of.ts";
 
@@ -103,7 +104,8 @@ test("a service that HA expects on a removed node is reset, and stays managed", 
     (line, held) => {
       // The master forgets what it is told to ignore.
       const now = held.get("/etc/pve/ha/resources.cfg") ?? "";
-      if (line.startsWith("write ") && now.includes("state ignored\n\tcomment web")) held.set(HA_MEMORY, "{}");
+      if (line.startsWith("write ") && now.includes("state ignored\n\tcomment web"))
+        held.set(HA_MEMORY, "{}");
       return undefined;
     },
   );
