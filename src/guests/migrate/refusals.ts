@@ -70,7 +70,7 @@ export async function assertHasOrigins(
   throw refusal(
     guest,
     `its saved unreplicated changes depend on a snapshot that ${capacity.name} does not have`,
-    `sync what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(dependent)} --delete`,
+    `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(dependent)} --delete`,
   );
 }
 
