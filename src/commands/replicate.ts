@@ -191,6 +191,3 @@ function closingLines({ outcome, warnings }: Applied, target: string, seedTo = "
       return ["To list the replicas: tailmox replicate"];
   }
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export { parseVmids as guestNumbers, typedCommand };

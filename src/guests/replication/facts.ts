@@ -90,6 +90,3 @@ function noVolume({ title }: ReplicatedGuest, node: string, dataset: string): Us
     fix: `on ${node}: zfs list ${dataset}`,
   });
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export { isSameReplica as isSame } from "../../pve/replication/jobs.ts";

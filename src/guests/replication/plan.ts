@@ -2,7 +2,7 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { type Host } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
@@ -14,11 +14,11 @@ import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { readShaping, readUplinks } from "../../pve/state/bandwidth.ts";
 import { formatDuration, type InitialSync, sendingMs } from "../../pve/state/initial-syncs.ts";
 import { between, formatRate } from "../../pve/uplinks.ts";
+import { assertCapacity } from "../../pve/zfs/capacity.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { enqueue, readQueue } from "./queue.ts";
 import {
-  assertCapacity,
   assertOnlyReplicas,
   assertStaysEncrypted,
   assertTargetCapacity,
@@ -248,6 +248,3 @@ export function syncNotes(planned: readonly PlannedSync[], { schedule, limitMbit
     ),
   ];
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export { programSteps } from "../../host/program.ts";

@@ -98,6 +98,3 @@ export function assertTargetCapacity(target: string, guests: readonly ReplicaFac
   );
   assertCapacity(target, new Map(guests.flatMap(({ onTarget }) => [...onTarget])), needs);
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export { assertCapacity };

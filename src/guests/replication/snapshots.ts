@@ -1,11 +1,9 @@
 import { clock } from "../../host/clock.ts";
-import type { Host } from "../../host/host.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { InitialSync } from "../../pve/state/initial-syncs.ts";
 import { commonSnapshot, missingStreams, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../pve/zfs/datasets.ts";
+import type { Snapshot } from "../../pve/zfs/datasets.ts";
 import { initialSyncPrefix, jobSnapshot, parseJobSnapshot } from "../../pve/zfs/names.ts";
-import { openZfs } from "../../pve/zfs/zfs.ts";
 import type { Disk, ReplicaFacts } from "./facts.ts";
 
 /** The snapshots that the initial sync has taken of a disk, including one that was already renamed for the job. */
@@ -72,8 +70,3 @@ export function wasSent({ job }: ReplicaFacts, sync: InitialSync): (snapshot: Sn
     return sync.sent.includes(guid) || isOfLaterRun;
   };
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export const release = (host: Host, dataset: string, snapshot: Snapshot) =>
-  openZfs(host).releaseHeld(dataset, [snapshot]);
-export const dropPart = (host: Host, dataset: Dataset | undefined) => openZfs(host).discardPartial(dataset);

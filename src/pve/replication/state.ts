@@ -4,8 +4,6 @@ import { parseSections, type Section } from "../files/section-file.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId } from "./jobs.ts";
 import { longestPauseMs } from "./schedule.ts";
 
-export { longestPauseMs };
-
 /** Where each node records the results of the jobs that it runs (docs/facts/proxmox.md#migration-and-replication). */
 export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.json";
 

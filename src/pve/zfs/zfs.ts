@@ -133,18 +133,3 @@ function receiveArgv(dataset: string, properties?: Properties): Argv {
 function propertyArgs(properties: Properties = {}): string[] {
   return Object.entries(properties).flatMap(([name, value]) => ["-o", `${name}=${value}`]);
 }
-
-// The exports below go when their last users have moved to `Zfs`.
-export { changeStorage as change, storageFailure as failure } from "./command.ts";
-export { type Dataset, type Datasets, readDatasets, type Snapshot } from "./datasets.ts";
-export const endReceiver = (host: Host, dataset: string) => openZfs(host).endReceiver(dataset);
-export const receiver = (dataset: string, options: readonly string[] = []): Argv => [
-  "zfs",
-  "recv",
-  "-s",
-  "-u",
-  ...options,
-  dataset,
-];
-export const streamSize = async (host: Host, args: readonly string[]) =>
-  (await openZfs(host).remainder({ args, bytes: 0, dataset: "", guid: "", snapshot: "" }, undefined))?.bytes;

@@ -28,7 +28,8 @@ import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { countUnrest, parseUnits } from "../../../src/pve/probes.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
-import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication/state.ts";
+import { longestPauseMs } from "../../../src/pve/replication/schedule.ts";
+import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { parseShaping, parseUplinks } from "../../../src/pve/state/bandwidth.ts";
 import { parseRouter } from "../../../src/pve/uplinks.ts";

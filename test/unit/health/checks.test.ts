@@ -7,7 +7,8 @@ import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { stuckServices } from "../../../src/pve/ha/stuck.ts";
 import { type ClusterFacts, countUnrest, type NodeFacts } from "../../../src/pve/probes.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
-import { failedCopies, lateCopies, longestPauseMs } from "../../../src/pve/replication/state.ts";
+import { longestPauseMs } from "../../../src/pve/replication/schedule.ts";
+import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { jobsOf } from "../../../../src/pve/replication/jobs.ts";
 import type { ReplicaFacts } from "../../../../src/guests/replication/facts.ts";
 import { planSyncs } from "../../../../src/guests/replication/plan.ts";
 import { closedGate, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { openCluster } from "../../../../src/pve/cluster.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { jobsOf } from "../../../../src/pve/replication/jobs.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 /** The plan for a new rate on the existing job of guest 100. */

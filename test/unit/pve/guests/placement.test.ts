@@ -4,7 +4,7 @@ import { whyNotLive } from "../../../../src/guests/migrate/live.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { type GuestSetup, setupOf } from "../../../../src/pve/guests/guest.ts";
 import { type Capacity, freeMemory, placeGuests } from "../../../../src/pve/guests/placement.ts";
-import type { Dataset } from "../../../../src/pve/zfs/zfs.ts";
+import type { Dataset } from "../../../../src/pve/zfs/datasets.ts";
 
 const STORAGES = parseSections(
   "zfspool: zfs\n\tpool p\n\nnfs: nas\n\tserver nas\n\nlvmthin: lvm\n\tvgname pve\n",

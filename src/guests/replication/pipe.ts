@@ -1,1 +1,0 @@
-export { feed, outputOf, paced } from "../../pve/zfs/pipe.ts";

@@ -1,7 +1,0 @@
-export {
-  removeService,
-  type Service,
-  serviceJournal,
-  startService,
-  stopService,
-} from "../../host/service.ts";
