@@ -3,7 +3,6 @@ import { longTime, wrap } from "../../format.ts";
 import { guestsProbe, replicasOf } from "../../health/monitor/guests.ts";
 import { type Gathered, gather } from "../../host/gather.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { openCluster } from "../../pve/cluster.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { file } from "../../pve/probes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
@@ -159,6 +158,3 @@ function describeGuest(
   ];
   return lines.length > 0 ? lines : ["none"];
 }
-
-// DEPRECATED: everything below goes when its last user has moved.
-export const listCopies = (config: ClusterConfig) => listReplicas(openCluster(config.here));

@@ -103,10 +103,7 @@ export function openReplication(nodes: Nodes): Replication {
     },
 
     run: (source, job) =>
-      changeStorage(source, ["pvesr", "run", "--id", job], {
-        timeoutMs: RUN_MS,
-        wrapper: ["systemd-run", "--quiet", "--collect", "--scope"],
-      }),
+      changeStorage(source, ["pvesr", "run", "--id", job], { timeoutMs: RUN_MS, inScope: true }),
     scheduleNow: (source, job) => pvesr(source, "schedule-now", job),
     async isIdle(node, guest, waitSeconds) {
       const script = '[ ! -e "$1" ] || flock -w "$2" "$1" true';

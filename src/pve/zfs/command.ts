@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
+import { transientArgv } from "../../host/transient.ts";
 import { unreached } from "../ssh.ts";
 
 /** The timeout is long because a busy pool takes minutes to destroy a snapshot. */
@@ -9,15 +10,15 @@ export const ZFS_MS = 600_000;
 
 /**
  * Runs one storage or replication command as one change, and throws what `storageFailure` returns if it fails.
- * `wrapper` is a command that starts it, which the journal's description of the change leaves out.
+ * With `inScope` it runs in a systemd scope of its own, and so survives the unit that has started it.
  */
 export async function changeStorage(
   host: Host,
   argv: Argv,
-  { timeoutMs = ZFS_MS, wrapper }: { readonly timeoutMs?: number; readonly wrapper?: Argv } = {},
+  { timeoutMs = ZFS_MS, inScope }: { readonly timeoutMs?: number; readonly inScope?: true } = {},
 ): Promise<void> {
   const result = await host.change({ what: argv.join(" "), undo: "see tailmox help replication" }, (writer) =>
-    writer.run(wrapper ? [...wrapper, ...argv] : argv, { timeoutMs }),
+    writer.run(inScope ? transientArgv(argv, { mode: "scope" }) : argv, { timeoutMs }),
   );
   if (result.exitCode !== 0) throw storageFailure(host.name, argv, result);
 }

@@ -2,10 +2,9 @@ import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { deleteSavedData } from "../../../../src/guests/failover/saved-data.ts";
 import { serveFailovers } from "../../../../src/guests/failover/service.ts";
-import { listCopies } from "../../../../src/guests/replication/list.ts";
+import { listReplicas } from "../../../../src/guests/replication/list.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { openCluster } from "../../../../src/pve/cluster.ts";
-import { readClusterConfig } from "../../../../src/pve/nodes.ts";
 import { REPLICATION_STATE } from "../../../../src/pve/replication/state.ts";
 import {
   FAILOVERS_FILE,
@@ -440,6 +439,6 @@ test.each(['{"takeo', '{"schemaVersion":2}'])(
 
 test("copy reads a replica's age from ZFS where the guest's new node has never run the job", async () => {
   const cluster = booted({ [synced(1600)]: 9 });
-  const [row] = await listCopies(await readClusterConfig(cluster.host("pve2")));
+  const [row] = await listReplicas(openCluster(cluster.host("pve2")));
   expect(row?.replicas).toMatchObject([{ place: "pve1", time: 1600 }]);
 });

@@ -7,7 +7,7 @@ import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/memory.ts";
 import { untriedJobs } from "../../../../src/pve/replication/state.ts";
 import { type Failover, nameOf, parseFailovers } from "../../../../src/pve/state/failovers.ts";
-import type { Dataset } from "../../../../src/pve/zfs/zfs.ts";
+import type { Dataset } from "../../../../src/pve/zfs/datasets.ts";
 
 const TAKEOVER: Failover = {
   ...{ guest: "100", lost: "a", keeper: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },
