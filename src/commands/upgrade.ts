@@ -1,12 +1,12 @@
 import { z } from "zod";
+import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
 import { wrap } from "../format.ts";
 import { ownHost } from "../host/local.ts";
-import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 import { openCluster } from "../pve/cluster.ts";
-import { parseVmids, typedCommand } from "../cli/argv.ts";
+import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 
 export const upgradeCommand = defineCommand({
   name: "upgrade",

@@ -1,10 +1,10 @@
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
-import { runTransient, type Transient } from "../host/transient.ts";
-import { stopUnit } from "../host/unit.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { poll } from "../host/run.ts";
+import { runTransient, type Transient } from "../host/transient.ts";
+import { stopUnit } from "../host/unit.ts";
 
 const UNIT = "tailmox-upgrade.service";
 
@@ -24,7 +24,13 @@ export async function installUpdates(
       async (writer) => {
         await stopUnit(writer, UNIT, 30_000);
         await writer.run(["systemctl", "reset-failed", UNIT], { timeoutMs: 30_000 });
-        const argv: Argv = ["apt-get", ...APT_FLAGS, "--yes", "dist-upgrade", ...(fixBroken ? ["--fix-broken"] : [])];
+        const argv: Argv = [
+          "apt-get",
+          ...APT_FLAGS,
+          "--yes",
+          "dist-upgrade",
+          ...(fixBroken ? ["--fix-broken"] : []),
+        ];
         const { exitCode, stderr } = await runTransient(writer, argv, INSTALL);
         if (exitCode !== 0) throw failed(`apt could not be started on ${host.name}`, stderr, host);
       },
@@ -54,7 +60,9 @@ export async function installUpdates(
 const INSTALL_MS = 3 * 3_600_000;
 const SILENT_MS = 10 * 60_000;
 
-const APT_FLAGS = "-q -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0".split(" ");
+const APT_FLAGS = "-q -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0".split(
+  " ",
+);
 
 const INSTALL: Transient = {
   unit: UNIT,

@@ -2,9 +2,9 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { needsTailnetForQuorum } from "../health/checks/reboot.ts";
-import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
 import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
+import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
 import {
   type NeededGuest,
   neededGuests,

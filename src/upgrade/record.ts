@@ -18,7 +18,11 @@ export function readCheckpoint({ cluster }: Run): Promise<Checkpoint> {
  * a change of corosync's settings. It throws E_UPGRADE unless `isExpected` accepts the present record, because two runs
  * must never have two nodes down at once, or overwrite each other's list of guests.
  */
-export function advance(work: Work, isExpected: (stored: Checkpoint) => boolean, next: UpgradeCheckpoint): Promise<void> {
+export function advance(
+  work: Work,
+  isExpected: (stored: Checkpoint) => boolean,
+  next: UpgradeCheckpoint,
+): Promise<void> {
   return work.cluster.withLock("is upgrading the nodes", () => swap(work, isExpected, next), {
     waitMs: SETTLE_MS,
     onProgress: work.onProgress,
@@ -43,7 +47,11 @@ export async function assertCheckpoint(run: Run, own: UpgradeCheckpoint): Promis
   if (!equals(own)(stored)) throw anotherRun(stored);
 }
 
-function swap({ cluster }: Run, isExpected: (stored: Checkpoint) => boolean, next: Checkpoint): Promise<void> {
+function swap(
+  { cluster }: Run,
+  isExpected: (stored: Checkpoint) => boolean,
+  next: Checkpoint,
+): Promise<void> {
   const change = { what: `write ${UPGRADE_RECORD}`, undo: `rm ${UPGRADE_RECORD}` };
   return cluster.here.change(change, async (writer) => {
     await updateState(writer, UPGRADE_STATE, (stored) => {
@@ -55,8 +63,12 @@ function swap({ cluster }: Run, isExpected: (stored: Checkpoint) => boolean, nex
 }
 
 function anotherRun(stored: Checkpoint): UserError {
-  return new UserError("E_UPGRADE", `another run ${stored ? `is upgrading ${stored.node}` : "has taken over"}`, {
-    likely: "tailmox upgrade was started twice",
-    fix: "let the other run finish; tailmox status shows whether the upgrade is complete",
-  });
+  return new UserError(
+    "E_UPGRADE",
+    `another run ${stored ? `is upgrading ${stored.node}` : "has taken over"}`,
+    {
+      likely: "tailmox upgrade was started twice",
+      fix: "let the other run finish; tailmox status shows whether the upgrade is complete",
+    },
+  );
 }

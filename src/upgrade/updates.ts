@@ -1,10 +1,10 @@
 import { UserError } from "../errors.ts";
 import { lastLines, size } from "../format.ts";
-import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/programs.ts";
+import { parseFreeBytes } from "../host/free-space.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { versionThere } from "../host/program.ts";
-import { parseFreeBytes } from "../host/free-space.ts";
+import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/programs.ts";
 import { VERSION } from "../version.ts";
 import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
 

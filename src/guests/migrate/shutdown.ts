@@ -27,7 +27,11 @@ const WATCH_MS = 6 * 3_600_000;
  * Returns when the guest is off, and never forces it off. If it still runs in the end, this leaves a unit on its node
  * that starts it again should it power off later, and throws E_GUEST_FAILED.
  */
-export async function shutDown(cluster: Cluster, migration: Migration, onProgress: (message: string) => void): Promise<void> {
+export async function shutDown(
+  cluster: Cluster,
+  migration: Migration,
+  onProgress: (message: string) => void,
+): Promise<void> {
   const { guest, source, target, unfinished } = migration;
   const { id, title } = guest;
   if (unfinished) await stopWatcher(source, guest);
@@ -99,7 +103,9 @@ async function startWatcher(host: Host, { id, tool }: GuestSetup): Promise<boole
 }
 
 async function stopWatcher(host: Host, { id }: GuestSetup): Promise<void> {
-  await host.change({ what: `stop ${unitOf(id)}`, undo: "nothing" }, (writer) => stopUnit(writer, unitOf(id), 60_000));
+  await host.change({ what: `stop ${unitOf(id)}`, undo: "nothing" }, (writer) =>
+    stopUnit(writer, unitOf(id), 60_000),
+  );
 }
 
 function unitOf(id: string): string {

@@ -32,7 +32,8 @@ export async function migrateThroughHa(
   };
 
   onProgress(`waiting for HA to migrate it to ${target.name}`);
-  if (guest.home !== target.name) await attempt(ha.move(guest, target.name, way === "live" ? "migrate" : "relocate"));
+  if (guest.home !== target.name)
+    await attempt(ha.move(guest, target.name, way === "live" ? "migrate" : "relocate"));
   const isRefused = failures.length > 0;
   let seen = await settle(
     cluster,
@@ -63,7 +64,11 @@ interface Seen {
 }
 
 /** Waits until `isDone`, or until HA has stopped working on the guest, because HA never answers a request. */
-async function settle(cluster: Cluster, migration: Migration, isDone: (seen: Seen) => boolean): Promise<Seen> {
+async function settle(
+  cluster: Cluster,
+  migration: Migration,
+  isDone: (seen: Seen) => boolean,
+): Promise<Seen> {
   let seen = await observe(cluster, migration);
   let [migratedMs, busyMs] = [clock.monotonic(), clock.monotonic()];
   await poll(MIGRATION_MS, 3_000, async () => {
@@ -89,6 +94,8 @@ async function observe(cluster: Cluster, migration: Migration): Promise<Seen> {
   const { node = guest.home, state = "unknown" } = (await cluster.ha.service(guest)) ?? {};
   const host = [source, target].find(({ name }) => name === node);
   // HA says "started" only after the node has reported the guest as running, so that is enough on a third node.
-  const runs = host ? await cluster.guests.isRunning(host, guest).catch(() => undefined) : state === "started";
+  const runs = host
+    ? await cluster.guests.isRunning(host, guest).catch(() => undefined)
+    : state === "started";
   return { node, state, runs };
 }

@@ -1,6 +1,6 @@
 import type { Reader, Writer } from "../../host/host.ts";
-import { updatePveFile } from "../files/write.ts";
 import { editSections, parseSections, setting } from "../files/section-file.ts";
+import { updatePveFile } from "../files/write.ts";
 
 /** The guests that HA manages, each with the state that is requested for it. */
 export const HA_RESOURCES = "/etc/pve/ha/resources.cfg";
@@ -31,11 +31,15 @@ export async function setHaStates(
   states: ReadonlyMap<string, string | null>,
   onlyIf?: string,
 ): Promise<void> {
-  await updatePveFile(writer, HA_RESOURCES, (text) => text &&
-    editSections(text, (resource) => {
-      const state = states.get(resource.id);
-      const isExpected = onlyIf === undefined || setting(resource, "state") === onlyIf;
-      return state !== undefined && isExpected ? { state } : {};
-    }),
+  await updatePveFile(
+    writer,
+    HA_RESOURCES,
+    (text) =>
+      text &&
+      editSections(text, (resource) => {
+        const state = states.get(resource.id);
+        const isExpected = onlyIf === undefined || setting(resource, "state") === onlyIf;
+        return state !== undefined && isExpected ? { state } : {};
+      }),
   );
 }
