@@ -10,7 +10,7 @@ export interface Votes {
 }
 
 /** A node or the QDevice. */
-export type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
+type Voter = Pick<ClusterNode, "name" | "votes" | "online">;
 
 export function votesNow({ expectedVotes, presentVotes }: ClusterStatus): Votes {
   return { expected: expectedVotes, present: presentVotes, quorum: majorityOf(expectedVotes) };

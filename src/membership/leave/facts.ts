@@ -100,10 +100,15 @@ export async function findContact(
     refused ||= /Permission denied/.test(login.stderr);
     const seen = login.exitCode === 0 ? await readMembership(host).catch(reasonOf) : login.stderr.trim();
     if (typeof seen === "string") reasons.push(`${other.name}: ${seen}`);
-    else if (seen.kind === "member" && canGoOn(seen.cluster, node)) return { host, status: seen.cluster };
+    else if (seen.kind === "member" && isContact(seen.cluster, node)) return { host, status: seen.cluster };
     else reasons.push(`${other.name}: it has no quorum without this node`);
   }
   return { refused, reasons: reasons.join("; ") };
+}
+
+/** A quorate node with a QDevice counts too, so that the user is told to remove the QDevice and not to leave without contact. */
+function isContact(status: ClusterStatus, node: string): boolean {
+  return canGoOn(status, node) || (status.qdevice && status.quorate);
 }
 
 /** Whether the other nodes can remove this one, either with their own majority or as the remaining node of two. */

@@ -1,12 +1,13 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
-import { type Host } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { isMissing } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { RECEIVE_STREAM } from "../../host/stream-programs.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
+import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
@@ -278,6 +279,10 @@ function applyLocked(
   const lock = { purpose: "is changing the QDevice", blocked, nodes: status.members, reached };
   return withShownLock(cluster, progress, lock, async () => {
     await assertSameNodes(cluster.here, status.members);
+    // If a node has failed since the plan was made, the QDevice's vote may be all that keeps the quorum.
+    const present = (await readQuorum(cluster.here))?.presentIds ?? [];
+    const offline = status.members.filter(({ id }) => !present.includes(id)).map(({ name }) => name);
+    if (offline.length > 0) throw notWhole(status, offline);
     await applySteps(cluster.here, steps, progress);
     // A run that was killed may have left HA disarmed.
     await cluster.ha.armAgain(() => undefined);

@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import { type Argv, type Host, type Reader, type Writer } from "../../host/host.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
 import { poll, runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";

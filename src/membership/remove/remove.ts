@@ -1,5 +1,5 @@
 import { UserError } from "../../errors.ts";
-import { type Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";

@@ -10,7 +10,7 @@ import { updatePveFile } from "../files/write.ts";
 import { BANDWIDTH_FILE, BANDWIDTH_STATE } from "./bandwidth.ts";
 import { FILES } from "./registry.ts";
 
-export const DATACENTER_FILE = "/etc/pve/datacenter.cfg";
+const DATACENTER_FILE = "/etc/pve/datacenter.cfg";
 
 /** The paths that a command deletes. A path with a placeholder in its name is given as its directory. */
 export function pathsDeletedBy(command: "leave" | "undo"): string[] {

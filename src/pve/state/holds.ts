@@ -10,7 +10,7 @@ import { jobsOf } from "../replication/jobs.ts";
 import { COMPARE_UNIT, HOLD_ERRORS_FILE, LIST_POOLS, PROTECT_UNIT } from "../zfs/protection.ts";
 
 /** Why each guest's volumes on this node still have a hold. The comparison rewrites it after every pass. */
-export const HOLDS_FILE = "/run/tailmox/holds.json";
+const HOLDS_FILE = "/run/tailmox/holds.json";
 
 const heldGuest = z.object({
   guest: z.string().regex(/^\d{1,9}$/),

@@ -47,7 +47,7 @@ const queueJson = z.object({
   writtenMs: z.number(),
   copies: z.array(initialSyncJson),
 });
-export type Queue = z.output<typeof queueJson>;
+type Queue = z.output<typeof queueJson>;
 
 export const QUEUE_STATE: StateFile<Queue> = {
   path: QUEUE_FILE,

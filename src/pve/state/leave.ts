@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { type StateFile } from "../../host/state-file.ts";
+import type { StateFile } from "../../host/state-file.ts";
 import { membershipJson, nodeName } from "../membership.ts";
 import type { Membership } from "../types.ts";
 

@@ -10,7 +10,7 @@ const awayNode = z.object({
   /** It was seen to have the script that fetches the newest corosync.conf at boot. */
   catchesUp: z.boolean(),
 });
-export type AwayNode = z.output<typeof awayNode>;
+type AwayNode = z.output<typeof awayNode>;
 
 const CATCHES_UP = "catches-up";
 

@@ -14,14 +14,18 @@ beforeEach(async () => {
   root = await mkdtemp(join(tmpdir(), "pve-write-"));
   const local = localTransport("pve1", root);
   const below = (arg: string) => (arg === "/etc/pve" ? join(root, arg) : arg);
-  writer = { ...local, run: ([program, ...args], options) => local.run([program, ...args.map(below)], options) };
+  writer = {
+    ...local,
+    run: ([program, ...args], options) => local.run([program, ...args.map(below)], options),
+  };
   await put("/etc/pve/.vmlist", '{"version":1}');
   await mkdir(join(root, "/etc/pve/priv"));
 });
 afterEach(() => rm(root, { recursive: true, force: true }));
 
 const put = (path: string, bytes: string) => Bun.write(join(root, path), Buffer.from(bytes, "latin1"));
-const bytesAt = async (path: string) => Buffer.from(await Bun.file(join(root, path)).bytes()).toString("latin1");
+const bytesAt = async (path: string) =>
+  Buffer.from(await Bun.file(join(root, path)).bytes()).toString("latin1");
 const locks = () => writer.list("/etc/pve/priv/lock");
 const JOBS = "/etc/pve/jobs.cfg";
 const CONF = "/etc/pve/corosync.conf";
