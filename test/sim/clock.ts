@@ -1,0 +1,58 @@
+import TinyQueue from "tinyqueue";
+import type { Clock } from "../../src/host/clock.ts";
+
+interface Timer {
+  readonly atMs: number;
+  /** Timers that are due at the same time fire in the order in which they were set. */
+  readonly order: number;
+  action: (() => void) | undefined;
+}
+
+const START_MS = Date.UTC(2026, 0, 5, 12);
+const LIMIT_MS = 48 * 3_600_000;
+
+/** A clock that jumps to the next timer as soon as everything is waiting. */
+export class VirtualClock implements Clock {
+  private elapsedMs = 0;
+  private count = 0;
+  private readonly timers = new TinyQueue<Timer>([], (a, b) => a.atMs - b.atMs || a.order - b.order);
+
+  now = () => START_MS + this.elapsedMs;
+  monotonic = () => this.elapsedMs;
+  sleep = (ms: number) => new Promise<void>((resolve) => this.after(ms, resolve));
+
+  after(ms: number, action: () => void): () => void {
+    const timer: Timer = { atMs: this.elapsedMs + Math.max(0, Math.ceil(ms)), order: this.count++, action };
+    this.timers.push(timer);
+    return () => {
+      timer.action = undefined;
+    };
+  }
+
+  every(ms: number, action: () => void): () => void {
+    const fire = () => {
+      cancel = this.after(ms, fire);
+      action();
+    };
+    let cancel = this.after(ms, fire);
+    return () => cancel();
+  }
+
+  /** Lets time pass until `work` has ended. `work` must not wait for real input or output. */
+  async drive<T>(work: Promise<T>): Promise<T> {
+    let hasEnded = false;
+    const end = () => {
+      hasEnded = true;
+    };
+    work.then(end, end);
+    for (;;) {
+      // Every promise that can continue does so before an immediate runs.
+      await new Promise(setImmediate);
+      if (hasEnded) return work;
+      while (this.timers.length > 0 && !this.timers.peek()?.action) this.timers.pop();
+      this.elapsedMs = this.timers.peek()?.atMs ?? LIMIT_MS;
+      if (this.elapsedMs >= LIMIT_MS) throw new Error("the test is still waiting after 48 simulated hours");
+      while (this.timers.peek()?.atMs === this.elapsedMs) this.timers.pop()?.action?.();
+    }
+  }
+}

@@ -1,0 +1,217 @@
+import { setting } from "../../../src/pve/files/section-file.ts";
+import { Exit, type Program, type SimNode, type Volume } from "../world.ts";
+import {
+  datasetsOf,
+  handOverJobs,
+  ignoreExit,
+  importVolume,
+  jobsOf,
+  ownJob,
+  pause,
+  runJob,
+  settingsOf,
+  withGuestLock,
+} from "./replication.ts";
+import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
+
+/* `qm` and `pct` (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
+
+export const TASKS = "/var/log/pve/tasks/index";
+const SHUTDOWN_MS = 5_000;
+
+function configOn(node: SimNode, id: string): { readonly path: string; readonly text: string } {
+  const guest = node.db.guests.get(id);
+  if (guest?.node !== node.name)
+    throw new Exit(`Configuration file 'nodes/${node.name}/qemu-server/${id}.conf' does not exist`, 2);
+  return { path: guest.path, text: node.read(guest.path) ?? "" };
+}
+
+function assertUnlocked(node: SimNode, id: string): void {
+  const lock = /^lock: (\w+)/m.exec(configOn(node, id).text)?.[1];
+  if (lock) throw new Exit(`VM is locked (${lock})`, 255);
+  if (!node.canWrite) throw new Exit("cluster not ready - no quorum?", 255);
+}
+
+function setOption(node: SimNode, id: string, key: string, value: string | null): void {
+  const { path, text } = configOn(node, id);
+  const others = text.replace(new RegExp(`^${key}:.*\n`, "m"), "");
+  node.write(path, value === null ? others : `${key}: ${value}\n${others}`);
+}
+
+/** The disks that a guest would open on this node. */
+export function disksOn(node: SimNode, id: string): Volume[] {
+  return [...configOn(node, id).text.matchAll(/^(?!unused)\w+: (local-zfs|shared):([\w./-]+)/gm)].map(
+    ([, storage, name]) => {
+      const volume =
+        storage === "shared" ? node.world.shared.get(`shared:${name}`) : node.volumes.get(`${POOL}/${name}`);
+      if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
+        throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
+      return volume;
+    },
+  );
+}
+
+function recordTask(node: SimNode, type: string, id: string, started: number): void {
+  const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
+  node.write(
+    TASKS,
+    `${node.read(TASKS) ?? ""}UPID:${node.name}:1:1:${hex(started)}:${type}:${id}:root@pam: ${hex(node.world.seconds)} OK\n`,
+  );
+}
+
+export function startGuest(node: SimNode, id: string): void {
+  assertUnlocked(node, id);
+  if (node.running.has(id)) throw new Exit(`VM ${id} already running`, 255);
+  node.running.set(id, disksOn(node, id));
+  recordTask(node, "qmstart", id, node.world.seconds);
+}
+
+/** Moves a guest's configuration file, as HA or an administrator does after a failure. */
+export function moveConfig(node: SimNode, id: string, to: string): void {
+  const { node: from = "", path = "" } = node.db.guests.get(id) ?? {};
+  const text = node.read(path);
+  node.write(path, undefined);
+  node.write(path.replace(`/${from}/`, `/${to}/`), text);
+}
+
+/** When each guest last began or ended a migration away from a node. */
+export const migrations = () => new Map<string, number>();
+
+export async function migrateGuest(
+  source: SimNode,
+  id: string,
+  target: SimNode,
+  isOnline: boolean,
+): Promise<void> {
+  await withGuestLock(source, id, async () => {
+    assertUnlocked(source, id);
+    if (source.running.has(id) && !isOnline) throw new Exit("can't migrate running VM without --online", 255);
+    const assertConnected = () => {
+      if (!source.canWrite || !source.ring.includes(target) || target === source)
+        throw new Exit("migration aborted", 255);
+    };
+    assertConnected();
+    const started = source.world.seconds;
+    const isRunning = source.running.has(id);
+    const job = jobsOf(source.db, id)
+      .map((one) => ownJob(source, one.id))
+      .find((one) => one && setting(one, "target") === target.name);
+    source.remember(migrations).set(id, started);
+    setOption(source, id, "lock", "migrate");
+    try {
+      // A migration runs the job even if it is disabled.
+      if (job) await runJob(source, job);
+      await pause(source, 2_000);
+      assertConnected();
+      configOn(source, id);
+      const datasets = datasetsOf(source.db, id);
+      for (const name of job ? [] : datasets) copyVolume(source, target, name);
+      // QEMU mirrors what was written after the last snapshot.
+      for (const name of datasets) volumeOn(target, name).data = volumeOn(source, name).data;
+      setOption(source, id, "lock", null);
+      source.running.delete(id);
+      moveConfig(source, id, target.name);
+      handOverJobs(source, target, id);
+      if (isRunning) target.running.set(id, disksOn(target, id));
+      source.remember(migrations).set(id, source.world.seconds);
+      recordTask(source, "qmigrate", id, started);
+      for (const name of job ? [] : datasets) destroyVolume(source, name);
+    } catch (error) {
+      if (source.canWrite && source.db.guests.get(id)?.node === source.name)
+        setOption(source, id, "lock", null);
+      throw error;
+    }
+  });
+}
+
+function copyVolume(source: SimNode, target: SimNode, name: string): void {
+  const volume = volumeOn(source, name);
+  const snapshot = takeSnapshot(source, `${name}@__migration__`);
+  try {
+    importVolume(target, name, volume.snapshots, undefined);
+    volumeOn(target, name).snapshots.pop();
+  } finally {
+    destroySnapshot(source, volume, snapshot);
+  }
+}
+
+const bootState = () => ({ mustStartGuests: false });
+
+export function boot(node: SimNode): void {
+  node.remember(bootState).mustStartGuests = true;
+}
+
+/** pve-guests waits for quorum, and then starts the guests that have "Start at boot" set and are not managed by HA. */
+export function tick(node: SimNode): void {
+  const state = node.remember(bootState);
+  if (!state.mustStartGuests || !node.canWrite) return;
+  state.mustStartGuests = false;
+  for (const [id, { node: owner, path }] of node.db.guests) {
+    const isManaged = new RegExp(`^\\w+: ${id}\n(?!\tstate ignored)`, "m").test(
+      node.read("/etc/pve/ha/resources.cfg") ?? "",
+    );
+    if (owner !== node.name || isManaged || !/^onboot: 1/m.test(node.read(path) ?? "")) continue;
+    node.world.log.push(`${node.name}: (guest ${id} starts at boot)`);
+    try {
+      startGuest(node, id);
+    } catch (error) {
+      ignoreExit(error);
+    }
+  }
+}
+
+const guestCommand: Program = async ({ world, node, sleep, args: [verb, id = "", ...args] }) => {
+  if (verb === "guest" || verb === "exec") {
+    if (!node.running.has(verb === "exec" ? id : (args[0] ?? "")))
+      throw new Exit("the guest is not running", 255);
+    return "";
+  }
+  const { path } = configOn(node, id);
+  if (verb === "status") return `status: ${node.running.has(id) ? "running" : "stopped"}\n`;
+  if (verb === "start") startGuest(node, id);
+  else if (verb === "unlock") setOption(node, id, "lock", null);
+  else if (verb === "migrate")
+    await migrateGuest(node, id, world.node(args[0] ?? ""), args.includes("--online"));
+  else if (verb === "set")
+    for (const [key, value] of Object.entries(settingsOf(args))) setOption(node, id, key, value);
+  else if (verb === "stop" || verb === "shutdown") {
+    assertUnlocked(node, id);
+    if (verb === "shutdown" && node.running.has(id)) await sleep(SHUTDOWN_MS);
+    node.running.delete(id);
+  } else if (verb === "destroy") {
+    for (const name of datasetsOf(node.db, id).filter((one) => node.volumes.has(one)))
+      destroyVolume(node, name);
+    node.write(path, undefined);
+  } else return undefined;
+  return "";
+};
+
+export const programs: Record<string, Program> = {
+  qm: guestCommand,
+  pct: guestCommand,
+  "stop-stray.sh": ({ node, args: [id = ""] }) => (node.running.delete(id) ? "stopped\n" : ""),
+  pvesh({ world, args: [verb, path = ""] }) {
+    const [, name, rest = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(path) ?? [];
+    if (verb !== "get" || !name) return undefined;
+    const node = world.node(name);
+    if (!node.isOn) throw new Exit("No route to host", 255);
+    if (rest === "version") return '{"version":"9.2.11"}';
+    if (rest.endsWith("/status/current")) {
+      const isRunning = node.running.has(rest.split("/")[1] ?? "");
+      return JSON.stringify({
+        status: isRunning ? "running" : "stopped",
+        blockstat: { scsi0: { wr_bytes: Number(isRunning) } },
+      });
+    }
+    const storage = /^storage\/(.*)\/content$/.exec(rest)?.[1];
+    if (!storage) return undefined;
+    const local = [...node.volumes.keys()]
+      .flatMap((one) => /\/((?:vm|subvol|base)-[^/]*)$/.exec(one)?.[1] ?? [])
+      .map((one) => `local-zfs:${one}`);
+    return JSON.stringify(
+      [...local, ...world.shared.keys()]
+        .filter((volid) => volid.startsWith(`${storage}:`))
+        .map((volid) => ({ volid })),
+    );
+  },
+};

@@ -1,0 +1,212 @@
+import { textOf } from "../../../src/host/bytes.ts";
+import { NotSimulated } from "../transport.ts";
+import { type Call, Exit, type Program, type SimNode } from "../world.ts";
+import { isLocked } from "./replication.ts";
+
+/* The ordinary programs of a node, and tailmox's small scripts. */
+
+const operands = (args: readonly string[]) => args.filter((arg) => !arg.startsWith("-"));
+
+function readOrFail(node: SimNode, path: string): string {
+  const text = node.read(path);
+  if (text === undefined) throw new Exit(`${path}: No such file or directory`);
+  return text;
+}
+
+/** Prints nothing, whatever `action` returns. */
+const silent =
+  (action?: (call: Call) => unknown): Program =>
+  async (call) => {
+    await action?.(call);
+    return "";
+  };
+
+function grep({ node, args }: Call): string {
+  const flags = args.filter((arg) => /^-\w/.test(arg)).join("");
+  const [pattern = "", ...paths] = operands(args);
+  const expression = new RegExp(pattern.replaceAll("[:alnum:]", "a-zA-Z0-9"), "g");
+  const suffix = args.find((arg) => arg.startsWith("--include=*"))?.slice("--include=*".length) ?? "";
+  const files = flags.includes("r")
+    ? paths.flatMap((path) => node.find(path)).filter((path) => path.endsWith(suffix))
+    : paths;
+  const found = files.flatMap((path) =>
+    (node.read(path) ?? "")
+      .split("\n")
+      .filter(Boolean)
+      .flatMap((line) => {
+        const matches = line.match(expression) ?? [];
+        const shown = flags.includes("o") ? matches : matches.length > 0 ? [line] : [];
+        return shown.map(
+          (text) => `${flags.includes("r") && !flags.includes("h") ? `${path}:` : ""}${text}\n`,
+        );
+      }),
+  );
+  if (found.length === 0) throw new Exit("");
+  return found.join("");
+}
+
+/** Runs each probe. One that is not simulated counts as a program that is not installed. */
+async function gather({ world, exec, args: [mark, ...args] }: Call): Promise<string> {
+  const answers: Promise<string>[] = [];
+  for (let at = 0; at < args.length; at += 3 + Number(args[at + 2])) {
+    const name = args[at];
+    answers.push(
+      exec(args.slice(at + 3, at + 3 + Number(args[at + 2]))).then(
+        (stdout) => `${mark} ${name} 0\n${stdout}\n`,
+        (error: unknown) => {
+          if (error instanceof Exit) return `${mark} ${name} ${error.status}\n${error.stdout}\n`;
+          if (error instanceof NotSimulated) return "";
+          throw error;
+        },
+      ),
+    );
+  }
+  return `${mark} ${world.clock.now()}\n${(await Promise.all(answers)).join("")}`;
+}
+
+function changePve({ node, input, args: [root, goesOn] }: Call): string {
+  const decode = (hex = "") => (hex === "-" ? undefined : textOf(Buffer.from(hex.slice(1), "hex")));
+  let failures = "";
+  for (const group of input.slice(input.indexOf("\n") + 1).split("\n\n")) {
+    for (const [name = "", , before, after] of group
+      .split("\n")
+      .filter(Boolean)
+      .map((line) => line.split(" "))) {
+      const path = decodeURIComponent(name);
+      const current = node.read(`${root}/${path}`);
+      if (current === decode(after)) continue;
+      if (current !== decode(before)) failures += `${path}: it was changed meanwhile\n`;
+      else if (!node.canWrite) failures += `${path}: Permission denied\n`;
+      else {
+ node.world.log.push(`${node.name}: ${after === "-" ? "remove" : "write"} ${root}/${path}`);
+ node.write(`${root}/${path}`, decode(after));
+}
+    }
+    if (failures && !goesOn) break;
+  }
+  if (failures) throw new Exit("", 1, failures);
+  return "";
+}
+
+/** Waits for the lock of a guest's replication runs and migrations. */
+async function waitForLock({ node, sleep }: Call, path: string, seconds: number): Promise<string> {
+  for (let waited = 0; isLocked(node, path.split("-").at(-1) ?? ""); waited++) {
+    if (waited >= seconds) throw new Exit("");
+    await sleep(1_000);
+  }
+  return "";
+}
+
+function isReachable({ world, node }: Call, address = ""): boolean {
+  const other = world.nodeAt(address);
+  return other !== undefined && node.reaches(other);
+}
+
+function tailscaleStatus({ world, node }: Call): string {
+  const device = (one: SimNode) => ({
+    ID: one.name,
+    DNSName: `${one.name}.example.ts.net.`,
+    TailscaleIPs: [one.address],
+    Tags: ["tag:tailmox"],
+    Online: node.reaches(one),
+    CurAddr: `${one.lanAddress}:41641`,
+  });
+  const peers = world.nodes.filter((one) => one !== node).map((one) => [one.name, device(one)]);
+  return JSON.stringify({
+    Version: "1.102.3",
+    TUN: true,
+    BackendState: "Running",
+    Self: device(node),
+    Peer: Object.fromEntries(peers),
+  });
+}
+
+/** pmxcfs frees a lock directory whose holder has been silent for this long. */
+const STALE_LOCK_MS = 120_000;
+
+export const programs: Record<string, Program> = {
+  true: silent(),
+  journalctl: silent(),
+  "flush-volumes.sh": silent(),
+  "mount-saved.sh": ({ args }) => `at ${args[1]}\n`,
+  "unmount-saved.sh": silent(),
+  sleep: silent(({ sleep, args }) => sleep(1_000 * Number(args[0]))),
+  sync: silent(({ node }) => node.sync()),
+  cat: ({ node, args }) =>
+    operands(args)
+      .map((path) => readOrFail(node, path))
+      .join(""),
+  sha256sum: ({ node, args }) =>
+    operands(args)
+      .map((path) => `${Bun.hash(readOrFail(node, path))}  ${path}\n`)
+      .join(""),
+  grep,
+  dd: silent(({ node, input, args }) => node.write(args[0]?.slice("of=".length) ?? "", input)),
+  cp: silent(({ node, args }) => node.write(args.at(-1) ?? "", readOrFail(node, args.at(-2) ?? ""))),
+  mv: silent(({ node, args }) => {
+    const [from = "", to = ""] = operands(args);
+    node.write(to, readOrFail(node, from));
+    node.write(from, undefined);
+  }),
+  rm: silent(({ node, args }) => {
+    for (const path of operands(args).flatMap((one) => [one, ...node.find(one)]))
+      if (node.read(path) !== undefined) node.write(path, undefined);
+  }),
+  mkdir: silent(({ world, node, args }) => {
+    const path = args.at(-1) ?? "";
+    if (!path.startsWith("/etc/pve/") || args.includes("-p")) return;
+    if (node.db.directories.has(path))
+      throw new Exit(`mkdir: cannot create directory '${path}': File exists`);
+    node.touchDatabase(path);
+    node.db.directories.set(path, world.clock.now());
+  }),
+  rmdir: silent(({ node, args }) => {
+    for (const path of operands(args).filter((one) => node.db.directories.has(one))) {
+      node.touchDatabase(path);
+      node.db.directories.delete(path);
+    }
+  }),
+  touch: silent(({ world, node, args }) => {
+    const path = args.at(-1) ?? "";
+    if (path.startsWith("/etc/pve/")) node.touchDatabase(path);
+    if (args.includes("@0") && world.clock.now() - (node.db.directories.get(path) ?? 0) > STALE_LOCK_MS)
+      node.db.directories.delete(path);
+  }),
+  stat: ({ node, args }) => (args.includes("--format=%a") ? `${node.isQuorate ? 755 : 555}\n` : undefined),
+  flock: (call) => waitForLock(call, call.args[0] ?? "", Number.POSITIVE_INFINITY),
+  uname: ({ node, args: [flag] }) =>
+    ({ "-n": `${node.name}\n`, "-m": "x86_64\n", "-r": "6.17.2-1-pve\n" })[flag ?? ""],
+  pveversion: () => "pve-manager/9.2.11/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
+  "dpkg-query": ({ args }) =>
+    operands(args)
+      .map((name) => `${name}\t${{ corosync: "3.1.9", tailscale: "1.102.3" }[name] ?? "9.2.11"}\n`)
+      .join(""),
+  tailscale: (call) => (call.args[0] === "status" ? tailscaleStatus(call) : undefined),
+  async ping(call) {
+    const address = call.args.at(-1);
+    const count = Number(call.args[call.args.indexOf("-c") + 1]);
+    await call.sleep(1_000);
+    if (!isReachable(call, address)) throw new Exit("", 1, `${count} packets transmitted, 0 received\n`);
+    const replies = Array.from(
+      { length: count },
+      (_, index) => `64 bytes from ${address}: icmp_seq=${index + 1} ttl=64 time=20.0 ms\n`,
+    );
+    return `${replies.join("")}${count} packets transmitted, ${count} received\n`;
+  },
+  "ssh-keyscan": (call) =>
+    isReachable(call, call.args.at(-1)) ? `${call.args.at(-1)} ssh-ed25519 AAAA\n` : "",
+  "try-ports.pl": (call) =>
+    call.args
+      .slice(2)
+      .map((port) => `${port} ${isReachable(call, call.args[1]) ? "open" : "silent"}\n`)
+      .join(""),
+  "gather.pl": gather,
+  "change-pve.pl": changePve,
+  /** The scripts of one line, which have no file. */
+  sh(call) {
+    const [, script = "", , ...args] = call.args;
+    if (script.includes("flock -w")) return waitForLock(call, args[0] ?? "", Number(args[1]));
+    // A simulated stream leaves no process behind.
+    return script.includes("pidwait") ? "" : undefined;
+  },
+};

@@ -1,0 +1,87 @@
+import { type Program, type SimNode } from "../world.ts";
+import { migrations } from "./guests.ts";
+import { jobsOf } from "./replication.ts";
+import { isActive, startUnit, stopUnit } from "./systemd.ts";
+import { POOL, takeSnapshot } from "./zfs.ts";
+
+/* What src/pve/zfs/protect.sh does, step for step. The script itself is tested in test/unit. */
+
+const KNOWN = "/var/lib/tailmox/replicated";
+const COMPARE = "tailmox-compare.service";
+
+const watchState = () => ({
+  hasHeld: false,
+  misses: 0,
+  last: undefined as { guests: SimNode["db"]["guests"]; online: readonly SimNode[] } | undefined,
+});
+
+function holdVolumes(node: SimNode, guests?: readonly string[]): void {
+  const known = node.read(KNOWN) ?? "";
+  for (const [name, { snapshots }] of node.volumes) {
+    const guest = /\/(?:vm|subvol)-(\d+)-[^/]*$/.exec(name)?.[1];
+    if (guest === undefined || guests?.includes(guest) === false) continue;
+    let isExposed = false;
+    for (const { name: snapshot, holds } of snapshots) {
+      if (/^(?:tailmox-lost-|recv-)/.test(snapshot) && holds.size > 0) isExposed = false;
+      else if (/^__replicate_\d/.test(snapshot) || known.includes(`job ${guest}\n`)) isExposed = true;
+    }
+    if (!isExposed) continue;
+    node.world.log.push(`${node.name}: (protect.sh holds ${name})`);
+    takeSnapshot(node, `${name}@tailmox-lost-${node.world.clock.now()}`).holds.add("tailmox");
+  }
+}
+
+/** Takes the holds that this boot still lacks, and returns whether there were any. */
+function holdRemaining(node: SimNode): boolean {
+  const state = node.remember(watchState);
+  if (state.hasHeld || node.read(KNOWN) === undefined) return false;
+  holdVolumes(node);
+  state.hasHeld = true;
+  return true;
+}
+
+function holdAgain(node: SimNode, guests?: readonly string[]): void {
+  stopUnit(node, COMPARE);
+  if (node.read(KNOWN) === undefined) return;
+  holdVolumes(node, guests);
+  startUnit(node, COMPARE);
+}
+
+export function tick(node: SimNode): void {
+  if (!isActive(node, "tailmox-protect.service")) return;
+  const state = node.remember(watchState);
+  if (!node.isQuorate) {
+    if (++state.misses === 3) holdAgain(node);
+    return;
+  }
+  state.misses = 0;
+  const { last } = state;
+  const { db, ring, world } = node;
+  if (last?.guests === db.guests && last.online === ring) return;
+  state.last = { guests: db.guests, online: ring };
+  node.write(
+    KNOWN,
+    `${jobsOf(db)
+      .map(({ id }) => `job ${id.split("-")[0]}\n`)
+      .join("")}pool ${POOL}\n`,
+  );
+  const taken = [...db.guests].flatMap(([id, { node: owner }]) => {
+    const before = last?.guests.get(id)?.node ?? owner;
+    const hasLeft = before !== owner && (before === node.name || !ring.some(({ name }) => name === before));
+    return hasLeft && world.seconds - (node.remember(migrations).get(id) ?? 0) >= 60 ? [id] : [];
+  });
+  if (taken.length > 0) holdAgain(node, taken);
+  else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startUnit(node, COMPARE);
+}
+
+export const programs: Record<string, Program> = {
+  "protect.sh"({ node, args: [verb] }) {
+    if (verb === "hold") holdRemaining(node);
+    if (verb === "hold") return "";
+    if (verb !== "watch") return undefined;
+    Object.assign(node.remember(watchState), { last: undefined, misses: 0 });
+    if (node.read(KNOWN) !== undefined) startUnit(node, COMPARE);
+    // `tick` does the watching.
+    return new Promise(() => undefined);
+  },
+};

@@ -1,0 +1,122 @@
+import { Exit, type Program, type SimNode, type Unit } from "../world.ts";
+
+/* systemd, as far as tailmox's own units need it. A unit runs its ExecStart as a simulated program. */
+
+const UNITS = "/etc/systemd/system";
+const WANTS = `${UNITS}/multi-user.target.wants`;
+/** Proxmox's own services always run. */
+const BUILT_IN = /^(?:corosync|pve|tailscaled|ssh)/;
+
+const fullName = (name: string) => (name.includes(".") ? name : `${name}.service`);
+
+export function isActive(node: SimNode, name: string): boolean {
+  return BUILT_IN.test(name) || node.units.get(fullName(name))?.process?.isAlive === true;
+}
+
+export function startUnit(node: SimNode, name: string, transient?: Unit["transient"]): void {
+  if (isActive(node, name)) return;
+  const text = node.read(`${UNITS}/${name}`);
+  if (text === undefined && !transient) throw new Exit(`Failed to start ${name}: Unit ${name} not found.`, 5);
+  const command = (key: string) => new RegExp(`^${key}=-?(.*)$`, "m").exec(text ?? "")?.[1]?.split(" ");
+  const process = node.startProcess();
+  const unit: Unit = { process, ...(transient && { transient }) };
+  node.units.set(name, unit);
+  const { world } = node;
+  const work = async () => {
+    const [before, argv = transient?.argv] = [command("ExecStartPre"), command("ExecStart")];
+    if (before) await world.exec(node, process, before);
+    if (argv) await world.exec(node, process, argv);
+    return argv !== undefined && !/^RemainAfterExit=yes/m.test(text ?? "");
+  };
+  const end = (hasFailed: boolean) => {
+    if (!process.isAlive) return;
+    process.isAlive = false;
+    unit.hasFailed = hasFailed;
+    if (transient) node.units.delete(name);
+    if (hasFailed && /^Restart=/m.test(text ?? ""))
+      world.clock.after(
+        10_000,
+        () => node.units.get(name) === unit && node.read(`${UNITS}/${name}`) && startUnit(node, name),
+      );
+  };
+  work().then(
+    (hasEnded) => hasEnded && end(false),
+    () => end(true),
+  );
+}
+
+export function stopUnit(node: SimNode, name: string): void {
+  const process = node.units.get(name)?.process;
+  if (process) process.isAlive = false;
+  node.units.delete(name);
+}
+
+export function boot(node: SimNode): void {
+  for (const name of node.list(WANTS)) if (node.read(`${UNITS}/${name}`) !== undefined) startUnit(node, name);
+}
+
+function show(node: SimNode, name: string, wanted: readonly string[]): string {
+  const unit = node.units.get(name);
+  const hasFile = BUILT_IN.test(name) || node.read(`${UNITS}/${name}`) !== undefined;
+  const properties: Record<string, string> = {
+    Id: name,
+    LoadState: hasFile || unit ? "loaded" : "not-found",
+    ActiveState: isActive(node, name) ? "active" : unit?.hasFailed ? "failed" : "inactive",
+    Result: unit?.hasFailed ? "exit-code" : "success",
+    Description: unit?.transient?.properties.get("description") ?? name,
+    UnitFileState:
+      node.read(`${WANTS}/${name}`) !== undefined || BUILT_IN.test(name)
+        ? "enabled"
+        : hasFile
+          ? "disabled"
+          : "",
+  };
+  return wanted.map((key) => `${key}=${properties[key] ?? ""}\n`).join("");
+}
+
+export const programs: Record<string, Program> = {
+  systemctl({ node, args }) {
+    const [verb = "", ...names] = args
+      .filter((arg) => !arg.startsWith("-"))
+      .map((arg, index) => (index > 0 ? fullName(arg) : arg));
+    if (verb === "show") {
+      const wanted = args.flatMap((arg) => /^--property=(.*)/.exec(arg)?.[1]?.split(",") ?? []);
+      return names.map((name) => show(node, name, wanted)).join("\n");
+    }
+    if (verb === "is-active") {
+      const output = names.map((name) => (isActive(node, name) ? "active\n" : "inactive\n")).join("");
+      if (!names.some((name) => isActive(node, name))) throw new Exit("", 3, output);
+      return output;
+    }
+    if (!["start", "stop", "restart", "enable", "disable", "daemon-reload", "reset-failed"].includes(verb))
+      return undefined;
+    const isNow = args.includes("--now");
+    for (const name of names.filter((one) => !BUILT_IN.test(one))) {
+      const { transient } = node.units.get(name) ?? {};
+      if (verb === "enable" || verb === "disable")
+        node.write(`${WANTS}/${name}`, verb === "enable" ? "" : undefined);
+      if (verb === "stop" || verb === "restart" || (verb === "disable" && isNow)) stopUnit(node, name);
+      if (verb === "start" || verb === "restart" || (verb === "enable" && isNow))
+        startUnit(node, name, transient);
+    }
+    return "";
+  },
+  "systemd-run"({ world, node, args }) {
+    const first = args.findIndex((arg) => !arg.startsWith("--"));
+    const argv = args.slice(first);
+    if (args.includes("--scope")) return world.exec(node, node.system, argv);
+    const options = args.slice(0, first).map((arg) => /^--(?:property=)?([^=]*)=?(.*)$/s.exec(arg) ?? []);
+    const properties = new Map(options.map(([, key = "", value = ""]) => [key, value]));
+    const name = fullName(properties.get("unit") ?? `run-${world.nextSerial()}`);
+    if (isActive(node, name))
+      throw new Exit(`Failed to start transient service unit: Unit ${name} was already loaded`);
+    const delayS = properties.get("on-active");
+    startUnit(node, name, { argv: delayS === undefined ? argv : ["after", delayS, ...argv], properties });
+    return "";
+  },
+  /** Stands for a timer. */
+  async after({ sleep, exec, args: [seconds = "", ...argv] }) {
+    await sleep(1_000 * Number.parseInt(seconds, 10));
+    return exec(argv);
+  },
+};

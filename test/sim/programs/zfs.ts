@@ -1,0 +1,231 @@
+import { dirname } from "node:path/posix";
+import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
+
+/* The `zfs` command, for one pool with one storage. Source: docs/facts/zfs.md. */
+
+export const POOL = "rpool/data";
+/** The size of each write. */
+export const WRITE_BYTES = 65_536;
+
+export function volumeOn(node: SimNode, name: string): Volume {
+  const volume = node.volumes.get(name.split("@")[0] ?? "");
+  if (!volume) throw new Exit(`cannot open '${name}': dataset does not exist`);
+  return volume;
+}
+
+export function snapshotOn(node: SimNode, path: string): Snapshot {
+  const snapshot = volumeOn(node, path).snapshots.find(({ name }) => name === path.split("@")[1]);
+  if (!snapshot) throw new Exit(`cannot open '${path}': dataset does not exist`);
+  return snapshot;
+}
+
+export function takeSnapshot(node: SimNode, path: string): Snapshot {
+  const volume = volumeOn(node, path);
+  const name = path.split("@")[1] ?? "";
+  if (volume.snapshots.some((one) => one.name === name))
+    throw new Exit(`cannot create snapshot '${path}': dataset already exists`);
+  return addSnapshot(volume, { name, guid: node.world.nextSerial(), data: volume.data });
+}
+
+/** Adds a snapshot that was taken or received. Holds are not sent along. */
+export function addSnapshot(
+  volume: Volume,
+  { name, guid, data }: Pick<Snapshot, "name" | "guid" | "data">,
+): Snapshot {
+  const snapshot = { name, guid, data, holds: new Set<string>(), isDeferred: false };
+  volume.snapshots.push(snapshot);
+  volume.data = data;
+  return snapshot;
+}
+
+export function isBusy(node: SimNode, snapshot: Snapshot): boolean {
+  return snapshot.holds.size > 0 || [...node.volumes.values()].some(({ origin }) => origin === snapshot);
+}
+
+/** Returns false if a hold or a clone keeps the snapshot. */
+export function destroySnapshot(node: SimNode, volume: Volume, snapshot: Snapshot): boolean {
+  if (isBusy(node, snapshot)) return false;
+  volume.snapshots = volume.snapshots.filter((one) => one !== snapshot);
+  return true;
+}
+
+export function destroyVolume(node: SimNode, name: string): void {
+  const volume = volumeOn(node, name);
+  const isOpen = [...node.running.values()].some((disks) => disks.includes(volume));
+  if (isOpen || volume.snapshots.some((one) => isBusy(node, one)))
+    throw new Exit(`cannot destroy '${name}': dataset is busy`);
+  node.volumes.delete(name);
+  destroyDeferred(node);
+}
+
+/** With `recursive`, newer snapshots are destroyed as far as possible even if the rollback then fails. */
+export function rollBack(node: SimNode, volume: Volume, base: Snapshot, recursive: boolean): void {
+  if (recursive) for (const one of newerThan(volume, base)) destroySnapshot(node, volume, one);
+  if (newerThan(volume, base).length > 0)
+    throw new Exit("cannot rollback: more recent snapshots or bookmarks exist");
+  volume.data = base.data;
+}
+
+export function newerThan({ snapshots }: Volume, base: Snapshot): Snapshot[] {
+  return snapshots.slice(snapshots.indexOf(base) + 1);
+}
+
+function destroyDeferred(node: SimNode): void {
+  for (const volume of node.volumes.values())
+    for (const snapshot of volume.snapshots.filter(({ isDeferred }) => isDeferred))
+      destroySnapshot(node, volume, snapshot);
+}
+
+export function pathOf(node: SimNode, snapshot: Snapshot | undefined): string | undefined {
+  const found = snapshot && [...node.volumes].find(([, { snapshots }]) => snapshots.includes(snapshot));
+  return found && `${found[0]}@${snapshot.name}`;
+}
+
+/** Separates options from operands. `valued` lists the option letters that take a value. */
+export function parseArgs(args: readonly string[], valued: string) {
+  const options = new Map<string, string[]>();
+  const operands: string[] = [];
+  for (let index = 0; index < args.length; index++) {
+    const arg = args[index] ?? "";
+    if (!arg.startsWith("-")) operands.push(arg);
+    for (let at = 1; arg.startsWith("-") && arg !== "--" && at < arg.length; at++) {
+      const letter = arg.charAt(at);
+      const value = valued.includes(letter) ? arg.slice(at + 1) || (args[++index] ?? "") : "";
+      options.set(letter, [...(options.get(letter) ?? []), value]);
+      if (valued.includes(letter)) break;
+    }
+  }
+  return { options, operands };
+}
+
+type Row = Readonly<Record<string, string | number | undefined>>;
+
+function list(node: SimNode, args: readonly string[]): string {
+  const { options, operands } = parseArgs(args, "dsto");
+  const rows: Row[] = [];
+  const missing: string[] = [];
+  const isRecursive = Number(options.get("d")?.[0] ?? 0) > 0;
+  for (const operand of operands.length > 0 ? operands : ["rpool"]) {
+    const isParent = operand === POOL || operand === "rpool";
+    const volumes = [...node.volumes].filter(
+      ([name]) => name === operand || (isRecursive && dirname(name) === operand),
+    );
+    if (!isParent && volumes.length === 0) missing.push(`cannot open '${operand}': dataset does not exist`);
+    if (options.get("t")?.[0] === "snapshot")
+      rows.push(...volumes.flatMap(([name, volume]) => snapshotRows(name, volume)));
+    else
+      rows.push(
+        ...(isParent ? [{ name: operand, ...SPACE }] : []),
+        ...volumes.map(([name, volume]) => volumeRow(node, name, volume)),
+      );
+  }
+  const fields = (options.get("o")?.[0] ?? "name").split(",");
+  const output = rows.map((row) => `${fields.map((field) => row[field] ?? "-").join("\t")}\n`).join("");
+  if (missing.length > 0) throw new Exit(missing.join("\n"), 1, output);
+  return output;
+}
+
+const SPACE = { written: 0, used: 0, available: 1e12, refreservation: 0 };
+
+function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token }: Volume): Row {
+  const bytesSince = (snapshot: Snapshot | undefined) =>
+    (data.length - (snapshot?.data.length ?? 0)) * WRITE_BYTES;
+  const sizes = { written: bytesSince(snapshots.at(-1) ?? origin), used: bytesSince(origin) };
+  return { name, ...SPACE, ...sizes, origin: pathOf(node, origin), receive_resume_token: token };
+}
+
+function snapshotRows(volume: string, { snapshots, origin }: Volume): Row[] {
+  return snapshots.map(({ name, guid, data, holds }, index) => ({
+    name: `${volume}@${name}`,
+    guid,
+    written: (data.length - ((snapshots[index - 1] ?? origin)?.data.length ?? 0)) * WRITE_BYTES,
+    referenced: data.length * WRITE_BYTES,
+    userrefs: holds.size,
+  }));
+}
+
+function destroy(node: SimNode, args: readonly string[]): void {
+  const {
+    options,
+    operands: [path = ""],
+  } = parseArgs(args, "");
+  const volume = volumeOn(node, path);
+  const names = path.split("@")[1]?.split(",");
+  if (!names) {
+    if (volume.snapshots.length > 0 && !options.has("r"))
+      throw new Exit(`cannot destroy '${path}': volume has children`);
+    destroyVolume(node, path);
+    return;
+  }
+  const found = volume.snapshots.filter(({ name }) => names.includes(name));
+  if (found.length === 0) throw new Exit("could not find any snapshots to destroy; check snapshot names.");
+  if (!options.has("d") && found.some((one) => isBusy(node, one)))
+    throw new Exit(`cannot destroy snapshot ${path}: dataset is busy`);
+  for (const snapshot of found) snapshot.isDeferred = true;
+  destroyDeferred(node);
+}
+
+function setHolds(node: SimNode, [tag = "", ...paths]: readonly string[], isHeld: boolean): void {
+  const snapshots = paths.map((path) => snapshotOn(node, path));
+  if (snapshots.some(({ holds }) => holds.has(tag) === isHeld))
+    throw new Exit(
+      isHeld
+        ? "cannot hold snapshot: tag already exists on this dataset"
+        : "cannot release hold from snapshot: no such tag on this dataset",
+    );
+  for (const { holds } of snapshots) holds[isHeld ? "add" : "delete"](tag);
+  destroyDeferred(node);
+}
+
+function rename(node: SimNode, [from = "", to = ""]: readonly string[]): void {
+  const volume = volumeOn(node, from);
+  const name = to.split("@")[1];
+  if (name ? volume.snapshots.some((one) => one.name === name) : node.volumes.has(to))
+    throw new Exit(`cannot rename to '${to}': dataset already exists`);
+  if (name) snapshotOn(node, from).name = name;
+  else node.volumes.set(to, volume).delete(from);
+}
+
+const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) => unknown>> = {
+  destroy,
+  rename,
+  create: (node, args) => node.volumes.set(args.at(-1) ?? "", { data: ["empty"], snapshots: [] }),
+  snapshot: (node, paths) => paths.map((path) => takeSnapshot(node, path)),
+  hold: (node, args) => setHolds(node, args, true),
+  release: (node, args) => setHolds(node, args, false),
+  rollback: (node, args) =>
+    rollBack(
+      node,
+      volumeOn(node, args.at(-1) ?? ""),
+      snapshotOn(node, args.at(-1) ?? ""),
+      args.includes("-r"),
+    ),
+  clone(node, args) {
+    const [from = "", to = ""] = args.slice(-2);
+    const origin = snapshotOn(node, from);
+    if (node.volumes.has(to)) throw new Exit(`cannot create '${to}': dataset already exists`);
+    node.volumes.set(to, { data: origin.data, snapshots: [], origin });
+  },
+  set: (node, args) => volumeOn(node, args.at(-1) ?? ""),
+  inherit: (node, args) => volumeOn(node, args.at(-1) ?? ""),
+};
+
+export const programs: Record<string, Program> = {
+  zfs({ node, args: [verb = "", ...args] }) {
+    if (verb === "list") return list(node, args);
+    if (verb === "holds")
+      return args
+        .slice(1)
+        .flatMap((path) =>
+          [...snapshotOn(node, path).holds].map((tag) => `${path}\t${tag}\tMon Jan  5 12:00 2026\n`),
+        )
+        .join("");
+    if (verb === "diff") {
+      const [from, to] = args.slice(1).map((path) => snapshotOn(node, path).data.length);
+      return from === to ? "" : "M\t/file\n";
+    }
+    if (!CHANGES[verb]) return undefined;
+    CHANGES[verb](node, args);
+    return "";
+  },
+};

@@ -1,0 +1,303 @@
+import { join } from "node:path";
+import { Glob } from "bun";
+import { useClock } from "../../src/host/clock.ts";
+import type { Gate } from "../../src/host/gate.ts";
+import { openGate } from "../../src/host/gate.ts";
+import { noJournal } from "../../src/host/log.ts";
+import type { Ask, Ui } from "../../src/host/ui.ts";
+import { type Cluster, openCluster } from "../../src/pve/cluster.ts";
+import { installProtection } from "../../src/pve/zfs/protection.ts";
+import { VirtualClock } from "./clock.ts";
+import { startGuest } from "./programs/guests.ts";
+import { HA_RESOURCES } from "./programs/ha.ts";
+import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
+import { POOL } from "./programs/zfs.ts";
+import { execute, hostOf } from "./transport.ts";
+import { Database, MASTER_CONF, type Module, type SimNode, World } from "./world.ts";
+
+/*
+ * A Proxmox VE cluster in memory. It plays the programs and files of each node, so tailmox's real `Cluster`, features and
+ * services run on it unchanged, under a virtual clock. It does not decide how Proxmox behaves: contract.ts runs both here
+ * and on real nodes. See docs/contributing.md#the-simulated-cluster.
+ */
+
+const PROGRAMS = join(import.meta.dir, "programs");
+const modules: readonly Module[] = await Promise.all(
+  [...new Glob("*.ts").scanSync(PROGRAMS)].sort().map((file) => import(join(PROGRAMS, file))),
+);
+
+export interface Layout {
+  /** They are named pve1, pve2 and so on. The default is 3. */
+  readonly nodes?: number;
+  readonly qdevice?: boolean;
+  /** corosync and Proxmox use the nodes' LAN addresses. */
+  readonly onLan?: boolean;
+  /** Whether tailmox-protect.service is installed, as `tailmox up` leaves it. The default is true. */
+  readonly isProtected?: boolean;
+}
+
+export interface GuestSpec {
+  /** The default is pve1. */
+  readonly on?: string;
+  /** The nodes with a replication job and a replica. */
+  readonly replicas?: readonly string[];
+  readonly kind?: "vm" | "ct";
+  /** The default is one disk on ZFS. */
+  readonly disks?: readonly ("local-zfs" | "shared")[];
+  /** The default is true. "Start at boot" is set in any case. */
+  readonly running?: boolean;
+  readonly ha?: boolean;
+  /** The default never becomes due during a test. */
+  readonly schedule?: string;
+  /** More lines of its configuration. */
+  readonly config?: string;
+}
+
+type Work<T> = (cluster: Cluster, ui: Ui & { readonly gate: Gate }) => Promise<T>;
+
+interface RunOptions {
+  /** Without it there is no terminal. */
+  readonly ask?: Ask;
+}
+
+/** Runs a test on a new cluster. Time passes only while `body` waits. */
+export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Promise<T>): Promise<T> {
+  const sim = new Simulator(layout);
+  const restoreClock = useClock(sim.clock);
+  const { log, error } = console;
+  // tailmox's services write their journal to the console.
+  console.log = console.error = (line: unknown) => sim.log.push(`(journal) ${line}`);
+  try {
+    const protect = () =>
+      Promise.all(sim.nodes.map(({ name }) => sim.run(name, ({ here }) => installProtection(here))));
+    const prepare = async () => {
+      if (layout.isProtected !== false) await protect();
+      await sim.wait(2_000);
+      sim.log.length = 0;
+    };
+    return await sim.clock.drive(prepare().then(() => body(sim)));
+  } finally {
+    restoreClock();
+    Object.assign(console, { log, error });
+    if (process.env.TAILMOX_SIM_LOG) log(sim.log.join("\n"));
+    sim.assertNoDefects();
+  }
+}
+
+export class Simulator extends World {
+  /** What commands have shown: phases, notes, plans and the results of steps. */
+  readonly output: string[] = [];
+
+  constructor({ nodes = 3, qdevice = false, onLan = false }: Layout) {
+    super(new VirtualClock(), modules, execute, nodes);
+    this.isOnLan = onLan;
+    const db = new Database();
+    const conf = corosyncConf(this.nodes, onLan, qdevice);
+    db.files.set(MASTER_CONF, conf).set("/etc/pve/storage.cfg", STORAGES);
+    const hosts = this.nodes
+      .map((node) => `${onLan ? node.lanAddress : node.address} ${node.name}\n`)
+      .join("");
+    for (const node of this.nodes) {
+      Object.assign(node, { db, ring: this.nodes });
+      db.files.set(`/etc/pve/nodes/${node.name}/ssh_known_hosts`, `${node.name} ssh-ed25519 AAAA\n`);
+      for (const [path, text] of Object.entries(NODE_FILES)) node.files.set(path, text);
+      node.files.set("/etc/corosync/corosync.conf", conf).set("/etc/hosts", hosts);
+    }
+    for (const node of this.nodes) node.sync();
+  }
+
+  wait(ms: number): Promise<void> {
+    return this.clock.sleep(ms);
+  }
+
+  /** Runs a command of tailmox on a node. It throws if the node loses its power meanwhile. */
+  async run<T>(name: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
+    const outcome = await this.runUntilKilled(name, Number.POSITIVE_INFINITY, work, options);
+    if (outcome === "killed") throw new Killed(`the command ended with ${name}`);
+    return outcome.result;
+  }
+
+  /** The same, but kills the command after this many commands and writes inside its changes. */
+  async runUntilKilled<T>(
+    name: string,
+    changes: number,
+    work: Work<T>,
+    { ask }: RunOptions = {},
+  ): Promise<"killed" | { readonly result: T }> {
+    const node = this.node(name);
+    const process = node.startProcess();
+    let left = changes;
+    const afterChange = () => {
+      if (--left === 0) process.isAlive = false;
+    };
+    const gate = openGate(noJournal);
+    const { promise: killed, resolve } = Promise.withResolvers<"killed">();
+    const stopWatching = this.clock.every(1_000, () => process.isAlive || resolve("killed"));
+    const working = work(openCluster(hostOf({ node, process, afterChange }, gate)), {
+      ...this.ui(ask),
+      gate,
+    });
+    try {
+      return await Promise.race([killed, working.then((result) => ({ result }))]);
+    } finally {
+      process.isAlive = false;
+      stopWatching();
+    }
+  }
+
+  async addGuest(id: string, spec: GuestSpec = {}): Promise<void> {
+    const { on = "pve1", replicas = [], kind = "vm", disks = ["local-zfs"], schedule = "2099-01-01" } = spec;
+    const node = this.node(on);
+    const lines = disks.map((storage, index) => {
+      const name = `${kind === "vm" ? "vm" : "subvol"}-${id}-disk-${index}`;
+      const volume = { data: ["empty"], snapshots: [] };
+      if (storage === "shared") this.shared.set(`shared:${name}`, volume);
+      else node.volumes.set(`${POOL}/${name}`, volume);
+      const slot = kind === "vm" ? `scsi${index}` : index === 0 ? "rootfs" : `mp${index}`;
+      return `${slot}: ${storage}:${name},size=1G\n`;
+    });
+    const append = (path: string, text: string) => node.write(path, (node.read(path) ?? "") + text);
+    append(
+      `/etc/pve/nodes/${on}/${kind === "vm" ? "qemu-server" : "lxc"}/${id}.conf`,
+      `memory: 512\nonboot: 1\n${lines.join("")}${spec.config ?? ""}`,
+    );
+    if (spec.running !== false) startGuest(node, id);
+    if (spec.ha)
+      append(HA_RESOURCES, `${kind}: ${id}\n\tstate ${spec.running === false ? "stopped" : "started"}\n\n`);
+    for (const [index, target] of replicas.entries()) {
+      append(JOBS, `local: ${id}-${index}\n\ttarget ${target}\n\tschedule ${schedule}\n\tsource ${on}\n\n`);
+      await this.runJob(`${id}-${index}`);
+    }
+    // HA and the protection need a round to see the guest.
+    await this.wait(spec.ha ? 12_000 : 2_000);
+    for (const one of this.nodes) one.sync();
+  }
+
+  /** Runs a replication job now, even if it is disabled. Throws if it fails. */
+  async runJob(id: string): Promise<void> {
+    for (const node of this.nodes.filter(({ canWrite }) => canWrite)) {
+      const job = ownJob(node, id);
+      if (job) await withGuestLock(node, id.split("-")[0] ?? "", () => runJob(node, job));
+    }
+  }
+
+  /** Lets each running instance of a guest write to each of its disks, and returns the names of the writes. */
+  write(id: string): string[] {
+    return this.nodes.flatMap((node) =>
+      (node.running.get(id) ?? []).map((disk) => {
+        const name = `write ${this.nextSerial()} of ${id} on ${node.name}`;
+        disk.data = [...disk.data, name];
+        return name;
+      }),
+    );
+  }
+
+  runningOn(id: string): string[] {
+    return this.nodes.filter(({ running }) => running.has(id)).map(({ name }) => name);
+  }
+
+  /** The volumes that contain a write, as "NODE:NAME". */
+  whereIs(write: string | undefined): string[] {
+    return this.nodes.flatMap((node) =>
+      [...node.volumes]
+        .filter(([, { data }]) => data.includes(write ?? ""))
+        .map(([name]) => `${node.name}:${name.slice(POOL.length + 1)}`),
+    );
+  }
+
+  /** Cuts the power, and waits until corosync has noticed. */
+  async crash(name: string): Promise<void> {
+    this.node(name).crash();
+    await this.wait(10_000);
+  }
+
+  async boot(name: string): Promise<void> {
+    this.node(name).boot();
+    await this.wait(12_000);
+  }
+
+  /** Cuts these nodes off from the others and from the QDevice. Without names, it joins all nodes again. */
+  async partition(...names: readonly string[]): Promise<void> {
+    for (const node of this.nodes) node.island = Number(names.includes(node.name));
+    this.networkChanged();
+    await this.wait(10_000);
+  }
+
+  /** The lines of `log` that match. */
+  logged(pattern: RegExp): string[] {
+    return this.log.filter((line) => pattern.test(line) && !line.startsWith("(journal)"));
+  }
+
+  assertNoDefects(): void {
+    if (this.defects.length > 0) throw this.defects[0];
+  }
+
+  private ui(ask: Ask | undefined): Ui {
+    const say = (...lines: readonly string[]) => void this.output.push(...lines);
+    const line = (name: string) => {
+      const end = (message: string) => say(`${name}: ${message}`);
+      return { update: () => undefined, pause: () => undefined, ok: end, absent: end, warn: end };
+    };
+    return {
+      ask,
+      journal: noJournal,
+      progress: {
+        phase: line,
+        step: (_, name) => line(name),
+        note: say,
+        visit: say,
+        plan: (title, steps, losses) => say(title, ...steps.map((step) => step.title), ...losses),
+      },
+    };
+  }
+}
+
+export class Killed extends Error {}
+
+/**
+ * Kills a command after its first change, after its second, and so on, each time on a new cluster. `test` prepares the
+ * cluster and runs the command through `interrupted`; it then runs the command again and checks the result. Returns how
+ * many times the command was killed.
+ */
+export async function killAtEachChange(
+  layout: Layout,
+  test: (sim: Simulator, interrupted: (name: string, work: Work<unknown>) => Promise<void>) => Promise<void>,
+): Promise<number> {
+  for (let changes = 1; ; changes++) {
+    let wasKilled = false;
+    await simulate(layout, (sim) =>
+      test(sim, async (name, work) => {
+        wasKilled = (await sim.runUntilKilled(name, changes, work)) === "killed";
+      }).catch((cause: unknown) => {
+        throw new Error(`after a kill at change ${changes}:\n${sim.log.slice(-60).join("\n")}\n${cause}`, {
+          cause,
+        });
+      }),
+    );
+    if (!wasKilled) return changes - 1;
+  }
+}
+
+const STORAGES = `zfspool: local-zfs\n\tpool ${POOL}\n\tcontent images,rootdir\n\nrbd: shared\n\tpool guests\n\tcontent images,rootdir\n`;
+
+const NODE_FILES = {
+  "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',
+  "/etc/corosync/authkey": "key",
+  "/proc/1/stat": `1 (systemd) ${"0 ".repeat(20)}`,
+  "/proc/cpuinfo": "model name\t: Simulated CPU\n",
+  "/proc/meminfo": "MemAvailable: 8000000 kB\n",
+  "/sys/class/net/vmbr0/mtu": "1500\n",
+};
+
+function corosyncConf(nodes: readonly SimNode[], onLan: boolean, qdevice: boolean): string {
+  const list = nodes.map(
+    ({ name, id, address, lanAddress }) =>
+      `  node {\n    name: ${name}\n    nodeid: ${id}\n    quorum_votes: 1\n    ring0_addr: ${onLan ? lanAddress : address}\n  }\n`,
+  );
+  const device =
+    "  device {\n    model: net\n    net {\n      algorithm: ffsplit\n      host: 100.64.0.99\n      tls: on\n    }\n    votes: 1\n  }\n";
+  return (
+    `nodelist {\n${list.join("")}}\n\nquorum {\n${qdevice ? device : ""}  provider: corosync_votequorum\n}\n\n` +
+    "totem {\n  cluster_name: tailmox\n  config_version: 1\n  interface {\n    linknumber: 0\n  }\n  ip_version: ipv4-6\n  link_mode: passive\n  secauth: on\n  version: 2\n}\n"
+  );
+}

@@ -1,0 +1,201 @@
+import { readFileSync } from "node:fs";
+import { basename, join } from "node:path";
+import { Glob } from "bun";
+import { UserError } from "../../src/errors.ts";
+import { openGate } from "../../src/host/gate.ts";
+import type { Argv, Host, StreamingProcess, Transport } from "../../src/host/host.ts";
+import { openHost } from "../../src/host/host.ts";
+import { noJournal } from "../../src/host/log.ts";
+import type { RunOptions, RunResult } from "../../src/host/run.ts";
+import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
+import { type Call, Exit, type Process, type SimNode } from "./world.ts";
+
+/** One process of tailmox, and what a test wants to do to it. */
+interface Caller {
+  readonly node: SimNode;
+  readonly process: Process;
+  /** Called after each command and each write that belongs to a change. */
+  readonly afterChange?: () => void;
+}
+
+const SOURCES = join(import.meta.dir, "../../src");
+const SCRIPT_NAMES = new Map(
+  [...new Glob("**/*.{sh,pl}").scanSync(SOURCES)].map((path) => [
+    readFileSync(join(SOURCES, path), "utf8"),
+    basename(path),
+  ]),
+);
+
+/** Names a script of src/ by its file, whether it is passed as text or was installed. */
+function normalize(argv: readonly string[]): readonly string[] {
+  const [path = "", flag = "", text = "", ...rest] = argv;
+  const program = basename(path);
+  const script = SCRIPT_NAMES.get(text);
+  if (script && program === "sh") return [script, ...rest.slice(1)];
+  if (script && program === "perl") return [script, ...rest.slice(rest[0] === "--" ? 1 : 0)];
+  return program === "sh" && flag.startsWith("/")
+    ? [basename(flag), ...argv.slice(2)]
+    : [program, ...argv.slice(1)];
+}
+
+/** Thrown for a command that no module simulates. It fails the test even if tailmox catches it. */
+export class NotSimulated extends Error {}
+
+const never = <T>() => new Promise<T>(() => undefined);
+
+/** These need /etc/pve, so they wait for the end of a membership change. They also take a second to start. */
+const PROXMOX = new Set(["qm", "pct", "pvesr", "pvesh", "pvecm", "pvesm", "ha-manager"]);
+
+/** Runs a program on a node, and returns its output. Throws its `Exit`. */
+export async function execute(
+  node: SimNode,
+  process: Process,
+  given: readonly string[],
+  input = "",
+): Promise<string> {
+  const { world } = node;
+  const [name = "", ...args] = normalize(given);
+  const sleep = (ms: number) =>
+    world.clock.sleep(ms).then(() => (process.isAlive ? undefined : never<void>()));
+  if (PROXMOX.has(name)) await sleep(1_000);
+  if (name !== "gather.pl" && (PROXMOX.has(name) || args.some((arg) => arg.includes("/etc/pve"))))
+    while (!node.isSettled) await sleep(1_000);
+  const call: Call = {
+    world,
+    node,
+    process,
+    args,
+    input,
+    sleep,
+    exec: (argv) => execute(node, process, argv),
+  };
+  for (const { programs } of world.modules) {
+    const output = await programs?.[name]?.(call);
+    if (output !== undefined) return output;
+  }
+  throw new NotSimulated(`test/sim/programs does not simulate: ${[name, ...args].join(" ").slice(0, 300)}`);
+}
+
+const LOCAL_MS = 10;
+const ROUND_TRIP_MS = 50;
+const SSH_TIMEOUT_MS = 5_000;
+
+/** The node of a process of tailmox, as the product's code knows it. */
+export function hostOf(caller: Caller, gate = openGate(noJournal)): Host {
+  return openHost(transportOf(caller, caller.node.name, caller.node), gate, noJournal);
+}
+
+/** What a process of tailmox sees of its own node, or of another one over SSH. */
+function transportOf(caller: Caller, name: string, target: SimNode | undefined): Transport {
+  const { clock, log, interceptors, defects } = caller.node.world;
+  const intercept = (line: string) => interceptors.map((interceptor) => interceptor(line)).find(Boolean);
+  const isLocal = target === caller.node;
+  const ifAlive = <T>(value: T) => (caller.process.isAlive ? value : never<T>());
+  const connect = async (): Promise<SimNode | undefined> => {
+    await clock.sleep(
+      isLocal ? LOCAL_MS : target && caller.node.reaches(target) ? ROUND_TRIP_MS : SSH_TIMEOUT_MS,
+    );
+    return ifAlive(target && caller.node.reaches(target) ? target : undefined);
+  };
+  const onFiles = <T>(path: string, action: (node: SimNode) => T): Promise<T> => {
+    if (isLocal) return caller.process.isAlive ? Promise.try(action, caller.node) : never();
+    return connect().then((node) => {
+      if (node) return action(node);
+      throw new UserError("E_COMMAND_FAILED", `${path} could not be read on ${name}`, {
+        likely: UNREACHED,
+        fix: "ssh",
+      });
+    });
+  };
+  const changeFile = async (verb: string, path: string, text: string | undefined) => {
+    await onFiles(path, (node) => {
+      log.push(`${node.name}: ${verb} ${path}`);
+      node.write(path, text);
+    });
+    caller.afterChange?.();
+    await ifAlive(undefined);
+  };
+
+  async function run(argv: Argv, options: RunOptions = {}): Promise<RunResult> {
+    const startedMs = clock.monotonic();
+    const node = await connect();
+    const result = node ? await runOn(node, argv, options) : { exitCode: 255, stderr: UNREACHED };
+    if (node && options.ownSession) caller.afterChange?.();
+    const durationMs = clock.monotonic() - startedMs;
+    return ifAlive({ argv, exitCode: 0, stdout: "", stderr: "", timedOut: false, durationMs, ...result });
+  }
+
+  async function runOn(node: SimNode, argv: Argv, options: RunOptions): Promise<Partial<RunResult>> {
+    const line = `${node.name}: ${normalize(argv).join(" ")}`;
+    if (options.ownSession) log.push(line);
+    const replaced = intercept(line);
+    if (replaced) return replaced;
+    // An interceptor may have caused a failure.
+    await ifAlive(undefined);
+    if (!caller.node.reaches(node)) return { exitCode: 255, stderr: UNREACHED };
+    // A command on another node outlives its connection.
+    const process = isLocal ? caller.process : node.system;
+    const input = options.input ?? Buffer.from(options.inputBytes ?? []).toString();
+    const { promise, resolve } = Promise.withResolvers<Partial<RunResult>>();
+    const cancels = [
+      clock.after(options.timeoutMs ?? 60_000, () =>
+        resolve({ exitCode: null, timedOut: true, stderr: "it timed out" }),
+      ),
+    ];
+    const isCut = () => !isLocal && !(process.isAlive && caller.node.reaches(node));
+    if (!isLocal)
+      cancels.push(
+        clock.every(SSH_TIMEOUT_MS, () => isCut() && resolve({ exitCode: 255, stderr: UNREACHED })),
+      );
+    execute(node, process, argv, input).then(
+      (stdout) => resolve({ stdout }),
+      (error: unknown) => {
+        if (!(error instanceof Exit)) defects.push(error);
+        resolve(
+          error instanceof Exit
+            ? { exitCode: error.status, stderr: error.message, stdout: error.stdout }
+            : { exitCode: 127, stderr: String(error) },
+        );
+      },
+    );
+    const result = await promise;
+    for (const cancel of cancels) cancel();
+    return isCut() ? { exitCode: 255, stderr: UNREACHED } : result;
+  }
+
+  function spawn(argv: Argv, signal?: AbortSignal): StreamingProcess {
+    const assertConnected = async () => {
+      const node = await connect();
+      if (!node || signal?.aborted) throw new Exit(UNREACHED, 255);
+      return node;
+    };
+    const line = `${name}: ${argv.join(" ")}`;
+    log.push(line);
+    intercept(line);
+    return argv[1] === "send"
+      ? sendStream(assertConnected, argv.slice(2))
+      : receiveStream(assertConnected, argv.slice(2), () => caller.afterChange?.());
+  }
+
+  return {
+    name,
+    run,
+    spawn,
+    text: (path) => onFiles(path, (node) => node.read(path)),
+    list: (path) => onFiles(path, (node) => node.list(path)),
+    write: (path, content) => changeFile("write", path, Buffer.from(content).toString()),
+    remove: (path) => changeFile("remove", path, undefined),
+    connections: {
+      ssh: (login) => transportOf(caller, login.name, caller.node.world.nodeAt(login.address)),
+      async tryTcp(address, port, timeoutMs) {
+        const node = caller.node.world.nodeAt(address);
+        if (node && caller.node.reaches(node))
+          return [22, 8006].includes(port) ? { kind: "open", ms: ROUND_TRIP_MS } : { kind: "refused" };
+        await clock.sleep(timeoutMs);
+        return ifAlive({ kind: "silent", afterMs: timeoutMs });
+      },
+    },
+  };
+}
+
+const UNREACHED = "ssh: connect to host port 22: Connection timed out";

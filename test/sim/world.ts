@@ -1,0 +1,379 @@
+import { dirname } from "node:path/posix";
+import type { RunResult } from "../../src/host/run.ts";
+import type { VirtualClock } from "./clock.ts";
+
+/** A program's failure: its exit status and what it prints on stderr. */
+export class Exit extends Error {
+  constructor(
+    message: string,
+    readonly status = 1,
+    readonly stdout = "",
+  ) {
+    super(message);
+  }
+}
+
+/** One run of a simulated program. */
+export interface Call {
+  readonly world: World;
+  readonly node: SimNode;
+  readonly args: readonly string[];
+  readonly input: string;
+  /** Never returns if the program is killed meanwhile, for example by a power failure. */
+  sleep(ms: number): Promise<void>;
+  /** Runs another program on the same node, and returns its output. Throws its `Exit`. */
+  exec(argv: readonly string[]): Promise<string>;
+  readonly process: Process;
+}
+
+/** Returns what it prints, or throws `Exit`. Undefined means that another program of the same name should try. */
+export type Program = (call: Call) => string | undefined | Promise<string | undefined>;
+
+/** What a file in programs/ may export. A script of src/ is registered under its file name. */
+export interface Module {
+  readonly programs?: Readonly<Record<string, Program>>;
+  /** Called every 2 s for each node that is on. */
+  readonly tick?: (node: SimNode) => void;
+  readonly boot?: (node: SimNode) => void;
+}
+
+export interface Process {
+  isAlive: boolean;
+}
+
+export interface Snapshot {
+  name: string;
+  readonly guid: string;
+  readonly data: readonly string[];
+  readonly holds: Set<string>;
+  /** It disappears with its last hold or clone. */
+  isDeferred: boolean;
+}
+
+/** A disk. Its content is the list of the writes that it contains. */
+export interface Volume {
+  data: readonly string[];
+  snapshots: Snapshot[];
+  origin?: Snapshot;
+  /** The resume token of an unfinished `zfs recv -s`. */
+  token?: string | undefined;
+}
+
+export interface Unit {
+  process: Process | undefined;
+  /** Only a transient unit has these. */
+  readonly transient?: { readonly argv: readonly string[]; readonly properties: ReadonlyMap<string, string> };
+  hasFailed?: boolean;
+}
+
+/** The content of /etc/pve. The nodes of one corosync membership share one of these. */
+export class Database {
+  files = new Map<string, string>();
+  /** Directories that were made explicitly, with the time at which they were made. */
+  directories = new Map<string, number>();
+  /** Grows with every write. When two sides meet, the higher one wins (docs/facts/proxmox.md#after-a-split). */
+  version = 1;
+  /** Values that were derived from the files, until the next write. */
+  readonly derived = new Map<string, unknown>();
+
+  clone(): Database {
+    const { version, files, directories } = this;
+    return Object.assign(new Database(), {
+      version,
+      files: new Map(files),
+      directories: new Map(directories),
+    });
+  }
+
+  derive<T>(key: string, compute: () => T): T {
+    if (!this.derived.has(key)) this.derived.set(key, compute());
+    return this.derived.get(key) as T;
+  }
+
+  /** The node and the configuration file of each guest. */
+  get guests(): ReadonlyMap<string, { readonly node: string; readonly path: string }> {
+    return this.derive("guests", () => {
+      const found = [...this.files.keys()].flatMap((path) => {
+        const [, node, id] =
+          /^\/etc\/pve\/nodes\/([^/]+)\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
+        return node && id ? [[id, { node, path }] as const] : [];
+      });
+      return new Map(found);
+    });
+  }
+
+  /** The names in corosync's node list. */
+  get nodeNames(): readonly string[] {
+    const conf = this.files.get(MASTER_CONF) ?? "";
+    return this.derive("nodes", () => [...conf.matchAll(/^\s+name: (\S+)/gm)].map(([, name = ""]) => name));
+  }
+}
+
+export const MASTER_CONF = "/etc/pve/corosync.conf";
+const LOCAL_CONF = "/etc/corosync/corosync.conf";
+
+export class SimNode {
+  readonly name: string;
+  /** In the tailnet. */
+  readonly address: string;
+  readonly lanAddress: string;
+  isOn = true;
+  bootedMs: number;
+  /** Nodes reach each other if they are on the same island. */
+  island = 0;
+  /** The files outside /etc/pve. */
+  readonly files = new Map<string, string>();
+  db = new Database();
+  /** What is left of `db` after a power failure. */
+  durable = this.db;
+  /** The corosync membership, which follows the network some seconds late. */
+  ring: readonly SimNode[] = [this];
+  /** Set by `pvecm expected`. */
+  expectedVotes: number | undefined;
+  ignoresQdevice = false;
+  readonly units = new Map<string, Unit>();
+  /** The owner of everything that ends only with the node's power. */
+  system: Process = { isAlive: true };
+  private readonly processes = new Set([this.system]);
+  readonly volumes = new Map<string, Volume>();
+  /** The guests that run here, with the disks that they have open. */
+  readonly running = new Map<string, readonly Volume[]>();
+  /** What a module remembers about this node until its next boot. */
+  private readonly memory = new Map<unknown, unknown>();
+
+  constructor(
+    readonly world: World,
+    readonly id: number,
+  ) {
+    this.name = `pve${id}`;
+    this.address = `100.64.0.${id}`;
+    this.lanAddress = `192.168.1.${10 + id}`;
+    this.bootedMs = world.clock.now() - 86_400_000;
+  }
+
+  remember<T>(create: () => T): T {
+    if (!this.memory.has(create)) this.memory.set(create, create());
+    return this.memory.get(create) as T;
+  }
+
+  reaches(other: SimNode): boolean {
+    return this.isOn && other.isOn && this.island === other.island;
+  }
+
+  get votes(): { readonly present: number; readonly expected: number; readonly device: boolean } {
+    const conf = this.db.files.get(MASTER_CONF) ?? "";
+    const device = this.db.derive("device", () => conf.includes("device {")) && !this.ignoresQdevice;
+    const present = this.ring.length + Number(device && this.world.qdeviceIsland === this.island);
+    const expected = this.expectedVotes ?? this.db.nodeNames.length + Number(device);
+    return { present, expected: Math.max(expected, present), device };
+  }
+
+  get isQuorate(): boolean {
+    const { present, expected } = this.votes;
+    return this.isOn && 2 * present > expected;
+  }
+
+  /** Between a failure and the new membership, writes to /etc/pve wait. */
+  get isSettled(): boolean {
+    return this.ring.every((other) => other.ring === this.ring && this.reaches(other));
+  }
+
+  get canWrite(): boolean {
+    return this.isQuorate && this.isSettled;
+  }
+
+  read(path: string): string | undefined {
+    if (path === "/etc/pve/.members") return this.membersFile();
+    if (path === "/etc/pve/.vmlist") return this.db.derive(path, () => guestList(this.db));
+    if (path === "/proc/uptime") return `${(this.world.clock.now() - this.bootedMs) / 1000} 0\n`;
+    return (isInPve(path) ? this.db.files : this.files).get(path);
+  }
+
+  /** Undefined deletes the file. Throws `Exit` in /etc/pve without quorum. */
+  write(path: string, text: string | undefined): void {
+    if (isInPve(path)) this.touchDatabase(path);
+    const { files } = isInPve(path) ? this.db : this;
+    if (text === undefined) files.delete(path);
+    else files.set(path, text);
+    if (path === MASTER_CONF && text !== undefined)
+      for (const node of this.ring) node.files.set(LOCAL_CONF, text);
+  }
+
+  /** Counts a write to /etc/pve. Throws `Exit` without quorum. */
+  touchDatabase(path: string): void {
+    if (!this.canWrite) throw new Exit(`${path}: Permission denied`);
+    this.db.version += 1;
+    this.db.derived.clear();
+  }
+
+  /** All files below a directory. */
+  find(directory: string): string[] {
+    return [...(isInPve(directory) ? this.db.files : this.files).keys()].filter((path) =>
+      path.startsWith(`${directory}/`),
+    );
+  }
+
+  list(directory: string): string[] {
+    if (directory === "/run/qemu-server") return [...this.running.keys()].map((id) => `${id}.pid`).sort();
+    const made = isInPve(directory)
+      ? [...this.db.directories.keys()].filter((path) => dirname(path) === directory)
+      : [];
+    const names = [...this.find(directory), ...made].map(
+      (path) => path.slice(directory.length + 1).split("/")[0] ?? "",
+    );
+    return [...new Set([...names, ...(directory === "/etc/pve" ? [".members", ".vmlist"] : [])])].sort();
+  }
+
+  sync(): void {
+    if (this.durable.version !== this.db.version || this.durable === this.db) this.durable = this.db.clone();
+  }
+
+  startProcess(): Process {
+    const process = { isAlive: this.isOn };
+    this.processes.add(process);
+    return process;
+  }
+
+  /** A power failure. /etc/pve loses what has not reached the disk yet. */
+  crash(): void {
+    if (!this.isOn) return;
+    this.isOn = false;
+    for (const process of this.processes) process.isAlive = false;
+    for (const collection of [this.processes, this.units, this.running, this.memory]) collection.clear();
+    for (const path of this.find("/run")) this.files.delete(path);
+    this.db = this.durable.clone();
+    this.ring = [this];
+    this.expectedVotes = undefined;
+    this.ignoresQdevice = false;
+    this.world.networkChanged();
+  }
+
+  boot(): void {
+    if (this.isOn) return;
+    this.isOn = true;
+    this.system = this.startProcess();
+    this.bootedMs = this.world.clock.now();
+    for (const module of this.world.modules) module.boot?.(this);
+    this.world.networkChanged();
+  }
+
+  private membersFile(): string {
+    const nodes = this.world.nodes.filter(({ name }) => this.db.nodeNames.includes(name));
+    const rows = nodes.map(
+      (node) =>
+        `  "${node.name}": { "id": ${node.id}, "online": ${Number(this.ring.includes(node))}, "ip": "${this.world.isOnLan ? node.lanAddress : node.address}"}`,
+    );
+    const cluster = `{ "name": "tailmox", "version": 1, "nodes": ${nodes.length}, "quorate": ${Number(this.isQuorate)} }`;
+    return `{\n"nodename": "${this.name}",\n"version": 1,\n"cluster": ${cluster},\n"nodelist": {\n${rows.join(",\n")}\n  }\n}\n`;
+  }
+}
+
+function isInPve(path: string): boolean {
+  return path.startsWith("/etc/pve/") || path === "/etc/pve";
+}
+
+function guestList({ guests }: Database): string {
+  const ids = [...guests].map(([id, { node, path }]) => [
+    id,
+    { node, type: path.includes("/lxc/") ? "lxc" : "qemu" },
+  ]);
+  return JSON.stringify({ version: 1, ids: Object.fromEntries(ids) });
+}
+
+/** How long corosync takes to notice a change of the network. */
+const MEMBERSHIP_MS = 8_000;
+/** How long the kernel may keep a write in memory. */
+const WRITEBACK_MS = 30_000;
+
+/** The nodes and the network between them. */
+export class World {
+  readonly nodes: readonly SimNode[];
+  /** The island of the QDevice host; undefined while it is off. */
+  qdeviceIsland: number | undefined = 0;
+  /** Whether Proxmox publishes the nodes' LAN addresses. */
+  isOnLan = false;
+  /** The disks on the shared storage, by volume ID. */
+  readonly shared = new Map<string, Volume>();
+  /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */
+  readonly log: string[] = [];
+  /** Each sees every command of tailmox as "NODE: ARGV" before it runs. The first result replaces the command. */
+  readonly interceptors: ((line: string) => Partial<RunResult> | undefined)[] = [];
+  /** Errors in the simulator itself, such as a command that it does not know. They fail the test. */
+  readonly defects: unknown[] = [];
+  private serial = 0;
+
+  constructor(
+    readonly clock: VirtualClock,
+    readonly modules: readonly Module[],
+    /** Runs a program that no process of tailmox has started. */
+    readonly exec: (node: SimNode, process: Process, argv: readonly string[]) => Promise<string>,
+    count: number,
+  ) {
+    this.nodes = Array.from({ length: count }, (_, index) => new SimNode(this, index + 1));
+    clock.every(2_000, () => {
+      for (const node of this.nodes.filter(({ isOn }) => isOn)) {
+        // Proxmox's services write their status all the time.
+        if (node.canWrite && this.isTickOf(10_000)) node.db.version += 1;
+        if (this.isTickOf(WRITEBACK_MS)) node.sync();
+        for (const module of modules) module.tick?.(node);
+      }
+    });
+  }
+
+  /** Whether the current tick is the one of a longer period. */
+  isTickOf(periodMs: number): boolean {
+    return this.clock.monotonic() % periodMs === 0;
+  }
+
+  get seconds(): number {
+    return Math.floor(this.clock.now() / 1000);
+  }
+
+  nextSerial(): string {
+    return String(++this.serial);
+  }
+
+  node(name: string): SimNode {
+    const node = this.nodes.find((one) => one.name === name);
+    if (!node) throw new Exit(`no such cluster node '${name}'`, 255);
+    return node;
+  }
+
+  nodeAt(address: string): SimNode | undefined {
+    return this.nodes.find((node) => [node.address, node.lanAddress, node.name].includes(address));
+  }
+
+  networkChanged(): void {
+    this.clock.after(MEMBERSHIP_MS, () => this.formRings());
+  }
+
+  /** Gives each group of nodes that reach each other one membership and one /etc/pve. */
+  formRings(): void {
+    const islands = Map.groupBy(
+      this.nodes.filter(({ isOn }) => isOn),
+      ({ island }) => island,
+    );
+    for (const group of islands.values()) {
+      // A node that was removed is not let in again, whatever its database says.
+      const ring = group.filter(({ name }) => group.every(({ db }) => db.nodeNames.includes(name)));
+      for (const members of [ring, ...group.filter((node) => !ring.includes(node)).map((node) => [node])]) {
+        const [first] = members;
+        if (
+          !first ||
+          (first.ring.length === members.length && members.every((node) => node.ring === first.ring))
+        )
+          continue;
+        const db = members
+          .reduce((best, node) => (node.db.version > best.db.version ? node : best))
+          .db.clone();
+        // The highest number of expected votes wins, so a lowered one ends when another node returns.
+        const lowered = members.map(({ expectedVotes }) => expectedVotes ?? Number.POSITIVE_INFINITY);
+        const expectedVotes = lowered.every(Number.isFinite) ? Math.max(...lowered) : undefined;
+        for (const node of members) {
+          Object.assign(node, { ring: members, db, expectedVotes });
+          node.files.set(LOCAL_CONF, db.files.get(MASTER_CONF) ?? "");
+        }
+      }
+    }
+  }
+}
