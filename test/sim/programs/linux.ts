@@ -78,9 +78,9 @@ function changePve({ node, input, args: [root, goesOn] }: Call): string {
       if (current !== decode(before)) failures += `${path}: it was changed meanwhile\n`;
       else if (!node.canWrite) failures += `${path}: Permission denied\n`;
       else {
- node.world.log.push(`${node.name}: ${after === "-" ? "remove" : "write"} ${root}/${path}`);
- node.write(`${root}/${path}`, decode(after));
-}
+        node.world.log.push(`${node.name}: ${after === "-" ? "remove" : "write"} ${root}/${path}`);
+        node.write(`${root}/${path}`, decode(after));
+      }
     }
     if (failures && !goesOn) break;
   }

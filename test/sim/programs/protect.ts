@@ -1,4 +1,4 @@
-import { type Program, type SimNode } from "../world.ts";
+import type { Program, SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
 import { jobsOf } from "./replication.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
