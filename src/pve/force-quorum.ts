@@ -29,7 +29,11 @@ export interface Absence {
 }
 
 /** Probes each node outside the partition at all its known addresses, and asks the tailnet about it. */
-export function probeMissingNodes(here: Reader, facts: ClusterFacts, partition: Partition): Promise<Absence[]> {
+export function probeMissingNodes(
+  here: Reader,
+  facts: ClusterFacts,
+  partition: Partition,
+): Promise<Absence[]> {
   const [{ facts: own }] = partition.members;
   const missing = facts.members.filter(({ name }) => !partition.names.includes(name));
   return Promise.all(missing.map((node) => probeNode(here, node, own)));
@@ -98,12 +102,16 @@ export async function assertOff(
   const are = missing.length === 1 ? "is" : "are";
   const question = `Has someone confirmed that ${names} ${are} powered off? Type yes`;
   if (ask && !yes && (await ask.typedYes(question))) return;
-  throw new UserError("E_RISK", `cannot confirm from ${formatNames(partition)} that ${names} ${are} powered off`, {
-    likely:
-      `${missing.map(({ silence }) => silence).join("; ")}. An unreachable node may still be running. In that case guests can run twice, and ` +
-      "one side's changes are lost later (split brain)",
-    fix: `have someone check that ${names} ${are} powered off, then run on this node: tailmox ${command} --accept-risk node-is-off`,
-  });
+  throw new UserError(
+    "E_RISK",
+    `cannot confirm from ${formatNames(partition)} that ${names} ${are} powered off`,
+    {
+      likely:
+        `${missing.map(({ silence }) => silence).join("; ")}. An unreachable node may still be running. In that case guests can run twice, and ` +
+        "one side's changes are lost later (split brain)",
+      fix: `have someone check that ${names} ${are} powered off, then run on this node: tailmox ${command} --accept-risk node-is-off`,
+    },
+  );
 }
 
 /** Several missing nodes may form a majority over their LAN (src/membership/steps/lan-fallback.ts). */
@@ -128,7 +136,9 @@ export function forceQuorum(partition: Partition): Step {
     do: async (_, onProgress) => {
       const change = { what: `pvecm expected ${partition.votes}`, undo: "systemctl restart corosync" };
       await shell.change(change, async (writer) => {
-        await expectVotes(writer, partition.votes, (_command, _likely, { stderr }) => noQuorum(shell.name, stderr));
+        await expectVotes(writer, partition.votes, (_command, _likely, { stderr }) =>
+          noQuorum(shell.name, stderr),
+        );
         onProgress("waiting for /etc/pve to become writable");
         const isWritable = await poll(60_000, 500, async () => ((await canWrite(shell)) ? true : undefined));
         if (!isWritable && needsQDevice) throw qdeviceStillExpected(shell.name);

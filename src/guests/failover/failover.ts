@@ -24,7 +24,15 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readDatabase } from "../../pve/database.ts";
-import { assertOff, assertSilent, forceQuorum, formatAbsence, formatNames, lanFallbackWarnings, probeMissingNodes } from "../../pve/force-quorum.ts";
+import {
+  assertOff,
+  assertSilent,
+  forceQuorum,
+  formatAbsence,
+  formatNames,
+  lanFallbackWarnings,
+  probeMissingNodes,
+} from "../../pve/force-quorum.ts";
 import type { Inspection } from "../../pve/inspect.ts";
 import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { type Partition, readPartitions } from "../../pve/partitions.ts";
@@ -79,7 +87,8 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   };
   if (!hasWork) return { outcome: "nothing to do", ...result };
 
-  if (placed.length > 0 || !partition.quorate) await assertNodeIsOff(here, inspection, partition, candidates, options, ui);
+  if (placed.length > 0 || !partition.quorate)
+    await assertNodeIsOff(here, inspection, partition, candidates, options, ui);
   const steps = [
     ...(partition.quorate ? [] : [forceQuorum(partition)]),
     ...(await failoverSteps(cluster, remaining, node, candidates)),
@@ -93,7 +102,9 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
           ...lanFallbackWarnings(
-            partition.quorate ? [] : inspection.facts.members.filter(({ name }) => !partition.names.includes(name)),
+            partition.quorate
+              ? []
+              : inspection.facts.members.filter(({ name }) => !partition.names.includes(name)),
           ),
         ];
   const plan = { command: options.command, title: `Plan: fail over the guests of ${node}`, steps, losses };

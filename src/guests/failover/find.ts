@@ -136,7 +136,11 @@ export async function findGuests(
 }
 
 /** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on `node`. */
-async function findMovedGuests(config: ClusterConfig, host: Reader, node: string): Promise<Candidates["byHa"]> {
+async function findMovedGuests(
+  config: ClusterConfig,
+  host: Reader,
+  node: string,
+): Promise<Candidates["byHa"]> {
   const untried = untriedJobs(
     host.name,
     config.homes,
@@ -156,7 +160,10 @@ async function findMovedGuests(config: ClusterConfig, host: Reader, node: string
     .filter((one) => one.copiedMs > 0);
 }
 
-export function formatCandidates({ placed, left, unchosen, byHa }: Omit<Candidates, "earlier">, node: string): string[] {
+export function formatCandidates(
+  { placed, left, unchosen, byHa }: Omit<Candidates, "earlier">,
+  node: string,
+): string[] {
   const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
   return [
     ...placed.flatMap(({ guest, node: target, copiedMs: ms, remarks }) => [

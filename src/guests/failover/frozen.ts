@@ -53,7 +53,11 @@ export async function takeFromHa(cluster: Cluster, guests: readonly HaGuest[]): 
 }
 
 /** Returns the guests of these records to HA, in `state` or else in the state that they had before. */
-export async function restoreHa(cluster: Cluster, failovers: readonly Failover[], state?: string): Promise<void> {
+export async function restoreHa(
+  cluster: Cluster,
+  failovers: readonly Failover[],
+  state?: string,
+): Promise<void> {
   const states = new Map(
     failovers.flatMap(({ guest, haState }) => (haState ? [[guest, state ?? haState] as const] : [])),
   );

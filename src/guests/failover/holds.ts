@@ -114,9 +114,7 @@ async function readPinned(here: PveNode, pools: readonly string[]): Promise<Map<
 }
 
 async function namesIn(here: PveNode, pools: readonly string[]): Promise<string[]> {
-  const found = await here.zfs.datasets(
-    pools.map((pool) => `${pool}/any`),
-  );
+  const found = await here.zfs.datasets(pools.map((pool) => `${pool}/any`));
   return [...found.keys()].filter((name) => pools.includes(dirname(name)));
 }
 

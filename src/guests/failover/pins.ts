@@ -118,7 +118,11 @@ export async function deletePins(node: PveNode, scope: Scope): Promise<void> {
  * (docs/facts/zfs.md#a-lost-host). While data is saved, every node that may get the guest therefore holds that
  * snapshot.
  */
-export async function setOriginHolds(node: PveNode, failover: Failover, to: "hold" | "release"): Promise<void> {
+export async function setOriginHolds(
+  node: PveNode,
+  failover: Failover,
+  to: "hold" | "release",
+): Promise<void> {
   for (const { name, snapshots } of (await readVolumes(node, failover)).values()) {
     for (const { name: snapshot, guid, isHeld } of snapshots) {
       if (failover.kept.some(({ origin }) => origin === guid) && isHeld === (to === "release"))

@@ -36,9 +36,7 @@ export async function reconcile(
   pools: readonly string[],
   ending?: Failover,
 ): Promise<Pending | undefined> {
-  const open = (await readFailovers(cluster.here)).filter(
-    (one) => one.guest === guest && isOpen(one),
-  );
+  const open = (await readFailovers(cluster.here)).filter((one) => one.guest === guest && isOpen(one));
   const setup = config.homes.has(guest) ? await readSetup(config, guest) : undefined;
   const isOwn = setup?.home === node.name;
   const record = open.find(
@@ -81,7 +79,10 @@ async function releaseOwn(
       return waiting(`${name} is offline, and the guest may have been started there from its replica`);
     }
     const peer = await cluster.node(name);
-    if ((await readGuestNumbers(peer)).get(id) !== node.name || !(await cluster.replication.isIdle(peer, id, 0)))
+    if (
+      (await readGuestNumbers(peer)).get(id) !== node.name ||
+      !(await cluster.replication.isIdle(peer, id, 0))
+    )
       return waiting(`${name} still treats the guest as its own`);
   }
   await cluster.replication.endImports(node, [id]);
@@ -102,14 +103,19 @@ async function compare(
   open: readonly Failover[],
 ): Promise<Pending | undefined> {
   const { guest } = scope;
-  if (setup && !(await cluster.isOnline(setup.home)))
-    return waiting(`its node ${setup.home} is offline`);
+  if (setup && !(await cluster.isOnline(setup.home))) return waiting(`its node ${setup.home} is offline`);
   const home = setup && (await cluster.node(setup.home));
   if (home && (await readGuestNumbers(home)).get(guest) !== home.name)
     return waiting("the guest is changing nodes");
   const isMigrating = setup?.settings.get("lock") === "migrate";
   // During a migration the process on this node is its other end. A lock that a crash left behind is no reason to wait.
-  if (home && isMigrating && !((await cluster.replication.isIdle(home, guest, 0)) && (await cluster.replication.isIdle(node, guest, 0))))
+  if (
+    home &&
+    isMigrating &&
+    !(
+      (await cluster.replication.isIdle(home, guest, 0)) && (await cluster.replication.isIdle(node, guest, 0))
+    )
+  )
     return waiting("the guest is migrating");
   const ranTwice = home !== undefined && !isMigrating && (await stopStray(node, guest));
   await pin(node, scope);
@@ -224,7 +230,8 @@ async function openRecord(cluster: Cluster, record: Failover): Promise<void> {
 async function retryFailedJob(cluster: Cluster, home: PveNode, job: ReplicationJob): Promise<void> {
   const { replication } = cluster;
   if (!job.isEnabled || !(await replication.isIdle(home, job.guest, 10))) return;
-  if (((await replication.state(home, job))?.fail_count ?? 0) > 0) await replication.scheduleNow(home, job.id);
+  if (((await replication.state(home, job))?.fail_count ?? 0) > 0)
+    await replication.scheduleNow(home, job.id);
 }
 
 function waiting(reason: string): Pending {

@@ -5,7 +5,14 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { FAILOVERS_FILE, FAILOVERS_STATE, type Failover, type FailoverRecords, failoversIn, nameOf } from "../../pve/state/failovers.ts";
+import {
+  FAILOVERS_FILE,
+  FAILOVERS_STATE,
+  type Failover,
+  type FailoverRecords,
+  failoversIn,
+  nameOf,
+} from "../../pve/state/failovers.ts";
 
 /** Reads the records as one node sees them. Throws E_TAKEOVER if the file is damaged, and E_COMMAND_FAILED without /etc/pve. */
 export async function readRecords(node: Reader): Promise<FailoverRecords> {
@@ -61,7 +68,10 @@ export async function hasCurrentFiles({ here }: Cluster): Promise<boolean> {
 }
 
 /** The datasets of all ZFS storages except `pools`. A disk that was removed from the guest may be on any of them. */
-export function otherPoolsOf({ storages }: Pick<ClusterConfig, "storages">, pools: readonly string[]): string[] {
+export function otherPoolsOf(
+  { storages }: Pick<ClusterConfig, "storages">,
+  pools: readonly string[],
+): string[] {
   const all = storages.flatMap((storage) => zfsPoolOf(storage) || []);
   return [...new Set(all)].filter((pool) => !pools.includes(pool));
 }
@@ -69,6 +79,7 @@ export function otherPoolsOf({ storages }: Pick<ClusterConfig, "storages">, pool
 /** The nodes that have the guest or a replica of it. For a deleted guest, they are the two nodes that the record names. */
 export function nodesWithVolumes(config: ClusterConfig, { guest, keeper, lost }: Failover): string[] {
   const home = config.homes.get(guest);
-  const names = home === undefined ? [keeper, lost] : [home, ...jobsOf(config, guest).map(({ target }) => target)];
+  const names =
+    home === undefined ? [keeper, lost] : [home, ...jobsOf(config, guest).map(({ target }) => target)];
   return [...new Set(names)].filter((name) => config.members.has(name));
 }

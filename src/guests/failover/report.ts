@@ -1,7 +1,14 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { type Failover, formatSavedData, isOpen, isWholeDisk, nameOf, shortName } from "../../pve/state/failovers.ts";
+import {
+  type Failover,
+  formatSavedData,
+  isOpen,
+  isWholeDisk,
+  nameOf,
+  shortName,
+} from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
 import type { MountedVolume } from "./saved-data.ts";
 
@@ -93,4 +100,3 @@ export function formatWholeDisks({ guest, kept }: Failover, volumes: readonly Mo
     ];
   });
 }
-

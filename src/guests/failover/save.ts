@@ -6,7 +6,13 @@ import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { type Failover, nameOf } from "../../pve/state/failovers.ts";
 import { assertCapacity } from "../../pve/zfs/capacity.ts";
-import { commonSnapshot, extraSnapshots, missingStreams, type Stream, writtenSince } from "../../pve/zfs/compare.ts";
+import {
+  commonSnapshot,
+  extraSnapshots,
+  missingStreams,
+  type Stream,
+  writtenSince,
+} from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
 import { paced } from "../../pve/zfs/pipe.ts";
@@ -153,7 +159,11 @@ export async function listSaved(
  * This asks ZFS and not the record, because an older /etc/pve may have brought back a record that says "saved" about a
  * volume that has been written to since.
  */
-export async function isAllSaved(failed: PveNode, home: PveNode | undefined, failover: Failover): Promise<boolean> {
+export async function isAllSaved(
+  failed: PveNode,
+  home: PveNode | undefined,
+  failover: Failover,
+): Promise<boolean> {
   const [old, live, saved] = await Promise.all([
     readFlushed(failed, failover),
     home && readVolumes(home, failover),
@@ -194,7 +204,10 @@ export async function turnIntoReplicas(
       await failed.zfs.hold(later.filter(({ isHeld }) => !isHeld).map(pathOf));
       // They are destroyed by name and not with rollback -r, because a failback by HA may add a snapshot in the
       // meantime, and builds on it.
-      await failed.zfs.destroySnapshots(volume.name, later.map(({ name }) => name));
+      await failed.zfs.destroySnapshots(
+        volume.name,
+        later.map(({ name }) => name),
+      );
       await failed.zfs.release(later.map(pathOf));
     }
     // The service may have been killed between the release and the rollback.

@@ -13,7 +13,16 @@ import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs
 import { FAILOVER_UNIT, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { restoreHa } from "./frozen.ts";
-import { deletePins, isHeldPin, pin, readFlushed, readVolumes, setOriginHolds, stopStray, unpin } from "./pins.ts";
+import {
+  deletePins,
+  isHeldPin,
+  pin,
+  readFlushed,
+  readVolumes,
+  setOriginHolds,
+  stopStray,
+  unpin,
+} from "./pins.ts";
 import { reconcile } from "./reconcile.ts";
 import { hasCurrentFiles, nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import { isAllSaved, lastSignOfLife, listSaved, saveMore, turnIntoReplicas } from "./save.ts";
@@ -91,7 +100,8 @@ async function advanceAll(cluster: Cluster, failed: PveNode, failovers: readonly
       await advance(cluster, failed, failover, outcome?.value === true);
     } catch (error) {
       console.error(`guest ${failover.guest}: ${reasonOf(error)}`);
-      const isTransient = error instanceof UserError && ["E_MEMBER_UNREACHED", "E_PVE_WRITE"].includes(error.code);
+      const isTransient =
+        error instanceof UserError && ["E_MEMBER_UNREACHED", "E_PVE_WRITE"].includes(error.code);
       // A node that is still booting has not imported its pools yet.
       if (isTransient || !(await cluster.isOnline(failed.name))) return;
       lastError = reasonOf(error);
@@ -118,11 +128,21 @@ async function stopAndPin(cluster: Cluster, failed: PveNode, failover: Failover)
  * sides merge, and that /etc/pve may win. If this instance had been stopped by then, the guest would run nowhere.
  */
 async function claimsGuest(node: Reader, guest: string): Promise<boolean> {
-  const [members = "", guests = ""] = await Promise.all([node.text("/etc/pve/.members"), node.text(GUEST_LIST)]);
-  return parseMembers(members)?.cluster?.quorate === true && parseGuestNumbers(guests)?.get(guest) === node.name;
+  const [members = "", guests = ""] = await Promise.all([
+    node.text("/etc/pve/.members"),
+    node.text(GUEST_LIST),
+  ]);
+  return (
+    parseMembers(members)?.cluster?.quorate === true && parseGuestNumbers(guests)?.get(guest) === node.name
+  );
 }
 
-async function advance(cluster: Cluster, failed: PveNode, failover: Failover, wasRunning: boolean): Promise<void> {
+async function advance(
+  cluster: Cluster,
+  failed: PveNode,
+  failover: Failover,
+  wasRunning: boolean,
+): Promise<void> {
   const { guest, stage } = failover;
   const update = (changes: Partial<Failover>) => updateFailovers(cluster, [failover], changes);
   const config = await cluster.config();
@@ -168,7 +188,8 @@ async function restoreReplication(
   // The record that says "saved" has to survive a power failure, because the rollback will.
   await cluster.here.change({ what: "sync", undo: "nothing" }, syncDisk);
   if (failover.kept.length > 0)
-    for (const node of await onlineNodesOf(cluster, config, failover)) await setOriginHolds(node, failover, "hold");
+    for (const node of await onlineNodesOf(cluster, config, failover))
+      await setOriginHolds(node, failover, "hold");
   // The pins then stay, and `close` opens a new record for what has not been saved.
   if (!(await isAllSaved(failed, home, failover))) return close(cluster, failover);
   const lastSync = home ? await turnIntoReplicas(failed, home, failover, job?.id) : 0;
@@ -182,15 +203,18 @@ async function restoreReplication(
 /** Closes a record and enables the jobs that it paused, unless a replica cannot be compared yet. */
 async function close(cluster: Cluster, failover: Failover): Promise<void> {
   const { guest, pools } = failover;
-  const readOthers = async () => (await readFailovers(cluster.here)).filter((one) => nameOf(one) !== nameOf(failover));
+  const readOthers = async () =>
+    (await readFailovers(cluster.here)).filter((one) => nameOf(one) !== nameOf(failover));
   const config = await cluster.config();
   const resuming = resumableJobs(config, failover, await readOthers()).map(({ target }) => target);
   const nodes = await onlineNodesOf(cluster, config, failover);
   const home = nodes.find(({ name }) => name === config.homes.get(guest));
   for (const node of nodes.filter((one) => one !== home)) {
     // A third node's replica may be newer than the one that the guest started from, and its job would overwrite it.
-    const mustCompare = node.name === failover.lost ? await hasHeldPin(node, failover) : resuming.includes(node.name);
-    if (mustCompare && (await reconcile(cluster, config, node, guest, pools, failover))?.state === "waiting") return;
+    const mustCompare =
+      node.name === failover.lost ? await hasHeldPin(node, failover) : resuming.includes(node.name);
+    if (mustCompare && (await reconcile(cluster, config, node, guest, pools, failover))?.state === "waiting")
+      return;
     if (!mustCompare && node.name === failover.lost) await deletePins(node, failover);
   }
   const others = await readOthers();
@@ -206,7 +230,11 @@ async function hasHeldPin(node: PveNode, failover: Failover): Promise<boolean> {
 }
 
 /** Logs in to the nodes that have the guest or a replica of it, except those that are offline. */
-async function onlineNodesOf(cluster: Cluster, config: ClusterConfig, failover: Failover): Promise<PveNode[]> {
+async function onlineNodesOf(
+  cluster: Cluster,
+  config: ClusterConfig,
+  failover: Failover,
+): Promise<PveNode[]> {
   const nodes = nodesWithVolumes(config, failover).map(async (name) =>
     (await cluster.isOnline(name)) ? [await cluster.node(name)] : [],
   );
@@ -235,7 +263,9 @@ async function resumeOtherJobs(cluster: Cluster, config: ClusterConfig, failover
     if (!(await cluster.isOnline(target))) continue;
     try {
       const [live, volumes] = await Promise.all([read(source), read(target)]);
-      const replicas = [...volumes.values()].filter(({ name, snapshots }) => live.has(name) && snapshots.length > 0);
+      const replicas = [...volumes.values()].filter(
+        ({ name, snapshots }) => live.has(name) && snapshots.length > 0,
+      );
       if (replicas.every((replica) => isUnchangedReplica(live.get(replica.name), replica, () => false)))
         await cluster.replication.setEnabled([id], true);
     } catch (error) {

@@ -51,7 +51,12 @@ export async function failoverSteps(
 
 const neverDone = async () => false;
 
-function pauseReplication(cluster: Cluster, remaining: readonly Host[], node: string, candidates: Candidates): Step {
+function pauseReplication(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  node: string,
+  candidates: Candidates,
+): Step {
   return {
     name: "replication",
     title: `pause the guests' replication until their unreplicated changes on ${node} are saved`,
@@ -149,7 +154,12 @@ function reassignGuests(cluster: Cluster, node: string, placed: readonly Placed[
 }
 
 /** The guests' jobs are disabled by now, so any import that is still running comes from the failed node. */
-function endImports(cluster: Cluster, remaining: readonly Host[], node: string, guests: readonly string[]): Step {
+function endImports(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  node: string,
+  guests: readonly string[],
+): Step {
   return {
     name: "replicas",
     title: `stop any unfinished replication runs from ${node}`,
@@ -225,7 +235,8 @@ async function start(cluster: Cluster, guest: GuestSetup): Promise<void> {
   const failover = (await readFailovers(node)).find((one) => one.guest === guest.id && one.stage === "away");
   if (failover) await pin(node, failover);
   // The process that held one of these locks has died with its node. HA breaks the same locks.
-  if (["backup", "mounted"].includes(guest.settings.get("lock") ?? "")) await cluster.guests.unlock(node, guest);
+  if (["backup", "mounted"].includes(guest.settings.get("lock") ?? ""))
+    await cluster.guests.unlock(node, guest);
   for (const slot of missingCds(guest, await readCapacity(node, [guest])))
     await cluster.guests.ejectCd(node, guest, slot);
   const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);

@@ -57,7 +57,14 @@ export async function testFailover(
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS can be cloned`),
   );
   const guests = left.map(
-    ({ guest, why }): GuestResult => ({ guest: guest.id, on: null, ok: false, words: why, startMs: 0, ageMs: 0 }),
+    ({ guest, why }): GuestResult => ({
+      guest: guest.id,
+      on: null,
+      ok: false,
+      words: why,
+      startMs: 0,
+      ageMs: 0,
+    }),
   );
   const report = { node, atMs: clock.now(), guests };
   const leftovers = (await Promise.all(remaining.map(({ name }) => guestsOn(config, name))))
@@ -102,7 +109,8 @@ export function cloneConfig(guest: GuestSetup, id: string): string {
   for (const [key, value] of guest.settings) {
     const index = guest.disks.findIndex(({ slot }) => slot === key);
     const volid = guest.disks[index]?.volid;
-    if (volid) settings.set(key, value.replace(volid, `${volid.split(":")[0]}:${cloneName(guest, id, index)}`));
+    if (volid)
+      settings.set(key, value.replace(volid, `${volid.split(":")[0]}:${cloneName(guest, id, index)}`));
     else if (HARMLESS.test(key) || (key.startsWith("serial") && value === "socket")) settings.set(key, value);
   }
   const boot = /order=([^,]+)/
@@ -118,7 +126,12 @@ function cloneName({ tool }: GuestSetup, id: string, index: number): string {
   return `${tool === "qm" ? "vm" : "subvol"}-${id}-rehearsal-${index}`;
 }
 
-function testGuest(cluster: Cluster, { guest, node: target }: Placed, waitMs: number, results: GuestResult[]): Step {
+function testGuest(
+  cluster: Cluster,
+  { guest, node: target }: Placed,
+  waitMs: number,
+  results: GuestResult[],
+): Step {
   return {
     name: `guest ${guest.id}`,
     title: `start a clone of ${guest.title} on ${target}, check that it boots, and delete it`,
@@ -135,7 +148,12 @@ function testGuest(cluster: Cluster, { guest, node: target }: Placed, waitMs: nu
       try {
         const host = await cluster.node(target);
         // The configuration is written first, so that the next test finds whatever a killed one has left behind.
-        await editConfig(host, clone, `make guest ${clone.id}`, (text) => text ?? cloneConfig(guest, clone.id));
+        await editConfig(
+          host,
+          clone,
+          `make guest ${clone.id}`,
+          (text) => text ?? cloneConfig(guest, clone.id),
+        );
         try {
           const beganMs = clock.now();
           result.ageMs = beganMs - (await cloneDisks(host, guest, clone.id));
@@ -185,7 +203,11 @@ async function waitForBoot(cluster: Cluster, host: Host, clone: GuestSetup, wait
 }
 
 /** Activity on the screen is no such sign, because firmware that finds nothing to boot causes it too. */
-function bootSignOf({ guests }: Cluster, host: Host, clone: GuestSetup): readonly [string, () => Promise<boolean>] {
+function bootSignOf(
+  { guests }: Cluster,
+  host: Host,
+  clone: GuestSetup,
+): readonly [string, () => Promise<boolean>] {
   if (clone.tool === "pct") return ["it ran a command", () => guests.responds(host, clone)];
   if (isSet(clone, "agent")) return ["its guest agent answered", () => guests.responds(host, clone)];
   return ["it wrote to its disk", () => guests.hasWritten(host, clone)];
@@ -220,5 +242,7 @@ async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): 
 }
 
 async function editConfig(host: Host, clone: GuestSetup, what: string, update: TextUpdate): Promise<void> {
-  await host.change({ what, undo: UNDO }, (writer) => updatePveFile(writer, configPath(clone, host.name), update));
+  await host.change({ what, undo: UNDO }, (writer) =>
+    updatePveFile(writer, configPath(clone, host.name), update),
+  );
 }

@@ -42,7 +42,8 @@ export async function readSideFiles({ members: [first], ids }: Partition): Promi
 
 async function readInterruptedRun({ shell, facts }: PartitionNode): Promise<InterruptedRun | undefined> {
   const text = (await shell.text(YIELDS_TO)) ?? "";
-  const [, keep, backupDir, day] = /^([\w-]+) (\S+\/recover-(\d{4}-\d\d-\d\d)T[\w-]+)$/.exec(text.trim()) ?? [];
+  const [, keep, backupDir, day] =
+    /^([\w-]+) (\S+\/recover-(\d{4}-\d\d-\d\d)T[\w-]+)$/.exec(text.trim()) ?? [];
   if (keep === undefined || backupDir === undefined || day === undefined) return undefined;
   // An old file belongs to an earlier split brain. Reusing its directory would leave this one without a backup.
   const isRecent = clock.now() - Date.parse(day) < 2 * 86_400_000;

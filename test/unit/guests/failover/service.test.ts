@@ -9,36 +9,36 @@ import { untriedJobs } from "../../../../src/pve/replication/state.ts";
 import { type Failover, nameOf, parseFailovers } from "../../../../src/pve/state/failovers.ts";
 import type { Dataset } from "../../../../src/pve/zfs/datasets.ts";
 
-const TAKEOVER: Failover = {
+const FAILOVER: Failover = {
   ...{ guest: "100", lost: "a", keeper: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },
   ...{ jobs: ["100-0", "100-1"], mustStart: false, stage: "away", kept: [] },
 };
 
-/** As they are before Proxmox has turned them round. The owner has disabled the last one. */
+/** Proxmox has not reversed these jobs yet. The user has disabled the last one. */
 const JOBS = ["b", "c", "d"]
   .map((to, n) => `local: 100-${n}\n\ttarget ${to}\n\tsource a\n\tdisable\n\n`)
   .join("");
 
-test("a job is enabled only if tailmox disabled it, and it leads to no host that is awaited", () => {
+test("a job is enabled only if tailmox disabled it, and no record is waiting for its target", () => {
   const cluster = { jobs: parseSections(JOBS), homes: new Map([["100", "b"]]) };
   const free = (...open: Failover[]) =>
-    resumableJobs(cluster, TAKEOVER, open).map(({ id, target }) => `${id} to ${target}`);
-  expect(free(TAKEOVER)).toEqual(["100-1 to c"]);
+    resumableJobs(cluster, FAILOVER, open).map(({ id, target }) => `${id} to ${target}`);
+  expect(free(FAILOVER)).toEqual(["100-1 to c"]);
   expect(free()).toEqual(["100-0 to a", "100-1 to c"]);
-  expect(free({ ...TAKEOVER, lost: "b" })).toEqual([]);
+  expect(free({ ...FAILOVER, lost: "b" })).toEqual([]);
 });
 
-test("a member takes on the open takeovers of this lost host, and leaves all others as they are", () => {
+test("a node takes over the open records of this failed node, and leaves all others unchanged", () => {
   const others: Failover[] = [
-    { ...TAKEOVER, stage: "kept" },
-    { ...TAKEOVER, guest: "200", lost: "d" },
+    { ...FAILOVER, stage: "kept" },
+    { ...FAILOVER, guest: "200", lost: "d" },
   ];
   const cluster = { here: { name: "c" }, jobs: [], homes: new Map(), storages: [] };
-  const after = withNewRecords([...others, TAKEOVER], cluster, "a", { placed: [], byHa: [] });
-  expect(after).toEqual([...others, { ...TAKEOVER, keeper: "c" }]);
+  const after = withNewRecords([...others, FAILOVER], cluster, "a", { placed: [], byHa: [] });
+  expect(after).toEqual([...others, { ...FAILOVER, keeper: "c" }]);
 });
 
-test("a job that has not run from the guest's new home is going to roll the old one back", () => {
+test("a job that has not run from the guest's new node is going to roll the old node back", () => {
   const jobs = parseSections("local: 100-0\n\ttarget b\n\tsource a\n");
   const untried = (state: object) => untriedJobs("b", new Map([["100", "b"]]), jobs, JSON.stringify(state));
   expect(untried({})).toEqual([{ guest: "100", target: "a" }]);
@@ -51,13 +51,13 @@ test.each([
   ["fence", "started", true],
   ["online", "fence", true],
   ["online", "recovery", true],
-])("is HA about to take the guest of a host that is %s, in state %s?", (node, state, expected) => {
+])("whether HA is fencing a node that is %s, with a guest in state %s", (node, state, expected) => {
   const memory = { node_status: { a: node }, service_status: { "vm:100": { node: "a", state } } };
   expect(isFencing(JSON.stringify(memory), "a")).toBe(expected);
   expect(isFencing(JSON.stringify(memory), "b")).toBe(false);
 });
 
-/** Snapshots by what was written before each; a name is its guid. */
+/** Each snapshot is given with the bytes written before it. Its name is also its guid. */
 function volume(snapshots: Readonly<Record<string, number>>): Dataset {
   return {
     ...{ name: "p/v", written: 0, used: 0, available: 0, reserved: 0 },
@@ -69,7 +69,7 @@ function volume(snapshots: Readonly<Record<string, number>>): Dataset {
   };
 }
 
-test("the guest's own snapshots after the copy are saved, but none of a job; without a write nothing is", () => {
+test("the guest's own snapshots since the last sync are saved, but not those of a job, and nothing without a write", () => {
   const lost = volume({ __replicate_1: 9, __replicate_2: 1, own: 1, pin: 1 });
   expect(nextStream(lost, volume({ __replicate_1: 9 }))?.args).toEqual([
     "-c",
@@ -81,18 +81,18 @@ test("the guest's own snapshots after the copy are saved, but none of a job; wit
   expect(nextStream(volume({ __replicate_1: 9, pin: 0 }), volume({ __replicate_1: 9 }))).toBeUndefined();
 });
 
-test("what is kept of a guest that was taken over twice goes only by its whole name", () => {
-  const first: Failover = { ...TAKEOVER, stage: "kept" };
+test("the saved data of a guest that was failed over twice is found only by its full name", () => {
+  const first: Failover = { ...FAILOVER, stage: "kept" };
   const second = { ...first, takenMs: first.takenMs + 1_000 };
   expect(findSaved([first], "100")).toBe(first);
   expect(() => findSaved([first, second], "100")).toThrow("has 2 saved sets of unreplicated changes");
   expect(findSaved([first, second], nameOf(second))).toBe(second);
-  expect(() => findSaved([TAKEOVER], "100")).toThrow('no unreplicated changes have been saved for "100" yet');
+  expect(() => findSaved([FAILOVER], "100")).toThrow('no unreplicated changes have been saved for "100" yet');
 });
 
-test("a record cannot have --delete destroy a guest's disk", () => {
+test("a record cannot make --delete destroy a guest's disk", () => {
   const parse = (dataset: string) => {
-    const takeovers = [{ ...TAKEOVER, kept: [{ node: "b", dataset, bytes: 1 }] }];
+    const takeovers = [{ ...FAILOVER, kept: [{ node: "b", dataset, bytes: 1 }] }];
     return parseFailovers(JSON.stringify({ schemaVersion: 1, takeovers, rehearsals: [] }));
   };
   expect(parse("p/kept-100-vm-100-disk-0")).toBeDefined();

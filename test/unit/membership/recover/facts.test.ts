@@ -12,11 +12,11 @@ const ALONE =
   "Quorate:          No\nExpected votes:   3\nTotal votes:      1\n0x00000001          1 pve1 (local)\n";
 const REFUSED = { exitCode: 1, stderr: "Cannot initialize QUORUM service" };
 
-test("a corosync that refuses to answer while it runs is asked again, and not taken for one that is off", async () => {
+test("a corosync that refuses to answer while it runs is asked again, and is not mistaken for a stopped one", async () => {
   expect(await votesOf([REFUSED, ALONE], "active\n")).toEqual([1]);
 });
 
-test("a corosync that systemd knows as ended has no votes", async () => {
+test("a corosync that systemd reports as failed has no votes", async () => {
   expect(await votesOf([REFUSED], "failed\n")).toEqual([0]);
 });
 
@@ -27,7 +27,7 @@ test("several missing nodes, but not a single one, cause a warning about a quoru
   expect(lanFallbackWarnings([{ name: "pve2" }])).toEqual([]);
 });
 
-/** The votes of each side, by what corosync-quorumtool answers one time after the other on pve1. */
+/** Returns the votes of each side, given the successive answers of corosync-quorumtool on pve1. */
 async function votesOf(said: (string | typeof REFUSED)[], unit: string): Promise<number[]> {
   const answers = { [ASK_DATABASE.join(" ")]: ROOT, "systemctl is-active": unit, "corosync-quorumtool": "" };
   const { transport } = fakeHost({}, answers);

@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import type { NodeFacts } from "../../../../src/pve/probes.ts";
 import type { Failover } from "../../../../src/pve/state/failovers.ts";
-import { clusterOf, OFF, votes } from "../../health/cluster-of.ts";
+import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
-const TAKEOVER: Failover = {
+const FAILOVER: Failover = {
   ...{ guest: "104", lost: "pve3", keeper: "pve2", takenMs: 9e6, copiedMs: 0, endedMs: 720_000, pools: [] },
   ...{ jobs: [], mustStart: false, stage: "away", kept: [] },
 };
@@ -14,7 +14,7 @@ function said(more: Partial<Failover> | undefined, keeper: Partial<NodeFacts> = 
   const rest = { quorum: votes([1, 2]), group: [1, 2] };
   const takeovers = {
     schemaVersion: 1 as const,
-    takeovers: more ? [{ ...TAKEOVER, ...more }] : [],
+    takeovers: more ? [{ ...FAILOVER, ...more }] : [],
     rehearsals: [],
   };
   return diagnose(clusterOf({ pve1: { ...rest, takeovers }, pve2: { ...rest, ...keeper }, pve3: OFF }))
@@ -22,14 +22,14 @@ function said(more: Partial<Failover> | undefined, keeper: Partial<NodeFacts> = 
     .map(({ level, what, fix }) => `${level}: ${what}. ${fix}`);
 }
 
-test("a guest that HA has taken is a danger until somebody looks after its last writes", () => {
+test("a guest that HA has recovered is a danger until its unreplicated changes are protected", () => {
   expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve3" }] })).toEqual([
     "danger: pve3 may have changes to guest 104 that were never replicated. before you power on pve3, run on another node: tailmox failover pve3",
   ]);
   expect(said(undefined, { untriedJobs: [{ guest: "104", target: "pve1" }] })).toEqual([]);
 });
 
-test("waiting is no alarm, unless the service is gone or fails", () => {
+test("waiting for a failed node raises no alarm, unless the service is missing or fails", () => {
   expect(said({}, { awaitsLostHosts: true }).join()).toStartWith(
     "advice: the unreplicated changes of guest 104 on pve3",
   );
@@ -39,14 +39,14 @@ test("waiting is no alarm, unless the service is gone or fails", () => {
   );
 });
 
-test("what is kept alarms until somebody has looked at it", () => {
+test("saved data raises an alarm until the user has inspected it", () => {
   expect(said({ stage: "kept" })).toEqual([
     "danger: unreplicated data has been saved: 12 min of changes from guest 104. inspect it: tailmox failover --unreplicated 104",
   ]);
   expect(said({ stage: "shown" }).join()).toStartWith("advice: ");
 });
 
-test("a guest that ran twice is a danger until somebody has looked at the other history", () => {
+test("a guest that ran twice is a danger until the user has inspected the other instance's data", () => {
   expect(said({ stage: "kept", ranTwice: true })[0]).toStartWith(
     "danger: guest 104 ran on two nodes at once",
   );
