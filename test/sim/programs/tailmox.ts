@@ -1,6 +1,7 @@
 import { compareHolds } from "../../../src/guests/failover/holds.ts";
-import { serve as serveFailovers } from "../../../src/guests/failover/service.ts";
-import { serve as serveInitialSyncs } from "../../../src/guests/replication/service.ts";
+import { serveFailovers } from "../../../src/guests/failover/service.ts";
+import { runSyncService } from "../../../src/guests/replication/service.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";
 import type { Program } from "../world.ts";
@@ -10,14 +11,15 @@ import type { Program } from "../world.ts";
 const SERVICES = new Map([
   ["takeover --service", serveFailovers],
   ["takeover --compare", compareHolds],
-  ["copy --service", serveInitialSyncs],
+  ["copy --service", runSyncService],
 ]);
 
 export const programs: Record<string, Program> = {
+  tc: () => "[]",
   async tailmox({ node, process, args }) {
     if (args[0] === "--version") return `tailmox ${VERSION}\n`;
     const service = SERVICES.get(args.join(" "));
-    await service?.(hostOf({ node, process }));
+    await service?.(openCluster(hostOf({ node, process })));
     return service && "";
   },
 };
