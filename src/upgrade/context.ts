@@ -1,7 +1,6 @@
 import type { Gate } from "../host/gate.ts";
 import type { Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
 
 export type UpgradeUi = Ui & { readonly gate: Gate };
 
@@ -12,8 +11,6 @@ export interface Run {
   /** It goes into the record, so that a run notices when another one has taken over. */
   readonly id: string;
   readonly cluster: Cluster;
-  /** Asks all nodes what `tailmox doctor` asks. */
-  readonly readFacts: () => Promise<ClusterFacts>;
   /** How long to wait for a node to come back, for Ceph, and for a replication job that is already running. */
   readonly waitMs: number;
 }

@@ -38,14 +38,14 @@ export const SETTLE_MS = 300_000;
 
 /** Waits up to `waitMs` until no finding prevents an upgrade. Throws E_NO_CLUSTER or E_UPGRADE_REFUSED. */
 export async function untilHealthy(
-  { readFacts, onProgress }: Pick<Work, "readFacts" | "onProgress">,
+  { cluster, onProgress }: Pick<Work, "cluster" | "onProgress">,
   waitMs: number,
   besides?: string,
 ): Promise<ClusterFacts> {
   let worst: Finding | undefined;
   const healthy = await poll(waitMs, 3_000, async () => {
     if (worst) assertNotStopped();
-    const facts = await readFacts();
+    const facts = await readClusterFacts(cluster);
     [worst] = blockingFindings(facts, besides);
     if (worst) onProgress(`waiting: ${worst.what}`);
     return worst ? undefined : facts;
@@ -57,7 +57,7 @@ export async function untilHealthy(
   });
 }
 
-/** Throws E_NO_CLUSTER. */
+/** Asks all nodes what `tailmox doctor` asks. Throws E_NO_CLUSTER. */
 export async function readClusterFacts({ here, inspect }: Cluster): Promise<ClusterFacts> {
   const inspection = await inspect({ withinMs: 45_000 });
   if (inspection) return inspection.facts;

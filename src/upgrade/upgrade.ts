@@ -23,7 +23,7 @@ import { ownerOf } from "../pve/nodes.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import type { RiskName, Run, UpgradeUi, Work } from "./context.ts";
-import { readClusterFacts, SETTLE_MS, untilHealthy, untilSafe } from "./health.ts";
+import { SETTLE_MS, untilHealthy, untilSafe } from "./health.ts";
 import { type Booted, type NodeOutcome, untilBack, upgradeNode } from "./one-node.ts";
 import { formatResume, formatUpdates, type NodePlan, planNode, remainingUpdates } from "./plan.ts";
 import { advance, equals, readCheckpoint } from "./record.ts";
@@ -56,15 +56,14 @@ export interface UpgradeResult {
   readonly notUpToDate: readonly { readonly name: string; readonly reasons: readonly string[] }[];
 }
 
-/** Upgrades all nodes, or resumes an unfinished upgrade. Only tests pass `readFacts`. */
+/** Upgrades all nodes, or resumes an unfinished upgrade. */
 export async function upgradeCluster(
   cluster: Cluster,
   options: UpgradeOptions,
   ui: UpgradeUi,
-  readFacts = () => readClusterFacts(cluster),
 ): Promise<UpgradeResult> {
   try {
-    return await upgradeAll({ id: randomUUID(), cluster, readFacts, waitMs: options.waitMs }, options, ui);
+    return await upgradeAll({ id: randomUUID(), cluster, waitMs: options.waitMs }, options, ui);
   } catch (error) {
     // The checks run both before and between changes.
     throw ui.gate.passed === 0 ? error : afterChanges(error, "E_UPGRADE");

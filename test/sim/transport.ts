@@ -69,7 +69,10 @@ export async function execute(
     sleep,
     exec: (argv) => execute(node, process, argv),
   };
-  for (const { programs } of world.modules) {
+  for (const programs of [
+    ...world.modules.map((one) => one.overrides),
+    ...world.modules.map((one) => one.programs),
+  ]) {
     const output = await programs?.[name]?.(call);
     if (output !== undefined) return output;
   }

@@ -32,6 +32,8 @@ export type Program = (call: Call) => string | undefined | Promise<string | unde
 /** What a file in programs/ may export. A script of src/ is registered under its file name. */
 export interface Module {
   readonly programs?: Readonly<Record<string, Program>>;
+  /** These are asked before the `programs` of every module. */
+  readonly overrides?: Readonly<Record<string, Program>>;
   /** Called every 2 s for each node that is on. */
   readonly tick?: (node: SimNode) => void;
   readonly boot?: (node: SimNode) => void;

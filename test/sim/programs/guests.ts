@@ -40,15 +40,15 @@ function setOption(node: SimNode, id: string, key: string, value: string | null)
 
 /** The disks that a guest would open on this node. */
 export function disksOn(node: SimNode, id: string): Volume[] {
-  return [...configOn(node, id).text.matchAll(/^(?!unused)\w+: (local-zfs|shared):([\w./-]+)/gm)].map(
-    ([, storage, name]) => {
-      const volume =
-        storage === "shared" ? node.world.shared.get(`shared:${name}`) : node.volumes.get(`${POOL}/${name}`);
-      if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
-        throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
-      return volume;
-    },
-  );
+  return [
+    ...configOn(node, id).text.matchAll(/^(?!unused)\w+: (local-zfs|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
+  ].map(([, storage, name]) => {
+    const volume =
+      storage === "shared" ? node.world.shared.get(`shared:${name}`) : node.volumes.get(`${POOL}/${name}`);
+    if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
+      throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
+    return volume;
+  });
 }
 
 function recordTask(node: SimNode, type: string, id: string, started: number): void {
@@ -62,6 +62,9 @@ function recordTask(node: SimNode, type: string, id: string, started: number): v
 export function startGuest(node: SimNode, id: string): void {
   assertUnlocked(node, id);
   if (node.running.has(id)) throw new Exit(`VM ${id} already running`, 255);
+  const hook = /^hookscript: local:(.*)/m.exec(configOn(node, id).text)?.[1];
+  if (hook && node.read(`/var/lib/vz/${hook}`) === undefined)
+    throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
   node.running.set(id, disksOn(node, id));
   recordTask(node, "qmstart", id, node.world.seconds);
 }
@@ -135,7 +138,12 @@ function copyVolume(source: SimNode, target: SimNode, name: string): void {
   }
 }
 
-const bootState = () => ({ mustStartGuests: false });
+function isManaged(node: SimNode, id: string): boolean {
+  const resources = node.read("/etc/pve/ha/resources.cfg") ?? "";
+  return new RegExp(`^\\w+: ${id}\n(?!\tstate ignored)`, "m").test(resources);
+}
+
+export const bootState = () => ({ mustStartGuests: false });
 
 export function boot(node: SimNode): void {
   node.remember(bootState).mustStartGuests = true;
@@ -147,10 +155,7 @@ export function tick(node: SimNode): void {
   if (!state.mustStartGuests || !node.canWrite) return;
   state.mustStartGuests = false;
   for (const [id, { node: owner, path }] of node.db.guests) {
-    const isManaged = new RegExp(`^\\w+: ${id}\n(?!\tstate ignored)`, "m").test(
-      node.read("/etc/pve/ha/resources.cfg") ?? "",
-    );
-    if (owner !== node.name || isManaged || !/^onboot: 1/m.test(node.read(path) ?? "")) continue;
+    if (owner !== node.name || isManaged(node, id) || !/^onboot: 1/m.test(node.read(path) ?? "")) continue;
     node.world.log.push(`${node.name}: (guest ${id} starts at boot)`);
     try {
       startGuest(node, id);
@@ -160,13 +165,14 @@ export function tick(node: SimNode): void {
   }
 }
 
-const guestCommand: Program = async ({ world, node, sleep, args: [verb, id = "", ...args] }) => {
+const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id = "", ...args] }) => {
   if (verb === "guest" || verb === "exec") {
     if (!node.running.has(verb === "exec" ? id : (args[0] ?? "")))
       throw new Exit("the guest is not running", 255);
     return "";
   }
   const { path } = configOn(node, id);
+  const sid = `${path.includes("/lxc/") ? "ct" : "vm"}:${id}`;
   if (verb === "status") return `status: ${node.running.has(id) ? "running" : "stopped"}\n`;
   if (verb === "start") startGuest(node, id);
   else if (verb === "unlock") setOption(node, id, "lock", null);
@@ -174,6 +180,8 @@ const guestCommand: Program = async ({ world, node, sleep, args: [verb, id = "",
     await migrateGuest(node, id, world.node(args[0] ?? ""), args.includes("--online"));
   else if (verb === "set")
     for (const [key, value] of Object.entries(settingsOf(args))) setOption(node, id, key, value);
+  else if (verb === "shutdown" && isManaged(node, id))
+    await exec(["ha-manager", "set", sid, "--state", "stopped"]);
   else if (verb === "stop" || verb === "shutdown") {
     assertUnlocked(node, id);
     if (verb === "shutdown" && node.running.has(id)) await sleep(SHUTDOWN_MS);

@@ -55,6 +55,9 @@ export function freezeServices(node: SimNode): void {
   });
 }
 
+/** A stopped local resource manager acts on no service, and has closed its watchdog. */
+export const lrm = () => ({ isStopped: false });
+
 const watchdog = () => ({ renewed: Number.POSITIVE_INFINITY });
 
 export function tick(node: SimNode): void {
@@ -72,8 +75,9 @@ export function tick(node: SimNode): void {
   editStatus(node, (status) => {
     if (node.ring[0] === node) manage(node, status);
     const own = Object.entries(status.service_status).filter(([, service]) => service.node === node.name);
-    dog.renewed = own.length > 0 && !status.disarm ? world.seconds : Number.POSITIVE_INFINITY;
-    if (!status.disarm) for (const [sid, service] of own) act(node, sid, service);
+    const isActing = !status.disarm && !node.remember(lrm).isStopped;
+    dog.renewed = own.length > 0 && isActing ? world.seconds : Number.POSITIVE_INFINITY;
+    if (isActing) for (const [sid, service] of own) act(node, sid, service);
   });
 }
 

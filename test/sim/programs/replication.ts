@@ -60,7 +60,7 @@ function editJobs(node: SimNode, edit: (job: Section) => SectionEdit): void {
 /** The guest's replicated disks. */
 export function datasetsOf(db: Database, guest: string): string[] {
   const config = db.files.get(db.guests.get(guest)?.path ?? "") ?? "";
-  return [...config.matchAll(/^\w+: local-zfs:([\w-]+)(?!.*replicate=0)/gm)].map(
+  return [...config.matchAll(/^\w+: local-zfs:(?:base-[\w-]+\/)?([\w-]+)(?!.*replicate=0)/gm)].map(
     ([, name]) => `${POOL}/${name}`,
   );
 }

@@ -8,7 +8,7 @@ import { readUpdates } from "../../../src/upgrade/updates.ts";
 import { type Answers, fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
 
-/** Behind a closed gate: looking for updates is a part of the dry run. */
+/** The gate is closed, because a dry run also looks for updates. */
 function updatesOf(simulated: Answers[string], more: Answers = {}) {
   const { transport } = fakeHost(
     {},
@@ -31,11 +31,13 @@ test("the plan names what matters, and a kernel means a reboot", async () => {
     `Remv old-tool [1.0]\n${inst("pve-manager", "9.1.2", "9.2.11")}${inst("libc6:i386", "2.41-1", "2.41-1+deb13u1")}` +
       inst("proxmox-kernel-6.17.2-1-pve-signed", "", "6.17.2-1"),
   );
-  expect(formatUpdates(updates)).toBe("4 packages; pve-manager 9.1.2 to 9.2.11; a new kernel; removes old-tool");
+  expect(formatUpdates(updates)).toBe(
+    "4 packages; pve-manager 9.1.2 to 9.2.11; a new kernel; removes old-tool",
+  );
   expect(updates.reboots).toBe(true);
 });
 
-test("the helper of kernels is none, and a reboot that is owed counts without any package", async () => {
+test("proxmox-kernel-helper is not a kernel, and a pending reboot counts without any package", async () => {
   expect((await updatesOf(inst("proxmox-kernel-helper", "9.0.3", "9.0.4"))).reboots).toBe(false);
   expect((await updatesOf("", { [LIST_REBOOT_REASONS.join(" ")]: "vmlinuz-6.17\n" })).reboots).toBe(true);
 });
@@ -55,7 +57,7 @@ test("another major version is refused, with what Proxmox's checklist says", asy
   });
 });
 
-test("so is an apt that fails, or would remove Proxmox", async () => {
+test("an apt that fails or would remove Proxmox is refused", async () => {
   await expect(updatesOf("Remv proxmox-ve [9.0.0]\n")).rejects.toThrow("would remove proxmox-ve");
   await expect(updatesOf({ exitCode: 100, stderr: "E: 401 Unauthorized" })).rejects.toMatchObject({
     likely: "E: 401 Unauthorized",
@@ -76,14 +78,14 @@ test("free space must hold the download, the unpacked packages and a kernel", as
   ).rejects.toThrow("too little free space in /var");
 });
 
-test("what would hurt at the next start is in the way, and a restless line is not", () => {
+test("an outdated corosync.conf blocks the upgrade, but a flapping link does not", () => {
   const ids = (different: Parameters<typeof clusterOf>[0]) =>
     blockingFindings(clusterOf(different)).map(({ id }) => id);
   expect(ids({ pve2: { conf: confOf(4) } })).toEqual(["old-conf"]);
   expect(ids({ pve2: { lastHour: { linksDown: new Map([[1, 30]]), ringsBroken: 30 } } })).toEqual([]);
 });
 
-test("what is wrong with the member whose update broke off does not keep it from going on", () => {
+test("a finding about the node whose update was interrupted does not block its resumption", () => {
   const facts = clusterOf({ pve2: { conf: confOf(4) } });
   expect([blockingFindings(facts, "pve2").length, blockingFindings(facts, "pve3").length]).toEqual([0, 1]);
 });

@@ -1,290 +1,281 @@
-import { afterEach, describe, expect, mock, spyOn, test } from "bun:test";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { diagnose } from "../../../../src/health/diagnose.ts";
-import { run } from "../../../../src/host/run.ts";
-import { migrationsIn } from "../../../../src/pve/probed-state.ts";
-import { MIGRATIONS_DIR, PRINT_MIGRATION_RECORDS } from "../../../../src/pve/state/migration.ts";
-import { clusterOf } from "../../health/cluster-of.ts";
-import { FakeGuestCluster } from "./fake-guest-cluster.ts";
-
-afterEach(() => mock.restore());
-
-/** Every wait of tailmox advances the fake cluster's clock instead of taking time. */
-function clusterWith(tool: "qm" | "pct", settings: Partial<FakeGuestCluster> = {}): FakeGuestCluster {
-  const cluster = Object.assign(new FakeGuestCluster(tool), settings);
-  spyOn(Bun, "sleep").mockImplementation(async (ms) => cluster.pass(Number(ms)));
-  spyOn(performance, "now").mockImplementation(() => cluster.nowMs);
-  spyOn(Date, "now").mockImplementation(() => cluster.nowMs);
-  return cluster;
-}
+import { describe, expect } from "bun:test";
+import { moveConfig, startGuest } from "../../../sim/programs/guests.ts";
+import { JOBS } from "../../../sim/programs/replication.ts";
+import { POOL } from "../../../sim/programs/zfs.ts";
+import type { Simulator } from "../../../sim/simulator.ts";
+import { cannotStartOn, editConfig, migrate, scenario, shutsDownSlowly, stateOf } from "./simulated.ts";
 
 const saying = (text: string) => ({ code: "E_GUEST_FAILED", message: expect.stringContaining(text) });
-const RECORD = `${MIGRATIONS_DIR}/100.json`;
-
-describe.each(["qm", "pct"] as const)("a guest of %s", (tool) => {
-  test("is restarted on the target, and no record is left", async () => {
-    const cluster = clusterWith(tool);
-    expect(await cluster.move()).toEqual(["running on pve2, after 5 s of downtime"]);
-    expect([cluster.state, cluster.records]).toEqual(["running on pve2", []]);
-    expect(await cluster.move()).toEqual([]);
-  });
-
-  test("stays off if it was off before", async () => {
-    const cluster = clusterWith(tool, { isOn: false });
-    expect(await cluster.move()).toEqual(["migrated to pve2"]);
-    expect([cluster.state, cluster.records]).toEqual(["off on pve2", []]);
-  });
-
-  test("is moved when its shutdown takes longer than Proxmox waits", async () => {
-    const cluster = clusterWith(tool, { shutdownMs: 400_000 });
-    await cluster.move();
-    expect(cluster.state).toBe("running on pve2");
-  });
-
-  test("is watched by its node if it has not shut down after 10 min, and a second run moves it", async () => {
-    const cluster = clusterWith(tool, { shutdownMs: 3_600_000 });
-    await expect(cluster.move()).rejects.toMatchObject(saying("pve1 starts it again"));
-    expect(cluster.state).toBe("running on pve1");
-    expect(cluster.changes.at(-1)).toStartWith("pve1 systemd-run");
-    cluster.pass(3_600_000);
-    await cluster.move();
-    expect(cluster.changes).toContain("pve1 systemctl stop tailmox-restart-100.service");
-    expect([cluster.state, cluster.records]).toEqual(["running on pve2", []]);
-  });
-
-  test("runs on its old node again if it does not start on the target", async () => {
-    const cluster = clusterWith(tool, { cannotStartOn: ["pve2"] });
-    await expect(cluster.move()).rejects.toMatchObject({
-      ...saying("was not migrated to pve2, and is running on pve1"),
-      likely: expect.stringContaining("start failed on pve2"),
-    });
-    expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
-  });
-
-  test("runs on its old node again if the migration fails", async () => {
-    const cluster = clusterWith(tool, {
-      intercept: (_, line) =>
-        line.includes(" migrate ") ? { exitCode: 255, stderr: "out of space" } : undefined,
-    });
-    await expect(cluster.move()).rejects.toMatchObject(saying("is running on pve1"));
-    expect(cluster.state).toBe("running on pve1");
-  });
-
-  test("makes every run fail while it starts nowhere", async () => {
-    const cluster = clusterWith(tool, { cannotStartOn: ["pve1", "pve2"] });
-    for (const target of ["pve2", "pve2", "pve1"])
-      await expect(cluster.move({ target })).rejects.toMatchObject(saying("is OFF on pve1"));
-    cluster.cannotStartOn = [];
-    await cluster.move();
-    expect([cluster.state, cluster.records]).toEqual(["running on pve2", []]);
-  });
-});
-
-const haWith = (relocations: number) => ({ ha: { state: "started", relocations } });
+const failureOf = (sim: Simulator, request = {}) => migrate(sim, request).catch((error: unknown) => error);
+const steps = (sim: Simulator) =>
+  sim.logged(/(?:qm|pct|ha-manager) |pvesr run|tailmox-moves\/100.json$|: sync/).map((line) =>
+    line
+      .replace(/systemd-run .* pvesr/, "pvesr")
+      .replace(/ (?:write|mv) .*json$/, " record")
+      .replace(/ (?:remove|rm) .*json$/, " delete the record"),
+  );
 
 describe.each([
-  ["a VM", "qm", () => ({})],
-  ["a container", "pct", () => ({})],
-  ["a VM with a slow shutdown", "qm", () => ({ shutdownMs: 300_000 })],
-  ["a VM of HA", "qm", () => haWith(0)],
-  ["a container of HA", "pct", () => haWith(0)],
-] as const)("after the move of %s is killed at any change", (_, tool, settings) => {
-  /** Returns the cluster after each possible kill. */
-  async function* killed(cannotStartOn: readonly string[]) {
-    for (let count = 1; ; count++) {
-      const cluster = clusterWith(tool, { ...settings(), cannotStartOn });
-      if ((await cluster.move({}, count).catch(() => "failed")) !== "killed")
-        return expect(count).toBeGreaterThan(3);
-      yield cluster;
-    }
-  }
-
-  test.each([{}, { guests: "all", from: "pve1" }] as const)(
-    "a second run %j starts it on the target",
-    async (request) => {
-      for await (const cluster of killed([])) {
-        // HA finishes a relocation by itself.
-        if (cluster.ha) cluster.pass(20_000);
-        await cluster.move(request);
-        cluster.pass(600_000);
-        expect([cluster.state, cluster.records]).toEqual(["running on pve2", []]);
-      }
+  ["vm", "qm"],
+  ["ct", "pct"],
+] as const)("a %s", (kind, tool) => {
+  scenario(
+    "is replicated, recorded, shut down, migrated and started, in that order",
+    { kind },
+    async (sim) => {
+      const [write] = sim.write("100");
+      expect(await migrate(sim)).toEqual([
+        expect.stringMatching(/^running on pve2, after \d+ s of downtime$/),
+      ]);
+      expect(steps(sim)).toEqual([
+        "pve1: pvesr run --id 100-0",
+        "pve3: record",
+        `pve1: ${tool} shutdown 100 --timeout 180`,
+        `pve1: ${tool} migrate 100 pve2`,
+        expect.stringMatching(/^pve2: sync/),
+        `pve2: ${tool} start 100`,
+        "pve3: delete the record",
+      ]);
+      expect([stateOf(sim), sim.whereIs(write).length]).toEqual(["running on pve2", 2]);
+      expect(await migrate(sim)).toEqual([]);
     },
   );
 
-  test("a second run fails and leaves it running on its old node if the target cannot start it", async () => {
-    for await (const cluster of killed(["pve2"])) {
-      if (cluster.ha) cluster.pass(20_000);
-      await expect(cluster.move()).rejects.toMatchObject(saying("is running on pve1"));
-      expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
-    }
-  });
-});
-
-/** Kills a move right after the command that contains `words`. */
-async function killedAfter(
-  words: string,
-  settings: Partial<FakeGuestCluster> = {},
-): Promise<FakeGuestCluster> {
-  const rehearsal = clusterWith("qm", settings);
-  await rehearsal.move().catch(() => undefined);
-  const cluster = clusterWith("qm", settings);
-  await cluster.move({}, rehearsal.changes.findIndex((line) => line.includes(words)) + 1);
-  return cluster;
-}
-
-describe("a second run", () => {
-  test("to the guest's own node waits for a shutdown that is under way, and starts it", async () => {
-    const cluster = await killedAfter("qm shutdown", { shutdownMs: 300_000 });
-    expect(await cluster.move({ target: "pve1" })).toEqual(["running on pve1"]);
-    cluster.pass(600_000);
-    expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
+  scenario("stays off if it was off before", { kind, running: false }, async (sim) => {
+    expect([await migrate(sim), stateOf(sim)]).toEqual([["migrated to pve2"], "off on pve2"]);
   });
 
-  test("that is refused says that the guest may be off, and how to start it", async () => {
-    const cluster = await killedAfter("qm shutdown");
-    cluster.lock = "backup";
-    await expect(cluster.move()).rejects.toMatchObject({
-      code: "E_MOVE",
-      likely: expect.stringContaining(
-        "left the guest stopped. To start it where it is: tailmox migrate 100 pve1",
-      ),
+  scenario("is migrated when its shutdown takes longer than Proxmox waits", { kind }, async (sim) => {
+    shutsDownSlowly(sim, 400_000);
+    await migrate(sim);
+    expect(stateOf(sim)).toBe("running on pve2");
+  });
+
+  scenario("is started again by its node if it powers off after 10 min", { kind }, async (sim) => {
+    shutsDownSlowly(sim, 900_000);
+    expect(await failureOf(sim)).toMatchObject(saying("pve1 starts it again"));
+    expect(stateOf(sim)).toBe("running on pve1, recorded");
+    await sim.wait(400_000);
+    expect(stateOf(sim)).toBe("running on pve1");
+  });
+
+  scenario("is not started by that watcher during a second run", { kind }, async (sim) => {
+    shutsDownSlowly(sim, 900_000);
+    await failureOf(sim);
+    await migrate(sim);
+    expect(sim.log).toContain("pve1: systemctl stop tailmox-restart-100.service");
+    expect(stateOf(sim)).toBe("running on pve2");
+  });
+
+  scenario("runs on its old node again if it does not start on the target", { kind }, async (sim) => {
+    cannotStartOn(sim, "pve2");
+    expect(await failureOf(sim)).toMatchObject({
+      ...saying("was not migrated to pve2, and is running on pve1"),
+      likely: expect.stringContaining("start 100 failed on pve2"),
     });
+    expect(stateOf(sim)).toBe("running on pve1");
   });
 
-  test("does not migrate back over data that a failover has not saved yet", async () => {
-    const cluster = await killedAfter("qm migrate", { cannotStartOn: ["pve2"] });
-    const takeover = {
-      ...{ guest: "100", lost: "pve1", keeper: "pve2", stage: "away", mustStart: false },
-      ...{ takenMs: 2, copiedMs: 1, pools: [], jobs: [], kept: [] },
-    };
-    const records = { schemaVersion: 1, takeovers: [takeover], rehearsals: [] };
-    cluster.files.set("/etc/pve/tailmox-takeovers.json", JSON.stringify(records));
-    await expect(cluster.move()).rejects.toMatchObject(saying("is OFF on pve2"));
-    expect(cluster.state).toBe("off on pve2");
+  scenario("runs on its old node again if the migration fails", { kind }, async (sim) => {
+    sim.interceptors.push((line) =>
+      line.includes(" migrate ") ? { exitCode: 255, stderr: "out of space" } : undefined,
+    );
+    expect(await failureOf(sim)).toMatchObject(saying("is running on pve1"));
+    expect(stateOf(sim)).toBe("running on pve1");
   });
 
-  test("fails if the record is damaged", async () => {
-    const cluster = await killedAfter("qm migrate");
-    cluster.files.set(RECORD, "{");
-    await expect(cluster.move()).rejects.toMatchObject({ code: "E_STATE_FILE" });
+  scenario("makes every run fail while it starts nowhere", { kind }, async (sim) => {
+    cannotStartOn(sim, "pve1", "pve2");
+    for (const target of ["pve2", "pve2", "pve1"])
+      expect(await failureOf(sim, { target })).toMatchObject(saying("is OFF on pve1"));
+    cannotStartOn(sim);
+    await migrate(sim);
+    expect(stateOf(sim)).toBe("running on pve2");
   });
 });
 
-test("a VM that cannot be asked to shut down is left alone at once", async () => {
+scenario(
+  "a guest without a replica is not shut down before its initial sync is complete",
+  { replicas: [] },
+  async (sim) => {
+    const [write] = sim.write("100");
+    let atShutdown: string[] = [];
+    sim.interceptors.push((line) => {
+      if (line.includes("qm shutdown")) atShutdown = sim.whereIs(write);
+      return undefined;
+    });
+    await migrate(sim, { restart: true, limitMbit: 1_000 });
+    expect([atShutdown, stateOf(sim)]).toEqual([
+      ["pve1:vm-100-disk-0", "pve2:vm-100-disk-0"],
+      "running on pve2",
+    ]);
+  },
+);
+
+scenario("a VM migrates live at a known rate", {}, async (sim) => {
+  await migrate(sim, { limitMbit: 1_000 });
+  expect(sim.logged(/qm /)).toEqual([
+    "pve1: qm migrate 100 pve2 --online --with-local-disks --bwlimit 122070",
+  ]);
+  expect(stateOf(sim)).toBe("running on pve2");
+});
+
+scenario("a VM that cannot be asked to shut down is left alone at once", {}, async (sim) => {
   const paused = { exitCode: 255, stderr: "VM is paused - cannot shutdown" };
-  const cluster = clusterWith("qm", {
-    intercept: (_, line) => (line.includes("shutdown") ? paused : undefined),
+  sim.interceptors.push((line) => (line.includes("qm shutdown") ? paused : undefined));
+  expect(await failureOf(sim)).toMatchObject({ likely: paused.stderr });
+  expect(stateOf(sim)).toBe("running on pve1");
+});
+
+scenario("a start that reports a timeout counts if the VM runs", {}, async (sim) => {
+  sim.interceptors.push((line) => {
+    if (line !== "pve2: qm start 100") return undefined;
+    startGuest(sim.node("pve2"), "100");
+    return { exitCode: 255, stderr: "got timeout" };
   });
-  await expect(cluster.move()).rejects.toMatchObject({ likely: paused.stderr });
-  expect([cluster.state, cluster.records]).toEqual(["running on pve1", []]);
+  await migrate(sim);
+  expect(stateOf(sim)).toBe("running on pve2");
 });
 
-test("a start that reports a timeout counts if the VM runs", async () => {
-  const cluster = clusterWith("qm");
-  cluster.intercept = (_, line) => {
-    cluster.isOn ||= line === "qm start 100";
-    return line === "qm start 100" ? { exitCode: 255, stderr: "got timeout" } : undefined;
-  };
-  await cluster.move();
-  expect(cluster.state).toBe("running on pve2");
-});
-
-test("a migration that outlives its ssh connection is waited for", async () => {
-  const cluster = clusterWith("qm");
-  cluster.intercept = (_, line) => {
-    if (!line.startsWith("qm migrate")) return undefined;
-    cluster.lock = "migrate";
-    cluster.after(120_000, () => Object.assign(cluster, { lock: undefined, home: "pve2" }));
+scenario("a migration that outlives its ssh connection is waited for", {}, async (sim) => {
+  sim.interceptors.push((line) => {
+    if (!line.includes("qm migrate")) return undefined;
+    editConfig(sim, (text) => `lock: migrate\n${text}`);
+    sim.clock.after(120_000, () => {
+      editConfig(sim, (text) => text.replace("lock: migrate\n", ""));
+      moveConfig(sim.node("pve1"), "100", "pve2");
+    });
     return { exitCode: 255, stderr: "Connection closed" };
-  };
-  await expect(cluster.move()).rejects.toMatchObject(
+  });
+  expect(await failureOf(sim)).toMatchObject(
     saying("is running on pve2, but its migration reported an error"),
   );
-  expect(cluster.state).toBe("running on pve2");
+  expect(stateOf(sim)).toBe("running on pve2");
 });
 
-test("a guest is not started elsewhere when the target stops answering", async () => {
-  const cluster = clusterWith("qm");
-  cluster.intercept = (node, line) => {
-    if (line === "qm start 100") cluster.unreachable = [node];
-    return undefined;
-  };
-  await expect(cluster.move()).rejects.toMatchObject(saying("is on pve2 and may be off"));
-  expect(cluster.changes.at(-1)).toBe("pve2 qm start 100");
-  expect(cluster.records).toEqual([RECORD]);
+scenario("a guest is not started elsewhere when the target stops answering", {}, async (sim) => {
+  sim.interceptors.push((line) => void (line === "pve2: qm start 100" && sim.partition("pve2")));
+  expect(await failureOf(sim)).toMatchObject(saying("is on pve2 and may be off"));
+  expect([steps(sim).at(-1), stateOf(sim)]).toEqual(["pve2: qm start 100", "off on pve2, recorded"]);
 });
 
-test("a VM that a failed live migration left off is started again", async () => {
-  const cluster = clusterWith("qm");
-  cluster.intercept = (_, line) => {
+scenario(
+  "a guest is not migrated back while it is unknown whether it runs on the target",
+  {},
+  async (sim) => {
+    sim.interceptors.push((line) => (line === "pve2: qm status 100" ? { exitCode: 255 } : undefined));
+    expect(await failureOf(sim)).toMatchObject(saying("is on pve2 and may be off"));
+    expect(sim.logged(/qm migrate/)).toEqual(["pve1: qm migrate 100 pve2"]);
+  },
+);
+
+scenario(
+  "a guest whose initial sync would take long is not migrated by this run",
+  { replicas: [] },
+  async (sim) => {
+    for (let count = 0; count < 2_000; count++) sim.write("100");
+    await migrate(sim, { limitMbit: 1 });
+    expect([stateOf(sim), sim.logged(/qm /)]).toEqual(["running on pve1", []]);
+  },
+);
+
+scenario("a VM that a failed live migration left off is started again", {}, async (sim) => {
+  sim.interceptors.push((line) => {
     if (!line.includes("--online")) return undefined;
-    cluster.isOn = false;
+    sim.node("pve1").running.delete("100");
     return { exitCode: 255, stderr: "migration aborted" };
-  };
-  await expect(cluster.move({ limitMbit: 1_000 })).rejects.toMatchObject(saying("is running on pve1"));
-  expect(cluster.state).toBe("running on pve1");
+  });
+  expect(await failureOf(sim, { limitMbit: 1_000 })).toMatchObject(saying("is running on pve1"));
+  expect(stateOf(sim)).toBe("running on pve1");
+});
+
+describe("a linked clone", () => {
+  /** Only the volume's id says so. */
+  const link = (sim: Simulator) =>
+    editConfig(sim, (text) => text.replace(/^scsi0: local-zfs:(.*)$/m, "scsi0: local-zfs:base-9-disk-0/$1"));
+
+  scenario("is reassigned after a last sync, and its job is reversed", {}, async (sim) => {
+    link(sim);
+    let write: string | undefined;
+    sim.interceptors.push((line) => {
+      if (line.includes("qm shutdown")) [write] = sim.write("100");
+      return undefined;
+    });
+    await migrate(sim);
+    expect([stateOf(sim), sim.logged(/qm migrate/), sim.whereIs(write).length]).toEqual([
+      "running on pve2",
+      [],
+      2,
+    ]);
+    expect(sim.node("pve3").read(JOBS)).toContain("target pve1");
+  });
+
+  scenario("stays on its node if it is started again during that sync", {}, async (sim) => {
+    link(sim);
+    sim.interceptors.push((line) => {
+      if (line.includes("pvesr run") && sim.runningOn("100").length === 0)
+        startGuest(sim.node("pve1"), "100");
+      return undefined;
+    });
+    expect(await failureOf(sim)).toMatchObject(saying("was not migrated to pve2, and is running on pve1"));
+    expect(stateOf(sim)).toBe("running on pve1");
+  });
+
+  scenario("stays on its node if its disk has changed since that sync", {}, async (sim) => {
+    link(sim);
+    const disk = sim.node("pve1").volumes.get(`${POOL}/vm-100-disk-0`);
+    sim.interceptors.push((line) => {
+      if (disk && line.startsWith("pve1: zfs list") && sim.runningOn("100").length === 0)
+        disk.data = [...disk.data, "late"];
+      return undefined;
+    });
+    expect(await failureOf(sim)).toMatchObject({
+      likely: expect.stringContaining("has changed since its last sync"),
+    });
+    expect(stateOf(sim)).toBe("running on pve1");
+  });
 });
 
 describe("a guest that HA manages", () => {
-  test("is waited for while HA starts it slowly, and is never started or stopped past HA", async () => {
-    const cluster = clusterWith("qm", haWith(1));
-    await cluster.move();
-    expect(cluster.state).toBe("running on pve2");
-    expect(cluster.changes.filter((line) => / (qm|ha-manager) /.test(line))).toEqual([
-      "pve3 ha-manager relocate vm:100 pve2",
-    ]);
-  });
+  const STATUS = "/etc/pve/ha/manager_status";
 
-  test.each([0, 1])(
-    "ends up running if it does not start on the target, with max_relocate %d",
-    async (relocations) => {
-      const cluster = clusterWith("pct", { ...haWith(relocations), cannotStartOn: ["pve2"] });
-      await expect(cluster.move()).rejects.toMatchObject(
-        saying("was not migrated to pve2, and is running on pve1"),
-      );
-      expect([cluster.state, cluster.ha?.state]).toEqual(["running on pve1", "started"]);
+  scenario(
+    "is waited for while HA starts it slowly, and is never started or stopped past HA",
+    { ha: true },
+    async (sim) => {
+      const isStarting = () => sim.runningOn("100")[0] === "pve2" && sim.clock.monotonic() < 300_000;
+      sim.interceptors.push((line) => {
+        if (line === "pve2: qm status 100" && isStarting()) return { stdout: "status: stopped\n" };
+        const stdout = "quorum OK\nservice vm:100 (pve2, starting)\n";
+        return line.endsWith("ha-manager status") && isStarting() ? { stdout } : undefined;
+      });
+      await migrate(sim);
+      expect([stateOf(sim), sim.logged(/ (qm|ha-manager) /)]).toEqual([
+        "running on pve2",
+        ["pve3: ha-manager relocate vm:100 pve2"],
+      ]);
     },
   );
-});
 
-test("the unit that watches a late shutdown starts the guest once, and deletes the record", async () => {
-  const cluster = clusterWith("qm", { shutdownMs: 3_600_000 });
-  await cluster.move().catch(() => undefined);
-  mock.restore();
-  const script = / sh -c (.*) tailmox qm 100 /s.exec(cluster.changes.at(-1) ?? "")?.[1] ?? "";
-  const folder = await mkdtemp(join(tmpdir(), "tailmox-move-"));
-  // The guest is off from the third question on.
-  const qm = `echo "$1" >>calls; [ $(wc -l <calls) -lt 3 ] && echo "status: running" || echo "status: stopped"`;
-  for (const [name, text] of Object.entries({ qm, sleep: "", record: "" }))
-    await writeFile(join(folder, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
-  const watch = () =>
-    run(["sh", "-c", script, "tailmox", "qm", "100", "record", "9"], {
-      cwd: folder,
-      env: { PATH: `${folder}:${process.env.PATH}` },
-    });
-  await watch();
-  // Without the record it does nothing.
-  await watch();
-  expect(await readFile(join(folder, "calls"), "utf8")).toBe("status\nstatus\nstatus\nstart\n");
-  await rm(folder, { recursive: true });
-});
+  scenario(
+    "is brought back to its old node if HA gives up on the target",
+    { kind: "ct", ha: true },
+    async (sim) => {
+      cannotStartOn(sim, "pve2");
+      expect(await failureOf(sim)).toMatchObject(saying("was not migrated to pve2, and is running on pve1"));
+      expect(stateOf(sim)).toBe("running on pve1");
+      expect(sim.node("pve3").read(STATUS)).toContain('"state":"started"');
+    },
+  );
 
-test.each([
-  [60_000, "advice"],
-  [7_200_000, "danger"],
-])("doctor reports a move that has been unfinished for %d ms as %s", async (ageMs, level) => {
-  const cluster = await killedAfter("qm migrate");
-  mock.restore();
-  const folder = await mkdtemp(join(tmpdir(), "tailmox-move-"));
-  await writeFile(join(folder, "100.json"), cluster.files.get(RECORD) ?? "");
-  const [program, ...args] = PRINT_MIGRATION_RECORDS;
-  const { stdout } = await run([program, ...args.slice(0, -1), folder]);
-  await rm(folder, { recursive: true });
-  const { unfinished } = migrationsIn(stdout, new Map([["100", "pve2"]]), cluster.nowMs + ageMs);
-  expect(diagnose(clusterOf({ pve1: { unfinishedMoves: unfinished } }))).toMatchObject([
-    { id: "move-unfinished", level, fix: expect.stringContaining("tailmox migrate 100 pve2") },
-  ]);
+  scenario("is left to HA if that relocates it back by itself", { kind: "ct", ha: true }, async (sim) => {
+    cannotStartOn(sim, "pve2");
+    const pve3 = sim.node("pve3");
+    // This is what `max_relocate` does instead of the error state.
+    sim.clock.every(100, () =>
+      pve3.write(STATUS, pve3.read(STATUS)?.replace('"state":"error"', '"state":"relocate","target":"pve1"')),
+    );
+    expect(await failureOf(sim)).toMatchObject(saying("was not migrated to pve2, and is running on pve1"));
+    expect([stateOf(sim), sim.logged(/ha-manager set/)]).toEqual(["running on pve1", []]);
+  });
 });

@@ -1,45 +1,69 @@
-import { expect, test } from "bun:test";
-import { findMigrations } from "../../../../src/guests/migrate/plan.ts";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
-import { noJournal } from "../../../../src/host/log.ts";
-import { openCluster } from "../../../../src/pve/cluster.ts";
+import { expect } from "bun:test";
 import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
-import { fakeHost } from "../../fake-host.ts";
-import { confOf } from "../../health/cluster-of.ts";
+import { moveConfig } from "../../../sim/programs/guests.ts";
+import { JOBS } from "../../../sim/programs/replication.ts";
+import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";
+import { editConfig, failoverFrom, migrate, scenario, stateOf } from "./simulated.ts";
 
-/** Why VM 100 of pve2 cannot come to this host. */
-async function whyNot(config: string, more: Readonly<Record<string, string>> = {}): Promise<string[]> {
-  const files = {
-    "/etc/corosync/corosync.conf": confOf(3),
-    "/etc/pve/.vmlist": JSON.stringify({ version: 1, ids: { 100: { node: "pve2" } } }),
-    "/etc/pve/storage.cfg": "dir: local\n\tpath /var/lib/vz\n",
-    "/etc/pve/nodes/pve2/qemu-server/100.conf": config,
-    ...more,
-  };
-  const here = openHost(fakeHost(files, { "pvesh get": "[]" }).transport, closedGate, noJournal);
-  const usual = { from: undefined, limitMbit: undefined, restart: false, overcommit: false };
-  const { left } = await findMigrations(openCluster(here), {
-    ...usual,
-    guests: "all",
-    target: "pve1",
+const add = (line: string) => (sim: Simulator) => editConfig(sim, (text) => `${text}${line}\n`);
+const append = (path: string, text: string) => (sim: Simulator) =>
+  sim.node("pve3").write(path, `${sim.node("pve3").read(path) ?? ""}${text}`);
+const SAVED = { node: "pve3", dataset: "rpool/data/kept-100", origin: "4711", bytes: 1 };
+
+const REFUSALS: readonly (readonly [string, (sim: Simulator) => void, GuestSpec?])[] = [
+  ["it is locked (backup)", add("lock: backup")],
+  ["pve2 has no bridge vmbr9", add("net0: virtio,bridge=vmbr9")],
+  ["hostpci0 is a local device of pve1", add("hostpci0: 01:00")],
+  ["of memory, but pve2 has only", add("memory: 99999")],
+  ["local-zfs:vm-100-disk-1 is not replicated", add("scsi1: local-zfs:vm-100-disk-1,replicate=0")],
+  ["the ISO image in ide2 is on local storage of pve1", add("ide2: local-zfs:iso/debian.iso,media=cdrom")],
+  ["HA cannot migrate a linked clone", add("scsi0: local-zfs:base-9-disk-0/vm-100-disk-0"), { ha: true }],
+  [
+    "replication job 100-0 is disabled",
+    (sim) => sim.node("pve3").write(JOBS, "local: 100-0\n\ttarget pve2\n\tdisable\n"),
+  ],
+  ["its unreplicated changes on pve2 have not been saved yet", append(FAILOVERS_FILE, failoverFrom("pve2"))],
+  [
+    "its unreplicated changes on pve3 have not been saved yet",
+    append(FAILOVERS_FILE, failoverFrom("pve3", { stage: "saving" })),
+  ],
+  [
+    "depend on a snapshot that pve2 does not have",
+    append(FAILOVERS_FILE, failoverFrom("pve3", { stage: "kept", kept: [SAVED] })),
+  ],
+];
+
+for (const [reason, arrange, spec = {}] of REFUSALS) {
+  scenario(`a migration is refused before any change: ${reason}`, spec, async (sim) => {
+    arrange(sim);
+    const error = await migrate(sim).catch((thrown: unknown) => thrown);
+    expect(error).toMatchObject({ code: "E_MOVE", likely: expect.stringContaining(reason) });
+    expect([sim.logged(/./), await migrate(sim, { guests: "all" })]).toEqual([[], []]);
   });
-  return left.map(({ why }) => why);
 }
 
-test("what would fail only once the guest is off is found before", async () => {
-  expect(await whyNot("lock: backup\n")).toEqual(["it is locked (backup)"]);
-  expect(await whyNot("ide2: local:iso/debian.iso,media=cdrom\n")).toEqual([
-    "the ISO image in ide2 is on local storage of pve2",
-  ]);
+scenario(
+  "a guest does not return to the node that it has just left before its job is reversed",
+  { running: false },
+  async (sim) => {
+    moveConfig(sim.node("pve3"), "100", "pve2");
+    expect(await migrate(sim, { target: "pve1" }).catch((error: unknown) => error)).toMatchObject({
+      likely: expect.stringContaining("has not been reversed yet"),
+    });
+  },
+);
+
+scenario("a lack of memory can be accepted", { config: "memory: 99999\n" }, async (sim) => {
+  await migrate(sim, { overcommit: true });
+  expect(stateOf(sim)).toBe("running on pve2");
 });
 
-test("a guest does not go home over what it last wrote there", async () => {
-  const takeover = {
-    ...{ guest: "100", lost: "pve1", keeper: "pve2", stage: "away", mustStart: false },
-    ...{ takenMs: 2, copiedMs: 1, pools: [], jobs: [], kept: [] },
-  };
-  const records = JSON.stringify({ schemaVersion: 1, takeovers: [takeover], rehearsals: [] });
-  expect(await whyNot("", { [FAILOVERS_FILE]: records })).toEqual([
-    "its unreplicated changes on pve1 have not been saved yet",
-  ]);
-});
+scenario(
+  "with --all, a guest gets only the memory that the earlier ones have left",
+  { config: "memory: 5000\n" },
+  async (sim) => {
+    await sim.addGuest("101", { replicas: ["pve2"], config: "memory: 5000\n" });
+    await migrate(sim, { guests: "all" });
+    expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve2"], ["pve1"]]);
+  },
+);
