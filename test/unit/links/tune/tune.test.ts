@@ -1,77 +1,207 @@
-import { afterEach, beforeEach, expect, test } from "bun:test";
-import { type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
-import { noJournal } from "../../../../src/host/log.ts";
-import { totemSettings } from "../../../../src/links/forecast/timers.ts";
-import { tuneNodes } from "../../../../src/links/tune/tune.ts";
-import { openCluster } from "../../../../src/pve/cluster.ts";
-import { LOCAL_CONF } from "../../../../src/pve/corosync/files.ts";
-import { lockHolder, takeClusterLock } from "../../../../src/pve/lock.ts";
-import { fakeSystemd } from "../../pve/fake-systemd.ts";
+import { expect, test } from "bun:test";
+import { clock } from "../../../../src/host/clock.ts";
+import type { Ask } from "../../../../src/host/ui.ts";
+import { applyTune, planTune, readNodeRoster } from "../../../../src/links/tune/plan.ts";
+import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
+import { TUNE_RECORD } from "../../../../src/pve/state/tune.ts";
+import { simulateLinks } from "../../../sim/programs/links.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 
-const node = (id: number) => `node {\n name: pve${id}\n nodeid: ${id}\n ring0_addr: 100.64.0.${id}\n }\n`;
-const OLD = `totem {\n cluster_name: tailmox\n}\nnodelist {\n${node(2)}${node(1)}}\n`;
-const MASTER = "/etc/pve/corosync.conf";
-const GUARD = "/etc/systemd/system/tailmox-tune.service";
+const FLAGS = {
+  to: "tuned",
+  undo: false,
+  ha: false,
+  acceptRisk: [] as string[],
+  seed: 1,
+  yes: true,
+  dryRun: false,
+  confirmWithin: 90_000,
+};
 
-/** pve1 keeps the lock, pve2 tunes. */
-let systemd: ReturnType<typeof fakeSystemd>;
-let here: Host;
-let keeper: Host;
-const open = (transport: Writer) => openHost(transport, openGate(noJournal), noJournal);
-
-beforeEach(async () => {
-  systemd = fakeSystemd();
-  keeper = open(systemd.transport);
-  const { transport } = fakeSystemd();
-  await transport.write(MASTER, OLD, 0o644);
-  await transport.write(LOCAL_CONF, OLD, 0o644);
-  here = open({ ...transport, name: "pve2" });
-});
-afterEach(() => systemd.end());
-
-function tune(told: string[]): Promise<unknown> {
-  const settings = totemSettings.parse({});
-  const edits = { totem: {}, link: {} };
-  const tuning = {
-    id: "0011223344556677",
-    texts: { old: OLD, new: `${OLD}# new\n`, back: `${OLD}# back\n` },
-    settings: { old: settings, new: settings },
-    edits: { old: edits, new: edits },
-    confirmWithinMs: 60_000,
+function tune(given: Partial<typeof FLAGS> = {}): Parameters<Simulator["run"]>[1] {
+  return async (cluster, ui) => {
+    const flags = { ...FLAGS, ...given };
+    const plan = await planTune(cluster, await readNodeRoster(cluster.here), flags, ui.progress);
+    return applyTune(cluster, plan, flags, ui);
   };
-  const shown = { update: (words: string) => told.push(words), ok: () => undefined, warn: () => undefined };
-  const ui = { display: { step: () => shown }, keep: async () => true };
-  return tuneNodes(openCluster(here), [keeper, here], tuning, ui).catch((error: unknown) => error);
 }
 
-test("a tuning waits for a host that is joining, and does not use the old node list", async () => {
-  const joiner = { name: "pve3", address: "100.64.0.3", work: "is joining" };
-  const join = await takeClusterLock(keeper, joiner, { waitMs: 0, doing: () => undefined });
-  const told: string[] = [];
-  const tuned = tune(told);
-  await Bun.sleep(100);
-  expect(told).toEqual(["pve3 (100.64.0.3) is joining; waiting for the lock"]);
-  await here.change({ what: "pvecm addnode", undo: "" }, (writer) =>
-    writer.write(MASTER, `${OLD}# joined\n`, 0o644),
-  );
-  await join.release();
-  expect(await tuned).toMatchObject({ code: "E_TUNE_CHANGED" });
-  expect(await keeper.text(GUARD)).toBeUndefined();
-});
+const on = (body: (sim: Simulator, links: ReturnType<typeof simulateLinks>) => Promise<void>) => () =>
+  simulate({ isProtected: false }, (sim) => body(sim, simulateLinks(sim)));
+const errorOf = (sim: Simulator, work = tune()) => sim.run("pve2", work).catch((error: unknown) => error);
+const areTuned = (sim: Simulator) => sim.nodes.map((node) => node.read(LOCAL_CONF)?.includes("token: 10000"));
+const EDIT = /write \/etc\/pve\/corosync\.conf$/;
+const UNIT = "/etc/systemd/system/tailmox-tune.service";
 
-test("no host joins while a tuning runs, and the lock is free when it has failed", async () => {
-  const { write } = systemd.transport;
-  const holders: (string | undefined)[] = [];
-  keeper = open({
-    ...systemd.transport,
-    run: async (argv, options) => ({ ...(await systemd.transport.run(argv, options)), exitCode: argv[1] === "is-active" ? 3 : 0 }),
-    write: async (path, content, mode) => {
-      if (path === GUARD) holders.push(await lockHolder(systemd.transport));
-      await write(path, content, mode);
-    },
+function expectOldSettings(sim: Simulator) {
+  expect(areTuned(sim)).toEqual([false, false, false]);
+  expect(sim.node("pve1").read(TUNE_RECORD)).toBeUndefined();
+  expect(sim.nodes.filter((node) => node.read(UNIT))).toEqual([]);
+}
+
+test(
+  "tune locks, disarms HA, arms all rollbacks, publishes and confirms, in that order",
+  on(async (sim) => {
+    await sim.addGuest("100", { ha: true });
+    sim.log.length = 0;
+    expect(await sim.run("pve2", tune())).toBe("tuned");
+    const events = {
+      lock: /^pve1: systemd-run.*join-lock.*pve2 \(100\.64\.0\.2\) is changing corosync's timeouts/,
+      disarm: /: ha-manager crm-command disarm-ha/,
+      rollback: /systemctl start tailmox-tune/,
+      edit: EDIT,
+      confirm: /write \/etc\/pve\/tailmox-tune\.json/,
+      arm: /: ha-manager crm-command arm-ha/,
+      unlock: /systemctl stop tailmox-join-lock/,
+    };
+    const order = sim.log.flatMap(
+      (line) => Object.entries(events).find(([, pattern]) => pattern.test(line))?.[0] ?? [],
+    );
+    expect(order.join(" ")).toBe("lock disarm rollback rollback rollback edit confirm arm unlock");
+    await sim.wait(200_000);
+    expect(areTuned(sim)).toEqual([true, true, true]);
+  }),
+);
+
+test(
+  "a second run has nothing to do, and --undo restores the old settings once they are unedited",
+  on(async (sim) => {
+    expect(await errorOf(sim, tune({ undo: true }))).toMatchObject({ code: "E_TUNE_NO_RECORD" });
+    await sim.run("pve2", tune());
+    expect(await sim.run("pve2", tune())).toBe("nothing to do");
+    const tuned = sim.node("pve1").read(MASTER_CONF);
+    sim.node("pve1").write(MASTER_CONF, tuned?.replace("token: 10000", "token: 11000"));
+    expect(await errorOf(sim, tune({ undo: true }))).toMatchObject({ code: "E_TUNE_CHANGED" });
+    sim.node("pve1").write(MASTER_CONF, tuned);
+    expect(await sim.run("pve2", tune({ undo: true }))).toBe("undone");
+    expect(areTuned(sim)).toEqual([false, false, false]);
+  }),
+);
+
+test.each<
+  [
+    string,
+    string,
+    (sim: Simulator, links: ReturnType<typeof simulateLinks>) => unknown,
+    Partial<typeof FLAGS>?,
+  ]
+>([
+  ["a node is off", "E_MEMBER_UNREACHED", (sim) => sim.crash("pve3"), {}],
+  [
+    "a link is down",
+    "E_CLUSTER_NOT_WHOLE",
+    (_, links) => Object.assign(links, { isBlocked: (to: string) => to === "100.64.0.3" }),
+    {},
+  ],
+  [
+    "a node has another file",
+    "E_TUNE_DRIFT",
+    (sim) => sim.node("pve3").write(LOCAL_CONF, `${sim.node("pve3").read(LOCAL_CONF)}\n`),
+    {},
+  ],
+  [
+    "another tuning is unconfirmed",
+    "E_TUNE_UNDERWAY",
+    (sim) => sim.node("pve3").units.set("tailmox-tune.service", { process: { isAlive: true } }),
+    {},
+  ],
+  [
+    "no-ha is claimed although HA is used",
+    "E_USAGE",
+    (sim) => sim.addGuest("100", { ha: true }),
+    { acceptRisk: ["no-ha"] },
+  ],
+  ["nobody has agreed", "E_NOT_AGREED", () => undefined, { yes: false }],
+])("tune changes nothing if %s", (_, code, prepare, flags) =>
+  simulate({ isProtected: false }, async (sim) => {
+    await prepare(sim, simulateLinks(sim));
+    sim.log.length = 0;
+    expect(await errorOf(sim, tune(flags))).toMatchObject({ code });
+    expect(sim.logged(/./)).toEqual([]);
+  }),
+);
+
+test(
+  "settings that turn the forecast red need their risk to be accepted",
+  on(async (sim) => {
+    const work: Parameters<Simulator["run"]>[1] = async (cluster, ui) => {
+      const plan = await planTune(cluster, await readNodeRoster(cluster.here), FLAGS, ui.progress);
+      const after = { ...plan.preview.after, verdict: { colour: "red" as const, reasons: [] } };
+      const before = { ...after, verdict: { colour: "amber" as const, reasons: [] } };
+      return applyTune(cluster, { ...plan, preview: { ...plan.preview, before, after } }, FLAGS, ui);
+    };
+    expect(await errorOf(sim, work)).toMatchObject({ code: "E_TUNE_WORSE" });
+    expect(sim.logged(/./)).toEqual([]);
+  }),
+);
+
+test(
+  "tune waits for a join, and then does not use the old node list",
+  on(async (sim) => {
+    const pve1 = sim.node("pve1");
+    const joining = sim.run("pve3", (cluster) =>
+      cluster.withLock("is joining", async () => {
+        await clock.sleep(60_000);
+        pve1.write(MASTER_CONF, `${pve1.read(MASTER_CONF)}# joined\n`);
+      }),
+    );
+    expect(await errorOf(sim)).toMatchObject({ code: "E_TUNE_CHANGED" });
+    await joining;
+    expect(sim.logged(/write.*tune/)).toEqual([]);
+  }),
+);
+
+test.each([
+  ["cannot be enabled", /^pve3: systemctl enable.*tailmox-tune/, 1],
+  ["does not keep running", /^pve3: systemctl start tailmox-tune/, 0],
+])("if one node's rollback %s, all are removed and nothing is published", (_, pattern, exitCode) =>
+  on(async (sim) => {
+    sim.interceptors.push((line) => (pattern.test(line) ? { exitCode } : undefined));
+    expect(await errorOf(sim)).toMatchObject({ code: "E_TUNE_GUARD" });
+    expect(sim.logged(EDIT)).toEqual([]);
+    expectOldSettings(sim);
+  })(),
+);
+
+test(
+  "settings under which the membership keeps changing are rolled back",
+  on(async (sim, links) => {
+    clock.every(9_000, () => areTuned(sim)[0] && links.rings++);
+    expect(await errorOf(sim)).toMatchObject({
+      code: "E_TUNE_TAKEN_BACK",
+      message: expect.stringContaining("kept changing"),
+    });
+    expect(sim.logged(EDIT)).toHaveLength(2);
+    expectOldSettings(sim);
+  }),
+);
+
+test.each([
+  ["you did not confirm them", false],
+  ["has no corosync link", true],
+])("after the question, the settings are rolled back with '%s'", (reason, answer) =>
+  on(async (sim, links) => {
+    const goOn = async (question: string) => {
+      if (!question.startsWith("Keep")) return true;
+      links.isBlocked = () => answer && areTuned(sim)[0] === true;
+      return answer;
+    };
+    const ask: Ask = { goOn, typedYes: goOn, choose: async () => undefined, password: async () => undefined };
+    const error = await sim.run("pve2", tune({ yes: false }), { ask }).catch((thrown: unknown) => thrown);
+    expect(error).toMatchObject({ code: "E_TUNE_TAKEN_BACK", message: expect.stringContaining(reason) });
+    expectOldSettings(sim);
+  })(),
+);
+
+test("after a kill at any change, the new settings stay only if they were confirmed, and a second run succeeds", async () => {
+  const kills = await killAtEachChange({ nodes: 2, isProtected: false }, async (sim, interrupted) => {
+    simulateLinks(sim);
+    await interrupted("pve2", tune());
+    await sim.wait(150_000);
+    const isConfirmed = sim.node("pve1").read(TUNE_RECORD) !== undefined;
+    expect(areTuned(sim)).toEqual([isConfirmed, isConfirmed]);
+    await sim.run("pve2", tune());
+    expect(areTuned(sim)).toEqual([true, true]);
   });
-  // Its unit does not run here.
-  expect(await tune([])).toMatchObject({ code: "E_TUNE_GUARD" });
-  expect(holders).toEqual(["pve2 (100.64.0.2) is changing corosync's timeouts"]);
-  expect(await lockHolder(keeper)).toBeUndefined();
-});
+  expect(kills).toBeGreaterThan(15);
+}, 120_000);
