@@ -1,54 +1,175 @@
 import { expect, test } from "bun:test";
-import { planRemoval } from "../../../../src/guests/replication/remove.ts";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
-import { noJournal } from "../../../../src/host/log.ts";
-import { openCluster } from "../../../../src/pve/cluster.ts";
-import { parseSections } from "../../../../src/pve/files/section-file.ts";
-import { QUEUE_FILE } from "../../../../src/pve/state/initial-syncs.ts";
-import { fakeHost } from "../../fake-host.ts";
+import { takeSnapshot } from "../../../sim/programs/zfs.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import {
+  before,
+  DISK,
+  diskOn,
+  jobsText,
+  queueText,
+  reassign,
+  remove,
+  replicate,
+  snapshotsOn,
+  until,
+  untilSynced,
+  writeOnTarget,
+} from "./simulated.ts";
 
-/** Guest 100 has a job to pve2; 101 has a first copy to pve2 under way, and 102 one to pve3. */
-async function stopped(guests: readonly string[] | "all"): Promise<string[]> {
-  const begun = {
-    askedMs: 0,
-    stage: "sending",
-    datasets: [],
-    sent: [],
-    totalBytes: 2,
-    leftBytes: 1,
-    mbit: 1,
-  };
-  const copies = [
-    { ...begun, guest: "101", target: "pve2" },
-    { ...begun, guest: "102", target: "pve3" },
-  ];
-  const files = {
-    [QUEUE_FILE]: JSON.stringify({ schemaVersion: 1, writtenMs: 0, copies }),
-    ...Object.fromEntries(
-      GUESTS.map((id) => [`/etc/pve/nodes/pve1/qemu-server/${id}.conf`, `scsi0: tank:vm-${id}-disk-0\n`]),
-    ),
-  };
-  const cluster = openCluster(openHost(fakeHost(files, {}).transport, closedGate, noJournal));
-  const config = async () => ({
-    here: cluster.here,
-    members: new Map(Object.entries({ pve1: "100.64.0.1", pve2: "100.64.0.2" })),
-    homes: new Map(GUESTS.map((id) => [id, "pve1"])),
-    storages: parseSections("zfspool: tank\n\tpool tank\n"),
-    jobs: parseSections("local: 100-0\n\ttarget pve2\n"),
-  });
-  const { steps } = await planRemoval({ ...cluster, config }, { guests, target: "pve2", keep: true });
-  return steps.map(({ title }) => title);
+function withReplica(body: (sim: Simulator) => Promise<void>) {
+  return () =>
+    simulate({}, async (sim) => {
+      await sim.addGuest("100", { replicas: ["pve2", "pve3"] });
+      sim.log.length = 0;
+      await body(sim);
+    });
 }
 
-const GUESTS = ["100", "101", "102"];
+const hasDisk = (sim: Simulator, node: string) => sim.node(node).volumes.has(DISK);
 
-test("all copies to a member are its jobs and its first copies, and none to another member", async () => {
-  expect(await stopped("all")).toEqual([
-    "stop replicating guest 100 to pve2 (job 100-0)",
-    "stop replicating guest 101 to pve2",
-  ]);
-});
+test(
+  "the job is deleted, and its run awaited, before the replica and the job's snapshots go",
+  withReplica(async (sim) => {
+    expect(await sim.run("pve3", remove())).toMatchObject({ outcome: "stopped" });
+    expect(sim.logged(/pvesr|flock|zfs/)).toEqual([
+      "pve1: pvesr delete 100-0 --force 1",
+      "pve1: flock /var/lock/pve-manager/pve-migrate-100 true",
+      expect.stringMatching(/^pve2: .*pkill/),
+      `pve2: zfs destroy -r ${DISK}`,
+      expect.stringContaining(`pve1: zfs destroy -d ${DISK}@__replicate_100-0_`),
+    ]);
+    expect(jobsText(sim)).toContain("100-1");
+    expect(await sim.run("pve3", remove())).toMatchObject({ outcome: "nothing to do" });
+  }),
+);
 
-test("of guests that are named, only theirs", async () => {
-  expect(await stopped(["101", "102"])).toEqual(["stop replicating guest 101 to pve2"]);
+test.each([
+  ["was written to", writeOnTarget],
+  [
+    "has changes in a snapshot of its own",
+    (sim: Simulator) => {
+      writeOnTarget(sim);
+      takeSnapshot(sim.node("pve2"), `${DISK}@manual`);
+    },
+  ],
+  [
+    "belongs to another guest",
+    (sim: Simulator) => sim.node("pve2").volumes.set(DISK, { data: ["x"], snapshots: [] }),
+  ],
+])("a volume that %s is not destroyed, and the plan says so", (_, prepare) =>
+  withReplica(async (sim) => {
+    prepare(sim);
+    const { warnings } = await sim.run("pve1", remove());
+    expect(hasDisk(sim, "pve2")).toBe(true);
+    expect(warnings[0]).toContain(`${DISK} stays on pve2`);
+  })(),
+);
+
+test(
+  "a replica that is written to after the plan is not destroyed",
+  withReplica(async (sim) => {
+    before(sim, /pvesr delete/, () => writeOnTarget(sim));
+    await sim.run("pve1", remove());
+    expect(sim.whereIs("only on pve2")).toEqual(["pve2:vm-100-disk-0"]);
+  }),
+);
+
+test(
+  "a replica is not destroyed if the guest moves onto it after the plan",
+  withReplica(async (sim) => {
+    before(sim, /pvesr delete/, () => reassign(sim, "pve2"));
+    await sim.run("pve1", remove());
+    expect(hasDisk(sim, "pve2")).toBe(true);
+  }),
+);
+
+test(
+  "nothing changes if saved data depends on the replica",
+  withReplica(async (sim) => {
+    const origin = takeSnapshot(sim.node("pve2"), `${DISK}@base`);
+    sim
+      .node("pve2")
+      .volumes.set("rpool/data/kept-100", { data: [...origin.data, "saved"], snapshots: [], origin });
+    const error = await sim.run("pve1", remove()).catch((thrown: unknown) => thrown);
+    expect(error).toMatchObject({ code: "E_COPY_IN_THE_WAY" });
+    expect(sim.logged(/pvesr|zfs/)).toEqual([]);
+  }),
+);
+
+test(
+  "nothing changes without consent, in a dry run, or while the target is unreachable",
+  withReplica(async (sim) => {
+    const attempt = (options = {}) => sim.run("pve1", remove(options)).catch((error: unknown) => error);
+    expect(await attempt({ yes: false })).toMatchObject({ code: "E_NOT_AGREED" });
+    expect(await attempt({ dryRun: true })).toMatchObject({ outcome: "dry run" });
+    await sim.crash("pve2");
+    expect(await attempt()).toMatchObject({ code: "E_MEMBER_UNREACHED" });
+    expect(sim.logged(/pvesr|zfs/)).toEqual([]);
+  }),
+);
+
+test(
+  "--keep deletes only the job, and a later removal deletes the replica and the snapshot",
+  withReplica(async (sim) => {
+    await sim.run("pve1", remove({ keep: true }));
+    expect(sim.logged(/zfs/)).toEqual([]);
+    expect(jobsText(sim)).not.toContain("100-0");
+    await sim.run("pve1", remove());
+    expect(hasDisk(sim, "pve2")).toBe(false);
+    expect(snapshotsOn(sim, "pve1")).toEqual([expect.stringContaining("__replicate_100-1_")]);
+  }),
+);
+
+test("an initial sync under way is stopped first, and leaves nothing behind", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100");
+    await sim.run("pve1", replicate());
+    await until(() => hasDisk(sim, "pve2"));
+    sim.log.length = 0;
+    await sim.run("pve1", remove());
+    expect(sim.logged(/systemctl|zfs (?:recv -A|destroy)/)[0]).toBe(
+      "pve1: systemctl stop tailmox-copy.service",
+    );
+    await sim.wait(60_000);
+    expect([hasDisk(sim, "pve2"), diskOn(sim, "pve1").snapshots, queueText(sim)]).toEqual([
+      false,
+      [],
+      undefined,
+    ]);
+  }));
+
+test("all guests means the jobs and initial syncs to that node, and named guests means only theirs", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    const hour = (new Date(sim.clock.now()).getHours() + 2) % 24;
+    for (const [guest, target] of [
+      ["101", "pve2"],
+      ["102", "pve3"],
+    ] as const) {
+      await sim.addGuest(guest);
+      await sim.run("pve1", replicate({ guests: [guest], target, window: `${hour}:00-${hour}:30` }));
+    }
+    const titles = async (guests: string[] | "all") => {
+      sim.output.length = 0;
+      await sim.run("pve1", remove({ guests, keep: true, dryRun: true }));
+      return sim.output.filter((line) => line.startsWith("stop"));
+    };
+    expect(await titles("all")).toEqual([
+      "stop replicating guest 100 to pve2 (job 100-0)",
+      "stop replicating guest 101 to pve2",
+    ]);
+    expect(await titles(["101", "102"])).toEqual(["stop replicating guest 101 to pve2"]);
+  }));
+
+test("a second run completes a removal that was killed, and the guest can be replicated again", async () => {
+  const kills = await killAtEachChange({}, async (sim, interrupted) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await interrupted("pve3", remove());
+    await sim.run("pve3", remove());
+    expect([hasDisk(sim, "pve1"), hasDisk(sim, "pve2"), jobsText(sim)]).toEqual([true, false, ""]);
+    await sim.run("pve3", replicate());
+    await untilSynced(sim);
+    expect(diskOn(sim, "pve2").data).toEqual(diskOn(sim, "pve1").data);
+  });
+  expect(kills).toBeGreaterThan(4);
 });
