@@ -1,8 +1,11 @@
 import { describe, expect, test } from "bun:test";
+import { enqueue } from "../../../../src/guests/replication/queue.ts";
+import { importSeed } from "../../../../src/guests/replication/replicate.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { takeSnapshot } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { MASTER_CONF } from "../../../sim/world.ts";
 import {
   before,
   DISK,
@@ -47,6 +50,10 @@ function fakeListing(sim: Simulator, node: string, available: number, disk = "")
   );
 }
 
+/** Rows of `zfs list` for the guest's disk. */
+const ENCRYPTED = `${DISK}\t0\t0\t0\t0\t-\tavailable\t-\n`;
+const THICK = `${DISK}\t900000\t0\t0\t900000\t-\t-\t-\n`;
+
 describe("the initial sync", () => {
   test(
     "sends the disk, hands it over to a job with the requested settings, and leaves nothing behind",
@@ -65,7 +72,7 @@ describe("the initial sync", () => {
         "pve1: zfs release tailmox",
         "pve1: zfs rename",
         "pve1: pvesr update 100-0 --delete disable --schedule */5 --rate 10",
-        "pve1: systemd-run --quiet --collect --scope pvesr run --id 100-0",
+        "pve1: systemd-run --quiet --collect --scope -- pvesr run --id 100-0",
       ]);
       expect(await sim.run("pve3", replicate({ limitMbit: undefined }))).toMatchObject({
         outcome: "nothing to do",
@@ -219,6 +226,72 @@ describe("the initial sync", () => {
     }),
   );
 
+  test.each([
+    ["the disk has been encrypted", 1e12, ENCRYPTED, "its replica would not be"],
+    ["the source's pool has filled up", 100_000, THICK, "is needed"],
+  ])("takes no snapshot if %s since the plan", (_, available, disk, error) =>
+    withGuest(async (sim) => {
+      before(sim, /systemctl start tailmox-copy/, () => fakeListing(sim, "pve1", available, disk));
+      await sim.run("pve1", replicate());
+      await sim.wait(60_000);
+      expect(queueText(sim)).toContain(error);
+      expect(sim.logged(/zfs snapshot/)).toEqual([]);
+    })(),
+  );
+
+  test(
+    "sends the disk again itself if the replica disappears before the job's first run",
+    withGuest(async (sim) => {
+      before(sim, /pve1: zfs rename/, () => sim.node("pve2").volumes.delete(DISK));
+      await sim.run("pve1", replicate());
+      await untilSynced(sim);
+      expectReplicated(sim);
+      expect(sim.logged(/^pve2: zfs recv/)).toHaveLength(2);
+    }),
+  );
+
+  test(
+    "is cancelled, and deletes its snapshot, when the target leaves the cluster",
+    withGuest(async (sim) => {
+      const source = sim.node("pve1");
+      const withoutTarget = source.read(MASTER_CONF)?.replace(/ {2}node \{\s+name: pve2[^}]*\}\n/, "");
+      before(sim, /pve2: zfs recv/, () => source.write(MASTER_CONF, withoutTarget));
+      await sim.run("pve1", replicate());
+      await untilSynced(sim);
+      expect([snapshotsOn(sim, "pve1"), jobsText(sim)]).toEqual([[], ""]);
+    }),
+  );
+
+  test("protects both nodes before it is queued", () =>
+    simulate({ isProtected: false }, async (sim) => {
+      await sim.addGuest("100");
+      await sim.run("pve1", replicate());
+      expect(sim.logged(/systemctl (?:re)?start tailmox-(?:protect|copy)/)).toEqual([
+        "pve1: systemctl restart tailmox-protect.service",
+        "pve2: systemctl restart tailmox-protect.service",
+        "pve1: systemctl start tailmox-copy.service",
+      ]);
+    }));
+
+  test(
+    "waits for its seed disk, which is not imported over another disk of the same name",
+    withGuest(async (sim) => {
+      const figures = { askedMs: 0, datasets: [DISK], sent: [], totalBytes: 1, leftBytes: 1, mbit: 1 };
+      await sim.run("pve1", ({ here }) =>
+        enqueue(here, [{ guest: "100", target: "pve2", stage: "by disk", ...figures }]),
+      );
+      await sim.wait(60_000);
+      sim.node("pve2").write("/mnt/usb/tailmox-copy/100-to-pve2/1/parts", "");
+      sim.node("pve2").volumes.set(DISK, { data: ["of another guest"], snapshots: [] });
+      const options = { seedFrom: "/mnt/usb", command: "replicate", yes: true, dryRun: false };
+      const error = await sim
+        .run("pve2", (cluster, ui) => importSeed(cluster, options, ui))
+        .catch((thrown: unknown) => thrown);
+      expect(error).toMatchObject({ code: "E_COPY_IN_THE_WAY" });
+      expect(sim.logged(/zfs/)).toEqual([]);
+    }),
+  );
+
   test("is completed by a second run of a command that was killed", async () => {
     const kills = await killAtEachChange({}, async (sim, interrupted) => {
       await sim.addGuest("100");
@@ -261,7 +334,6 @@ describe("replicate changes nothing", () => {
     expect(error).toMatchObject({ code });
     expect(sim.logged(/zfs|pvesr|copies/)).toEqual([]);
   };
-  const ENCRYPTED = `${DISK}\t0\t0\t0\t0\t-\tavailable\t-\n`;
 
   test.each([
     ["without consent", "E_NOT_AGREED", { yes: false }],
@@ -306,7 +378,7 @@ describe("replicate changes nothing", () => {
   test(
     "if the source lacks the space for a snapshot",
     withGuest(async (sim) => {
-      fakeListing(sim, "pve1", 100_000, `${DISK}\t900000\t0\t0\t900000\t-\t-\t-\n`);
+      fakeListing(sim, "pve1", 100_000, THICK);
       await refuses(sim, "E_COPY_ROOM");
     }),
   );
@@ -332,7 +404,10 @@ describe("replicate changes nothing", () => {
     "if the seed disk is attached to another node than the guest's",
     withGuest(
       async (sim) => {
-        await refuses(sim, "E_COPY_DISK", { seedTo: "/mnt/usb" });
+        const error = await sim
+          .run("pve1", replicate({ seedTo: "/mnt/usb" }))
+          .catch((thrown: unknown) => thrown);
+        expect(error).toMatchObject({ code: "E_COPY_DISK", message: "guest 100 is on pve3" });
       },
       { on: "pve3" },
     ),

@@ -22,7 +22,7 @@ function queue(...copies: Partial<InitialSync>[]): string {
 }
 
 test("the list says what each guest has, and what is not known", () => {
-  const said = {
+  const outputs = {
     guests: `guest 100 photos\nguest 101 mail\nguest 102 \nbackup 100 ${NOW / 1000 - 7200} ok Proxmox Backup Server|vm/100\n`,
     // The job of 102 is gone; Proxmox forgets its state a minute later.
     copies: JSON.stringify({
@@ -31,7 +31,7 @@ test("the list says what each guest has, and what is not known", () => {
     }),
     firstCopies: queue({}),
   };
-  const answers = new Map(Object.entries(said).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));
+  const answers = new Map(Object.entries(outputs).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));
   const homes = new Map(Object.entries({ 100: "pve1", 101: "pve1", 102: "pve1", 200: "pve3" }));
   const jobs = parseSections("local: 100-0\n\ttarget pve2\n\tdisable\n");
   expect(listLines(rowsOf({ homes, jobs }, new Map([["pve1", { answers, clockMs: NOW }]])), NOW)).toEqual([
@@ -48,7 +48,7 @@ test("the list says what each guest has, and what is not known", () => {
   ]);
 });
 
-test("a copy's time includes those before it, and its hours", () => {
+test("the time that a sync needs includes the syncs before it, and its time window", () => {
   const only = "23:00-07:00";
   expect(initialSyncs(queue({ only }, { only, stage: "queued" }), NOW).map(({ words }) => words)).toEqual([
     "40 % of 200 GB, needs about 4 days, sending only during 23:00-07:00",
@@ -56,7 +56,7 @@ test("a copy's time includes those before it, and its hours", () => {
   ]);
 });
 
-test("a night without the line alarms nobody; a day, a full pool and a dead service do", () => {
+test("a link that is down for a night needs no fix, but one that is down for a day, a full pool and a dead service do", () => {
   const fixOf = (copy: Partial<InitialSync>, nowMs = NOW) => initialSyncs(queue(copy), nowMs)[0]?.fix;
   expect(fixOf({ trouble: { sinceMs: NOW - 9 * HOUR, what: "off" } })).toBeNull();
   expect(fixOf({ trouble: { sinceMs: NOW - 24 * HOUR, what: "off" } })).toBe("tailmox check pve2");
@@ -66,11 +66,11 @@ test("a night without the line alarms nobody; a day, a full pool and a dead serv
   );
 });
 
-test("a host that was off for a day has time to start its service", () => {
+test("a node that was off for a day has time to start its service", () => {
   expect(initialSyncs(queue({}), NOW + 24 * HOUR, 60_000)[0]?.fix).toBeNull();
 });
 
-test("hours may cross midnight, and end at their last minute", () => {
+test("a time window may cross midnight, and excludes its end", () => {
   const at = (time: string) => isWithin("23:00-07:00", new Date(`2026-01-01T${time}`));
   expect(["22:59", "23:00", "00:00", "06:59", "07:00"].map(at)).toEqual([false, true, true, true, false]);
   for (const text of ["23-7", "25:00-07:00", "7:00-07:00"])

@@ -18,7 +18,7 @@ const sh = (script: string) => ({
   argv: ["sh", "-c", script] as const,
 });
 
-test("a receiver that takes nothing holds the sender back, and its own words say why it ended", async () => {
+test("a receiver that takes nothing holds the sender back, and its error message is reported", async () => {
   const mark = join(folder, "all-read");
   const output = outputOf(sh(`head -c 64M /dev/zero && touch ${mark}`));
   await expect(feed(sh("sleep 2; echo out of space >&2; exit 1"), output)).rejects.toMatchObject({
@@ -27,7 +27,7 @@ test("a receiver that takes nothing holds the sender back, and its own words say
   expect(await Bun.file(mark).exists()).toBe(false);
 });
 
-test("a sender that fails is no success, whatever the receiver says", async () => {
+test("a failed sender is an error even if the receiver succeeds", async () => {
   const output = outputOf(sh("echo half; echo I/O error >&2; exit 1"));
   await expect(feed(sh("cat >/dev/null"), output)).rejects.toMatchObject({ likely: "I/O error" });
 });
