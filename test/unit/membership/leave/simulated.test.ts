@@ -1,0 +1,133 @@
+import { describe, expect, test } from "bun:test";
+import type { Ui } from "../../../../src/host/ui.ts";
+import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
+import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { MASTER_CONF } from "../../../sim/world.ts";
+import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
+
+// The simulator has no standalone hosts. leave-cut-short.test.ts covers the replacement of the database.
+
+const leave =
+  (options: Partial<Parameters<typeof leaveCluster>[1]> = {}) =>
+  (cluster: Cluster, ui: Ui) =>
+    leaveCluster(cluster, { yes: true, dryRun: false, acceptRisks: [], ...options }, ui);
+
+test("HA and replication end before the node leaves, and its SSH key is revoked last", () =>
+  simulate({}, async (sim) => {
+    addKeysAndNames(sim);
+    await sim.addGuest("300", { on: "pve3", replicas: ["pve2"], ha: true });
+    const pve1 = sim.node("pve1");
+    pve1.write("/etc/pve/tailmox-ha-disarmed", "");
+    pve1.write("/etc/pve/datacenter.cfg", "migration: insecure,network=100.64.0.0/10\n");
+    pve1.write("/etc/pve/tailmox-bandwidth.json", '{"schemaVersion":1,"lines":{},"ways":[],"migration":""}');
+    await sim.run("pve3", leave({ dryRun: true }));
+    expectInOrder(sim.output, [
+      /^back up \/etc\/pve/,
+      /^on pve1: .*HA resource vm:300/,
+      /^on pve1: remove the replication jobs 300-0/,
+      /^make pve3 standalone/,
+      /^create new keys/,
+      /^on pve1: back up and delete \/etc\/pve\/nodes\/pve3/,
+      /^on pve1: remove pve3 from \/etc\/hosts/,
+      /^on pve1: re-arm HA/,
+      /^on pve1: remove the root SSH key/,
+      /restore Proxmox's migration setting to its default/,
+    ]);
+  }));
+
+test("the lock is taken on a remaining node, and HA is disarmed before corosync stops", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("200", { on: "pve2", ha: true, disks: ["shared"] });
+    // The run ends at the first step that the simulator cannot play.
+    sim.interceptors.push((line) => {
+      if (line.startsWith("pve1: read-pve.pl")) return { stdout: "" };
+      if (line.startsWith("pve1: systemctl stop --no-block pve-ha-lrm")) sim.node("pve1").crash();
+      return undefined;
+    });
+    await sim.run("pve1", leave()).catch(() => undefined);
+    expectInOrder(sim.log, [
+      /^pve2: systemd-run .*join-lock/,
+      /^pve1: write .*leaving\.json/,
+      /^pve2: .*disarm-ha/,
+      /^pve1: systemctl stop/,
+    ]);
+  }));
+
+describe("leave refuses", () => {
+  const refused = (sim: Simulator, message: RegExp) =>
+    expectRefusal(sim, () => sim.run("pve2", leave()), message);
+  const accepted = async (sim: Simulator, risk: "alone" | "away") =>
+    expect((await sim.run("pve2", leave({ dryRun: true, acceptRisks: [risk] }))).outcome).toBe("dry run");
+
+  test("with Ceph", () =>
+    simulate({}, (sim) => {
+      sim.node("pve1").write("/etc/pve/ceph.conf", "");
+      return refused(sim, /uses Ceph/);
+    }));
+
+  test("with a QDevice", () => simulate({ nodes: 2, qdevice: true }, (sim) => refused(sim, /has a QDevice/)));
+
+  test("without contact, unless that risk is accepted", () =>
+    simulate({}, async (sim) => {
+      await sim.partition("pve2");
+      await refused(sim, /no other node can remove pve2/);
+      await accepted(sim, "alone");
+    }));
+
+  test("if the other nodes would lose quorum", () =>
+    simulate({}, async (sim) => {
+      await sim.crash("pve3");
+      await refused(sim, /pve1: it has no quorum without this node/);
+    }));
+
+  test("while another node is offline, unless that risk is accepted", () =>
+    simulate({ nodes: 5 }, async (sim) => {
+      await sim.crash("pve5");
+      await refused(sim, /pve5 is offline/);
+      await accepted(sim, "away");
+    }));
+
+  test("while a failover involves this node", () =>
+    simulate({}, (sim) => {
+      const lists = { pools: [], jobs: [], kept: [] };
+      const failover = {
+        guest: "100",
+        lost: "pve2",
+        keeper: "pve1",
+        takenMs: 0,
+        copiedMs: 0,
+        mustStart: false,
+        stage: "kept",
+        ...lists,
+      };
+      sim
+        .node("pve1")
+        .write(
+          "/etc/pve/tailmox-takeovers.json",
+          JSON.stringify({ schemaVersion: 1, takeovers: [failover], rehearsals: [] }),
+        );
+      return refused(sim, /failover of guest 100 is not finished/);
+    }));
+
+  test("while a replica may have unreplicated data", () =>
+    simulate({ isProtected: false }, (sim) => {
+      const guests = [{ guest: "100", isOwn: false, state: "waiting", reason: "pve1 is busy" }];
+      sim.node("pve2").write("/run/tailmox/holds.json", JSON.stringify({ schemaVersion: 1, guests }));
+      return refused(sim, /may have unreplicated data of guest 100/);
+    }));
+
+  test("a plan that nobody has confirmed", () =>
+    simulate({}, (sim) =>
+      expectRefusal(sim, () => sim.run("pve2", leave({ yes: false })), /needs confirmation/),
+    ));
+
+  test("to continue if the node list has changed since the plan", () =>
+    simulate({}, (sim) => {
+      const pve1 = sim.node("pve1");
+      const ask = confirmsAfter(() =>
+        pve1.write(MASTER_CONF, pve1.read(MASTER_CONF)?.replace("100.64.0.3", "100.64.0.9")),
+      );
+      return expectRefusal(sim, () => sim.run("pve2", leave({ yes: false }), { ask }), /nodes have changed/);
+    }));
+});

@@ -1,0 +1,54 @@
+import { expect } from "bun:test";
+import type { Ask } from "../../../src/host/ui.ts";
+import type { Simulator } from "../../sim/simulator.ts";
+
+export const KEYS = "/etc/pve/priv/authorized_keys";
+
+/** Gives each node a root key that the cluster accepts, and tailmox's block in /etc/hosts. */
+export function addKeysAndNames(sim: Simulator): void {
+  const block = sim.nodes.map(({ address, name }) => `${address} ${name}\n`).join("");
+  const lineOf = ({ id, name }: { id: number; name: string }) => `ssh-rsa KEY${id} root@${name}\n`;
+  sim.node("pve1").write(KEYS, sim.nodes.map(lineOf).join(""));
+  for (const node of sim.nodes) {
+    node.write("/root/.ssh/id_rsa.pub", lineOf(node));
+    node.write(
+      "/etc/hosts",
+      `# BEGIN tailmox: addresses in the tailnet. tailmox rewrites these lines.\n${block}# END tailmox\n`,
+    );
+  }
+}
+
+/** A user who confirms the plan after something else has happened. */
+export function confirmsAfter(meanwhile: () => unknown): Ask {
+  const confirm = async () => {
+    await meanwhile();
+    return true;
+  };
+  return { goOn: confirm, typedYes: confirm, choose: async () => undefined, password: async () => undefined };
+}
+
+/** Expects the first line that matches each pattern to come after that of the previous pattern. */
+export function expectInOrder(lines: readonly string[], patterns: readonly RegExp[]): void {
+  const found = patterns.map((pattern) => ({ pattern, at: lines.findIndex((line) => pattern.test(line)) }));
+  const sorted = found.filter(({ at }) => at >= 0).sort((one, other) => one.at - other.at);
+  expect(sorted.map(({ pattern }) => pattern)).toEqual([...patterns]);
+}
+
+/** Expects an error, and that nothing but the lock was touched. */
+export async function expectRefusal(
+  sim: Simulator,
+  run: () => Promise<unknown>,
+  message: RegExp,
+): Promise<void> {
+  sim.log.length = 0;
+  const outcome = await run().then(
+    () => "it was not refused",
+    (error: Error) => error.message,
+  );
+  expect(outcome).toMatch(message);
+  expect(
+    sim.logged(
+      /^pve\d: (?!.*(?:tailmox-join-lock|\/run\/))(?:install|write|remove|rm|mv|pvecm|pvesr|ha-manager|systemctl stop)/,
+    ),
+  ).toEqual([]);
+}
