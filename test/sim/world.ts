@@ -127,7 +127,7 @@ export class SimNode {
   readonly files = new Map<string, string>();
   db = new Database();
   /** What is left of `db` after a power failure. */
-  durable = this.db;
+  durable = Object.assign(new Database(), { version: 0 });
   /** The corosync membership, which follows the network some seconds late. */
   ring: readonly SimNode[] = [this];
   /** Set by `pvecm expected`. */
@@ -227,7 +227,7 @@ export class SimNode {
   }
 
   sync(): void {
-    if (this.durable.version !== this.db.version || this.durable === this.db) this.durable = this.db.clone();
+    if (this.durable.version !== this.db.version) this.durable = this.db.clone();
   }
 
   startProcess(): Process {
