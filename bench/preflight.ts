@@ -9,7 +9,7 @@ import { parseScenario } from "../lab/scenarios/load.ts";
 import { createAuthKey } from "../lab/tailnet/auth-key.ts";
 import { loginServer } from "../lab/tailnet/login-server.ts";
 import { labUp } from "../lab/up.ts";
-import { UDP_ECHO } from "../src/host/host.ts";
+import { UDP_ECHO } from "../src/host/programs.ts";
 
 const HOSTS = [1, 2, 3, 4, 5, 6, 7];
 const RUNS = 3;

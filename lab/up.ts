@@ -1,7 +1,7 @@
 import { ensureExecutable } from "../scripts/build.ts";
 import { UserError } from "../src/errors.ts";
-import { PROGRAM } from "../src/host/host.ts";
-import { counted } from "../src/membership/import/format.ts";
+import { counted } from "../src/format.ts";
+import { PROGRAM } from "../src/host/programs.ts";
 import { takeDown } from "./down.ts";
 import { createFabric } from "./fabric/create.ts";
 import { startRelay } from "./fabric/relay-control.ts";

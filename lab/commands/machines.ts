@@ -1,5 +1,5 @@
 import type { Command } from "commander";
-import { PROGRAM } from "../../src/host/host.ts";
+import { PROGRAM } from "../../src/host/programs.ts";
 import { bootHost } from "../machines/boot.ts";
 import { hostShell, putTailmox } from "../machines/exec.ts";
 import { crashHost, shutdownHost } from "../machines/power.ts";

@@ -4,7 +4,7 @@ import { chmod, copyFile, rename } from "node:fs/promises";
 import { join } from "node:path";
 import { ensureExecutable } from "../../scripts/build.ts";
 import { UserError } from "../../src/errors.ts";
-import { PROGRAM } from "../../src/host/host.ts";
+import { PROGRAM } from "../../src/host/programs.ts";
 import { type RunResult, run } from "../../src/host/run.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { cgroupOf } from "./cgroup.ts";

@@ -1,4 +1,4 @@
-import { probesFor } from "../../src/pve/probes.ts";
+import { probesFor } from "../../src/pve/node-probes.ts";
 
 export type Words = readonly [string, ...string[]];
 

@@ -1,5 +1,6 @@
 import { UserError } from "../errors.ts";
-import { closedGate, type Gate, type Host, openGate, openHost } from "../host/host.ts";
+import { closedGate, type Gate, openGate } from "../host/gate.ts";
+import { type Host, openHost } from "../host/host.ts";
 import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from "../host/interrupt.ts";
 import { localTransport } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";

@@ -5,7 +5,7 @@ import { envelope } from "../cli/report-error.ts";
 import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, seconds, wrap } from "../format.ts";
-import { openGate } from "../host/host.ts";
+import { openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { plain } from "../host/log.ts";
 import type { Ui } from "../host/ui.ts";

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, changeHere } from "../cli/run.ts";
-import { counted } from "../membership/import/format.ts";
+import { counted } from "../format.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { openCluster } from "../pve/cluster.ts";
 

@@ -14,7 +14,7 @@ import {
 } from "../guests/replication/replicate.ts";
 import { runSyncService } from "../guests/replication/service.ts";
 import { clock } from "../host/clock.ts";
-import { closedGate, openGate } from "../host/host.ts";
+import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
 import { noJournal, plain } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";

@@ -1,4 +1,4 @@
-import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../pve/node-facts.ts";
 import type { Finding } from "./finding.ts";
 
 /**
@@ -32,7 +32,7 @@ export type IsSure = (finding: Pick<Finding, "id" | "members">) => boolean;
 const NEED_NO_CONFIRMATION: readonly string[] = ["member-away", "no-quorum", "lossy"];
 
 /** Whether the facts can show that a finding is over. They cannot while a node that it concerns does not answer. */
-export function isTold({ members }: ClusterFacts, id: string, names: readonly string[]): boolean {
+export function canSeeEnd({ members }: ClusterFacts, id: string, names: readonly string[]): boolean {
   const own = NEED_NO_CONFIRMATION.includes(id) || names.length === 0;
   // A node that has been marked as away in the meantime is still offline.
   const present = members.find(({ here }) => here)?.quorum?.presentIds ?? [];

@@ -1,4 +1,4 @@
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp } from "./checks/configuration.ts";

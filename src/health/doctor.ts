@@ -5,7 +5,7 @@ import { agreed, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { withHaDisarmed } from "../pve/ha/disarm.ts";
 import { type Inspection, inspectHost } from "../pve/inspect.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";

@@ -1,5 +1,5 @@
 import type { Host } from "../host/host.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 
 /** A present or impending problem. */
 export interface Finding {

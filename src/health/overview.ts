@@ -4,7 +4,7 @@ import { inTailnetRange } from "../ip.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
-import type { ClusterFacts, NodeFacts } from "../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../pve/node-facts.ts";
 import { formatGuard } from "../pve/state/join-guard.ts";
 import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "../pve/votes.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";

@@ -1,5 +1,5 @@
 import { wrap } from "../format.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 import { formatMayFail } from "../pve/quorum.ts";
 import { votesOf, whoMayFail } from "../pve/votes.ts";
 import { formatPlannedAbsence } from "./checks/votes.ts";

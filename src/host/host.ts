@@ -5,9 +5,6 @@ import { assertReading } from "./read-only.ts";
 import type { RunOptions, RunResult } from "./run.ts";
 import { abridge } from "./script.ts";
 
-export { closedGate, type Gate, openGate } from "./gate.ts";
-export { PROGRAM, READ_PVE, TRY_PORTS, UDP_ECHO } from "./programs.ts";
-
 /** Backups of what tailmox replaces on a host. They are never pruned. */
 export const BACKUPS = "/var/lib/tailmox/backups";
 

@@ -2,9 +2,6 @@ import { UserError } from "../errors.ts";
 import type { Argv, Reader, Writer } from "./host.ts";
 import { type Failure, runOrThrow } from "./run.ts";
 
-export { APPLY_UNIT } from "./session.ts";
-export { removeUnitFiles, runInUnit, type UnitResult } from "./transient.ts";
-
 const UNIT_DIR = "/etc/systemd/system";
 
 /** A file that tailmox installs on a host. */

@@ -15,8 +15,8 @@ import type { Step } from "../host/step.ts";
 import type { Ui } from "../host/ui.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { readQuorum } from "./corosync/runtime.ts";
+import type { ClusterFacts, NodeFacts } from "./node-facts.ts";
 import type { Partition } from "./partitions.ts";
-import type { ClusterFacts, NodeFacts } from "./probes.ts";
 import { expectVotes } from "./pvecm.ts";
 
 /** What is known about a node that corosync does not see. */

@@ -6,8 +6,8 @@ import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { LOCAL_CONF } from "./corosync/files.ts";
 import { readNodeName } from "./node.ts";
+import { type ClusterFacts, factsOf, type NodeFacts, type OtherHost } from "./node-facts.ts";
 import { file, probesFor } from "./node-probes.ts";
-import { type ClusterFacts, factsOf, type NodeFacts, type OtherHost } from "./probes.ts";
 import { connect, knownHostsFile, parseKnownHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
 

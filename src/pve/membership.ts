@@ -1,8 +1,9 @@
 import { basename } from "node:path";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
-import { type Reader, TRY_PORTS } from "../host/host.ts";
+import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
+import { TRY_PORTS } from "../host/programs.ts";
 import { ask } from "./ask.ts";
 import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";

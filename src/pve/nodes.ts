@@ -28,7 +28,7 @@ export interface Nodes {
 }
 
 /** A node name, which stands for the node's address on corosync's link 0, or a node with an explicit address. */
-export type NodeRef = string | NodeAddress;
+type NodeRef = string | NodeAddress;
 
 /** A node of the cluster on which tailmox can run commands as root. */
 export interface PveNode extends Host {
@@ -117,12 +117,6 @@ export function addressOf({ members }: Pick<ClusterConfig, "members">, name: str
     likely: "a typo, or the node name is missing from the command",
     fix: `use one of these nodes: ${[...members.keys()].join(", ")}`,
   });
-}
-
-/** @deprecated Use `cluster.node`. */
-export async function reach(config: ClusterConfig, name: string): Promise<PveNode> {
-  const { here } = config;
-  return openNodes(here).node(name === here.name ? name : { name, address: addressOf(config, name) });
 }
 
 /** Returns the node that owns a guest. Throws E_COPY_GUEST. */

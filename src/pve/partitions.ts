@@ -4,7 +4,7 @@ import { poll } from "../host/run.ts";
 import { QUORUM_QUERY } from "./corosync/runtime.ts";
 import type { Inspection } from "./inspect.ts";
 import { listRunning } from "./membership.ts";
-import type { NodeFacts } from "./probes.ts";
+import type { NodeFacts } from "./node-facts.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 
 /** A group of nodes whose corosync daemons are in contact. A healthy cluster has exactly one. */

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { parseCorosyncConf, qdeviceAddress } from "./corosync/conf.ts";
-import type { ClusterFacts, NodeFacts } from "./probes.ts";
+import type { ClusterFacts, NodeFacts } from "./node-facts.ts";
 import { type PvecmStatus, type Spare, spareOf } from "./quorum.ts";
 
 // These functions combine what the nodes reported in an inspection into one view of the cluster's votes.
@@ -76,7 +76,7 @@ export function plannedOffline(facts: ClusterFacts): NodeFacts[] {
   const votes = votesOf(facts);
   if (!votes?.quorate) return [];
   const isOnline = ({ id }: NodeFacts) => votes.presentIds.includes(id);
-  const excused = new Set(facts.members.filter(isOnline).flatMap(({ spareHosts }) => spareHosts));
+  const excused = new Set(facts.members.filter(isOnline).flatMap(({ awayAddresses }) => awayAddresses));
   // A node whose SSH server answers is not powered off. `readMembership` applies the same rule.
   const isOff = ({ silent }: NodeFacts) => silent !== undefined && silent !== "shut out";
   return facts.members.filter((member) => !isOnline(member) && isOff(member) && excused.has(member.address));

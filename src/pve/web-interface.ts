@@ -242,7 +242,7 @@ function notSet(likely: string): UserError {
  * Installs a timer that renews Tailscale's certificate. It uses only systemd and the host's own programs, so it keeps
  * working without the tailmox binary. It leaves a certificate alone that somebody else has set meanwhile.
  */
-export function renewCertificate(spec: { node: string; dnsName: string }): Step {
+export function scheduleRenewal(spec: { node: string; dnsName: string }): Step {
   const files = renewalUnits(spec);
   return {
     name: "renewal",

@@ -1,9 +1,10 @@
 import { basename } from "node:path";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
-import { type Host, PROGRAM } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
+import { PROGRAM } from "../host/programs.ts";
 import { copyFile } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
 import { readMembership } from "../pve/membership.ts";

@@ -1,10 +1,10 @@
 import { UserError } from "../errors.ts";
-import { diagnose } from "../health/diagnose.ts";
-import type { Finding } from "../health/finding.ts";
+import type { Finding } from "../health/index.ts";
+import { diagnose } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 import { plannedOffline, votesOf } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 

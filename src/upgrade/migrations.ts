@@ -1,9 +1,8 @@
 import { reasonOf, UserError } from "../errors.ts";
-import { planMigrations } from "../guests/migrate/migrate.ts";
-import { findMigrations, type Migration, type MigrationRequest } from "../guests/migrate/plan.ts";
+import { findMigrations, type Migration, type MigrationRequest, planMigrations } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 import { findNeededGuests, nodesOnSameLan } from "./network.ts";

@@ -1,7 +1,7 @@
 /** Decides whether a node will reach the cluster again after a reboot (docs/facts/proxmox.md#reboots). */
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
-import { needsTailnetForQuorum } from "../health/checks/reboot.ts";
+import { needsTailnetForQuorum } from "../health/index.ts";
 import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
@@ -13,7 +13,7 @@ import {
 } from "../pve/guests/boot-needs.ts";
 import { isSet, macsOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import type { ClusterFacts } from "../pve/probes.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";
@@ -56,7 +56,7 @@ export async function findNeededGuests(
   const routers = running.flatMap(({ id, title, name, settings }) => {
     if (own.some((guest) => guest.id === id && guest.isRouter)) return [];
     const macs = new Map(macsOf(id, { name, settings }));
-    const user = facts.members.find(({ line }) => macs.has(line.router?.toLowerCase() ?? ""));
+    const user = facts.members.find(({ uplink }) => macs.has(uplink.router?.toLowerCase() ?? ""));
     if (user) return [{ id, reason: `guest ${id} is the gateway of ${user.name}`, isRouter: true }];
     // The MAC address of a passed-through card is in no configuration, so only the guest's name can tell.
     const hasDevice = [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
@@ -129,8 +129,8 @@ function needsTailnet(facts: ClusterFacts, node: string): boolean {
 
 /** The other nodes behind the same router. Only there can a router or a DNS server go on serving its site. */
 export function nodesOnSameLan({ members }: ClusterFacts, node: string): string[] {
-  const router = members.find(({ name }) => name === node)?.line.router;
+  const router = members.find(({ name }) => name === node)?.uplink.router;
   return members
-    .filter(({ name, line }) => name !== node && router && line.router === router)
+    .filter(({ name, uplink }) => name !== node && router && uplink.router === router)
     .map(({ name }) => name);
 }

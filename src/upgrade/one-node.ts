@@ -1,6 +1,6 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { timeSpan } from "../format.ts";
-import { isInstalled } from "../health/monitor/install.ts";
+import { isInstalled } from "../health/index.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { copyProgram, programFor } from "../host/program.ts";

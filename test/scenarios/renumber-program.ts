@@ -1,4 +1,5 @@
-import { openGate, openHost } from "../../src/host/host.ts";
+import { openGate } from "../../src/host/gate.ts";
+import { openHost } from "../../src/host/host.ts";
 import { localTransport } from "../../src/host/local.ts";
 import { noJournal } from "../../src/host/log.ts";
 import {

@@ -1,4 +1,5 @@
-import { type Argv, READ_PVE, type Writer } from "../../src/host/host.ts";
+import type { Argv, Writer } from "../../src/host/host.ts";
+import { READ_PVE } from "../../src/host/programs.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
 import { fakeChangePve } from "./pve/files/fake-change-pve.ts";
 

@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
 import { longTime, wrap } from "../../format.ts";
-import { guestsProbe, replicasOf } from "../../health/monitor/guests.ts";
+import { guestsProbe, replicasOf } from "../../health/index.ts";
 import { type Gathered, gather } from "../../host/gather.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { file } from "../../pve/node-probes.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { file } from "../../pve/probes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";

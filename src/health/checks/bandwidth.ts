@@ -1,8 +1,8 @@
 import { reasonOf } from "../../errors.ts";
 import { milliseconds } from "../../format.ts";
 import { rttFigures } from "../../host/ping.ts";
-import { isShaped } from "../../links/bandwidth/shaper.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
+import { isShaped } from "../../links/index.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { parseUplinks } from "../../pve/state/bandwidth.ts";
 import { NO_UPLINKS, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -38,7 +38,7 @@ function saturatedLinks(facts: ClusterFacts): Finding[] {
 function changedRouters(facts: ClusterFacts): Finding[] {
   const lines = knownUplinks(facts);
   if (typeof lines === "string") return [];
-  return facts.members.flatMap(({ name, line: { router } }) => {
+  return facts.members.flatMap(({ name, uplink: { router } }) => {
     const known = lines.lines[name];
     if (!known?.router || !router || known.router === router) return [];
     const since = `since its uplink speed was ${known.how === "given" ? "entered" : "measured"} on ${known.time.slice(0, 10)}`;
@@ -50,7 +50,7 @@ function changedRouters(facts: ClusterFacts): Finding[] {
 /** If some nodes shape their traffic, all should, because each can only limit what it sends itself. */
 function unshaped(facts: ClusterFacts): Finding[] {
   const lines = knownUplinks(facts);
-  const asked = facts.members.flatMap(({ name, line: { shaping, shaper } }) =>
+  const asked = facts.members.flatMap(({ name, uplink: { shaping, shaper } }) =>
     shaping === undefined ? [] : [{ name, line: { shaping, shaper } }],
   );
   // This cannot be judged without the uplink speeds.
@@ -70,7 +70,7 @@ function unshaped(facts: ClusterFacts): Finding[] {
 /** Returns the recorded uplinks, or the error message if their file is damaged. */
 function knownUplinks({ members }: ClusterFacts): Uplinks | string {
   try {
-    return parseUplinks(members.map(({ line }) => line.known).find((text) => text !== undefined));
+    return parseUplinks(members.map(({ uplink }) => uplink.known).find((text) => text !== undefined));
   } catch (error) {
     return reasonOf(error);
   }

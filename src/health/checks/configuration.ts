@@ -1,12 +1,12 @@
 import { clock } from "../../host/clock.ts";
 import { BACKUPS, type Host, readBytes } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { parseSettingsFile, type TotemSettings } from "../../links/forecast/timers.ts";
+import { parseSettingsFile, type TotemSettings } from "../../links/index.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, requestReload, restartCorosync } from "../../pve/corosync/runtime.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
 import { describeGivenUp } from "../../pve/pmxcfs.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
 import { configVersionOf, newestConf } from "../../pve/votes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 import { removed } from "./names.ts";

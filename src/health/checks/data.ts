@@ -2,11 +2,11 @@ import { seconds } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { BACKUPS } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
-import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/forecast/timers.ts";
-import { archivePve } from "../../membership/rollback/backups.ts";
+import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts";
+import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 
@@ -104,8 +104,8 @@ function lateReplications({ members }: ClusterFacts): Finding[] {
 }
 
 function stalledSyncs({ members }: ClusterFacts): Finding[] {
-  return members.flatMap(({ name, firstCopies = [] }) =>
-    firstCopies.flatMap(({ guest, target, words, fix }): Finding[] => {
+  return members.flatMap(({ name, initialSyncs = [] }) =>
+    initialSyncs.flatMap(({ guest, target, words, fix }): Finding[] => {
       if (fix === null) return [];
       const what = `the initial sync of guest ${guest} from ${name} to ${target} has stalled`;
       return [{ id: "first-copy", level: "danger", members: [name], what, why: `Progress: ${words}.`, fix }];

@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
 import { describeSavedData, type Failover, isOpen, shortName } from "../../pve/state/failovers.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -58,7 +58,7 @@ function openFailovers({ members }: ClusterFacts): Finding[] {
     if (
       !owner ||
       isOfflineNode(members, owner.name) ||
-      (owner.awaitsLostHosts === false && !isStarting(owner))
+      (owner.hasFailoverService === false && !isStarting(owner))
     )
       return {
         ...stalled,
@@ -110,7 +110,7 @@ function firstName([first]: readonly Failover[], members: readonly NodeFacts[]):
 }
 
 function failoversOf(members: readonly NodeFacts[]): Failover[] {
-  return members.find(({ here }) => here)?.takeovers?.takeovers ?? [];
+  return members.find(({ here }) => here)?.failovers?.takeovers ?? [];
 }
 
 function isOfflineNode(members: readonly NodeFacts[], name: string): boolean {

@@ -1,6 +1,6 @@
 import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /**
@@ -46,8 +46,8 @@ function onLan({ members }: ClusterFacts): Finding[] {
 /** The nodes joined with an older tailmox, or their LAN addresses have changed since. */
 function unknownLanAddresses({ members }: ClusterFacts): Finding[] {
   if (!members.every(({ address }) => inTailnetRange(address))) return [];
-  const sites = members.map(({ name, address, house }): LanFallback & { readonly noted: string } => {
-    return { name, address, lan: house ? house.lan : "unknown", noted: house?.noted ?? "" };
+  const sites = members.map(({ name, address, lanFallback }): LanFallback & { readonly noted: string } => {
+    return { name, address, lan: lanFallback ? lanFallback.lan : "unknown", noted: lanFallback?.noted ?? "" };
   });
   const names = sites.flatMap((member) => {
     const wanted = formatLanFallback(member, sites, member.noted).split("\n").filter(Boolean);

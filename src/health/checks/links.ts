@@ -1,11 +1,15 @@
 import { oneWayLoss, rttFigures } from "../../host/ping.ts";
-import type { Link } from "../../links/forecast/matrix.ts";
-import type { Mesh } from "../../links/forecast/mesh.ts";
-import { ringOrder } from "../../links/forecast/ring.ts";
-import { FOUNDERS_SETTINGS, type TotemSettings } from "../../links/forecast/timers.ts";
-import { GREEN_BELOW, perTime, roughChanges } from "../../links/forecast/verdict.ts";
+import type { Link, Mesh } from "../../links/index.ts";
+import {
+  FOUNDERS_SETTINGS,
+  GREEN_BELOW,
+  perTime,
+  ringOrder,
+  roughChanges,
+  type TotemSettings,
+} from "../../links/index.ts";
 import { FELT_LOSS } from "../../pve/corosync/felt-loss.ts";
-import type { ClusterFacts, NodeFacts, PingCount } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts, PingCount } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";
 
@@ -212,11 +216,11 @@ function meshOf(members: readonly NodeFacts[]): Mesh | undefined {
  * that is marked as away do not count.
  */
 function restless({ members }: ClusterFacts): Finding[] {
-  const bad = members.flatMap(({ name, lastHour, spareHosts }) => {
+  const bad = members.flatMap(({ name, lastHour, awayAddresses }) => {
     if (!lastHour) return [];
     const downOf = (isSpare: boolean) =>
       members
-        .filter(({ address }) => spareHosts.includes(address) === isSpare)
+        .filter(({ address }) => awayAddresses.includes(address) === isSpare)
         .map(({ id }) => lastHour.linksDown.get(id) ?? 0);
     const linksDown = Math.max(0, ...downOf(false));
     const ringsBroken = downOf(true).reduce((left, down) => Math.max(0, left - down), lastHour.ringsBroken);

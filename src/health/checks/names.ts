@@ -1,7 +1,7 @@
 import { inTailnetRange } from "../../ip.ts";
-import { ownNameBack } from "../../membership/steps/own-name.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
+import { ownNameBack } from "../../pve/own-name.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node's name resolves to the address at which the others reach it. */

@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/zfs/protection.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";

@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { neededGuests } from "../../pve/guests/boot-needs.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -37,10 +37,10 @@ function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
 
 function routerGuests(facts: ClusterFacts): Finding[] {
   return facts.members.flatMap((node): Finding[] => {
-    const { name, bootNeeds, house } = node;
+    const { name, bootNeeds, lanFallback } = node;
     const needed = bootNeeds && needsTailnetForQuorum(facts, node) ? neededGuests(bootNeeds) : [];
     if (needed.length === 0) return [];
-    const atSite = (house?.noted ?? "").split("\n").filter(Boolean).length;
+    const atSite = (lanFallback?.noted ?? "").split("\n").filter(Boolean).length;
     const hasLanQuorum = atSite * 2 > facts.members.length;
     return [
       {

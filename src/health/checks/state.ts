@@ -1,7 +1,7 @@
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide } from "../../host/state-file.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { type UnreadableFile, unreadable } from "../../pve/probed-state.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
 import { importStates } from "../../pve/state/imports.ts";
 import { ARMED_STATE } from "../../pve/state/join-guard.ts";
@@ -35,7 +35,7 @@ function findingOf({ message, likely, fix }: UnreadableFile, members: readonly s
 
 /** A migration that is still running looks the same, so this is only advice during the first hour. */
 export function unfinishedMigrations({ members }: ClusterFacts): Finding[] {
-  const moves = members.find(({ here }) => here)?.unfinishedMoves ?? [];
+  const moves = members.find(({ here }) => here)?.unfinishedMigrations ?? [];
   return moves.map(({ guest, node, target, ageMs }) => ({
     id: "move-unfinished",
     level: ageMs < 3_600_000 ? "advice" : "danger",

@@ -1,6 +1,6 @@
 import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
 import { isStarting } from "../age.ts";

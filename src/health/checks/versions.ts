@@ -1,4 +1,4 @@
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the nodes' versions, clocks and certificates. */

@@ -1,5 +1,5 @@
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import {
   assertNotShutOut,

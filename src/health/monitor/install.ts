@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
-import { type Host, PROGRAM, type Reader, type Writer } from "../../host/host.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
+import { PROGRAM } from "../../host/programs.ts";
 import { type Failure, ownProgram, poll, runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {

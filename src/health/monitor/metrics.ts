@@ -1,4 +1,4 @@
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { spareVotes, votesOf } from "../checks/votes.ts";
 import type { ClusterView } from "./view.ts";
 

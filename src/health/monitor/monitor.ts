@@ -7,9 +7,9 @@ import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
 import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import type { ConfNode } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts } from "../../pve/probes.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { sameName } from "../../pve/types.ts";
-import { ageOfVerdict, isTold, openAges } from "../age.ts";
+import { ageOfVerdict, canSeeEnd, openAges } from "../age.ts";
 import { diagnose } from "../diagnose.ts";
 import { messageOf, toNotify, type Watched, watchedList, watchFindings } from "./alerts.ts";
 import { isToBeat, openHeartbeat } from "./heartbeat.ts";
@@ -153,7 +153,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
     history.add({ links: view.links, quorate }, nowS);
 
     const watch = watchFindings(watched, findings, passedS, options.afterS, (...about) =>
-      isTold(facts, ...about),
+      canSeeEnd(facts, ...about),
     );
     for (const { level, what } of watch.came) note(level, what);
     for (const { what } of watch.went) note("good", `Resolved: ${what}`);

@@ -5,7 +5,7 @@ import { type Answer, type Gathered, gatherArgv, readGathered } from "../../host
 import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
-import { probesFor } from "../../pve/probes.ts";
+import { probesFor } from "../../pve/node-probes.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 

@@ -1,9 +1,9 @@
 import { rttFigures } from "../../host/ping.ts";
-import { workedRotationMs } from "../../links/forecast/delays.ts";
+import { workedRotationMs } from "../../links/index.ts";
 import { parseCmap } from "../../pve/corosync/cmap.ts";
 import type { ConfNode } from "../../pve/corosync/conf.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { type ClusterFacts, factsOf, type NodeFacts, type PingCount } from "../../pve/probes.ts";
+import { type ClusterFacts, factsOf, type NodeFacts, type PingCount } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import { formatTestFailover } from "../../pve/state/failovers.ts";
 import { sameName } from "../../pve/types.ts";
@@ -155,14 +155,14 @@ export function viewOf(
       .map((finding): FindingReport => reportOf(finding))
       .map((finding) => ({ ...finding, members: [...finding.members] })),
     ...replicasOf(answers),
-    rehearsals: (facts.members.find(({ here }) => here)?.takeovers?.rehearsals ?? []).map((one) => ({
+    rehearsals: (facts.members.find(({ here }) => here)?.failovers?.rehearsals ?? []).map((one) => ({
       node: one.node,
       time: Math.round(one.atMs / 1000),
       words: formatTestFailover(one),
       ok: one.guests.every(({ ok }) => ok),
     })),
-    firstCopies: facts.members.flatMap(({ name: node, firstCopies = [] }) =>
-      firstCopies.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
+    firstCopies: facts.members.flatMap(({ name: node, initialSyncs = [] }) =>
+      initialSyncs.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
     ),
   };
 }

@@ -1,8 +1,8 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
+import { RECEIVE_STREAM, SEND_STREAM } from "../../host/programs.ts";
 import { isMissing, type RunResult } from "../../host/run.ts";
-import { RECEIVE_STREAM, SEND_STREAM } from "../../host/stream-programs.ts";
 
 /**
  * This is the last of Proxmox's ports for unencrypted migrations, so a policy that allows those allows the measurement

@@ -1,6 +1,7 @@
 import { createSocket } from "node:dgram";
 import { clock } from "../../host/clock.ts";
-import { type Argv, type Reader, UDP_ECHO } from "../../host/host.ts";
+import type { Argv, Reader } from "../../host/host.ts";
+import { UDP_ECHO } from "../../host/programs.ts";
 import {
   BEACON_PORTS,
   type BeaconFacts,

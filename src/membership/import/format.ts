@@ -8,5 +8,3 @@ export function named(what: string, names: readonly string[]): string[] {
 export function pairs(what: string, names: ReadonlyMap<string, string>): string[] {
   return [...names].flatMap(([old, now]) => (old === now ? [] : [`${what} "${old}" becomes "${now}"`]));
 }
-
-export { counted } from "../../format.ts";

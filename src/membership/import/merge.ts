@@ -1,11 +1,11 @@
 import { applyPatch, structuredPatch } from "diff";
-import { formatGuests } from "../../format.ts";
+import { counted, formatGuests } from "../../format.ts";
 import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { isSameSection, parseSections, putSections } from "../../pve/files/section-file.ts";
 import type { PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { isFirewallOn, mergeFirewall, withFirewallNames, withHostRules } from "./firewall-settings.ts";
-import { counted, named, pairs } from "./format.ts";
+import { named, pairs } from "./format.ts";
 import { mergeJobs } from "./jobs.ts";
 import { mergeMappings } from "./mappings.ts";
 import { oldJobs } from "./old-jobs.ts";

@@ -1,8 +1,9 @@
 import { isIP } from "node:net";
 import { z } from "zod";
-import { type Reader, TRY_PORTS } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { parseNeighbours } from "../../host/network.ts";
+import { TRY_PORTS } from "../../host/programs.ts";
 import { parseSections, setting } from "../../pve/files/section-file.ts";
 import { isGlobalAddress, type SeenServers, serversOf } from "./same-storage.ts";
 

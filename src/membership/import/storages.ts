@@ -183,6 +183,3 @@ export function freeId(wanted: string, isTaken: (id: string) => boolean): string
   for (let number = 2; isTaken(id); number++) id = `${wanted}-${number}`;
   return id;
 }
-
-export { storageOfSecret } from "../../pve/files/pve-files.ts";
-export { isConfiguredFor as isFor } from "../../pve/guests/storage.ts";

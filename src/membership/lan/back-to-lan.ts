@@ -5,11 +5,11 @@ import type { Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
+import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../../pve/hosts-steps.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
-import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
+import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import {
   applyMove,

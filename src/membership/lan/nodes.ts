@@ -1,6 +1,7 @@
 import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";
-import type { Gate, Host } from "../../host/host.ts";
+import type { Gate } from "../../host/gate.ts";
+import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";

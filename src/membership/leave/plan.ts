@@ -1,9 +1,10 @@
 import { formatGuests } from "../../format.ts";
-import { isInstalled, switchOff } from "../../health/monitor/install.ts";
+import { isInstalled, switchOff } from "../../health/index.ts";
 import type { Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import { makeBackups } from "../../pve/backups.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
 import { isShared } from "../../pve/guests/storage.ts";
@@ -11,6 +12,7 @@ import { armHaAgain, HA_NOTE, withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
+import { writeHosts } from "../../pve/hosts-steps.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import { guestOfJob } from "../../pve/replication/jobs.ts";
 import { requestJobRemoval } from "../../pve/replication/replication.ts";
@@ -34,9 +36,7 @@ import {
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
 import { HA_FILES, JOB_FILES, type Parting } from "../remove/references.ts";
-import { makeBackups } from "../rollback/backups.ts";
 import { readRootKey } from "../steps/authorize.ts";
-import { writeHosts } from "../steps/hosts-file.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 

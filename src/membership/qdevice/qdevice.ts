@@ -1,9 +1,10 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
+import { RECEIVE_STREAM } from "../../host/programs.ts";
 import { isMissing } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
-import { RECEIVE_STREAM } from "../../host/stream-programs.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
@@ -17,7 +18,6 @@ import { readLocalNode } from "../../pve/node.ts";
 import { formatMayFail, majorityOf, spareOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { counted } from "../import/format.ts";
 import { backupDirectory, backupStep, withShownLock } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
 import {

@@ -1,16 +1,15 @@
 import { UserError } from "../../errors.ts";
-import { lastLines } from "../../format.ts";
+import { counted, lastLines } from "../../format.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
+import { SEND_STREAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
 import { poll, runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { SEND_STREAM } from "../../host/stream-programs.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
 import { installQdeviceCertificates, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { counted } from "../import/format.ts";
 
 /** corosync-qnetd's port. */
 export const QNETD_PORT = 5403;

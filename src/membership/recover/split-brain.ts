@@ -14,20 +14,20 @@
  */
 
 import { UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
 import { poll, runOrThrow } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
+import { makeBackups } from "../../pve/backups.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { PartitionNode } from "../../pve/partitions.ts";
-import { counted } from "../import/format.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
-import { makeBackups } from "../rollback/backups.ts";
 import { endUnits } from "../rollback/restore.ts";
 import { type MergePlan, planMerge } from "./compare-sides.ts";
 import { firstName, readSideFiles, type Side, YIELDS_TO } from "./facts.ts";

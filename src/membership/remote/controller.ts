@@ -1,12 +1,13 @@
 import { UserError } from "../../errors.ts";
-import { type Host, PROGRAM } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
+import { PROGRAM } from "../../host/programs.ts";
 import { agreed, type Phase, type ShownPlan } from "../../host/ui.ts";
-import { formatMembership } from "../../links/discovery/claims.ts";
+import { formatMembership } from "../../links/index.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { isSameCluster } from "../up/decide.ts";
+import { isSameCluster } from "../up/rules.ts";
 import { formCluster } from "./form-cluster.ts";
 import {
   type Controller,

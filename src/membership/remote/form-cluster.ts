@@ -6,7 +6,7 @@ import { agreed } from "../../host/ui.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, readRootKey, withdrawKey } from "../steps/authorize.ts";
-import { byGuests } from "../up/decide.ts";
+import { byGuests } from "../up/rules.ts";
 import { type Controller, type InTailnet, planFor, planOf, type RemoteHost, runOn } from "./hosts.ts";
 import { type RemoteResult, upThere } from "./remote-up.ts";
 

@@ -2,9 +2,10 @@ import { z } from "zod";
 import { ERROR_CODES, type ErrorCode, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { type Argv, type Host, PROGRAM } from "../../host/host.ts";
+import type { Argv, Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { parseJson } from "../../host/json.ts";
+import { PROGRAM } from "../../host/programs.ts";
 import type { RunResult } from "../../host/run.ts";
 import type { ShownPlan } from "../../host/ui.ts";
 

@@ -12,7 +12,7 @@ import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { type GoingRoot, keyIn, keysOfNobody, keysOfNode, sharesKey } from "../root-keys.ts";
 import { forgetRootKey, readClusterKeys, readRootKey } from "../steps/authorize.ts";
-import { distributeNodeNames } from "../steps/names-everywhere.ts";
+import { distributeNodeNames } from "../steps/node-names.ts";
 import { type ConfigFile, changedEntries, type Parting, withoutNode } from "./references.ts";
 
 /** Also returns true if the node list cannot be read. */

@@ -1,3 +1,4 @@
+import { counted } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
@@ -6,7 +7,6 @@ import type { StrandedGuest } from "../../pve/guests/stranded.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
-import { counted } from "../import/format.ts";
 import { removeQdevice } from "../qdevice/steps.ts";
 import type { GoingRoot } from "../root-keys.ts";
 import { backupStep } from "../shared-steps.ts";

@@ -1,9 +1,12 @@
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import { type Argv, BACKUPS, PROGRAM, type Writer } from "../../host/host.ts";
+import { type Argv, BACKUPS, type Writer } from "../../host/host.ts";
+import { PROGRAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
 import { runOrThrow, SYNC_MS } from "../../host/run.ts";
-import { APPLY_UNIT, installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
+import { APPLY_UNIT } from "../../host/session.ts";
+import { installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
+import { makeBackups, READY_DATABASE, readyDatabase } from "../../pve/backups.ts";
 import { writeState } from "../../pve/state/access.ts";
 import {
   AFTER_BOOT_S,
@@ -21,7 +24,6 @@ import {
   RUN_FILE,
   UNIT_DIR,
 } from "../../pve/state/join-guard.ts";
-import { makeBackups, READY_DATABASE, readyDatabase } from "./backups.ts";
 
 export interface GuardSpec {
   readonly node: string;

@@ -1,7 +1,7 @@
 import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll, withDeadline } from "../../host/run.ts";
-import { votesOf } from "../../links/discovery/claims.ts";
+import { votesOf } from "../../links/index.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { writeState } from "../../pve/state/access.ts";
 import {

@@ -4,10 +4,18 @@ import type { Reader, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
 import { poll, runOrThrow, SYNC_MS } from "../../host/run.ts";
+import {
+  backupOf,
+  digestPve,
+  isSame,
+  isThere,
+  READY_DATABASE,
+  readyDatabase,
+  SYNC,
+} from "../../pve/backups.ts";
 import { startBootGuests } from "../../pve/guests/start-all.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import { type Armed, BOOT_ID } from "../../pve/state/join-guard.ts";
-import { backupOf, digestPve, isSame, isThere, READY_DATABASE, readyDatabase, SYNC } from "./backups.ts";
 
 type Backup = Pick<Armed, "copies" | "saved" | "absent">;
 

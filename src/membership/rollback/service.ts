@@ -2,7 +2,8 @@ import { messageOf, reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { removeUnitFiles } from "../../host/unit.ts";
+import { removeUnitFiles } from "../../host/transient.ts";
+import { digestPve, SYNC } from "../../pve/backups.ts";
 import { isQuorate } from "../../pve/corosync/runtime.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
@@ -18,7 +19,6 @@ import {
   readArmed,
 } from "../../pve/state/join-guard.ts";
 import { disarmGuard } from "./arm.ts";
-import { digestPve, SYNC } from "./backups.ts";
 import { differingOutside, endUnits, isOff, restoreHost } from "./restore.ts";
 
 /**

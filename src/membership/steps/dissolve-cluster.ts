@@ -6,6 +6,7 @@ import { poll, runOrThrow } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
+import { digestPve, makeBackups } from "../../pve/backups.ts";
 import { MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
 import { withClusterLock } from "../../pve/lock.ts";
 import { readMembership } from "../../pve/membership.ts";
@@ -15,7 +16,6 @@ import { writeState } from "../../pve/state/access.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
 import type { Armed } from "../../pve/state/join-guard.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import { digestPve, makeBackups } from "../rollback/backups.ts";
 import { compareDigests, endUnits, putBack } from "../rollback/restore.ts";
 
 interface DissolveSpec {

@@ -18,9 +18,8 @@ import { timeSpan } from "../../format.ts";
 import type { Host, HostKey, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { runInUnit, type UnitResult } from "../../host/unit.ts";
-import { votesOf } from "../../links/discovery/claims.ts";
-import { idAtTheEnd } from "../../links/forecast/ring.ts";
+import { runInUnit, type UnitResult } from "../../host/transient.ts";
+import { idAtTheEnd, votesOf } from "../../links/index.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
@@ -30,7 +29,7 @@ import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
 import { isListed, type UndoSpec, undoJoin } from "../rollback/failed-join.ts";
 import { AFTER_QUORUM_MS, commitIfJoined, finishJoin, isQuorateNode } from "../rollback/service.ts";
-import { isSameCluster } from "../up/decide.ts";
+import { isSameCluster } from "../up/rules.ts";
 import { acceptKey, prepareKeyRevocation, readRootKey, withdrawKey } from "./authorize.ts";
 
 export interface JoinSpec {

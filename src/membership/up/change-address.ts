@@ -12,8 +12,8 @@ import { withClusterLock } from "../../pve/lock.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { expectVotes, readPvecmStatus } from "../../pve/pvecm.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
-import type { ReachNode } from "../steps/names-everywhere.ts";
-import type { Refusal } from "./decide.ts";
+import type { ReachNode } from "../steps/node-names.ts";
+import type { Refusal } from "./rules.ts";
 
 interface AddressChange {
   readonly step: Step;

@@ -9,12 +9,12 @@ import type { ClusterStatus, Peer } from "../../pve/types.ts";
 import { revertImport } from "../import/import.ts";
 import { limitRootKey } from "../steps/authorize.ts";
 import { removeOwnEntry } from "../steps/join-cluster.ts";
-import { assertNoLockout } from "./access.ts";
 import { planAddressChange } from "./change-address.ts";
-import type { KnownPeer, UpContext } from "./context.ts";
-import { clustersOf, type Decision, decide, electedBy, isSameCluster } from "./decide.ts";
+import { assertNoLockout } from "./lockout.ts";
 import { contactOf, refreshPeers, shellOn } from "./peers.ts";
 import { formatCluster, noShell, refusalError } from "./refusal-messages.ts";
+import { clustersOf, type Decision, decide, electedBy, isSameCluster } from "./rules.ts";
+import type { KnownPeer, UpContext } from "./types.ts";
 import { decideWithOthers } from "./wait.ts";
 
 interface Chosen {

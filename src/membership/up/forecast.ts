@@ -1,20 +1,28 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
-import { type JoinForecast, joinForecast } from "../../links/forecast/forecast.ts";
-import { type LatencyMatrix, parseLatencyMatrix } from "../../links/forecast/matrix.ts";
-import { fullMesh, type Mesh } from "../../links/forecast/mesh.ts";
-import { ringPosition } from "../../links/forecast/ring.ts";
-import { parseSettingsFile } from "../../links/forecast/timers.ts";
-import { matrixFile } from "../../links/latency/matrix-file.ts";
-import type { MeasuredLink } from "../../links/latency/measure.ts";
-import { gentlePace, type HostProbe, type PathProbe, probeFrom } from "../../links/latency/probe-host.ts";
+import type { MeasuredLink } from "../../links/index.ts";
+import {
+  fullMesh,
+  gentlePace,
+  type HostProbe,
+  type JoinForecast,
+  joinForecast,
+  type LatencyMatrix,
+  type Mesh,
+  matrixFile,
+  type PathProbe,
+  parseLatencyMatrix,
+  parseSettingsFile,
+  probeFrom,
+  ringPosition,
+} from "../../links/index.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
 import { awayIn, withoutAway } from "../../pve/planned-absence.ts";
 import { formatMayFail, majorityOf, type Spare, spareOf } from "../../pve/quorum.ts";
 import type { ClusterStatus, RingPosition } from "../../pve/types.ts";
-import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./context.ts";
+import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./types.ts";
 
 /** The position in the ring and the forecast for a planned join. */
 export interface JoinPreview {

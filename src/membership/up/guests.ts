@@ -3,10 +3,10 @@ import type { Host } from "../../host/host.ts";
 import { assertIdle, assertNoClash, type Clash, planMerge } from "../import/import.ts";
 import type { Merge } from "../import/merge.ts";
 import { type Renumbering, whyNotRenumbered } from "../import/renumber.ts";
-import type { KnownPeer, UpContext } from "./context.ts";
-import type { Decision } from "./decide.ts";
 import { contactOf, otherShells } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
+import type { Decision } from "./rules.ts";
+import type { KnownPeer, UpContext } from "./types.ts";
 
 /** What a joining host imports into the cluster. */
 interface ImportPlan {

@@ -1,13 +1,13 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { votesOf } from "../../links/discovery/claims.ts";
+import { votesOf } from "../../links/index.ts";
 import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../pve/lock.ts";
 import { cannotDoWithout, isWhole } from "../../pve/planned-absence.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";
-import { isSameCluster } from "./decide.ts";
 import { joinRefusal, noShell } from "./refusal-messages.ts";
+import { isSameCluster } from "./rules.ts";
 
 type Self = Pick<LockHolder, "name" | "address">;
 

@@ -1,24 +1,40 @@
 import { UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { readLans } from "../../host/network.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Progress } from "../../host/ui.ts";
-import { routeWarnings } from "../../links/check/checks.ts";
-import { preflight, probeBySsh, type Reach } from "../../links/check/probe.ts";
-import { formatFinding, outcomeOf, preflightError, showOutcome } from "../../links/check/report.ts";
-import { type AskedPeer, askingFrom, askPeers, claimOf } from "../../links/discovery/ask.ts";
-import { type Beacon, startBeacon } from "../../links/discovery/beacon.ts";
-import { completeMemberships } from "../../links/discovery/claims.ts";
-import { type Asking, contactPeer, openFellowMembers, openShell } from "../../links/discovery/contact.ts";
-import { awaitPeers, type VisiblePeer, visiblePeers } from "../../links/discovery/find.ts";
+import {
+  type AskedPeer,
+  type Asking,
+  askingFrom,
+  askPeers,
+  awaitPeers,
+  type Beacon,
+  claimOf,
+  completeMemberships,
+  contactPeer,
+  formatFinding,
+  openFellowMembers,
+  openShell,
+  outcomeOf,
+  preflight,
+  preflightError,
+  probeBySsh,
+  type Reach,
+  routeWarnings,
+  showOutcome,
+  startBeacon,
+  type VisiblePeer,
+  visiblePeers,
+} from "../../links/index.ts";
 import { awayIn } from "../../pve/planned-absence.ts";
 import type { Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
-import { counted } from "../import/format.ts";
-import type { ReachNode } from "../steps/names-everywhere.ts";
-import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./context.ts";
+import type { ReachNode } from "../steps/node-names.ts";
 import { startMemberProbe } from "./forecast.ts";
+import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./types.ts";
 
 /** Starts the beacon that answers other hosts on which `up` is running. */
 export function answerPeers({

@@ -2,6 +2,7 @@ import type { Host } from "../../host/host.ts";
 import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
+import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../pve/hosts-steps.ts";
 import { awayIn, formatAway } from "../../pve/planned-absence.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { removeNode } from "../../pve/pvecm.ts";
@@ -16,22 +17,21 @@ import {
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import { type Renumbering, renumberGuests } from "../import/renumber.ts";
-import { corosyncOrder } from "../steps/corosync-order.ts";
+import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { createCluster, repairCorosyncKey, setInitialTimeouts } from "../steps/create-cluster.ts";
 import { dissolveCluster } from "../steps/dissolve-cluster.ts";
-import { type HostsFileSpec, hostsFile, hostsTemplate } from "../steps/hosts-file.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
 import { planLanFallbacks } from "../steps/lan-fallback.ts";
-import { findNodesLackingNames, updateNodeNames } from "../steps/names-everywhere.ts";
+import { findNodesLackingNames, updateNodeNames } from "../steps/node-names.ts";
 import { offerService } from "../steps/offer-service.ts";
-import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./context.ts";
 import { assertNoOtherCluster } from "./create-or-join.ts";
-import type { Decision } from "./decide.ts";
 import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { joinLockOn, NO_LOCK } from "./join-lock.ts";
 import { contactOf, otherShells, shellOn } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
+import type { Decision } from "./rules.ts";
+import { type KnownPeer, selfIn, type UpContext, type UpOptions } from "./types.ts";
 import {
   aloneRisk,
   consequencesOf,

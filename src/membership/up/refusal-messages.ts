@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
-import { votesOf } from "../../links/discovery/claims.ts";
+import { votesOf } from "../../links/index.ts";
 import { type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
-import type { Decision, Refusal } from "./decide.ts";
+import type { Decision, Refusal } from "./rules.ts";
 
 /** Turns a refusal into an error with a likely cause and a fix. */
 export function refusalError(

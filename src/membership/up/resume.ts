@@ -3,6 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { readLocalNode } from "../../pve/node.ts";
+import { ownNameBack, readLostName } from "../../pve/own-name.ts";
 import { writeState } from "../../pve/state/access.ts";
 import {
   type Armed,
@@ -20,8 +21,7 @@ import { disarmGuard } from "../rollback/arm.ts";
 import { isOff } from "../rollback/restore.ts";
 import { finishJoin, isQuorateNode, isUntouched } from "../rollback/service.ts";
 import { finishDissolving, unfinishedDissolving } from "../steps/dissolve-cluster.ts";
-import { ownNameBack, readLostName } from "../steps/own-name.ts";
-import type { UpOptions, UpUi } from "./context.ts";
+import type { UpOptions, UpUi } from "./types.ts";
 
 type Options = Pick<UpOptions, "dryRun">;
 

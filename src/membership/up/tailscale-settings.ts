@@ -8,9 +8,9 @@ import { inTailnetRange } from "../../ip.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
 import { type HurtfulSetting, hurtfulSettings, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { changeSetting } from "../steps/tailscale.ts";
-import { readAdministrators } from "./access.ts";
-import type { LocalTailnet, UpOptions } from "./context.ts";
+import { readAdministrators } from "./lockout.ts";
 import { type RemoteServer, readRemoteServers } from "./remote-servers.ts";
+import type { LocalTailnet, UpOptions } from "./types.ts";
 
 /**
  * Plans to disable the settings of an existing login that harm a cluster. A setting on which this host depends stays

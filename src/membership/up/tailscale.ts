@@ -10,8 +10,8 @@ import { keyObjection } from "../../tailnet/cli/login.ts";
 import { hurtfulSettings, readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
 import { awaitApproval, logIn } from "../steps/log-in.ts";
 import { changeSetting, installTailscale, resumeTailscale, startTailscaled } from "../steps/tailscale.ts";
-import type { LocalTailnet, UpOptions, UpUi } from "./context.ts";
 import { planSettings } from "./tailscale-settings.ts";
+import type { LocalTailnet, UpOptions, UpUi } from "./types.ts";
 
 /**
  * Phase 2: installs Tailscale and logs in with the tag. The returned `settings` become steps of the second plan.

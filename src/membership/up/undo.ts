@@ -1,11 +1,18 @@
 import { UserError } from "../../errors.ts";
-import { isInstalled, switchOff } from "../../health/monitor/install.ts";
+import { counted } from "../../format.ts";
+import { isInstalled, switchOff } from "../../health/index.ts";
 import type { Host } from "../../host/host.ts";
 import { uninstallCommand } from "../../host/program.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
-import { unshape } from "../../links/bandwidth/apply.ts";
+import { unshape } from "../../links/index.ts";
 import { resolveIn } from "../../pve/hosts-file.ts";
+import {
+  cleanTemplate,
+  hasTemplateLines,
+  planRestoredHosts,
+  restoreHostsFile,
+} from "../../pve/hosts-steps.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
@@ -24,14 +31,12 @@ import {
 import { hasProtection, removeProtection } from "../../pve/zfs/protection.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
-import { counted } from "../import/format.ts";
-import { hasDropIn, removeDropIn } from "../steps/corosync-order.ts";
-import { cleanTemplate, hasTemplateLines, planRestoredHosts, restoreHostsFile } from "../steps/hosts-file.ts";
+import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
 import { removePackage } from "../steps/tailscale.ts";
-import type { Risk, UpUi } from "./context.ts";
 import { isTailnetSession, sessionsThroughTunnel } from "./tailscale-settings.ts";
+import type { Risk, UpUi } from "./types.ts";
 
 interface UndoOptions {
   /** Also logs out of Tailscale and removes it. */

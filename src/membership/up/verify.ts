@@ -7,8 +7,8 @@ import { countRunning, readMembership } from "../../pve/membership.ts";
 import { missingVotes, withoutAway } from "../../pve/planned-absence.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { finishImport } from "../import/import.ts";
-import { type KnownPeer, selfIn, type UpContext } from "./context.ts";
 import { releaseGuard } from "./resume.ts";
+import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
 
 interface Verified {
   readonly self: { readonly name: string; readonly address: string };

@@ -2,13 +2,13 @@ import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
-import type { Beacon } from "../../links/discovery/beacon.ts";
+import type { Beacon } from "../../links/index.ts";
 import { lockHolder } from "../../pve/lock.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Awaited, awaitedBy } from "./awaited.ts";
-import type { KnownPeer, UpContext } from "./context.ts";
-import type { Decision } from "./decide.ts";
 import { refreshPeers } from "./peers.ts";
+import type { Decision } from "./rules.ts";
+import type { KnownPeer, UpContext } from "./types.ts";
 
 interface Decided {
   readonly decision: Decision;

@@ -8,9 +8,9 @@ import type { HostsEntry } from "../../pve/hosts-file.ts";
 import { type ClusterStatus, type Peer, sameName } from "../../pve/types.ts";
 import type { Merge } from "../import/merge.ts";
 import { missingKeys } from "../rollback/service.ts";
-import type { Risk } from "./context.ts";
-import type { Decision } from "./decide.ts";
 import { inStorages, type RemoteServer } from "./remote-servers.ts";
+import type { Decision } from "./rules.ts";
+import type { Risk } from "./types.ts";
 
 /** Returns the consequences that are shown below the plan. `merge` and `guests` describe what a join imports. */
 export async function consequencesOf(

@@ -12,14 +12,14 @@ import {
 import {
   askPort443,
   fetchCertificate,
-  renewCertificate,
   renews,
+  scheduleRenewal,
   serveWeb,
   setCertificate,
 } from "../../pve/web-interface.ts";
 import type { Port443, ServiceName } from "../../tailnet/cli/serve.ts";
-import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./context.ts";
 import { assertServiceCan, type OfferedService, showService } from "./service.ts";
+import { type LocalTailnet, selfIn, type UpContext, type UpOptions, type WebKind } from "./types.ts";
 
 /** How the web interface is reached, apart from port 8006 of the address. `reason` explains why that does not work. */
 export interface Web {
@@ -100,7 +100,7 @@ function stepsFor(
     return [fetchCertificate(dnsName, { toFiles: false }), serveWeb({ dnsName, address })];
   }
   const spec = { node, dnsName, address };
-  return [fetchCertificate(dnsName, { toFiles: true }), setCertificate(spec), renewCertificate(spec)];
+  return [fetchCertificate(dnsName, { toFiles: true }), setCertificate(spec), scheduleRenewal(spec)];
 }
 
 async function showPage(

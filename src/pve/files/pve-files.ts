@@ -1,7 +1,8 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
-import { READ_PVE, type Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
+import { READ_PVE } from "../../host/programs.ts";
 
 /**
  * Texts of files by their path relative to /etc/pve, such as "storage.cfg". Each character is one byte (latin1), unlike

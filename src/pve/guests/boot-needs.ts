@@ -1,6 +1,6 @@
-import { CONTROL_ADDRESSES } from "../../host/control-server.ts";
 import type { Probe } from "../../host/gather.ts";
 import { type Network, parseGateways, parseNeighbours, parseResolvers } from "../../host/network.ts";
+import { CONTROL_ADDRESSES } from "../../host/programs.ts";
 import { guestsOnTheWay } from "../underlay.ts";
 import { macsOf, parseGuestConfig } from "./config.ts";
 import { configFolders } from "./guest.ts";

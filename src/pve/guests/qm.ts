@@ -4,7 +4,7 @@ import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
-import { runInUnit } from "../../host/unit.ts";
+import { runInUnit } from "../../host/transient.ts";
 import { pveshGet } from "../ask.ts";
 
 /** A change of a VM through `qm`. */

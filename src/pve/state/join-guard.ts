@@ -3,7 +3,7 @@ import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { readState, type StateFile, stateError, usableState } from "../../host/state-file.ts";
-import { backupOf, isThere } from "../../membership/rollback/backups.ts";
+import { backupOf, isThere } from "../backups.ts";
 
 /** What the automatic rollback of a join, called the guard on disk, needs to restore this host. */
 const armedJson = z.object({

@@ -1,7 +1,8 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import { type Argv, type Host, PROGRAM, type Reader } from "../../host/host.ts";
+import type { Argv, Host, Reader } from "../../host/host.ts";
 import { copyProgram, hasCurrentProgram, programFor, versionThere } from "../../host/program.ts";
+import { PROGRAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, isActive, unitFile } from "../../host/unit.ts";

@@ -7,7 +7,8 @@ import {
   type StandInDevice,
   type TailnetState,
 } from "../../../lab/tailnet/api-stand-in/state.ts";
-import { type Host, openGate, openHost } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { type Host, openHost } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import type { PolicyDialog } from "../../../src/tailnet/api/change-policy.ts";
 import { type ApiOptions, openApi, parseCredential } from "../../../src/tailnet/api/http.ts";

@@ -13,7 +13,7 @@ import {
 import { parseEchoes, parseOwnMtu, parsePingRefusal } from "../../../src/host/ping.ts";
 import { parsePasswords } from "../../../src/links/discovery/passwords.ts";
 import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
-import { parseSs, parseWho } from "../../../src/membership/up/access.ts";
+import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
 import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { anyJsonLike, anyText } from "./texts.ts";

@@ -15,7 +15,7 @@ import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
 import { listen } from "../../../src/membership/remote/remote-up.ts";
 import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/steps/authorize.ts";
-import { parseSs, parseWho } from "../../../src/membership/up/access.ts";
+import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
 import { inFstab, inStorages } from "../../../src/membership/up/remote-servers.ts";
 import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
@@ -25,8 +25,8 @@ import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.t
 import { editHosts, editTemplate, readBlock, resolveIn } from "../../../src/pve/hosts-file.ts";
 import { parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts";
+import { countUnrest, parseUnits } from "../../../src/pve/node-facts.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
-import { countUnrest, parseUnits } from "../../../src/pve/probes.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
 import { longestPauseMs } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";

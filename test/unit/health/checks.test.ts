@@ -5,7 +5,7 @@ import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../sr
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { stuckServices } from "../../../src/pve/ha/stuck.ts";
-import { type ClusterFacts, countUnrest, type NodeFacts } from "../../../src/pve/probes.ts";
+import { type ClusterFacts, countUnrest, type NodeFacts } from "../../../src/pve/node-facts.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { longestPauseMs } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
@@ -50,7 +50,7 @@ test("links that come and go are one finding, a reboot is none", () => {
   const [found] = find({ pve1: { lastHour: countUnrest(down.repeat(5)) } });
   expect(found).toMatchObject({ id: "restless", fix: expect.stringContaining("tailmox tune") });
   const withSpare = (log: string) =>
-    find({ pve1: { lastHour: countUnrest(log), spareHosts: ["100.64.0.3"] } });
+    find({ pve1: { lastHour: countUnrest(log), awayAddresses: ["100.64.0.3"] } });
   expect(withSpare((down + broken).repeat(5))).toEqual([]);
   expect(withSpare(down + broken.repeat(5))).toMatchObject([{ id: "restless" }]);
   expect(withSpare(down.replace("3", "2").repeat(4))).toMatchObject([{ id: "restless" }]);

@@ -1,5 +1,5 @@
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import type { ClusterFacts, NodeFacts } from "../../../src/pve/probes.ts";
+import type { ClusterFacts, NodeFacts } from "../../../src/pve/node-facts.ts";
 
 /** The corosync.conf of three members. */
 export function confOf(version: number, name = "tailmox"): string {
@@ -60,8 +60,8 @@ function healthy(name: string, id: number): NodeFacts {
     lateCopies: [],
     usesHa: false,
     hasHaNote: false,
-    spareHosts: [],
-    line: { known: undefined, shaping: "nothing", shaper: undefined, router: null },
+    awayAddresses: [],
+    uplink: { known: undefined, shaping: "nothing", shaper: undefined, router: null },
     firewall: { cluster: parseFirewall(""), host: parseFirewall("") },
   };
 }

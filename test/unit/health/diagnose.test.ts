@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
+import { parseUnits } from "../../../src/pve/node-facts.ts";
 import { waitingMs } from "../../../src/pve/pmxcfs.ts";
-import { parseUnits } from "../../../src/pve/probes.ts";
 import { assertNotShutOut } from "../../../src/pve/votes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
@@ -159,14 +159,18 @@ test("a member that is off says how many more may fail", () => {
 
 test("a member that is off on purpose is no fault, nor is what follows, while the others have a quorum", () => {
   const spareHosts = ["100.64.0.3"];
-  const facts = clusterOf({ pve1: { ...without3, spareHosts }, pve2: without3, pve3: OFF });
+  const facts = clusterOf({ pve1: { ...without3, awayAddresses: spareHosts }, pve2: without3, pve3: OFF });
   expect(diagnose(facts)).toEqual([]);
   expect(doctorLines(facts, [])).toEqual([
     "tailmox  nothing to fix  2 of 3 votes, none may fail; pve3 is offline on purpose",
   ]);
   // It runs, and nobody hears it.
   expect(
-    ids({ pve1: { ...without3, spareHosts }, pve2: without3, pve3: { quorum: votes([3]), group: [3] } }),
+    ids({
+      pve1: { ...without3, awayAddresses: spareHosts },
+      pve2: without3,
+      pve3: { quorum: votes([3]), group: [3] },
+    }),
   ).toEqual(["member-away"]);
   const alone = { quorum: votes([1]), group: [1], spareHosts };
   expect(ids({ pve1: alone, pve2: OFF, pve3: OFF })).toEqual(["no-quorum", "member-away", "member-away"]);

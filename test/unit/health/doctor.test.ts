@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { repairCluster } from "../../../src/health/doctor.ts";
-import { openGate, openHost } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { type Cluster, openCluster } from "../../../src/pve/cluster.ts";
 import { HA_RESOURCES } from "../../../src/pve/ha/resources.ts";

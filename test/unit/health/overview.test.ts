@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
 import { readStatus, withVersions } from "../../../src/health/overview.ts";
-import { openGate, openHost } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../src/pve/state/join-guard.ts";

@@ -2,10 +2,12 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { type Argv, openGate, openHost, PROGRAM } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { type Argv, openHost } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { copyProgram } from "../../../src/host/program.ts";
+import { PROGRAM } from "../../../src/host/programs.ts";
 
 let folder = "";
 beforeEach(async () => {

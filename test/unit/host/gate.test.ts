@@ -2,9 +2,11 @@ import { describe, expect, test } from "bun:test";
 import { mkdtemp, readFile, rm, stat } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { closedGate, openGate, openHost, READ_PVE, type Writer } from "../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../src/host/gate.ts";
+import { openHost, type Writer } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { keepSecret, noJournal, openJournal } from "../../../src/host/log.ts";
+import { READ_PVE } from "../../../src/host/programs.ts";
 
 async function inFolder<T>(work: (folder: string) => Promise<T>): Promise<T> {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-gate-"));

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { mkdtemp, rm } from "node:fs/promises";
+import { openGate } from "../../../src/host/gate.ts";
 import { gatherArgv, gatheredCommands, readGathered } from "../../../src/host/gather.ts";
-import { openGate, openHost } from "../../../src/host/host.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { run } from "../../../src/host/run.ts";

@@ -2,10 +2,12 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { access, cp, mkdir, mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { type Argv, closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
+import { closedGate } from "../../../src/host/gate.ts";
+import { type Argv, openHost } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { otherCopies } from "../../../src/host/program.ts";
+import { PROGRAM } from "../../../src/host/programs.ts";
 
 let folder = "";
 beforeAll(async () => {

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import { closedGate, type Host, openHost } from "../../../src/host/host.ts";
+import { closedGate } from "../../../src/host/gate.ts";
+import { type Host, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { readMovable } from "../../../src/membership/lan/nodes.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
@@ -12,8 +13,8 @@ import { joinFencingWarnings } from "../../../src/membership/up/warnings.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { HA_RESOURCES } from "../../../src/pve/ha/resources.ts";
 import { readMembership } from "../../../src/pve/membership.ts";
+import type { NodeFacts } from "../../../src/pve/node-facts.ts";
 import type { Partition } from "../../../src/pve/partitions.ts";
-import type { NodeFacts } from "../../../src/pve/probes.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
 import { silentProgress } from "./up/options.ts";

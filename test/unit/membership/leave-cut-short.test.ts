@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { openGate, openHost, type Writer } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";

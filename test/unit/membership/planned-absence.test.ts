@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
-import { openGate, openHost } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
-import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-order.ts";
+import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-drop-in.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
 import { fakeHost } from "../fake-host.ts";

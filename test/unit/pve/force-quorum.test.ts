@@ -1,5 +1,6 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
-import { openGate, openHost } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { forceQuorum } from "../../../src/pve/force-quorum.ts";
 import type { Partition } from "../../../src/pve/partitions.ts";

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { nodeForHa } from "../../../src/health/doctor.ts";
 import { doctorLines } from "../../../src/health/report.ts";
-import { closedGate, openHost } from "../../../src/host/host.ts";
+import { closedGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { findOtherHosts, inspectCluster } from "../../../src/pve/inspect.ts";
 import { fakeHost } from "../fake-host.ts";

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { openGate, openHost, type SshLogin, type Writer } from "../../../src/host/host.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost, type SshLogin, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { LOCAL_CONF } from "../../../src/pve/corosync/files.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { parseLatencyMatrix } from "../../../src/links/forecast/matrix.ts";
 import { fullMesh, linkOf, withUnmeasured } from "../../../src/links/forecast/mesh.ts";
-import { decide } from "../../../src/membership/up/decide.ts";
+import { decide } from "../../../src/membership/up/rules.ts";
 import { cannotDoWithout } from "../../../src/pve/planned-absence.ts";
 import type { ClusterNode, ClusterStatus } from "../../../src/pve/types.ts";
 import { cluster, member, own, peer, SILENT, unknown } from "./facts.ts";

@@ -1,7 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import type { Answer } from "../../../src/host/gather.ts";
-import { factsOf, probesFor } from "../../../src/pve/probes.ts";
+import { factsOf } from "../../../src/pve/node-facts.ts";
+import { probesFor } from "../../../src/pve/node-probes.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { RELEASES, recordedHost, recordings } from "../../recordings/recorded.ts";
 import { clusterOf } from "../health/cluster-of.ts";

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, openGate, openHost } from "../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { removeNode } from "../../../src/pve/pvecm.ts";
 import { fakeHost } from "../fake-host.ts";

@@ -1,4 +1,5 @@
-import { closedGate, openGate, openHost } from "../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { type CreateRequest, createTestbed } from "../../../src/testbed/create.ts";
 import { destroyTestbed } from "../../../src/testbed/destroy.ts";

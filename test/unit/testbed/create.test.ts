@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { closedGate, openHost, type Writer } from "../../../src/host/host.ts";
+import { closedGate } from "../../../src/host/gate.ts";
+import { openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { openTestbedHost, readMark } from "../../../src/testbed/vms.ts";
 import { create } from "./bed.ts";

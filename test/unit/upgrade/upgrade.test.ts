@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
-import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../../../src/host/apt-updates.ts";
-import { closedGate, openHost, PROGRAM } from "../../../src/host/host.ts";
+import { closedGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { LIST_REBOOT_REASONS, LIST_UPDATES, PROGRAM } from "../../../src/host/programs.ts";
 import { blockingFindings, quorumRisk } from "../../../src/upgrade/health.ts";
 import { formatUpdates } from "../../../src/upgrade/plan.ts";
 import { readUpdates } from "../../../src/upgrade/updates.ts";

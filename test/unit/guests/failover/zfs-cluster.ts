@@ -1,5 +1,6 @@
 import { basename, dirname } from "node:path/posix";
-import { type Argv, type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { type Argv, type Host, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { FAILOVERS_FILE, type Failover, failoversIn } from "../../../../src/pve/state/failovers.ts";
 import { confOf } from "../../health/cluster-of.ts";

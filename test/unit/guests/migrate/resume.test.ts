@@ -174,7 +174,7 @@ test.each([
   const { stdout } = await run([program, ...args.slice(0, -1), folder]);
   await rm(folder, { recursive: true });
   const { unfinished } = migrationsIn(stdout, new Map([["100", "pve2"]]), nowMs + ageMs);
-  expect(diagnose(clusterOf({ pve1: { unfinishedMoves: unfinished } }))).toMatchObject([
+  expect(diagnose(clusterOf({ pve1: { unfinishedMigrations: unfinished } }))).toMatchObject([
     { id: "move-unfinished", level, fix: expect.stringContaining("tailmox migrate 100 pve2") },
   ]);
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { NodeFacts } from "../../../../src/pve/probes.ts";
+import type { NodeFacts } from "../../../../src/pve/node-facts.ts";
 import type { Failover } from "../../../../src/pve/state/failovers.ts";
 import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
@@ -17,7 +17,9 @@ function said(more: Partial<Failover> | undefined, keeper: Partial<NodeFacts> = 
     takeovers: more ? [{ ...FAILOVER, ...more }] : [],
     rehearsals: [],
   };
-  return diagnose(clusterOf({ pve1: { ...rest, takeovers }, pve2: { ...rest, ...keeper }, pve3: OFF }))
+  return diagnose(
+    clusterOf({ pve1: { ...rest, failovers: takeovers }, pve2: { ...rest, ...keeper }, pve3: OFF }),
+  )
     .filter(({ id }) => id !== "member-away")
     .map(({ level, what, fix }) => `${level}: ${what}. ${fix}`);
 }
@@ -30,10 +32,10 @@ test("a guest that HA has recovered is a danger until its unreplicated changes a
 });
 
 test("waiting for a failed node raises no alarm, unless the service is missing or fails", () => {
-  expect(said({}, { awaitsLostHosts: true }).join()).toStartWith(
+  expect(said({}, { hasFailoverService: true }).join()).toStartWith(
     "advice: the unreplicated changes of guest 104 on pve3",
   );
-  expect(said({}, { awaitsLostHosts: false }).join()).toStartWith("danger: no node is set up to save");
+  expect(said({}, { hasFailoverService: false }).join()).toStartWith("danger: no node is set up to save");
   expect(said({ trouble: "the pool is full" }).join()).toMatch(
     /^danger: .* cannot be saved: the pool is full/,
   );

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { factsOf, type NodeFacts } from "../../../../src/pve/probes.ts";
+import { factsOf, type NodeFacts } from "../../../../src/pve/node-facts.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 
@@ -61,7 +61,9 @@ test("a second DNS server elsewhere, or a card that only a snapshot has, is no d
 
 test("a router guest is only advice where the site has quorum over its LAN", () => {
   const noted = "100.64.0.1 192.168.7.11 pve1\n100.64.0.2 192.168.7.12 pve2\n";
-  expect(findingsWith(ROUTER, { house: { lan: undefined, noted } })).toMatchObject([{ level: "advice" }]);
+  expect(findingsWith(ROUTER, { lanFallback: { lan: undefined, noted } })).toMatchObject([
+    { level: "advice" },
+  ]);
 });
 
 test("an unreachable control server is a danger, except right after a boot", () => {

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { isTold } from "../../../../src/health/age.ts";
+import { canSeeEnd } from "../../../../src/health/age.ts";
 import type { Finding } from "../../../../src/health/finding.ts";
 import {
   isNotifier,
@@ -56,7 +56,7 @@ describe("an alert", () => {
       const facts = clusterOf(member);
       let watch = watchFindings([], [found], 15, 10);
       for (const round of [[found], [], []])
-        watch = watchFindings(watch.watched, round, 15, 10, (...about) => isTold(facts, ...about));
+        watch = watchFindings(watch.watched, round, 15, 10, (...about) => canSeeEnd(facts, ...about));
       expect(watch.watched).toEqual([]);
       return watch.went.length === 1;
     };

@@ -1,7 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { makeScreen } from "../../../../src/cli/screen.ts";
+import { closedGate, openGate } from "../../../../src/host/gate.ts";
 import type { Host } from "../../../../src/host/host.ts";
-import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planMigration } from "../../../../src/links/bandwidth/migration.ts";
 import { applyShaping } from "../../../../src/links/bandwidth/plan.ts";

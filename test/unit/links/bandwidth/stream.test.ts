@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { arrivalRate, PROBE_PORT, stream } from "../../../../src/links/bandwidth/stream.ts";

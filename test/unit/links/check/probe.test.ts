@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { type Prober, tryPeer } from "../../../../src/links/check/probe.ts";
 import type { Echo } from "../../../../src/links/discovery/beacon-client.ts";

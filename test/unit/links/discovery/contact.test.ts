@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, type Host, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { askPeers } from "../../../../src/links/discovery/ask.ts";
 import type { BeaconAnswer } from "../../../../src/links/discovery/beacon-client.ts";

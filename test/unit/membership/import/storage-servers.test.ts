@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { TRY_PORTS } from "../../../../src/host/host.ts";
+import { TRY_PORTS } from "../../../../src/host/programs.ts";
 import { probeServers } from "../../../../src/membership/import/storage-servers.ts";
 import { fakeHost } from "../../fake-host.ts";
 

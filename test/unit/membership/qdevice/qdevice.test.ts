@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
 import { openCluster } from "../../../../src/pve/cluster.ts";

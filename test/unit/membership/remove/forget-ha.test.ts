@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { forgetHa, letHaFinish, takenWithoutDisks } from "../../../../src/membership/remove/forget-ha.ts";
 import { fakeHost } from "../../fake-host.ts";

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { closedGate, type Gate, openGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate, type Gate, openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import { formatVoters, votersWithout } from "../../../../src/membership/votes.ts";

@@ -2,14 +2,15 @@ import { afterAll, beforeEach, describe, expect, setDefaultTimeout, test } from 
 import { chmod, copyFile, mkdir, mkdtemp, readlink, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { type Argv, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { type Argv, openHost, type Writer } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { COPY_DATABASE, DATABASE } from "../../../../src/host/pve-database.ts";
 import { armGuard } from "../../../../src/membership/rollback/arm.ts";
-import { makeBackups, READY_DATABASE } from "../../../../src/membership/rollback/backups.ts";
 import { restoreOutside } from "../../../../src/membership/rollback/restore.ts";
 import { runGuard } from "../../../../src/membership/rollback/service.ts";
+import { makeBackups, READY_DATABASE } from "../../../../src/pve/backups.ts";
 import { ARMED_FILE, readReport } from "../../../../src/pve/state/join-guard.ts";
 
 /** Real files below a folder, changed by the real cp, diff, mv and so on; systemd, sshd and the copy of the database are played. */

@@ -1,9 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { COPY_DATABASE, LOST_LOG } from "../../../../src/host/pve-database.ts";
-import { APPLY_UNIT } from "../../../../src/host/unit.ts";
+import { APPLY_UNIT } from "../../../../src/host/session.ts";
 import { armGuard, type GuardSpec, guardUnits } from "../../../../src/membership/rollback/arm.ts";
 import { compareDigests } from "../../../../src/membership/rollback/restore.ts";
 import { missingKeys, runGuard } from "../../../../src/membership/rollback/service.ts";

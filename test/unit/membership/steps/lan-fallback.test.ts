@@ -71,8 +71,8 @@ describe("doctor", () => {
     const found = (noted: string) =>
       diagnose(
         clusterOf({
-          pve1: { house: { lan: lan(1), noted: HOUSE } },
-          pve2: { house: { lan: lan(2), noted } },
+          pve1: { lanFallback: { lan: lan(1), noted: HOUSE } },
+          pve2: { lanFallback: { lan: lan(2), noted } },
         }),
       );
     expect(found(HOUSE)).toEqual([]);

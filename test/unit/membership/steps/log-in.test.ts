@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { readFile, readlink } from "node:fs/promises";
 import { UserError } from "../../../../src/errors.ts";
-import { openGate, openHost, type Writer } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { awaitApproval, logIn } from "../../../../src/membership/steps/log-in.ts";
 import { fakeHost } from "../../fake-host.ts";

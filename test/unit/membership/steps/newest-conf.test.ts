@@ -3,7 +3,7 @@ import { chmod, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { run } from "../../../../src/host/run.ts";
-import { NEWEST_CONF } from "../../../../src/membership/steps/corosync-order.ts";
+import { NEWEST_CONF } from "../../../../src/membership/steps/corosync-drop-in.ts";
 
 /** As Proxmox writes it, with sorted keys. */
 function conf(version: number, ids: readonly number[], name = "tailmox"): string {

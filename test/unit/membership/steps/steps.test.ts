@@ -4,19 +4,16 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { UserError } from "../../../../src/errors.ts";
-import { type Host, openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import type { Step } from "../../../../src/host/step.ts";
-import { corosyncOrder, removeDropIn } from "../../../../src/membership/steps/corosync-order.ts";
-import {
-  hostsFile,
-  planRestoredHosts,
-  restoreHostsFile,
-} from "../../../../src/membership/steps/hosts-file.ts";
+import { corosyncOrder, removeDropIn } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { type JoinSpec, joinCluster } from "../../../../src/membership/steps/join-cluster.ts";
 import { logIn } from "../../../../src/membership/steps/log-in.ts";
+import { hostsFile, planRestoredHosts, restoreHostsFile } from "../../../../src/pve/hosts-steps.ts";
 import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../../src/pve/state/join-guard.ts";
-import { renewCertificate } from "../../../../src/pve/web-interface.ts";
+import { scheduleRenewal } from "../../../../src/pve/web-interface.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { memberWithKeys } from "../member-with-keys.ts";
 
@@ -54,7 +51,7 @@ describe.each([
 
 test("a name that could inject a setting into the renewal unit is refused", () => {
   for (const dnsName of ["pve1.ts.net\nExecStart=reboot", "pve1.ts.net --x", "%i", "$HOME"])
-    expect(() => renewCertificate({ node: "pve1", dnsName })).toThrow("cannot be used in a systemd unit");
+    expect(() => scheduleRenewal({ node: "pve1", dnsName })).toThrow("cannot be used in a systemd unit");
 });
 
 describe("a login", () => {

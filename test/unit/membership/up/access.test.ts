@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { parseSs, parseWho, readAdministrators } from "../../../../src/membership/up/access.ts";
+import { parseSs, parseWho, readAdministrators } from "../../../../src/membership/up/lockout.ts";
 import { lockedOut, parseFirewall } from "../../../../src/pve/firewall.ts";
 
 const LAN = { who: "this host's LAN", from: "192.168.1.0/24" };

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { awaitedBy } from "../../../../src/membership/up/awaited.ts";
-import type { Refusal } from "../../../../src/membership/up/decide.ts";
+import type { Refusal } from "../../../../src/membership/up/rules.ts";
 import type { ClusterStatus, Peer, PeerMembership } from "../../../../src/pve/types.ts";
 
 const peer = (verdict: PeerMembership): Peer => ({

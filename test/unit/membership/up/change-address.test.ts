@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { type Host, openGate, openHost, type Writer } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { type Host, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planAddressChange } from "../../../../src/membership/up/change-address.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { decide } from "../../../../src/membership/up/decide.ts";
+import { decide } from "../../../../src/membership/up/rules.ts";
 import type { LocalHost } from "../../../../src/pve/types.ts";
 import { cluster, here, member, own, pair, peer, standalone } from "../../pve/facts.ts";
 

@@ -1,9 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
-import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import type { Progress } from "../../../../src/host/ui.ts";
-import type { UpOptions } from "../../../../src/membership/up/context.ts";
+import type { UpOptions } from "../../../../src/membership/up/types.ts";
 import { up } from "../../../../src/membership/up/up.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { OPTIONS, silentProgress } from "./options.ts";

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { decide } from "../../../../src/membership/up/decide.ts";
+import { decide } from "../../../../src/membership/up/rules.ts";
 import { here, own, peer, SILENT, standalone, unknown } from "../../pve/facts.ts";
 
 describe("the founder of the cluster", () => {

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { unanswered } from "../../../../src/links/discovery/contact.ts";
 import {
@@ -7,7 +8,6 @@ import {
   PROXMOX_DEFAULTS,
   type TotemSettings,
 } from "../../../../src/links/forecast/timers.ts";
-import type { Risk } from "../../../../src/membership/up/context.ts";
 import {
   assertNotRed,
   forecastResult,
@@ -15,6 +15,7 @@ import {
   previewJoin,
   startMemberProbe,
 } from "../../../../src/membership/up/forecast.ts";
+import type { Risk } from "../../../../src/membership/up/types.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { known, WELL } from "./known-peer.ts";
 import { OPTIONS, silentProgress } from "./options.ts";

@@ -1,10 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { isFirewallOn } from "../../../../src/membership/import/firewall-settings.ts";
-import type { Risk } from "../../../../src/membership/up/context.ts";
-import { assertLocalRisks, readLocalHost } from "../../../../src/membership/up/host.ts";
+import { assertLocalRisks, readLocalHost } from "../../../../src/membership/up/check-host.ts";
+import type { Risk } from "../../../../src/membership/up/types.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { OPTIONS, silentProgress } from "./options.ts";
 

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { completeMemberships } from "../../../../src/links/discovery/claims.ts";
-import { decide } from "../../../../src/membership/up/decide.ts";
 import { refusalError } from "../../../../src/membership/up/refusal-messages.ts";
+import { decide } from "../../../../src/membership/up/rules.ts";
 import { cluster, here, member, own, pair, peer, SILENT, unknown } from "../../pve/facts.ts";
 
 describe("joining", () => {

@@ -1,6 +1,6 @@
 import type { Reach } from "../../../../src/links/check/probe.ts";
 import { unanswered } from "../../../../src/links/discovery/contact.ts";
-import type { KnownPeer } from "../../../../src/membership/up/context.ts";
+import type { KnownPeer } from "../../../../src/membership/up/types.ts";
 
 /** A peer to which all works, and of whose cluster nothing is known. */
 export function known(name: string, address: string, more: Partial<KnownPeer> = {}): KnownPeer {

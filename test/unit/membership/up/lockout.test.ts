@@ -1,10 +1,11 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, type Host, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { unanswered } from "../../../../src/links/discovery/contact.ts";
-import { assertNoLockout } from "../../../../src/membership/up/access.ts";
-import type { KnownPeer } from "../../../../src/membership/up/context.ts";
-import type { Decision } from "../../../../src/membership/up/decide.ts";
+import { assertNoLockout } from "../../../../src/membership/up/lockout.ts";
+import type { Decision } from "../../../../src/membership/up/rules.ts";
+import type { KnownPeer } from "../../../../src/membership/up/types.ts";
 import type { Peer } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";

@@ -1,6 +1,6 @@
 import type { Progress } from "../../../../src/host/ui.ts";
 import { parsePasswords } from "../../../../src/links/discovery/passwords.ts";
-import type { UpOptions } from "../../../../src/membership/up/context.ts";
+import type { UpOptions } from "../../../../src/membership/up/types.ts";
 
 /** What tests of `up` ask of it, unless they ask for something else. */
 export const OPTIONS: UpOptions = {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { awaitPeers } from "../../../../src/links/discovery/find.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";

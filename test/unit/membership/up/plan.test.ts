@@ -1,13 +1,14 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
-import { type Host, openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import type { Step } from "../../../../src/host/step.ts";
 import { unanswered } from "../../../../src/links/discovery/contact.ts";
-import { DROP_IN_FILES } from "../../../../src/membership/steps/corosync-order.ts";
-import type { Decision } from "../../../../src/membership/up/decide.ts";
+import { DROP_IN_FILES } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { planSteps } from "../../../../src/membership/up/plan.ts";
+import type { Decision } from "../../../../src/membership/up/rules.ts";
 import { editHosts, namesOfAll, resolveIn } from "../../../../src/pve/hosts-file.ts";
 import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
-import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { offerService } from "../../../../src/membership/steps/offer-service.ts";
 import { assertServiceCan, showService } from "../../../../src/membership/up/service.ts";

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { upCommand } from "../../../../src/commands/up.ts";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { logInAll } from "../../../../src/membership/lan/onto-tailnet.ts";
 import { fetchCertificate } from "../../../../src/pve/web-interface.ts";

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { isTailnetSession, planSettings } from "../../../../src/membership/up/tailscale-settings.ts";
 import { parsePrefs, parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";

@@ -1,9 +1,10 @@
 import { expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
-import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { DROP_IN_PATH } from "../../../../src/membership/steps/corosync-order.ts";
+import { DROP_IN_PATH } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
 import { SHAPER } from "../../../../src/pve/state/bandwidth.ts";
 import { pathsDeletedBy } from "../../../../src/pve/state/clean-up.ts";

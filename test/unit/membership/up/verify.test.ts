@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { type Host, openGate, openHost, type Reader } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { type Host, openHost, type Reader } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import type { Progress } from "../../../../src/host/ui.ts";
 import { verifyMember, writtenEverywhere } from "../../../../src/membership/up/verify.ts";

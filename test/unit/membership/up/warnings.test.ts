@@ -1,14 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { UserError } from "../../../../src/errors.ts";
 import { HOSTS_TEMPLATE, managesHosts, readHostsManager } from "../../../../src/host/cloud-init.ts";
-import { openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import {
-  cleanTemplate,
-  hasTemplateLines,
-  hostsTemplate,
-} from "../../../../src/membership/steps/hosts-file.ts";
 import { hasHostsTemplate, storageRisks } from "../../../../src/membership/up/warnings.ts";
+import { cleanTemplate, hasTemplateLines, hostsTemplate } from "../../../../src/pve/hosts-steps.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const ENTRIES = [{ address: "100.64.0.1", name: "pve1", dnsName: "pve1.ts.net" }];

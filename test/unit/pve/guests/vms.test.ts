@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { closedGate, openHost, type Reader } from "../../../../src/host/host.ts";
+import { closedGate } from "../../../../src/host/gate.ts";
+import { openHost, type Reader } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { runningTasks } from "../../../../src/pve/guests/qm.ts";
 import { listVms, readGuestMacs, readPower, readSnapshots, readVm } from "../../../../src/pve/guests/vms.ts";

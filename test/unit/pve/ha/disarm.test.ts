@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { withHaDisarmed } from "../../../../src/pve/ha/disarm.ts";
 import { HA_MEMORY } from "../../../../src/pve/ha/memory.ts";

@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { withHaDisarmed } from "../../../../src/pve/ha/disarm.ts";
 import { parseHaStatus } from "../../../../src/pve/ha/status.ts";

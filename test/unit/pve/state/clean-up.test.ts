@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { openGate, openHost } from "../../../../src/host/host.ts";
+import { openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { BANDWIDTH_FILE } from "../../../../src/pve/state/bandwidth.ts";
 import { planStateUndo, stateProbes } from "../../../../src/pve/state/clean-up.ts";

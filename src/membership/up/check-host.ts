@@ -4,7 +4,7 @@ import { readFreeBytes } from "../../host/free-space.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
-import { formatGuestCount } from "../../links/discovery/claims.ts";
+import { formatGuestCount } from "../../links/index.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { readGuestMacs } from "../../pve/guests/vms.ts";
 import { readMembership } from "../../pve/membership.ts";
@@ -14,8 +14,8 @@ import { type Membership, sameName } from "../../pve/types.ts";
 import { guestsOnTheWay, inProvidersNat } from "../../pve/underlay.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isFirewallOn } from "../import/firewall-settings.ts";
-import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./context.ts";
 import { checkEarlierJoin, finishInterruptedRun } from "./resume.ts";
+import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./types.ts";
 
 /** Phase 1: finishes an interrupted run, inspects this host, and refuses risks that were not accepted. */
 export async function checkHost(
@@ -204,5 +204,3 @@ async function ownTailnet(reader: Reader): Promise<{ addresses: readonly string[
     filters: facts.prefs.filtersPackets && !exempt,
   };
 }
-
-export { parseFreeBytes } from "../../host/free-space.ts";

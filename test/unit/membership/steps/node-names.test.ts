@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
-import { closedGate, openGate, openHost } from "../../../../src/host/host.ts";
+import { closedGate, openGate } from "../../../../src/host/gate.ts";
+import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { findNodesLackingNames, updateNodeNames } from "../../../../src/membership/steps/names-everywhere.ts";
+import { findNodesLackingNames, updateNodeNames } from "../../../../src/membership/steps/node-names.ts";
 import { editHosts, namesOfAll } from "../../../../src/pve/hosts-file.ts";
 import { fakeHost } from "../../fake-host.ts";
 

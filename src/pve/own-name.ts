@@ -1,14 +1,14 @@
-import { UserError } from "../../errors.ts";
-import type { Reader, Writer } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
-import { runTransient } from "../../host/transient.ts";
-import { inTailnetRange } from "../../ip.ts";
-import { readNodeList } from "../../pve/corosync/files.ts";
-import { type HostsEntry, namesOfAll, resolveIn } from "../../pve/hosts-file.ts";
-import { readLocalNode } from "../../pve/node.ts";
-import { publishAddress } from "../../pve/publish-address.ts";
-import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { distributeNames } from "./hosts-file.ts";
+import { UserError } from "../errors.ts";
+import type { Reader, Writer } from "../host/host.ts";
+import type { Step } from "../host/step.ts";
+import { runTransient } from "../host/transient.ts";
+import { inTailnetRange } from "../ip.ts";
+import { readTailnet } from "../tailnet/cli/tailnet.ts";
+import { readNodeList } from "./corosync/files.ts";
+import { type HostsEntry, namesOfAll, resolveIn } from "./hosts-file.ts";
+import { distributeNames } from "./hosts-steps.ts";
+import { readLocalNode } from "./node.ts";
+import { publishAddress } from "./publish-address.ts";
 
 /** The entries that belong in a host's /etc/hosts. */
 interface OwnName {

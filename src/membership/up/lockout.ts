@@ -7,8 +7,8 @@ import { type Lan, readLans } from "../../host/network.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { type AdminSession, lockedOut, parseFirewall } from "../../pve/firewall.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import type { KnownPeer } from "./context.ts";
-import type { Decision } from "./decide.ts";
+import type { Decision } from "./rules.ts";
+import type { KnownPeer } from "./types.ts";
 
 type Named = Pick<KnownPeer["peer"], "name" | "address">;
 

@@ -1,13 +1,13 @@
 import { messageOf } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import { BACKUPS, type Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
+import { distributeNames, readHosts } from "../../pve/hosts-steps.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
-import { counted } from "../import/format.ts";
-import { distributeNames, readHosts } from "./hosts-file.ts";
 import type { JoinLock } from "./join-cluster.ts";
 
 interface NodeNamesSpec {
@@ -80,7 +80,7 @@ async function updateNode(
     if (typeof shell === "string") return shell;
     await distributeNodeNames(shell, member, members);
     // This also flushes the new host's SSH key, which the node's boot script needs after a power failure
-    // (src/membership/steps/corosync-order.ts).
+    // (src/membership/steps/corosync-drop-in.ts).
     await shell.change({ what: "sync", undo: "nothing" }, syncDisk);
     return undefined;
   } catch (error) {

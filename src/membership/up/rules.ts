@@ -1,6 +1,6 @@
 import type { UserError } from "../../errors.ts";
 import { compareAddresses, inTailnetRange } from "../../ip.ts";
-import { isConfirmed } from "../../links/discovery/claims.ts";
+import { isConfirmed } from "../../links/index.ts";
 import { cannotDoWithout, isWhole, withoutAway } from "../../pve/planned-absence.ts";
 import {
   type ClusterNode,

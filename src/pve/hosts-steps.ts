@@ -1,8 +1,8 @@
-import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { HOSTS_TEMPLATE, readHostsManager } from "../../host/cloud-init.ts";
-import { BACKUPS, type Host, type Reader } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
+import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
+import { HOSTS_TEMPLATE, readHostsManager } from "../host/cloud-init.ts";
+import { BACKUPS, type Host, type Reader } from "../host/host.ts";
+import type { Step } from "../host/step.ts";
 import {
   editHosts,
   editTemplate,
@@ -11,7 +11,7 @@ import {
   resolveIn,
   undoHosts,
   withoutBlock,
-} from "../../pve/hosts-file.ts";
+} from "./hosts-file.ts";
 
 export interface HostsFileSpec {
   readonly node: string;

@@ -1,10 +1,10 @@
 import { basename, dirname } from "node:path";
-import { UserError } from "../../errors.ts";
-import { lastLines } from "../../format.ts";
-import type { Argv, Reader, Writer } from "../../host/host.ts";
-import { COPY_DATABASE, DATABASE, LOST_LOG } from "../../host/pve-database.ts";
-import type { Failure } from "../../host/run.ts";
-import { runOrThrow } from "../../host/run.ts";
+import { UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import type { Argv, Reader, Writer } from "../host/host.ts";
+import { COPY_DATABASE, DATABASE, LOST_LOG } from "../host/pve-database.ts";
+import type { Failure } from "../host/run.ts";
+import { runOrThrow } from "../host/run.ts";
 
 /** The paths outside /etc/pve that a join replaces (measured: docs/facts/proxmox.md#what-a-join-replaces). */
 const REPLACED_BY_JOIN = [

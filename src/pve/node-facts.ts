@@ -35,8 +35,6 @@ import { readableCheckpoint, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
 
-export { file, probesFor } from "./node-probes.ts";
-
 /** What one node reported. A field that is undefined is unknown, because the node did not answer in time. */
 export interface NodeFacts {
   readonly name: string;
@@ -100,10 +98,10 @@ export interface NodeFacts {
   /** The node's own networks, such as 192.168.1.0/24. */
   readonly lans: readonly string[];
   /** The LAN of the node's router, and the text of its LAN fallback file. */
-  readonly house?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
+  readonly lanFallback?: { readonly lan: HomeLan | undefined; readonly noted: string } | undefined;
   /** The direction of an unfinished move between the LAN and the tailnet. */
   readonly movingTo?: ReturnType<typeof movingTo>;
-  readonly unfinishedMoves?: readonly UnfinishedMigration[];
+  readonly unfinishedMigrations?: readonly UnfinishedMigration[];
   readonly unreadableFiles?: readonly UnreadableFile[];
   /** Whether this node reaches the TCP ports of the others, by node ID. Only a thorough inspection tries them. */
   readonly ports: ReadonlyMap<number, ReadonlyMap<number, PortAnswer>>;
@@ -113,19 +111,19 @@ export interface NodeFacts {
   readonly certificateDays: number | undefined;
   readonly failedCopies: readonly FailedCopy[] | undefined;
   readonly lateCopies: readonly LateCopy[] | undefined;
-  readonly firstCopies?: readonly SyncProgress[];
+  readonly initialSyncs?: readonly SyncProgress[];
   readonly untriedJobs?: readonly ReplicaId[];
-  readonly takeovers?: FailoverRecords | undefined;
+  readonly failovers?: FailoverRecords | undefined;
   readonly protection?: Protection | undefined;
   /** Whether the service of `tailmox failover` is running on the node. */
-  readonly awaitsLostHosts?: boolean | undefined;
+  readonly hasFailoverService?: boolean | undefined;
   readonly usesHa: boolean;
   /** Whether tailmox has disarmed HA and not yet armed it again. */
   readonly hasHaNote: boolean;
   /** The HA resources that are assigned to a removed node, which blocks HA for all guests. */
   readonly haStuck?: readonly string[];
   /** The node's uplink, and the traffic shaping of `tailmox bandwidth`. */
-  readonly line: {
+  readonly uplink: {
     /** The text of the file with the uplink speeds of all nodes. */
     readonly known: string | undefined;
     /** This is undefined if `tc` did not answer. */
@@ -137,7 +135,7 @@ export interface NodeFacts {
   readonly upgrade?: UpgradeCheckpoint | undefined;
   readonly bootNeeds?: BootNeeds;
   /** The addresses of the nodes that are marked with `tailmox away`. */
-  readonly spareHosts: readonly string[];
+  readonly awayAddresses: readonly string[];
   /** The Proxmox firewall settings of the cluster and of this node. */
   readonly firewall: { readonly cluster: FirewallFile; readonly host: FirewallFile };
 }
@@ -242,16 +240,16 @@ export function factsOf(
             (network) => describeUnfitMigration("it", network, addresses) ?? [],
           ),
     lans: lansOf(addresses).map(({ network }) => network),
-    house: answer("house") && {
+    lanFallback: answer("house") && {
       lan: homeLanOf(text("addresses") ?? "", text("routes") ?? "", text("neighbours") ?? ""),
       noted: text("house") ?? "",
     },
     movingTo: movingTo(text("lanRecord")),
-    unfinishedMoves: moves.unfinished,
+    unfinishedMigrations: moves.unfinished,
     unreadableFiles: [...unreadableIn(node.name, text), ...moves.unreadable],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(text("copies") ?? ""),
-    firstCopies: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
+    initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(text("copies") ?? "", text("copyJobs") ?? "", gathered.clockMs),
     untriedJobs: untriedJobs(
       node.name,
@@ -259,13 +257,13 @@ export function factsOf(
       parseSections(text("copyJobs") ?? ""),
       text("copies") ?? "",
     ),
-    takeovers: parseFailovers(text("takeovers") ?? ""),
+    failovers: parseFailovers(text("takeovers") ?? ""),
     protection: protectionOf(node.name, owners ?? new Map(), text),
-    awaitsLostHosts: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
+    hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,
     haStuck: stuckServices(text("haMemory") ?? "", text("guestList") ?? "", text("masterConf") ?? ""),
-    line: {
+    uplink: {
       known: text("lines"),
       shaping: shaping === undefined ? undefined : parseShaping(shaping),
       shaper: text("shaper"),
@@ -273,7 +271,7 @@ export function factsOf(
     },
     upgrade: readableCheckpoint(text("upgrade")),
     bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
-    spareHosts: parsePlannedAbsence(text("spareHosts") ?? "").map(({ link0 }) => link0),
+    awayAddresses: parsePlannedAbsence(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {
       cluster: parseFirewall(text("firewall") ?? ""),
       host: parseFirewall(text("hostFirewall") ?? ""),

@@ -1,0 +1,4 @@
+/* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
+
+export { planMigrations } from "./migrate/migrate.ts";
+export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";

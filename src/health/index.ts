@@ -1,0 +1,7 @@
+/* This feature diagnoses a cluster and monitors it. Other features may use only what is listed here. */
+
+export { needsTailnetForQuorum } from "./checks/reboot.ts";
+export { diagnose } from "./diagnose.ts";
+export { type Finding } from "./finding.ts";
+export { guestsProbe, replicasOf } from "./monitor/guests.ts";
+export { isInstalled, switchOff } from "./monitor/install.ts";

@@ -1,1 +1,0 @@
-export { LIST_REBOOT_REASONS, LIST_UPDATES } from "./programs.ts";

@@ -1,1 +1,0 @@
-export { CONTROL_ADDRESSES, TRY_CONNECT } from "./programs.ts";

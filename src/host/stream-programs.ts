@@ -1,1 +1,0 @@
-export { RECEIVE_STREAM, SEND_STREAM } from "./programs.ts";
