@@ -53,7 +53,7 @@ export interface GuestSpec {
   readonly config?: string;
 }
 
-type Work<T> = (cluster: Cluster, ui: Ui & { readonly gate: Gate }) => Promise<T>;
+export type Work<T> = (cluster: Cluster, ui: Ui & { readonly gate: Gate }) => Promise<T>;
 
 interface RunOptions {
   /** Without it there is no terminal. */

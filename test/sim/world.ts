@@ -165,7 +165,7 @@ export class SimNode {
   get votes(): { readonly present: number; readonly expected: number; readonly device: boolean } {
     const conf = this.db.files.get(MASTER_CONF) ?? "";
     const device = this.db.derive("device", () => conf.includes("device {")) && !this.ignoresQdevice;
-    const present = this.ring.length + Number(device && this.world.qdeviceIsland === this.island);
+    const present = this.ring.length + Number(device && this.world.hasQdeviceVote(this));
     const expected = this.expectedVotes ?? this.db.nodeNames.length + Number(device);
     return { present, expected: Math.max(expected, present), device };
   }
@@ -303,6 +303,7 @@ export class World {
   /** Errors in the simulator itself, such as a command that it does not know. They fail the test. */
   readonly defects: unknown[] = [];
   private serial = 0;
+  private qdeviceChoice: SimNode | undefined;
 
   constructor(
     readonly clock: VirtualClock,
@@ -343,6 +344,17 @@ export class World {
 
   nodeAt(address: string): SimNode | undefined {
     return this.nodes.find((node) => [node.address, node.lanAddress, node.name].includes(address));
+  }
+
+  /** The QDevice votes for one membership only, and stays with it for as long as it can. */
+  hasQdeviceVote(node: SimNode): boolean {
+    const isReached = (one: SimNode | undefined) => one?.isOn === true && one.island === this.qdeviceIsland;
+    if (!isReached(this.qdeviceChoice)) {
+      // Nodes that reach each other are about to merge, and it waits for that.
+      const [first, ...others] = this.nodes.filter(isReached);
+      this.qdeviceChoice = others.every(({ ring }) => ring === first?.ring) ? first : undefined;
+    }
+    return isReached(node) && node.ring === this.qdeviceChoice?.ring;
   }
 
   networkChanged(): void {

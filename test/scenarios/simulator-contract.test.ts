@@ -1,0 +1,78 @@
+import { afterAll, beforeAll, test } from "bun:test";
+import { entering, hostExec } from "../../lab/machines/exec.ts";
+import { crashHost } from "../../lab/machines/power.ts";
+import { openGate } from "../../src/host/gate.ts";
+import { type Argv, openHost, type Transport } from "../../src/host/host.ts";
+import { noJournal } from "../../src/host/log.ts";
+import { spawn } from "../../src/host/spawn.ts";
+import { filesByCommand } from "../../src/host/ssh.ts";
+import { openCluster } from "../../src/pve/cluster.ts";
+import { describeLab } from "../lab-only.ts";
+import { CONTRACT, type Subject } from "../sim/contract.ts";
+import { twoHouses } from "./copies.ts";
+import { type Fixture, STARTABLE } from "./fixture.ts";
+import { SMALL_DISK } from "./takeovers.ts";
+import { fillVolume } from "./volumes.ts";
+
+describeLab("what the simulator claims is true of real nodes", () => {
+  let lab: Fixture;
+  let subject: Subject;
+
+  beforeAll(async () => {
+    lab = await twoHouses("simulator-contract", "pve9");
+    await lab.sh("pve1", `qm create 100 ${STARTABLE} --scsi0 ${SMALL_DISK}`);
+    const nodes = new Map(
+      await Promise.all(["pve1", "pve2"].map(async (name) => [name, await transportOf(lab, name)] as const)),
+    );
+    const open = (name: string) => {
+      const ssh = (login: { readonly name: string }) => nodes.get(login.name) ?? unreachable(login.name);
+      return openCluster(
+        openHost(ssh({ name }), openGate(noJournal), noJournal, {
+          ssh,
+          tryTcp: async () => ({ kind: "refused" }),
+        }),
+      );
+    };
+    subject = {
+      pve1: open("pve1"),
+      pve2: open("pve2"),
+      async write(node, volume) {
+        await lab.sh(node, `until zfs-exec test -b /dev/zvol/rpool/data/${volume}; do sleep 0.5; done`);
+        await fillVolume(lab, node, volume, 1);
+        await lab.sh(node, "zpool sync");
+      },
+      async crash(node) {
+        nodes.delete(node);
+        await crashHost(lab.plan, lab.host(node));
+      },
+    };
+  });
+  afterAll(() => lab.close());
+
+  for (const [title, run] of CONTRACT) test(title, () => run(subject));
+});
+
+/** Enters a host of the lab directly, in place of SSH. */
+async function transportOf({ plan, host }: Fixture, name: string): Promise<Transport> {
+  const enter = await entering(plan, host(name));
+  const run: Transport["run"] = (argv, { input, timeoutMs = 60_000 } = {}) =>
+    hostExec(plan, host(name), argv, { timeoutMs, ...(input !== undefined && { input }) });
+  return {
+    name,
+    run,
+    spawn: (argv, signal) => spawn([...enter, ...argv], signal),
+    ...filesByCommand(name, run, name),
+  };
+}
+
+function unreachable(name: string): Transport {
+  const run = async (argv: Argv) => ({
+    argv,
+    exitCode: 255,
+    stdout: "",
+    stderr: "Connection timed out",
+    timedOut: false,
+    durationMs: 0,
+  });
+  return { name, run, ...filesByCommand(name, run, name) };
+}
