@@ -147,7 +147,8 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
       expect(await errorOf(pve1.replication.run(pve1.here, "100-0"))).toBe("E_COPY_FAILED");
 
       const survivor = (await read(target)).snapshots.find((snapshot) => snapshot.guid === guid);
-      expect(survivor).toMatchObject({ name: expect.stringMatching(/^recv-/), isHeld: true });
+      expect(survivor?.name).toStartWith("recv-");
+      expect(survivor?.isHeld).toBe(true);
       await target.zfs.release([`${DISK}@${survivor?.name}`]);
       await eventually(async () => !guids(await read(target)).includes(guid ?? ""));
       await pve1.replication.run(pve1.here, "100-0");
