@@ -40,7 +40,7 @@ describeLab("both members have the same timers, the old ones or the confirmed, a
     const tuning = fixture.tailmox("pve2", "tune", "--to", to, "--yes", "--accept-risk", "worse");
     const seen = `until grep -q '${line}' /var/log/tailmox.log 2>/dev/null; do sleep 0.02; done`;
     await fixture.sh("pve2", `timeout 120 bash -c "${seen.replaceAll('"', '\\"')}"`);
-    if (cut === undefined) await fixture.sh("pve2", "pkill -KILL -x tailmox");
+    if (cut === undefined) await fixture.sh("pve2", KILL);
     else {
       await crashHost(fixture.plan, fixture.host(cut));
       await bootHost(fixture.plan, fixture.host(cut));
@@ -76,6 +76,13 @@ describeLab("both members have the same timers, the old ones or the confirmed, a
     return (await fixture.sh("pve2", "ls -t /var/lib/tailmox/tune | head -n 1")).trim();
   }
 });
+
+/**
+ * The script that replaces corosync.conf outlives tailmox by a second. It has to end before the guards' time is cut
+ * short, or they would find the old file and leave just before it is replaced.
+ */
+const KILL = `pkill -KILL -x tailmox &&
+timeout 70 sh -c 'while pgrep -f "^perl -e " >/dev/null; do sleep 0.1; done'`;
 
 /** The guards' 90 s are over: they act now. */
 const TIME_IS_OVER = `for armed in /var/lib/tailmox/tune/*/armed; do
