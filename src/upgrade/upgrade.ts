@@ -101,9 +101,10 @@ async function upgradeAll(run: Run, options: UpgradeOptions, ui: UpgradeUi): Pro
       const checkpoint = { ...open, run: run.id, moving: [...new Set([...open.moving, ...moving])] };
       const work = { ...run, accepted, onProgress };
       // The cluster lock may be on the node that is rebooting, or quorum may depend on that node.
-      const booted = await untilBack(work, open.node);
+      await untilBack(work, open.node);
       await advance(work, equals(open), checkpoint);
-      return upgrade(work, booted, checkpoint, []);
+      // Until the record changed hands, the other run could still order the reboot.
+      return upgrade(work, await untilBack(work, open.node), checkpoint, []);
     });
     const plan = {
       command: options.command,

@@ -147,6 +147,25 @@ describe("the record", () => {
     });
   }
 
+  scenario("of a reboot that begins while this run waits for the lock causes no second one", async (sim) => {
+    sim.node("pve2").write("/proc/sys/kernel/random/boot_id", "first\n");
+    const reboot = { bootId: "first", running: ["200", "201"] };
+    setRecord(sim, JSON.stringify({ node: "pve2", moving: [], mayCostQuorum: false, reboot }));
+    sim.node("pve2").write(PENDING, undefined);
+    const otherRun = sim.run("pve3", (cluster) =>
+      cluster.withLock("is joining", async () => {
+        await sim.wait(30_000);
+        const pve2 = await cluster.node("pve2");
+        await pve2.change({ what: "reboot", undo: "nothing" }, (writer) =>
+          writer.run(["systemctl", "reboot"]),
+        );
+      }),
+    );
+    await sim.wait(5_000);
+    await Promise.all([otherRun, upgrade(sim)]);
+    expect([reboots(sim), running(sim)]).toEqual([["pve2"], BOTH_GUESTS]);
+  });
+
   scenario("is not written again by a run that lags behind one that has finished", async (sim) => {
     once(sim, APT, () => setRecord(sim, undefined));
     expect((await failure(sim)).message).toContain("another run has taken over");
