@@ -282,6 +282,7 @@ class Player {
     } catch (error) {
       if (!(error instanceof UserError) || error.code === "E_INTERNAL") sim.defects.push(error);
       sim.log.push(`-- ${error}`);
+      if (command === "remove" && node && here.db.nodeNames.includes(node.name)) this.removed.delete(node);
     }
   }
 

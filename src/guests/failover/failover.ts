@@ -23,6 +23,7 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { readDatabase } from "../../pve/database.ts";
 import {
   assertOff,
@@ -101,6 +102,7 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
             `Those changes stay on ${node}, and tailmox saves them when it returns.`,
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
+          ...qdeviceWarnings(inspection, partition),
           ...lanFallbackWarnings(
             partition.quorate
               ? []
@@ -111,6 +113,21 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   await applyFailover(here, steps, ui.progress);
   return { outcome: "taken over", ...result };
+}
+
+/**
+ * The QDevice does not know which nodes have the newer /etc/pve. If half of the nodes miss the failover, it can later give
+ * them quorum, and they start the guests from their old configuration.
+ */
+function qdeviceWarnings({ facts }: Inspection, partition: Partition): string[] {
+  const names = facts.members.map(({ name }) => name).filter((name) => !partition.names.includes(name));
+  const hasQdevice = parseCorosyncConf(partition.members[0].facts.conf ?? "")?.qdevice === true;
+  if (!hasQdevice || names.length < partition.names.length) return [];
+  const [failed, remaining] = [formatNames({ names }), formatNames(partition)];
+  return [
+    `!! Power on ${failed} only while ${remaining} ${partition.names.length === 1 ? "is" : "are"} online. ` +
+      `Otherwise the QDevice gives ${failed} quorum, and these guests start there a second time.`,
+  ];
 }
 
 /** Once the steps have begun, no error ends with the exit status of a refusal. */
