@@ -350,7 +350,7 @@ function closing(result: UpResult, timers: readonly string[], { path }: Journal,
   };
   const next = outcome === "created" || isMoved ? "tailmox up on the next host" : "tailmox status";
   const url = web?.url ?? (tailnet && `https://${tailnet.address}:8006`) ?? "";
-  const about = timers.flatMap((bandwidth) => wrap(bandwidth, "", ""));
+  const about = timers.flatMap((line) => wrap(line, "", ""));
   if (outcome === "joined") about.push("For alerts and a dashboard: tailmox monitor on");
   return ["", messages[outcome], `Web interface: ${url}`, ...about, `Next: ${next}${log}`];
 }

@@ -65,11 +65,11 @@ async function createCluster(controller: Controller, hosts: readonly InTailnet[]
     const flags = [...controller.options.flags, "--create", ...without];
     const end = await planOn(controller, one, "planning", flags);
     if (!end) continue;
-    const isKnown = (phase: string) =>
-      phase.startsWith("Without ") && visible.some((address) => phase.includes(`(${address})`));
+    const isKnown = (line: string) =>
+      line.startsWith("Without ") && visible.some((address) => line.includes(`(${address})`));
     const plans = end.plans.map((plan) => ({
       ...plan,
-      losses: plan.losses.filter((phase) => !isKnown(phase)),
+      losses: plan.losses.filter((line) => !isKnown(line)),
     }));
     const isMade = await apply(controller, one, { ...end, plans }, flags, () => assertAlone(hosts));
     // A failed attempt may still have created a cluster, so no other host may try.
@@ -151,10 +151,10 @@ function noKey(name: string): UserError {
 async function planOn(
   controller: Controller,
   one: InTailnet,
-  onProgress: string,
+  activity: string,
   flags: readonly string[],
 ): Promise<RemoteResult | undefined> {
-  const [end] = await controller.onAll([one], onProgress, async (_, phase) => {
+  const [end] = await controller.onAll([one], activity, async (_, phase) => {
     const end = await planOf(controller, one, phase, flags);
     return [end, "changes planned"];
   });

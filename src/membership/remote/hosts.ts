@@ -67,7 +67,7 @@ export interface Controller {
    */
   onAll<H extends { readonly name: string }, T>(
     hosts: readonly H[],
-    onProgress: string,
+    activity: string,
     work: (host: H, phase: Phase) => Promise<readonly [result: T, message: string]>,
   ): Promise<T[]>;
 }
@@ -94,12 +94,12 @@ export function createController(options: ControllerOptions, ui: ControllerUi): 
     endOf,
     shownWarnings: new Set(),
     ends: () => options.targets.map(({ name }) => endOf(name)),
-    async onAll(hosts, onProgress, work) {
+    async onAll(hosts, activity, work) {
       if (hosts.length === 0) return [];
       assertNotStopped();
       const lines = ui.together(
         hosts.map(({ name }) => name),
-        onProgress,
+        activity,
       );
       const results = await Promise.all(
         hosts.map(async (host, index) => {

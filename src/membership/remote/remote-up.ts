@@ -121,11 +121,11 @@ export function listen({
   let rest = "";
   let note: string[] = [];
   return (more) => {
-    const lines = (rest + more).split("\n").map((phase) => phase.slice(0, LONGEST_LINE));
+    const lines = (rest + more).split("\n").map((line) => line.slice(0, LONGEST_LINE));
     rest = lines.pop() ?? "";
-    for (const phase of lines) {
-      const now = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(phase)?.[1];
-      const noted = /^ {6}(\S.*)$/.exec(phase)?.[1];
+    for (const line of lines) {
+      const now = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(line)?.[1];
+      const noted = /^ {6}(\S.*)$/.exec(line)?.[1];
       if (now !== undefined) onProgress(now.replace(/ \(usually [^)]*\)?$/, ""));
       if (noted !== undefined && /^https?:\/\/[!-~]{1,1000}$/.test(noted)) {
         visit(note.join(" ").replace(/:$/, ""), noted);
@@ -133,7 +133,7 @@ export function listen({
       } else if (noted !== undefined) {
         // Only the lines directly above a URL describe it.
         note = /^(ran|asked|change): /.test(noted) ? [] : [...note, noted].slice(-MOST_LINES);
-      } else if (phase !== "") {
+      } else if (line !== "") {
         note = [];
       }
     }

@@ -20,8 +20,8 @@ export interface Target {
 }
 
 /** Throws E_USAGE for an argument that ssh would read as an option, and for a host that is listed twice. */
-export function parseTargets(message: readonly string[]): Target[] {
-  const targets = message.map(parseTarget);
+export function parseTargets(args: readonly string[]): Target[] {
+  const targets = args.map(parseTarget);
   const twice = targets.find(({ name }, index) => targets.findIndex((one) => one.name === name) !== index);
   if (twice) throw badTarget(`${twice.name} is listed twice`);
   return targets;
@@ -84,13 +84,13 @@ export function makeConnections(): Connections {
           `ControlPath=${join(directory, socketName(name, opened))}`,
         ]),
   ];
-  const argvTo = (target: Target, more: readonly string[], phase: string): Argv => [
+  const argvTo = (target: Target, more: readonly string[], command: string): Argv => [
     "ssh",
     "-T",
     ...[...more, ...optionsFor(target)].flatMap((option) => ["-o", option]),
     ...destinationOf(target),
     "--",
-    phase,
+    command,
   ];
   const bySsh =
     (target: Target): Writer["run"] =>

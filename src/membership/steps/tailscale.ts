@@ -49,7 +49,7 @@ export function removePackage(host: Host): Promise<void> {
   });
 }
 
-async function installPackage(writer: Writer, onProgress: (args: string) => void): Promise<void> {
+async function installPackage(writer: Writer, onProgress: (message: string) => void): Promise<void> {
   onProgress("updating the package list");
   // Only this repository is updated, because Proxmox's enterprise repository fails without a subscription.
   await apt(writer, [

@@ -204,9 +204,9 @@ function noRequest(
     ),
     ...(silent.length > 0 ? [`visible: ${silent.join(", ")}`] : []),
   ];
-  const requests = others.length === 0 ? `no other host with ${tag} is visible` : others.join("; ");
+  const visible = others.length === 0 ? `no other host with ${tag} is visible` : others.join("; ");
   return new UserError("E_ADMIT_NOBODY", `${wanted} did not ask to join within ${timeSpan(waitMs)}`, {
-    likely: `tailmox up is not running on the new host, or UDP 5405-5412 is blocked; ${requests}`,
+    likely: `tailmox up is not running on the new host, or UDP 5405-5412 is blocked; ${visible}`,
     fix: "run tailmox up on the new host while tailmox admit is waiting on this node; tailmox check HOST tests the network between them",
   });
 }
@@ -292,7 +292,7 @@ interface Watch {
   /** Reports whether pvecm has added the host's key to the cluster permanently, which is its last step. */
   readonly isKeyPermanent: () => Promise<boolean>;
   readonly ask: (address: string) => Promise<BeaconAnswer>;
-  readonly onProgress: (formatJoinProgress: string) => void;
+  readonly onProgress: (message: string) => void;
   readonly everyMs?: number;
 }
 

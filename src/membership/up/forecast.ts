@@ -61,10 +61,10 @@ export async function previewJoin(
     readTimers(memberShell(cluster, known)),
   ]);
   const measured = meshOrReason(matrix);
-  const membership = ringPosition(cluster.members, self.name, rttIn(matrix));
+  const position = ringPosition(cluster.members, self.name, rttIn(matrix));
   const spare = spareWith(cluster, self);
   if (typeof measured === "string") {
-    return { ringPosition: membership, spare, mesh: undefined, forecast: measured };
+    return { ringPosition: position, spare, mesh: undefined, forecast: measured };
   }
   const [away] = awayIn(cluster);
   // With a node offline, the measured links can prove that the result is bad, but not that it is good.
@@ -72,15 +72,15 @@ export async function previewJoin(
     const forecast = forecastOf(measured, timers);
     const isRed = typeof forecast !== "string" && forecast.verdict.colour === "red";
     const unknown = `The links to ${away.name} cannot be measured while it is offline.`;
-    return { ringPosition: membership, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
+    return { ringPosition: position, spare, mesh: undefined, forecast: isRed ? forecast : unknown };
   }
   const hosts = measured.hosts.map((host) =>
-    host.name === self.name ? { ...host, nodeid: membership.nodeid } : host,
+    host.name === self.name ? { ...host, nodeid: position.nodeid } : host,
   );
   const mesh = { ...measured, hosts };
   const forecast = forecastOf(mesh, timers);
   ui.journal.write({ event: "forecast", ...(typeof forecast === "string" ? { forecast } : forecast) });
-  return { ringPosition: membership, spare, mesh, forecast };
+  return { ringPosition: position, spare, mesh, forecast };
 }
 
 /** Proxmox gives a new node one vote. Existing nodes may have been given more. */
@@ -103,8 +103,8 @@ function meshOrReason(matrix: LatencyMatrix): Mesh | string {
 }
 
 function rttIn({ hosts, links }: LatencyMatrix) {
-  const membership = (name: string) => hosts.findIndex((host) => host.name === name);
-  return (a: string, b: string) => links[membership(a)]?.[membership(b)]?.rttMs;
+  const indexOf = (name: string) => hosts.findIndex((host) => host.name === name);
+  return (a: string, b: string) => links[indexOf(a)]?.[indexOf(b)]?.rttMs;
 }
 
 function memberShell({ members }: ClusterStatus, known: readonly KnownPeer[]): Reader | undefined {

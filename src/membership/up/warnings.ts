@@ -44,8 +44,8 @@ export async function joinFencingWarnings(
 }
 
 function formatMerge({ comes, renamed, holds, left }: Merge, guests: string | undefined): string[] {
-  const some = (before: string, message: readonly string[]) =>
-    message.length === 0 ? [] : [`${before}: ${message.join("; ")}.`];
+  const some = (before: string, items: readonly string[]) =>
+    items.length === 0 ? [] : [`${before}: ${items.join("; ")}.`];
   return [
     ...some("Imported", [...(guests === undefined ? [] : [guests]), ...comes]),
     ...some("Renamed", renamed),
