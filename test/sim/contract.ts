@@ -1,4 +1,5 @@
 import { expect } from "bun:test";
+import { clock } from "../../src/host/clock.ts";
 import { poll } from "../../src/host/run.ts";
 import type { Cluster } from "../../src/pve/cluster.ts";
 import type { PveNode } from "../../src/pve/nodes.ts";
@@ -122,10 +123,14 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
     "each run of a job leaves one common snapshot, and rolls back what was written on the target",
     async ({ pve1, pve2, write }) => {
       const replica = { guest: "100", target: "pve2" };
+      // The scheduler must not run the job while the contract does.
+      const schedule = `${(new Date(clock.now()).getUTCHours() + 12) % 24}:07`;
       await pve1.replication.create(pve1.here, replica);
       expect(await pve1.replication.jobs("100")).toMatchObject([
         { id: "100-0", target: "pve2", isEnabled: false },
       ]);
+      expect(await errorOf(pve1.replication.run(pve1.here, "100-0"))).toBe("E_COPY_FAILED");
+      await pve1.replication.update(pve1.here, "100-0", { enable: true, schedule });
       await pve1.replication.run(pve1.here, "100-0");
       const first = guids(await read(pve2.here));
       await write("pve2", VOLUME);
@@ -168,6 +173,7 @@ export const CONTRACT: readonly (readonly [title: string, run: (subject: Subject
     "a migration runs a disabled job, and reverses it",
     async ({ pve1, pve2, write }) => {
       await write("pve1", VOLUME);
+      await pve1.replication.disable(pve1.here, "100-0");
       await pve1.guests.migrate(pve1.here, VM, "pve2");
       expect(await pve2.guests.hasArrived("100", "pve2")).toBe(true);
       expect(await pve2.replication.jobs("100")).toMatchObject([

@@ -300,6 +300,11 @@ export const programs: Record<string, Program> = {
       node.write(JOBS, node.read(JOBS)?.replace(new RegExp(`^local: ${id}\n(\t.*\n)*\n?`, "m"), ""));
     else if (verb === "schedule-now") setState(node, find(id), { last_try: 0 });
     else if (verb === "run") {
+      // Unlike the scheduler, this does not reverse a job whose guest has moved.
+      const entry = jobsOf(node.db).find((one) => one.id === args[0]);
+      if (entry && isOn(entry, "disable")) throw new Exit(`job '${entry.id}' is disabled`, 255);
+      if (entry && setting(entry, "target") === node.name)
+        throw new Exit("unable to sync to local node", 255);
       const job = find(args[0] ?? "");
       await withGuestLock(node, guestOf(job), () => runJob(node, job));
     } else return undefined;
