@@ -2,6 +2,6 @@
 
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
 export { diagnose } from "./diagnose.ts";
-export { type Finding } from "./finding.ts";
+export type { Finding } from "./finding.ts";
 export { guestsProbe, replicasOf } from "./monitor/guests.ts";
 export { isInstalled, switchOff } from "./monitor/install.ts";

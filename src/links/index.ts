@@ -7,7 +7,7 @@ export { preflight, probeBySsh, type Reach } from "./check/probe.ts";
 export { formatFinding, outcomeOf, preflightError, showOutcome } from "./check/report.ts";
 export { type AskedPeer, askingFrom, askPeers, claimOf } from "./discovery/ask.ts";
 export { type Beacon, startBeacon } from "./discovery/beacon.ts";
-export { type BeaconAnswer } from "./discovery/beacon-client.ts";
+export type { BeaconAnswer } from "./discovery/beacon-client.ts";
 export {
   completeMemberships,
   formatGuestCount,
@@ -17,7 +17,7 @@ export {
 } from "./discovery/claims.ts";
 export { type Asking, type Contact, contactPeer, openFellowMembers, openShell } from "./discovery/contact.ts";
 export { awaitPeers, type VisiblePeer, visiblePeers } from "./discovery/find.ts";
-export { type Passwords } from "./discovery/passwords.ts";
+export type { Passwords } from "./discovery/passwords.ts";
 export { workedRotationMs } from "./forecast/delays.ts";
 export { type JoinForecast, joinForecast } from "./forecast/forecast.ts";
 export { type LatencyMatrix, type Link, parseLatencyMatrix } from "./forecast/matrix.ts";
@@ -35,5 +35,5 @@ export {
 } from "./forecast/timers.ts";
 export { GREEN_BELOW, perTime, roughChanges } from "./forecast/verdict.ts";
 export { matrixFile } from "./latency/matrix-file.ts";
-export { type MeasuredLink } from "./latency/measure.ts";
+export type { MeasuredLink } from "./latency/measure.ts";
 export { gentlePace, type HostProbe, type PathProbe, probeFrom } from "./latency/probe-host.ts";

@@ -26,7 +26,7 @@ sub fill {
 }
 
 sub acquire {
-  mkdir "$root/priv/lock";
+  mkdir "$root/$_" for "priv", "priv/lock";
   my $lock = "$root/priv/lock/$_[0]";
   for (my $left = 15; !mkdir $lock; $left--) {
     die "$!\n" unless $!{EEXIST};

@@ -140,7 +140,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/tailmox/monitor-webhooks", "/etc/tailmox/monitor-heartbeat"],
-    purpose: "The alert URLs, readable only by root",
+    purpose: "The alert URLs, readable only by root. They are kept until they are deleted on purpose.",
     createdBy: "`monitor on`",
     removedBy: "`monitor off --purge`",
     undo: "step",
@@ -149,7 +149,8 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/var/lib/tailmox-monitor", "/var/lib/private/tailmox-monitor"],
-    purpose: "The monitor's history. The first path is a link to the second.",
+    purpose:
+      "The monitor's history. The first path is a link to the second. It is kept until it is deleted on purpose.",
     createdBy: "`monitor on`",
     removedBy: "`monitor off --purge`",
     undo: "step",

@@ -172,7 +172,7 @@ test("a member that is off on purpose is no fault, nor is what follows, while th
       pve3: { quorum: votes([3]), group: [3] },
     }),
   ).toEqual(["member-away"]);
-  const alone = { quorum: votes([1]), group: [1], spareHosts };
+  const alone = { quorum: votes([1]), group: [1], awayAddresses: spareHosts };
   expect(ids({ pve1: alone, pve2: OFF, pve3: OFF })).toEqual(["no-quorum", "member-away", "member-away"]);
 });
 

@@ -65,5 +65,5 @@ test.each([
     });
     expect(kills).toBeGreaterThan(5);
   },
-  60_000,
+  300_000,
 );

@@ -204,7 +204,7 @@ describe("doctor and status", () => {
   });
 
   test("report three nodes while one is off on purpose", () => {
-    const present = { usesHa: true, quorum: votes([1, 2]), spareHosts: ["100.64.0.3"] };
+    const present = { usesHa: true, quorum: votes([1, 2]), awayAddresses: ["100.64.0.3"] };
     expect(diagnose(clusterOf({ pve1: present, pve2: present, pve3: OFF }))).toMatchObject([
       { id: "ha-no-spare-vote", fix: expect.stringContaining("keep pve3 online") },
     ]);

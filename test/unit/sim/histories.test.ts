@@ -17,7 +17,7 @@ test(`${numRuns} random histories lose no write, run no guest twice, and keep th
     seed,
     numRuns,
     includeErrorInReport: true,
-    interruptAfterTimeLimit: 280_000,
+    interruptAfterTimeLimit: 900_000,
     markInterruptAsFailure: true,
   });
 

@@ -42,7 +42,7 @@ test("a run that is killed at any change is finished by the next one, with one r
     expect([kernelOf(pve2), pve2.read(LOADER)]).toEqual([NEW_KERNEL, undefined]);
   });
   expect(kills).toBeGreaterThan(25);
-}, 120_000);
+});
 
 scenario("a second run waits for an apt that is still running before it asks about packages", async (sim) => {
   setRecord(sim, recordOf("pve2"));

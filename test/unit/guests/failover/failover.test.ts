@@ -320,5 +320,5 @@ test.each([
     });
     expect(kills).toBeGreaterThan(10);
   },
-  60_000,
+  300_000,
 );

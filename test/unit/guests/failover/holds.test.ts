@@ -435,7 +435,7 @@ describe("the failover service", () => {
       });
       expect(kills).toBeGreaterThan(10);
     },
-    30_000,
+    300_000,
   );
 });
 

@@ -60,4 +60,4 @@ test("the next test removes what one that was killed at any change has left behi
     expectOnlyTheGuest(sim);
   });
   expect(kills).toBeGreaterThan(5);
-}, 30_000);
+});

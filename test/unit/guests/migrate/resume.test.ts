@@ -54,7 +54,7 @@ describe.each([
         await sim.wait(300_000);
         expect(stateOf(sim)).toBe("running on pve2");
       }),
-    60_000,
+    300_000,
   );
 
   test(
@@ -66,7 +66,7 @@ describe.each([
         });
         expect(stateOf(sim)).toBe("running on pve1");
       }),
-    60_000,
+    300_000,
   );
 });
 

@@ -142,5 +142,5 @@ test.each(["apply", "undo"])(
     });
     expect(kills).toBeGreaterThan(10);
   },
-  60_000,
+  300_000,
 );

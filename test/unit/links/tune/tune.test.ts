@@ -204,4 +204,4 @@ test("after a kill at any change, the new settings stay only if they were confir
     expect(areTuned(sim)).toEqual([true, true]);
   });
   expect(kills).toBeGreaterThan(15);
-}, 120_000);
+});

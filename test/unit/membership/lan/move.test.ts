@@ -168,7 +168,7 @@ describe.each([
       },
     );
     expect(kills).toBeGreaterThan(15);
-  }, 60_000);
+  });
 });
 
 test("a cluster with a QDevice is not moved", () =>

@@ -36,7 +36,7 @@ test("a removal that is killed after any change is finished by a second run", as
     expect(sim.nodes.flatMap((node) => node.find("/etc/corosync/qdevice"))).toEqual([]);
   });
   expect(kills).toBeGreaterThan(15);
-}, 60_000);
+});
 
 test("the QDevice stays while a node is offline, because its vote then keeps the quorum", () =>
   simulate(PAIR, async (sim) => {

@@ -193,5 +193,5 @@ describe("after a split brain", () => {
       expectResolved(sim);
     });
     expect(kills).toBeGreaterThan(20);
-  }, 60_000);
+  });
 });

@@ -80,7 +80,7 @@ test("a removal that is killed after any change is finished by a second run", as
     expectRemoved(sim);
   });
   expect(kills).toBeGreaterThan(25);
-}, 60_000);
+});
 
 test("HA is disarmed while the node list changes, and forgets a guest before that guest moves", () =>
   simulate({}, async (sim) => {

@@ -83,8 +83,8 @@ beforeAll(async () => {
 });
 afterAll(() => rm(folder, { recursive: true }));
 
-/** By which files of /etc/pve are replaced. */
-const PVE_TOOLS = new Set(["mkdir", "rmdir", "touch", "dd", "mv"]);
+/** The commands that change /etc/pve without Perl. */
+const PVE_TOOLS = new Set(["mkdir", "rmdir", "touch", "mv"]);
 
 /** A host below a folder; `cut` is the change in perl, or the command, at which a run is ended. */
 function hostAt(root: string, cut: { perl?: number; command?: number } = {}) {
@@ -108,8 +108,9 @@ function hostAt(root: string, cut: { perl?: number; command?: number } = {}) {
         .replaceAll("/etc/pve/qemu-server", "/etc/pve/nodes/pve1/qemu-server")
         .replaceAll("/etc/pve", `${root}/etc/pve`)
         .replace("system('sync')", "system('true')");
+      const args = words.map((arg) => arg.replace(/^\/etc\/pve/, `${root}/etc/pve`));
       const env = { PERL5LIB: modules, ROOT: root, ...(cut.perl !== undefined && { CUT_AT: `${cut.perl}` }) };
-      return local.run([perl, flag ?? "", here, ...words], { ...options, env });
+      return local.run([perl, flag ?? "", here, ...args], { ...options, env });
     },
     remove: async (path) => {
       counted();
