@@ -44,7 +44,7 @@ export async function withLock<T>(
     (await cluster.node({ name: chosen.name, address: chosen.link0 }));
   const address = options.address ?? nodes.find((node) => sameName(node.name, name))?.link0 ?? "";
   const holder = { name, address, work: purpose };
-  return withClusterLock(lockNode, holder, { waitMs, doing: onProgress }, () => work(lockNode));
+  return withClusterLock(lockNode, holder, { waitMs, onProgress }, () => work(lockNode));
 }
 
 /**
@@ -83,7 +83,7 @@ interface LockTimeouts {
   /** How long to wait for another holder. */
   readonly waitMs: number;
   /** Told who holds the lock, while waiting for it. */
-  readonly doing: (message: string) => void;
+  readonly onProgress: (message: string) => void;
 }
 
 /**
@@ -94,7 +94,7 @@ interface LockTimeouts {
 export async function takeClusterLock(
   lockNode: Host,
   { name, address, work }: LockHolder,
-  { waitMs, doing }: LockTimeouts,
+  { waitMs, onProgress }: LockTimeouts,
 ): Promise<HeldLock> {
   const what = { what: `the join lock on ${lockNode.name}`, undo: `systemctl stop ${LOCK_UNIT}` };
   const self = `${name} (${address}) `;
@@ -112,7 +112,7 @@ export async function takeClusterLock(
       });
       if (taken) return taken;
     }
-    doing(`${other}; waiting for the lock`);
+    onProgress(`${other}; waiting for the lock`);
     return undefined;
   });
   if (!writer) throw locked(other ?? "another host", waitMs);

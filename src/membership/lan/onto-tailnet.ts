@@ -193,7 +193,7 @@ export function logInAll(here: Host, nodes: readonly MovingNode[], options: Move
         const timeoutMs = options.loginTimeoutMs + 300_000;
         try {
           if (host === here) await up(host, { ...options, staging: true, yes: true }, shown);
-          else await upThere(host, { flags, authKey: options.authKey, timeoutMs, doing: there, visit });
+          else await upThere(host, { flags, authKey: options.authKey, timeoutMs, onProgress: there, visit });
         } catch (error) {
           throw error instanceof UserError
             ? new UserError(error.code, `${name}: ${error.message}`, error)

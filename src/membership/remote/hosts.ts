@@ -146,7 +146,7 @@ export function runOn(
   const { authKey, upMs } = controller.options;
   const visit: RemoteRun["visit"] = (message, url) =>
     controller.ui.progress.visit(`${name}: ${message}`, url);
-  return { flags, authKey, timeoutMs: upMs, doing: phase.update, visit };
+  return { flags, authKey, timeoutMs: upMs, onProgress: phase.update, visit };
 }
 
 interface Planned {

@@ -16,7 +16,7 @@ export interface RemoteRun {
   readonly authKey: string | undefined;
   readonly timeoutMs: number;
   /** Receives the host's progress messages. */
-  readonly doing: (message: string) => void;
+  readonly onProgress: (message: string) => void;
   /** Shows a URL that somebody has to open. */
   readonly visit: (message: string, url: string) => void;
 }
@@ -72,7 +72,7 @@ async function runUntilAnswered(host: Host, run: RemoteRun, attempt: Attempt): P
       throw resultUnknown(host.name, result);
     }
     if (reply && clock.monotonic() >= deadline) throw asError(reply.error);
-    run.doing(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
+    run.onProgress(isBusy ? "waiting for another tailmox run on that host" : "connection lost; trying again");
     await clock.sleep(AGAIN_MS);
     // `attach` exits when the run that it follows ends.
     await host.run([PROGRAM, "attach", "--json"], { timeoutMs: leftMs() });
@@ -115,9 +115,9 @@ function asError({ code, what, likely, fix }: Record<"code" | "what" | "likely" 
 
 /** Parses the progress messages and URLs that `--json --verbose` writes to standard error (src/cli/run.ts). */
 export function listen({
-  doing: onProgress,
+  onProgress,
   visit,
-}: Pick<RemoteRun, "doing" | "visit">): (text: string) => void {
+}: Pick<RemoteRun, "onProgress" | "visit">): (text: string) => void {
   let rest = "";
   let note: string[] = [];
   return (more) => {

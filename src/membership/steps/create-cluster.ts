@@ -45,7 +45,7 @@ export function createCluster(spec: CreateSpec): Step {
     check: async (host) => isQuorateIn(await readMembership(host), clusterName),
     do: (host, onProgress) => {
       const holder = { name: node, address, work: "is creating this cluster" };
-      return withClusterLock(host, holder, { waitMs: 30_000, doing: onProgress }, () =>
+      return withClusterLock(host, holder, { waitMs: 30_000, onProgress }, () =>
         create(host, spec, onProgress),
       );
     },
@@ -193,7 +193,7 @@ export function setInitialTimeouts(
     check: async (host) => !(await lacksTimeouts(host, cluster)),
     do: (host, onProgress) => {
       const holder = { name, address, work: "is setting the corosync timeouts" };
-      return withClusterLock(host, holder, { waitMs, doing: onProgress }, async () => {
+      return withClusterLock(host, holder, { waitMs, onProgress }, async () => {
         const lastError = await publishWithRetries(host, timeouts, onProgress);
         if (lastError !== undefined) throw lastError;
         return "set";

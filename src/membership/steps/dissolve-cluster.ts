@@ -40,7 +40,7 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
     check: async (host) => (await readMembership(host)).kind === "standalone",
     do: async (host, onProgress) => {
       const holder = { name: node, address, work: "is dissolving this cluster" };
-      return withClusterLock(host, holder, { waitMs, doing: onProgress }, async () => {
+      return withClusterLock(host, holder, { waitMs, onProgress }, async () => {
         await assertAlone(host, cluster);
         const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help recovery" };
         return await host.change(change, async (writer) => {

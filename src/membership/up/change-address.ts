@@ -88,7 +88,7 @@ function addressChangeStep(parts: Participants): Step {
     check: async () => false,
     do: async (here, onProgress) => {
       const holder = { name: node, address: now, work: "is changing its address" };
-      await withClusterLock(lockNode, holder, { waitMs: 120_000, doing: onProgress }, () =>
+      await withClusterLock(lockNode, holder, { waitMs: 120_000, onProgress }, () =>
         withHaDisarmed(lockNode, onProgress, async () => {
           // The others cannot reach this node. Stopping corosync makes sure that its vote counts nowhere during the
           // change.

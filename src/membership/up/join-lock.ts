@@ -38,11 +38,7 @@ export function joinLockOn(
     take: async (onProgress) => {
       if (!lockNode?.shell)
         throw noShell(lockNode ?? { name: first?.name ?? "?", address: first?.link0 ?? "?" });
-      lock = await takeClusterLock(
-        lockNode.shell,
-        { ...self, work: "is joining" },
-        { waitMs, doing: onProgress },
-      );
+      lock = await takeClusterLock(lockNode.shell, { ...self, work: "is joining" }, { waitMs, onProgress });
       try {
         const now = await completeCluster(cluster, lockNode, settleMs);
         const refusal = cannotDoWithout(now, "join");

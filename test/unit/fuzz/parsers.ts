@@ -153,7 +153,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
   ],
   "tailmox up on another host": [
     "  1 of 2  ..   log in (usually 2 s)\n      Open this\n      page:\n\n      https://login.example.com/a/1\n",
-    (text) => listen({ doing: () => undefined, visit: () => undefined })(text),
+    (text) => listen({ onProgress: () => undefined, visit: () => undefined })(text),
   ],
   "units, groups and logs of a member": [
     "Id=corosync.service\nActiveState=active\nLoadState=loaded\n\npve_dcdb_v1\n\t100 1 (x)\n1700000000.1 pve1 pmxcfs[1]: [dcdb] notice: starting data sync\nhost: 2 link: 0 is down\n",

@@ -12,7 +12,7 @@ const pve3 = { name: "pve3", address: "100.64.0.3", work: "is joining" };
 /** The installer's name, twice. */
 const first = { name: "pve", address: "100.64.0.1", work: "is joining" };
 const second = { name: "pve", address: "100.64.0.2", work: "is joining" };
-const still = { waitMs: 0, doing: () => undefined };
+const still = { waitMs: 0, onProgress: () => undefined };
 
 let dir = "";
 let systemd: ReturnType<typeof fakeSystemd>;
@@ -30,7 +30,7 @@ afterEach(async () => {
 test("one host at a time holds it; the others see which one they wait for", async () => {
   const lock = await takeClusterLock(member(), pve3, still);
   const said: string[] = [];
-  const waits = takeClusterLock(member(), first, { waitMs: 0, doing: (words) => said.push(words) });
+  const waits = takeClusterLock(member(), first, { waitMs: 0, onProgress: (words) => said.push(words) });
   await expect(waits).rejects.toMatchObject({
     code: "E_JOIN_LOCKED",
     message: "pve3 (100.64.0.3) is joining; gave up after 0 s",

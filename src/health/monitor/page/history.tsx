@@ -149,7 +149,7 @@ function draw(place: HTMLDivElement, chart: Chart, { start, stepSeconds, span }:
         ...axis,
         grid: { show: false },
         size: 22,
-        values: (_, splits) => splits.map((time) => timeWords(time, span)),
+        values: (_, splits) => splits.map((time) => formatTick(time, span)),
       },
       {
         ...axis,
@@ -203,6 +203,6 @@ const FORMATS: Readonly<Record<Span, Intl.DateTimeFormatOptions>> = {
   year: { day: "numeric", month: "short" },
 };
 
-function timeWords(time: number, span: Span): string {
+function formatTick(time: number, span: Span): string {
   return new Date(time * 1000).toLocaleString(undefined, FORMATS[span]);
 }

@@ -81,7 +81,7 @@ describe("HOST arguments", () => {
 test("progress messages and URLs are parsed from output that arrives in pieces", () => {
   const heard: string[] = [];
   const hear = listen({
-    doing: (words) => heard.push(words),
+    onProgress: (words) => heard.push(words),
     visit: (words, url) => heard.push(`${words} -> ${url}`),
   });
   const text = [
@@ -110,7 +110,7 @@ test("progress messages and URLs are parsed from output that arrives in pieces",
 
 test("an overlong URL is ignored and does not crash the parser", () => {
   const heard: string[] = [];
-  const hear = listen({ doing: () => undefined, visit: (_, url) => heard.push(url) });
+  const hear = listen({ onProgress: () => undefined, visit: (_, url) => heard.push(url) });
   hear(`      https://login.example.com/${"a".repeat(5_000)}\n      https://login.example.com/a/1\n`);
   expect(heard).toEqual(["https://login.example.com/a/1"]);
 });
