@@ -50,7 +50,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/ring": 113,
   "scenarios/rootfs": 79,
   "scenarios/seat": 165,
-  "scenarios/simulator-contract": 300,
+  "scenarios/simulator-contract": 150,
   "scenarios/takeover": 900,
   "scenarios/takeover-faults": 2200,
   "scenarios/tune-cut-short": 232,
