@@ -87,9 +87,10 @@ export async function removeFromCluster(
     // The node may have been powered on while the plan waited for consent.
     if ((await cluster.status()).members.some(({ name, online }) => name === node && online))
       throw hasReturned(node);
-    await applySteps(here, plan.steps, ui.progress);
-    // A run that was killed may have left HA disarmed.
+    await applySteps(here, plan.steps.slice(0, -1), ui.progress, plan.steps);
+    // A run that was killed may have left HA disarmed. After the last step, another run would find nothing to do.
     await cluster.ha.armAgain(() => undefined);
+    await applySteps(here, plan.steps.slice(-1), ui.progress, plan.steps);
   });
   await verify(cluster, node);
   return { outcome: "removed", ...result };

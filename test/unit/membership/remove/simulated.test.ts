@@ -211,3 +211,29 @@ describe("remove refuses", () => {
       expect(sim.node("pve1").isQuorate).toBe(true);
     }));
 });
+
+test("HA is armed after a second run, wherever the first two were killed", async () => {
+  await killAtEachChange({}, async (sim, interrupted) => {
+    await failWithGuests(sim);
+    await sim.addGuest("100", { ha: true });
+    const isRemoved = () => !sim.node("pve1").db.nodeNames.includes("pve3");
+    // The first run ends while it has HA disarmed.
+    await sim.run("pve1", (cluster, ui) => {
+      const { promise: killed, resolve } = Promise.withResolvers<void>();
+      sim.interceptors.push((line) => {
+        if (isRemoved() && line.includes("crm-command arm-ha") && sim.interceptors.pop()) {
+          resolve();
+          return { exitCode: 1, stderr: "killed" };
+        }
+        return undefined;
+      });
+      return Promise.race([killed, remove("pve3")(cluster, ui)]);
+    });
+    await interrupted("pve1", remove("pve3"));
+    await sim
+      .run("pve1", remove("pve3"))
+      .catch((error: unknown) => expect(error).toMatchObject({ code: "E_NO_SUCH_NODE" }));
+
+    expect((await sim.run("pve1", ({ ha }) => ha.status())).fencing).toBe("armed");
+  });
+});
