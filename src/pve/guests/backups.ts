@@ -1,0 +1,216 @@
+/** Finds the newest backup of each guest that a node can reach (docs/facts/proxmox.md#restoring-a-backup). */
+
+import { z } from "zod";
+import { reasonOf } from "../../errors.ts";
+import { lastLines } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import { pingHost } from "../../host/ping.ts";
+import { pveshGet } from "../ask.ts";
+import { listOf, type Section, setting } from "../files/section-file.ts";
+import { disksOf, type GuestConfig, isSet, macsOf, parseGuestConfig } from "./config.ts";
+import type { GuestSetup } from "./guest.ts";
+import { isAvailableOn, isShared } from "./storage.ts";
+
+export interface Backup {
+  readonly volid: string;
+  readonly storage: Section;
+  /** When the backup began, which is the time of its data. */
+  readonly timeMs: number;
+  /** The compressed size of an archive. A Proxmox Backup Server reports the full size of the disks instead. */
+  readonly bytes: number;
+  readonly isPbs: boolean;
+  /** The guest's configuration at that time. */
+  readonly config: GuestConfig;
+}
+
+/** What one node can restore. */
+export interface NodeBackups {
+  /** The newest usable backup of each guest, by VMID. */
+  readonly newest: ReadonlyMap<string, Backup>;
+  /** Why a guest's newer backups, or all of them, cannot be used, by VMID. */
+  readonly skipped: ReadonlyMap<string, string>;
+  /** Why a storage could not be listed, by its ID. It may hold a backup of any guest. */
+  readonly unreadable: ReadonlyMap<string, string>;
+}
+
+type Guest = Pick<GuestSetup, "id" | "tool" | "name" | "settings">;
+
+/** Reading a backup's configuration starts a large Perl program, so only this many are tried for a guest. */
+const MOST_TRIED = 3;
+const AT_ONCE = 3;
+
+/**
+ * Returns the backups of `guests` by node name, and never throws. It runs pvesh once for each backup storage of each
+ * node, and once for each guest that has a backup, so pass only the guests that need one.
+ */
+export async function readBackups(
+  nodes: readonly Reader[],
+  storages: readonly Section[],
+  guests: readonly Guest[],
+): Promise<Map<string, NodeBackups>> {
+  const configs = new Map<string, Promise<GuestConfig | string>>();
+  const readNode = async (node: Reader): Promise<[string, NodeBackups]> => {
+    const { listed, unreadable } = await listBackups(node, guests.length > 0 ? storages : []);
+    const newest = new Map<string, Backup>();
+    const skipped = new Map<string, string>();
+    const find = async (guest: Guest) => {
+      const own = listed.filter(({ vmid, tool }) => vmid === guest.id && tool === guest.tool);
+      for (const { vmid, tool, isCorrupt, ...backup } of own.slice(0, MOST_TRIED)) {
+        const key = isShared(backup.storage) ? backup.volid : `${node.name} ${backup.volid}`;
+        const reading = isCorrupt
+          ? "failed its verification"
+          : (configs.get(key) ?? readConfig(node, backup));
+        if (typeof reading !== "string") configs.set(key, reading);
+        const config = await reading;
+        if (typeof config !== "string" && isSameGuest(guest, config))
+          return void newest.set(guest.id, { ...backup, config });
+        const why = typeof config === "string" ? config : "belongs to another guest that had the same VMID";
+        if (!skipped.has(guest.id)) skipped.set(guest.id, `the backup ${backup.volid} ${why}`);
+      }
+    };
+    const waiting = guests.values();
+    await Promise.all(
+      Array.from({ length: AT_ONCE }, async () => {
+        for (const guest of waiting) await find(guest);
+      }),
+    );
+    return [node.name, { newest, skipped, unreadable }];
+  };
+  return new Map(await Promise.all(nodes.map(readNode)));
+}
+
+const contentJson = z.array(
+  z.object({
+    volid: z.string(),
+    vmid: z.coerce.string().optional(),
+    subtype: z.string().optional(),
+    ctime: z.coerce.number().default(0),
+    size: z.coerce.number().default(0),
+    verification: z.object({ state: z.string() }).optional(),
+  }),
+);
+
+const TOOLS: Readonly<Record<string, Guest["tool"]>> = { qemu: "qm", lxc: "pct" };
+
+/** Lists the backups on all of a node's backup storages, newest first. */
+async function listBackups(node: Reader, storages: readonly Section[]) {
+  const unreadable = new Map<string, string>();
+  const list = async (storage: Section) => {
+    if (await isEmptyDirectory(node, storage)) return [];
+    const path = `/nodes/${node.name}/storage/${storage.id}/content`;
+    const isPbs = storage.type === "pbs";
+    return (
+      (await pveshGet(node, contentJson, path, ["--content", "backup"]))
+        // The name ends up in commands and messages. A Proxmox Backup Server lists an unfinished backup with the size 1.
+        .filter(({ volid, size }) => /^[\w.-]+:backup\/[\w.:/+-]+$/.test(volid) && size > 1)
+        .map(({ volid, vmid, subtype = "", ctime, size, verification }) => ({
+          volid,
+          vmid,
+          tool: TOOLS[subtype],
+          storage,
+          timeMs: ctime * 1000,
+          bytes: size,
+          isPbs,
+          isCorrupt: verification?.state === "failed",
+        }))
+    );
+  };
+  const listed = await Promise.all(
+    storages
+      .filter((storage) => holdsBackups(storage) && isAvailableOn(storage, node.name))
+      .map((storage) =>
+        list(storage).catch((error: unknown) => {
+          unreadable.set(storage.id, lastLines(reasonOf(error)));
+          return [];
+        }),
+      ),
+  );
+  return { listed: listed.flat().sort((a, b) => b.timeMs - a.timeMs), unreadable };
+}
+
+function holdsBackups(storage: Section): boolean {
+  const content = setting(storage, "content");
+  return content === undefined ? storage.type === "pbs" : listOf(content).includes("backup");
+}
+
+/** Every node has the storage "local", which usually holds no backups. This saves a call of pvesh for it. */
+async function isEmptyDirectory(node: Reader, storage: Section): Promise<boolean> {
+  const isPlain =
+    setting(storage, "path") === "/var/lib/vz" && setting(storage, "content-dirs") === undefined;
+  return isPlain && (await node.list("/var/lib/vz/dump")).length === 0;
+}
+
+/** Returns the reason if the configuration cannot be read, for example without the encryption key. */
+function readConfig(node: Reader, { volid }: Pick<Backup, "volid">): Promise<GuestConfig | string> {
+  return pveshGet(node, z.string(), `/nodes/${node.name}/vzdump/extractconfig`, ["--volume", volid]).then(
+    parseGuestConfig,
+    (error: unknown) => `could not be read: ${lastLines(reasonOf(error))}`,
+  );
+}
+
+/**
+ * Backups outlive their guest, and Proxmox gives its VMID to the next one. Two clusters may also share a storage. The
+ * strongest mark that both configurations have decides: the SMBIOS UUID of a VM, then the MAC addresses, then the name.
+ */
+function isSameGuest(guest: Guest, saved: GuestConfig): boolean {
+  const marksOf = (config: Pick<GuestConfig, "name" | "settings">) => [
+    /uuid=[\w-]+/.exec(config.settings.get("smbios1")?.toLowerCase() ?? "") ?? [],
+    macsOf(guest.id, config).map(([mac]) => mac),
+    [config.name ?? ""],
+  ];
+  const savedMarks = marksOf(saved);
+  for (const [index, marks] of marksOf(guest).entries()) {
+    const others = new Set(savedMarks[index]);
+    if (marks.length > 0 && others.size > 0) return marks.some((mark) => others.has(mark));
+  }
+  return false;
+}
+
+/**
+ * For each disk of the guest that the backup contains, the key that the disk had at that time, by its present key. A
+ * disk is recognized by its volume, because it may have been attached elsewhere since, and otherwise by its key, because
+ * it may have been moved to another storage.
+ */
+export function backedUpDisks(guest: Pick<Guest, "settings">, { config }: Backup): Map<string, string> {
+  const saved = savedDisks(config);
+  const present = disksOf(guest);
+  const isElsewhere = (volid: string) => present.some((disk) => disk.volid === volid);
+  return new Map(
+    present.flatMap(({ slot, volid }): [string, string][] => {
+      const found =
+        saved.find((disk) => disk.volid === volid) ??
+        saved.find((disk) => disk.slot === slot && !isElsewhere(disk.volid));
+      return found ? [[slot, found.slot]] : [];
+    }),
+  );
+}
+
+/** The disks that vzdump includes. A VM's disks are included by default, but a container's mount points are not. */
+export function savedDisks(config: Pick<GuestConfig, "settings">) {
+  return disksOf(config).filter(({ slot, role, storageId, options }) => {
+    const isMarked = isSet({ settings: options }, "backup");
+    if (role === "mount") return slot === "rootfs" || (storageId !== undefined && isMarked);
+    if (slot.startsWith("efidisk")) return config.settings.get("bios") === "ovmf";
+    return isMarked || !options.has("backup");
+  });
+}
+
+/** Where a backup storage is, as seen from a guest's node. */
+export type BackupSite = "same site" | "offsite" | "unknown";
+
+/** A LAN answers faster than the first of these, and hardly any internet connection faster than the second. */
+const [LAN_MS, INTERNET_MS] = [1.5, 4];
+
+/**
+ * Judges by the round-trip time from `home`, the guest's own node, to the server of a shared storage. Addresses would
+ * not tell: many sites use the same private range, and a tailnet address can be anywhere. It never throws.
+ */
+export async function readBackupSite(home: Reader, storage: Section): Promise<BackupSite> {
+  const server = setting(storage, "server");
+  if (server === undefined || server.startsWith("-")) return "unknown";
+  const echoes = await pingHost(home, server.replace(/^\[(.*)\]$/, "$1"), 3).catch(() => undefined);
+  if (!echoes?.rttMs.length) return "unknown";
+  const fastestMs = Math.min(...echoes.rttMs);
+  if (fastestMs < LAN_MS) return "same site";
+  return fastestMs > INTERNET_MS ? "offsite" : "unknown";
+}
