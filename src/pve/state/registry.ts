@@ -5,6 +5,7 @@
  */
 
 import type { StateFile } from "../../host/state-file.ts";
+import { ADJUSTMENTS_STATE } from "./adjustments.ts";
 import { BANDWIDTH_STATE } from "./bandwidth.ts";
 import { CREATED_STATE } from "./created.ts";
 import { FAILOVERS_STATE } from "./failovers.ts";
@@ -96,6 +97,14 @@ export const FILES: readonly Installed[] = [
     leave: "delete",
     state: FAILOVERS_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-adjustments.json"],
+    purpose: "The original settings of guests that were failed over",
+    createdBy: "`failover`",
+    removedBy: "`migrate`, when the last of these guests has failed back",
+    leave: "delete",
+    state: ADJUSTMENTS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-moves/VMID.json"],

@@ -1,0 +1,58 @@
+/**
+ * Reads and changes settings in the text of a guest's configuration. `section` is a heading such as a snapshot's name or
+ * "PENDING"; without it, the current settings are meant. A container's `lxc.*` keys may be repeated, so such a value has
+ * one line for each occurrence.
+ */
+
+const SETTING = /^([a-z][\w.-]*):[ \t]*(.*\S)/;
+
+/** Returns undefined if there is no such section. */
+export function settingsIn(text: string, section?: string): Record<string, string> | undefined {
+  const body = splitSections(text).find((one) => headingOf(one) === section);
+  if (body === undefined) return undefined;
+  const settings = new Map<string, string>();
+  for (const line of body.split("\n")) {
+    const [, key, value = ""] = SETTING.exec(line) ?? [];
+    if (key === undefined) continue;
+    const earlier = key.startsWith("lxc.") ? settings.get(key) : undefined;
+    settings.set(key, earlier === undefined ? value : `${earlier}\n${value}`);
+  }
+  return Object.fromEntries(settings);
+}
+
+/** A value of undefined removes the setting. Every other byte stays, and a section that does not exist is not created. */
+export function withSettings(
+  text: string,
+  changes: ReadonlyMap<string, string | undefined>,
+  section?: string,
+): string {
+  return splitSections(text)
+    .map((body) => (headingOf(body) === section ? [...changes].reduce(withSetting, body) : body))
+    .join("");
+}
+
+/** A new key goes where Proxmox would write it: in alphabetical order, and before the `lxc.*` keys. */
+function withSetting(body: string, [key, value]: readonly [string, string | undefined]): string {
+  const lines: string[] = body.match(/[^\n]*\n|[^\n]+/g) ?? [];
+  const keys = lines.map((line) => SETTING.exec(line)?.[1]);
+  const follows = (other: string | undefined) =>
+    other !== undefined && !key.startsWith("lxc.") && (other.startsWith("lxc.") || other > key);
+  const index =
+    [keys.indexOf(key), keys.findIndex(follows)].find((one) => one >= 0) ??
+    lines.findLastIndex((line) => line.trim() !== "") + 1;
+  const added = value?.split("\n").map((one) => `${key}: ${one}\n`) ?? [];
+  const before = lines.slice(0, index).join("");
+  const after = lines.filter((_, at) => at >= index && keys[at] !== key);
+  // The last line of a file may lack its line break.
+  const gap = added.length > 0 && /[^\n]$/.test(before) ? "\n" : "";
+  return [before, gap, ...added, ...after].join("");
+}
+
+/** The first part has the current settings, even if it is empty. */
+function splitSections(text: string): string[] {
+  return [...(text.startsWith("[") ? [""] : []), ...text.split(/^(?=\[)/m)];
+}
+
+function headingOf(body: string): string | undefined {
+  return /^\[([^\]\n]*)/.exec(body)?.[1];
+}
