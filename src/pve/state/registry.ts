@@ -18,6 +18,7 @@ import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { migrationState } from "./migration.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
+import { SNIPPETS_STATE } from "./snippets.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
 
@@ -99,12 +100,22 @@ export const FILES: readonly Installed[] = [
     isShareable: true,
   },
   {
+<<<<<<< Updated upstream
     names: ["/etc/pve/tailmox-adjustments.json"],
     purpose: "The original settings of guests that were failed over",
     createdBy: "`failover`",
     removedBy: "`migrate`, when the last of these guests has failed back",
     leave: "delete",
     state: ADJUSTMENTS_STATE,
+=======
+    names: ["/etc/pve/tailmox-snippets.json"],
+    purpose: "The hookscripts and snippets that tailmox has copied to other nodes, and may therefore update",
+    createdBy: "`replicate`, `migrate`, `doctor --fix`",
+    leave: "delete",
+    undo: "delete",
+    state: SNIPPETS_STATE,
+    isShareable: true,
+>>>>>>> Stashed changes
   },
   {
     names: ["/etc/pve/tailmox-moves/VMID.json"],

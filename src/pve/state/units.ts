@@ -19,6 +19,12 @@ export const PERMANENT_UNITS: readonly Installed[] = [
     apt: "remove",
   },
   {
+    names: ["tailmox-snippets.timer", "tailmox-snippets.service"],
+    purpose: "Copy changed hookscripts and cloud-init snippets to the nodes with replicas, every 15 minutes.",
+    createdBy: "`replicate` and `doctor --fix`, for a guest that has such a file",
+    undo: "step",
+  },
+  {
     names: ["tailmox-house.service"],
     purpose:
       "Provides the [LAN fallback](how-it-works.md#when-a-site-loses-its-internet-connection) by temporarily adding the LAN as link 1 to the local `corosync.conf`.",

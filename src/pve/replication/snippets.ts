@@ -1,0 +1,276 @@
+/**
+ * Copies the hookscripts and cloud-init snippets of guests to the nodes with their replicas, which Proxmox does not do.
+ * A file on the target is replaced only if tailmox copied it there from the same node, nobody has changed it since, and
+ * no guest of the target uses it. A timer on each node keeps the copies of that node's guests current.
+ */
+
+import { basename, dirname } from "node:path/posix";
+import { reasonOf, UserError } from "../../errors.ts";
+import { size } from "../../format.ts";
+import { bytesOf } from "../../host/bytes.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { copyProgram, hasCurrentProgram, programFor } from "../../host/program.ts";
+import { PROGRAM } from "../../host/programs.ts";
+import { quote } from "../../host/ssh.ts";
+import type { Step } from "../../host/step.ts";
+import { hasFiles, installUnit, isActive, removeUnit, unitFile } from "../../host/unit.ts";
+import { VERSION } from "../../version.ts";
+import type { Cluster } from "../cluster.ts";
+import { setting } from "../files/section-file.ts";
+import { parseGuestConfig } from "../guests/config.ts";
+import { type GuestSetup, readConfigFiles, readSetup } from "../guests/guest.ts";
+import { MAX_SNIPPET_BYTES, readSnippet, snippetsOf } from "../guests/snippets.ts";
+import { isAvailableOn, isShared } from "../guests/storage.ts";
+import type { ClusterConfig } from "../nodes.ts";
+import { SNIPPETS_STATE } from "../state/snippets.ts";
+import { jobsOf } from "./jobs.ts";
+
+/** A guest, and a node on which it should be able to start. */
+export interface SnippetTarget {
+  readonly guest: Pick<GuestSetup, "settings" | "home" | "title">;
+  readonly target: string;
+}
+
+interface Transfer {
+  readonly volid: string;
+  readonly path: string;
+  readonly from: string;
+  readonly to: string;
+  readonly guestTitle: string;
+  /** This directory must exist on the target, or the file would land below a mount point that has nothing mounted. */
+  readonly base: string;
+}
+
+type Decision =
+  | { readonly kind: "same" }
+  | {
+      readonly kind: "copy";
+      readonly text: string;
+      readonly mode: number;
+      readonly replaces: readonly string[];
+    }
+  | { readonly kind: "refuse"; readonly why: string };
+
+interface SnippetPlan {
+  readonly steps: readonly Step[];
+  /** One sentence for each file that cannot be copied, with its fix. */
+  readonly warnings: readonly string[];
+  /** The files that the steps will copy, as "NODE VOLUME". */
+  readonly copied: ReadonlySet<string>;
+}
+
+/** Plans one copy of what the targets lack. `keepCurrent` adds the timers. Throws what `cluster.node` throws. */
+export async function planSnippets(
+  cluster: Cluster,
+  config: ClusterConfig,
+  targets: readonly SnippetTarget[],
+  { keepCurrent }: { readonly keepCurrent: boolean },
+): Promise<SnippetPlan> {
+  const transfers = transfersOf(config, targets);
+  const decided = await Promise.all(
+    transfers.map(async (one) => ({ ...one, ...(await decide(cluster, config, one)) })),
+  );
+  const wanted = decided.filter(({ kind }) => kind === "copy");
+  const names = keepCurrent ? new Set(transfers.flatMap(({ from, to }) => [from, to])) : [];
+  const timers = await Promise.all([...names].map(async (name) => timerSteps(await cluster.node(name))));
+  const steps = wanted.map(
+    (one): Step => ({
+      name: "snippet",
+      title: `copy ${one.volid} from ${one.from} to ${one.to}`,
+      why: `${one.guestTitle} does not start without it`,
+      usually: "usually 1 s",
+      check: async () => false,
+      do: async () => {
+        await transfer(cluster, config, one);
+        return `${one.to} has ${one.path}`;
+      },
+    }),
+  );
+  return {
+    steps: [...steps, ...timers.flat()],
+    warnings: decided.flatMap((one) =>
+      one.kind === "refuse" ? [`!! ${one.volid} of ${one.guestTitle} is not copied: ${one.why}`] : [],
+    ),
+    copied: new Set(wanted.map(({ to, volid }) => `${to} ${volid}`)),
+  };
+}
+
+/** The replicas of the guests on these nodes. */
+export async function replicaTargets(
+  config: ClusterConfig,
+  nodes: readonly string[],
+): Promise<SnippetTarget[]> {
+  const found = [...config.homes].map(async ([id, home]) => {
+    const jobs = nodes.includes(home)
+      ? jobsOf(config, id).filter(({ isBeingRemoved }) => !isBeingRemoved)
+      : [];
+    if (jobs.length === 0) return [];
+    const guest = await readSetup(config, id);
+    return jobs.map(({ target }) => ({ guest, target }));
+  });
+  return (await Promise.all(found)).flat();
+}
+
+/** What the timer runs. A file that cannot be copied is only logged, because `doctor` reports what a replica lacks. */
+export async function updateSnippets(cluster: Cluster): Promise<void> {
+  const config = await cluster.config();
+  for (const one of transfersOf(config, await replicaTargets(config, [cluster.here.name]))) {
+    if (await cluster.isOnline(one.to))
+      await transfer(cluster, config, one).catch((error: unknown) => console.error(reasonOf(error)));
+  }
+}
+
+/** Each file is listed once, however many guests use it. A node already sees a file on shared storage. */
+function transfersOf({ storages }: ClusterConfig, targets: readonly SnippetTarget[]): Transfer[] {
+  const all = targets.flatMap(({ guest, target: to }) =>
+    snippetsOf(guest, storages).flatMap(({ volid, path, storage }): Transfer[] => {
+      if (!path || !storage || isShared(storage) || !isAvailableOn(storage, to) || to === guest.home)
+        return [];
+      const base = setting(storage, "is_mountpoint") ? dirname(path) : (setting(storage, "path") ?? "");
+      return [{ volid, path, from: guest.home, to, guestTitle: guest.title, base }];
+    }),
+  );
+  return [...new Map(all.map((one) => [`${one.from} ${one.to} ${one.path}`, one])).values()];
+}
+
+async function decide(
+  cluster: Cluster,
+  config: ClusterConfig,
+  { path, from, to, base }: Transfer,
+): Promise<Decision> {
+  const [source, target] = await Promise.all([cluster.node(from), cluster.node(to)]);
+  const [original, existing] = await Promise.all([readSnippet(source, path), readSnippet(target, path)]);
+  const refuse = (why: string): Decision => ({ kind: "refuse", why });
+  if (original.kind === "missing")
+    return refuse(`it does not exist on ${from}. Create it, or remove the setting.`);
+  if (original.kind !== "file")
+    return refuse(
+      `it is not a regular file of at most ${size(MAX_SNIPPET_BYTES)}. Copy it to ${to} yourself.`,
+    );
+  if (existing.kind === "missing") {
+    return (await target.list(dirname(base))).includes(basename(base))
+      ? { ...original, kind: "copy", replaces: [] }
+      : refuse(`${to} has no directory ${base}. Mount or create it there, and run this command again.`);
+  }
+  const hasSameText = existing.kind === "file" && existing.text === original.text;
+  if (hasSameText && existing.mode === original.mode) return { kind: "same" };
+  const { copies = [] } = (await cluster.state(SNIPPETS_STATE).read()) ?? {};
+  const record = copies.find((one) => one.node === to && one.path === path && one.from === from);
+  const digest = existing.kind === "file" ? digestOf(existing.text) : "";
+  const isUsed = await isUsedOn(config, to, path);
+  if (record?.digests.includes(digest) && !isUsed) return { ...original, kind: "copy", replaces: [digest] };
+  if (hasSameText) return { kind: "same" };
+  return refuse(
+    isUsed
+      ? `a guest on ${to} uses a different file of that name. Rename one of the two files, and change its guest's setting.`
+      : `${to} has a different file of that name. To replace it, run on ${to}: mv ${quote(path)} /root/, and then this command again.`,
+  );
+}
+
+async function isUsedOn({ here, storages }: ClusterConfig, node: string, path: string): Promise<boolean> {
+  return (await readConfigFiles(here, node)).some(({ text }) =>
+    snippetsOf(parseGuestConfig(text), storages).some((one) => one.path === path),
+  );
+}
+
+/** Decides again, because either file may have changed since the plan was shown. */
+async function transfer(cluster: Cluster, config: ClusterConfig, one: Transfer): Promise<void> {
+  const { path, from, to } = one;
+  const decision = await decide(cluster, config, one);
+  if (decision.kind === "same") return;
+  if (decision.kind === "refuse") {
+    throw new UserError("E_COPY_IN_THE_WAY", `${one.volid} was not copied to ${to}`, {
+      likely: decision.why,
+      fix: `compare ${path} on ${from} and ${to}`,
+    });
+  }
+  const undo = `on ${to}: rm ${quote(path)}`;
+  const record = { node: to, path, from, digests: [digestOf(decision.text), ...decision.replaces] };
+  await cluster
+    .state(SNIPPETS_STATE)
+    .update({ what: `record the copy of ${path} on ${to}`, undo }, (current) => ({
+      copies: [...(current?.copies ?? []).filter((copy) => copy.node !== to || copy.path !== path), record],
+    }));
+  const target = await cluster.node(to);
+  await target.change({ what: `copy ${path} from ${from}`, undo }, (writer) =>
+    writer.write(path, decision.text, decision.mode),
+  );
+}
+
+function digestOf(text: string): string {
+  return Bun.SHA256.hash(bytesOf(text), "hex");
+}
+
+const SERVICE = unitFile(
+  "tailmox-snippets.service",
+  `# Written by tailmox. See: tailmox help replication
+[Unit]
+Description=tailmox: copies changed hookscripts and snippets to the nodes with replicas
+After=pve-cluster.service
+ConditionPathExists=${PROGRAM}
+ConditionPathExists=/etc/corosync/corosync.conf
+
+[Service]
+Type=oneshot
+ExecStart=${PROGRAM} replicate --snippets
+Environment=HOME=/root
+TimeoutStartSec=600
+Nice=10
+`,
+);
+
+const TIMER = unitFile(
+  "tailmox-snippets.timer",
+  `# Written by tailmox. See: tailmox help replication
+[Unit]
+Description=tailmox: keeps the copies of hookscripts and snippets current
+
+[Timer]
+OnCalendar=*:0/15
+RandomizedDelaySec=60
+
+[Install]
+WantedBy=timers.target
+`,
+);
+
+async function timerSteps(node: Host): Promise<Step[]> {
+  const [isInstalled, hasProgram, isRunning] = await Promise.all([
+    hasFiles(node, [SERVICE, TIMER]),
+    hasCurrentProgram(node),
+    isActive(node, TIMER.name),
+  ]);
+  if (isInstalled && hasProgram && isRunning) return [];
+  const title = `install ${TIMER.name} and ${PROGRAM} on ${node.name}`;
+  const install = async () => {
+    if (!(await hasCurrentProgram(node))) await copyProgram(node, await programFor(node), VERSION);
+    await node.change(
+      { what: `start ${TIMER.name}`, undo: `systemctl disable --now ${TIMER.name}` },
+      (writer) => installUnit(writer, { files: [SERVICE, TIMER], enable: [TIMER], start: [TIMER.name] }),
+    );
+    return `${TIMER.name} is running on ${node.name}`;
+  };
+  const why = "it copies changed hookscripts and snippets every 15 min";
+  return [
+    {
+      name: "snippet timer",
+      title,
+      why,
+      usually: "usually 3 s",
+      optional: title,
+      check: async () => false,
+      do: install,
+    },
+  ];
+}
+
+export async function hasSnippetTimer(node: Reader): Promise<boolean> {
+  return (await node.text(SERVICE.path)) !== undefined;
+}
+
+/** The copies stay, because guests may use them by now. */
+export async function removeSnippetTimer(node: Host): Promise<void> {
+  await node.change({ what: `remove ${TIMER.name}`, undo: "tailmox replicate VMID NODE" }, (writer) =>
+    removeUnit(writer, { stop: [SERVICE.name], disable: [TIMER.name], files: [TIMER.path, SERVICE.path] }),
+  );
+}
