@@ -74,6 +74,11 @@ export function longTime(ms: number): string {
   return `${days} ${days === 1 ? "day" : "days"}${hours % 24 > 0 ? ` ${hours % 24} h` : ""}`;
 }
 
+/** Formats a time in UTC, such as "2026-03-01 14:05". */
+export function utcTime(ms: number): string {
+  return new Date(ms).toISOString().slice(0, 16).replace("T", " ");
+}
+
 /** Formats a size in decimal units, such as "57 kB" or "1.2 GB". */
 export function size(bytes: number): string {
   const units = ["kB", "MB", "GB", "TB"];

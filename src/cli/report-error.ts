@@ -80,6 +80,11 @@ interface DryRun {
   readonly warnings: readonly string[];
 }
 
+/** Prints what a read-only command has found, as JSON or as lines of text. */
+export function printResult(json: boolean, result: unknown, lines: readonly string[]): void {
+  console.log(json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
+}
+
 /** What `--json` prints, for every command. */
 export function envelope(
   answer:

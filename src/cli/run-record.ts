@@ -1,7 +1,7 @@
 import { appendFileSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { z } from "zod";
-import { clock } from "../host/clock.ts";
+import { isoNow } from "../host/clock.ts";
 import { parseJson } from "../host/json.ts";
 import { recordedCommand } from "./aliases.ts";
 import type { Output } from "./screen.ts";
@@ -71,7 +71,7 @@ export function recordRun(command: string, { log = APPLY_LOG, file = APPLY_FILE 
         command: recordedCommand(command),
         pid,
         ticks: startTicks(pid),
-        startedAt: new Date(clock.now()).toISOString(),
+        startedAt: isoNow(),
       };
       ignoreErrors(() => {
         mkdirSync(dirname(log), { recursive: true, mode: 0o700 });
@@ -81,7 +81,7 @@ export function recordRun(command: string, { log = APPLY_LOG, file = APPLY_FILE 
     },
     end(status, code) {
       if (!record || record.end) return;
-      const end = { at: new Date(clock.now()).toISOString(), status, ...(code !== undefined && { code }) };
+      const end = { at: isoNow(), status, ...(code !== undefined && { code }) };
       record = { ...record, end };
       ignoreErrors(() => replace(file, JSON.stringify(record)));
     },

@@ -4,10 +4,10 @@ import { type Host, openHost } from "../host/host.ts";
 import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from "../host/interrupt.ts";
 import { localTransport } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
-import { poll } from "../host/run.ts";
+import { pollUntil } from "../host/run.ts";
 import { lockRun } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
-import type { Ask, ShownPlan } from "../host/ui.ts";
+import type { ShownPlan, Ui } from "../host/ui.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
@@ -22,14 +22,11 @@ type ChangeFlags = Omit<Given<typeof changeFlags>, "yes" | "logFile"> & {
 export type ReadOnlyFlags = Given<typeof readOnlyFlags>;
 
 /** What a command that changes this host works with. */
-export interface CommandContext {
+export interface CommandContext extends Ui {
   /** This host. Its gate is closed in a dry run. */
   readonly host: Host;
   readonly gate: Gate;
-  readonly journal: Journal;
   readonly screen: Screen;
-  /** It is undefined if the user cannot be asked. */
-  readonly ask: Ask | undefined;
 }
 
 interface ChangeScope {
@@ -96,7 +93,14 @@ export async function changeHere(
     const ask = flags.json
       ? undefined
       : terminal.asking(askOnTerminal(), (question) => recorder.output.write(redact(`  ?   ${question}\n`)));
-    const { outcome, result, lines, failure } = await work({ host, gate, journal, screen, ask });
+    const { outcome, result, lines, failure } = await work({
+      host,
+      gate,
+      journal,
+      screen,
+      progress: screen,
+      ask,
+    });
     journal.write({ event: "end", outcome });
     for (const line of lines) screen.say(line);
     if (failure) {
@@ -117,13 +121,11 @@ export async function changeHere(
 async function waitForKilledRun(screen: Screen): Promise<void> {
   const last = readApply();
   if (!last || last.end || last.pid === process.pid) return;
-  let left = await leftoversOf(last.pid);
-  if (left.length === 0) return;
-  const phase = screen.phase("Last run", `was killed; waiting for its processes: ${left.join(", ")}`);
-  await poll(60_000, 200, async () => {
-    left = await leftoversOf(last.pid);
-    return left.length === 0 || undefined;
-  });
+  const leftovers = () => leftoversOf(last.pid);
+  const first = await leftovers();
+  if (first.length === 0) return;
+  const phase = screen.phase("Last run", `was killed; waiting for its processes: ${first.join(", ")}`);
+  const left = await pollUntil(60_000, 200, leftovers, ({ length }) => length === 0);
   if (left.length === 0) phase.ok("was killed; its processes have ended");
   else phase.warn(`was killed; still running: ${left.join(", ")}`);
 }

@@ -1,13 +1,12 @@
 import type { Given } from "../cli/command.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { assertRoot, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, seconds, wrap } from "../format.ts";
 import { openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { plain } from "../host/log.ts";
 import type { Ui } from "../host/ui.ts";
 import { LIMITS } from "../links/bandwidth/measure.ts";
 import type { BandwidthFacts, NodeRow } from "../links/bandwidth/nodes.ts";
@@ -30,7 +29,7 @@ const showCommand = defineCommand({
     const journal = readOnlyJournal(flags);
     // The gate is open, because one small file in /etc/pve is written, timed and removed.
     const result = await readOverview(openCluster(await ownHost(openGate(journal), journal)));
-    console.log(flags.json ? envelope({ ok: true, result }) : plain(showLines(result).join("\n")));
+    printResult(flags.json, result, showLines(result));
     return 0;
   },
 });

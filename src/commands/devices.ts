@@ -1,13 +1,12 @@
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { readOnlyJournal } from "../cli/run.ts";
 import { apiFlags, changeTailnet, openPlane, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
-import { plain } from "../host/log.ts";
 import { agreed } from "../host/ui.ts";
 import { parseCorosyncConf } from "../pve/corosync/conf.ts";
 import { chooseDevices, duplicates, staleDevices } from "../tailnet/api/devices.ts";
@@ -40,8 +39,7 @@ const listCommand = defineCommand({
       devices: tagged,
       stale: stale.map(({ device, why }) => ({ id: device.id, name: device.name, why })),
     };
-    const lines = deviceLines(tagged, flags.tag, clock.now());
-    console.log(flags.json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
+    printResult(flags.json, result, deviceLines(tagged, flags.tag, clock.now()));
     return 0;
   },
 });

@@ -1,8 +1,7 @@
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
-import { envelope } from "../cli/report-error.ts";
-import { plain } from "../host/log.ts";
+import { printResult } from "../cli/report-error.ts";
 import { FORECAST_DEFAULTS, type Forecast, forecast } from "../links/forecast/forecast.ts";
 import { forecastLines, forecastResult } from "../links/forecast/report.ts";
 import type { NodeIds } from "../links/forecast/ring.ts";
@@ -56,15 +55,8 @@ Examples:
     const result = isRing
       ? ringResult(judged.ring, ids)
       : { ...forecastResult(judged, compared, settings, options), ids };
-    console.log(
-      input.json
-        ? envelope({ ok: true, result })
-        : plain(
-            forecastLines(judged, ids, compared, { settings, ha, isMeasured: measured !== undefined }).join(
-              "\n",
-            ),
-          ),
-    );
+    const isMeasured = measured !== undefined;
+    printResult(input.json, result, forecastLines(judged, ids, compared, { settings, ha, isMeasured }));
     return 0;
   },
 });

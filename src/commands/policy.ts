@@ -8,14 +8,13 @@ import {
   type Given,
   readOnlyFlags,
 } from "../cli/command.ts";
-import { envelope } from "../cli/report-error.ts";
+import { envelope, printResult } from "../cli/report-error.ts";
 import { type CommandContext, readOnlyJournal } from "../cli/run.ts";
 import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "../cli/tailnet-flags.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
 import { BACKUPS } from "../host/host.ts";
-import { plain } from "../host/log.ts";
 import { agreed } from "../host/ui.ts";
 import { parsePrefix } from "../ip.ts";
 import {
@@ -112,11 +111,7 @@ Examples:
       member.length > 0 ? member.map((address) => deviceAt(address, address, features.tag)) : found.members;
     const wanted = featuresOf(features, found.dialect);
     const report = reportOn(readPolicy(parsePolicyText(found.text), found.dialect), wanted, members);
-    console.log(
-      json
-        ? envelope({ ok: true, result: report })
-        : plain(policyReportLines(report, wanted, found.name).join("\n")),
-    );
+    printResult(json, report, policyReportLines(report, wanted, found.name));
     return report.verdict === "broken" || report.verdict === "incomplete" ? 4 : 0;
   },
 });

@@ -1,12 +1,12 @@
 import { type CommandGroup, changeFlags, defineCommand, type Flags, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { type Done, readOnlyJournal } from "../cli/run.ts";
 import { apiFlags, changeTailnet, openPlane, serviceName, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
-import { poll } from "../host/run.ts";
+import { pollUntil } from "../host/run.ts";
 import { agreed } from "../host/ui.ts";
 import { type ServiceState, serviceState } from "../tailnet/api/devices.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
@@ -78,12 +78,10 @@ const statusCommand = defineCommand({
     let state = await readState(plane, name, tag);
     if (!state.ready && waitMs > 0) {
       console.error(`Waiting up to ${waitMs / 1_000} s for a node to serve ${name} (usually 5-30 s) ...`);
-      await poll(waitMs, 2_000, async () => {
-        state = await readState(plane, name, tag);
-        return state.ready || undefined;
-      });
+      const read = () => readState(plane, name, tag);
+      state = await pollUntil(waitMs, 2_000, read, ({ ready }) => ready);
     }
-    console.log(json ? envelope({ ok: true, result: state }) : plain(stateLines(name, state).join("\n")));
+    printResult(json, state, stateLines(name, state));
     if (waitMs > 0 && !state.ready) throw notReady(name, state, waitMs);
     return 0;
   },

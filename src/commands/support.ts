@@ -5,7 +5,7 @@ import { envelope } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { collectSupportFiles } from "../health/support.ts";
-import { clock } from "../host/clock.ts";
+import { isoNow } from "../host/clock.ts";
 import { openCluster } from "../pve/cluster.ts";
 
 export const supportCommand = defineCommand({
@@ -29,7 +29,7 @@ Examples:
   tailmox support --out /tmp/cluster.tar.gz`,
   async run(flags) {
     assertRoot();
-    const time = new Date(clock.now()).toISOString().slice(0, 19).replace(/[:T]/g, "-");
+    const time = isoNow().slice(0, 19).replace(/[:T]/g, "-");
     const path = flags.out ?? `tailmox-support-${time}.tar.gz`;
     const { files, members, missing } = await collectSupportFiles(openCluster(openReadOnlyHost(flags)));
     await writeArchive(path, files);

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
+import { envelope, printResult } from "../cli/report-error.ts";
 import { assertRoot, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns } from "../format.ts";
@@ -44,7 +44,7 @@ const statusCommand = defineCommand({
     const hypervisor = await openTestbedHost(openHost(carrier, closedGate, noJournal), carrier);
     const result = await testbedStatus(hypervisor);
     if (result.vms.length === 0 && !json) throw noTestbed();
-    console.log(json ? envelope({ ok: true, result }) : plain(statusLines(result).join("\n")));
+    printResult(json, result, statusLines(result));
     return 0;
   },
 });

@@ -2,12 +2,11 @@ import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { matrixFlags, readMesh } from "../cli/matrix-input.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { changeHere, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import { ownHost } from "../host/local.ts";
-import { plain } from "../host/log.ts";
 import { FORECAST_DEFAULTS } from "../links/forecast/forecast.ts";
 import { ringOrder } from "../links/forecast/ring.ts";
 import { chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
@@ -74,7 +73,7 @@ async function computeOnly(flags: TuneFlags): Promise<number> {
     ...tuneLines(preview, settings),
     "Nothing was changed: this was calculated from the matrix only.",
   ];
-  console.log(input.json ? envelope({ ok: true, result: tuneResult(preview) }) : plain(lines.join("\n")));
+  printResult(input.json, tuneResult(preview), lines);
   return 0;
 }
 

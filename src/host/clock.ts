@@ -28,6 +28,11 @@ const systemClock: Clock = {
 /** The clock of this process. */
 export let clock: Clock = systemClock;
 
+/** The present time in ISO 8601 format. */
+export function isoNow(): string {
+  return new Date(clock.now()).toISOString();
+}
+
 /** Replaces the clock of this process, and returns a function that restores the system clock. Only tests call it. */
 export function useClock(replacement: Clock): () => void {
   clock = replacement;

@@ -1,4 +1,5 @@
 import { UserError } from "../errors.ts";
+import { isoNow } from "./clock.ts";
 import type { Change, Gate } from "./gate.ts";
 import { type Journal, redact } from "./log.ts";
 import { assertReading } from "./read-only.ts";
@@ -7,6 +8,11 @@ import { abridge } from "./script.ts";
 
 /** Backups of what tailmox replaces on a host. They are never pruned. */
 export const BACKUPS = "/var/lib/tailmox/backups";
+
+/** A new path among the backups, which ends with the present time. */
+export function backupPath(name: string): string {
+  return `${BACKUPS}/${name}-${isoNow().replace(/[:.]/g, "-")}`;
+}
 
 export type Argv = readonly [string, ...string[]];
 

@@ -1,7 +1,7 @@
 import { appendFileSync, chmodSync, mkdirSync, renameSync, statSync } from "node:fs";
 import { dirname } from "node:path";
 import { messageOf, UserError } from "../errors.ts";
-import { clock } from "./clock.ts";
+import { isoNow } from "./clock.ts";
 
 /** A log of everything that tailmox does, for later diagnosis. */
 export interface Journal {
@@ -15,7 +15,7 @@ export interface Journal {
 export function openJournal(path: string): Journal {
   let lost = 0;
   const append = (entry: Readonly<Record<string, unknown>>) => {
-    const line = redact(JSON.stringify({ time: new Date(clock.now()).toISOString(), ...entry }));
+    const line = redact(JSON.stringify({ time: isoNow(), ...entry }));
     appendFileSync(path, `${line}\n`, { mode: 0o600 });
   };
   const write: Journal["write"] = (entry) => {

@@ -146,6 +146,15 @@ export async function runOk(argv: readonly [string, ...string[]], options: RunOp
 /** Makes the error for a failed command. `likely` is the end of its error output, and is never empty. */
 export type Failure = (command: string, likely: string, result: RunResult) => Error;
 
+/** The failure of a command for which there is no better advice than to try it by hand. */
+export function commandFailed({ name }: { readonly name: string }): Failure {
+  return (command, likely) =>
+    new UserError("E_COMMAND_FAILED", `${command} failed on ${name}`, {
+      likely,
+      fix: `run the command manually on ${name}`,
+    });
+}
+
 /** Runs a command on a host, and throws what `failure` makes unless it exits with 0. The default timeout is 2 minutes. */
 export async function runOrThrow(
   host: { run(argv: readonly [string, ...string[]], options: RunOptions): Promise<RunResult> },
@@ -171,18 +180,38 @@ export async function withDeadline<T>(promise: Promise<T>, ms: number, late: () 
   }
 }
 
-/** Calls `ask` every `everyMs` until it returns a value. Returns undefined after `ms`. */
-export async function poll<T>(
+/** Calls `read` every `everyMs` until `isDone` accepts its value or `ms` have passed, and returns the last value. */
+export async function pollUntil<T>(
   ms: number,
   everyMs: number,
-  ask: () => Promise<T | undefined>,
-): Promise<T | undefined> {
+  read: () => Promise<T>,
+  isDone: (value: T) => boolean,
+): Promise<T> {
   const deadline = clock.monotonic() + ms;
   for (;;) {
-    const answer = await ask();
-    if (answer !== undefined || clock.monotonic() >= deadline) return answer;
+    const value = await read();
+    if (isDone(value) || clock.monotonic() >= deadline) return value;
     await clock.sleep(everyMs);
   }
+}
+
+/** Calls `ask` every `everyMs` until it returns a value. Returns undefined after `ms`. */
+export function poll<T>(ms: number, everyMs: number, ask: () => Promise<T | undefined>) {
+  return pollUntil(ms, everyMs, ask, (answer) => answer !== undefined);
+}
+
+/** Checks a condition every `everyMs` until it holds. Returns false after `ms`. */
+export function waitFor(ms: number, everyMs: number, holds: () => Promise<boolean>): Promise<boolean> {
+  return pollUntil(ms, everyMs, holds, Boolean);
+}
+
+/** Works on all items at once. It waits for all before it throws the first error, so that none is left half done. */
+export async function concurrently<T, R>(items: readonly T[], work: (item: T) => Promise<R>): Promise<R[]> {
+  const settled = await Promise.allSettled(items.map(work));
+  return settled.map((one) => {
+    if (one.status === "fulfilled") return one.value;
+    throw one.reason;
+  });
 }
 
 /** Whether the program does not exist. Locally it then fails to start, and over SSH the shell exits with 127. */

@@ -1,7 +1,7 @@
 import { readFile } from "node:fs/promises";
 import { basename } from "node:path";
 import { lastLines } from "../format.ts";
-import { poll, run } from "./run.ts";
+import { run, waitFor } from "./run.ts";
 
 /** The systemd scope into which a run moves itself before it changes anything. */
 export const APPLY_UNIT = applyUnit(process.pid);
@@ -35,7 +35,7 @@ export async function leaveSession(): Promise<string | undefined> {
     timeoutMs: 10_000,
   });
   if (exitCode !== 0) return lastLines(stderr) || "systemd gave no reason";
-  const moved = await poll(5_000, 50, async () => ((await isInside()) ? true : undefined));
+  const moved = await waitFor(5_000, 50, isInside);
   return moved ? undefined : `systemd did not start ${APPLY_UNIT} in 5 s`;
 }
 

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Argv, Reader, Writer } from "./host.ts";
-import { type Failure, runOrThrow } from "./run.ts";
+import { commandFailed, type Failure, runOrThrow } from "./run.ts";
 
 const UNIT_DIR = "/etc/systemd/system";
 
@@ -61,14 +61,6 @@ export async function installUnit(writer: Writer, installation: Installation): P
 /** The directories in which `systemctl enable` creates links to the unit. */
 function linkDirectories({ text }: UnitFile): string[] {
   return [...text.matchAll(/^WantedBy=(\S+)$/gm)].map(([, target]) => `${UNIT_DIR}/${target}.wants`);
-}
-
-function commandFailed({ name }: Reader): Failure {
-  return (command, likely) =>
-    new UserError("E_COMMAND_FAILED", `${command} failed on ${name}`, {
-      likely,
-      fix: `run the command manually on ${name}`,
-    });
 }
 
 interface Removal {

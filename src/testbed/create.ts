@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
-import { poll } from "../host/run.ts";
+import { concurrently, poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { readMembership } from "../pve/membership.ts";
@@ -9,7 +9,7 @@ import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
 import { authorizeKey, giveIdentity, type Identity, readIdentity, sharedIdentities } from "./identity.ts";
 import { findVm, makeVm } from "./make-vm.ts";
 import { type CreateOptions, type CreatePlan, type NodePlan, planCreate, readCreateFacts } from "./plan.ts";
-import { concurrently, startVm, stopVm } from "./power.ts";
+import { startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
 import { type Mark, type TestbedHost, type TestVm, updateMark, vmCount } from "./vms.ts";
 

@@ -1,3 +1,4 @@
+import { concurrently } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { qm } from "../pve/guests/qm.ts";
@@ -5,7 +6,7 @@ import { listVms } from "../pve/guests/vms.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { forgetDevices, recordDevice } from "./devices.ts";
 import { tryGuest } from "./guest.ts";
-import { concurrently, stopVm, unlockVm } from "./power.ts";
+import { stopVm, unlockVm } from "./power.ts";
 import {
   chooseVms,
   readTestbed,

@@ -1,5 +1,5 @@
 import { UserError } from "../errors.ts";
-import { poll } from "../host/run.ts";
+import { concurrently, waitFor } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { qm, runningTasks } from "../pve/guests/qm.ts";
@@ -72,13 +72,13 @@ export async function unlockVm(hypervisor: TestbedHost, vm: TestVm): Promise<voi
 
 /** Waits until no task works on a VM. Throws E_TESTBED_LOCKED after 10 minutes. */
 export async function awaitTasks({ host, node }: TestbedHost, vm: TestVm): Promise<void> {
-  const task = await poll(TASK_MS, 2_000, async () => {
+  const isFree = await waitFor(TASK_MS, 2_000, async () => {
     const tasks = await runningTasks(host, node);
     const own = tasks.find(({ vmid, type }) => vmid === vm.vmid && type.startsWith("qm"));
     const clone = tasks.find(({ type }) => vm.config.lock === "clone" && type === "qmclone");
-    return (own ?? clone) === undefined ? ("free" as const) : undefined;
+    return (own ?? clone) === undefined;
   });
-  if (task === undefined) throw locked(vm, `a task has been running on it for ${TASK_MS / 60_000} min`);
+  if (!isFree) throw locked(vm, `a task has been running on it for ${TASK_MS / 60_000} min`);
 }
 
 /** The locks that the testbed's own operations take. Others, such as "backup" and "migrate", are never removed. */
@@ -144,16 +144,4 @@ export async function switchTestbed(
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", vms: named };
   await applySteps(hypervisor.host, [step], ui.progress);
   return { outcome: "done", vms: named };
-}
-
-/**
- * Works on all items concurrently. It waits for all of them before it throws the first error, so that no rollback is
- * left half done.
- */
-export async function concurrently<T, R>(items: readonly T[], work: (item: T) => Promise<R>): Promise<R[]> {
-  const settled = await Promise.allSettled(items.map(work));
-  return settled.map((one) => {
-    if (one.status === "fulfilled") return one.value;
-    throw one.reason;
-  });
 }

@@ -1,4 +1,6 @@
 import { UserError } from "../errors.ts";
+import { utcTime } from "../format.ts";
+import { concurrently } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { listVms, readSnapshots, readVm } from "../pve/guests/vms.ts";
@@ -6,7 +8,7 @@ import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { DeviceHistory } from "./devices.ts";
 import { forgetDevices, readDevice, recordDevice } from "./devices.ts";
 import { awaitGuest, tryGuest } from "./guest.ts";
-import { concurrently, startVm, unlockVm } from "./power.ts";
+import { startVm, unlockVm } from "./power.ts";
 import { deleteSnapshot, planRollbacks, type Rollback, rollBack } from "./snapshots.ts";
 import {
   chooseVms,
@@ -210,7 +212,7 @@ function losses(vmStates: readonly VmState[], rollbacks: readonly Rollback[]): s
     "The following will be lost:",
     ...rollbacks.map(({ vm, to, remove }) => {
       const power = vmStates.find((state) => state.vm === vm)?.power ?? "unknown";
-      const since = new Date(to.time * 1000).toISOString().slice(0, 16).replace("T", " ");
+      const since = utcTime(to.time * 1000);
       const whose = vm.unmarked ? ", not created by tailmox" : "";
       const lost = remove.length === 0 ? "" : `; snapshots: ${remove.map(({ name }) => name).join(", ")}`;
       return `  ${vm.name} (VM ${vm.vmid}${whose}, ${power}): everything since ${since} UTC${lost}`;

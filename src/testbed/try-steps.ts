@@ -5,6 +5,7 @@ import type { Host } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
 import { PROGRAM } from "../host/programs.ts";
+import { concurrently } from "../host/run.ts";
 import { copyFile } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
 import { readMembership } from "../pve/membership.ts";
@@ -13,7 +14,7 @@ import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
 import { assertNoForeignDevices, recordDevice, taggedPeers } from "./devices.ts";
 import { awaitGuest, findSshEndpoint, type Guest, type SshEndpoint } from "./guest.ts";
-import { concurrently, startVm, stopVm } from "./power.ts";
+import { startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
 import { readTestbed, type TestbedHost, type TestVm } from "./vms.ts";
 

@@ -1,9 +1,9 @@
 import { messageOf } from "../errors.ts";
 import type { Argv } from "../host/host.ts";
+import { concurrently } from "../host/run.ts";
 import { readPower, readSnapshots } from "../pve/guests/vms.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { findSshEndpoint, type Guest, tryGuest } from "./guest.ts";
-import { concurrently } from "./power.ts";
 import { chooseVms, readSnapshotMark, readTestbed, type TestbedHost, type TestVm } from "./vms.ts";
 
 /** The `result` of `tailmox testbed status --json`. */

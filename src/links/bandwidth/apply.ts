@@ -1,8 +1,7 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Writer } from "../../host/host.ts";
-import type { Failure } from "../../host/run.ts";
-import { runOrThrow } from "../../host/run.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import type { StepDisplay } from "../../host/ui.ts";
 import { installUnit, removeUnit, stopUnit } from "../../host/unit.ts";
@@ -80,7 +79,7 @@ async function start(host: Host, shaper: string): Promise<string> {
       unit: ROLLBACK_UNIT,
       afterS: ROLLBACK_S,
       timeoutMs: TIMEOUT_MS,
-      failure: failedOn(writer),
+      failure: commandFailed(writer),
     });
     const { stdout } = await runShaper(writer, "start");
     return stdout.trim().split("\n").join("; ");
@@ -144,13 +143,5 @@ function rolledBack(cause: unknown, left: readonly string[]): UserError {
 }
 
 function runShaper(writer: Writer, action: "start" | "stop") {
-  return runOrThrow(writer, ["sh", SHAPER, action], failedOn(writer), { timeoutMs: TIMEOUT_MS });
-}
-
-function failedOn({ name }: Writer): Failure {
-  return (command, likely) =>
-    new UserError("E_COMMAND_FAILED", `${command} failed on ${name}`, {
-      likely,
-      fix: `run the command manually on ${name}`,
-    });
+  return runOrThrow(writer, ["sh", SHAPER, action], commandFailed(writer), { timeoutMs: TIMEOUT_MS });
 }

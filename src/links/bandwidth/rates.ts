@@ -1,4 +1,4 @@
-import { clock } from "../../host/clock.ts";
+import { isoNow } from "../../host/clock.ts";
 import type { Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -19,7 +19,7 @@ export async function enterRates(
 ): Promise<Uplinks | undefined> {
   const node = nodes.find(({ host }) => host.name === name);
   const router = node ? await readRouter(node.host) : null;
-  const updated = withGiven(uplinks, name, { up, down, time: new Date(clock.now()).toISOString(), router });
+  const updated = withGiven(uplinks, name, { up, down, time: isoNow(), router });
   const title = `record the bandwidth of ${name} as ${formatRate(up)} up and ${formatRate(down)} down`;
   if (!(await agreed({ ...PLAN, steps: [{ title }] }, consent, ui))) return undefined;
   await writeUplinks(cluster.here, updated);
@@ -51,7 +51,7 @@ export async function measureRates(
   );
   // Naming a node replaces its rates, even if they were entered by hand.
   const { [only ?? ""]: _, ...others } = uplinks.lines;
-  const now = { time: new Date(clock.now()).toISOString(), routers: new Map(routers) };
+  const now = { time: isoNow(), routers: new Map(routers) };
   const updated = withMeasured({ ...uplinks, lines: others }, measured.ways, now);
   await writeUplinks(here, updated);
   return {

@@ -1,7 +1,7 @@
 import { createSocket } from "node:dgram";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { waitFor } from "../../host/run.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { askBeacon, askFacts, type BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";
@@ -67,10 +67,7 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
       answering.release(COROSYNC_PORT);
       // A running corosync may hold the port itself, although it binds it only once there is a second node.
       if (runsHere) return;
-      const free = await poll(FREE_MS, 500, async () =>
-        (await isFree(address, COROSYNC_PORT)) ? true : undefined,
-      );
-      if (!free) throw portTaken(address);
+      if (!(await waitFor(FREE_MS, 500, () => isFree(address, COROSYNC_PORT)))) throw portTaken(address);
     },
     close: answering.close,
   };

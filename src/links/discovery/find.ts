@@ -1,5 +1,5 @@
 import type { Host } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { waitFor } from "../../host/run.ts";
 import { readTailnet, type TailnetNode, type TailnetStatus, withTag } from "../../tailnet/cli/tailnet.ts";
 
 /** A peer that is visible on the tailnet and has an address there. */
@@ -16,10 +16,10 @@ export async function awaitPeers(
 ): Promise<VisiblePeer[]> {
   let peers = first;
   if (areWanted(peers)) return peers;
-  await poll(waitMs, 1_000, async () => {
+  await waitFor(waitMs, 1_000, async () => {
     const facts = await readTailnet(host);
     if (facts.kind === "answers") peers = visiblePeers(facts.status, tag);
-    return areWanted(peers) ? true : undefined;
+    return areWanted(peers);
   });
   return peers;
 }

@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { type ConfNode, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { CorosyncState } from "../../pve/corosync/runtime.ts";
@@ -65,15 +65,10 @@ export async function commonConf(
   const master = await cluster.corosync.read();
   const listed = master === undefined ? undefined : parseCorosyncConf(master);
   const isDisconnected = ({ quorate, linksDown }: CorosyncState) => !quorate || linksDown.length > 0;
-  let states: CorosyncState[] = [];
+  const read = async () =>
+    withoutAbsentNodes(await Promise.all([...hosts.values()].map(readCorosyncState)), listed?.nodes ?? []);
   // With untuned settings, links go down now and then, and come back within seconds.
-  await poll(15_000, 1_000, async () => {
-    states = withoutAbsentNodes(
-      await Promise.all([...hosts.values()].map(readCorosyncState)),
-      listed?.nodes ?? [],
-    );
-    return states.some(isDisconnected) ? undefined : true;
-  });
+  const states = await pollUntil(15_000, 1_000, read, (all) => !all.some(isDisconnected));
   const disconnected = states.filter(isDisconnected);
   if (!master || !listed || listed.nodes.length !== states.length + off || disconnected.length > 0) {
     const reasons = disconnected.map(

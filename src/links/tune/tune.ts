@@ -1,7 +1,7 @@
 import { messageOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
+import { clock, isoNow } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil, waitFor } from "../../host/run.ts";
 import type { ShownStep, StepDisplay } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { ConfEdit } from "../../pve/corosync/conf.ts";
@@ -138,7 +138,7 @@ async function armAll(here: Host, all: readonly Host[], tuning: Tuning): Promise
 }
 
 async function confirm(here: Host, record: Omit<TuneRecord, "schemaVersion" | "time">): Promise<void> {
-  const time = new Date(clock.now()).toISOString();
+  const time = isoNow();
   const change = { what: `confirm tune ${record.id}`, undo: "tailmox tune --undo" };
   try {
     // It is tried only once, because a confirmation that arrives after the deadline would race with the rollback.
@@ -156,14 +156,12 @@ async function confirm(here: Host, record: Omit<TuneRecord, "schemaVersion" | "t
 }
 
 /** Waits up to `ms` for the rollback services to exit, and returns the nodes on which they are still running. */
-async function guardsLeft(all: readonly Host[], ms: number): Promise<string[]> {
-  let left: string[] = [];
-  await poll(ms, 1_000, async () => {
+function guardsLeft(all: readonly Host[], ms: number): Promise<string[]> {
+  const read = async () => {
     const guarded = await Promise.all(all.map(isGuarded));
-    left = all.filter((_, index) => guarded[index]).map(({ name }) => name);
-    return left.length === 0 ? true : undefined;
-  });
-  return left;
+    return all.filter((_, index) => guarded[index]).map(({ name }) => name);
+  };
+  return pollUntil(ms, 1_000, read, ({ length }) => length === 0);
 }
 
 /**
@@ -197,12 +195,12 @@ async function rollBack(
   }
   const wanted = { conf: isUnchanged ? texts.old : texts.back, settings: settings.old };
   let left = ["no node responds"];
-  await poll(confirmWithinMs + 150_000, 2_000, async () => {
+  await waitFor(confirmWithinMs + 150_000, 2_000, async () => {
     left = faults(await Promise.all(all.map(readCorosyncState)), wanted);
     // The running timeouts may have been derived from an even older token, so a mismatch is not new.
     left = left.filter((fault) => !fault.includes("runtime."));
     if (left[0] !== undefined) shown.update(left[0]);
-    return left.length === 0 ? true : undefined;
+    return left.length === 0;
   });
   const guards = left.length === 0 ? await guardsLeft(all, 40_000) : [];
   if (left.length === 0) shown.ok("restored on all nodes");

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
+import { isoNow } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseState, stateError } from "../../host/state-file.ts";
 import { type EditOptions, editPolicy } from "../policy/edit.ts";
@@ -177,7 +177,7 @@ async function backUpPolicy(
   dir: string,
   { url, before, after }: { url: string; before: string; after: string },
 ): Promise<PolicyBackup> {
-  const time = new Date(clock.now()).toISOString().replace(/[-:]|\.\d+/g, "");
+  const time = isoNow().replace(/[-:]|\.\d+/g, "");
   const name = `${dir}/policy-${time}-${digestOf(after).slice(0, 8)}`;
   const backup = { path: `${name}.hujson`, record: `${name}.json`, url, after: digestOf(after) };
   const change = {
