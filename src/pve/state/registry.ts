@@ -100,14 +100,14 @@ export const FILES: readonly Installed[] = [
     isShareable: true,
   },
   {
-<<<<<<< Updated upstream
     names: ["/etc/pve/tailmox-adjustments.json"],
     purpose: "The original settings of guests that were failed over",
     createdBy: "`failover`",
     removedBy: "`migrate`, when the last of these guests has failed back",
     leave: "delete",
     state: ADJUSTMENTS_STATE,
-=======
+  },
+  {
     names: ["/etc/pve/tailmox-snippets.json"],
     purpose: "The hookscripts and snippets that tailmox has copied to other nodes, and may therefore update",
     createdBy: "`replicate`, `migrate`, `doctor --fix`",
@@ -115,7 +115,6 @@ export const FILES: readonly Installed[] = [
     undo: "delete",
     state: SNIPPETS_STATE,
     isShareable: true,
->>>>>>> Stashed changes
   },
   {
     names: ["/etc/pve/tailmox-moves/VMID.json"],
