@@ -29,6 +29,8 @@ const modules: readonly Module[] = await Promise.all(
 export interface Layout {
   /** They are named pve1, pve2 and so on. The default is 3. */
   readonly nodes?: number;
+  /** The number of hosts that are in no cluster. Their names follow those of the nodes. */
+  readonly standalone?: number;
   readonly qdevice?: boolean;
   /** corosync and Proxmox use the nodes' LAN addresses. */
   readonly onLan?: boolean;
@@ -69,7 +71,11 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
   console.log = console.error = (line: unknown) => sim.log.push(`(journal) ${line}`);
   try {
     const protect = () =>
-      Promise.all(sim.nodes.map(({ name }) => sim.run(name, ({ here }) => installProtection(here))));
+      Promise.all(
+        sim.nodes
+          .filter((node) => !node.isStandalone)
+          .map(({ name }) => sim.run(name, ({ here }) => installProtection(here))),
+      );
     const prepare = async () => {
       if (layout.isProtected !== false) await protect();
       await sim.wait(2_000);
@@ -88,20 +94,26 @@ export class Simulator extends World {
   /** What commands have shown: phases, notes, plans and the results of steps. */
   readonly output: string[] = [];
 
-  constructor({ nodes = 3, qdevice = false, onLan = false }: Layout) {
-    super(new VirtualClock(), modules, execute, nodes);
+  constructor({ nodes = 3, standalone = 0, qdevice = false, onLan = false }: Layout) {
+    super(new VirtualClock(), modules, execute, nodes + standalone);
     this.isOnLan = onLan;
-    const db = new Database();
-    const conf = corosyncConf(this.nodes, onLan, qdevice);
-    db.files.set(MASTER_CONF, conf).set("/etc/pve/storage.cfg", STORAGES);
-    const hosts = this.nodes
-      .map((node) => `${onLan ? node.lanAddress : node.address} ${node.name}\n`)
-      .join("");
+    const ring = this.nodes.slice(0, nodes);
+    const shared = new Database();
+    const conf = corosyncConf(ring, onLan, qdevice);
+    shared.files.set(MASTER_CONF, conf);
+    const hosts = ring.map((node) => `${onLan ? node.lanAddress : node.address} ${node.name}\n`).join("");
     for (const node of this.nodes) {
-      Object.assign(node, { db, ring: this.nodes });
-      db.files.set(`/etc/pve/nodes/${node.name}/ssh_known_hosts`, `${node.name} ssh-ed25519 AAAA\n`);
       for (const [path, text] of Object.entries(NODE_FILES)) node.files.set(path, text);
-      node.files.set("/etc/corosync/corosync.conf", conf).set("/etc/hosts", hosts);
+      if (ring.includes(node)) {
+        Object.assign(node, { db: shared, ring });
+        node.files.set("/etc/corosync/corosync.conf", conf).set("/etc/corosync/authkey", "key");
+        node.files.set("/etc/hosts", hosts);
+      } else {
+        node.stopped.add("corosync");
+        node.files.set("/etc/hosts", `${node.lanAddress} ${node.name}\n`);
+      }
+      node.db.files.set("/etc/pve/storage.cfg", STORAGES);
+      node.db.files.set(`/etc/pve/nodes/${node.name}/ssh_known_hosts`, `${node.name} ssh-ed25519 AAAA\n`);
     }
     for (const node of this.nodes) node.sync();
   }
@@ -282,7 +294,6 @@ const STORAGES = `zfspool: local-zfs\n\tpool ${POOL}\n\tcontent images,rootdir\n
 
 const NODE_FILES = {
   "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',
-  "/etc/corosync/authkey": "key",
   "/proc/1/stat": `1 (systemd) ${"0 ".repeat(20)}`,
   "/proc/cpuinfo": "model name\t: Simulated CPU\n",
   "/proc/meminfo": "MemAvailable: 8000000 kB\n",

@@ -58,6 +58,15 @@ export async function execute(
   const sleep = (ms: number) =>
     world.clock.sleep(ms).then(() => (process.isAlive ? undefined : never<void>()));
   if (PROXMOX.has(name)) await sleep(1_000);
+  if (PROXMOX.has(name) && !node.isMounted)
+    throw new Exit("ipcc_send_rec[1] failed: Connection refused", 255);
+  if (
+    name.startsWith("corosync-") &&
+    !name.endsWith("keygen") &&
+    !name.endsWith("certutil") &&
+    node.stopped.has("corosync")
+  )
+    throw new Exit("Cannot initialize CMAP service");
   if (name !== "gather.pl" && (PROXMOX.has(name) || args.some((arg) => arg.includes("/etc/pve"))))
     while (!node.isSettled) await sleep(1_000);
   const call: Call = {
@@ -88,11 +97,30 @@ export function hostOf(caller: Caller, gate = openGate(noJournal)): Host {
   return openHost(transportOf(caller, caller.node.name, caller.node), gate, noJournal);
 }
 
+const ROOT_KEYS = "/etc/pve/priv/authorized_keys";
+/** The nodes to which each process has an open connection, which outlasts the revocation of its key. */
+const logins = new WeakMap<Process, Set<SimNode>>();
+
+/** Keys are checked only if the test has given one to the caller's root, and a list of keys to the target. */
+function logIn({ node, process }: Caller, target: SimNode): boolean {
+  const key = node.read("/root/.ssh/id_rsa.pub")?.split(" ")[1];
+  if (key === undefined || !target.db.files.has(ROOT_KEYS)) return true;
+  const open = logins.get(process) ?? new Set();
+  if (target.read(ROOT_KEYS)?.includes(` ${key} `)) logins.set(process, open.add(target));
+  return open.has(target);
+}
+
 /** What a process of tailmox sees of its own node, or of another one over SSH. */
-function transportOf(caller: Caller, name: string, target: SimNode | undefined): Transport {
+function transportOf(
+  caller: Caller,
+  name: string,
+  target: SimNode | undefined,
+  hasPassword = false,
+): Transport {
   const { clock, log, interceptors, defects } = caller.node.world;
   const intercept = (line: string) => interceptors.map((interceptor) => interceptor(line)).find(Boolean);
   const isLocal = target === caller.node;
+  const isDenied = (node: SimNode) => !isLocal && !hasPassword && !logIn(caller, node);
   const ifAlive = <T>(value: T) => (caller.process.isAlive ? value : never<T>());
   const connect = async (): Promise<SimNode | undefined> => {
     await clock.sleep(
@@ -103,9 +131,9 @@ function transportOf(caller: Caller, name: string, target: SimNode | undefined):
   const onFiles = <T>(path: string, action: (node: SimNode) => T): Promise<T> => {
     if (isLocal) return caller.process.isAlive ? Promise.try(action, caller.node) : never();
     return connect().then((node) => {
-      if (node) return action(node);
+      if (node && !isDenied(node)) return action(node);
       throw new UserError("E_COMMAND_FAILED", `${path} could not be read on ${name}`, {
-        likely: UNREACHED,
+        likely: node ? DENIED : UNREACHED,
         fix: "ssh",
       });
     });
@@ -129,6 +157,7 @@ function transportOf(caller: Caller, name: string, target: SimNode | undefined):
   }
 
   async function runOn(node: SimNode, argv: Argv, options: RunOptions): Promise<Partial<RunResult>> {
+    if (isDenied(node)) return { exitCode: 255, stderr: DENIED };
     const line = `${node.name}: ${normalize(argv).join(" ")}`;
     if (options.ownSession) log.push(line);
     const replaced = intercept(line);
@@ -189,7 +218,8 @@ function transportOf(caller: Caller, name: string, target: SimNode | undefined):
     write: (path, content) => changeFile("write", path, Buffer.from(content).toString()),
     remove: (path) => changeFile("remove", path, undefined),
     connections: {
-      ssh: (login) => transportOf(caller, login.name, caller.node.world.nodeAt(login.address)),
+      ssh: (login) =>
+        transportOf(caller, login.name, caller.node.world.nodeAt(login.address), login.askpass !== undefined),
       async tryTcp(address, port, timeoutMs) {
         const node = caller.node.world.nodeAt(address);
         if (node && caller.node.reaches(node))
@@ -201,4 +231,5 @@ function transportOf(caller: Caller, name: string, target: SimNode | undefined):
   };
 }
 
+const DENIED = "root: Permission denied (publickey).";
 const UNREACHED = "ssh: connect to host port 22: Connection timed out";

@@ -1,4 +1,5 @@
 import { dirname } from "node:path/posix";
+import { DATABASE } from "../../src/host/pve-database.ts";
 import type { RunResult } from "../../src/host/run.ts";
 import type { VirtualClock } from "./clock.ts";
 
@@ -87,6 +88,16 @@ export class Database {
     });
   }
 
+  /** The content of the database file, or of a copy of it. */
+  get image(): string {
+    return JSON.stringify({ version: this.version, files: [...this.files] });
+  }
+
+  static fromImage(image: string): Database {
+    const { version, files } = JSON.parse(image);
+    return Object.assign(new Database(), { version, files: new Map(files) });
+  }
+
   derive<T>(key: string, compute: () => T): T {
     if (!this.derived.has(key)) this.derived.set(key, compute());
     return this.derived.get(key) as T;
@@ -109,10 +120,19 @@ export class Database {
     const conf = this.files.get(MASTER_CONF) ?? "";
     return this.derive("nodes", () => [...conf.matchAll(/^\s+name: (\S+)/gm)].map(([, name = ""]) => name));
   }
+
+  get nodeIds(): ReadonlyMap<string, number> {
+    return this.derive("ids", () => {
+      const found = (this.files.get(MASTER_CONF) ?? "").matchAll(/name: (\S+)\s+nodeid: (\d+)/g);
+      return new Map([...found].map(([, name = "", id]) => [name, Number(id)]));
+    });
+  }
 }
 
 export const MASTER_CONF = "/etc/pve/corosync.conf";
 const LOCAL_CONF = "/etc/corosync/corosync.conf";
+const AUTHKEY = "/etc/corosync/authkey";
+export const COROSYNC_MASK = "/etc/systemd/system/corosync.service";
 
 export class SimNode {
   readonly name: string;
@@ -133,6 +153,8 @@ export class SimNode {
   /** Set by `pvecm expected`. */
   expectedVotes: number | undefined;
   ignoresQdevice = false;
+  /** Those of Proxmox's own services that do not run, such as "corosync". The others are in `units`. */
+  readonly stopped = new Set<string>();
   readonly units = new Map<string, Unit>();
   /** The owner of everything that ends only with the node's power. */
   system: Process = { isAlive: true };
@@ -145,12 +167,48 @@ export class SimNode {
 
   constructor(
     readonly world: World,
-    readonly id: number,
+    private readonly number: number,
   ) {
-    this.name = `pve${id}`;
-    this.address = `100.64.0.${id}`;
-    this.lanAddress = `192.168.1.${10 + id}`;
+    this.name = `pve${number}`;
+    this.address = `100.64.0.${number}`;
+    this.lanAddress = `192.168.1.${10 + number}`;
     this.bootedMs = world.clock.now() - 86_400_000;
+  }
+
+  get id(): number {
+    return this.db.nodeIds.get(this.name) ?? this.number;
+  }
+
+  get isStandalone(): boolean {
+    return !this.db.files.has(MASTER_CONF);
+  }
+
+  /** Whether pmxcfs runs. Without it, /etc/pve is empty. */
+  get isMounted(): boolean {
+    return !this.stopped.has("pve-cluster");
+  }
+
+  /** Stops one of Proxmox's own services. corosync tells the other nodes, so they notice at once. */
+  stopService(name: string): void {
+    this.stopped.add(name);
+    if (name === "pve-cluster") this.sync();
+    if (name !== "corosync") return;
+    const { ring } = this;
+    const others = ring.filter((node) => node !== this);
+    for (const node of others) if (node.ring === ring) node.ring = others;
+    Object.assign(this, { ring: [this], db: this.db.clone(), expectedVotes: undefined });
+  }
+
+  /** Starts one of Proxmox's own services. pve-cluster wants corosync, which needs its two files. */
+  startService(name: string): void {
+    if (name === "corosync" && !this.canStartCorosync) return;
+    if (!this.stopped.delete(name)) return;
+    if (name === "corosync") this.world.networkChanged();
+    if (name === "pve-cluster") this.startService("corosync");
+  }
+
+  private get canStartCorosync(): boolean {
+    return this.files.has(LOCAL_CONF) && this.files.has(AUTHKEY) && !this.files.has(COROSYNC_MASK);
   }
 
   remember<T>(create: () => T): T {
@@ -165,12 +223,14 @@ export class SimNode {
   get votes(): { readonly present: number; readonly expected: number; readonly device: boolean } {
     const conf = this.db.files.get(MASTER_CONF) ?? "";
     const device = this.db.derive("device", () => conf.includes("device {")) && !this.ignoresQdevice;
-    const present = this.ring.length + Number(device && this.world.hasQdeviceVote(this));
+    const hasVote = device && !this.stopped.has("corosync-qdevice") && this.world.hasQdeviceVote(this);
+    const present = this.ring.length + Number(hasVote);
     const expected = this.expectedVotes ?? this.db.nodeNames.length + Number(device);
     return { present, expected: Math.max(expected, present), device };
   }
 
   get isQuorate(): boolean {
+    if (this.stopped.has("corosync") && !this.isStandalone) return false;
     const { present, expected } = this.votes;
     return this.isOn && 2 * present > expected;
   }
@@ -181,10 +241,12 @@ export class SimNode {
   }
 
   get canWrite(): boolean {
-    return this.isQuorate && this.isSettled;
+    return this.isMounted && this.isQuorate && this.isSettled;
   }
 
   read(path: string): string | undefined {
+    if (!this.isMounted && isInPve(path)) return undefined;
+    if (path === DATABASE) return this.db.image;
     if (path === "/etc/pve/.members") return this.membersFile();
     if (path === "/etc/pve/.vmlist") return this.db.derive(path, () => guestList(this.db));
     if (path === "/proc/uptime") return `${(this.world.clock.now() - this.bootedMs) / 1000} 0\n`;
@@ -193,6 +255,12 @@ export class SimNode {
 
   /** Undefined deletes the file. Throws `Exit` in /etc/pve without quorum. */
   write(path: string, text: string | undefined): void {
+    if (path === DATABASE && text !== undefined) {
+      if (this.isMounted)
+        throw new Error(`the database of ${this.name} was replaced while pmxcfs had it open`);
+      [this.db, this.durable] = [Database.fromImage(text), Database.fromImage(text)];
+      return;
+    }
     if (isInPve(path)) this.touchDatabase(path);
     const { files } = isInPve(path) ? this.db : this;
     if (text === undefined) files.delete(path);
@@ -210,12 +278,14 @@ export class SimNode {
 
   /** All files below a directory. */
   find(directory: string): string[] {
+    if (!this.isMounted && isInPve(directory)) return [];
     return [...(isInPve(directory) ? this.db.files : this.files).keys()].filter((path) =>
       path.startsWith(`${directory}/`),
     );
   }
 
   list(directory: string): string[] {
+    if (!this.isMounted && isInPve(directory)) return [];
     if (directory === "/run/qemu-server") return [...this.running.keys()].map((id) => `${id}.pid`).sort();
     const made = isInPve(directory)
       ? [...this.db.directories.keys()].filter((path) => dirname(path) === directory)
@@ -255,11 +325,14 @@ export class SimNode {
     this.isOn = true;
     this.system = this.startProcess();
     this.bootedMs = this.world.clock.now();
+    this.stopped.clear();
+    if (!this.canStartCorosync) this.stopped.add("corosync");
     for (const module of this.world.modules) module.boot?.(this);
     this.world.networkChanged();
   }
 
   private membersFile(): string {
+    if (this.isStandalone) return `{\n"nodename": "${this.name}",\n"version": 0\n}\n`;
     const nodes = this.world.nodes.filter(({ name }) => this.db.nodeNames.includes(name));
     const rows = nodes.map(
       (node) =>
@@ -348,7 +421,8 @@ export class World {
 
   /** The QDevice votes for one membership only, and stays with it for as long as it can. */
   hasQdeviceVote(node: SimNode): boolean {
-    const isReached = (one: SimNode | undefined) => one?.isOn === true && one.island === this.qdeviceIsland;
+    const isReached = (one: SimNode | undefined) =>
+      one?.isOn === true && !one.stopped.has("corosync") && one.island === this.qdeviceIsland;
     if (!isReached(this.qdeviceChoice)) {
       // Nodes that reach each other are about to merge, and it waits for that.
       const [first, ...others] = this.nodes.filter(isReached);
@@ -361,11 +435,11 @@ export class World {
     this.clock.after(MEMBERSHIP_MS, () => this.formRings());
   }
 
-  /** Gives each group of nodes that reach each other one membership and one /etc/pve. */
+  /** Gives each group of nodes that reach each other, and have the same key, one membership and one /etc/pve. */
   formRings(): void {
     const islands = Map.groupBy(
-      this.nodes.filter(({ isOn }) => isOn),
-      ({ island }) => island,
+      this.nodes.filter((node) => node.isOn && !node.isStandalone && !node.stopped.has("corosync")),
+      ({ island, files }) => `${island} ${files.get(AUTHKEY)}`,
     );
     for (const group of islands.values()) {
       // A node that was removed is not let in again, whatever its database says.

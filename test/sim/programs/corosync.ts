@@ -22,6 +22,7 @@ function quorumStatus(node: SimNode): string {
 }
 
 function printStatus(node: SimNode, head = ""): string {
+  if (node.stopped.has("corosync")) throw new Exit("Cannot initialize CMAP service", 2);
   if (node.isQuorate) return head + quorumStatus(node);
   throw new Exit("", 2, head + quorumStatus(node));
 }
@@ -66,7 +67,9 @@ export const programs: Record<string, Program> = {
       .join("");
     return `pve_kvstore_v1\\x00\n${members}pve_dcdb_v1\\x00\n${members}`;
   },
-  "pve-database.sh"({ node: { db }, args }) {
+  "pve-database.sh"({ node, args }) {
+    const { db } = node;
+    if (args[2] === "copy") node.write(args[3] ?? "", db.image);
     if (args[2] !== "ask") return "";
     const row = (path: string, digest: string) => ({
       path,

@@ -55,9 +55,6 @@ export function freezeServices(node: SimNode): void {
   });
 }
 
-/** A stopped local resource manager acts on no service, and has closed its watchdog. */
-export const lrm = () => ({ isStopped: false });
-
 const watchdog = () => ({ renewed: Number.POSITIVE_INFINITY });
 
 export function tick(node: SimNode): void {
@@ -65,6 +62,11 @@ export function tick(node: SimNode): void {
   if (!world.isTickOf(10_000) || (requestedStates(node.db).size === 0 && node.read(STATUS) === undefined))
     return;
   const dog = node.remember(watchdog);
+  // A stopped local resource manager acts on no service, and has closed its watchdog.
+  if (node.stopped.has("pve-ha-lrm")) {
+    dog.renewed = Number.POSITIVE_INFINITY;
+    return;
+  }
   if (!node.canWrite) {
     if (world.seconds - dog.renewed < WATCHDOG_S) return;
     world.log.push(`${node.name}: (the watchdog resets the node)`);
@@ -75,7 +77,7 @@ export function tick(node: SimNode): void {
   editStatus(node, (status) => {
     if (node.ring[0] === node) manage(node, status);
     const own = Object.entries(status.service_status).filter(([, service]) => service.node === node.name);
-    const isActing = !status.disarm && !node.remember(lrm).isStopped;
+    const isActing = !status.disarm;
     dog.renewed = own.length > 0 && isActing ? world.seconds : Number.POSITIVE_INFINITY;
     if (isActing) for (const [sid, service] of own) act(node, sid, service);
   });

@@ -13,6 +13,22 @@ function readOrFail(node: SimNode, path: string): string {
   return text;
 }
 
+/** The texts of a file, or of all files in a directory, by what follows its path. */
+function treeOf(node: SimNode, root: string): [suffix: string, text: string][] {
+  return [root, ...node.find(root)].flatMap((path): [string, string][] => {
+    const text = node.read(path);
+    return text === undefined ? [] : [[path.slice(root.length), text]];
+  });
+}
+
+/** Returns the paths of the originals. */
+function copyTree(node: SimNode, from: string, to: string): string[] {
+  const tree = treeOf(node, from);
+  if (tree.length === 0) throw new Exit(`${from}: No such file or directory`);
+  for (const [suffix, text] of tree) node.write(to + suffix, text);
+  return tree.map(([suffix]) => from + suffix);
+}
+
 /** Prints nothing, whatever `action` returns. */
 const silent =
   (action?: (call: Call) => unknown): Program =>
@@ -142,11 +158,18 @@ export const programs: Record<string, Program> = {
       .join(""),
   grep,
   dd: silent(({ node, input, args }) => node.write(args[0]?.slice("of=".length) ?? "", input)),
-  cp: silent(({ node, args }) => node.write(args.at(-1) ?? "", readOrFail(node, args.at(-2) ?? ""))),
+  cp: silent(({ node, args }) => copyTree(node, args.at(-2) ?? "", args.at(-1) ?? "")),
   mv: silent(({ node, args }) => {
     const [from = "", to = ""] = operands(args);
-    node.write(to, readOrFail(node, from));
-    node.write(from, undefined);
+    for (const path of copyTree(node, from, to)) node.write(path, undefined);
+  }),
+  install: silent(({ node, args }) => {
+    const text = args.includes("-d") ? undefined : node.read(args.at(-2) ?? "");
+    if (text !== undefined) node.write(args.at(-1) ?? "", text);
+  }),
+  diff: silent(({ node, args }) => {
+    const [one = [], other = []] = operands(args).map((path) => treeOf(node, path));
+    if (one.length === 0 || !Bun.deepEquals(new Map(one), new Map(other))) throw new Exit("");
   }),
   rm: silent(({ node, args }) => {
     for (const path of operands(args).flatMap((one) => [one, ...node.find(one)]))

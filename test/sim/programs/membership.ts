@@ -1,7 +1,8 @@
+import { bytesOf } from "../../../src/host/bytes.ts";
 import type { RunResult } from "../../../src/host/run.ts";
 import { Exit, MASTER_CONF, type Program, type SimNode, type World } from "../world.ts";
 
-/* What `tailmox remove` and `tailmox qdevice remove` run (docs/facts/proxmox.md#removing-a-node). */
+/* What `tailmox remove`, `tailmox leave` and `tailmox qdevice remove` run (docs/facts/proxmox.md#removing-a-node). */
 
 function deleteNode(node: SimNode, name: string): string {
   const conf = node.read(MASTER_CONF) ?? "";
@@ -15,14 +16,17 @@ function deleteNode(node: SimNode, name: string): string {
   return "";
 }
 
-/** These two forms are interceptors, because linux.ts answers every other `cp` and `flock`. */
-function intercept(world: World, line: string): Partial<RunResult> | undefined {
-  const [, name = "", from, to] = /^(\w+): cp -[ar] -T -- (\S+) (\S+)$/.exec(line) ?? [];
-  if (from && to) {
-    const node = world.node(name);
-    for (const path of [from, ...node.find(from)]) node.write(to + path.slice(from.length), node.read(path));
-    return {};
+/** Creates the keys that are missing. Each has a text of its own. */
+function updateCertificates(node: SimNode): string {
+  for (const name of ["pve-root-ca.pem", "priv/authkey.key", `nodes/${node.name}/pve-ssl.pem`]) {
+    const path = `/etc/pve/${name}`;
+    node.write(path, node.read(path) ?? `key ${node.world.nextSerial()}`);
   }
+  return "";
+}
+
+/** This is an interceptor, because linux.ts answers every other `flock`. */
+function intercept(world: World, line: string): Partial<RunResult> | undefined {
   const [, editor, expressions, path] = /^(\w+): flock \S+ sed -i (.*) (\S+)$/.exec(line) ?? [];
   if (!editor || !expressions || !path) return undefined;
   const node = world.node(editor);
@@ -42,15 +46,29 @@ export function tick({ world }: SimNode): void {
 }
 
 export const programs: Record<string, Program> = {
-  pvecm: ({ node, args: [verb, name = ""] }) => (verb === "delnode" ? deleteNode(node, name) : undefined),
+  pvecm({ node, args: [verb, name = ""] }) {
+    if (verb === "updatecerts") return updateCertificates(node);
+    return verb === "delnode" ? deleteNode(node, name) : undefined;
+  },
+  pvesh: ({ args: [verb, path] }) => (verb === "get" && path === "/version" ? "{}" : undefined),
+  pidwait: () => "",
+  "read-pve.pl"({ node, args: [root = "", ...wanted] }) {
+    const isWanted = (path: string) =>
+      wanted.some((one) => (one.endsWith("/") ? path.startsWith(one) : path === one));
+    const paths = node
+      .find(root)
+      .map((path) => path.slice(root.length + 1))
+      .filter(isWanted);
+    return paths
+      .map((path) => `${Buffer.from(bytesOf(node.read(`${root}/${path}`) ?? "")).toString("hex")} ${path}\n`)
+      .join("");
+  },
   "corosync-cmapctl"({ node, args: [prefix] }) {
     if (prefix !== "quorum.device.") return undefined;
     const host = /host: (\S+)/.exec(node.read("/etc/corosync/corosync.conf") ?? "")?.[1];
     return host ? `quorum.device.net.host (str) = ${host}\n` : "";
   },
-  // The content of a configuration backup is not simulated.
-  install: () => "",
+  // The archive and the digests of a configuration backup are not simulated.
   tar: () => "",
-  diff: () => "",
   find: () => "",
 };

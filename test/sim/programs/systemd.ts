@@ -1,16 +1,19 @@
-import { Exit, type Program, type SimNode, type Unit } from "../world.ts";
+import { COROSYNC_MASK, Exit, type Program, type SimNode, type Unit } from "../world.ts";
 
 /* systemd, as far as tailmox's own units need it. A unit runs its ExecStart as a simulated program. */
 
 const UNITS = "/etc/systemd/system";
 const WANTS = `${UNITS}/multi-user.target.wants`;
-/** Proxmox's own services always run. */
+/** Proxmox's own services run unless they are in `SimNode.stopped`. */
 const BUILT_IN = /^(?:corosync|pve|tailscaled|ssh)/;
 
 const fullName = (name: string) => (name.includes(".") ? name : `${name}.service`);
 
+const shortName = (name: string) => name.replace(/\.service$/, "");
+
 export function isActive(node: SimNode, name: string): boolean {
-  return BUILT_IN.test(name) || node.units.get(fullName(name))?.process?.isAlive === true;
+  if (BUILT_IN.test(name)) return !node.stopped.has(shortName(name));
+  return node.units.get(fullName(name))?.process?.isAlive === true;
 }
 
 export function startUnit(node: SimNode, name: string, transient?: Unit["transient"]): void {
@@ -74,6 +77,19 @@ function show(node: SimNode, name: string, wanted: readonly string[]): string {
   return wanted.map((key) => `${key}=${properties[key] ?? ""}\n`).join("");
 }
 
+function controlBuiltIn(node: SimNode, verb: string, name: string, isNow: boolean): void {
+  if (name === "corosync" && verb.endsWith("mask"))
+    node.write(COROSYNC_MASK, verb === "mask" ? "" : undefined);
+  if (["stop", "kill", "restart"].includes(verb) || (verb === "disable" && isNow)) node.stopService(name);
+  if (!["start", "restart", "reload-or-restart"].includes(verb) && !(verb === "enable" && isNow)) return;
+  if (name === "corosync" && node.read(COROSYNC_MASK) !== undefined)
+    throw new Exit("Unit corosync.service is masked.");
+  node.startService(name);
+}
+
+const VERBS = ["start", "stop", "restart", "enable", "disable", "daemon-reload", "reset-failed"];
+const BUILT_IN_VERBS = [...VERBS, "kill", "mask", "unmask", "reload-or-restart", "try-restart"];
+
 export const programs: Record<string, Program> = {
   systemctl({ node, args }) {
     const [verb = "", ...names] = args
@@ -88,9 +104,11 @@ export const programs: Record<string, Program> = {
       if (!names.some((name) => isActive(node, name))) throw new Exit("", 3, output);
       return output;
     }
-    if (!["start", "stop", "restart", "enable", "disable", "daemon-reload", "reset-failed"].includes(verb))
+    if (!(names.every((name) => BUILT_IN.test(name)) ? BUILT_IN_VERBS : VERBS).includes(verb))
       return undefined;
     const isNow = args.includes("--now");
+    for (const name of names.filter((one) => BUILT_IN.test(one)))
+      controlBuiltIn(node, verb, shortName(name), isNow);
     for (const name of names.filter((one) => !BUILT_IN.test(one))) {
       const { transient } = node.units.get(name) ?? {};
       if (verb === "enable" || verb === "disable")

@@ -1,6 +1,6 @@
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { bootState, TASKS } from "./guests.ts";
-import { freezeServices, lrm } from "./ha.ts";
+import { freezeServices } from "./ha.ts";
 import { isActive } from "./systemd.ts";
 
 /* apt, the boot loader, a reboot, and what `upgrade` asks before one (docs/facts/proxmox.md#reboots). */
@@ -80,7 +80,7 @@ export const overrides: Record<string, Program> = {
   },
   systemctl({ node, args }) {
     const line = args.join(" ");
-    const verb = /^(start|stop) pve-ha-lrm/.exec(line)?.[1];
+    if (/^stop (?:--no-block )?pve-ha-lrm/.test(line)) freezeServices(node);
     if (line === "show --property=SystemState") return "SystemState=running\n";
     if (line.startsWith("show --property=UserspaceTimestamp"))
       return `UserspaceTimestamp=@${Math.floor(node.bootedMs / 1000)}\n`;
@@ -90,9 +90,7 @@ export const overrides: Record<string, Program> = {
     if (line === "is-active tailmox-reboot.timer" && isActive(node, "tailmox-reboot")) return "active\n";
     if (line === "reboot") reboot(node);
     else if (line === "stop tailmox-upgrade.service") node.remember(apt).state = "inactive";
-    else if (verb) node.remember(lrm).isStopped = verb === "stop";
     else return undefined;
-    if (verb === "stop") freezeServices(node);
     return "";
   },
 };

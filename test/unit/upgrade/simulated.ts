@@ -4,7 +4,6 @@ import * as interrupt from "../../../src/host/interrupt.ts";
 import type { RunResult } from "../../../src/host/run.ts";
 import { readableCheckpoint, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
-import { lrm } from "../../sim/programs/ha.ts";
 import { LOADER, offerKernel } from "../../sim/programs/upgrade.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
 
@@ -97,5 +96,5 @@ export function expectUntouched(sim: Simulator): void {
   const pve2 = sim.node("pve2");
   expect(reboots(sim)).toEqual([]);
   expect(running(sim)).toEqual([...pve2.db.guests].map(([id, { node }]) => `${id} ${node}`).sort());
-  expect([pve2.remember(lrm).isStopped, pve2.read(LOADER)]).toEqual([false, undefined]);
+  expect([pve2.stopped.has("pve-ha-lrm"), pve2.read(LOADER)]).toEqual([false, undefined]);
 }

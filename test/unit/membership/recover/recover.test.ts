@@ -3,8 +3,9 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { YIELDS_TO } from "../../../../src/membership/recover/facts.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
-import { COROSYNC_MASK, splitCorosync } from "../../../sim/programs/cluster-split.ts";
+import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { COROSYNC_MASK } from "../../../sim/world.ts";
 import {
   before,
   errorOf,
@@ -24,8 +25,6 @@ function recover(options: Partial<Parameters<typeof recoverCluster>[1]> = {}) {
 describe("after the loss of quorum", () => {
   function withoutPve2(body: (sim: Simulator) => Promise<void>, qdevice = false) {
     return simulate({ nodes: 2, qdevice }, async (sim) => {
-      // This enables the programs that make a backup.
-      splitCorosync(sim);
       sim.qdeviceIsland = undefined;
       await sim.crash("pve2");
       await body(sim);
