@@ -2,10 +2,10 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
-import { poll, runOrThrow } from "../../host/run.ts";
+import { type Failure, poll, runOrThrow } from "../../host/run.ts";
 import { ask, pveshGet } from "../ask.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
-import { writeFailed } from "../files/write.ts";
+import { movePveFile } from "../files/write.ts";
 import { listRunning } from "../membership.ts";
 import type { Nodes } from "../nodes.ts";
 import { parseGuestConfig, volumeRole } from "./config.ts";
@@ -123,19 +123,19 @@ async function wasStartedSinceBoot(node: Reader, { id, tool }: GuestId): Promise
 
 /** Runs one of Proxmox's commands about a guest, as one change. Throws E_GUEST_FAILED. */
 export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promise<void> {
-  const { exitCode, stdout, stderr } = await node.change(
-    { what: argv.join(" "), undo: "see tailmox help failover" },
-    (writer) => writer.run(argv, { timeoutMs }),
-  );
   // A migration prints the reason in its log, and then ends with a mere "migration aborted".
-  if (exitCode !== 0) throw failed(node, argv, /ERROR: (.*)/.exec(stdout)?.[1] ?? (stderr.trim() || stdout));
+  const failure: Failure = (_command, _likely, { stdout, stderr }) =>
+    failed(node, argv, /ERROR: (.*)/.exec(stdout)?.[1] ?? (stderr.trim() || stdout));
+  await node.change({ what: argv.join(" "), undo: "see tailmox help failover" }, (writer) =>
+    runOrThrow(writer, argv, failure, { timeoutMs }),
+  );
 }
 
 async function reassign(node: Host, guest: GuestSetup): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
   await node.change(
     { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
-    (writer) => runOrThrow(writer, ["mv", "-T", from, to], writeFailed),
+    (writer) => movePveFile(writer, from, to),
   );
 }
 
