@@ -58,6 +58,8 @@ export interface Volume {
   data: readonly string[];
   snapshots: Snapshot[];
   origin?: Snapshot;
+  /** Its `volsize` in bytes, for the tests that care. */
+  size?: number;
   /** The resume token of an unfinished `zfs recv -s`. */
   token?: string | undefined;
 }

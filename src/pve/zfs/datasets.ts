@@ -18,6 +18,8 @@ export interface Dataset {
   readonly key: string | undefined;
   /** The token with which an interrupted receive can resume. */
   readonly token: string | undefined;
+  /** The size that the guest sees: a volume's `volsize`, or a file system's `refquota`, which is 0 if unlimited. */
+  readonly size?: number;
   /** Its snapshots, oldest first. */
   readonly snapshots: readonly Snapshot[];
 }
@@ -30,6 +32,8 @@ export interface Snapshot {
   /** How much was written between the previous snapshot and this one. */
   readonly written: number;
   readonly referenced: number;
+  /** When it was taken, in seconds since 1970. A snapshot keeps this time when it is sent. */
+  readonly created?: number;
   /** Whether it has a hold with the tag "tailmox". Backup tools and `zfs send` take holds with other tags. */
   readonly isHeld: boolean;
 }
@@ -42,13 +46,19 @@ export type Datasets = ReadonlyMap<string, Dataset>;
  * datasets and their origins. A node that does not answer causes an error, and is never taken for one without them.
  */
 export async function readDatasets(host: Reader, names: readonly string[]): Promise<Datasets> {
-  const fields = "name,written,used,available,refreservation,origin,keystatus,receive_resume_token";
+  const fields =
+    "name,written,used,available,refreservation,origin,keystatus,receive_resume_token,volsize,refquota";
   const rows = await list(host, "filesystem,volume", fields, names.map(dirname));
   const wanted = rows.filter(([name = ""]) => names.includes(name));
   const withOrigins = wanted.flatMap(([name, , , , , origin]) =>
     [name ?? [], origin?.split("@")[0] ?? []].flat(),
   );
-  const snapshots = await list(host, "snapshot", "name,guid,written,referenced,userrefs", withOrigins);
+  const snapshots = await list(
+    host,
+    "snapshot",
+    "name,guid,written,referenced,userrefs,creation",
+    withOrigins,
+  );
   const held = await heldByTailmox(
     host,
     snapshots.flatMap(([name = "", , , , holds]) => (Number(holds) > 0 ? [name] : [])),
@@ -56,16 +66,23 @@ export async function readDatasets(host: Reader, names: readonly string[]): Prom
   const snapshotsOf = (dataset: string) =>
     snapshots
       .filter(([name]) => name?.startsWith(`${dataset}@`))
-      .map(([name = "", guid = "", written, referenced]) => ({
+      .map(([name = "", guid = "", written, referenced, , created]) => ({
         name: name.slice(dataset.length + 1),
         guid,
         written: Number(written),
         referenced: Number(referenced),
+        ...(created !== undefined && { created: Number(created) }),
         isHeld: held.has(name),
       }));
   return new Map(
-    rows.map(([name = "", written, used, available, reserved = 0, origin, key, token]) => {
-      const space = { used: Number(used), available: Number(available), reserved: Number(reserved) };
+    rows.map(([name = "", written, used, available, reserved = 0, origin, key, token, volsize, quota]) => {
+      const size = volsize ?? quota;
+      const space = {
+        used: Number(used),
+        available: Number(available),
+        reserved: Number(reserved),
+        ...(size !== undefined && { size: Number(size) }),
+      };
       return [
         name,
         { name, written: Number(written), ...space, origin, key, token, snapshots: snapshotsOf(name) },

@@ -14,6 +14,8 @@ export interface Zfs {
   /** Whether any file differs between two snapshots of a file system. A failed comparison counts as a difference. */
   hasChangedFiles(from: string, to: string): Promise<boolean>;
 
+  /** Creates an empty volume without a reservation. */
+  createVolume(dataset: string, bytes: number): Promise<void>;
   /** Takes the snapshots, atomically within each pool, and puts tailmox's hold on them. */
   snapshotAndHold(snapshots: readonly string[]): Promise<void>;
   /** Puts tailmox's hold on the snapshots with one command. An empty list changes nothing. */
@@ -72,6 +74,7 @@ export function openZfs(host: Host): Zfs {
       return exitCode !== 0 || stdout !== "";
     },
 
+    createVolume: (dataset, bytes) => zfs("create", "-s", "-V", String(bytes), dataset),
     async snapshotAndHold(snapshots) {
       // One `zfs snapshot` cannot span pools.
       for (const inPool of Map.groupBy(snapshots, (name) => name.split("/")[0]).values()) {

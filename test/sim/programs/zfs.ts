@@ -127,11 +127,18 @@ function list(node: SimNode, args: readonly string[]): string {
 
 const SPACE = { written: 0, used: 0, available: 1e12, refreservation: 0 };
 
-function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token }: Volume): Row {
+function volumeRow(node: SimNode, name: string, { data, snapshots, origin, token, size }: Volume): Row {
   const bytesSince = (snapshot: Snapshot | undefined) =>
     (data.length - (snapshot?.data.length ?? 0)) * WRITE_BYTES;
   const sizes = { written: bytesSince(snapshots.at(-1) ?? origin), used: bytesSince(origin) };
-  return { name, ...SPACE, ...sizes, origin: pathOf(node, origin), receive_resume_token: token };
+  return {
+    name,
+    ...SPACE,
+    ...sizes,
+    origin: pathOf(node, origin),
+    receive_resume_token: token,
+    volsize: size,
+  };
 }
 
 function snapshotRows(volume: string, { snapshots, origin }: Volume): Row[] {
