@@ -20,23 +20,14 @@ import { noJournal, plain } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";
 import { quote } from "../host/ssh.ts";
 import { openCluster } from "../pve/cluster.ts";
-import { longestPauseMs } from "../pve/replication/schedule.ts";
+import { scheduleError } from "../pve/replication/schedule.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 
-/**
- * Only forms that Proxmox certainly accepts are allowed, because it may see the schedule days later, when nobody
- * watches.
- */
-const SCHEDULE =
-  /^(?:(?:(?:mon|tue|wed|thu|fri|sat|sun)(?:,|\.\.| ))+(?<= ))?(?:[\d*][\d*,./]*:)?[\d*][\d*,./]*$/;
-
-const schedule = z
-  .string()
-  .refine(
-    (text) => SCHEDULE.test(text) && longestPauseMs(text) !== undefined,
-    'expected a schedule such as "*/15", "2:30" or "mon..fri 8..17:00"',
-  );
+const schedule = z.string().superRefine((text, context) => {
+  const message = scheduleError(text, clock.now());
+  if (message) context.addIssue({ code: "custom", message });
+});
 
 const folder = z
   .string()

@@ -226,8 +226,8 @@ export function syncNotes(planned: readonly PlannedSync[], { schedule, limitMbit
     planned.map(({ facts: { job } }) => schedule ?? job?.schedule ?? DEFAULT_SCHEDULE),
   );
   const ages = [...schedules].map((one) => {
-    const ms = longestPauseMs(one);
-    return ms === undefined
+    const ms = longestPauseMs(one, clock.now());
+    return ms === undefined || !Number.isFinite(ms)
       ? `on the schedule "${one}"`
       : `at least every ${longTime(ms)} (schedule "${one}")`;
   });

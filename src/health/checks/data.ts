@@ -86,18 +86,20 @@ function failedReplications({ members }: ClusterFacts): Finding[] {
 /** The job is enabled and has not failed, but it did not run on schedule. */
 function lateReplications({ members }: ClusterFacts): Finding[] {
   return members.flatMap(({ name, lateCopies: late = [] }) =>
-    late.map(({ guest, target, job, schedule, lastMs }) => ({
+    late.map(({ guest, target, job, schedule, lastMs, repeats }) => ({
       id: "replication-late",
       level: "danger",
       members: [name],
       what:
         `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${formatTime(lastMs)}, ` +
         `and the schedule is ${schedule}`,
-      why: `If ${name} fails, all changes since then are lost. Either a replication run hangs, or the scheduler is not starting the jobs.`,
+      why: `If ${name} fails, all changes since then are lost. ${repeats ? "Either a replication run hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
       fix: runAdvice(
         members,
         target,
-        `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`,
+        repeats
+          ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
+          : `tailmox replicate ${guest} ${target} --schedule hourly`,
       ),
     })),
   );

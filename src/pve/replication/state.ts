@@ -53,6 +53,8 @@ export interface LateCopy extends Pick<FailedCopy, "guest" | "target" | "lastMs"
   /** The job's ID, such as "100-0". */
   readonly job: string;
   readonly schedule: string;
+  /** This is false if the schedule names no further times, such as a date in the past. */
+  readonly repeats: boolean;
 }
 
 /** A node runs its jobs one after the other, and each may take long over a slow link. */
@@ -66,10 +68,13 @@ export function lateCopies(state: string, config: string, nowMs: number): LateCo
       const job = jobs.find((one) => isSameReplica(one, { guest, target }));
       // A job that has never run may be new, and one that fails is reported by `failedCopies`.
       if (!job?.isEnabled || times > 0 || last === 0) return [];
-      const pause = longestPauseMs(job.schedule);
       const lastMs = last * 1000;
-      if (pause === undefined || nowMs - lastMs < pause + 2 * duration * 1000 + GRACE_MS) return [];
-      return [{ guest, target, lastMs, job: job.id, schedule: job.schedule }];
+      const pauseMs = longestPauseMs(job.schedule, lastMs);
+      // A later release of Proxmox may know more forms of schedules.
+      if (pauseMs === undefined) return [];
+      const repeats = Number.isFinite(pauseMs);
+      if (nowMs - lastMs < (repeats ? pauseMs : 0) + 2 * duration * 1000 + GRACE_MS) return [];
+      return [{ guest, target, lastMs, job: job.id, schedule: job.schedule, repeats }];
     },
   );
 }

@@ -28,7 +28,7 @@ import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts
 import { countUnrest, parseUnits } from "../../../src/pve/node-facts.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
-import { longestPauseMs } from "../../../src/pve/replication/schedule.ts";
+import { longestPauseMs, scheduleError } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
 import { parseShaping, parseUplinks } from "../../../src/pve/state/bandwidth.ts";
@@ -164,7 +164,8 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
     (text) => [
       failedCopies(text),
       lateCopies(text, "local: 100-0\n\ttarget pve2\n", 1),
-      longestPauseMs(text),
+      longestPauseMs(text, 0),
+      scheduleError(text, 0),
     ],
   ],
   "replication.cfg": [

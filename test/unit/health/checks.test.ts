@@ -7,7 +7,6 @@ import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { stuckServices } from "../../../src/pve/ha/stuck.ts";
 import { type ClusterFacts, countUnrest, type NodeFacts } from "../../../src/pve/node-facts.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
-import { longestPauseMs } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
@@ -227,20 +226,21 @@ test("a copy is late when its schedule, a long run and an hour have passed, and 
   );
 });
 
-test.each([
-  ["*/15", 15],
-  ["0/20", 20],
-  ["30", 60],
-  ["*:0/5", 5],
-  ["22:30", 24 * 60],
-  ["2,14:00", 12 * 60],
-  ["mon..fri 8..17/2:00", (24 * 3 - 8) * 60],
-  ["sat 3:15", 7 * 24 * 60],
-  ["2024-*-1 3:00", undefined],
-  ["hourly", undefined],
-  ["*/0", undefined],
-])("the schedule %s has pauses of up to %p minutes", (schedule, minutes) => {
-  expect(longestPauseMs(schedule)).toBe(minutes === undefined ? undefined : minutes * 60_000);
+test("a job with a keyword as its schedule can be late, and so can one whose schedule has ended", () => {
+  const state = JSON.stringify({ "100": { "local/pve2": { last_sync: 1_700_000_000 } } });
+  const late = (schedule: string, hours: number) =>
+    lateCopies(
+      state,
+      `local: 100-0\n\ttarget pve2\n\tschedule ${schedule}\n`,
+      (1_700_000_000 + hours * 3_600) * 1000,
+    );
+  expect(late("hourly", 1.9)).toEqual([]);
+  expect(late("hourly", 2.1)).toHaveLength(1);
+  expect(late("monthly", 20 * 24)).toEqual([]);
+  expect(late("monthly", 32 * 24)).toHaveLength(1);
+  expect(find({ pve1: { lateCopies: late("2022-*-* 3:00", 2) } })[0]?.fix).toStartWith(
+    "tailmox replicate 100 pve2 --schedule hourly",
+  );
 });
 
 test("a port that is silent while pings pass is named with the member that all miss", () => {
