@@ -45,6 +45,15 @@ const failoverJson = z.object({
       origin: line.optional(),
     }),
   ),
+  /** The archive from which the guest was restored, if it had no replica. `copiedMs` is then the time of that backup. */
+  backup: line.optional(),
+  /**
+   * The volumes that such a guest had on the failed node. From the stage "saved" on, these are only the ones that are kept
+   * there under their own names, because they are not on ZFS.
+   */
+  disks: z.array(z.string().regex(/^\w[\w.-]*:[\w./-]+$/)).optional(),
+  /** `tailmox migrate` has since returned the guest to the node from which it first failed over. */
+  failedBack: z.boolean().optional(),
   /** The last error. */
   trouble: line.optional(),
   /** A node found this data by itself, without `tailmox failover`. It may have had only a replica. */
