@@ -7,7 +7,14 @@ import type { Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { pveshGet } from "../ask.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
-import { disksOf, type GuestConfig, isSet, macsOf, parseGuestConfig } from "./config.ts";
+import {
+  chooseTarget,
+  type RestoreTarget,
+  readSpace,
+  savedDisks,
+  type TargetOptions,
+} from "./backup-target.ts";
+import { disksOf, type GuestConfig, macsOf, parseGuestConfig } from "./config.ts";
 import type { GuestSetup } from "./guest.ts";
 import { isAvailableOn, isShared } from "./storage.ts";
 
@@ -21,6 +28,8 @@ export interface Backup {
   readonly isPbs: boolean;
   /** The guest's configuration at that time. */
   readonly config: GuestConfig;
+  /** Where the node would restore it, or why it cannot. */
+  readonly target: RestoreTarget;
 }
 
 /** What one node can restore. */
@@ -40,19 +49,21 @@ const MOST_TRIED = 3;
 const AT_ONCE = 3;
 
 /**
- * Returns the backups of `guests` by node name, and never throws. It runs pvesh once for each backup storage of each
- * node, and once for each guest that has a backup, so pass only the guests that need one.
+ * Returns the backups of `guests` by node name, and never throws. It runs pvesh for each backup storage of each node,
+ * for each guest that has a backup, and for the free space of each node that has one, so pass only the guests that need it.
  */
 export async function readBackups(
   nodes: readonly Reader[],
   storages: readonly Section[],
   guests: readonly Guest[],
+  options: TargetOptions = {},
 ): Promise<Map<string, NodeBackups>> {
   const configs = new Map<string, Promise<GuestConfig | string>>();
   const readNode = async (node: Reader): Promise<[string, NodeBackups]> => {
     const { listed, unreadable } = await listBackups(node, guests.length > 0 ? storages : []);
     const newest = new Map<string, Backup>();
     const skipped = new Map<string, string>();
+    let spaces: ReturnType<typeof readSpace> | undefined;
     const find = async (guest: Guest) => {
       const own = listed.filter(({ vmid, tool }) => vmid === guest.id && tool === guest.tool);
       for (const { vmid, tool, isCorrupt, ...backup } of own.slice(0, MOST_TRIED)) {
@@ -62,8 +73,12 @@ export async function readBackups(
           : (configs.get(key) ?? readConfig(node, backup));
         if (typeof reading !== "string") configs.set(key, reading);
         const config = await reading;
-        if (typeof config !== "string" && isSameGuest(guest, config))
-          return void newest.set(guest.id, { ...backup, config });
+        if (typeof config !== "string" && isSameGuest(guest, config)) {
+          spaces ??= readSpace(node);
+          const target = chooseTarget(guest, { ...backup, config }, node.name, await spaces, options);
+          newest.set(guest.id, { ...backup, config, target });
+          return;
+        }
         const why = typeof config === "string" ? config : "belongs to another guest that had the same VMID";
         if (!skipped.has(guest.id)) skipped.set(guest.id, `the backup ${backup.volid} ${why}`);
       }
@@ -183,16 +198,6 @@ export function backedUpDisks(guest: Pick<Guest, "settings">, { config }: Backup
       return found ? [[slot, found.slot]] : [];
     }),
   );
-}
-
-/** The disks that vzdump includes. A VM's disks are included by default, but a container's mount points are not. */
-export function savedDisks(config: Pick<GuestConfig, "settings">) {
-  return disksOf(config).filter(({ slot, role, storageId, options }) => {
-    const isMarked = isSet({ settings: options }, "backup");
-    if (role === "mount") return slot === "rootfs" || (storageId !== undefined && isMarked);
-    if (slot.startsWith("efidisk")) return config.settings.get("bios") === "ovmf";
-    return isMarked || !options.has("backup");
-  });
 }
 
 /** Where a backup storage is, as seen from a guest's node. */

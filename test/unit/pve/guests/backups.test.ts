@@ -28,6 +28,8 @@ function nodeWith(backups: readonly { config?: string; entry?: object }[] | "dow
   const asked: string[] = [];
   const answer = (line: string) => {
     if (backups === "down") return undefined;
+    if (line.includes("/storage "))
+      return [{ storage: "local-lvm", type: "lvmthin", content: "images", active: 1, avail: 2 ** 40 }];
     if (line.includes("extractconfig")) return backups[Number(/100\/(\d+)/.exec(line)?.[1])]?.config;
     return backups.map(({ config = "", entry }, index) => ({
       volid: `vault:backup/vm/100/${index}`,
@@ -66,8 +68,9 @@ describe("readBackups", () => {
       timeMs: 1_001_000,
       bytes: 4096,
       isPbs: true,
+      target: { storageId: "local-lvm", needBytes: 8 * 2 ** 30 },
     });
-    expect(asked).toHaveLength(2);
+    expect(asked).toHaveLength(3);
   });
 
   test("reads the configuration in a shared backup once for all nodes", async () => {

@@ -1,0 +1,111 @@
+/** Chooses the storage onto which a node restores a backup. */
+
+import { z } from "zod";
+import { reasonOf } from "../../errors.ts";
+import { lastLines, size } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import { pveshGet } from "../ask.ts";
+import { listOf } from "../files/section-file.ts";
+import { disksOf, type GuestConfig, isSet } from "./config.ts";
+import { sizeOf } from "./disk-size.ts";
+import type { GuestSetup } from "./guest.ts";
+
+export interface TargetOptions {
+  /** The storage that the user has chosen. */
+  readonly restoreTo?: string | undefined;
+  /** Restore although the disks would not fit if they were full. */
+  readonly mayNotFit?: boolean;
+}
+
+export type RestoreTarget =
+  /** `needBytes` is the full size of the disks. */
+  | { readonly storageId: string; readonly needBytes: number; readonly freeBytes: number }
+  | { readonly why: string; readonly fix: string };
+
+const spaceJson = z.object({
+  storage: z.string(),
+  type: z.string(),
+  content: z.string().default(""),
+  active: z.coerce.number().default(0),
+  shared: z.coerce.number().default(0),
+  avail: z.coerce.number().default(0),
+});
+type Space = z.output<typeof spaceJson>;
+
+/** The node's storages with their free space, or the reason why they could not be read. */
+export function readSpace(node: Reader): Promise<Space[] | string> {
+  return pveshGet(node, z.array(spaceJson), `/nodes/${node.name}/storage`).catch((error: unknown) =>
+    lastLines(reasonOf(error)),
+  );
+}
+
+/** The disks are restored under a spare VMID, so the storage has to be one on which Proxmox can rename them. */
+const RENAMING_TYPES = "btrfs cifs dir glusterfs lvm lvmthin nfs rbd zfspool".split(" ");
+
+/**
+ * Prefers a storage that the guest uses, because the failback then needs no other, and then the local one with the most
+ * space. A backup does not say how full its disks are, and a thin pool that runs full damages every guest on it, so the
+ * disks count with their full size.
+ */
+export function chooseTarget(
+  guest: Pick<GuestSetup, "tool" | "settings">,
+  backup: { readonly config: GuestConfig; readonly bytes: number },
+  node: string,
+  spaces: readonly Space[] | string,
+  { restoreTo, mayNotFit }: TargetOptions = {},
+): RestoreTarget {
+  if (typeof spaces === "string")
+    return { why: `the storages of ${node} could not be read: ${spaces}`, fix: `on ${node}: pvesm status` };
+  const content = guest.tool === "qm" ? "images" : "rootdir";
+  const used = disksOf(guest).map(({ storageId }) => storageId);
+  const isUsed = ({ storage }: Space) => Number(used.includes(storage));
+  const usable = spaces
+    .filter((one) => one.active && RENAMING_TYPES.includes(one.type) && listOf(one.content).includes(content))
+    .filter(({ storage }) => storage === (restoreTo ?? storage))
+    .sort((a, b) => a.shared - b.shared || isUsed(b) - isUsed(a) || b.avail - a.avail);
+  const [largest] = usable.toSorted((a, b) => b.avail - a.avail);
+  const kind = guest.tool === "qm" ? "VM disks" : "containers";
+  if (!largest) {
+    return {
+      why: `${node} has no active storage${restoreTo ? ` "${restoreTo}"` : ""} onto which ${kind} can be restored`,
+      fix: `add a storage for ${kind} to ${node}, such as LVM-thin or a directory`,
+    };
+  }
+  // pct restore also creates the mount points that the backup does not contain.
+  const disks = guest.tool === "qm" ? savedDisks(backup.config) : disksOf(backup.config);
+  const sizes = disks.map((disk) =>
+    disk.storageId === undefined && disk.role === "mount" ? 0 : sizeOf(disk),
+  );
+  const needBytes = Math.max(
+    backup.bytes,
+    sizes.reduce((sum, bytes) => sum + bytes, 0),
+  );
+  const chosen = usable.find(({ avail }) => avail >= needBytes) ?? (mayNotFit ? largest : undefined);
+  if (chosen) return { storageId: chosen.storage, needBytes, freeBytes: chosen.avail };
+  return {
+    why: tooLittleSpace(needBytes, largest.avail, largest.storage, node),
+    fix: `free space on ${largest.storage} of ${node}, or add a storage to it`,
+  };
+}
+
+export function tooLittleSpace(
+  needBytes: number,
+  freeBytes: number,
+  storageId: string,
+  node: string,
+): string {
+  return (
+    `its disks take up to ${size(needBytes)}, but ${storageId} on ${node} has only ${size(Math.max(0, freeBytes))} free ` +
+    "(override with --accept-risk disk-space)"
+  );
+}
+
+/** The disks that vzdump includes. A VM's disks are included by default, but a container's mount points are not. */
+export function savedDisks(config: Pick<GuestConfig, "settings">) {
+  return disksOf(config).filter(({ slot, role, storageId, options }) => {
+    const isMarked = isSet({ settings: options }, "backup");
+    if (role === "mount") return slot === "rootfs" || (storageId !== undefined && isMarked);
+    if (slot.startsWith("efidisk")) return config.settings.get("bios") === "ovmf";
+    return isMarked || !options.has("backup");
+  });
+}
