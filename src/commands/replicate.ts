@@ -60,6 +60,7 @@ const replicateFlags = {
   stop: ["--remove", "stop replicating, and delete the replica"],
   keep: ["--keep", "with --remove: keep the replica on NODE"],
   service: ["--service", ""],
+  snippets: ["--snippets", ""],
   ...changeFlags,
 } as const satisfies Flags;
 type ReplicateFlags = Given<typeof replicateFlags>;
@@ -87,8 +88,10 @@ Examples:
   async run(flags, args) {
     const mode = modeOf(flags, args);
     assertRoot();
-    if (mode === "service")
-      await runSyncService(openCluster(await ownHost(openGate(serviceJournal), noJournal)));
+    if (mode === "service" || mode === "snippets") {
+      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      await (mode === "service" ? runSyncService(cluster) : updateSnippets(cluster));
+    }
     else if (mode === "list") await list(flags);
     else return changeHere("tailmox replicate", flags, (context) => change(flags, args, context));
     return 0;
@@ -98,6 +101,7 @@ Examples:
 /** The flags that each use of the command takes. */
 const MODES = {
   service: ["service"],
+  snippets: ["snippets"],
   fromDisk: ["fromDisk"],
   stop: ["stop", "keep", "all"],
   start: ["all", "only", "limitMbit", "schedule", "byDisk"],
@@ -109,14 +113,14 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
     .flat()
     .filter((name) => flags[name]);
   if (given.length + args.length === 0) return "list";
-  const mode = (["service", "fromDisk", "stop"] as const).find((name) => flags[name]) ?? "start";
+  const mode = (["service", "snippets", "fromDisk", "stop"] as const).find((name) => flags[name]) ?? "start";
   const word = (name: (typeof given)[number]) => replicateFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)
     throw usage(
       mode === "start" ? "--keep needs --remove" : `${word(stray)} cannot be combined with ${word(mode)}`,
     );
-  if (mode === "service" || mode === "fromDisk") {
+  if (mode !== "start" && mode !== "stop") {
     if (args.length > 0) throw usage(`${word(mode)} takes no VMID or node`);
   } else if (flags.all ? args.length !== 1 : args.length < 2) {
     throw usage("give one or more VMIDs or --all, followed by the node for the replicas");

@@ -2,7 +2,7 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
-import { allVolumesOf, snapshotNames } from "../../pve/guests/config.ts";
+import { allVolumesOf, disksOf, isSet, snapshotNames } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, isAvailableOn, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 
@@ -43,6 +43,8 @@ export function replicatedGuest(
     const owner = /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volumeName(volid))?.[1] ?? id;
     if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
     else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
+    else if (storage && UNOWNED.test(volid))
+      reasons.set(volid, `an image that belongs to no guest, so ${target} needs its own copy`);
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
     else if (!storage || !dataset) throw notOnZfs(setup, volume);
     else if (!isAvailableOn(storage, target)) throw noStorage(target, storage.id, dirname(dataset));
@@ -50,9 +52,14 @@ export function replicatedGuest(
   }
   const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
   if (volumes.size === 0) {
+    const skipped = disksOf(setup).find(
+      ({ volid }) => reasons.get(volid) === "replicate=0" && datasetOf(storageOf(storages, volid), volid),
+    );
     throw new UserError("E_COPY_STORAGE", `${title} has no disk that can be replicated`, {
       likely: leftOut.length > 0 ? `Proxmox does not replicate ${leftOut.join(", ")}` : "it has no disks",
-      fix: `give it a disk on ZFS; or ${BACK_UP}`,
+      fix: skipped
+        ? `clear "Skip replication" (replicate=0) in the options of ${skipped.slot}`
+        : `give it a disk on ZFS; or ${BACK_UP}`,
     });
   }
   // The snapshot "vzdump" exists only during a backup, and "__base__" is that of a template.
@@ -60,14 +67,20 @@ export function replicatedGuest(
   return { id, title, volumes: [...volumes.values()], leftOut, snapshots: [...snapshots, "__base__"] };
 }
 
+/** ISO images and other files that a guest may use as a disk, but that Proxmox's job passes over. */
+const UNOWNED = /^[^:]+:(?:iso|vztmpl|import|snippets)\//;
+
 const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 
-function notOnZfs({ id, title }: GuestSetup, { slot, role, volid }: GuestVolume): UserError {
+function notOnZfs({ id, title }: GuestSetup, { slot, role, volid, options }: GuestVolume): UserError {
   const move = role === "mount" ? "pct move-volume" : "qm disk move";
+  const orShared = isSet({ settings: options }, "shared")
+    ? ""
+    : `. If the other node has the same data at ${volid}, add shared=1 as well. Otherwise a failover starts the guest without ${slot}`;
   return new UserError("E_COPY_STORAGE", `${slot} of ${title} is not on a ZFS storage: ${volid}`, {
     likely: "Proxmox replicates only disks on ZFS",
     fix: volid.startsWith("/")
-      ? `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}`
+      ? `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}${orShared}`
       : `create a ZFS storage on a spare disk, then run on the guest's node: ${move} ${id} ${slot} STORAGE --delete 1, ` +
         `which deletes the old volume after copying it. Or ${BACK_UP}`,
   });

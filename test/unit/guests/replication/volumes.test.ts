@@ -5,7 +5,7 @@ import { setupOf } from "../../../../src/pve/guests/guest.ts";
 
 const STORAGES = parseSections(
   "zfspool: tank\n\tpool tank/vms\n\nzfspool: own\n\tpool own\n\tnodes pve1\n\nzfspool: off\n\tdisable\n\tpool off\n\n" +
-    "lvmthin: local-lvm\n\tvgname pve\n\nnfs: nas\n\texport /vms\n",
+    "lvmthin: local-lvm\n\tvgname pve\n\nnfs: nas\n\texport /vms\n\ndir: local\n\tpath /var/lib/vz\n",
 );
 
 function replicated(config: string) {
@@ -44,10 +44,19 @@ vmstate: tank:vm-100-state-before
   expect(snapshots).toEqual(["before", "__base__"]);
 });
 
+test("an image that is attached as a disk is passed over, as Proxmox's job does", () => {
+  const { volumes, leftOut } = replicated("sata0: local:iso/loader.img,cache=unsafe\nvirtio0: tank:vm-100-disk-0\n");
+  expect(volumes).toHaveLength(1);
+  expect(leftOut).toEqual([expect.stringMatching(/^local:iso\/loader.img .*pve2 needs its own copy/)]);
+});
+
 test.each([
   ["scsi0: local-lvm:vm-100-disk-0", "qm disk move 100 scsi0"],
   ["rootfs: local-lvm:vm-100-disk-0", "pct move-volume 100 rootfs"],
   ["mp0: /srv/my films,mp=/srv", "replicate=0"],
+  ["mp0: /srv/films,mp=/srv", "add shared=1"],
+  ["scsi0: tank:vm-100-disk-0,replicate=0", 'clear "Skip replication" (replicate=0) in the options of scsi0'],
+  ["scsi0: local-lvm:vm-100-disk-0,replicate=0", "give it a disk on ZFS"],
   ["scsi0: own:vm-100-disk-0", "add pve2 to the storage's nodes"],
   ["scsi0: off:vm-100-disk-0", "Datacenter > Storage"],
   ["scsi0: nas:100/vm-100-disk-0.raw", "Proxmox Backup Server"],
