@@ -1,10 +1,9 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
 import { type Diagnosis, diagnoseCluster, repairCluster } from "../health/doctor.ts";
-import { plain } from "../host/log.ts";
 import { openCluster } from "../pve/cluster.ts";
 
 export const doctorCommand = defineCommand({
@@ -38,7 +37,7 @@ Examples:
         openCluster(openReadOnlyHost(flags)),
         flags.wait,
       );
-      console.log(flags.json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
+      printResult(flags.json, result, lines);
       return findings.some(({ level }) => level !== "advice") ? 1 : 0;
     }
     const { logFile = changeFlags.logFile[2].parse(undefined) } = flags;
@@ -47,16 +46,16 @@ Examples:
 });
 
 async function fix(
-  { host, journal, screen, ask }: CommandContext,
+  context: CommandContext,
   { dryRun, yes, wait }: { readonly dryRun: boolean; readonly yes: boolean; readonly wait: number },
 ): Promise<Done> {
   const onDiagnosis = ({ lines }: Diagnosis) => {
-    for (const line of lines) screen.say(line);
+    for (const line of lines) context.screen.say(line);
   };
   const { outcome, diagnosis, fixed } = await repairCluster(
-    openCluster(host),
+    openCluster(context.host),
     { withinMs: wait, dryRun, yes, onDiagnosis },
-    { progress: screen, journal, ask },
+    context,
   );
   const lines = {
     "nothing to do":

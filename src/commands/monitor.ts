@@ -1,10 +1,11 @@
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration, readSecretFile } from "../cli/flags.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { assertRoot, changeHere, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
+import { utcTime } from "../format.ts";
 import { heartbeatProblem } from "../health/monitor/heartbeat.ts";
 import {
   isInstalled,
@@ -19,8 +20,8 @@ import {
 import { askView, type MonitorState, monitorState } from "../health/monitor/peers.ts";
 import type { ClusterView } from "../health/monitor/view.ts";
 import type { Host } from "../host/host.ts";
-import { keepSecret, plain } from "../host/log.ts";
-import { poll } from "../host/run.ts";
+import { keepSecret } from "../host/log.ts";
+import { waitFor } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 
@@ -219,19 +220,14 @@ const statusCommand = defineCommand({
             ({ name, state }) =>
               `  ${name}  ${STATE_LABELS[state]}${name === view.heartbeat ? "; sends the heartbeat" : ""}`,
           ),
-          ...view.events
-            .slice(0, 5)
-            .map(
-              ({ time, text }) =>
-                `  ${new Date(time * 1000).toISOString().slice(0, 16).replace("T", " ")} UTC  ${text}`,
-            ),
+          ...view.events.slice(0, 5).map(({ time, text }) => `  ${utcTime(time * 1000)} UTC  ${text}`),
         ]
       : [
           isOn
             ? "The monitor is not responding. Check: journalctl -u tailmox-monitor -n 30"
             : "The monitor is not installed on this node. Next: tailmox monitor on",
         ];
-    console.log(flags.json ? envelope({ ok: true, result }) : plain(lines.join("\n")));
+    printResult(flags.json, result, lines);
     return view ? 0 : 1;
   },
 });
@@ -245,7 +241,7 @@ const STATE_LABELS: Readonly<Record<MonitorState, string>> = {
 
 /** Waits for a monitor that has just started, because it listens only once it has its first data. */
 async function readView(address: string): Promise<ClusterView | undefined> {
-  await poll(STARTS_MS, 500, async () => ((await monitorState(address)) === "on" ? true : undefined));
+  await waitFor(STARTS_MS, 500, async () => (await monitorState(address)) === "on");
   return askView(address, 5_000);
 }
 

@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import { z } from "zod";
 import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { envelope } from "../cli/report-error.ts";
+import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { listLines, listReplicas } from "../guests/replication/list.ts";
@@ -16,11 +16,12 @@ import { runSyncService } from "../guests/replication/service.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
-import { noJournal, plain } from "../host/log.ts";
+import { noJournal } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";
 import { quote } from "../host/ssh.ts";
 import { openCluster } from "../pve/cluster.ts";
 import { scheduleError } from "../pve/replication/schedule.ts";
+import { updateSnippets } from "../pve/replication/snippets.ts";
 import { timeWindow } from "../pve/state/initial-syncs.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 
@@ -91,8 +92,7 @@ Examples:
     if (mode === "service" || mode === "snippets") {
       const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
       await (mode === "service" ? runSyncService(cluster) : updateSnippets(cluster));
-    }
-    else if (mode === "list") await list(flags);
+    } else if (mode === "list") await list(flags);
     else return changeHere("tailmox replicate", flags, (context) => change(flags, args, context));
     return 0;
   },
@@ -138,11 +138,7 @@ function usage(what: string): UserError {
 async function list(flags: ReplicateFlags): Promise<void> {
   const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
   const guests = await listReplicas(openCluster(here));
-  console.log(
-    flags.json
-      ? envelope({ ok: true, result: { guests } })
-      : plain(listLines(guests, clock.now()).join("\n")),
-  );
+  printResult(flags.json, { guests }, listLines(guests, clock.now()));
 }
 
 async function change(
@@ -150,18 +146,16 @@ async function change(
   args: readonly string[],
   context: CommandContext,
 ): Promise<Done> {
-  const { screen, journal, ask, gate } = context;
-  const cluster = openCluster(await ownHost(gate, journal));
-  const ui = { progress: screen, journal, ask };
+  const cluster = openCluster(await ownHost(context.gate, context.journal));
   const { fromDisk: seedFrom, byDisk: seedTo } = flags;
   const target = args.at(-1) ?? "";
   const guests = flags.all ? "all" : parseVmids(args.slice(0, -1));
   const options = { ...flags, command: typedCommand(), guests, target } as const;
   const applied = await (seedFrom
-    ? importSeed(cluster, { ...options, seedFrom }, ui)
+    ? importSeed(cluster, { ...options, seedFrom }, context)
     : flags.stop
-      ? removeReplicas(cluster, options, ui)
-      : replicateGuests(cluster, { ...options, window: flags.only, seedTo }, ui));
+      ? removeReplicas(cluster, options, context)
+      : replicateGuests(cluster, { ...options, window: flags.only, seedTo }, context));
   const { outcome, details } = applied;
   return { outcome, result: { outcome, ...details }, lines: ["", ...closingLines(applied, target, seedTo)] };
 }

@@ -1,5 +1,5 @@
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
-import { envelope, errorEnvelope, errorLines } from "../cli/report-error.ts";
+import { envelope, errorEnvelope, errorLines, printResult } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
@@ -25,7 +25,7 @@ export const statusCommand = defineCommand({
     if (flags.watch) return watch(cluster, flags.json);
     // The time that the program needed to start counts towards the limit.
     const report = await readStatus(cluster, Math.max(STATUS_MS / 2, STATUS_MS - clock.monotonic()));
-    console.log(flags.json ? envelope({ ok: true, result: report }) : plain(statusLines(report).join("\n")));
+    printResult(flags.json, report, statusLines(report));
     return 0;
   },
 });

@@ -1,4 +1,4 @@
-import { wrap } from "../format.ts";
+import { counted, wrap } from "../format.ts";
 import type { ClusterFacts } from "../pve/node-facts.ts";
 import { formatMayFail } from "../pve/quorum.ts";
 import { votesOf, whoMayFail } from "../pve/votes.ts";
@@ -17,8 +17,7 @@ export function doctorLines(facts: ClusterFacts, findings: readonly Finding[]): 
     .map(({ name }) => name);
   const isComplete = votes !== undefined && late.length === 0;
   const nothing = isComplete ? "nothing to fix" : "no problems found, but some checks did not finish";
-  const verdict =
-    findings.length === 0 ? nothing : `${findings.length} ${findings.length === 1 ? "finding" : "findings"}`;
+  const verdict = findings.length === 0 ? nothing : counted(findings.length, "finding");
   return [
     ...wrap(`${facts.name}  ${verdict}  ${count}${more}`, "", "  "),
     ...(late.length === 0

@@ -1,6 +1,5 @@
-import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Host, readBytes } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { backupPath, type Host, readBytes } from "../../host/host.ts";
+import { waitFor } from "../../host/run.ts";
 import { parseSettingsFile, type TotemSettings } from "../../links/index.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
@@ -241,7 +240,7 @@ function confRepair(node: NodeFacts, facts: ClusterFacts): Repair | undefined {
 }
 
 async function installConf(host: Host, text: string, isOnline: boolean): Promise<string> {
-  const backup = backupOf("corosync.conf");
+  const backup = backupPath("corosync.conf");
   const undo = `cp ${backup} ${LOCAL_CONF}; systemctl restart corosync`;
   await host.change({ what: `replace ${LOCAL_CONF} with the cluster's version`, undo }, async (writer) => {
     const before = await writer.text(LOCAL_CONF);
@@ -255,7 +254,7 @@ async function installConf(host: Host, text: string, isOnline: boolean): Promise
 
 async function installKey(host: Host, from: Host, isOnline: boolean): Promise<string> {
   const key = await readBytes(from, AUTHKEY);
-  const backup = backupOf("authkey");
+  const backup = backupPath("authkey");
   const undo = `cp ${backup} ${AUTHKEY}; systemctl restart corosync`;
   await host.change({ what: `replace ${AUTHKEY} with the cluster's version`, undo }, async (writer) => {
     await writer.run(["install", "-D", "-m", "600", AUTHKEY, backup]);
@@ -265,13 +264,9 @@ async function installKey(host: Host, from: Host, isOnline: boolean): Promise<st
   return untilQuorate(host);
 }
 
-function backupOf(file: string): string {
-  return `${BACKUPS}/${file}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-}
-
 /** Waits for the real result, because the exit status of systemctl only says that corosync was started. */
 async function untilQuorate(host: Host): Promise<string> {
-  const quorate = await poll(60_000, 500, async () => (await isQuorate(host)) || undefined);
+  const quorate = await waitFor(60_000, 500, () => isQuorate(host));
   return quorate ? `${host.name} is online and has quorum` : `${host.name} has no quorum yet`;
 }
 
@@ -285,12 +280,10 @@ export function restartPmxcfs({ name }: Pick<NodeFacts, "name">): Repair {
       await host.change({ what: "restart pve-cluster", undo: "-" }, (writer) =>
         writer.run(["systemctl", "restart", "pve-cluster"], { timeoutMs: 60_000 }),
       );
-      const answers = await poll(
+      const answers = await waitFor(
         30_000,
         1_000,
-        async () =>
-          (await host.run(["cat", "--", "/etc/pve/.members"], { timeoutMs: 5_000 })).exitCode === 0 ||
-          undefined,
+        async () => (await host.run(["cat", "--", "/etc/pve/.members"], { timeoutMs: 5_000 })).exitCode === 0,
       );
       return answers ? `/etc/pve responds on ${name}` : `/etc/pve on ${name} is not responding yet`;
     },

@@ -1,6 +1,5 @@
-import { seconds } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import { BACKUPS } from "../../host/host.ts";
+import { seconds, utcTime } from "../../format.ts";
+import { backupPath } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts";
 import { archivePve } from "../../pve/backups.ts";
@@ -44,7 +43,7 @@ function lostLog(name: string): Finding {
       // The backup comes first, because systemd kills a pmxcfs that is slow to stop, and its unwritten changes are
       // lost.
       do: async (shellOf) => {
-        const archive = `${BACKUPS}/etc-pve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}.tar`;
+        const archive = `${backupPath("etc-pve")}.tar`;
         await shellOf(name).change(
           { what: `back up /etc/pve to ${archive}`, undo: `rm ${archive}` },
           (writer) => archivePve(writer, archive),
@@ -72,7 +71,9 @@ function failedReplications({ members }: ClusterFacts): Finding[] {
       members: [name],
       what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
       why:
-        (lastMs === 0 ? "There is no replica yet" : `The last successful sync was on ${formatTime(lastMs)}`) +
+        (lastMs === 0
+          ? "There is no replica yet"
+          : `The last successful sync was on ${utcTime(lastMs)} UTC`) +
         (error === "" ? "." : `. Error: ${error}`),
       fix: runAdvice(
         members,
@@ -91,7 +92,7 @@ function lateReplications({ members }: ClusterFacts): Finding[] {
       level: "danger",
       members: [name],
       what:
-        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${formatTime(lastMs)}, ` +
+        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${utcTime(lastMs)} UTC, ` +
         `and the schedule is ${schedule}`,
       why: `If ${name} fails, all changes since then are lost. ${repeats ? "Either a replication run hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
       fix: runAdvice(
@@ -113,10 +114,6 @@ function stalledSyncs({ members }: ClusterFacts): Finding[] {
       return [{ id: "first-copy", level: "danger", members: [name], what, why: `Progress: ${words}.`, fix }];
     }),
   );
-}
-
-function formatTime(ms: number): string {
-  return `${new Date(ms).toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
 /**

@@ -1,3 +1,4 @@
+import { counted } from "../../format.ts";
 import { oneWayLoss, rttFigures } from "../../host/ping.ts";
 import type { Link, Mesh } from "../../links/index.ts";
 import {
@@ -229,7 +230,7 @@ function restless({ members }: ClusterFacts): Finding[] {
   if (bad.length === 0) return [];
   const phrases = bad.map(
     ({ name, linksDown, ringsBroken }) =>
-      `${name} logged ${linksDown} link ${linksDown === 1 ? "failure" : "failures"} and ${ringsBroken} token ${ringsBroken === 1 ? "timeout" : "timeouts"}`,
+      `${name} logged ${counted(linksDown, "link failure")} and ${counted(ringsBroken, "token timeout")}`,
   );
   return [
     {

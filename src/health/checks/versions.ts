@@ -1,3 +1,4 @@
+import { counted } from "../../format.ts";
 import type { ClusterFacts } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -34,7 +35,7 @@ function certificates({ members }: ClusterFacts): Finding[] {
       id: "certificate",
       level: certificateDays < 0 ? "broken" : "danger",
       members: [name],
-      what: `the web interface certificate of ${name} ${certificateDays < 0 ? "has expired" : `expires in ${certificateDays} ${certificateDays === 1 ? "day" : "days"}`}`,
+      what: `the web interface certificate of ${name} ${certificateDays < 0 ? "has expired" : `expires in ${counted(certificateDays, "day")}`}`,
       why: "With an expired certificate, browsers show a warning and API clients stop working.",
       fix: `on ${name}: pvecm updatecerts --force; systemctl restart pveproxy`,
     }));

@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
-import { type Failure, ownProgram, poll, runOrThrow } from "../../host/run.ts";
+import { type Failure, ownProgram, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {
   hasFiles,
@@ -186,7 +186,7 @@ export function switchOn(settings: MonitorSettings): Step {
         if (dnsName !== undefined) await serveHttps(writer);
       });
       onProgress("waiting for the first data");
-      if (await poll(120_000, 500, async () => ((await isServing(address)) ? true : undefined))) {
+      if (await waitFor(120_000, 500, () => isServing(address))) {
         return pageOf(settings);
       }
       throw new UserError("E_MONITOR", `the monitor on ${node} does not respond`, {

@@ -3,7 +3,7 @@ cd @FACTS_DIR@ || exit 1
 # The files of an earlier start must go, because the rounds are counted from 0 again.
 rm -f now often seldom
 round=0
-look() {
+probe() {
   part=$1
   case $part in
     now) set -- @NOW_PROBES@ ;;
@@ -36,10 +36,10 @@ while :; do
   if [ "$news" ]; then
     # Read the votes first, because the rest takes seconds. Read everything again soon, because changes come in groups.
     news='' soon=1 next=often
-    look now
+    probe now
   fi
   [ $((count % 20)) -ne 0 ] || next=seldom
-  look $next
+  probe $next
   count=$((count + 1))
   pause=@ROUND_S@
   # A flapping link must not cause more than one round in 5 s.

@@ -133,14 +133,14 @@ export function startMonitor(options: MonitorOptions): Monitor {
     // The other monitors get the new report at once, before this one waits for theirs.
     if (served) served = { ...served, facts: ownReport() };
     await listeners.open(ownAddress);
-    const told = await askAll(
+    const reports = await askAll(
       nodes.filter(({ name }) => name !== here),
       own,
     );
     const nowMs = clock.now();
     const isFresh = Math.abs(nowMs - own.clockMs) < STALE_MS;
     const self = isFresh ? [[here, { ...own, nowMs, clock: { aheadMs: 0, accuracyMs: 0 } }] as const] : [];
-    const answers = new Map([...told, ...self].map(([name, one]) => [name, withIds(one, nodes)]));
+    const answers = new Map([...reports, ...self].map(([name, one]) => [name, withIds(one, nodes)]));
     for (const [name, one] of answers)
       loss.add(name, one.answers.get("stats")?.stdout ?? "", clock.monotonic());
     const facts = factsOfAll({ ...members, here, answers }, loss);
@@ -157,12 +157,12 @@ export function startMonitor(options: MonitorOptions): Monitor {
     );
     for (const { level, what } of watch.came) note(level, what);
     for (const { what } of watch.went) note("good", `Resolved: ${what}`);
-    const heard = nodes.map(({ name }) => name).filter((name) => name === here || told.has(name));
+    const heard = nodes.map(({ name }) => name).filter((name) => name === here || reports.has(name));
     const notifiers = { here, heard, total: nodes.length, quorate: quorate ?? false };
     const alerts = toNotify(
       watch,
       notifiers,
-      Object.assign({}, ...[...told.values()].map((one) => one.told)),
+      Object.assign({}, ...[...reports.values()].map((one) => one.told)),
     );
     if (JSON.stringify(alerts.watched.map(lasting)) !== JSON.stringify(watched.map(lasting))) {
       history.note("watched", alerts.watched);
@@ -171,7 +171,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
     if (alerts.came.length + alerts.went.length > 0) {
       outbox.add(messageOf(alerts, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
     }
-    const isBeating = (name: string) => (name === here ? heartbeat : told.get(name))?.isBeating === true;
+    const isBeating = (name: string) => (name === here ? heartbeat : reports.get(name))?.isBeating === true;
     const sent = await Promise.all([
       outbox.flush(),
       heartbeat.beat(isToBeat(view.members, quorate ?? false, isBeating), clock.monotonic()),

@@ -168,9 +168,9 @@ export function viewOf(
 }
 
 /** Capitalizes the text, unless it starts with a node's name. */
-function sentence(words: string, { members }: ClusterFacts): string {
-  if (members.some(({ name }) => words.startsWith(name))) return `${words}.`;
-  return `${words.charAt(0).toUpperCase()}${words.slice(1)}.`;
+function sentence(text: string, { members }: ClusterFacts): string {
+  if (members.some(({ name }) => text.startsWith(name))) return `${text}.`;
+  return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
 function linksOf({ members }: ClusterFacts): Link[] {

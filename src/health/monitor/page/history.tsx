@@ -94,9 +94,9 @@ function floorPercent(share: number): string {
 }
 
 function LineChart({ chart, history }: { chart: Chart; history: HistoryView }) {
-  const place = useRef<HTMLDivElement>(null);
+  const element = useRef<HTMLDivElement>(null);
   useEffect(() => {
-    if (place.current) return draw(place.current, chart, history);
+    if (element.current) return draw(element.current, chart, history);
   }, [chart, history]);
   const rtts = chart.rttSeconds.filter((value) => value !== null);
   const pattern = useMemo(() => dayPattern(chart, history), [chart, history]);
@@ -115,7 +115,7 @@ function LineChart({ chart, history }: { chart: Chart; history: HistoryView }) {
           </strong>
         )}
       </figcaption>
-      <div class="chart" ref={place} aria-hidden="true" />
+      <div class="chart" ref={element} aria-hidden="true" />
     </figure>
   );
 }
@@ -124,17 +124,17 @@ const HEIGHT = 110;
 const bars = uPlot.paths.bars?.({ size: [1, Infinity, 2] });
 
 /** Draws a chart in the dashboard's colours, also after a switch to dark mode. Returns a function that removes it. */
-function draw(place: HTMLDivElement, chart: Chart, { start, stepSeconds, span }: HistoryView): () => void {
+function draw(element: HTMLDivElement, chart: Chart, { start, stepSeconds, span }: HistoryView): () => void {
   const times = chart.rttSeconds.map((_, index) => start + index * stepSeconds);
   const data: uPlot.AlignedData = [
     times,
     chart.lossRatio.map((value) => (value === null ? null : value * 100)),
     chart.rttSeconds.map((value) => (value === null ? null : value * 1000)),
   ];
-  const colour = (name: string) => () => getComputedStyle(place).getPropertyValue(name);
+  const colour = (name: string) => () => getComputedStyle(element).getPropertyValue(name);
   const axis = { stroke: colour("--quiet"), ticks: { show: false }, font: "12px system-ui" };
   const options: uPlot.Options = {
-    width: place.clientWidth,
+    width: element.clientWidth,
     height: HEIGHT,
     legend: { show: false },
     cursor: { sync: { key: "lines" }, drag: { x: false, y: false }, y: false },
@@ -181,13 +181,13 @@ function draw(place: HTMLDivElement, chart: Chart, { start, stepSeconds, span }:
       { scale: "ms", stroke: colour("--line"), width: 1.5, points: { show: false } },
     ],
   };
-  let plot = new uPlot(options, data, place);
-  const resized = new ResizeObserver(() => plot.setSize({ width: place.clientWidth, height: HEIGHT }));
-  resized.observe(place);
+  let plot = new uPlot(options, data, element);
+  const resized = new ResizeObserver(() => plot.setSize({ width: element.clientWidth, height: HEIGHT }));
+  resized.observe(element);
   const night = matchMedia("(prefers-color-scheme: dark)");
   const redraw = () => {
     plot.destroy();
-    plot = new uPlot(options, data, place);
+    plot = new uPlot(options, data, element);
   };
   night.addEventListener("change", redraw);
   return () => {

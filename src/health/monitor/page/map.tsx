@@ -33,7 +33,7 @@ const LEVELS: Readonly<Record<LinkState, Level>> = {
 
 function LineMap({ members, lines }: { members: ClusterView["members"]; lines: readonly Line[] }) {
   const { height, nodes } = layOut(members.map(({ name }) => name));
-  const nodeOf = new Map(members.map(({ name }, place) => [name, nodes[place]]));
+  const nodeOf = new Map(members.map(({ name }, index) => [name, nodes[index]]));
   const edges = lines.flatMap((line) => {
     const [from, to] = line.ends.map((name) => nodeOf.get(name));
     return from && to ? [{ line, from, to, label: labelOf(line, members.length) }] : [];
@@ -53,8 +53,8 @@ function LineMap({ members, lines }: { members: ClusterView["members"]; lines: r
           y2={to.y}
         />
       ))}
-      {edges.map(({ line, label }, place) => {
-        const box = labels[place];
+      {edges.map(({ line, label }, index) => {
+        const box = labels[index];
         return (
           box && (
             <g key={line.ends.join(" ")}>
@@ -72,8 +72,8 @@ function LineMap({ members, lines }: { members: ClusterView["members"]; lines: r
           )
         );
       })}
-      {members.map((member, place) => {
-        const node = nodes[place];
+      {members.map((member, index) => {
+        const node = nodes[index];
         return (
           node && (
             <g key={member.name} class={`member ${member.online === false ? "off" : ""}`}>

@@ -10,7 +10,7 @@ import { Connection, headlineOf, Verdict } from "./verdict.tsx";
 function Page() {
   const { seen, problem, now } = useView();
   const view = seen?.view;
-  const title = view && `${headlineOf(view).words} (${view.cluster})`;
+  const title = view && `${headlineOf(view).headline} (${view.cluster})`;
   useEffect(() => {
     if (title !== undefined) document.title = title;
   }, [title]);
@@ -43,8 +43,8 @@ function Page() {
   );
 }
 
-const place = document.getElementById("page");
-if (place) {
-  place.replaceChildren();
-  render(<Page />, place);
+const root = document.getElementById("page");
+if (root) {
+  root.replaceChildren();
+  render(<Page />, root);
 }

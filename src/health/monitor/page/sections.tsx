@@ -6,7 +6,7 @@ import { Ago, Fold, levelOf, Section, Sign } from "./parts.tsx";
 
 /** Lists the nodes in the order of corosync's ring, with the duration of a write. */
 export function Ring({ view: { ring, members } }: { view: ClusterView }) {
-  const place = ({ name }: { name: string }) =>
+  const positionOf = ({ name }: { name: string }) =>
     ring.order.includes(name) ? ring.order.indexOf(name) : Infinity;
   return (
     <Section id="ring" title="Nodes">
@@ -28,7 +28,7 @@ export function Ring({ view: { ring, members } }: { view: ClusterView }) {
         </thead>
         <tbody>
           {members
-            .toSorted((a, b) => place(a) - place(b))
+            .toSorted((a, b) => positionOf(a) - positionOf(b))
             .map((member) => (
               <tr key={member.name}>
                 <th scope="row">

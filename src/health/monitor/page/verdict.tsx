@@ -15,7 +15,7 @@ const SINCE: Readonly<Record<Level, string>> = {
 
 interface Headline {
   readonly level: Level;
-  readonly words: string;
+  readonly headline: string;
   /** More detail about the votes, or the first piece of advice. */
   readonly more: string;
   /** It is set if the start of this state was not recorded. */
@@ -32,26 +32,26 @@ export function headlineOf({
   links,
 }: Pick<ClusterView, "verdict" | "members" | "links">): Headline {
   const { level, text, mayFail } = verdict;
-  if (level === "danger" || level === "broken") return { level, words: text, more: "" };
-  if (mayFail === null) return { level: "unknown", words: text, more: "" };
+  if (level === "danger" || level === "broken") return { level, headline: text, more: "" };
+  if (mayFail === null) return { level: "unknown", headline: text, more: "" };
   const lossy = linesOf({ members, links }).find(({ state }) => state === "bad" || state === "lossy");
   if (lossy) {
     const more = `The link ${lossy.ends.join(" – ")} has ${percent(lossy.lossRatio)} packet loss.`;
-    return { level: "danger", words: "Working, but a link is losing packets", more, isOfNow: true };
+    return { level: "danger", headline: "Working, but a link is losing packets", more, isOfNow: true };
   }
-  return { level: level === "advice" ? "advice" : "good", words: "Healthy", more: text };
+  return { level: level === "advice" ? "advice" : "good", headline: "Healthy", more: text };
 }
 
 /** Shows the cluster's health, its duration, and how many nodes may fail. A screen reader announces each change. */
 export function Verdict({ view }: { view: ClusterView }) {
   const { verdict, findings, cluster, time, asked } = view;
-  const { level, words, more, isOfNow } = headlineOf(view);
+  const { level, headline, more, isOfNow } = headlineOf(view);
   return (
     <header>
       <p class="cluster">{cluster}</p>
       <div role="status">
         <h1>
-          <Sign level={level} /> {words}
+          <Sign level={level} /> {headline}
         </h1>
         <p class="may-fail">
           {verdict.spare} {more}
