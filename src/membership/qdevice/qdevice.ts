@@ -8,7 +8,6 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
-import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
@@ -28,6 +27,7 @@ import {
   makeCertificates,
   type QdeviceHost,
   QNETD_PORT,
+  readWholeCluster,
   removeQdevice,
   untilVoting,
 } from "./steps.ts";
@@ -67,7 +67,7 @@ export async function addQdevice(
   ui: Ui,
 ): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const { status, conf } = await readWholeCluster(cluster);
+  const { status, conf } = await readCluster(cluster);
   if (status.members.length % 2 === 1) throw isOdd(status);
   phase.ok(`"${status.name}", ${formatVotes(votesNow(status))}`);
   const checking = ui.progress.phase("QDevice", `checking ${there.name}`);
@@ -99,7 +99,7 @@ export async function addQdevice(
     title: `Plan to add a QDevice to "${status.name}"`,
     steps: [
       backupStep(copies, "/etc/pve and /etc/corosync"),
-      ...(missing.size > 0 ? [installPackages(qdevice, nodes, missing)] : []),
+      ...(missing.size > 0 ? [installPackages(missing)] : []),
       makeCertificates(qdevice, nodes, status.name),
       enableQdevice(cluster, qdevice, nodes),
     ],
@@ -120,7 +120,7 @@ export async function removeQdeviceHere(
   ui: Ui,
 ): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const { status, conf } = await readWholeCluster(cluster);
+  const { status, conf } = await readCluster(cluster);
   const address = qdeviceAddress(conf);
   withQdevice(conf, undefined);
   const nodes = await reachAll(cluster, status);
@@ -148,19 +148,10 @@ export async function removeQdeviceHere(
   return { outcome: "removed", ...result, sides: [], copies };
 }
 
-interface Known {
-  readonly status: ClusterStatus;
-  /** The text of the cluster's corosync.conf. */
-  readonly conf: string;
-}
-
-/** Throws unless all nodes are online, because one that is offline would return with an outdated corosync.conf. */
-async function readWholeCluster(cluster: Cluster): Promise<Known> {
+async function readCluster(cluster: Cluster): Promise<{ status: ClusterStatus; conf: string }> {
   const local = await readLocalNode(cluster.here);
-  const status = await cluster.status();
+  const status = await readWholeCluster(cluster);
   if (!status.members.some(({ name }) => sameName(name, local.name))) throw noCluster(local.name);
-  const offline = status.members.filter(({ online }) => !online).map(({ name }) => name);
-  if (!status.quorate || offline.length > 0) throw notWhole(status, offline);
   return { status, conf: (await cluster.corosync.read()) ?? "" };
 }
 
@@ -279,10 +270,7 @@ function applyLocked(
   const lock = { purpose: "is changing the QDevice", blocked, nodes: status.members, reached };
   return withShownLock(cluster, progress, lock, async () => {
     await assertSameNodes(cluster.here, status.members);
-    // If a node has failed since the plan was made, the QDevice's vote may be all that keeps the quorum.
-    const present = (await readQuorum(cluster.here))?.presentIds ?? [];
-    const offline = status.members.filter(({ id }) => !present.includes(id)).map(({ name }) => name);
-    if (offline.length > 0) throw notWhole(status, offline);
+    await readWholeCluster(cluster);
     await applySteps(cluster.here, steps, progress);
     // A run that was killed may have left HA disarmed.
     await cluster.ha.armAgain(() => undefined);
@@ -308,17 +296,6 @@ function sidesOf({ members }: ClusterStatus, qdevice: string): string[] {
     `If the ${isPair ? "nodes" : "two halves"} lose contact and both reach ${qdevice}, ${one} keeps quorum, and ${other} is read-only until they reconnect.`,
     `If only one side reaches ${qdevice}, that side keeps quorum. Writes to /etc/pve then pause once, for about 20 s.`,
   ];
-}
-
-function notWhole({ name, presentVotes, expectedVotes }: ClusterStatus, away: readonly string[]): UserError {
-  const who =
-    away.length > 0
-      ? `${away.join(", ")} ${away.length === 1 ? "is" : "are"} offline`
-      : `it has ${presentVotes} of ${expectedVotes} votes`;
-  return new UserError("E_CLUSTER_NOT_WHOLE", `all nodes of "${name}" must be online: ${who}`, {
-    likely: "a node that starts later with an outdated corosync.conf can freeze /etc/pve on all nodes",
-    fix: `bring all nodes online first. Only if ${away[0] ?? "a node"} will never return, remove it permanently: tailmox remove ${away[0] ?? "NODE"} (guests whose disks exist only there are lost)`,
-  });
 }
 
 function isOdd({ name, members }: ClusterStatus): UserError {

@@ -10,6 +10,7 @@ import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
 import { installQdeviceCertificates, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 
 /** corosync-qnetd's port. */
 export const QNETD_PORT = 5403;
@@ -20,12 +21,29 @@ export interface QdeviceHost {
   readonly address: string;
 }
 
-/** Installs the missing packages, and tests the connections again once corosync-qnetd is listening. */
-export function installPackages(
-  qdevice: QdeviceHost,
-  nodes: readonly Host[],
-  missing: ReadonlyMap<Host, string>,
-): Step {
+/**
+ * Throws unless all nodes are online. One that is offline would return with an outdated corosync.conf, and the QDevice's
+ * vote may be all that keeps the quorum meanwhile.
+ */
+export async function readWholeCluster(cluster: Cluster): Promise<ClusterStatus> {
+  const status = await cluster.status();
+  const offline = status.members.filter(({ online }) => !online).map(({ name }) => name);
+  if (!status.quorate || offline.length > 0) throw notWhole(status, offline);
+  return status;
+}
+
+function notWhole({ name, presentVotes, expectedVotes }: ClusterStatus, away: readonly string[]): UserError {
+  const who =
+    away.length > 0
+      ? `${away.join(", ")} ${away.length === 1 ? "is" : "are"} offline`
+      : `it has ${presentVotes} of ${expectedVotes} votes`;
+  return new UserError("E_CLUSTER_NOT_WHOLE", `all nodes of "${name}" must be online: ${who}`, {
+    likely: "a node that starts later with an outdated corosync.conf can freeze /etc/pve on all nodes",
+    fix: `bring all nodes online first. Only if ${away[0] ?? "a node"} will never return, remove it permanently: tailmox remove ${away[0] ?? "NODE"} (guests whose disks exist only there are lost)`,
+  });
+}
+
+export function installPackages(missing: ReadonlyMap<Host, string>): Step {
   const packages = [...missing].map(([host, name]) => `${name} on ${host.name}`);
   return {
     name: "packages",
@@ -35,8 +53,6 @@ export function installPackages(
     do: async (_, onProgress) => {
       onProgress(`apt-get on ${[...missing.keys()].map(({ name }) => name).join(", ")}`);
       await Promise.all([...missing].map(([host, name]) => install(host, name)));
-      await startQnetd(qdevice.host);
-      await assertPortOpen(qdevice, nodes);
       return "installed";
     },
   };
@@ -104,6 +120,9 @@ export function makeCertificates(qdevice: QdeviceHost, nodes: readonly Host[], c
     usually: "usually 5 s",
     check: async () => false,
     do: async (here) => {
+      // An installed corosync-qnetd may be stopped. The first test of the port did not involve it.
+      await startQnetd(qdevice.host);
+      await assertPortOpen(qdevice, nodes);
       await installQdeviceCertificates({ here, nodes, qnetd: qdevice.host }, cluster, failure);
       return `installed on ${counted(nodes.length, "node")}`;
     },
@@ -217,6 +236,8 @@ async function configureQdevice(
 ): Promise<void> {
   const old = (await cluster.corosync.read()) ?? "";
   if (qdeviceAddress(old) !== address) {
+    // Installing packages and disarming HA take minutes, in which a node may have failed.
+    await readWholeCluster(cluster);
     const change = address
       ? { what: `add the QDevice ${address}`, undo: "tailmox qdevice remove" }
       : { what: "remove the QDevice", undo: "tailmox qdevice add HOST" };

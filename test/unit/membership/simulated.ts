@@ -52,3 +52,15 @@ export async function expectRefusal(
     ),
   ).toEqual([]);
 }
+
+/** Calls `action` once, just before the first command that matches. With `after`, that must have been logged already. */
+export function when(sim: Simulator, command: RegExp, action: () => unknown, after = /^/): void {
+  let isDue = true;
+  sim.interceptors.unshift((line) => {
+    if (isDue && command.test(line) && [...sim.log, ""].some((one) => after.test(one))) {
+      isDue = false;
+      action();
+    }
+    return undefined;
+  });
+}

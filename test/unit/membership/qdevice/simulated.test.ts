@@ -4,7 +4,7 @@ import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts
 import type { Cluster } from "../../../../src/pve/cluster.ts";
 import { killAtEachChange, simulate } from "../../../sim/simulator.ts";
 import { MASTER_CONF } from "../../../sim/world.ts";
-import { confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
+import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 
 const PAIR = { nodes: 2, qdevice: true };
 const remove =
@@ -48,5 +48,13 @@ test("the QDevice stays if a node has failed while the plan waited for consent",
   simulate(PAIR, async (sim) => {
     const ask = confirmsAfter(() => sim.crash("pve2"));
     await expectRefusal(sim, () => sim.run("pve1", remove(false), { ask }), /pve2 is offline/);
+    expect(sim.node("pve1").isQuorate).toBe(true);
+  }));
+
+test("the QDevice stays if a node fails while HA is being disarmed", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.addGuest("100", { ha: true, disks: ["shared"] });
+    when(sim, /disarm-ha/, () => sim.node("pve2").crash());
+    expect(await sim.run("pve1", remove()).catch((error) => error.message)).toMatch(/pve2 is offline/);
     expect(sim.node("pve1").isQuorate).toBe(true);
   }));

@@ -1,0 +1,116 @@
+import { type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
+
+/*
+ * What `tailmox qdevice add` runs (docs/facts/proxmox.md#third-vote). The programs answer only in a cluster that was
+ * passed to `addQdeviceHost`. A certificate is a text that names its authority and its cluster.
+ */
+
+/** The QDevice host. A test changes these at any time. */
+interface Qnetd {
+  readonly host: SimNode;
+  tags: string[];
+  mac: string;
+  /** Whether a firewall drops this node's connections to the port. */
+  isBlocked: (node: SimNode) => boolean;
+  /** Whether tailmox's temporary listener has the port. */
+  isListening: boolean;
+}
+
+const hosts = new WeakMap<World, Qnetd>();
+const QNETD_STORE = "/etc/corosync/qnetd/nssdb";
+const STORE = "/etc/corosync/qdevice/net/nssdb";
+const AUTHORITY = "the authority";
+
+/** Makes a standalone host a Debian host on which, as on the nodes, no QDevice package is installed yet. */
+export function addQdeviceHost(world: World, name: string): Qnetd {
+  const host = world.node(name);
+  const qnetd = { host, tags: [], mac: "bc:24:11:00:00:99", isBlocked: () => false, isListening: false };
+  hosts.set(world, qnetd);
+  for (const node of world.nodes) node.stopped.add("corosync-qdevice").add("corosync-qnetd");
+  return qnetd;
+}
+
+/** Installing a package does not start its service, as with a policy-rc.d that forbids it. */
+export function installPackage(node: SimNode, name: string): void {
+  node.write(`/usr/bin/${name}`, "");
+  if (name === "corosync-qnetd") node.write(`${QNETD_STORE}/qnetd-cacert.crt`, AUTHORITY);
+}
+
+function need(node: SimNode, path = ""): string {
+  const text = node.read(path);
+  if (text === undefined) throw new Exit(`${path}: No such file or directory`);
+  return text;
+}
+
+function certutil({ node, args: [flag, , operand] }: Call): string {
+  need(node, "/usr/bin/corosync-qdevice");
+  if (flag === "-i") {
+    if (node.read(`${STORE}/authority`) !== undefined) throw new Exit("Certificate database already exists");
+    node.write(`${STORE}/authority`, need(node, operand));
+    return "";
+  }
+  need(node, `${STORE}/authority`);
+  if (flag === "-r") node.write(`${STORE}/qdevice-net-node.crq`, operand);
+  else node.write(`${STORE}/certificate`, need(node, operand));
+  if (flag === "-M") node.write(`${STORE}/qdevice-net-node.p12`, need(node, operand));
+  return "";
+}
+
+const isServed = (node: SimNode, { host, isBlocked }: Qnetd) => node.reaches(host) && !isBlocked(node);
+
+const PROGRAMS: Record<string, (call: Call, qnetd: Qnetd) => ReturnType<Program>> = {
+  base64: ({ node, args }) => btoa(need(node, args[1])),
+  ip: ({ node }, { mac }) => JSON.stringify([{ address: mac, addr_info: [{ local: node.address }] }]),
+  tailscale: ({ node: { name, address } }, { tags }) =>
+    JSON.stringify({
+      Version: "1.102.3",
+      TUN: true,
+      BackendState: "Running",
+      Self: { ID: name, DNSName: `${name}.example.ts.net.`, TailscaleIPs: [address], Tags: tags },
+    }),
+  "dpkg-query"({ node, args }) {
+    if (!args[1]?.startsWith("--showformat")) return undefined;
+    return node.read(`/usr/bin/${args[2]}`) === undefined ? "" : "installed";
+  },
+  async env({ node, args, sleep }) {
+    await sleep(10_000);
+    if (args.includes("install")) installPackage(node, args.at(-1) ?? "");
+    return "";
+  },
+  async "measure-stream.pl"({ node, args, sleep }, qnetd) {
+    if (args[0] === "receive") {
+      qnetd.isListening = true;
+      await sleep(7_000);
+      qnetd.isListening = false;
+      return "";
+    }
+    await sleep(1_000);
+    if (isServed(node, qnetd) && (qnetd.isListening || !qnetd.host.stopped.has("corosync-qnetd"))) return "";
+    throw new Exit("Connection timed out");
+  },
+  "corosync-qdevice-net-certutil": certutil,
+  "corosync-qnetd-certutil"({ node, args: [, , request, , cluster] }) {
+    const authority = need(node, `${QNETD_STORE}/qnetd-cacert.crt`);
+    node.write(`${QNETD_STORE}/cluster-${cluster}.crt`, `${need(node, request)} by ${authority}`);
+    return "";
+  },
+  /** The daemon needs its section in corosync.conf. One that cannot connect runs, but gives no vote. */
+  systemctl({ node, args }, qnetd) {
+    if (args.join(" ") !== "restart corosync-qdevice") return undefined;
+    if (!node.votes.device) throw new Exit("Job for corosync-qdevice.service failed");
+    const isCertified = node.read(`${STORE}/certificate`) === `tailmox by ${AUTHORITY}`;
+    if (isCertified && isServed(node, qnetd) && !qnetd.host.stopped.has("corosync-qnetd")) return undefined;
+    node.stopService("corosync-qdevice");
+    return "";
+  },
+};
+
+export const overrides: Record<string, Program> = Object.fromEntries(
+  Object.entries(PROGRAMS).map(([name, program]): [string, Program] => [
+    name,
+    (call) => {
+      const qnetd = hosts.get(call.world);
+      return qnetd && program(call, qnetd);
+    },
+  ]),
+);
