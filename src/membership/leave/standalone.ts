@@ -27,9 +27,16 @@ export async function leaveHere(
   const { node, copies } = leaving;
   const change = { what: `make ${node} standalone`, undo: `restore the backup in ${copies}` };
   await host.change(change, async (writer) => {
+    onProgress("stopping the HA services");
+    // The rollback stops corosync too, for which the watchdog of a running HA service could fence this node.
+    await stopHa(writer).catch(async (error: unknown) => {
+      await writer.run(["systemctl", "start", "--no-block", ...HA_UNITS], { timeoutMs: 20_000 });
+      throw new UserError("E_LEAVE", `${node} could not leave its cluster: ${reasonOf(error)}`, {
+        likely: "HA is still starting, stopping or migrating a guest on this node",
+        fix: "on this node, check ha-manager status and journalctl -u pve-ha-lrm, then run tailmox leave again",
+      });
+    });
     try {
-      onProgress("stopping the HA services");
-      await stopHa(writer);
       onProgress("stopping corosync and pve-cluster");
       await endUnits(writer, ["pve-cluster", "corosync"]);
       onProgress("keeping this node's part of /etc/pve");

@@ -6,7 +6,7 @@ import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { MASTER_CONF } from "../../../sim/world.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
 
-// The simulator has no standalone hosts. leave-cut-short.test.ts covers the replacement of the database.
+// standalone.test.ts covers what happens after the plan.
 
 const leave =
   (options: Partial<Parameters<typeof leaveCluster>[1]> = {}) =>
@@ -33,24 +33,6 @@ test("HA and replication end before the node leaves, and its SSH key is revoked 
       /^on pve1: re-arm HA/,
       /^on pve1: remove the root SSH key/,
       /restore Proxmox's migration setting to its default/,
-    ]);
-  }));
-
-test("the lock is taken on a remaining node, and HA is disarmed before corosync stops", () =>
-  simulate({}, async (sim) => {
-    await sim.addGuest("200", { on: "pve2", ha: true, disks: ["shared"] });
-    // The run ends at the first step that the simulator cannot play.
-    sim.interceptors.push((line) => {
-      if (line.startsWith("pve1: read-pve.pl")) return { stdout: "" };
-      if (line.startsWith("pve1: systemctl stop --no-block pve-ha-lrm")) sim.node("pve1").crash();
-      return undefined;
-    });
-    await sim.run("pve1", leave()).catch(() => undefined);
-    expectInOrder(sim.log, [
-      /^pve2: systemd-run .*join-lock/,
-      /^pve1: write .*leaving\.json/,
-      /^pve2: .*disarm-ha/,
-      /^pve1: systemctl stop/,
     ]);
   }));
 
