@@ -136,6 +136,8 @@ export async function applyMove(
 ): Promise<void> {
   const work = async () => {
     await assertSameNodes(cluster, status);
+    // A node may have failed while the plan waited. The record of a move that cannot begin would block joins.
+    await readMovable(cluster, true);
     await applySteps(cluster.here, steps, progress);
   };
   await cluster.withLock("is moving the cluster's links", work, {

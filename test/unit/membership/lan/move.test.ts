@@ -16,7 +16,7 @@ const ontoTailnet: Work = ({ here }, ui) => moveOntoTailnet(here, { ...OPTIONS, 
 const backToLan: Work = ({ here }, ui) => moveBackToLan(here, YES, ui);
 const EDIT = /write \/etc\/pve\/corosync\.conf$/;
 
-/** The simulator cannot log nodes in to Tailscale, so the move starts as one that was interrupted after that step. */
+/** The move starts as one that was interrupted after the login to Tailscale. start.test.ts covers what comes before. */
 async function prepare(sim: Simulator, from: "LAN" | "tailnet") {
   const links = simulateLinks(sim);
   const members = sim.nodes.map(({ name, lanAddress }) => [
