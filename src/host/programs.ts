@@ -7,7 +7,9 @@ import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text"
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
+import readGuestFiles from "./scripts/read-guest-files.pl" with { type: "text" };
 import readGuests from "./scripts/read-guests.pl" with { type: "text" };
+import readHardware from "./scripts/read-hardware.pl" with { type: "text" };
 import readPve from "./scripts/read-pve.pl" with { type: "text" };
 import tryConnect from "./scripts/try-connect.pl" with { type: "text" };
 import tryPorts from "./scripts/try-ports.pl" with { type: "text" };
@@ -78,3 +80,12 @@ export const TRY_PORTS = ["perl", "-e", tryPorts] as const;
  * corosync without peers has not bound that port, and needs it as soon as another node joins.
  */
 export const UDP_ECHO = ["perl", "-e", udpEcho] as const;
+
+/** Prints what a node offers to guests: CPUs, memory, bridges, devices and QEMU. See src/pve/guests/node-facts.ts. */
+export const READ_HARDWARE = ["perl", "-e", readHardware] as const;
+
+/**
+ * Prints "KIND SHA256 NAME" for each path and each volume on a directory storage that any guest of the cluster names.
+ * One that does not answer within 5 s is left out. Arguments: further lines of guest configurations.
+ */
+export const READ_GUEST_FILES = ["perl", "-e", readGuestFiles, "--"] as const;

@@ -4,6 +4,7 @@
  * (qemu-server, `PVE/QemuServer/Drive.pm`; pve-container, `PVE/LXC/Config.pm`).
  */
 
+/** LXC's own keys, which begin with "lxc.", may be repeated. Their values are joined by newlines. */
 export type Settings = ReadonlyMap<string, string>;
 
 export interface GuestConfig {
@@ -15,21 +16,53 @@ export interface GuestConfig {
   readonly sections: ReadonlyMap<string, Settings>;
 }
 
+/** LXC's own keys may also have an equals sign. */
+export const SETTING = /^([a-z][\w.-]*)(?::|(?<=^lxc\..*)[ \t]*=)[ \t]*(.*\S)/;
+
 export function parseGuestConfig(text: string): GuestConfig {
   const settings = new Map<string, string>();
   const sections = new Map<string, Map<string, string>>();
   let current = settings;
   for (const line of text.split("\n")) {
     const heading = /^\[([^\]]*)/.exec(line)?.[1];
-    const [, key, value] = /^([a-z][\w.-]*):[ \t]*(.*\S)/.exec(line) ?? [];
+    const [, key, value] = SETTING.exec(line) ?? [];
     if (heading !== undefined) {
       current = sections.get(heading) ?? new Map();
       sections.set(heading, current);
-    } else if (key !== undefined && value !== undefined) current.set(key, value);
+    } else if (key !== undefined && value !== undefined)
+      current.set(key, key.startsWith("lxc.") && current.has(key) ? `${current.get(key)}\n${value}` : value);
   }
   // The name ends up in messages, so it is cut at the first character that Proxmox does not allow in it.
   const name = /^[\w.-]+/.exec(settings.get("name") ?? settings.get("hostname") ?? "")?.[0];
   return { name, settings, sections };
+}
+
+/** The settings with which the guest starts next: Proxmox applies the pending changes first. */
+export function nextSettings({ settings, sections }: GuestConfig): Settings {
+  const pending = [...sections].find(([heading]) => /^(?:pve:)?pending$/i.test(heading))?.[1] ?? new Map();
+  const deleted = ["delete", ...(pending.get("delete")?.match(/[\w-]+/g) ?? [])];
+  return new Map([...settings, ...pending].filter(([key]) => !deleted.includes(key)));
+}
+
+/** The parts of a value such as `virtio,bridge=vmbr0`. The part without a key gets `defaultKey`. */
+export function propertiesOf(value: string | undefined, defaultKey = ""): Settings {
+  const parts = (value ?? "").split(",").filter(Boolean);
+  return new Map(
+    parts.map((part) => {
+      const at = part.indexOf("=");
+      return at < 0 ? [defaultKey, part] : [part.slice(0, at), part.slice(at + 1)];
+    }),
+  );
+}
+
+/** Such a value with one part replaced, or removed if `changed` is undefined. */
+export function withProperty(value: string, key: string, changed: string | undefined): string {
+  return value
+    .split(",")
+    .flatMap((part) =>
+      !part.startsWith(`${key}=`) ? part : changed === undefined ? [] : `${key}=${changed}`,
+    )
+    .join(",");
 }
 
 /** Such as "guest 104 (photos)". */
@@ -119,9 +152,7 @@ export function volumesOf({ settings }: Pick<GuestConfig, "settings">): GuestVol
     const parts = value.split(",");
     const volid = parts.map((part) => VOLUME_PART.exec(part)?.[2]).find(Boolean);
     if (role === undefined || volid === undefined || volid === "none") return [];
-    const options = new Map(
-      parts.map((part) => [part.split("=")[0] ?? "", part.slice(part.indexOf("=") + 1)]),
-    );
+    const options = propertiesOf(value);
     const isCdrom = slot === "cdrom" || options.get("media") === "cdrom";
     return [{ slot, role, volid, storageId: /^([\w.-]+):/.exec(volid)?.[1], options, isCdrom }];
   });
@@ -149,9 +180,34 @@ export function disksOf(config: Pick<GuestConfig, "settings">): GuestVolume[] {
   );
 }
 
-/** The ISO images in a VM's drives. */
+/** Whether a volume is an image from a storage's ISO directory. It may be attached as a disk, and belongs to no guest. */
+export function isImage({ volid }: Pick<GuestVolume, "volid">): boolean {
+  return /^[\w.-]+:iso\//.test(volid);
+}
+
+/** Whether a volume is a drive that Proxmox generates for cloud-init at every start. */
+export function isCloudInit({ volid, isCdrom }: GuestVolume): boolean {
+  return isCdrom && /[:/]vm-\d+-cloudinit(?:\.\w+)?$/.test(volid);
+}
+
+/** Whether a volume lacks `replicate=0`. */
+export function isReplicated({ options }: GuestVolume): boolean {
+  return !options.has("replicate") || isSet({ settings: options }, "replicate");
+}
+
+/** The disk with the operating system: a container's root, or the first disk in a VM's boot order. */
+export function systemDiskOf({ settings }: Pick<GuestConfig, "settings">): GuestVolume | undefined {
+  const disks = volumesOf({ settings }).filter(
+    (one) => (one.role === "drive" || one.role === "mount") && !one.isCdrom && !isImage(one),
+  );
+  const order = propertiesOf(settings.get("boot")).get("order")?.split(";") ?? [settings.get("bootdisk")];
+  const [first] = ["rootfs", ...order].flatMap((slot) => disks.filter((disk) => disk.slot === slot));
+  return first ?? disks[0];
+}
+
+/** The ISO images in a VM's CD drives. */
 export function isoImagesOf(config: Pick<GuestConfig, "settings">): GuestVolume[] {
-  return volumesOf(config).filter(({ volid }) => /^[\w.-]+:iso\//.test(volid));
+  return volumesOf(config).filter((volume) => volume.isCdrom && isImage(volume));
 }
 
 /** Replaces the id of each volume, in all sections of a configuration's text. Every other byte stays. */

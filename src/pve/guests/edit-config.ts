@@ -4,7 +4,7 @@
  * one line for each occurrence.
  */
 
-const SETTING = /^([a-z][\w.-]*):[ \t]*(.*\S)/;
+import { SETTING } from "./config.ts";
 
 /** Returns undefined if there is no such section. */
 export function settingsIn(text: string, section?: string): Record<string, string> | undefined {

@@ -9,6 +9,8 @@ export interface HaMemory {
   readonly isDisarmed: boolean;
   /** The state of each service by VMID, such as "started", "freeze" or "error". */
   readonly states: ReadonlyMap<string, string | undefined>;
+  /** The node of each service by VMID. */
+  readonly nodes: ReadonlyMap<string, string>;
 }
 
 /** Returns undefined for a damaged file. HA has no such file before its first resource. */
@@ -18,7 +20,8 @@ export function parseHaMemory(text: string): HaMemory | undefined {
   const states = Object.entries(known.service_status).map(
     ([sid, { state }]) => [vmidOf(sid), state] as const,
   );
-  return { isDisarmed: Boolean(known.disarm), states: new Map(states) };
+  const nodes = Object.entries(known.service_status).map(([sid, { node }]) => [vmidOf(sid), node] as const);
+  return { isDisarmed: Boolean(known.disarm), states: new Map(states), nodes: new Map(nodes) };
 }
 
 /** Whether the master is fencing a node, or has yet to find another node for one of its guests. */

@@ -104,8 +104,8 @@ function list(node: SimNode, args: readonly string[]): string {
   const { options, operands } = parseArgs(args, "dsto");
   const rows: Row[] = [];
   const missing: string[] = [];
-  const isRecursive = Number(options.get("d")?.[0] ?? 0) > 0;
-  for (const operand of operands.length > 0 ? operands : ["rpool"]) {
+  const isRecursive = operands.length === 0 || Number(options.get("d")?.[0] ?? 0) > 0;
+  for (const operand of operands.length > 0 ? operands : ["rpool", POOL]) {
     const isParent = operand === POOL || operand === "rpool";
     const volumes = [...node.volumes].filter(
       ([name]) => name === operand || (isRecursive && dirname(name) === operand),

@@ -1,0 +1,199 @@
+/**
+ * Decides whether a guest can start on another node, from which data, and without what. Every command that starts, moves
+ * or vouches for a guest asks here. It is pure: the facts come from cluster-facts.ts and node-facts.ts.
+ */
+
+import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../ha/rules.ts";
+import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
+import { Context } from "./checks/context.ts";
+import { checkCpuCount, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
+import { checkOf } from "./checks/keys.ts";
+import { checkHa } from "./checks/state.ts";
+import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
+import type { ClusterFacts } from "./cluster-facts.ts";
+import { isSet } from "./config.ts";
+import { byBootOrder, type GuestSetup } from "./guest.ts";
+import type { NodeFacts } from "./node-facts.ts";
+
+export function assessGuest(
+  cluster: ClusterFacts,
+  guest: GuestSetup,
+  node: NodeFacts,
+  options: AssessOptions = {},
+): Assessment {
+  const context = new Context(cluster, guest, node, options);
+  const source = checkVolumes(context);
+  // Without its data, nothing else about the guest matters on this node.
+  if (source.kind === "none")
+    return {
+      node: node.name,
+      source,
+      obstacles: context.obstacles,
+      adjustments: [],
+      unknowns: [...context.unknowns],
+      remarks: [],
+    };
+  if (guest.tool === "qm") for (const check of [checkCpuCount, checkMachine]) check(context);
+  for (const [key, value] of context.settings) {
+    const check = checkOf(guest.tool, key);
+    if (check) check(context, key, value);
+    else context.unknowns.add(`tailmox does not know the setting ${key}, and cannot check it`);
+  }
+  if (guest.tool === "qm") checkKvm(context);
+  checkMemory(context);
+  checkHa(context);
+  return {
+    node: node.name,
+    source,
+    obstacles: context.obstacles,
+    adjustments: [...context.adjustments.values()],
+    unknowns: [...context.unknowns],
+    remarks: [...context.remarks],
+  };
+}
+
+/**
+ * Assesses the guest on each of these nodes other than its own, and returns the best first: one where it starts, with
+ * all of its data, and from the newest replica, because replication continues from the guest's new node and overwrites
+ * all other replicas. Equal nodes keep their order.
+ */
+export function assessOnNodes(
+  cluster: ClusterFacts,
+  guest: GuestSetup,
+  nodes: readonly NodeFacts[],
+  options: AssessOptions = {},
+): Assessment[] {
+  const home = nodes.find(({ name }) => name === guest.home);
+  const assessments = nodes
+    .filter((node) => node !== home)
+    .map((node) => assessGuest(cluster, guest, node, { ...(home && { home }), ...options }));
+  const rank = (one: Assessment) => [
+    Number(one.obstacles.length > 0),
+    ["shared", "replica", "backup", "none"].indexOf(one.source.kind),
+    one.source.kind === "none" ? -one.unknowns.length : 0,
+    // The node to which the guest is meant to be replicated explains best what is missing.
+    Number(one.source.kind === "none" && !replicaNodes(cluster, guest).includes(one.node)),
+    one.adjustments.filter(isRisky).length,
+    -dataTime(one),
+    one.obstacles.length,
+    one.unknowns.length,
+    one.adjustments.length,
+  ];
+  const byRank = (a: Assessment, b: Assessment) => {
+    const other = rank(b);
+    return (
+      rank(a)
+        .map((value, index) => value - (other[index] ?? 0))
+        .find(Boolean) ?? 0
+    );
+  };
+  const isLeftToHa = options.purpose !== "migration" && isRecoveredByHa(cluster.ha, guest.id);
+  const ranked = assessments.sort(byRank);
+  return isLeftToHa ? withChoiceOfHa(cluster, guest, ranked) : ranked;
+}
+
+/** HA chooses a node by its rules alone. If the guest cannot start there, it ends in HA's error state. */
+function withChoiceOfHa(
+  { ha }: ClusterFacts,
+  { id, home, tool }: GuestSetup,
+  ranked: Assessment[],
+): Assessment[] {
+  const affinity = nodeAffinityOf(ha, id);
+  const choices = preferredNodes(
+    affinity,
+    ranked.map(({ node }) => node),
+  );
+  // HA does not look at free memory, and it avoids a node that a rule forbids.
+  const failure = ranked
+    .filter(
+      ({ node, obstacles, source, unknowns }) =>
+        choices.includes(node) &&
+        !obstacles.some(({ key }) => key === "ha") &&
+        !(source.kind === "none" && unknowns.length > 0),
+    )
+    .flatMap(({ node, obstacles }) =>
+      obstacles.filter(({ key }) => key !== "memory").map(({ why }) => ({ node, why })),
+    )[0];
+  const able = ranked.filter(({ obstacles }) => obstacles.length === 0);
+  if (!failure) return [...new Set([...able.filter(({ node }) => choices.includes(node)), ...ranked])];
+  const names = [home, ...able.map(({ node }) => node)];
+  const fix =
+    affinity?.setNodes(new Map(names.map((name) => [name, affinity.priorities.get(name) ?? 0]))) ??
+    `keep it on the nodes that can start it: ha-manager rules add node-affinity guest-${id} --resources ${tool === "qm" ? "vm" : "ct"}:${id} --nodes ${names.join()} --strict 1 (in Proxmox VE 8, use a restricted HA group)`;
+  const obstacle = {
+    key: "ha",
+    why: `HA may recover it on ${failure.node}, where it cannot start: ${failure.why}`,
+    fix,
+  };
+  return ranked.map((one) => (able.includes(one) ? { ...one, obstacles: [obstacle] } : one));
+}
+
+/** The time of the data from which the guest starts, or 0 if it is current or there is none. */
+function dataTime({ source }: Assessment): number {
+  return source.kind === "replica" ? source.syncedMs : source.kind === "backup" ? source.backup.timeMs : 0;
+}
+
+export interface Placed extends Assessment {
+  readonly guest: GuestSetup;
+}
+
+/** A guest that stays where it is. */
+export interface Left {
+  readonly guest: GuestSetup;
+  readonly why: string;
+  /** That of the node that comes closest. */
+  readonly assessment?: Assessment | undefined;
+}
+
+/**
+ * Gives each guest the best node that can start it; among equals, the one with the most free memory. The guests that
+ * start at boot choose first, in their boot order.
+ */
+export function placeGuests(
+  cluster: ClusterFacts,
+  guests: readonly GuestSetup[],
+  facts: readonly NodeFacts[],
+  options: AssessOptions = {},
+): { readonly placed: Placed[]; readonly left: Left[] } {
+  let nodes = facts;
+  const placed: Placed[] = [];
+  const left: Left[] = [];
+  const first = (guest: GuestSetup) => Number(isSet(guest, "onboot"));
+  const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
+  for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
+    const [best, ...others] = assessOnNodes(
+      cluster,
+      guest,
+      nodes.toSorted((a, b) => free(b) - free(a)),
+      options,
+    );
+    if (!best || best.obstacles.length > 0) {
+      const why = best?.obstacles.map((one) => one.why).join("; ") ?? "no other node is reachable";
+      left.push({ guest, why, assessment: best });
+      continue;
+    }
+    const newer = others.filter((one) => one.source.kind === "replica" && dataTime(one) > dataTime(best));
+    const unread = replicaNodes(cluster, guest).filter(
+      (name) => !nodes.some((one) => one.name === name && one.datasets),
+    );
+    const remarks = [
+      ...newer.map(
+        ({ node, obstacles, adjustments }) =>
+          `${node} has a newer replica, but ${[...obstacles, ...adjustments.filter(isRisky)][0]?.why ?? "HA does not choose it"}`,
+      ),
+      ...(best.source.kind === "shared" ? [] : unread).map(
+        (name) => `${name} may have a newer replica, but is unreachable`,
+      ),
+      ...best.remarks,
+    ];
+    nodes = nodes.map((node) => (node.name === best.node ? withGuest(node, guest) : node));
+    placed.push({ ...best, guest, remarks });
+  }
+  return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };
+}
+
+/** The facts of a node after this guest has started there. */
+export function withGuest(node: NodeFacts, { memoryBytes }: GuestSetup): NodeFacts {
+  const { hardware } = node;
+  return { ...node, hardware: hardware && { ...hardware, freeBytes: hardware.freeBytes - memoryBytes } };
+}

@@ -1,0 +1,327 @@
+/** Decides from which data a guest starts on a node, and which of its volumes stay behind. */
+
+import { dirname } from "node:path/posix";
+import { isOn, listOf, type Section, setting } from "../../files/section-file.ts";
+import { jobsOf } from "../../replication/jobs.ts";
+import type { Source } from "../assessment.ts";
+import { backedUpDisks } from "../backups.ts";
+import type { ClusterFacts } from "../cluster-facts.ts";
+import {
+  type GuestVolume,
+  isCloudInit,
+  isImage,
+  isReplicated,
+  isSet,
+  systemDiskOf,
+  volumesOf,
+  withProperty,
+} from "../config.ts";
+import type { GuestSetup } from "../guest.ts";
+import { datasetOf, isConfiguredFor, isShared, storageOf, zfsPoolOf } from "../storage.ts";
+import type { Context } from "./context.ts";
+import { whyNotPath } from "./devices.ts";
+
+/** The nodes on which a job keeps a replica of the guest. A job that is being removed keeps none. */
+export function replicaNodes({ jobs }: Pick<ClusterFacts, "jobs">, { id, home }: GuestSetup): string[] {
+  return jobsOf({ jobs, homes: new Map([[id, home]]) }, id).flatMap((job) =>
+    job.isBeingRemoved ? [] : job.target,
+  );
+}
+
+/** Why a node does not have a volume. */
+interface Missing {
+  readonly why: string;
+  readonly fix: string;
+  /** The node may have it, but could not tell. */
+  readonly isUnknown?: boolean;
+  /** Proxmox refuses to migrate a guest with this volume. */
+  readonly stopsMigration?: boolean;
+}
+
+/** The last sync of a replica, "present" for a volume that needs none, or why the volume is missing. */
+type Presence = number | "present" | Missing;
+
+export function checkVolumes(context: Context): Source {
+  const system = systemDiskOf(context);
+  const volumes = volumesOf(context).filter(({ role }) => role !== "unused");
+  for (const volume of volumes.filter(({ isCdrom }) => isCdrom)) checkCd(context, volume, system);
+  const disks = volumes
+    .filter(({ isCdrom }) => !isCdrom)
+    .map((disk) => ({ disk, presence: locate(context, disk) }));
+  const lacking = disks.find(({ disk }) => disk.slot === system?.slot)?.presence;
+  if (system && typeof lacking === "object" && !context.isMigration)
+    return checkBackup(context, system, lacking, disks);
+  for (const { disk, presence } of disks)
+    if (typeof presence === "object") reportMissing(context, disk, presence, disk.slot === system?.slot);
+  const times = disks.flatMap(({ presence }) => (typeof presence === "number" ? presence : []));
+  if (new Set(times).size > 1)
+    context.remarks.add(
+      "its last replication run was interrupted, so its disks are from different points in time",
+    );
+  return times.length > 0 ? { kind: "replica", syncedMs: Math.min(...times) } : { kind: "shared" };
+}
+
+/** The node lacks the system disk. A restore supplies the disks of the backup, and uses no replica. */
+function checkBackup(
+  context: Context,
+  system: GuestVolume,
+  lacking: Missing,
+  disks: readonly { readonly disk: GuestVolume; readonly presence: Presence }[],
+): Source {
+  const { guest, node, options } = context;
+  const found = options.backups?.get(node.name);
+  // A replica that may be there is probably newer than a backup, and a restore must not overwrite it.
+  const backup = lacking.isUnknown ? undefined : found?.newest.get(guest.id);
+  const saved = backup && backedUpDisks(context, backup);
+  if (!backup || !saved?.has(system.slot)) {
+    const unusable = backup
+      ? `the backup ${backup.volid} lacks ${system.slot}`
+      : found?.skipped.get(guest.id);
+    const unread = [...(found?.unreadable ?? [])].map(
+      ([id, why]) => `${node.name} cannot list the backups on ${id}: ${why}`,
+    );
+    // What else is unknown does not matter without the system disk.
+    context.unknowns.clear();
+    for (const why of lacking.isUnknown ? [lacking.why] : unread) context.unknowns.add(why);
+    const why = [lacking.why, unusable ?? [], unread].flat().join(", and ");
+    context.obstacles.splice(0, Infinity, { key: system.slot, why, fix: lacking.fix });
+    return { kind: "none" };
+  }
+  if ("why" in backup.target) context.block({ key: system.slot, ...backup.target });
+  for (const { disk, presence } of disks) {
+    if (saved.has(disk.slot) || (presence === "present" && disk.role !== "memory")) continue;
+    const included = `${withProperty(context.settings.get(disk.slot) ?? "", "backup", undefined)},backup=1`;
+    const unsaved = {
+      why: `${disk.slot} is not in its backup`,
+      fix: `${context.set(`--${disk.slot}`, included)}; then back it up again`,
+    };
+    const isOwn = disk.storageId !== undefined && !isImage(disk);
+    reportMissing(context, disk, isOwn || typeof presence !== "object" ? unsaved : presence, false);
+  }
+  return { kind: "backup", backup };
+}
+
+function reportMissing(context: Context, disk: GuestVolume, missing: Missing, isSystem: boolean): void {
+  const { slot: key, role } = disk;
+  const { why, fix } = missing;
+  if (missing.isUnknown) context.unknowns.add(why);
+  if (context.isMigration && missing.stopsMigration) context.blockMigration({ key, why, fix });
+  else if (role === "memory") discardMemory(context, why);
+  // An image that is attached as a disk is usually the boot loader.
+  else if (isSystem || isImage(disk))
+    context.changeHardware({ key, why, fix }, `without ${key}`, { [key]: undefined });
+  else context.omit("data", key, why, fix);
+  if (role === "firmware" && context.adjustments.has(key))
+    context.remarks.add(
+      key.startsWith("efi")
+        ? `without ${key} it loses its EFI boot entries, and may stop in the firmware`
+        : `without ${key} an encrypted disk asks for its recovery key`,
+    );
+}
+
+function discardMemory(context: Context, why: string): void {
+  const fix = `resume it, on ${context.guest.home}: qm start ${context.guest.id}`;
+  for (const key of ["vmstate", "runningcpu", "runningmachine", "running-nets-host-mtu", "lock"])
+    if (context.settings.has(key))
+      context.adjust({
+        kind: "state",
+        key,
+        value: undefined,
+        summary: "without its hibernated memory",
+        why,
+        fix,
+      });
+}
+
+function locate(context: Context, volume: GuestVolume): Presence {
+  const { node, cluster, guest } = context;
+  const { slot, volid, storageId } = volume;
+  if (storageId === undefined) return locatePath(context, volume);
+  const storage = storageOf(cluster.storages, volid);
+  // Proxmox defines "local" even if storage.cfg does not.
+  if (!storage && storageId !== "local")
+    return {
+      why: `the storage ${storageId} of ${slot} is not defined`,
+      fix: context.set("--delete", slot),
+      stopsMigration: true,
+    };
+  const unusable = storage && whyNotStorage(context, storage, volume);
+  if (unusable) return unusable;
+  if (storage && isShared(storage)) return locateShared(context, volume, storageId);
+  if (volume.isCdrom || isImage(volume)) return locateImage(context, volume);
+  if (context.isMigration) return "present";
+
+  const replicate = `tailmox replicate ${guest.id} ${node.name}`;
+  const dataset = datasetOf(storage, volid);
+  if (dataset === undefined) {
+    const zfs = cluster.storages.find(
+      (one) => zfsPoolOf(one) && [guest.home, node.name].every((name) => isConfiguredFor(one, name)),
+    );
+    const move = `${guest.tool === "qm" ? "qm disk move" : "pct move-volume"} ${guest.id} ${slot} ${zfs?.id} --delete 1`;
+    const fix = zfs
+      ? `on ${guest.home}: ${move}; then ${replicate}`
+      : `back it up to a storage that ${node.name} can reach (tailmox help backups)`;
+    return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix };
+  }
+  const hasJob = replicaNodes(cluster, guest).includes(node.name);
+  if (!isReplicated(volume)) {
+    const included = context.set(
+      `--${slot}`,
+      withProperty(context.settings.get(slot) ?? "", "replicate", undefined),
+    );
+    return {
+      why: `${slot} has "Skip replication" set (replicate=0)`,
+      fix: hasJob ? included : `${included}; then ${replicate}`,
+    };
+  }
+  // Without a job, a dataset of the same name may be a leftover of another guest.
+  if (!hasJob) return { why: `${node.name} has no replica of ${volid}`, fix: replicate };
+  return locateReplica(context, volume, dataset);
+}
+
+function locateReplica({ node, cluster, guest }: Context, { volid }: GuestVolume, dataset: string): Presence {
+  const { name, datasets } = node;
+  const pool = dirname(dataset);
+  if (!datasets)
+    return {
+      why: `the ZFS datasets of ${name} could not be read`,
+      fix: `on ${name}: zfs list`,
+      isUnknown: true,
+    };
+  if (!datasets.has(pool))
+    return {
+      why: `the dataset ${pool} is not imported on ${name}`,
+      fix: `on ${name}: zpool import ${pool.split("/")[0]}`,
+      isUnknown: true,
+    };
+  const replica = datasets.get(dataset);
+  // A dataset without a replication snapshot is half of an initial sync.
+  if (!replica?.syncedMs) {
+    const job = jobsOf({ jobs: cluster.jobs, homes: new Map([[guest.id, guest.home]]) }, guest.id).find(
+      ({ target }) => target === name,
+    );
+    const enable = job?.isEnabled ? "" : `pvesr enable ${job?.id}; `;
+    return {
+      why: `${volid} has not been replicated to ${name} yet`,
+      fix: `on ${guest.home}: ${enable}pvesr schedule-now ${job?.id}`,
+    };
+  }
+  if (replica.isLocked)
+    return {
+      why: `the encryption key of ${dataset} is not loaded on ${name}`,
+      fix: `on ${name}: zfs load-key -a`,
+      isUnknown: true,
+    };
+  return replica.syncedMs;
+}
+
+function whyNotStorage({ node, guest }: Context, storage: Section, volume: GuestVolume): Missing | undefined {
+  const { id } = storage;
+  const refuse = (why: string, args: string) => ({
+    why: `the storage ${id} of ${volume.slot} ${why}`,
+    fix: `pvesm set ${id} ${args}`,
+    stopsMigration: true,
+  });
+  if (isOn(storage, "disable")) return refuse("is disabled", "--disable 0");
+  if (!isConfiguredFor(storage, node.name)) {
+    const missing = refuse(
+      `is not available on ${node.name}`,
+      `--nodes ${setting(storage, "nodes")},${node.name}`,
+    );
+    return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
+  }
+  const content = listOf(setting(storage, "content"));
+  const needed = isImage(volume) ? "iso" : guest.tool === "qm" ? "images" : "rootdir";
+  if (content.length === 0 || content.includes(needed)) return undefined;
+  return refuse(`does not allow the content type ${needed}`, `--content ${[...content, needed].join()}`);
+}
+
+/** A block storage that nobody has listed is taken at its word, as Proxmox takes it. */
+function locateShared({ node }: Context, { volid }: GuestVolume, storageId: string): Presence {
+  const listed = node.volumes.get(storageId);
+  const fix = `on ${node.name}, check: pvesm list ${storageId}`;
+  if (typeof listed === "string")
+    return { why: `${node.name} cannot list the storage ${storageId}: ${listed}`, fix, isUnknown: true };
+  const isThere = listed ? listed.has(volid) : node.files.get(volid)?.kind !== "absent";
+  return isThere ? "present" : { why: `${node.name} does not see ${volid}`, fix };
+}
+
+/** Proxmox replicates no image, and migrates no guest that has a local one. */
+function locateImage(context: Context, { slot, volid, isCdrom }: GuestVolume): Presence {
+  const { node, guest } = context;
+  if (context.isMigration && !context.isOrigin) {
+    const fix = isCdrom
+      ? `eject it ${context.set(`--${slot}`, "none,media=cdrom")}`
+      : `put the image on shared storage, or import it as a disk, on ${guest.home}: qm set ${guest.id} --${slot} STORAGE:0,import-from="$(pvesm path ${volid})"`;
+    return {
+      why: `the ${isCdrom ? "ISO " : ""}image in ${slot} is on local storage of ${guest.home}`,
+      fix,
+      stopsMigration: true,
+    };
+  }
+  const kind = node.files.get(volid)?.kind;
+  const fix = `copy ${volid} from ${guest.home} to ${node.name}`;
+  if (kind === undefined)
+    return { why: `${volid} could not be checked on ${node.name}`, fix, isUnknown: true };
+  return kind === "absent" ? { why: `${node.name} does not have the image ${volid}`, fix } : "present";
+}
+
+/** A bind mount, or a disk of the node. Even if the other node has the same path, only `shared=1` says that it is the same. */
+function locatePath(context: Context, { slot, volid, options }: GuestVolume): Presence {
+  const { node, guest, isOrigin } = context;
+  const isMarked = isSet({ settings: options }, "shared");
+  const why =
+    context.isMigration && !isMarked && !isOrigin
+      ? `${volid} belongs to ${context.origin}`
+      : whyNotPath(context, volid, isMarked);
+  if (why === undefined) return "present";
+  if (isMarked || isOrigin) return { why, fix: `provide ${volid} on ${node.name}` };
+  const marked = `${withProperty(context.settings.get(slot) ?? "", "shared", undefined)},shared=1`;
+  const fix = `if ${volid} has the same content on ${guest.home} and ${node.name}, ${context.set(`--${slot}`, marked)}`;
+  return { why, fix, stopsMigration: true };
+}
+
+function checkCd(context: Context, volume: GuestVolume, system: GuestVolume | undefined): void {
+  if (isCloudInit(volume)) return checkCloudInitDrive(context, volume, system);
+  const { slot: key, volid } = volume;
+  const eject = `eject it ${context.set(`--${key}`, "none,media=cdrom")}`;
+  const physical = { why: `${key} is the CD drive of ${context.origin}`, fix: eject, stopsMigration: true };
+  const presence = volid !== "cdrom" ? locate(context, volume) : context.isOrigin ? "present" : physical;
+  if (typeof presence !== "object") return;
+  const { why, fix, stopsMigration } = presence;
+  if (context.isMigration && stopsMigration) context.blockMigration({ key, why, fix: eject });
+  else if (system === undefined) context.block({ key, why: `${why}, and it has no disk to boot from`, fix });
+  else
+    context.adjust({
+      kind: "cd",
+      key,
+      value: "none,media=cdrom",
+      summary: `without the CD in ${key}`,
+      why,
+      fix: eject,
+    });
+}
+
+/** Proxmox generates the drive at every start, so the node needs only a storage for it. */
+function checkCloudInitDrive(context: Context, volume: GuestVolume, system: GuestVolume | undefined): void {
+  const { guest, cluster } = context;
+  const { slot: key } = volume;
+  const storage = storageOf(cluster.storages, volume.volid);
+  const missing = storage && whyNotStorage(context, storage, volume);
+  if (!missing) return;
+  const other = system && storageOf(cluster.storages, system.volid);
+  if (context.isMigration) context.blockMigration({ key, why: missing.why, fix: missing.fix });
+  else if (!other || !zfsPoolOf(other)) context.omit("script", key, missing.why, missing.fix);
+  else {
+    const value = `${other.id}:vm-${guest.id}-cloudinit,media=cdrom`;
+    const fix = `${context.set("--delete", key)}; qm set ${guest.id} --${key} ${other.id}:cloudinit`;
+    context.adjust({
+      kind: "cd",
+      key,
+      value,
+      summary: `with its cloud-init drive on ${other.id}`,
+      why: missing.why,
+      fix,
+    });
+  }
+}

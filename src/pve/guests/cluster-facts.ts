@@ -1,0 +1,55 @@
+/** What the files in /etc/pve say about where guests can start. They are the same on every node. */
+
+import type { Reader } from "../../host/host.ts";
+import { parseSections, type Section } from "../files/section-file.ts";
+import { HA_MEMORY, parseHaMemory } from "../ha/memory.ts";
+import { HA_RESOURCES } from "../ha/resources.ts";
+import type { HaConfig } from "../ha/rules.ts";
+
+export interface ClusterFacts {
+  readonly storages: readonly Section[];
+  readonly jobs: readonly Section[];
+  readonly ha: HaConfig;
+  readonly mappings: Readonly<Record<"usb" | "pci" | "dir", readonly Section[]>>;
+  readonly cpuModels: readonly Section[];
+  readonly vnets: readonly Section[];
+}
+
+/** By a name that can serve as that of a probe. Any of these files may be missing. */
+export const CLUSTER_FILES = {
+  storages: "/etc/pve/storage.cfg",
+  jobs: "/etc/pve/replication.cfg",
+  haResources: HA_RESOURCES,
+  haRules: "/etc/pve/ha/rules.cfg",
+  haGroups: "/etc/pve/ha/groups.cfg",
+  haMemory: HA_MEMORY,
+  usbMappings: "/etc/pve/mapping/usb.cfg",
+  pciMappings: "/etc/pve/mapping/pci.cfg",
+  dirMappings: "/etc/pve/mapping/directory.cfg",
+  cpuModels: "/etc/pve/virtual-guest/cpu-models.conf",
+  vnets: "/etc/pve/sdn/vnets.cfg",
+} as const;
+
+/** `textOf` gets a path from CLUSTER_FILES. */
+export function parseClusterFacts(textOf: (path: string) => string | undefined): ClusterFacts {
+  const sections = (file: keyof typeof CLUSTER_FILES) => parseSections(textOf(CLUSTER_FILES[file]) ?? "");
+  return {
+    storages: sections("storages"),
+    jobs: sections("jobs"),
+    ha: {
+      resources: sections("haResources"),
+      rules: sections("haRules"),
+      groups: sections("haGroups"),
+      memory: parseHaMemory(textOf(HA_MEMORY) ?? ""),
+    },
+    mappings: { usb: sections("usbMappings"), pci: sections("pciMappings"), dir: sections("dirMappings") },
+    cpuModels: sections("cpuModels"),
+    vnets: sections("vnets"),
+  };
+}
+
+export async function readClusterFacts(here: Reader): Promise<ClusterFacts> {
+  const read = Object.values(CLUSTER_FILES).map(async (path) => [path, await here.text(path)] as const);
+  const texts = new Map<string, string | undefined>(await Promise.all(read));
+  return parseClusterFacts((path) => texts.get(path));
+}

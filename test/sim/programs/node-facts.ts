@@ -1,0 +1,51 @@
+import { parseSections, setting } from "../../../src/pve/files/section-file.ts";
+import type { Program, SimNode } from "../world.ts";
+
+/*
+ * The probes of src/pve/guests/node-facts.ts. A test changes a node's hardware through its files: "processor" lines in
+ * /proc/cpuinfo, /proc/meminfo and /sys/class/net/BRIDGE/mtu. Lines in HARDWARE take precedence over the defaults.
+ */
+
+export const HARDWARE = "/sim/hardware";
+
+const DEFAULTS = `arch x86_64
+vendor GenuineIntel
+flags pni ssse3 sse4_1 sse4_2 popcnt aes avx avx2 bmi1 bmi2 f16c fma abm movbe xsave
+has kvm
+machines pc-i440fx-5.1 pc-i440fx-9.2 pc-i440fx-10.0 pc-q35-5.1 pc-q35-9.2 pc-q35-10.0
+subid u 100000 65536
+subid g 100000 65536
+`;
+
+function hardware(node: SimNode): string {
+  const cpus = node.read("/proc/cpuinfo")?.match(/^processor/gm)?.length ?? 8;
+  const available = /MemAvailable: +(\d+)/.exec(node.read("/proc/meminfo") ?? "")?.[1];
+  const bridges = node
+    .list("/sys/class/net")
+    .map((name) => `bridge ${name} ${Number(node.read(`/sys/class/net/${name}/mtu`) ?? 1500)} trunks\n`);
+  return `${node.read(HARDWARE) ?? ""}\ncpus ${cpus}\navailable ${available}\n${bridges.join("")}${DEFAULTS}`;
+}
+
+/** Simulated files have no mode, so every file counts as executable. */
+function guestFile(node: SimNode, name: string): string {
+  const [, id, kind, rest] = /^([\w.-]+):(iso|snippets)\/(.+)/.exec(name) ?? [];
+  const storage = parseSections(node.read("/etc/pve/storage.cfg") ?? "").find((one) => one.id === id);
+  const root = (storage && setting(storage, "path")) ?? "/var/lib/vz";
+  const path = id ? `${root}/${kind === "iso" ? "template/iso" : kind}/${rest}` : name;
+  if (!path.startsWith("/")) return "";
+  const text = node.read(path);
+  if (text !== undefined) return `executable ${kind === "snippets" ? Bun.hash(text) : "-"} ${name}\n`;
+  return `${node.find(path).length > 0 ? "directory" : "absent"} - ${name}\n`;
+}
+
+export const programs: Record<string, Program> = {
+  "read-hardware.pl": ({ node }) => hardware(node),
+  "read-guest-files.pl"({ node, args }) {
+    const configs = [...node.db.guests.values()].map(({ path }) => path);
+    const texts = [...configs, "/etc/pve/mapping/directory.cfg"].map((path) => node.read(path) ?? "");
+    const names = [...args, ...texts]
+      .flatMap((text) => text.split(/[\s,=]/))
+      .filter((word) => word.includes("/"));
+    return [...new Set(names)].map((name) => guestFile(node, name)).join("");
+  },
+};
