@@ -5,9 +5,11 @@ import { openNode } from "../node/pve-node.ts";
 import type { ParamSchemas } from "../params/schema.ts";
 import type { Params } from "../params/verify.ts";
 import { addStorage } from "../storage/storages.ts";
+import { textOf } from "../errors.ts";
+import { freeVolume } from "../storage/volumes.ts";
 import { openUp } from "./open-up.ts";
 import { type Command, runCommand } from "./program.ts";
-import { say } from "./say.ts";
+import { complain, say } from "./say.ts";
 
 /** The storage manager (docs/facts/proxmox.md#virtual-machines). */
 export async function pvesmMain(argv: readonly string[]): Promise<number> {
@@ -17,6 +19,7 @@ export async function pvesmMain(argv: readonly string[]): Promise<number> {
     {
       status: { args: [], params: paramsOf("/nodes/x/storage"), run: status },
       list: { args: ["storage"], params: paramsOf(content), run: list },
+      free: { args: ["volume"], params: { volume: { type: "string" } }, run: free },
       add: {
         args: ["type", "storage"],
         params: findMethod("POST", "/storage")?.parameters ?? {},
@@ -28,6 +31,15 @@ export async function pvesmMain(argv: readonly string[]): Promise<number> {
     } satisfies Record<string, Command>,
     argv,
   );
+}
+
+/** The real command does not report the failure of its task in its exit status. */
+async function free({ volume }: Params): Promise<number> {
+  await freeVolume(await openUp(), String(volume)).then(
+    () => say(`Removed volume '${volume}'`),
+    (error: unknown) => complain(textOf(error)),
+  );
+  return 0;
 }
 
 const statuses = z.array(

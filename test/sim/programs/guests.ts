@@ -17,6 +17,8 @@ import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./
 /* `qm` and `pct` (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
 
 export const TASKS = "/var/log/pve/tasks/index";
+/** The volumes of the storage "local-lvm" have this in place of a ZFS pool (backups.ts). */
+export const THIN_POOL = "pve";
 const SHUTDOWN_MS = 5_000;
 
 function configOn(node: SimNode, id: string): { readonly path: string; readonly text: string } {
@@ -41,10 +43,10 @@ function setOption(node: SimNode, id: string, key: string, value: string | null)
 /** The disks that a guest would open on this node. */
 export function disksOn(node: SimNode, id: string): Volume[] {
   return [
-    ...configOn(node, id).text.matchAll(/^(?!unused)\w+: (local-zfs|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
+    ...configOn(node, id).text.matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
   ].map(([, storage, name]) => {
     const volume =
-      storage === "shared" ? node.world.shared.get(`shared:${name}`) : node.volumes.get(`${POOL}/${name}`);
+      storage === "shared" ? node.world.shared.get(`shared:${name}`) : node.volumes.get(`${storage === "local-lvm" ? THIN_POOL : POOL}/${name}`);
     if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
       throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
     return volume;

@@ -14,6 +14,8 @@ export const nodeHandlers: Handlers = {
   "GET /nodes/{node}/version": async ({ node }) => versionOf(node),
   "GET /nodes/{node}/status": statusOf,
   "GET /nodes/{node}/tasks": listTasks,
+  // The mock's nodes do not tell each other their tasks.
+  "GET /cluster/tasks": (call) => listTasks({ ...call, params: { source: "all" } }),
   "GET /nodes/{node}/tasks/{upid}/status": async ({ node, params }) => {
     const task = await taskState(node, String(params.upid));
     if (!task) throw parameterError({ upid: "no such task" });

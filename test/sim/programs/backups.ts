@@ -1,0 +1,223 @@
+import type { Simulator } from "../simulator.ts";
+import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
+import { disksOn, TASKS, THIN_POOL } from "./guests.ts";
+import { POOL } from "./zfs.ts";
+
+/*
+ * LVM-thin as the storage "local-lvm", and backups on the storage "vault" (docs/facts/proxmox.md#restoring-a-backup). The
+ * volumes of "local-lvm" are in `SimNode.volumes`, below THIN_POOL.
+ */
+
+export const RESTORE_MS = 120_000;
+
+interface SimBackup {
+  readonly volid: string;
+  readonly id: string;
+  readonly isVm: boolean;
+  readonly seconds: number;
+  readonly config: string;
+  readonly firewall: string | undefined;
+  /** The writes on each disk, by its key. */
+  readonly disks: ReadonlyMap<string, readonly string[]>;
+}
+
+interface Vault {
+  readonly backups: SimBackup[];
+  /** The free space of each local storage. */
+  freeBytes: number;
+  /** While this is set, a restore fails at its end. */
+  isCorrupt: boolean;
+}
+
+const vaults = new WeakMap<World, Vault>();
+
+/** Adds the two storages. */
+export function addBackupStorage(sim: Simulator, type: "nfs" | "pbs" = "nfs"): Vault {
+  const node = sim.node("pve1");
+  const added = `\nlvmthin: local-lvm\n\tcontent images,rootdir\n\n${type}: vault\n\tserver 100.64.0.50\n\tcontent backup\n`;
+  node.write("/etc/pve/storage.cfg", node.read("/etc/pve/storage.cfg") + added);
+  const vault = { backups: [], freeBytes: 2 ** 40, isCorrupt: false };
+  vaults.set(sim, vault);
+  return vault;
+}
+
+/** Adds a running guest on pve1 with one disk on LVM-thin. Each disk on "local-lvm" in `config` is created too. */
+export async function addThinGuest(sim: Simulator, id: string, kind: "vm" | "ct" = "vm", config = "") {
+  const text = `${kind === "vm" ? "scsi0" : "rootfs"}: local-lvm:vm-${id}-disk-0,size=1G\n${config}`;
+  for (const [, name] of text.matchAll(/local-lvm:([\w-]+)/g))
+    sim.node("pve1").volumes.set(`${THIN_POOL}/${name}`, { data: ["empty"], snapshots: [] });
+  await sim.addGuest(id, { kind, disks: [], config: text });
+}
+
+/** vzdump. */
+export function backUp(sim: Simulator, id: string): void {
+  const { node: name = "", path = "" } = sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id) ?? {};
+  const node = sim.node(name);
+  const config = (node.read(path) ?? "").split("\n[")[0]?.replace(/^(?:unused\d+|parent):.*\n?/gm, "") ?? "";
+  const lines = [...config.matchAll(/^(\w+): (?:local-zfs|local-lvm|shared):.*/gm)];
+  const volumes = disksOn(node, id);
+  const disks = lines.flatMap(([line, key = ""], index) => {
+    const isSaved = key.startsWith("mp") ? line.includes("backup=1") : !/backup=0|cloudinit/.test(line);
+    return isSaved ? [[key, volumes[index]?.data ?? []] as const] : [];
+  });
+  vaults.get(sim)?.backups.push({
+    ...{ volid: `vault:backup/${id}/${sim.seconds}`, id, isVm: !path.includes("/lxc/"), seconds: sim.seconds },
+    ...{ config, firewall: node.read(`/etc/pve/firewall/${id}.fw`), disks: new Map(disks) },
+  });
+}
+
+const POOLS: Readonly<Record<string, string>> = { "local-lvm": THIN_POOL, "local-zfs": POOL };
+
+function volumesOn(node: SimNode, storage: string): string[] {
+  const prefix = `${POOLS[storage]}/`;
+  return [...node.volumes.keys()].flatMap((name) =>
+    name.startsWith(prefix) && /\/(?:vm|subvol)-/.test(name) ? `${storage}:${name.slice(prefix.length)}` : [],
+  );
+}
+
+const pathOf = (volid: string) => volid.replace(/^([\w-]+):/, (_, storage: string) => `${POOLS[storage]}/`);
+
+const optionOf = (args: readonly string[], name: string) =>
+  args.includes(`--${name}`) ? args[args.indexOf(`--${name}`) + 1] : undefined;
+
+async function restore({ world, node, args, sleep }: Call, volid: string, id: string): Promise<string> {
+  const vault = vaults.get(world);
+  const backup = vault?.backups.find((one) => one.volid === volid);
+  if (!backup) throw new Exit(`unable to parse volume ID '${volid}'`, 255);
+  const path = `/etc/pve/nodes/${node.name}/${backup.isVm ? "qemu-server" : "lxc"}/${id}.conf`;
+  if (node.db.guests.has(id) && !(optionOf(args, "force") && node.read(path) !== undefined))
+    throw new Exit(`VM ${id} already exists`, 255);
+  const started = world.seconds;
+  for (const [old] of (node.read(path) ?? "").matchAll(/(?:local-lvm|local-zfs|shared):[\w-]+/g)) {
+    node.volumes.delete(pathOf(old));
+    world.shared.delete(old);
+  }
+  node.write(path, "lock: create\n");
+  if (backup.firewall !== undefined) node.write(`/etc/pve/firewall/${id}.fw`, backup.firewall);
+  const storage = optionOf(args, "storage") ?? "";
+  const config = backup.config.replace(/^(\w+): (?:local-zfs|local-lvm|shared):([\w-]+)(.*)/gm, (line, key, old, rest) => {
+    const isCloudInit = old.endsWith("cloudinit");
+    if (backup.isVm && !backup.disks.has(key) && !isCloudInit) return `#${line}`;
+    let number = 0;
+    const prefix = `${storage}:${!backup.isVm && storage === "local-zfs" ? "subvol" : "vm"}-${id}-`;
+    while (node.volumes.has(pathOf(`${prefix}disk-${number}`))) number += 1;
+    const made = prefix + (isCloudInit ? "cloudinit" : `disk-${number}`);
+    node.volumes.set(pathOf(made), { data: backup.disks.get(key) ?? ["empty"], snapshots: [] });
+    return `${key}: ${made}${rest}`;
+  });
+  if (optionOf(args, "live-restore")) {
+    node.write(path, `lock: create\n${config}`);
+    node.running.set(id, disksOn(node, id));
+  }
+  await sleep(RESTORE_MS);
+  const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
+  const upid = `UPID:${node.name}:1:1:${hex(started)}:${backup.isVm ? "qm" : "vz"}restore:${id}:root@pam:`;
+  node.write(TASKS, `${node.read(TASKS) ?? ""}${upid} ${hex(world.seconds)} ${vault?.isCorrupt ? "failed" : "OK"}\n`);
+  if (vault?.isCorrupt) {
+    node.running.delete(id);
+    node.write(path, backup.isVm ? config : undefined);
+    throw new Exit("wrong checksum in chunk 7", 255);
+  }
+  node.write(path, optionOf(args, "onboot") === "0" ? config.replace("onboot: 1", "onboot: 0") : config);
+  return "";
+}
+
+interface RestoreUnit {
+  state: "activating" | "active" | "failed";
+  output: string;
+  readonly process: Process;
+}
+const restoreUnits = () => new Map<string, RestoreUnit>();
+const unitIn = (args: readonly string[]) => /tailmox-restore-\d+/.exec(args.join(" "))?.[0];
+
+function answer(node: SimNode, vault: Vault, path: string, args: readonly string[]): unknown {
+  if (path === "storage") {
+    const usual = { content: "images,rootdir", active: 1, shared: 0, avail: vault.freeBytes };
+    return [
+      { storage: "local-lvm", type: "lvmthin", ...usual },
+      { storage: "local-zfs", type: "zfspool", ...usual },
+    ];
+  }
+  if (path === "storage/vault/content") {
+    return vault.backups.map(({ volid, id, isVm, seconds }) => ({
+      ...{ volid, vmid: Number(id), content: "backup", subtype: isVm ? "qemu" : "lxc" },
+      ...{ ctime: seconds, size: 2 ** 30 },
+    }));
+  }
+  if (path === "vzdump/extractconfig")
+    return vault.backups.find(({ volid }) => volid === optionOf(args, "volume"))?.config;
+  if (path === "tasks" && optionOf(args, "typefilter") === "qmrestore") {
+    const tasks = (node.read(TASKS) ?? "").matchAll(/^(\S+:(\w{8}):(qmrestore):(\d+):\S+) \w+ (.*)/gm);
+    return [...tasks]
+      .map(([, upid, start = "", type, id, status]) => ({ upid, type, id, status, starttime: Number.parseInt(start, 16) }))
+      .filter(({ id, starttime }) => id === optionOf(args, "vmid") && starttime >= Number(optionOf(args, "since")));
+  }
+  const storage = /^storage\/(local-\w+)\/content$/.exec(path)?.[1];
+  if (storage === undefined) return undefined;
+  const id = optionOf(args, "vmid");
+  return volumesOn(node, storage).flatMap((volid) => (!id || volid.includes(`-${id}-`) ? { volid } : []));
+}
+
+export const overrides: Record<string, Program> = {
+  qmrestore: (call) => restore(call, call.args[0] ?? "", call.args[1] ?? ""),
+  pct: (call) => (call.args[0] === "restore" ? restore(call, call.args[2] ?? "", call.args[1] ?? "") : undefined),
+  pvesh({ world, args }) {
+    const vault = vaults.get(world);
+    const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
+    if (!vault || args[0] !== "get" || !name || !world.node(name).isOn) return undefined;
+    return JSON.stringify(answer(world.node(name), vault, path, args));
+  },
+  pvesm({ world, node, args: [verb, volid = ""] }) {
+    if (verb !== "free" || !vaults.has(world)) return undefined;
+    const volume = node.volumes.get(pathOf(volid));
+    // It exits with 0 although it cannot delete a volume that is in use.
+    if (![...node.running.values()].flat().some((open) => open === volume)) node.volumes.delete(pathOf(volid));
+    world.shared.delete(volid);
+    return "";
+  },
+  "restore-rename.pl"({ node, args: [, ...names] }) {
+    for (let [volid, name] = names.splice(0, 2); volid && name; [volid, name] = names.splice(0, 2)) {
+      const [from, to] = [pathOf(volid), pathOf(volid).replace(/[^/]+$/, name)];
+      const volume = node.volumes.get(from);
+      if (!volume || node.volumes.has(to)) throw new Exit(`cannot rename ${volid}`, 255);
+      node.volumes.set(to, volume).delete(from);
+    }
+    return "";
+  },
+  "systemd-run"({ world, node, args }) {
+    const name = unitIn(args);
+    if (!name) return undefined;
+    const units = node.remember(restoreUnits);
+    if (units.has(name)) throw new Exit(`Unit ${name}.service was already loaded`);
+    const unit: RestoreUnit = { state: "activating", output: "", process: node.startProcess() };
+    units.set(name, unit);
+    const afterwards = args.flatMap((arg) => /ExecStartPost=(.*)/.exec(arg)?.[1]?.split(" ") ?? []);
+    const work = async () => {
+      await world.exec(node, unit.process, args.slice(args.indexOf("--") + 1));
+      if (afterwards.length > 0) await world.exec(node, unit.process, afterwards);
+      unit.state = "active";
+    };
+    work().catch((error: unknown) => {
+      if (!(error instanceof Exit)) world.defects.push(error);
+      Object.assign(unit, { state: "failed", output: String(error) });
+    });
+    return "";
+  },
+  systemctl({ node, args }) {
+    const name = unitIn(args);
+    if (!name) return undefined;
+    const units = node.remember(restoreUnits);
+    const unit = units.get(name);
+    if (args[0] === "show") {
+      const times = `ExecMainStartTimestampMonotonic=0\nExecMainExitTimestampMonotonic=${RESTORE_MS * 1000}\n`;
+      return unit ? `LoadState=loaded\nActiveState=${unit.state}\n${times}` : "LoadState=not-found\nActiveState=inactive\n";
+    }
+    if (unit && args[0] === "stop") unit.process.isAlive = false;
+    if (args[0] === "reset-failed" || unit?.state !== "failed") units.delete(name);
+    return "";
+  },
+  journalctl: ({ node, args }) => {
+    const name = unitIn(args);
+    return name && (node.remember(restoreUnits).get(name)?.output ?? "");
+  },
+};
