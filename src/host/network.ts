@@ -165,6 +165,19 @@ export function homeLanOf(addresses: string, routes: string, neighbours: string)
   return lan && { address: lan.address, network: lan.network, router: router.lladdr.toLowerCase() };
 }
 
+/** Returns the addresses to which a host resolves a name, in the order of its preference. */
+export async function resolveName(reader: Reader, name: string): Promise<string[]> {
+  const { stdout } = await reader.run(["getent", "ahosts", name], { timeoutMs: 10_000 });
+  return [...new Set(stdout.split("\n").flatMap((line) => line.split(/\s+/)[0] || []))];
+}
+
+/** Looks up the device and the source address with which a host would reach an address. It sends nothing. */
+export async function readRoute(reader: Reader, address: string) {
+  const { stdout } = await reader.run(["ip", "-json", "route", "get", address], { timeoutMs: 5_000 });
+  const route = z.object({ dev: z.string().optional(), prefsrc: z.string().optional() });
+  return z.array(route).safeParse(parseJson(stdout)).data?.[0];
+}
+
 /** Opens a TCP connection and closes it at once. It never throws. */
 export function tryTcp(address: string, port: number, timeoutMs = 5_000): Promise<TcpAnswer> {
   const started = clock.monotonic();

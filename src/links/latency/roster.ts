@@ -1,6 +1,7 @@
 import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { resolveName } from "../../host/network.ts";
 import { isMissing } from "../../host/run.ts";
 import { ask } from "../../pve/ask.ts";
 import { readMembership } from "../../pve/membership.ts";
@@ -58,8 +59,7 @@ export async function nodeRoster(
 /** corosync.conf may contain a name. It is resolved once, so that ping and ssh use the same address. */
 async function addressOf(reader: Reader, link0: string): Promise<string> {
   if (isIP(link0) !== 0) return link0;
-  const { stdout } = await reader.run(["getent", "ahosts", link0], { timeoutMs: 10_000 });
-  return stdout.split(/\s/, 1)[0] || link0;
+  return (await resolveName(reader, link0))[0] ?? link0;
 }
 
 async function tagged(reader: Reader, tag: string): Promise<Roster> {

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil } from "../../host/run.ts";
 import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
 import type { PveChange } from "../../pve/files/write.ts";
 import { changePve } from "../../pve/files/write.ts";
@@ -181,15 +181,11 @@ export async function finishImport(host: Host): Promise<string | undefined> {
     const is = withStorageIds(last, storages);
     return is === put.get(path) ? [] : [{ path, was: put.get(path), is }];
   });
-  let failures: string[] = [];
-  if (changes.length > 0) {
-    const change = { what: "import the latest changes to guests", undo: "nothing" };
-    // /etc/pve becomes writable a few seconds after quorum (docs/facts/proxmox.md#cluster-file-system).
-    await poll(20_000, 2_000, async () => {
-      failures = await host.change(change, (writer) => changePve(writer, [changes], { goesOn: true }));
-      return failures.length === 0 ? true : undefined;
-    });
-  }
+  const change = { what: "import the latest changes to guests", undo: "nothing" };
+  const write = () => host.change(change, (writer) => changePve(writer, [changes], { goesOn: true }));
+  // /etc/pve becomes writable a few seconds after quorum (docs/facts/proxmox.md#cluster-file-system).
+  const failures =
+    changes.length === 0 ? [] : await pollUntil(20_000, 2_000, write, (left) => left.length === 0);
   const there = new Set((await Promise.all(configFolders(node).map((folder) => host.list(folder)))).flat());
   const ids = [...put.keys()].flatMap((path) => /\/(?:qemu-server|lxc)\/(\d+)\.conf$/.exec(path)?.[1] ?? []);
   const missing = ids.filter((id) => !there.has(`${id}.conf`));

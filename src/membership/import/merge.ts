@@ -9,7 +9,7 @@ import { named, pairs } from "./format.ts";
 import { mergeJobs } from "./jobs.ts";
 import { mergeMappings } from "./mappings.ts";
 import { oldJobs } from "./old-jobs.ts";
-import type { UserFiles } from "./people.ts";
+import { KINDS, type UserFiles } from "./people.ts";
 import { mergeRealms } from "./realms.ts";
 import type { SeenServers } from "./same-storage.ts";
 import { mergeNetworks } from "./sdn.ts";
@@ -80,9 +80,7 @@ export function mergePve(
   };
   const guests = guestsOf(own, node);
 
-  const storages = mergeStorages(own, cluster, {
-    ...{ node, members, seen, before: before?.get("storage.cfg") },
-  });
+  const storages = mergeStorages(own, cluster, { node, members, seen, before: before?.get("storage.cfg") });
   put("storage.cfg", storages.text);
   for (const [path, text] of storages.secrets) put(path, text);
   comes.push(...named("storage", storages.added));
@@ -95,7 +93,6 @@ export function mergePve(
     put(path, merged.text);
     comes.push(...named(what, merged.added));
     left.push(...merged.left);
-    return merged;
   };
 
   const realms = mergeRealms(mine("domains.cfg"), theirs("domains.cfg"), before?.get("domains.cfg"));
@@ -288,5 +285,3 @@ function inOrder(after: ReadonlyMap<string, string>, cluster: PveFiles): PveChan
   for (const [path, is] of after) groups[rank(path)]?.push({ path, was: cluster.get(path), is });
   return groups.filter((group) => group.length > 0);
 }
-
-const KINDS: Readonly<Record<string, string>> = { token: "API token" };

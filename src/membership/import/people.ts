@@ -71,65 +71,38 @@ export function whoIsWho(own: Side, cluster: Side, joiner: Joiner): People {
   const added: NewEntry[] = [];
   const renamed: string[] = [];
   const left: string[] = [];
-  const settle = (
-    kind: string,
-    judge: (entry: Entry) => Verdict,
-    put: (name: string, now: string) => void,
-  ) => {
+  const settle = (kind: string, into: Map<string, string>, judge: (entry: Entry) => Verdict) => {
+    // Permissions write a group as "@name".
+    const prefix = kind === "group" ? "@" : "";
     for (const entry of own.entries.filter((one) => one.kind === kind)) {
       const { now, isNew, why } = judge(entry);
       if (why !== undefined) left.push(`${KINDS[kind] ?? kind} ${entry.name}: ${why}`);
       if (now === undefined) continue;
-      put(entry.name, now);
+      into.set(prefix + entry.name, prefix + now);
       if (now !== entry.name) renamed.push(`${kind} "${entry.name}" becomes "${now}"`);
       if (isNew) added.push({ kind, name: now, fields: entry.fields.with(1, now) });
     }
   };
-  settle(
-    "user",
-    (entry) => judgeUser(entry, sides),
-    (name, now) => names.set(name, now),
-  );
-  settle(
-    "token",
-    (entry) => judgeToken(entry, sides, names),
-    (name, now) => names.set(name, now),
-  );
-  const isStranger = (user: string) => !names.has(user);
-  settle(
-    "group",
-    (entry) => judgeList(entry, sides, isStranger),
-    (name, now) => names.set(`@${name}`, `@${now}`),
-  );
-  settle(
-    "role",
-    (entry) => judgeList(entry, sides),
-    (name, now) => roles.set(name, now),
-  );
+  settle("user", names, (entry) => judgeUser(entry, sides));
+  settle("token", names, (entry) => judgeToken(entry, sides, names));
+  settle("group", names, (entry) => judgeList(entry, sides, (user) => !names.has(user)));
+  settle("role", roles, (entry) => judgeList(entry, sides));
+  // Users who are not imported leave their groups, or the cluster's users of those names would get the permissions.
+  const withoutStrangers = (entry: NewEntry): NewEntry => {
+    const users = listOf(entry.fields[2]).filter((user) => names.has(user));
+    return { ...entry, fields: entry.fields.with(2, users.join(",")) };
+  };
   return {
     names,
     // Proxmox's built-in roles are in no file.
     roleOf: (role) => roles.get(role) ?? (sides.theirs.has(`role:${role}`) ? undefined : role),
-    // Users who are not imported leave their groups, or the cluster's users of those names would get the permissions.
-    added: added.map((entry) =>
-      entry.kind === "group"
-        ? {
-            ...entry,
-            fields: entry.fields.with(
-              2,
-              listOf(entry.fields[2])
-                .filter((one) => names.has(one))
-                .join(","),
-            ),
-          }
-        : entry,
-    ),
+    added: added.map((entry) => (entry.kind === "group" ? withoutStrangers(entry) : entry)),
     renamed,
     left,
   };
 }
 
-const KINDS: Readonly<Record<string, string>> = { token: "API token" };
+export const KINDS: Readonly<Record<string, string>> = { token: "API token" };
 
 interface Sides {
   readonly own: Side;

@@ -2,10 +2,10 @@ import { isIP } from "node:net";
 import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
-import { parseNeighbours } from "../../host/network.ts";
+import { parseNeighbours, resolveName } from "../../host/network.ts";
 import { TRY_PORTS } from "../../host/programs.ts";
 import { parseSections, setting } from "../../pve/files/section-file.ts";
-import { isGlobalAddress, type SeenServers, serversOf } from "./same-storage.ts";
+import { isGlobalAddress, NOTHING_SEEN, type SeenServers, serversOf } from "./same-storage.ts";
 
 /**
  * Probes the cluster's storage servers from the joining host and from a node. A private address counts as the same
@@ -14,7 +14,7 @@ import { isGlobalAddress, type SeenServers, serversOf } from "./same-storage.ts"
 export async function probeServers(host: Reader, member: Reader, storageCfg: string): Promise<SeenServers> {
   const storages = parseSections(storageCfg).map((storage) => ({ storage, servers: serversOf(storage) }));
   const names = [...new Set(storages.flatMap(({ servers }) => servers.map(({ host }) => host)))];
-  if (names.length === 0) return { by: "", same: new Set(), answering: new Set() };
+  if (names.length === 0) return NOTHING_SEEN;
   const open = storages.filter(({ storage }) => setting(storage, "nodes") === undefined);
   const [node, here, there, answering] = await Promise.all([
     member.run(["uname", "-n"], { timeoutMs: 10_000 }),
@@ -39,11 +39,7 @@ export async function probeServers(host: Reader, member: Reader, storageCfg: str
  */
 async function macsOf(reader: Reader, names: readonly string[]): Promise<Map<string, Set<string>>> {
   const resolved = await Promise.all(
-    names.map(async (name): Promise<[string, string[]]> => {
-      if (isIP(name)) return [name, [name]];
-      const { stdout } = await reader.run(["getent", "ahosts", name], { timeoutMs: 10_000 });
-      return [name, [...new Set(stdout.split("\n").flatMap((line) => line.split(/\s+/)[0] || []))]];
-    }),
+    names.map(async (name) => [name, isIP(name) ? [name] : await resolveName(reader, name)] as const),
   );
   const near = [...new Set(resolved.flatMap(([, addresses]) => addresses))].filter(
     (address) => !isGlobalAddress(address),

@@ -1,3 +1,4 @@
+import { tryReadCluster } from "../steps/own-cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
@@ -44,12 +45,7 @@ export async function upFromController(
   if (!options.staging) await formCluster(controller, inTailnet);
   else if (!options.dryRun) for (const { name } of inTailnet) controller.end(name, "staged");
   const members = hosts.filter(({ name }) => !["failed", "dry run"].includes(controller.endOf(name).outcome));
-  const memberships = await Promise.all(
-    members.map(({ host }) => readMembership(host).catch(() => undefined)),
-  );
-  const cluster = memberships.flatMap((membership) =>
-    membership?.kind === "member" ? [membership.cluster] : [],
-  )[0];
+  const cluster = (await Promise.all(members.map(({ host }) => tryReadCluster(host)))).find(Boolean);
   return { hosts: controller.ends(), cluster };
 }
 

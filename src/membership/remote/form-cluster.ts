@@ -1,7 +1,7 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil } from "../../host/run.ts";
 import { agreed } from "../../host/ui.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
@@ -90,15 +90,13 @@ async function assertAlone(hosts: readonly RemoteHost[]): Promise<void> {
 }
 
 /** A host sees a peer only some seconds after the peer's login, and never if the policy hides it. */
-async function visibleFrom(host: Host, addresses: readonly string[]): Promise<string[]> {
-  let visible: string[] = [];
-  await poll(10_000, 1_000, async () => {
+function visibleFrom(host: Host, addresses: readonly string[]): Promise<string[]> {
+  const readVisible = async () => {
     const facts = await readTailnet(host);
     const peers = facts.kind === "answers" ? facts.status.peers.map(({ address }) => address) : [];
-    visible = addresses.filter((address) => peers.includes(address));
-    return visible.length === addresses.length ? true : undefined;
-  });
-  return visible;
+    return addresses.filter((address) => peers.includes(address));
+  };
+  return pollUntil(10_000, 1_000, readVisible, (visible) => visible.length === addresses.length);
 }
 
 /** Joins a host without a password, by accepting its root key on a node for the duration of the join. */

@@ -1,6 +1,6 @@
 import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { poll, withDeadline } from "../../host/run.ts";
+import { pollUntil, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { writeState } from "../../pve/state/access.ts";
@@ -22,17 +22,16 @@ export interface UndoSpec {
   /** This host's address on link 0. */
   readonly address: string;
   readonly through: { readonly name: string };
-  /** The unit in which pvecm ran. */
-  readonly unit: string;
+  /** Asks the node in `through` for the state of the cluster. */
   readonly readCluster: () => Promise<ClusterStatus | undefined>;
   /** Removes this host from the cluster's node list, through the node that it tried to join. */
   readonly removeFromCluster: () => Promise<void>;
-  /** Removes the root key that pvecm added to the cluster. */
+  /** Removes or limits the root key that pvecm added to the cluster. */
   readonly revokeKey: () => Promise<void>;
 }
 
-interface Undone {
-  /** Describes the resulting state, with one line for the cluster and one for this host. */
+interface Outcome {
+  /** Describes the resulting state. */
   readonly message: string;
   /** What the user has to do manually. It is undefined if the rollback is complete. */
   readonly manualFix: string | undefined;
@@ -41,9 +40,9 @@ interface Undone {
 /**
  * Rolls back a failed join in the only safe order: pvecm and corosync are verifiably stopped on this host, then the
  * cluster removes the host, and then the host gets its own /etc/pve back. Failures are returned, not thrown. Sources:
- * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#leaving-a-cluster.
+ * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#leaving-a-cluster. `unit` is the one in which pvecm ran.
  */
-export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
+export async function undoJoin(host: Host, spec: UndoSpec, unit: string): Promise<Outcome> {
   const state = await readJoinState(host, spec);
   if (!state.hereTouched && state.listed === false) {
     const here = await rollBackHost(host, spec.node, false);
@@ -55,7 +54,7 @@ export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
   }
   const ended = await host
     .change({ what: "end what the join started", undo: "tailmox up" }, async (writer) => {
-      await endUnits(writer, [spec.unit]);
+      await endUnits(writer, [unit]);
       if (state.hereTouched) await endUnits(writer, ["pve-cluster", "corosync"]);
     })
     .then(() => undefined, messageOf);
@@ -65,11 +64,6 @@ export async function undoJoin(host: Host, spec: UndoSpec): Promise<Undone> {
   const here = await rollBackHost(host, spec.node, state.hereTouched);
   const key = there.manualFix ?? (await spec.revokeKey().then(() => undefined, messageOf));
   return { message: `${there.message}\n${here.message}`, manualFix: here.manualFix ?? key };
-}
-
-interface Outcome {
-  readonly message: string;
-  readonly manualFix: string | undefined;
 }
 
 /** Removes this host from the node list, and waits until the cluster is quorate without it. */
@@ -87,12 +81,8 @@ async function rollBackCluster(spec: UndoSpec, listed: boolean | undefined): Pro
         messageOf,
       )
     : undefined;
-  let cluster: ClusterStatus | undefined;
-  const isClean = await poll(20_000, 1_000, async () => {
-    cluster = await spec.readCluster().catch(() => undefined);
-    return cluster?.quorate && !isListed(cluster, spec) ? true : undefined;
-  });
-  if (isClean && cluster) {
+  const cluster = await untilRemoved(spec);
+  if (cluster?.quorate && !isListed(cluster, spec)) {
     const how = listed ? `${node} removed from the cluster` : `${node} is not in the cluster`;
     return { message: `${how} (${votesOf(cluster)})`, manualFix: undefined };
   }
@@ -103,6 +93,12 @@ async function rollBackCluster(spec: UndoSpec, listed: boolean | undefined): Pro
     message: `${through.name} ${state}${failure === undefined ? "" : `: ${failure}`}`,
     manualFix: `on ${through.name}, run pvecm expected 1 (only if it has no quorum), then: pvecm delnode ${node}`,
   };
+}
+
+/** Waits until the cluster is quorate without this host, and returns its last state. */
+export function untilRemoved(spec: Pick<UndoSpec, "node" | "address" | "readCluster">) {
+  const read = () => spec.readCluster().catch(() => undefined);
+  return pollUntil(20_000, 1_000, read, (now) => now?.quorate === true && !isListed(now, spec));
 }
 
 function rollBackHost(host: Host, node: string, touched: boolean): Promise<Outcome> {
@@ -190,15 +186,7 @@ interface JoinState {
 }
 
 /** Reads the state of this host and of the cluster after a failed join. */
-async function readJoinState(
-  host: Host,
-  spec: {
-    node: string;
-    address: string;
-    through: { name: string };
-    readCluster: () => Promise<ClusterStatus | undefined>;
-  },
-): Promise<JoinState> {
+async function readJoinState(host: Host, spec: UndoSpec): Promise<JoinState> {
   const [here, member] = await Promise.all([
     describeHere(host, spec.node),
     spec.readCluster().catch(() => undefined),

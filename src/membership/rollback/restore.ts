@@ -3,7 +3,7 @@ import { UserError } from "../../errors.ts";
 import type { Reader, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
-import { poll, runOrThrow, SYNC_MS } from "../../host/run.ts";
+import { runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
 import {
   backupOf,
   digestPve,
@@ -14,10 +14,10 @@ import {
   SYNC,
 } from "../../pve/backups.ts";
 import { startBootGuests } from "../../pve/guests/start-all.ts";
-import { parseMembers } from "../../pve/membership.ts";
 import { type Armed, BOOT_ID } from "../../pve/state/join-guard.ts";
+import { tryReadMembers } from "../steps/own-cluster.ts";
 
-type Backup = Pick<Armed, "copies" | "saved" | "absent">;
+export type Backup = Pick<Armed, "copies" | "saved" | "absent">;
 
 interface Restored {
   /** The number of files in /etc/pve that match the backup. */
@@ -94,7 +94,7 @@ export async function endUnits(writer: Writer, units: readonly string[]): Promis
   for (const unit of units) {
     if (await isOff(writer, unit)) continue;
     await writer.run(["systemctl", "kill", "--signal=KILL", unit], { timeoutMs: 10_000 });
-    const off = await poll(5_000, 500, async () => ((await isOff(writer, unit)) ? true : undefined));
+    const off = await waitFor(5_000, 500, () => isOff(writer, unit));
     if (!off) throw failed(`${unit} does not stop, even after SIGKILL`, "it is stuck in the kernel");
   }
   await writer.run(["systemctl", "reset-failed", ...units], { timeoutMs: 10_000 });
@@ -135,28 +135,25 @@ async function restoreOtherFiles(writer: Writer, { copies, saved, absent }: Back
 }
 
 async function untilMounted(writer: Writer, node: string): Promise<void> {
-  const mounted = await poll(30_000, 300, async () => {
-    const text = await writer.text("/etc/pve/.members").catch(() => undefined);
-    const members = text === undefined ? undefined : parseMembers(text);
-    return members && !members.cluster ? true : undefined;
+  const mounted = await waitFor(30_000, 300, async () => {
+    const members = await tryReadMembers(writer);
+    return members !== undefined && !members.cluster;
   });
   if (!mounted)
     throw failed(`/etc/pve on ${node} was not mounted again`, "journalctl -u pve-cluster shows why");
 }
 
+/** Maps the file names in the output of sha256sum to their digests. */
+export function parseDigests(text: string): Map<string, string> {
+  const lines = text.split("\n").filter(Boolean);
+  return new Map(lines.map((line) => [line.slice(66), line.slice(0, 64)]));
+}
+
 /** Compares two outputs of sha256sum. */
 export function compareDigests(before: string, after: string): Restored {
-  const [old, now] = [before, after].map(
-    (text) =>
-      new Map(
-        text
-          .split("\n")
-          .filter(Boolean)
-          .map((line) => [line.slice(66), line.slice(0, 64)]),
-      ),
-  );
-  const names = new Set([...(old?.keys() ?? []), ...(now?.keys() ?? [])]);
-  const differing = [...names].filter((name) => old?.get(name) !== now?.get(name)).sort();
+  const [old, now] = [parseDigests(before), parseDigests(after)];
+  const names = new Set([...old.keys(), ...now.keys()]);
+  const differing = [...names].filter((name) => old.get(name) !== now.get(name)).sort();
   return { files: names.size - differing.length, differing };
 }
 

@@ -1,11 +1,10 @@
 import { messageOf, reasonOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
+import { isoNow } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { poll, waitFor } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/transient.ts";
 import { digestPve, SYNC } from "../../pve/backups.ts";
 import { isQuorate } from "../../pve/corosync/runtime.ts";
-import { parseMembers } from "../../pve/membership.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import { writeState } from "../../pve/state/access.ts";
 import {
@@ -18,8 +17,9 @@ import {
   RUN_FILE,
   readArmed,
 } from "../../pve/state/join-guard.ts";
+import { tryReadMembers } from "../steps/own-cluster.ts";
 import { disarmGuard } from "./arm.ts";
-import { differingOutside, endUnits, isOff, restoreHost } from "./restore.ts";
+import { differingOutside, endUnits, isOff, parseDigests, restoreHost } from "./restore.ts";
 
 /**
  * Does the work of the rollback's service. A host that has joined, or that the join has not changed, is left as it is;
@@ -65,7 +65,7 @@ async function report(
   { node, cluster, copies }: Armed,
   outcome: Outcome,
 ): Promise<GuardReport> {
-  const text: GuardReport = { node, cluster, copies, at: new Date(clock.now()).toISOString(), ...outcome };
+  const text: GuardReport = { node, cluster, copies, at: isoNow(), ...outcome };
   try {
     // If the write fails, an older report must not be mistaken for this one.
     await writeState(writer, REPORT_STATE, undefined);
@@ -104,9 +104,7 @@ export function commitIfJoined(outputOfPvecm: string): readonly Argv[] {
 
 /** Reports whether both corosync and pmxcfs see this host in a quorate cluster. */
 export async function isQuorateNode(reader: Reader): Promise<boolean> {
-  if (!(await isQuorate(reader))) return false;
-  const text = await reader.text("/etc/pve/.members").catch(() => undefined);
-  return (text === undefined ? undefined : parseMembers(text))?.cluster?.quorate === true;
+  return (await isQuorate(reader)) && (await tryReadMembers(reader))?.cluster?.quorate === true;
 }
 
 /**
@@ -115,7 +113,7 @@ export async function isQuorateNode(reader: Reader): Promise<boolean> {
  * link into /etc/pve. Returns the number of imported keys. Throws E_GUARD, and can be repeated.
  */
 export async function finishJoin(writer: Writer, armed: Armed): Promise<number> {
-  await poll(AFTER_QUORUM_MS, 500, async () => (await isOff(writer, armed.unit)) || undefined);
+  await waitFor(AFTER_QUORUM_MS, 500, () => isOff(writer, armed.unit));
   const wasInterrupted = await isJoining(writer);
   if (wasInterrupted) for (const argv of COMMIT_JOIN) await writer.run(argv, { timeoutMs: 60_000 });
   await endUnits(writer, [armed.unit]);
@@ -176,19 +174,11 @@ function keyOf(line: string): string {
  * backup. The files are checked too, because a host that lost its database in a power failure also looks standalone.
  */
 export async function isUntouched(writer: Writer, armed: Armed): Promise<boolean> {
-  const text = await writer.text("/etc/pve/.members").catch(() => undefined);
-  const members = text === undefined ? undefined : parseMembers(text);
+  const members = await tryReadMembers(writer);
   if (!members || members.cluster) return false;
   const corosync = await writer.list("/etc/corosync");
   if (corosync.includes("authkey") || corosync.includes("corosync.conf")) return false;
-  const before = fileNames((await writer.text(`${armed.copies}/digests`)) ?? "");
-  const now = new Set(fileNames(await digestPve(writer)));
-  return before.length > 0 && before.every((name) => now.has(name));
-}
-
-function fileNames(digests: string): string[] {
-  return digests
-    .split("\n")
-    .filter(Boolean)
-    .map((line) => line.slice(66));
+  const before = parseDigests((await writer.text(`${armed.copies}/digests`)) ?? "");
+  const now = parseDigests(await digestPve(writer));
+  return before.size > 0 && before.keys().every((name) => now.has(name));
 }

@@ -1,6 +1,7 @@
+import { untilQuorate } from "./own-cluster.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
+import { clock, isoNow } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
@@ -63,11 +64,7 @@ async function create(
     { what: `pvecm create ${clusterName}`, undo: "tailmox help recovery" },
     async (writer) => {
       // This is recorded first, so that the next run recognizes the cluster if this one is interrupted.
-      await writeState(writer, CREATED_STATE, {
-        cluster: clusterName,
-        by: "tailmox up",
-        at: new Date(clock.now()).toISOString(),
-      });
+      await writeState(writer, CREATED_STATE, { cluster: clusterName, by: "tailmox up", at: isoNow() });
       const output = await runInUnit(writer, createCommand(clusterName, address, FIRST_ID), {
         unit: `tailmox-create-${process.pid}`,
         timeoutMs: 60_000,
@@ -90,7 +87,8 @@ async function create(
   // If pmxcfs has given up on corosync, the cluster is quorate but unusable.
   if (await readGivenUp(host, done ? FIRST_ID : undefined)) throw gaveUp("E_CREATE_FAILED", node);
   if (done) return `"${clusterName}" is quorate, 1 of 1 votes${timers}`;
-  throw failed(clusterName, `${output.stdout}\n${output.stderr}`);
+  const likely = lastLines(`${output.stdout}\n${output.stderr}`, 4) || "pvecm printed nothing";
+  throw failed(`the cluster "${clusterName}" was not created, or has no quorum`, likely);
 }
 
 /** Returns the membership once the host is either standalone or quorate in the new cluster. */
@@ -108,10 +106,9 @@ function isQuorateIn(membership: Membership, clusterName: string): boolean {
   );
 }
 
-function failed(clusterName: string, output: string): UserError {
-  const message = lastLines(output, 4);
-  return new UserError("E_CREATE_FAILED", `the cluster "${clusterName}" was not created, or has no quorum`, {
-    likely: message || "pvecm printed nothing",
+function failed(what: string, likely: string): UserError {
+  return new UserError("E_CREATE_FAILED", what, {
+    likely,
     fix: "check journalctl -u corosync -u pve-cluster; to start over, see tailmox help recovery",
   });
 }
@@ -134,19 +131,9 @@ export function repairCorosyncKey(cluster: ClusterStatus): Step {
         await restartCorosync(writer);
       });
       onProgress("waiting for quorum");
-      const quorate = await poll(30_000, 500, async () => {
-        const membership = await readMembership(host).catch(() => undefined);
-        return membership?.kind === "member" && membership.cluster.quorate ? true : undefined;
-      });
-      if (quorate) return "generated; the cluster is quorate";
-      throw new UserError(
-        "E_CREATE_FAILED",
-        "corosync has a new key, but the cluster has no quorum after 30 s",
-        {
-          likely: "corosync fails to start for another reason",
-          fix: "check journalctl -u corosync -u pve-cluster; to start over, see tailmox help recovery",
-        },
-      );
+      if (await untilQuorate(host)) return "generated; the cluster is quorate";
+      const likely = "corosync fails to start for another reason";
+      throw failed("corosync has a new key, but the cluster has no quorum after 30 s", likely);
     },
   };
 }
@@ -190,7 +177,7 @@ export function setInitialTimeouts(
     title: "set corosync timeouts for a WAN, which an earlier run did not complete",
     why: WHY_TIMEOUTS,
     usually: "usually 1 s; 2 min if a power failure left corosync.conf locked",
-    check: async (host) => !(await lacksTimeouts(host, cluster)),
+    check: async (host) => !((await wasCreatedByUp(host, cluster)) && (await hasDefaultTimeouts(host))),
     do: (host, onProgress) => {
       const holder = { name, address, work: "is setting the corosync timeouts" };
       return withClusterLock(host, holder, { waitMs, onProgress }, async () => {
@@ -200,11 +187,6 @@ export function setInitialTimeouts(
       });
     },
   };
-}
-
-/** Reports whether `up` created this single-node cluster and was interrupted before it set the timeouts. */
-async function lacksTimeouts(reader: Reader, cluster: ClusterStatus): Promise<boolean> {
-  return (await wasCreatedByUp(reader, cluster)) && (await hasDefaultTimeouts(reader));
 }
 
 /** The caller holds the cluster lock. A failure leaves a working cluster, so it is returned as text for the result. */

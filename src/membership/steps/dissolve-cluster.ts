@@ -1,8 +1,7 @@
 import { reasonOf, UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Host, type Writer } from "../../host/host.ts";
+import { backupPath, type Host, type Writer } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
-import { poll, runOrThrow } from "../../host/run.ts";
+import { runOrThrow, waitFor } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
@@ -14,9 +13,9 @@ import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import { writeState } from "../../pve/state/access.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
-import type { Armed } from "../../pve/state/join-guard.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import { compareDigests, endUnits, putBack } from "../rollback/restore.ts";
+import { type Backup, compareDigests, endUnits, putBack } from "../rollback/restore.ts";
+import { tryReadCluster, untilQuorate } from "./own-cluster.ts";
 
 interface DissolveSpec {
   readonly node: string;
@@ -45,7 +44,7 @@ export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec
         const change = { what: `dissolve "${cluster.name}"`, undo: "tailmox help recovery" };
         return await host.change(change, async (writer) => {
           onProgress("backing up the configuration");
-          const directory = `${BACKUPS}/dissolve-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
+          const directory = backupPath("dissolve");
           const copies = { copies: directory, ...(await makeBackups(writer, directory)) };
           const created = await readState(writer, CREATED_STATE);
           if (created) await writeState(writer, CREATED_STATE, { ...created, dissolving: directory });
@@ -79,14 +78,9 @@ export function finishDissolving(directory: string): Step {
 export async function unfinishedDissolving(host: Host): Promise<string | undefined> {
   const created = await readState(host, CREATED_STATE);
   if (created?.dissolving === undefined) return undefined;
-  const membership = await readMembership(host).catch(() => undefined);
-  if (membership?.kind === "member" && membership.cluster.quorate) return undefined;
-  return (await hasOtherNodes(host)) ? undefined : created.dissolving;
-}
-
-/** Reads corosync's local file, which is available even without /etc/pve. */
-async function hasOtherNodes(host: Host): Promise<boolean> {
-  return (await readNodeList(host)).length > 1;
+  if ((await tryReadCluster(host))?.quorate) return undefined;
+  // The node list comes from corosync's local file, which is available even without /etc/pve.
+  return (await readNodeList(host)).length > 1 ? undefined : created.dissolving;
 }
 
 async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
@@ -102,8 +96,6 @@ async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
     fix: "run tailmox up again",
   });
 }
-
-type Backup = Pick<Armed, "copies" | "saved" | "absent">;
 
 /**
  * Makes the last node of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster. If a step
@@ -169,9 +161,9 @@ export async function ringState(writer: Writer): Promise<string[]> {
 }
 
 export async function untilStandalone(writer: Writer): Promise<void> {
-  const done = await poll(30_000, 300, async () => {
+  const done = await waitFor(30_000, 300, async () => {
     const membership = await readMembership(writer).catch(() => undefined);
-    return membership?.kind === "standalone" ? true : undefined;
+    return membership?.kind === "standalone";
   });
   if (!done) throw new Error("the host is still not standalone after 30 s");
 }
@@ -200,11 +192,7 @@ async function restore(writer: Writer, copies: Backup): Promise<string | undefin
   await endUnits(writer, [LOCAL_UNIT, "pve-cluster", "corosync"]);
   await putBack(writer, copies);
   await runOrThrow(writer, ["systemctl", "start", "corosync", "pve-cluster"], commandFailed);
-  const member = await poll(30_000, 500, async () => {
-    const membership = await readMembership(writer).catch(() => undefined);
-    return membership?.kind === "member" && membership.cluster.quorate ? true : undefined;
-  });
-  if (!member) return "it has no quorum after 30 s";
+  if (!(await untilQuorate(writer))) return "it has no quorum after 30 s";
   const created = await readState(writer, CREATED_STATE);
   if (created)
     await writeState(writer, CREATED_STATE, { cluster: created.cluster, by: created.by, at: created.at });
@@ -216,11 +204,8 @@ async function untilMembersFile(
   timeoutMessage: string,
   isDone: (text: string | undefined) => boolean,
 ): Promise<void> {
-  const done = await poll(15_000, 200, async () => {
-    const text = await writer.text("/etc/pve/.members").catch(() => undefined);
-    return isDone(text) ? true : undefined;
-  });
-  if (!done) throw new Error(timeoutMessage);
+  const read = () => writer.text("/etc/pve/.members").catch(() => undefined);
+  if (!(await waitFor(15_000, 200, async () => isDone(await read())))) throw new Error(timeoutMessage);
 }
 
 const commandFailed: Failure = (command, likely) =>

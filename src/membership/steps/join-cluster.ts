@@ -3,7 +3,7 @@
 //
 // 1. `armGuardStep` takes the lock, checks the cluster again, makes a backup and arms the automatic rollback.
 // 2. `joinCluster` authorizes this host's key, imports its guests, and runs `pvecm add` in a systemd unit.
-// 3. `namesEverywhere` updates /etc/hosts on all nodes and releases the lock.
+// 3. `updateNodeNames` updates /etc/hosts on all nodes and releases the lock.
 //
 // The host moves through these states, which are recorded in /var/lib/tailmox/guard:
 //
@@ -16,7 +16,6 @@
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import type { Host, HostKey, Writer } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/transient.ts";
 import { idAtTheEnd, votesOf } from "../../links/index.ts";
@@ -27,26 +26,20 @@ import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../pve/state/join-g
 import type { ClusterNode, ClusterStatus, RingPosition } from "../../pve/types.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
-import { isListed, type UndoSpec, undoJoin } from "../rollback/failed-join.ts";
+import { isListed, type UndoSpec, undoJoin, untilRemoved } from "../rollback/failed-join.ts";
 import { AFTER_QUORUM_MS, commitIfJoined, finishJoin, isQuorateNode } from "../rollback/service.ts";
 import { isSameCluster } from "../up/rules.ts";
 import { acceptKey, prepareKeyRevocation, readRootKey, withdrawKey } from "./authorize.ts";
 
-export interface JoinSpec {
+export interface JoinSpec extends Omit<UndoSpec, "revokeKey"> {
   readonly cluster: ClusterStatus;
   readonly through: { readonly name: string; readonly address: string };
-  readonly node: string;
-  readonly address: string;
   /** A root connection to the node in `through`, and the host key of its sshd. */
   readonly member: Host;
   readonly hostKey: HostKey;
   /** Connections to other hosts. An earlier, failed join may have left imported files in one of their clusters. */
   readonly others?: readonly Host[];
   readonly timeoutMs: number;
-  /** Asks that node for the state of the cluster after a failed join. */
-  readonly readCluster: () => Promise<ClusterStatus | undefined>;
-  /** Removes this host from the cluster's node list, through that node. */
-  readonly removeFromCluster: () => Promise<void>;
   /** The lock is already held. This step releases it only if the join fails. */
   readonly lock: Pick<JoinLock, "release" | "members">;
   /** The node ID that gives the shortest ring. Without it, Proxmox chooses one. */
@@ -203,7 +196,7 @@ async function rollBack(
   onProgress: (message: string) => void,
 ): Promise<UserError> {
   onProgress(`stopped at "${output.stage}"; rolling back`);
-  const undone = await undoJoin(host, { ...spec, unit: JOIN_UNIT });
+  const undone = await undoJoin(host, spec, JOIN_UNIT);
   // If the host may still be a node, its guests must stay in the cluster.
   const inCluster = undone.manualFix === undefined ? await revertImport(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;
@@ -267,23 +260,11 @@ export function armGuardStep(spec: GuardSpec, lock: JoinLock): Step {
   };
 }
 
-interface OwnEntrySpec {
-  readonly node: string;
-  /** This host's address on link 0. */
-  readonly address: string;
-  readonly cluster: ClusterStatus;
-  readonly through: { readonly name: string };
-  readonly readCluster: () => Promise<ClusterStatus | undefined>;
-  readonly removeFromCluster: () => Promise<void>;
-  /** Limits the root key that the earlier join left in the cluster. */
-  readonly revokeKey: () => Promise<void>;
-}
-
 /**
  * Removes the entry that an earlier join of this host left in the cluster's node list. Sources:
  * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#removing-a-node.
  */
-export function removeOwnEntry(spec: OwnEntrySpec): Step {
+export function removeOwnEntry(spec: UndoSpec & { readonly cluster: ClusterStatus }): Step {
   const { node, cluster, through, readCluster, removeFromCluster, revokeKey } = spec;
   return {
     name: "stale node entry",
@@ -297,12 +278,8 @@ export function removeOwnEntry(spec: OwnEntrySpec): Step {
     do: async (_, onProgress) => {
       await removeFromCluster();
       onProgress("waiting for the cluster");
-      let now: ClusterStatus | undefined;
-      const done = await poll(20_000, 500, async () => {
-        now = await readCluster().catch(() => undefined);
-        return now?.quorate && !isListed(now, spec) ? true : undefined;
-      });
-      if (done && now) {
+      const now = await untilRemoved(spec);
+      if (now?.quorate && !isListed(now, spec)) {
         await revokeKey();
         return `removed; "${cluster.name}" is ${votesOf(now)}`;
       }

@@ -15,6 +15,7 @@ import {
   type WaitingFor,
 } from "../../tailnet/cli/login.ts";
 import { parseStatus, readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+import { isRunning } from "./tailscale.ts";
 
 interface LoginSpec {
   /** Without a key, the user logs in through a link. */
@@ -33,10 +34,7 @@ export function logIn(spec: LoginSpec): Step {
     title: `log in to ${spec.loginServer ?? "Tailscale"} as ${spec.tag}${way}`,
     why: "accept-dns, accept-routes, shields-up and auto-update are disabled, because each can break a cluster",
     usually: spec.authKey === undefined ? "waits for you to log in" : "usually 2-5 s",
-    check: async (host) => {
-      const facts = await readTailnet(host);
-      return facts.kind === "answers" && facts.status.state === "Running";
-    },
+    check: isRunning,
     do: async (host, onProgress) => {
       const status = await host.change(
         { what: "log in to the tailnet", undo: "tailscale logout" },
@@ -48,7 +46,7 @@ export function logIn(spec: LoginSpec): Step {
       );
       await host.change(
         { what: "disable Tailscale auto-update", undo: "tailscale set --auto-update" },
-        (writer) => disableAutoUpdate(writer),
+        disableAutoUpdate,
       );
       return `logged in as ${status.self.name}, ${status.self.address}`;
     },
@@ -207,11 +205,24 @@ interface LoginTimeouts {
  * for a person, who is shown the URL to open. Existing settings are repeated, as the command requires
  * (docs/facts/tailscale.md#all-settings-or-none). A refusal is tried a second time. Ctrl-C throws E_INTERRUPTED.
  */
-export async function tailscaleUp(...attempt: Parameters<typeof attemptOnce>): Promise<LoginAnswer> {
-  const answer = await attemptOnce(...attempt);
+export async function tailscaleUp(
+  writer: Writer,
+  flags: readonly string[],
+  spec: { readonly byLink: boolean; readonly loginServer: string | undefined },
+  timeouts: LoginTimeouts,
+  onProgress: (message: string) => void,
+): Promise<LoginAnswer> {
+  const run = (more: readonly string[]) => runWithTimeouts(writer, [...flags, ...more], spec, timeouts, onProgress);
+  const attempt = async (): Promise<LoginAnswer> => {
+    const first = await run([]);
+    const others = unmentionedFlags(first.stderr, [...flags, "--timeout"]);
+    const { exitCode, stderr, waitingFor } = others.length === 0 ? first : await run(others);
+    return waitingFor === undefined ? readLoginAnswer(exitCode, stderr) : { kind: "nobody came", waitingFor };
+  };
+  const answer = await attempt();
   if (answer.kind !== "key refused" && answer.kind !== "tags refused") return answer;
   await clock.sleep(STALE_MS);
-  return attemptOnce(...attempt);
+  return attempt();
 }
 
 /**
@@ -219,22 +230,6 @@ export async function tailscaleUp(...attempt: Parameters<typeof attemptOnce>): P
  * refused with that key's error, and accepted a second later. That included single-use keys.
  */
 const STALE_MS = 1_000;
-
-async function attemptOnce(
-  writer: Writer,
-  flags: readonly string[],
-  spec: { readonly byLink: boolean; readonly loginServer: string | undefined },
-  timeouts: LoginTimeouts,
-  onProgress: (message: string) => void,
-): Promise<LoginAnswer> {
-  const first = await runWithTimeouts(writer, flags, spec, timeouts, onProgress);
-  const others = unmentionedFlags(first.stderr, [...flags, "--timeout"]);
-  const { exitCode, stderr, waitingFor } =
-    others.length === 0
-      ? first
-      : await runWithTimeouts(writer, [...flags, ...others], spec, timeouts, onProgress);
-  return waitingFor === undefined ? readLoginAnswer(exitCode, stderr) : { kind: "nobody came", waitingFor };
-}
 
 async function runWithTimeouts(
   writer: Writer,

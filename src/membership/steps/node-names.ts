@@ -5,10 +5,10 @@ import { poll } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
 import { distributeNames, readHosts } from "../../pve/hosts-steps.ts";
-import { readMembership } from "../../pve/membership.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "./join-cluster.ts";
+import { tryReadCluster } from "./own-cluster.ts";
 
 interface NodeNamesSpec {
   readonly node: string;
@@ -18,7 +18,7 @@ interface NodeNamesSpec {
   readonly lackedBy?: readonly string[] | undefined;
   readonly reach: ReachNode;
   /** After a join the lock is still held, so that two joining hosts do not edit the same file at once. */
-  readonly lock: Pick<JoinLock, "release">;
+  readonly lock?: Pick<JoinLock, "release">;
 }
 
 /** Returns a root connection to a node, or the reason why there is none. */
@@ -38,14 +38,15 @@ export function updateNodeNames(spec: NodeNamesSpec): Step {
           () => updateAllNodes(host, spec),
         );
       } finally {
-        await spec.lock.release().catch(() => undefined);
+        await spec.lock?.release().catch(() => undefined);
       }
     },
   };
 }
 
 async function updateAllNodes(host: Host, { node, dnsName, address, reach }: NodeNamesSpec): Promise<string> {
-  const members = await membersOf(host);
+  // pmxcfs has just been restarted, and may need a moment.
+  const members = (await poll(10_000, 500, () => tryReadCluster(host)))?.members ?? [];
   await distributeNames(host, () => namesOfAll({ name: node, address, dnsName }, members));
   const others = members.filter(({ name }) => !sameName(name, node));
   const missed = await Promise.all(
@@ -57,15 +58,6 @@ async function updateAllNodes(host: Host, { node, dnsName, address, reach }: Nod
   const left = missed.flat();
   const done = `updated on ${others.length - left.length} of ${counted(others.length, "other node")}`;
   return left.length === 0 ? done : `${done}; run tailmox up later on ${left.join(", ")}`;
-}
-
-async function membersOf(host: Host): Promise<readonly ClusterNode[]> {
-  // pmxcfs has just been restarted, and may need a moment.
-  const members = await poll(10_000, 500, async () => {
-    const membership = await readMembership(host).catch(() => undefined);
-    return membership?.kind === "member" ? membership.cluster.members : undefined;
-  });
-  return members ?? [];
 }
 
 /** Returns undefined on success, and otherwise the reason. */
@@ -122,5 +114,3 @@ export function distributeNodeNames(
 ): Promise<void> {
   return distributeNames(shell, (text) => namesForNode(text, member, members));
 }
-
-export { distributeNames };

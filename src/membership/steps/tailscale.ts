@@ -1,3 +1,4 @@
+import { waitFor } from "../../host/run.ts";
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
@@ -112,9 +113,7 @@ export function startTailscaled(): Step {
           if (exitCode !== 0) throw down(stderr.trim());
         },
       );
-      const answers = await poll(30_000, 500, async () =>
-        (await readTailnet(host)).kind === "answers" ? true : undefined,
-      );
+      const answers = await waitFor(30_000, 500, async () => (await readTailnet(host)).kind === "answers");
       if (!answers) throw down("it started, but does not respond after 30 s");
       return "running";
     },
@@ -128,6 +127,11 @@ function down(likely: string): UserError {
   });
 }
 
+export async function isRunning(host: Host): Promise<boolean> {
+  const facts = await readTailnet(host);
+  return facts.kind === "answers" && facts.status.state === "Running";
+}
+
 /** Reconnects after `tailscale down`, with the existing settings. */
 export function resumeTailscale(): Step {
   return {
@@ -135,10 +139,7 @@ export function resumeTailscale(): Step {
     title: "reconnect to the tailnet (tailscale up)",
     why: "this host is logged in, but Tailscale is stopped",
     usually: "usually 2 s",
-    check: async (host) => {
-      const facts = await readTailnet(host);
-      return facts.kind === "answers" && facts.status.state === "Running";
-    },
+    check: isRunning,
     do: async (host) => {
       await host.change({ what: "tailscale up", undo: "tailscale down" }, async (writer) => {
         // With any flag, the command would demand all settings (docs/facts/tailscale.md#all-settings-or-none).

@@ -1,3 +1,4 @@
+import { tryReadCluster } from "../steps/own-cluster.ts";
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -55,12 +56,8 @@ export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<
     const { cluster } = membership;
     const inspect = () => readApplicants(host, { tag, cluster }, beacon.askFacts);
     const applicant = await findApplicant(inspect, cluster, options, ui);
-    const admitted = {
-      name: applicant.name,
-      address: applicant.address,
-      node: applicant.node,
-      fingerprint: applicant.fingerprint,
-    };
+    const { name, node, fingerprint } = applicant;
+    const admitted = { name, address: applicant.address, node, fingerprint };
     if (options.dryRun) return { node: own.name, outcome: "dry run", admitted, cluster };
     const joined = await authorizeAndWatch(host, applicant, beacon, options, ui);
     return { node: own.name, outcome: "joined", admitted, cluster: joined };
@@ -157,10 +154,7 @@ function authorizeAndWatch(
     try {
       end = await watchJoin(applicant, {
         untilMs: waitMs,
-        inspect: async () => {
-          const membership = await readMembership(host).catch(() => undefined);
-          return membership?.kind === "member" ? membership.cluster : undefined;
-        },
+        inspect: () => tryReadCluster(host),
         isKeyPermanent: () => isKeyPermanent(host, key),
         ask: beacon.askFacts,
         onProgress: phase.update,
@@ -280,10 +274,8 @@ function applicantOf(
 /** The outcome of an authorized join. */
 export type JoinEnd =
   | { readonly kind: "joined"; readonly cluster: ClusterStatus }
-  /** tailmox has exited on the host, and the host has not joined. */
-  | { readonly kind: "given up"; readonly listed: boolean }
-  | { readonly kind: "time over"; readonly listed: boolean }
-  | { readonly kind: "stopped"; readonly listed: boolean };
+  /** "given up" means that tailmox has exited on the host. */
+  | { readonly kind: "given up" | "time over" | "stopped"; readonly listed: boolean };
 
 interface Watch {
   readonly untilMs: number;

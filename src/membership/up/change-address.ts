@@ -1,3 +1,4 @@
+import { waitFor } from "../../host/run.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
@@ -58,9 +59,8 @@ export async function planAddressChange({ node, refusal, reach }: AddressChangeS
   const before = own.members.find(({ name }) => sameName(name, node));
   if (!before) throw refused(refusal, `${node} is missing from its own corosync.conf`);
   const moved: ClusterNode = { ...before, link0: now, published: listed };
-  const members = [...staying, moved];
   return {
-    cluster: { ...seen, members },
+    cluster: { ...seen, members: [...staying, moved] },
     step: addressChangeStep({ node: before.name, old: listed, now, hosts, lockNode }),
   };
 }
@@ -162,10 +162,7 @@ async function untilLoaded(hosts: readonly Host[], text: string): Promise<void> 
   const version = parseCorosyncConf(text)?.configVersion;
   const late = await Promise.all(
     hosts.map(async (host) => {
-      const inForce = await poll(30_000, 250, async () => {
-        const loaded = await readLoadedVersion(host);
-        return loaded !== undefined && loaded === version ? true : undefined;
-      });
+      const inForce = await waitFor(30_000, 250, async () => version !== undefined && (await readLoadedVersion(host)) === version);
       return inForce ? [] : [host.name];
     }),
   );
@@ -190,9 +187,8 @@ async function rejoin(here: Host, lockNode: Host): Promise<void> {
       await runOrThrow(writer, ["systemctl", "start", "corosync"], commandFailed);
     },
   );
-  const synced = await poll(60_000, 500, async () =>
-    (await here.text(MASTER_CONF).catch(() => undefined)) === text ? true : undefined,
-  );
+  const read = () => here.text(MASTER_CONF).catch(() => undefined);
+  const synced = await waitFor(60_000, 500, async () => (await read()) === text);
   if (!synced)
     throw failed("it has not rejoined the other nodes after 60 s", "UDP 5405 is blocked between them");
 }

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import { readClockSync } from "../../host/clock-skew.ts";
 import { readFreeBytes } from "../../host/free-space.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { pingedNeighbours, readNetwork } from "../../host/network.ts";
+import { pingedNeighbours, readNetwork, resolveName } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
 import { formatGuestCount } from "../../links/index.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
@@ -15,7 +15,8 @@ import { guestsOnTheWay, inProvidersNat } from "../../pve/underlay.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { isFirewallOn } from "../import/firewall-settings.ts";
 import { checkEarlierJoin, finishInterruptedRun } from "./resume.ts";
-import type { HostFacts, LocalFacts, Risk, UpOptions, UpUi } from "./types.ts";
+import type { HostFacts, LocalFacts, UpOptions, UpUi } from "./types.ts";
+import { type NamedRisk, namedRisk } from "./warnings.ts";
 
 /** Phase 1: finishes an interrupted run, inspects this host, and refuses risks that were not accepted. */
 export async function checkHost(
@@ -97,35 +98,18 @@ export function assertLocalRisks(
   const risks = ownRisks(facts).filter(({ name }) => !options.staging || name === "cgnat");
   const [open] = risks.filter(({ name }) => !options.acceptRisks.includes(name));
   if (!open || options.dryRun || membership.kind === "member") {
-    for (const { seen, means } of risks) progress.note(`!! ${seen}: ${means}.`);
+    for (const { seen, likely } of risks) progress.note(`!! ${seen}: ${likely}.`);
     return;
   }
-  throw riskError(open);
+  throw namedRisk(open.name, open.seen, open).error;
 }
 
 /** Returns the same risks for another node, as errors that name it. */
-export function localRisks(facts: HostFacts, node: string): { name: Risk; error: UserError }[] {
-  return ownRisks(facts).map((risk) => ({
-    name: risk.name,
-    error: riskError({ ...risk, seen: `${node}: ${risk.seen}` }),
-  }));
+export function localRisks(facts: HostFacts, node: string): NamedRisk[] {
+  return ownRisks(facts).map((risk) => namedRisk(risk.name, `${node}: ${risk.seen}`, risk));
 }
 
-function riskError({ name, seen, means, fix }: OwnRisk): UserError {
-  return new UserError("E_RISK", seen, {
-    likely: means,
-    fix: `${fix}; or accept this risk: --accept-risk ${name}`,
-  });
-}
-
-interface OwnRisk {
-  readonly name: Risk;
-  readonly seen: string;
-  readonly means: string;
-  readonly fix: string;
-}
-
-function ownRisks({ providersNat, routerGuests }: HostFacts): OwnRisk[] {
+function ownRisks({ providersNat, routerGuests }: HostFacts) {
   return [
     ...(providersNat.length > 0 ? [{ ...CGNAT, seen: providersNat.join("; ") }] : []),
     ...(routerGuests.length > 0 ? [{ ...ROUTER_GUEST, seen: routerGuests.join("; ") }] : []),
@@ -135,7 +119,7 @@ function ownRisks({ providersNat, routerGuests }: HostFacts): OwnRisk[] {
 /** Source: docs/facts/tailscale.md#packet-filter. */
 const CGNAT = {
   name: "cgnat",
-  means: "tailscaled's firewall drops packets from 100.64.0.0/10 that do not arrive through the tunnel",
+  likely: "tailscaled's firewall drops packets from 100.64.0.0/10 that do not arrive through the tunnel",
   fix:
     'give tag:tailmox the node attribute "disable-linux-cgnat-drop-rule" in the tailnet policy (Tailscale 1.98 or ' +
     "later), or move this network to another address range",
@@ -144,7 +128,7 @@ const CGNAT = {
 /** Guests start at boot only with quorum, but the node needs this guest to reach the cluster. */
 const ROUTER_GUEST = {
   name: "router-guest",
-  means:
+  likely:
     "after a reboot, guests do not start until the node has quorum, but without this guest the node may be " +
     "unable to reach the cluster. Only nodes that share a LAN and hold a majority of the votes regain quorum " +
     "without it, after a minute or two",
@@ -155,7 +139,7 @@ async function readHostFacts(reader: Reader, node: string, membership: Membershi
   const pve = async (path: string) => (await reader.text(`/etc/pve/${path}`)) ?? "";
   const [resolvesTo, storages, resources, ceph, firewall, clock, freeBytes, network, macs, tailnet] =
     await Promise.all([
-      resolve(reader, node),
+      resolveName(reader, node),
       pve("storage.cfg"),
       pve("ha/resources.cfg"),
       reader.text("/etc/pve/ceph.conf"),
@@ -168,7 +152,7 @@ async function readHostFacts(reader: Reader, node: string, membership: Membershi
     ]);
   const neighbours = macs.size === 0 ? network.neighbours : await pingedNeighbours(reader, network);
   return {
-    resolvesTo,
+    resolvesTo: resolvesTo.filter((address) => !address.startsWith("127.") && address !== "::1"),
     guests: membership.kind === "standalone" ? membership.guests : undefined,
     storages: names(storages),
     haResources: names(resources),
@@ -185,12 +169,6 @@ async function readHostFacts(reader: Reader, node: string, membership: Membershi
 /** Lists the sections of a configuration file, such as `"nas" (nfs)`. */
 function names(sections: string): string[] {
   return parseSections(sections).map(({ type, id }) => `"${id}" (${type})`);
-}
-
-async function resolve(reader: Reader, node: string): Promise<string[]> {
-  const { stdout } = await reader.run(["getent", "ahosts", node], { timeoutMs: 10_000 });
-  const addresses = stdout.split("\n").flatMap((line) => line.split(/\s+/)[0] || []);
-  return [...new Set(addresses)].filter((address) => !address.startsWith("127.") && address !== "::1");
 }
 
 /** Returns this host's tailnet addresses, and whether tailscaled filters packets. A new installation will. */

@@ -47,25 +47,14 @@ export async function decideWhatToDo(context: UpContext, peersBefore: readonly K
 }
 
 /** Binds `decide` to this host's facts. Each decision also announces the elected founder to the peers. */
-async function bindDecision({
-  host,
-  own,
-  tailnet,
-  options,
-  ui,
-}: UpContext): Promise<(known: readonly KnownPeer[]) => Decision> {
+async function bindDecision({ host, own, tailnet, options, ui }: UpContext) {
   const ceph = (await host.text("/etc/pve/ceph.conf")) !== undefined;
   const self = { node: own.node.name, address: tailnet.address, place: own.membership, ceph };
   const { create, without, join } = options;
   const unattended = options.yes && !options.dryRun;
   return (known: readonly KnownPeer[]) => {
     const peers = known.map(({ peer }) => peer);
-    const decision = decide(self, peers, {
-      create,
-      without,
-      unattended,
-      ...(join !== undefined && { join }),
-    });
+    const decision = decide(self, peers, { create, without, unattended, join });
     ui.beacon?.tell({ elects: electedBy(self, decision) });
     return decision;
   };

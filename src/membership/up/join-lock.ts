@@ -1,12 +1,12 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
 import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../pve/lock.ts";
 import { cannotDoWithout, isWhole } from "../../pve/planned-absence.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";
-import { joinRefusal, noShell } from "./refusal-messages.ts";
+import { nameTaken, noShell } from "./refusal-messages.ts";
 import { isSameCluster } from "./rules.ts";
 
 type Self = Pick<LockHolder, "name" | "address">;
@@ -68,11 +68,8 @@ async function completeCluster(
   lockNode: KnownMember,
   settleMs: number,
 ): Promise<ClusterStatus> {
-  let now: ClusterStatus | undefined;
-  const isComplete = await poll(settleMs, 1_000, async () => {
-    now = await lockNode.ask().catch(() => undefined);
-    return now && isWhole(now) ? true : undefined;
-  });
+  const ask = () => lockNode.ask().catch(() => undefined);
+  const now = await pollUntil(settleMs, 1_000, ask, (one) => one !== undefined && isWhole(one));
   if (!now || !isSameCluster(now, cluster)) {
     const state = now ? `is now in "${now.name}"` : "does not respond, or is no longer in a cluster";
     throw new UserError("E_CLUSTER_CHANGED", `${lockNode.name} ${state}`, {
@@ -80,7 +77,7 @@ async function completeCluster(
       fix: "run tailmox up again",
     });
   }
-  if (isComplete) return now;
+  if (isWhole(now)) return now;
   throw new UserError("E_CLUSTER_NOT_WHOLE", `nodes of "${now.name}" are offline: ${votesOf(now)}`, {
     likely: "a node went offline, or another host is joining right now",
     fix: "wait until pvecm status on a cluster node shows all votes, then run tailmox up again",
@@ -90,16 +87,9 @@ async function completeCluster(
 function assertNameFree(cluster: ClusterStatus, self: Self): void {
   const listed = cluster.members.find(({ name }) => sameName(name, self.name));
   if (!listed) return;
-  if (listed.link0 !== self.address) throw joinRefusal({ why: "name taken", cluster, listed }, "");
+  if (listed.link0 !== self.address) throw nameTaken(cluster, listed);
   throw new UserError("E_CLUSTER_CHANGED", `"${cluster.name}" already lists this host`, {
     likely: "another join of this host was started at the same time",
     fix: "run tailmox up again",
   });
 }
-
-/** Stands in for the lock in plans without a join. */
-export const NO_LOCK: JoinLock = {
-  take: async () => undefined,
-  members: () => [],
-  release: async () => undefined,
-};

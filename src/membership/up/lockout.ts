@@ -1,9 +1,7 @@
 import { isIP } from "node:net";
-import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { parseJson } from "../../host/json.ts";
-import { type Lan, readLans } from "../../host/network.ts";
+import { type Lan, readLans, readRoute } from "../../host/network.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { type AdminSession, lockedOut, parseFirewall } from "../../pve/firewall.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
@@ -29,22 +27,13 @@ export async function assertNoLockout(
   decision: Decision,
   known: readonly KnownPeer[],
 ): Promise<void> {
-  if (decision.kind !== "create" && decision.kind !== "join") return;
-  const member =
-    decision.kind === "join"
-      ? known.find(({ peer }) => peer.address === decision.through.address)
-      : undefined;
-  // A join is decided only with a connection to the node, so this is always set.
-  const source = decision.kind === "create" ? host : member?.contact.shell;
-  if (!source) return;
   const peers = known.map(({ peer }) => peer);
-  await assertNotLockedOut(
-    host,
-    source,
-    identity,
-    peers,
-    decision.kind === "join" ? decision.through.name : undefined,
-  );
+  if (decision.kind === "create") return assertNotLockedOut(host, host, identity, peers, undefined);
+  if (decision.kind !== "join") return;
+  const { name, address } = decision.through;
+  // A join is decided only with a connection to the node, so this is always set.
+  const shell = known.find(({ peer }) => peer.address === address)?.contact.shell;
+  if (shell) await assertNotLockedOut(host, shell, identity, peers, name);
 }
 
 /** Checks for a lockout against the firewall files on `source`. `member` is its name if it is not this host. */
@@ -95,9 +84,8 @@ async function ownLan(
 ): Promise<Lan | undefined> {
   const named = lans.find(({ address }) => resolvesTo.includes(address) && !inTailnetRange(address));
   if (named) return named;
-  // Any public address will do, because this only looks up the route and sends nothing.
-  const { stdout } = await host.run(["ip", "-json", "route", "get", "192.0.2.1"], { timeoutMs: 5_000 });
-  const [route] = routeJson.safeParse(parseJson(stdout)).data ?? [];
+  // Any public address will do, because nothing is sent.
+  const route = await readRoute(host, "192.0.2.1");
   return lans.find(({ address }) => address === route?.prefsrc);
 }
 
@@ -113,8 +101,6 @@ function lockout(out: readonly AdminSession[], member: string | undefined): User
       '"management" (create it if necessary); see tailmox help ports',
   });
 }
-
-const routeJson = z.array(z.object({ prefsrc: z.string().optional() }));
 
 /**
  * Returns the addresses from which administrators are connected. sudo and tmux remove SSH_CONNECTION, so all SSH

@@ -27,7 +27,7 @@ import { offerService } from "../steps/offer-service.ts";
 import { assertNoOtherCluster } from "./create-or-join.ts";
 import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
-import { joinLockOn, NO_LOCK } from "./join-lock.ts";
+import { joinLockOn } from "./join-lock.ts";
 import { contactOf, otherShells, shellOn } from "./peers.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
@@ -103,22 +103,15 @@ async function planMembership(
   const { host, own, options } = context;
   const self = selfIn(context);
   const imports = decision.kind === "join" ? await planGuests(context, decision, known) : undefined;
-  const input = {
-    host,
-    self,
-    known,
-    options,
-    ringPosition: join?.ringPosition,
-    ...imports,
-    addressChange,
-  };
   const assertStillFirst = () => assertNoOtherCluster(context, known);
+  const input = { host, self, known, options, ringPosition: join?.ringPosition, ...imports, addressChange };
   const steps = await planSteps(decision, { ...input, assertStillFirst });
   const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (creates the cluster: ${decision.why})` : ""}`;
   if (steps.length === 0) return { title, steps, losses: [] };
   // An existing node has the cluster's storages, which were checked when the cluster was formed.
   const isRenamed = decision.kind !== "already member" && steps.some(({ name }) => name === "hosts file");
   const members = decision.kind === "join" ? decision.cluster.members : [];
+  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
   const named = [
     ...(isRenamed ? await storageRisks(host, namesOfAll(self, members)) : []),
     ...(imports && decision.kind === "join" ? firewallRisk(imports.merge, decision.cluster.name) : []),
@@ -135,13 +128,7 @@ async function planMembership(
       ...(await consequencesOf(host, decision, imports?.merge, formatImportedGuests(input))),
       ...formatAway(awayIn({ members })),
       ...owed,
-      ...(decision.kind === "join"
-        ? await joinFencingWarnings(
-            contactOf(decision.through, known).contact.shell,
-            decision.cluster,
-            self.name,
-          )
-        : []),
+      ...(decision.kind === "join" ? await joinFencingWarnings(member, decision.cluster, self.name) : []),
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
       ...(addressChange ? oldDeviceWarning(self) : []),
     ],
@@ -232,7 +219,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
       ...(published === undefined || published === address
         ? []
         : [publishAddress({ node, address, renewCertificate: true })]),
-      updateNodeNames({ ...self, node, lackedBy, reach, lock: NO_LOCK }),
+      updateNodeNames({ ...self, node, lackedBy, reach }),
     ];
   }
   if (decision.kind === "create") {

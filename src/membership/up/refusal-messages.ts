@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { votesOf } from "../../links/index.ts";
-import { type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./rules.ts";
 
 /** Turns a refusal into an error with a likely cause and a fix. */
@@ -26,16 +26,67 @@ export function refusalError(
 function errorFor(refusal: Refusal, tag: string): UserError {
   switch (refusal.why) {
     case "ceph":
+      return new UserError("E_CEPH", "this host has a Ceph configuration, which a join would replace", {
+        likely: `/etc/pve/ceph.conf would be replaced by that of ${formatCluster(refusal.cluster)}`,
+        fix: "if this host no longer uses Ceph, permanently delete its Ceph data and configuration with pveceph purge, then run tailmox up again",
+      });
     case "name taken":
+      return nameTaken(refusal.cluster, refusal.listed);
     case "qdevice":
+      return new UserError("E_CLUSTER_NOT_WHOLE", `"${refusal.cluster.name}" has a QDevice`, {
+        likely:
+          "it is set up for the current nodes; a new node would have no certificate for it, and would not get its vote",
+        fix: "run tailmox qdevice remove on a cluster node, then tailmox up on this host. If the number of nodes is then even, add the QDevice again with tailmox qdevice add HOST",
+      });
     case "cluster not whole":
-    case "half moved":
-    case "more links":
-    case "lan cluster":
+      return new UserError(
+        "E_CLUSTER_NOT_WHOLE",
+        `not all nodes of "${refusal.cluster.name}" are online: ${missing(refusal.cluster)}`,
+        {
+          likely: "a node is powered off, or the other nodes cannot reach it",
+          fix: "bring the node online. If it is offline on purpose, run tailmox away NODE on a cluster node. Only if it will never return, remove it permanently with tailmox remove NODE (guests whose disks exist only there are lost)",
+        },
+      );
     case "link0 elsewhere":
+      return new UserError(
+        "E_PEER_NOT_FOUND",
+        `"${refusal.cluster.name}" has nodes that this host cannot see`,
+        {
+          likely: `the nodes at ${refusal.links.join(", ")} are not in this tailnet, are not tagged, or are hidden by the tailnet policy`,
+          fix: `give every node the tag ${tag}, then run tailmox tailnet policy check --remote`,
+        },
+      );
+    case "half moved":
+      return new UserError(
+        "E_LAN_CLUSTER",
+        `"${refusal.cluster.name}" is only partly moved between its LAN and the tailnet`,
+        {
+          likely: "the move is still in progress, or was interrupted",
+          fix: "run tailmox up on one of its nodes to finish the move, then on this host again",
+        },
+      );
+    case "more links":
+      return new UserError(
+        "E_COROSYNC_LINKS",
+        `the nodes of "${refusal.cluster.name}" have ${refusal.links} corosync links each`,
+        {
+          likely: "a second link was added by hand, and a new node needs an address on each link",
+          fix: "join by hand on this host with pvecm add NODE --link0 ... --link1 ..., or remove the second link; see tailmox help recovery",
+        },
+      );
+    case "lan cluster":
+      return new UserError(
+        "E_LAN_CLUSTER",
+        `"${refusal.cluster.name}" is a cluster on a LAN: its link 0 is ${refusal.links.join(", ")}`,
+        {
+          likely: "it was created without tailmox, and its nodes do not use the tailnet",
+          fix: "run tailmox up on one of its nodes to move the cluster onto the tailnet, then on this host again",
+        },
+      );
     case "no shell":
+      return noShell(refusal.peer);
     case "unconfirmed":
-      return joinRefusal(refusal, tag);
+      return unconfirmed(refusal.peer, refusal.cluster);
     case "member away":
       return refusal.error;
     case "address changed":
@@ -138,93 +189,8 @@ function expectation({ name, elects }: Peer): string {
   return `${name} expects ${elects}`;
 }
 
-type JoinRefusal = Extract<
-  Refusal,
-  {
-    why:
-      | "ceph"
-      | "name taken"
-      | "qdevice"
-      | "cluster not whole"
-      | "half moved"
-      | "more links"
-      | "lan cluster"
-      | "link0 elsewhere"
-      | "no shell"
-      | "unconfirmed";
-  }
->;
-
-/** Turns a refused join into an error with a likely cause and a fix. */
-export function joinRefusal(refusal: JoinRefusal, tag: string): UserError {
-  switch (refusal.why) {
-    case "ceph":
-      return new UserError("E_CEPH", "this host has a Ceph configuration, which a join would replace", {
-        likely: `/etc/pve/ceph.conf would be replaced by that of ${formatCluster(refusal.cluster)}`,
-        fix: "if this host no longer uses Ceph, permanently delete its Ceph data and configuration with pveceph purge, then run tailmox up again",
-      });
-    case "name taken":
-      return nameTaken(refusal);
-    case "qdevice":
-      return new UserError("E_CLUSTER_NOT_WHOLE", `"${refusal.cluster.name}" has a QDevice`, {
-        likely:
-          "it is set up for the current nodes; a new node would have no certificate for it, and would not get its vote",
-        fix: "run tailmox qdevice remove on a cluster node, then tailmox up on this host. If the number of nodes is then even, add the QDevice again with tailmox qdevice add HOST",
-      });
-    case "cluster not whole":
-      return new UserError(
-        "E_CLUSTER_NOT_WHOLE",
-        `not all nodes of "${refusal.cluster.name}" are online: ${missing(refusal.cluster)}`,
-        {
-          likely: "a node is powered off, or the other nodes cannot reach it",
-          fix: "bring the node online. If it is offline on purpose, run tailmox away NODE on a cluster node. Only if it will never return, remove it permanently with tailmox remove NODE (guests whose disks exist only there are lost)",
-        },
-      );
-    case "link0 elsewhere":
-      return new UserError(
-        "E_PEER_NOT_FOUND",
-        `"${refusal.cluster.name}" has nodes that this host cannot see`,
-        {
-          likely: `the nodes at ${refusal.links.join(", ")} are not in this tailnet, are not tagged, or are hidden by the tailnet policy`,
-          fix: `give every node the tag ${tag}, then run tailmox tailnet policy check --remote`,
-        },
-      );
-    case "half moved":
-      return new UserError(
-        "E_LAN_CLUSTER",
-        `"${refusal.cluster.name}" is only partly moved between its LAN and the tailnet`,
-        {
-          likely: "the move is still in progress, or was interrupted",
-          fix: "run tailmox up on one of its nodes to finish the move, then on this host again",
-        },
-      );
-    case "more links":
-      return new UserError(
-        "E_COROSYNC_LINKS",
-        `the nodes of "${refusal.cluster.name}" have ${refusal.links} corosync links each`,
-        {
-          likely: "a second link was added by hand, and a new node needs an address on each link",
-          fix: "join by hand on this host with pvecm add NODE --link0 ... --link1 ..., or remove the second link; see tailmox help recovery",
-        },
-      );
-    case "lan cluster":
-      return new UserError(
-        "E_LAN_CLUSTER",
-        `"${refusal.cluster.name}" is a cluster on a LAN: its link 0 is ${refusal.links.join(", ")}`,
-        {
-          likely: "it was created without tailmox, and its nodes do not use the tailnet",
-          fix: "run tailmox up on one of its nodes to move the cluster onto the tailnet, then on this host again",
-        },
-      );
-    case "no shell":
-      return noShell(refusal.peer);
-    case "unconfirmed":
-      return unconfirmed(refusal.peer, refusal.cluster);
-  }
-}
-
 /** If the listed node is offline, this host was probably reinstalled, and the old entry has to be removed first. */
-function nameTaken({ cluster, listed }: Extract<JoinRefusal, { why: "name taken" }>): UserError {
+export function nameTaken(cluster: ClusterStatus, listed: ClusterNode): UserError {
   const { name, link0, online } = listed;
   if (online) {
     return new UserError("E_NAME_TAKEN", `"${cluster.name}" already has a node named ${name}, at ${link0}`, {

@@ -16,7 +16,7 @@ interface DecideOptions {
   /** Creates the cluster on this host, even if another host would be elected. */
   readonly create?: boolean;
   /** The name or address of the peer to join through. */
-  readonly join?: string;
+  readonly join?: string | undefined;
   /** The names or addresses of peers that may be unknown or unreachable when the cluster is created. */
   readonly without?: readonly string[];
   /** Nobody reviews the plan, so a node that no other host confirms must be named with `join`. */
@@ -171,16 +171,17 @@ function electFounder(
   const voters = peers.filter((peer) => !without.includes(peer));
   const unknown = voters.filter((peer) => !isKnown(peer));
   if (unknown.length > 0) return refuse({ why: "peers unknown", peers: unknown });
-  const [founder] = [{ name: own.node, address: own.address, membership }, ...voters.map(candidate)].sort(
+  const self = { name: own.node, address: own.address, membership };
+  const [founder = self] = [self, ...voters.map(candidate)].sort(
     (a, b) => byGuests(a.membership, b.membership) || compareAddresses(a.address, b.address),
   );
-  const isOwn = founder === undefined || founder.address === own.address;
-  const why = founder?.membership.running
+  const isOwn = founder.address === own.address;
+  const why = founder.membership.running
     ? "it has the most running guests"
-    : founder?.membership.guests
+    : founder.membership.guests
       ? "it has the most guests"
       : "it has the lowest tailnet address";
-  const elected: Founder = isOwn ? { name: own.node, address: own.address } : founderOf(founder);
+  const elected: Founder = { name: founder.name, address: founder.address };
   const dissent = voters.filter(({ elects }) => elects !== undefined && elects !== elected.address);
   const waits = !isOwn && !isForced;
   // A host that waits for the founder does not need to reach the other hosts yet.
@@ -200,10 +201,6 @@ function isKnown({ verdict }: Peer): boolean {
 
 function isReached({ obstacles }: Peer): boolean {
   return obstacles.length === 0;
-}
-
-function founderOf({ name, address }: Founder): Founder {
-  return { name, address };
 }
 
 function candidate({ name, address, verdict }: Peer) {

@@ -1,7 +1,6 @@
 import { isIPv4 } from "node:net";
-import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
-import { parseJson } from "../../host/json.ts";
+import { readRoute, resolveName } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
@@ -50,7 +49,9 @@ export async function planSettings(
 async function affectedSessions(host: Host, { name }: HurtfulSetting, address: string): Promise<string[]> {
   if (name === "ssh") return (await isTailnetSession(host, address)) ? ["your own session"] : [];
   if (name !== "accept-routes") return [];
-  return (await sessionsBySubnetRoute(host)).map((from) => `the session from ${from}`);
+  // Only administrators behind a subnet router depend on it.
+  const sessions = (await sessionsThroughTunnel(host)).filter((from) => !isOfTailnet(from));
+  return sessions.map((from) => `the session from ${from}`);
 }
 
 /** Describes what would stop working on this host if a setting were disabled. */
@@ -65,8 +66,8 @@ async function throughSubnetRoute(host: Host): Promise<string[]> {
   const servers = await readRemoteServers(host);
   const found = await Promise.all(
     servers.map(async (one) => {
-      const address = await addressOf(host, one.server);
-      if (address === undefined || !(await isBySubnetRoute(host, address))) return [];
+      const address = isIPv4(one.server) ? one.server : (await resolveName(host, one.server)).find(isIPv4);
+      if (address === undefined || isOfTailnet(address) || !(await isThroughTunnel(host, address))) return [];
       return [formatDependency(one, `${address} is reached through a subnet route`)];
     }),
   );
@@ -82,12 +83,6 @@ async function throughMagicDns(host: Host, { self, peers }: TailnetStatus): Prom
     .filter(({ server }) => !isIPv4(server) && (server.endsWith(domain) || short.has(server)))
     .filter(({ server }) => resolveIn(hosts, server).length === 0)
     .map((one) => formatDependency(one, "only MagicDNS resolves this name"));
-}
-
-async function addressOf(host: Host, server: string): Promise<string | undefined> {
-  if (isIPv4(server)) return server;
-  const { stdout } = await host.run(["getent", "ahosts", server], { timeoutMs: 10_000 });
-  return stdout.split(/\s+/).find(isIPv4);
 }
 
 function formatDependency({ what, server }: RemoteServer, why: string): string {
@@ -124,25 +119,11 @@ export async function sessionsThroughTunnel(reader: Reader): Promise<string[]> {
   return administrators.filter((_, index) => through[index]);
 }
 
-/** Returns the addresses of administrators who are behind a subnet router, and depend on accept-routes. */
-async function sessionsBySubnetRoute(reader: Reader): Promise<string[]> {
-  return (await sessionsThroughTunnel(reader)).filter((address) => !isOfTailnet(address));
-}
-
-/** Reports whether an address outside the tailnet is routed through the tunnel. */
-async function isBySubnetRoute(reader: Reader, address: string): Promise<boolean> {
-  return !isOfTailnet(address) && (await isThroughTunnel(reader, address));
-}
-
 async function isThroughTunnel(reader: Reader, address: string): Promise<boolean> {
-  const { stdout } = await reader.run(["ip", "-json", "route", "get", address], { timeoutMs: 5_000 });
-  const [route] = routeJson.safeParse(parseJson(stdout)).data ?? [];
-  return route?.dev.startsWith("tailscale") ?? false;
+  return (await readRoute(reader, address))?.dev?.startsWith("tailscale") ?? false;
 }
 
 /** The prefix is the tailnet's IPv6 range (tailscale.com/net/tsaddr). */
 function isOfTailnet(address: string): boolean {
   return inTailnetRange(address) || address.toLowerCase().startsWith("fd7a:115c:a1e0:");
 }
-
-const routeJson = z.array(z.object({ dev: z.string().default("") }));

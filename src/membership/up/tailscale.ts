@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { keepSecret } from "../../host/log.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { LocalNode } from "../../pve/node.ts";
@@ -41,13 +41,10 @@ export async function joinTailnet(
 }
 
 /** A daemon that has just started does not yet know whether it is logged in. */
-async function settledTailnet(host: Host): Promise<TailnetFacts> {
-  const settled = await poll(15_000, 500, async () => {
-    const facts = await readTailnet(host);
-    const unsettled = facts.kind === "answers" && ["NoState", "Starting"].includes(facts.status.state);
-    return unsettled ? undefined : facts;
-  });
-  return settled ?? readTailnet(host);
+function settledTailnet(host: Host): Promise<TailnetFacts> {
+  const isSettled = (facts: TailnetFacts) =>
+    facts.kind !== "answers" || !["NoState", "Starting"].includes(facts.status.state);
+  return pollUntil(15_000, 500, () => readTailnet(host), isSettled);
 }
 
 /**

@@ -102,26 +102,27 @@ async function planUndo(
   const wasInterrupted = !hosts && hasOrder && publish && !(await publish.check(host));
   return [
     // This comes first, because it refuses while a ZFS hold is still needed.
-    ...((await hasProtection(host)) ? [revertStep(PROTECTION, removeProtection)] : []),
+    ...((await hasProtection(host)) ? [PROTECTION] : []),
     ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
-    ...((await host.text(SHAPER)) === undefined ? [] : [revertStep(BANDWIDTH, unshape)]),
+    ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,
     ...(await undoWeb(host, node.name, tailnet)),
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),
-    ...((await hasTemplateLines(host)) ? [revertStep(TEMPLATE, cleanTemplate)] : []),
+    ...((await hasTemplateLines(host)) ? [TEMPLATE] : []),
     ...(publish && (hosts || wasInterrupted) ? [publish] : []),
-    ...((await hasLanFallback(host)) ? [revertStep(LAN_FALLBACK, removeLanFallback)] : []),
-    ...(hasOrder ? [revertStep(DROP_IN, removeDropIn)] : []),
+    ...((await hasLanFallback(host)) ? [LAN_FALLBACK] : []),
+    ...(hasOrder ? [DROP_IN] : []),
     ...(await undoTailscale(host, node, tailnet, options)),
   ];
 }
 
 /** Makes a step that reverts one change. It is planned only if that change is present, so it needs no check. */
 function revertStep(
-  description: Pick<Step, "name" | "title" | "why" | "usually">,
   revert: (host: Host) => Promise<void>,
+  description: Pick<Step, "name" | "title" | "why"> & Partial<Pick<Step, "usually">>,
 ): Step {
   return {
+    usually: "usually 1 s",
     ...description,
     check: async () => false,
     do: async (host) => {
@@ -140,14 +141,14 @@ async function undoTailscale(
 ): Promise<Step[]> {
   if (tailnet.kind === "not installed") {
     const ours = (await host.text(LIST_PATH)) === sourcesList(codename);
-    return ours ? [revertStep(REPOSITORY, removeList)] : [];
+    return ours ? [REPOSITORY] : [];
   }
   if (!options.tailscale) return [];
   const address = tailnet.kind === "answers" ? (tailnet.status.self.address ?? "") : "";
   const isCutOff = async () =>
     (await isTailnetSession(host, address)) || (await sessionsThroughTunnel(host)).length > 0;
   if (!options.acceptRisks.includes("lose-ssh") && (await isCutOff())) throw losesSsh();
-  return [revertStep(TAILSCALE, removeTailscale)];
+  return [TAILSCALE];
 }
 
 async function removeTailscale(host: Host): Promise<void> {
@@ -163,42 +164,39 @@ function removeList(host: Host): Promise<void> {
   );
 }
 
-const PROTECTION = {
+const PROTECTION = revertStep(removeProtection, {
   name: "data protection",
   title: "remove the service that protects unreplicated data, and release its ZFS holds",
   usually: "usually 2 s",
-};
-const DROP_IN = {
+});
+const DROP_IN = revertStep(removeDropIn, {
   name: "corosync drop-in",
   title: "remove the systemd drop-in that starts corosync after tailscaled",
-  usually: "usually 1 s",
-};
-const LAN_FALLBACK = {
+});
+const LAN_FALLBACK = revertStep(removeLanFallback, {
   name: "LAN fallback",
   title: "remove the service that lets corosync use the LAN while the tailnet is down",
-  usually: "usually 1 s",
-};
-const BANDWIDTH = {
+});
+const BANDWIDTH = revertStep(unshape, {
   name: "bandwidth",
   title: "remove the traffic shaping that tailmox bandwidth set up",
-  usually: "usually 1 s",
-};
-const TEMPLATE = {
+});
+const TEMPLATE = revertStep(cleanTemplate, {
   name: "cloud-init",
   title: "remove tailmox's entries from the cloud-init template for /etc/hosts",
   usually: "usually under 1 s",
-};
-const REPOSITORY = {
+});
+const REPOSITORY = revertStep(removeList, {
   name: "repository",
   title: `remove Tailscale's apt repository (${LIST_PATH})`,
   usually: "usually under 1 s",
-};
-const TAILSCALE = {
+});
+const TAILSCALE = revertStep(removeTailscale, {
   name: "Tailscale",
   title: "log out of the tailnet, and remove Tailscale and its apt repository",
   why: "this host permanently loses its tailnet address; the device stays in the admin console until you delete it",
   usually: "usually 5-10 s",
-};
+});
 
 function stillInCluster(node: string, cluster: string, wasMoved: boolean): UserError {
   return new UserError("E_UNDO_MEMBER", `${node} is still in the cluster "${cluster}"`, {
@@ -228,37 +226,32 @@ async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise
   const hasFiles = (await host.text(CERTIFICATE.cert)) !== undefined;
   const offered = self === undefined ? [] : await askOwnServices(host, dnsName);
   return [
-    ...offered.map((service) => revertStep(describeService(service), (own) => withdrawService(own, service))),
-    ...(serves ? [revertStep(SERVE, stopServing)] : []),
-    ...((await hasRenewal(host)) ? [revertStep(RENEWAL, stopRenewing)] : []),
-    ...(isSet ? [revertStep(PROXY_CERTIFICATE, (own) => unsetCertificate(own, node))] : []),
-    ...(hasFiles ? [revertStep(CERTIFICATE_FILES, removeCertificate)] : []),
+    ...offered.map(withdrawal),
+    ...(serves ? [SERVE] : []),
+    ...((await hasRenewal(host)) ? [RENEWAL] : []),
+    ...(isSet ? [revertStep((own) => unsetCertificate(own, node), PROXY_CERTIFICATE)] : []),
+    ...(hasFiles ? [CERTIFICATE_FILES] : []),
   ];
 }
 
-const SERVE = {
+const SERVE = revertStep(stopServing, {
   name: "web interface",
   title: "stop serving the web interface on port 443 of the tailnet (tailscale serve --https=443 off)",
-  usually: "usually 1 s",
-};
-const describeService = (service: string) => ({
-  name: "Service",
-  title: `stop serving ${service} (tailscale serve clear ${service})`,
-  usually: "usually 1 s",
 });
-const RENEWAL = {
-  name: "renewal",
-  title: "remove the timer that renews the certificate",
-  usually: "usually 1 s",
-};
+const withdrawal = (service: string) =>
+  revertStep((host) => withdrawService(host, service), {
+    name: "Service",
+    title: `stop serving ${service} (tailscale serve clear ${service})`,
+  });
+const RENEWAL = revertStep(stopRenewing, { name: "renewal", title: "remove the timer that renews the certificate" });
 const PROXY_CERTIFICATE = {
   name: "certificate",
   title:
     "switch back to the default Proxmox certificate, and delete the Tailscale certificate (pvenode cert delete)",
   usually: "usually 2 s",
 };
-const CERTIFICATE_FILES = {
+const CERTIFICATE_FILES = revertStep(removeCertificate, {
   name: "certificate files",
   title: "remove the Tailscale certificate and key from /var/lib/tailmox",
   usually: "usually under 1 s",
-};
+});

@@ -1,12 +1,13 @@
 import { randomUUID } from "node:crypto";
 import { messageOf, UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil } from "../../host/run.ts";
 import type { Phase, Progress } from "../../host/ui.ts";
-import { countRunning, readMembership } from "../../pve/membership.ts";
+import { countRunning } from "../../pve/membership.ts";
 import { missingVotes, withoutAway } from "../../pve/planned-absence.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { finishImport } from "../import/import.ts";
+import { tryReadCluster } from "../steps/own-cluster.ts";
 import { releaseGuard } from "./resume.ts";
 import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
 
@@ -52,14 +53,16 @@ export async function verifyMember(
 ): Promise<ClusterStatus> {
   const waitMs = changed ? 40_000 : 5_000;
   const phase = progress.phase("Verify", "checking the cluster (usually 1-5 s)");
-  let cluster: ClusterStatus | undefined;
-  const isHealthy = await poll(waitMs, 500, async () => {
-    const membership = await readMembership(host).catch(() => undefined);
-    cluster = membership?.kind === "member" ? membership.cluster : undefined;
-    return cluster && problemsOf(cluster, node, address).length === 0 ? true : undefined;
-  });
-  if (!isHealthy || !cluster) {
-    const problems = cluster ? problemsOf(cluster, node, address) : ["this host is not in a cluster"];
+  const problemsIn = (cluster: ClusterStatus | undefined) =>
+    cluster ? problemsOf(cluster, node, address) : ["this host is not in a cluster"];
+  const cluster = await pollUntil(
+    waitMs,
+    500,
+    () => tryReadCluster(host),
+    (now) => problemsIn(now).length === 0,
+  );
+  const problems = problemsIn(cluster);
+  if (!cluster || problems.length > 0) {
     const likely = "a node is offline, or a firewall blocks UDP 5405 between two nodes";
     throw failed(`after ${waitMs / 1000} s: ${problems.join("; ")}`, likely);
   }
@@ -166,21 +169,12 @@ export async function writtenEverywhere(
 }
 
 /** Returns undefined if the node did not respond. */
-async function isRead(
-  reader: Reader,
-  path: string,
-  text: string,
-  waitMs: number,
-): Promise<boolean | undefined> {
-  let answers = true;
-  const read = await poll(waitMs, 100, async () => {
-    // pmxcfs creates and fills a file with two messages, so the file is empty at first.
-    const found = await reader.text(path).then(
-      (now) => ({ now }),
+function isRead(reader: Reader, path: string, text: string, waitMs: number): Promise<boolean | undefined> {
+  const read = () =>
+    reader.text(path).then(
+      (now) => now === text,
       () => undefined,
     );
-    answers = found !== undefined;
-    return found?.now === text ? true : undefined;
-  });
-  return read ?? (answers ? false : undefined);
+  // pmxcfs creates and fills a file with two messages, so the file is empty at first.
+  return pollUntil(waitMs, 100, read, Boolean);
 }

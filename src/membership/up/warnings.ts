@@ -2,13 +2,14 @@ import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { resolveName } from "../../host/network.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
 import { type ClusterStatus, type Peer, sameName } from "../../pve/types.ts";
 import type { Merge } from "../import/merge.ts";
 import { missingKeys } from "../rollback/service.ts";
-import { inStorages, type RemoteServer } from "./remote-servers.ts";
+import { inStorages } from "./remote-servers.ts";
 import type { Decision } from "./rules.ts";
 import type { Risk } from "./types.ts";
 
@@ -55,7 +56,7 @@ function formatMerge({ comes, renamed, holds, left }: Merge, guests: string | un
 }
 
 /** A risk that the user has to accept with --accept-risk. */
-interface NamedRisk {
+export interface NamedRisk {
   readonly name: Risk;
   readonly error: UserError;
 }
@@ -71,15 +72,21 @@ export function firewallRisk({ firewall }: Merge, cluster: string): NamedRisk[] 
   const message = on
     ? `the firewall is disabled here but enabled in "${cluster}": the cluster's rules will apply to this host after the join${ids}`
     : `the firewall is enabled here but disabled in "${cluster}": after the join, this host and its guests will be unfiltered${ids}`;
-  return risk("firewall-switch", message, {
-    likely: "the firewall is enabled or disabled for the whole cluster (Datacenter > Firewall > Options)",
-    fix: "set this option here as it is in the cluster, and check that everything still works",
-  });
+  return [
+    namedRisk("firewall-switch", message, {
+      likely: "the firewall is enabled or disabled for the whole cluster (Datacenter > Firewall > Options)",
+      fix: "set this option here as it is in the cluster, and check that everything still works",
+    }),
+  ];
 }
 
-function risk(name: Risk, message: string, { likely, fix }: { likely: string; fix: string }): NamedRisk[] {
+export function namedRisk(
+  name: Risk,
+  message: string,
+  { likely, fix }: Pick<UserError, "likely" | "fix">,
+): NamedRisk {
   const more = `; or accept this risk: --accept-risk ${name}`;
-  return [{ name, error: new UserError("E_RISK", message, { likely, fix: `${fix}${more}` }) }];
+  return { name, error: new UserError("E_RISK", message, { likely, fix: `${fix}${more}` }) };
 }
 
 /** If the tailnet policy hides the peers, this host looks exactly like the first one in its tailnet. */
@@ -124,22 +131,23 @@ function keyName(line: string): string {
 export async function storageRisks(host: Host, entries: readonly HostsEntry[]): Promise<NamedRisk[]> {
   const moved = await movedStorages(host, entries);
   if (moved.length === 0) return [];
-  return risk("storage-name", moved.join("; "), {
-    likely:
-      "/etc/pve/storage.cfg refers to the server by its node name, which will resolve to its tailnet address",
-    fix: "replace the name in that file with an IP address or NODE.lan",
-  });
+  return [
+    namedRisk("storage-name", moved.join("; "), {
+      likely:
+        "/etc/pve/storage.cfg refers to the server by its node name, which will resolve to its tailnet address",
+      fix: "replace the name in that file with an IP address or NODE.lan",
+    }),
+  ];
 }
 
 /** Describes the storages whose server has one of these names and currently resolves to a different address. */
 async function movedStorages(host: Host, entries: readonly HostsEntry[]): Promise<string[]> {
   const storages = inStorages((await host.text("/etc/pve/storage.cfg")) ?? "");
   const found = await Promise.all(
-    storages.map(async ({ what, server }: RemoteServer) => {
+    storages.map(async ({ what, server }) => {
       const entry = entries.find(({ name }) => isNameOf(server, name));
       if (!entry) return [];
-      const { stdout } = await host.run(["getent", "ahosts", server], { timeoutMs: 10_000 });
-      const now = stdout.split(/\s+/).find(isIPv4);
+      const now = (await resolveName(host, server)).find(isIPv4);
       if (now === undefined || now === entry.address) return [];
       return [
         `${what} on ${server} would be reached through the tailnet: ${entry.address} instead of ${now}`,

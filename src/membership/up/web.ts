@@ -3,6 +3,7 @@ import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { tryTls, untilSteady } from "../../host/tls.ts";
 import type { Phase } from "../../host/ui.ts";
+import type { HostsEntry } from "../../pve/hosts-file.ts";
 import {
   daysUntil,
   hasAcme,
@@ -40,13 +41,6 @@ export interface WebPlan extends PagePlan {
   readonly service: ServiceName | undefined;
 }
 
-/** The names and the address under which browsers reach this host. */
-interface WebPage {
-  readonly name: string;
-  readonly dnsName: string;
-  readonly address: string;
-}
-
 /**
  * Phase 3: plans how browsers will reach this host. Throws if --web or --service asks for something impossible. It
  * changes nothing.
@@ -72,7 +66,7 @@ export async function showWeb(
 }
 
 /** Plans the access to the web interface under this host's own name. */
-async function planPage({ host, tailnet, options, ui }: UpContext, page: WebPage): Promise<PagePlan> {
+async function planPage({ host, tailnet, options, ui }: UpContext, page: HostsEntry): Promise<PagePlan> {
   const phase = ui.progress.phase("Web", "checking port 443 and the certificate");
   const choice = chooseWeb(await readWeb(host, page.name, tailnet), options.web);
   if (choice.kind === "none") {
@@ -92,7 +86,7 @@ const WEB_PAGE = "web page";
 
 function stepsFor(
   kind: "serve" | "cert",
-  { name: node, dnsName, address }: WebPage,
+  { name: node, dnsName, address }: HostsEntry,
   { staging }: Pick<UpOptions, "staging">,
 ): Step[] {
   if (staging) return [fetchCertificate(dnsName, { toFiles: false })];
@@ -112,21 +106,17 @@ async function showPage(
   if (error) return { kind: "none", reason: `${error.message}: ${error.likely}` };
   if (steps.length === 0 || web.kind === "none") return web;
   // pveproxy's old workers present the old certificate for about 5 s (docs/facts/proxmox.md#certificates).
-  const timeouts = web.kind === "cert" ? { steadyMs: 15_000 } : {};
-  return verified(
-    context.ui.progress.phase("Web", "testing the web interface"),
-    web.kind,
-    selfIn(context),
-    timeouts,
-  );
+  const steadyMs = web.kind === "cert" ? 15_000 : undefined;
+  const phase = context.ui.progress.phase("Web", "testing the web interface");
+  return verified(phase, web.kind, selfIn(context), steadyMs);
 }
 
 /** Ends the phase with the result of a real TLS connection. */
 async function verified(
   phase: Phase,
   kind: WebKind,
-  { dnsName, address }: Pick<WebPage, "dnsName" | "address">,
-  { steadyMs }: { steadyMs?: number } = {},
+  { dnsName, address }: HostsEntry,
+  steadyMs?: number,
 ): Promise<Web> {
   const port = kind === "serve" ? 443 : 8006;
   const url = `https://${dnsName}${port === 443 ? "" : `:${port}`}`;

@@ -1,0 +1,20 @@
+import type { Reader } from "../../host/host.ts";
+import { waitFor } from "../../host/run.ts";
+import { parseMembers, readMembership } from "../../pve/membership.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
+
+/* These read a host whose pmxcfs may be restarting. They never throw, and undefined does not prove anything. */
+
+export async function tryReadCluster(reader: Reader): Promise<ClusterStatus | undefined> {
+  const membership = await readMembership(reader).catch(() => undefined);
+  return membership?.kind === "member" ? membership.cluster : undefined;
+}
+
+export async function tryReadMembers(reader: Reader) {
+  return parseMembers((await reader.text("/etc/pve/.members").catch(() => undefined)) ?? "");
+}
+
+/** Returns false if the host has no quorum after 30 s. */
+export function untilQuorate(reader: Reader): Promise<boolean> {
+  return waitFor(30_000, 500, async () => (await tryReadCluster(reader))?.quorate === true);
+}
