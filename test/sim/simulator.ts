@@ -1,3 +1,4 @@
+import { spyOn } from "bun:test";
 import { join } from "node:path";
 import { Glob } from "bun";
 import { useClock } from "../../src/host/clock.ts";
@@ -69,6 +70,8 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
   const { log, error } = console;
   // tailmox's services write their journal to the console.
   console.log = console.error = (line: unknown) => sim.log.push(`(journal) ${line}`);
+  // The simulated addresses may belong to real machines, so no request may leave this process.
+  const network = spyOn(globalThis, "fetch").mockRejectedValue(new Error("the simulator has no web server"));
   try {
     const protect = () =>
       Promise.all(
@@ -84,6 +87,7 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
     return await sim.clock.drive(prepare().then(() => body(sim)));
   } finally {
     restoreClock();
+    network.mockRestore();
     Object.assign(console, { log, error });
     if (process.env.TAILMOX_SIM_LOG) log(sim.log.join("\n"));
     sim.assertNoDefects();

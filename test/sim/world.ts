@@ -155,6 +155,8 @@ export class SimNode {
   /** Set by `pvecm expected`. */
   expectedVotes: number | undefined;
   ignoresQdevice = false;
+  /** Set by `pmxcfs -l`, which needs no quorum. */
+  isLocalMode = false;
   /** Those of Proxmox's own services that do not run, such as "corosync". The others are in `units`. */
   readonly stopped = new Set<string>();
   readonly units = new Map<string, Unit>();
@@ -243,12 +245,13 @@ export class SimNode {
   }
 
   get canWrite(): boolean {
-    return this.isMounted && this.isQuorate && this.isSettled;
+    return this.isMounted && (this.isLocalMode || (this.isQuorate && this.isSettled));
   }
 
   read(path: string): string | undefined {
     if (!this.isMounted && isInPve(path)) return undefined;
     if (path === DATABASE) return this.db.image;
+    if (path === "/root/.ssh/authorized_keys") return this.read("/etc/pve/priv/authorized_keys");
     if (path === "/etc/pve/.members") return this.membersFile();
     if (path === "/etc/pve/.vmlist") return this.db.derive(path, () => guestList(this.db));
     if (path === "/proc/uptime") return `${(this.world.clock.now() - this.bootedMs) / 1000} 0\n`;
@@ -328,6 +331,7 @@ export class SimNode {
     this.system = this.startProcess();
     this.bootedMs = this.world.clock.now();
     this.stopped.clear();
+    this.isLocalMode = false;
     if (!this.canStartCorosync) this.stopped.add("corosync");
     for (const module of this.world.modules) module.boot?.(this);
     this.world.networkChanged();

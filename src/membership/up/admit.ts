@@ -1,4 +1,3 @@
-import { tryReadCluster } from "../steps/own-cluster.ts";
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -15,6 +14,7 @@ import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, isKeyPermanent, withdrawKey } from "../steps/authorize.ts";
+import { tryReadCluster } from "../steps/own-cluster.ts";
 
 export interface AdmitOptions {
   readonly tag: string;

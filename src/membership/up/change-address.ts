@@ -1,8 +1,7 @@
-import { waitFor } from "../../host/run.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
-import { poll, runOrThrow } from "../../host/run.ts";
+import { poll, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
@@ -162,7 +161,11 @@ async function untilLoaded(hosts: readonly Host[], text: string): Promise<void> 
   const version = parseCorosyncConf(text)?.configVersion;
   const late = await Promise.all(
     hosts.map(async (host) => {
-      const inForce = await waitFor(30_000, 250, async () => version !== undefined && (await readLoadedVersion(host)) === version);
+      const inForce = await waitFor(
+        30_000,
+        250,
+        async () => version !== undefined && (await readLoadedVersion(host)) === version,
+      );
       return inForce ? [] : [host.name];
     }),
   );

@@ -37,9 +37,10 @@ import { startMemberProbe } from "./forecast.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./types.ts";
 
 /** Starts the beacon that answers other hosts on which `up` is running. */
-export function answerPeers({ host, own: { node }, tailnet: { address }, options }: UpContext): Promise<Beacon> {
+export function answerPeers({ host, own, tailnet: { address }, options, ui }: UpContext): Promise<Beacon> {
   const { version, tag } = options;
-  return startBeacon(host, { node: node.name, pve: node.pve.version, version, address, tag });
+  const start = ui.startBeacon ?? startBeacon;
+  return start(host, { node: own.node.name, pve: own.node.pve.version, version, address, tag });
 }
 
 /**

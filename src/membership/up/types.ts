@@ -2,7 +2,7 @@ import type { ClockSync } from "../../host/clock-skew.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
-import type { Beacon, Contact, HostProbe, Mesh, Passwords, Reach } from "../../links/index.ts";
+import type { Beacon, Contact, HostProbe, Mesh, Passwords, Reach, startBeacon } from "../../links/index.ts";
 import type { HostsEntry } from "../../pve/hosts-file.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { Membership, Peer } from "../../pve/types.ts";
@@ -45,6 +45,8 @@ export interface UpOptions {
 export interface UpUi extends Ui {
   /** Answers other hosts while `up` runs, once this host is in the tailnet. */
   readonly beacon?: Beacon;
+  /** Replaces the beacon, which opens UDP sockets. Only the simulator sets it. */
+  readonly startBeacon?: typeof startBeacon;
   /** Plans corosync timeouts that suit these latencies. Returns undefined if the current ones do. */
   readonly fitTimers?: (member: Reader, mesh: Mesh) => Promise<Step | undefined>;
 }

@@ -243,7 +243,10 @@ const withdrawal = (service: string) =>
     name: "Service",
     title: `stop serving ${service} (tailscale serve clear ${service})`,
   });
-const RENEWAL = revertStep(stopRenewing, { name: "renewal", title: "remove the timer that renews the certificate" });
+const RENEWAL = revertStep(stopRenewing, {
+  name: "renewal",
+  title: "remove the timer that renews the certificate",
+});
 const PROXY_CERTIFICATE = {
   name: "certificate",
   title:

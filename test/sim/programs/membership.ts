@@ -1,6 +1,5 @@
 import { bytesOf } from "../../../src/host/bytes.ts";
-import type { RunResult } from "../../../src/host/run.ts";
-import { Exit, MASTER_CONF, type Program, type SimNode, type World } from "../world.ts";
+import { type Call, Exit, MASTER_CONF, type Program, type SimNode } from "../world.ts";
 
 /* What `tailmox remove`, `tailmox leave` and `tailmox qdevice remove` run (docs/facts/proxmox.md#removing-a-node). */
 
@@ -25,25 +24,21 @@ function updateCertificates(node: SimNode): string {
   return "";
 }
 
-/** This is an interceptor, because linux.ts answers every other `flock`. */
-function intercept(world: World, line: string): Partial<RunResult> | undefined {
-  const [, editor, expressions, path] = /^(\w+): flock \S+ sed -i (.*) (\S+)$/.exec(line) ?? [];
-  if (!editor || !expressions || !path) return undefined;
-  const node = world.node(editor);
-  if (!node.canWrite) return { exitCode: 4, stderr: "Permission denied" };
-  const keys = [...expressions.matchAll(/\\,(\S+ [^ ,$]+)/g)].map(([, key = ""]) => key);
-  const lines = (node.read(path) ?? "").split("\n");
-  node.write(path, lines.filter((one) => !keys.some((key) => `${one} `.includes(`${key} `))).join("\n"));
-  return {};
+/** `flock LOCK sed -i -e EXPRESSION... FILE`, with the expressions that append a line or delete lines. */
+function editKeys({ node, args }: Call): string | undefined {
+  if (args[1] !== "sed") return undefined;
+  const path = args.at(-1) ?? "";
+  let lines = (node.read(path) ?? "").split("\n").filter(Boolean);
+  for (const expression of args.filter((_, index) => args[index - 1] === "-e")) {
+    const pattern = /^\\?(.)(.*)\1d$/.exec(expression)?.[2] ?? "";
+    if (expression.startsWith("$a ")) lines.push(expression.slice("$a ".length));
+    else lines = lines.filter((line) => !new RegExp(pattern).test(line));
+  }
+  node.write(path, lines.map((line) => `${line}\n`).join(""));
+  return "";
 }
 
-const prepared = new WeakSet<World>();
-
-export function tick({ world }: SimNode): void {
-  if (prepared.has(world)) return;
-  prepared.add(world);
-  world.interceptors.push((line) => intercept(world, line));
-}
+export const overrides: Record<string, Program> = { flock: editKeys };
 
 export const programs: Record<string, Program> = {
   pvecm({ node, args: [verb, name = ""] }) {
