@@ -22,7 +22,7 @@ import type { ClusterView } from "../health/monitor/view.ts";
 import type { Host } from "../host/host.ts";
 import { keepSecret } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
-import { applySteps, type Step } from "../host/step.ts";
+import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 
 const onCommand = defineCommand({
@@ -169,8 +169,9 @@ const offCommand = defineCommand({
   async run(flags) {
     assertRoot();
     return changeHere("tailmox monitor off", flags, async ({ host, screen, journal, ask }) => {
-      const steps: Step[] = [switchOff(flags)];
-      if (!(await isInstalled(host)))
+      const step = switchOff(flags);
+      const steps = [step];
+      if (await step.check(host))
         return {
           outcome: "nothing to do",
           result: {},

@@ -15,6 +15,7 @@ import {
   unitPath,
 } from "../../host/unit.ts";
 import { inTailnetRange } from "../../ip.ts";
+import { isThere } from "../../pve/backups.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
@@ -210,16 +211,16 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
     name: "monitor",
     title: `stop and remove the monitor${forget ? ", and delete its history, webhooks and heartbeat URL" : ""}`,
     usually: "usually 2 s",
-    check: async (host) => !(await isInstalled(host)),
+    // `leave` and a plain `monitor off` remove the monitor, but keep its data.
+    check: async (host) => !(await isInstalled(host)) && !(forget && (await hasData(host))),
     do: async (host) => {
       await host.change({ what: `remove ${UNIT}`, undo: "tailmox monitor on" }, async (writer) => {
         const isServed = (await writer.text(unitPath(UNIT)))?.includes("TAILMOX_MONITOR_HTTPS=1");
-        const data = [WEBHOOKS, HEARTBEAT, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"];
         await removeUnit(writer, {
           stop: [READER_UNIT],
           disable: [UNIT],
           cleanUp: async () => {
-            await writer.run(["rm", "-rf", "--", "/run/tailmox-monitor", ...(forget ? data : [])]);
+            await writer.run(["rm", "-rf", "--", "/run/tailmox-monitor", ...(forget ? DATA : [])]);
             const off = ["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"] as const;
             if (isServed) await writer.run(off, { timeoutMs: 30_000 });
           },
@@ -229,6 +230,12 @@ export function switchOff({ forget }: { readonly forget: boolean }): Step {
       return "removed";
     },
   };
+}
+
+const DATA = [WEBHOOKS, HEARTBEAT, "/var/lib/private/tailmox-monitor", "/var/lib/tailmox-monitor"];
+
+async function hasData(reader: Reader): Promise<boolean> {
+  return (await Promise.all(DATA.map((path) => isThere(reader, path)))).includes(true);
 }
 
 export async function isInstalled(reader: Reader): Promise<boolean> {

@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
-import { isInstalled, switchOff } from "../../health/index.ts";
+import { switchOff } from "../../health/index.ts";
 import type { Host } from "../../host/host.ts";
 import { uninstallCommand } from "../../host/program.ts";
 import { applySteps, type Step } from "../../host/step.ts";
@@ -16,6 +16,7 @@ import {
 import { readMembership } from "../../pve/membership.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
+import { hasSnippetTimer, removeSnippetTimer } from "../../pve/replication/snippets.ts";
 import { SHAPER } from "../../pve/state/bandwidth.ts";
 import { planStateUndo } from "../../pve/state/clean-up.ts";
 import { readLanRecord, readLanState } from "../../pve/state/lan-move.ts";
@@ -84,7 +85,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
 
 /**
  * `recordSteps` delete the files that the registry marks with `undo: "delete"` (src/pve/state/registry.ts). Every entry
- * that it marks with `undo: "step"` needs a step here.
+ * that it marks with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
  */
 async function planUndo(
   host: Host,
@@ -94,6 +95,7 @@ async function planUndo(
   options: UndoOptions,
 ): Promise<Step[]> {
   const hosts = await planRestoredHosts(host, node.name);
+  const monitor = switchOff({ forget: true });
   const hasOrder = await hasDropIn(host);
   const address = hosts?.address ?? resolveIn((await host.text("/etc/hosts")) ?? "", node.name)[0];
   const publish = address && publishAddress({ node: node.name, address, renewCertificate: true });
@@ -103,7 +105,8 @@ async function planUndo(
   return [
     // This comes first, because it refuses while a ZFS hold is still needed.
     ...((await hasProtection(host)) ? [PROTECTION] : []),
-    ...((await isInstalled(host)) ? [switchOff({ forget: true })] : []),
+    ...((await monitor.check(host)) ? [] : [monitor]),
+    ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,
     ...(await undoWeb(host, node.name, tailnet)),
@@ -169,6 +172,10 @@ const PROTECTION = revertStep(removeProtection, {
   title: "remove the service that protects unreplicated data, and release its ZFS holds",
   usually: "usually 2 s",
 });
+const SNIPPET_TIMER = revertStep(removeSnippetTimer, {
+  name: "snippets",
+  title: "remove the timer that copies hookscripts and snippets to other nodes",
+});
 const DROP_IN = revertStep(removeDropIn, {
   name: "corosync drop-in",
   title: "remove the systemd drop-in that starts corosync after tailscaled",
@@ -223,7 +230,8 @@ async function undoWeb(host: Host, node: string, tailnet: TailnetFacts): Promise
   const dnsName = self?.dnsName ?? "";
   const serves = self !== undefined && (await askPort443(host, dnsName))?.kind === "web page";
   const isSet = (await readProxyCertificate(host, node)) === "tailmox";
-  const hasFiles = (await host.text(CERTIFICATE.cert)) !== undefined;
+  const files = [CERTIFICATE.cert, CERTIFICATE.key, CERTIFICATE.set].map((path) => host.text(path));
+  const hasFiles = (await Promise.all(files)).some((text) => text !== undefined);
   const offered = self === undefined ? [] : await askOwnServices(host, dnsName);
   return [
     ...offered.map(withdrawal),

@@ -74,10 +74,23 @@ export function tick(node: SimNode): void {
   else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startUnit(node, COMPARE);
 }
 
+/** Only the removal on a host without holds is simulated. */
+function uninstall(node: SimNode): string | undefined {
+  if ([...node.volumes.values()].some(({ snapshots }) => snapshots.some(({ holds }) => holds.size > 0)))
+    return undefined;
+  for (const unit of ["tailmox-protect.service", COMPARE]) {
+    stopUnit(node, unit);
+    node.write(`/etc/systemd/system/${unit}`, undefined);
+  }
+  for (const path of [KNOWN, "/var/lib/tailmox/protect.sh"]) node.write(path, undefined);
+  return "";
+}
+
 export const programs: Record<string, Program> = {
   "protect.sh"({ node, args: [verb] }) {
     if (verb === "hold") holdRemaining(node);
     if (verb === "hold") return "";
+    if (verb === "remove") return uninstall(node);
     if (verb !== "watch") return undefined;
     Object.assign(node.remember(watchState), { last: undefined, misses: 0 });
     if (node.read(KNOWN) !== undefined) startUnit(node, COMPARE);

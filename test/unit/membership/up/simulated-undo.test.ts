@@ -1,0 +1,60 @@
+import { expect, test } from "bun:test";
+import { unitPath } from "../../../../src/host/unit.ts";
+import { undo } from "../../../../src/membership/up/undo.ts";
+import { FILES, type Installed } from "../../../../src/pve/state/registry.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../../../src/pve/state/units.ts";
+import { CERTIFICATE } from "../../../../src/pve/web-certificate.ts";
+import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
+import { prepareHosts } from "./simulated.ts";
+
+/* The registry says what `undo` removes, and the manual is generated from it. These tests hold `undo` to that. */
+
+const HOST = { nodes: 0, standalone: 1 };
+const ENTRIES = [...FILES, ...PERMANENT_UNITS, ...TEMPORARY_UNITS];
+
+function pathsOf(entries: readonly Installed[]): string[] {
+  return entries
+    .flatMap(({ names }) => names)
+    .flatMap((name) => {
+      if (name === CERTIFICATE.folder) return [CERTIFICATE.cert, CERTIFICATE.key, CERTIFICATE.set];
+      return name.startsWith("/") ? name : unitPath(name);
+    });
+}
+
+const REMOVED = pathsOf(ENTRIES.filter((entry) => entry.undo !== undefined));
+/** What is in /run ends with the next reboot, whether or not `undo` removes it. */
+const KEPT = pathsOf(ENTRIES.filter((entry) => entry.undo === undefined)).filter(
+  (path) => !path.startsWith("/run/"),
+);
+
+function install(sim: Simulator, paths: readonly string[]): void {
+  prepareHosts(sim);
+  for (const path of paths)
+    sim.node("pve1").write(path, path.endsWith(".json") ? "{}\n" : "# Written by tailmox.\n");
+  sim.interceptors.push((line) => (line.includes("tailscale serve status") ? { stdout: "{}" } : undefined));
+}
+
+const present = (sim: Simulator, paths: readonly string[]) =>
+  paths.filter((path) => sim.node("pve1").read(path) !== undefined);
+
+const runUndo: Work<{ outcome: string }> = ({ here }, ui) =>
+  undo(here, { tailscale: false, acceptRisks: [], yes: true, dryRun: false }, ui);
+
+test("undo removes exactly what the registry says, even if it is killed after any change", async () => {
+  const kills = await killAtEachChange(HOST, async (sim, interrupted) => {
+    install(sim, [...REMOVED, ...KEPT]);
+    await interrupted("pve1", runUndo);
+    await sim.run("pve1", runUndo);
+    expect(present(sim, REMOVED)).toEqual([]);
+    expect(present(sim, KEPT)).toEqual(KEPT);
+    expect(await sim.run("pve1", runUndo)).toMatchObject({ outcome: "nothing to do" });
+  });
+  expect(kills).toBeGreaterThan(30);
+}, 60_000);
+
+test("undo removes what leave and monitor off have kept for it", () =>
+  simulate(HOST, async (sim) => {
+    install(sim, pathsOf(ENTRIES.filter((entry) => entry.undo !== undefined && entry.leave === undefined)));
+    await sim.run("pve1", runUndo);
+    expect(present(sim, REMOVED)).toEqual([]);
+  }));
