@@ -91,32 +91,32 @@ export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect):
  */
 export async function openPlane(
   { apiUrl, credentials }: Given<typeof apiFlags>,
-  tell: (words: string) => void,
+  onRetry: (message: string) => void,
   journal: Journal,
 ): Promise<ControlPlane> {
   const url = apiUrl ?? process.env.TAILMOX_API_URL ?? HOSTED_API;
-  return openControlPlane(url, await credentialFor(credentials, url), { onRetry: tell, journal });
+  return openControlPlane(url, await credentialFor(credentials, url), { onRetry, journal });
 }
 
 /** Opens the API only if a credential was given, for commands that also work without one. */
 export async function planeIfGiven(
   flags: Given<typeof apiFlags>,
-  tell: (words: string) => void,
+  onRetry: (message: string) => void,
   journal: Journal,
 ): Promise<ControlPlane | undefined> {
   const inEnvironment = givenSecret("TAILMOX_API_TOKEN") || givenSecret("TAILMOX_OAUTH_CLIENT_SECRET");
-  return flags.credentials === undefined && !inEnvironment ? undefined : openPlane(flags, tell, journal);
+  return flags.credentials === undefined && !inEnvironment ? undefined : openPlane(flags, onRetry, journal);
 }
 
 /** Runs a command that changes the tailnet and nothing on this host. */
 export function changeTailnet(
   command: string,
   flags: Given<typeof apiFlags & typeof changeFlags>,
-  work: (plane: ControlPlane, place: CommandContext) => Promise<Done>,
+  work: (plane: ControlPlane, context: CommandContext) => Promise<Done>,
   stream?: NodeJS.WriteStream,
 ): Promise<number> {
-  const withPlane = async (place: CommandContext) =>
-    work(await openPlane(flags, (words) => place.screen.say(words), place.journal), place);
+  const withPlane = async (context: CommandContext) =>
+    work(await openPlane(flags, context.screen.say, context.journal), context);
   return changeHere(command, flags, withPlane, { isTailnetOnly: true, ...(stream && { stream }) });
 }
 

@@ -42,13 +42,9 @@ function mark(
   nodes: readonly string[],
 ): Promise<number> {
   assertRoot();
-  return changeHere(`tailmox ${command}`, flags, async ({ host, screen, journal, ask }) => {
-    const ui = { progress: screen, journal, ask };
-    const result = await setPlannedAbsence(
-      openCluster(host),
-      { ...flags, nodes, undo: command === "back" },
-      ui,
-    );
+  return changeHere(`tailmox ${command}`, flags, async (context) => {
+    const options = { ...flags, nodes, undo: command === "back" };
+    const result = await setPlannedAbsence(openCluster(context.host), options, context);
     return { outcome: result.outcome, result, lines: closing(result) };
   });
 }

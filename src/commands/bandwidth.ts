@@ -166,9 +166,9 @@ function changeBandwidth(
   node: string | undefined,
   work: (cluster: Cluster, facts: BandwidthFacts, ui: Ui) => Promise<Done>,
 ): Promise<number> {
-  return changeHere(`tailmox bandwidth ${command}`, flags, async ({ gate, journal, screen, ask }) => {
-    const cluster = openCluster(await ownHost(gate, journal));
-    return work(cluster, await readBandwidthFacts(cluster, node), { progress: screen, ask, journal });
+  return changeHere(`tailmox bandwidth ${command}`, flags, async (context) => {
+    const cluster = openCluster(await ownHost(context.gate, context.journal));
+    return work(cluster, await readBandwidthFacts(cluster, node), context);
   });
 }
 

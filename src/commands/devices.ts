@@ -4,12 +4,12 @@ import { printResult } from "../cli/report-error.ts";
 import { readOnlyJournal } from "../cli/run.ts";
 import { apiFlags, changeTailnet, openPlane, tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
-import { alignColumns, wrap } from "../format.ts";
+import { alignColumns, counted, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { agreed } from "../host/ui.ts";
 import { parseCorosyncConf } from "../pve/corosync/conf.ts";
-import { chooseDevices, duplicates, staleDevices } from "../tailnet/api/devices.ts";
+import { chooseDevices, duplicates, staleDevices, taggedDevices } from "../tailnet/api/devices.ts";
 import type { Device } from "../tailnet/api/server.ts";
 
 const HELP = `Reinstalling a host leaves its old device in the tailnet. A device is stale if
@@ -33,7 +33,7 @@ const listCommand = defineCommand({
   help: HELP,
   async run(flags) {
     const plane = await openPlane(flags, (message) => console.error(message), readOnlyJournal(flags));
-    const tagged = withTag(await plane.devices(), flags.tag);
+    const tagged = await taggedDevices(plane, flags.tag);
     const stale = staleDevices(tagged, clock.now());
     const result = {
       devices: tagged,
@@ -59,42 +59,38 @@ const pruneCommand = defineCommand({
   help: HELP,
   run: (flags, wanted) => {
     if (flags.yes && !flags.dryRun && wanted.length === 0) throw namesRequired();
-    return changeTailnet(
-      "tailmox tailnet devices prune",
-      flags,
-      async (plane, { host, screen, ask, journal }) => {
-        const tagged = withTag(await plane.devices(), flags.tag);
-        const nodeAddresses = await readNodeAddresses(host);
-        const options = { wanted, nodeAddresses, acceptOnline: flags.acceptRisk.includes("online") };
-        const chosen = chooseDevices(tagged, options, clock.now());
-        const plan = {
-          command: "tailnet devices prune",
-          title: `Delete ${chosen.length} of ${deviceCount(tagged.length)} with ${flags.tag}`,
-          steps: chosen.map(({ device, why }) => ({
-            title: `${device.name}  ${device.id}  ${device.addresses[0] ?? ""}`,
-            why,
-          })),
-          losses: ["A deleted device has to log in again, and gets a new tailnet address."],
+    return changeTailnet("tailmox tailnet devices prune", flags, async (plane, context) => {
+      const tagged = await taggedDevices(plane, flags.tag);
+      const nodeAddresses = await readNodeAddresses(context.host);
+      const options = { wanted, nodeAddresses, acceptOnline: flags.acceptRisk.includes("online") };
+      const chosen = chooseDevices(tagged, options, clock.now());
+      const plan = {
+        command: "tailnet devices prune",
+        title: `Delete ${chosen.length} of ${counted(tagged.length, "device")} with ${flags.tag}`,
+        steps: chosen.map(({ device, why }) => ({
+          title: `${device.name}  ${device.id}  ${device.addresses[0] ?? ""}`,
+          why,
+        })),
+        losses: ["A deleted device has to log in again, and gets a new tailnet address."],
+      };
+      const isAgreed = chosen.length > 0 && (await agreed(plan, flags, context));
+      for (const { device } of isAgreed ? chosen : []) {
+        const change = {
+          what: `delete the device ${device.name} (${device.id})`,
+          undo: "tailmox up, on that host",
         };
-        const isAgreed = chosen.length > 0 && (await agreed(plan, flags, { progress: screen, ask, journal }));
-        for (const { device } of isAgreed ? chosen : []) {
-          const change = {
-            what: `delete the device ${device.name} (${device.id})`,
-            undo: "tailmox up, on that host",
-          };
-          await host.change(change, () => plane.deleteDevice(device.id));
-        }
-        const result = {
-          deleted: isAgreed ? chosen.map(({ device }) => device.id) : [],
-          chosen: chosen.map(({ device, why }) => ({ id: device.id, name: device.name, why })),
-        };
-        return {
-          outcome: `${result.deleted.length} deleted`,
-          result,
-          lines: [closing(chosen.length, flags.dryRun)],
-        };
-      },
-    );
+        await context.host.change(change, () => plane.deleteDevice(device.id));
+      }
+      const result = {
+        deleted: isAgreed ? chosen.map(({ device }) => device.id) : [],
+        chosen: chosen.map(({ device, why }) => ({ id: device.id, name: device.name, why })),
+      };
+      return {
+        outcome: `${result.deleted.length} deleted`,
+        result,
+        lines: [closing(chosen.length, flags.dryRun)],
+      };
+    });
   },
 });
 
@@ -119,16 +115,7 @@ export const deviceCommands: CommandGroup = {
 
 function closing(count: number, dryRun: boolean): string {
   if (count === 0) return "No device is stale. Nothing was deleted.";
-  return dryRun ? "Dry run: nothing was deleted." : `Deleted ${deviceCount(count)}.`;
-}
-
-function deviceCount(count: number): string {
-  return `${count} ${count === 1 ? "device" : "devices"}`;
-}
-
-/** Returns the devices with exactly this tag, except those shared from another tailnet. */
-function withTag(devices: readonly Device[], tag: string): Device[] {
-  return devices.filter(({ tags, external }) => tags.includes(tag) && !external);
+  return dryRun ? "Dry run: nothing was deleted." : `Deleted ${counted(count, "device")}.`;
 }
 
 /**
@@ -157,7 +144,7 @@ function deviceLines(tagged: readonly Device[], tag: string, nowMs: number): str
   );
   const expiring = tagged.filter(({ keyExpires }) => keyExpires !== undefined);
   return [
-    `${deviceCount(tagged.length)} with ${tag}, ${online} online`,
+    `${counted(tagged.length, "device")} with ${tag}, ${online} online`,
     ...(tagged.length > 0
       ? alignColumns([["  name", "address", "seen", "version", "key expires", "id"], ...rows])
       : []),

@@ -196,8 +196,9 @@ export const policyCommands: CommandGroup = {
 function policyDialog(
   command: string,
   flags: Given<typeof changeFlags>,
-  { screen, ask, journal }: CommandContext,
+  context: CommandContext,
 ): PolicyDialog {
+  const { screen } = context;
   const plan = {
     command: `tailnet policy ${command}`,
     title: "Plan",
@@ -211,7 +212,7 @@ function policyDialog(
       for (const line of added.flatMap((one) => wrap(additionLabel(one), "  ", "    "))) screen.say(line);
     },
     note: (message) => screen.say(message),
-    agree: () => agreed(plan, flags, { progress: screen, ask, journal }),
+    agree: () => agreed(plan, flags, context),
   };
 }
 

@@ -8,7 +8,7 @@ import { alignColumns, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
 import { pollUntil } from "../host/run.ts";
 import { agreed } from "../host/ui.ts";
-import { type ServiceState, serviceState } from "../tailnet/api/devices.ts";
+import { type ServiceState, serviceState, taggedDevices } from "../tailnet/api/devices.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 
 const HELP = `OAuth scopes: services, devices:core:read.
@@ -31,7 +31,7 @@ const defineServiceCommand = defineCommand({
   flags: { ...serviceFlags, ...changeFlags },
   help: HELP,
   run: (flags) =>
-    changeTailnet("tailmox tailnet service define", flags, async (plane, { host, screen, ask, journal }) => {
+    changeTailnet("tailmox tailnet service define", flags, async (plane, context) => {
       const { name } = flags;
       const old = await plane.service(name);
       const wanted = {
@@ -51,12 +51,12 @@ const defineServiceCommand = defineCommand({
       if (old?.ports.includes(PORT)) return done("nothing to do", `${name} is already defined.`);
       const title = `${old ? "change" : "define"} ${name}: port 443, one name for the web interface of all nodes`;
       const plan = { command: "tailnet service define", title: "Plan", steps: [{ title }], losses: [] };
-      if (!(await agreed(plan, flags, { progress: screen, ask, journal }))) return done("dry run", DRY_RUN);
+      if (!(await agreed(plan, flags, context))) return done("dry run", DRY_RUN);
       const change = {
         what: `define ${name} at ${plane.url}`,
         undo: `tailmox tailnet service remove --name ${name}`,
       };
-      await host.change(change, () => plane.putService(wanted));
+      await context.host.change(change, () => plane.putService(wanted));
       return done("defined", `${name} is defined.`);
     }),
 });
@@ -93,7 +93,7 @@ const removeCommand = defineCommand({
   flags: { ...serviceFlags, ...changeFlags },
   help: HELP,
   run: (flags) =>
-    changeTailnet("tailmox tailnet service remove", flags, async (plane, { host, screen, ask, journal }) => {
+    changeTailnet("tailmox tailnet service remove", flags, async (plane, context) => {
       const { name } = flags;
       const old = await plane.service(name);
       const done = (outcome: string, message: string): Done => ({
@@ -108,12 +108,12 @@ const removeCommand = defineCommand({
         steps: [{ title: `remove ${name}` }],
         losses: [`Its name and its address ${old.addresses.join(", ")} will stop working for everyone.`],
       };
-      if (!(await agreed(plan, flags, { progress: screen, ask, journal }))) return done("dry run", DRY_RUN);
+      if (!(await agreed(plan, flags, context))) return done("dry run", DRY_RUN);
       const change = {
         what: `remove ${name} at ${plane.url}`,
         undo: "tailmox tailnet service define; it gets a new address",
       };
-      await host.change(change, () => plane.deleteService(name));
+      await context.host.change(change, () => plane.deleteService(name));
       return done("removed", `${name} has been removed.`);
     }),
 });
@@ -129,12 +129,9 @@ const PORT = "tcp:443";
 
 async function readState(plane: ControlPlane, name: string, tag: string): Promise<ServiceState> {
   const service = await plane.service(name);
-  const [offers, devices] = await Promise.all([service ? plane.serviceHosts(name) : [], plane.devices()]);
-  return serviceState(
-    service,
-    offers,
-    devices.filter(({ tags, external }) => tags.includes(tag) && !external),
-  );
+  const offered = service ? plane.serviceHosts(name) : [];
+  const [offers, devices] = await Promise.all([offered, taggedDevices(plane, tag)]);
+  return serviceState(service, offers, devices);
 }
 
 function stateLines(name: string, { service, hosts, ready }: ServiceState): string[] {

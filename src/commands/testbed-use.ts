@@ -6,7 +6,7 @@ import { duration } from "../cli/flags.ts";
 import { envelope, printResult } from "../cli/report-error.ts";
 import { assertRoot, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { alignColumns } from "../format.ts";
+import { alignColumns, counted } from "../format.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { openHost } from "../host/host.ts";
 import { stopBetweenChanges } from "../host/interrupt.ts";
@@ -21,7 +21,7 @@ import {
   testbedStatus,
   type VmStatus,
 } from "../testbed/vm-status.ts";
-import { chooseVms, noTestbed, openTestbedHost, readTestbed, vmCount } from "../testbed/vms.ts";
+import { chooseVms, noTestbed, openTestbedHost, readTestbed } from "../testbed/vms.ts";
 
 export const TESTBED_HELP = `Run these commands as root on a Proxmox VE host. They change only VMs that have
 the testbed marker in their description. See tailmox help testbed.
@@ -63,7 +63,7 @@ export function statusLines({ node, vms, copies }: TestbedStatus): string[] {
     vm.snapshots.map(({ name, own }) => (own ? name : `${name} (manual)`)).join(", ") || "none",
   ]);
   return [
-    `testbed on ${node}: ${vmCount(vms.length)}, ${running.length} running, ${running.length - silent} responding`,
+    `testbed on ${node}: ${counted(vms.length, "VM")}, ${running.length} running, ${running.length - silent} responding`,
     ...alignColumns([["  vm", "name", "power", "access", "address", "tailnet", "snapshots"], ...rows]),
     ...vms.flatMap(problemLines),
     ...copies.map(({ vmid, name }) => `VM ${vmid} "${name}" is a clone of a test VM, and is left alone`),

@@ -1,27 +1,28 @@
-import { createHash } from "node:crypto";
-import { createReadStream } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { isAbsolute } from "node:path";
 import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { clusterName, duration, loginFlags, readAuthKey, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
+import type { Done } from "../cli/run.ts";
 import { assertRoot, type CommandContext, changeHere } from "../cli/run.ts";
 import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
-import { alignColumns } from "../format.ts";
+import { alignColumns, counted } from "../format.ts";
 import { localTransport } from "../host/local.ts";
+import type { Program } from "../host/program.ts";
+import { programAt } from "../host/program.ts";
 import { ownProgram } from "../host/run.ts";
-import type { Ui } from "../host/ui.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
+import type { CreateOptions } from "../testbed/plan.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";
 import { type SwitchResult, switchTestbed } from "../testbed/power.ts";
 import type { TrialReport } from "../testbed/report.ts";
 import { reportMarkdown } from "../testbed/report.ts";
 import { type RevertResult, revertTestbed } from "../testbed/revert.ts";
 import { tryTestbed } from "../testbed/try.ts";
-import { openTestbedHost, READY_SNAPSHOT, type TestbedHost, vmCount } from "../testbed/vms.ts";
+import { openTestbedHost, READY_SNAPSHOT, type TestbedHost } from "../testbed/vms.ts";
 import { VERSION } from "../version.ts";
 import { TESTBED_HELP, testbedUseCommands } from "./testbed-use.ts";
 
@@ -108,31 +109,20 @@ Examples:
   async run(flags) {
     assertSource(flags);
     assertRoot();
-    return changeHere("tailmox testbed create", flags, async (context) => {
-      const { hypervisor, ui } = await enterTestbed(context);
+    return changeTestbed("create", flags, async (hypervisor, context) => {
       const options = {
         ...flags,
-        template: flags.template,
-        image: flags.image,
-        vmid: flags.vmid,
-        storage: flags.storage,
         memoryMiB: flags.memory,
         acceptNoNested: flags.acceptRisk.includes("no-nested"),
         bootMs: flags.bootTimeout,
       };
-      const result = await createTestbed(hypervisor, options, ui);
+      const result = await createTestbed(hypervisor, options, context);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },
 });
 
-function assertSource({
-  template,
-  image,
-}: {
-  template?: number | undefined;
-  image?: string | undefined;
-}): void {
+function assertSource({ template, image }: Pick<CreateOptions, "template" | "image">): void {
   if ((template === undefined) !== (image === undefined)) return;
   throw new UserError("E_USAGE", "give either --template VMID or --image FILE", {
     likely: template === undefined ? "neither was given" : "both were given",
@@ -146,8 +136,8 @@ function closing({ outcome, nodes, snapshot }: CreateResult): string[] {
   return [
     "",
     outcome === "nothing to do"
-      ? `Nothing to do: the testbed already has ${vmCount(nodes.length)}.`
-      : `${vmCount(nodes.length)} ${nodes.length === 1 ? "is" : "are"} ready; tailmox testbed revert discards all changes after "${snapshot}".`,
+      ? `Nothing to do: the testbed already has ${counted(nodes.length, "VM")}.`
+      : `${counted(nodes.length, "VM")} ${nodes.length === 1 ? "is" : "are"} ready; tailmox testbed revert discards all changes after "${snapshot}".`,
     ...alignColumns(rows),
     "Next: tailmox testbed try --auth-key-file FILE",
   ];
@@ -180,16 +170,14 @@ Examples:
   async run(flags, wanted) {
     if (flags.snapshot !== undefined) assertSnapshotName(flags.snapshot);
     assertRoot();
-    return changeHere("tailmox testbed revert", flags, async (context) => {
-      const { hypervisor, ui } = await enterTestbed(context);
+    return changeTestbed("revert", flags, async (hypervisor, context) => {
       const options = {
         ...flags,
         wanted,
-        snapshot: flags.snapshot,
-        plane: await planeIfGiven(flags, (line) => context.screen.note(line), context.journal),
+        plane: await planeIfGiven(flags, context.screen.note, context.journal),
         bootMs: flags.bootTimeout,
       };
-      const result = await revertTestbed(hypervisor, options, ui);
+      const result = await revertTestbed(hypervisor, options, context);
       return { outcome: result.outcome, result, lines: revertLines(result, options.plane !== undefined) };
     });
   },
@@ -202,7 +190,7 @@ function revertLines({ outcome, vms, removedDevices }: RevertResult, asked: bool
     : "Without --credentials, the VMs' old devices may remain in the tailnet.";
   return [
     "",
-    `Rolled back and started ${vmCount(vms.length)}.`,
+    `Rolled back and started ${counted(vms.length, "VM")}.`,
     ...alignColumns(vms.map(({ name, vmid, snapshot }) => [`  ${name}`, `VM ${vmid}`, snapshot])),
     devices,
     "Next: tailmox testbed status",
@@ -219,10 +207,9 @@ const destroyCommand = defineCommand({
   tailmox testbed destroy tailmox-test3 --yes --credentials token`,
   async run(flags, wanted) {
     assertRoot();
-    return changeHere("tailmox testbed destroy", flags, async (context) => {
-      const { hypervisor, ui } = await enterTestbed(context);
-      const plane = await planeIfGiven(flags, (line) => context.screen.note(line), context.journal);
-      const result = await destroyTestbed(hypervisor, { ...flags, wanted, plane }, ui);
+    return changeTestbed("destroy", flags, async (hypervisor, context) => {
+      const plane = await planeIfGiven(flags, context.screen.note, context.journal);
+      const result = await destroyTestbed(hypervisor, { ...flags, wanted, plane }, context);
       return { outcome: result.outcome, result, lines: destroyLines(result) };
     });
   },
@@ -232,7 +219,11 @@ function destroyLines({ outcome, vms, removedDevices }: DestroyResult): string[]
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   const devices =
     removedDevices.length === 0 ? [] : [`Removed from the tailnet: ${removedDevices.join(", ")}.`];
-  return ["", `Destroyed ${vmCount(vms.length)}: ${vms.map(({ name }) => name).join(", ")}.`, ...devices];
+  return [
+    "",
+    `Destroyed ${counted(vms.length, "VM")}: ${vms.map(({ name }) => name).join(", ")}.`,
+    ...devices,
+  ];
 }
 
 const startCommand = defineCommand({
@@ -263,9 +254,12 @@ async function runSwitch(
   flags: Given<typeof testbedFlags>,
 ): Promise<number> {
   assertRoot();
-  return changeHere(`tailmox testbed ${to === "running" ? "start" : "stop"}`, flags, async (context) => {
-    const { hypervisor, ui } = await enterTestbed(context);
-    const result = await switchTestbed(hypervisor, { ...flags, to, wanted, bootMs: flags.bootTimeout }, ui);
+  return changeTestbed(to === "running" ? "start" : "stop", flags, async (hypervisor, context) => {
+    const result = await switchTestbed(
+      hypervisor,
+      { ...flags, to, wanted, bootMs: flags.bootTimeout },
+      context,
+    );
     return { outcome: result.outcome, result, lines: switchLines(result, to) };
   });
 }
@@ -273,7 +267,7 @@ async function runSwitch(
 function switchLines({ outcome, vms }: SwitchResult, to: "running" | "stopped"): string[] {
   if (outcome === "dry run") return ["", "Dry run: nothing was changed."];
   if (outcome === "nothing to do") return ["", `Nothing to do: the VMs are already ${to}.`];
-  return ["", `${to === "running" ? "Started" : "Shut down"} ${vmCount(vms.length)}.`];
+  return ["", `${to === "running" ? "Started" : "Shut down"} ${counted(vms.length, "VM")}.`];
 }
 
 const tryCommand = defineCommand({
@@ -318,19 +312,16 @@ Examples:
     const authKey = await readAuthKey(flags);
     assertRoot();
     const executable = await ownExecutable();
-    return changeHere("tailmox testbed try", flags, async (context) => {
-      const { hypervisor, ui } = await enterTestbed(context);
+    return changeTestbed("try", flags, async (hypervisor, context) => {
       const options = {
         ...flags,
         authKey: authKey ?? missingKey(),
-        loginServer: flags.loginServer,
-        snapshot: flags.snapshot,
-        plane: await planeIfGiven(flags, (line) => context.screen.note(line), context.journal),
+        plane: await planeIfGiven(flags, context.screen.note, context.journal),
         bootMs: flags.bootTimeout,
         executable,
         version: VERSION,
       };
-      const { report, failure } = await tryTestbed(hypervisor, options, ui);
+      const { report, failure } = await tryTestbed(hypervisor, options, context);
       if (!report) return { outcome: "dry run", result: null, lines: ["", "Dry run: nothing was changed."] };
       const text = reportMarkdown(report);
       if (flags.report !== undefined) await writeReport(flags.report, report, text);
@@ -352,7 +343,7 @@ async function writeReport(file: string, report: TrialReport, text: string): Pro
   });
 }
 
-async function ownExecutable(): Promise<{ path: string; sha256: string }> {
+async function ownExecutable(): Promise<Program> {
   const [path, script] = ownProgram();
   if (script !== undefined) {
     throw new UserError(
@@ -364,9 +355,7 @@ async function ownExecutable(): Promise<{ path: string; sha256: string }> {
       },
     );
   }
-  const hash = createHash("sha256");
-  for await (const chunk of createReadStream(path)) hash.update(chunk);
-  return { path, sha256: hash.digest("hex") };
+  return programAt(path);
 }
 
 function missingKey(): never {
@@ -391,10 +380,12 @@ export const testbedCommands: CommandGroup = {
   help: TESTBED_HELP,
 };
 
-async function enterTestbed({ host, screen, journal, ask }: CommandContext): Promise<{
-  hypervisor: TestbedHost;
-  ui: Ui;
-}> {
-  const hypervisor = await openTestbedHost(host, localTransport("this host"));
-  return { hypervisor, ui: { progress: screen, journal, ask } };
+function changeTestbed(
+  command: string,
+  flags: Given<typeof changeFlags>,
+  work: (hypervisor: TestbedHost, context: CommandContext) => Promise<Done>,
+): Promise<number> {
+  return changeHere(`tailmox testbed ${command}`, flags, async (context) =>
+    work(await openTestbedHost(context.host, localTransport("this host")), context),
+  );
 }

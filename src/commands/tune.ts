@@ -90,11 +90,11 @@ function onlyDry(): UserError {
 
 async function tuneCluster(flags: TuneFlags): Promise<number> {
   const roster = await readNodeRoster(openReadOnlyHost({ json: false, verbose: false, logFile: undefined }));
-  return changeHere("tailmox tune", flags, async ({ gate, journal, screen, ask }) => {
-    const cluster = openCluster(await ownHost(gate, journal));
+  return changeHere("tailmox tune", flags, async (context) => {
+    const cluster = openCluster(await ownHost(context.gate, context.journal));
     const plan = await planTune(cluster, roster, flags, makeScreen(process.stderr));
-    for (const line of ["", ...tuneLines(plan.preview, "current")]) screen.say(line);
-    const outcome = await applyTune(cluster, plan, flags, { progress: screen, ask, journal });
+    for (const line of ["", ...tuneLines(plan.preview, "current")]) context.screen.say(line);
+    const outcome = await applyTune(cluster, plan, flags, context);
     const result = { outcome, id: plan.tuning.id, ...tuneResult(plan.preview) };
     return { outcome, result, lines: [CLOSING[outcome]] };
   });

@@ -77,15 +77,17 @@ export interface ShownPlan {
   readonly question?: string;
 }
 
+/** The flags --yes and --dry-run. */
+export interface Consent {
+  readonly yes: boolean;
+  readonly dryRun: boolean;
+}
+
 /**
  * Shows a plan and asks for consent. Returns true to continue, and false in a dry run. Without consent it throws the
  * first risk or E_NOT_AGREED.
  */
-export async function agreed(
-  plan: ShownPlan,
-  options: { readonly dryRun: boolean; readonly yes: boolean },
-  { progress, ask }: Ui,
-): Promise<boolean> {
+export async function agreed(plan: ShownPlan, options: Consent, { progress, ask }: Ui): Promise<boolean> {
   const { risks: [risk, ...more] = [] } = plan;
   const forecast = plan.forecast === undefined ? [] : [plan.forecast];
   const dangers = risk ? [risk, ...more].map(({ message }) => `!! ${message}.`) : [];

@@ -1,7 +1,9 @@
 import { UserError } from "../errors.ts";
+import { counted } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { concurrently, poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
@@ -9,13 +11,11 @@ import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
 import { authorizeKey, giveIdentity, type Identity, readIdentity, sharedIdentities } from "./identity.ts";
 import { findVm, makeVm } from "./make-vm.ts";
 import { type CreateOptions, type CreatePlan, type NodePlan, planCreate, readCreateFacts } from "./plan.ts";
-import { startVm, stopVm } from "./power.ts";
+import { bootVm, startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
-import { type Mark, type TestbedHost, type TestVm, updateMark, vmCount } from "./vms.ts";
+import { type Mark, type TestbedHost, type TestVm, updateMark } from "./vms.ts";
 
-export interface CreateRequest extends CreateOptions {
-  readonly yes: boolean;
-  readonly dryRun: boolean;
+export interface CreateRequest extends CreateOptions, Consent {
   /** How long a VM may take to boot. */
   readonly bootMs: number;
 }
@@ -60,7 +60,7 @@ export async function createTestbed(
   if (open.length === 0) return { ...result, outcome: "nothing to do" };
   const identities = new Map<string, Identity>();
   const steps = createSteps(hypervisor, plan, options, open, key, identities);
-  const title = `Plan for a testbed of ${vmCount(plan.nodes.length)} on ${hypervisor.node}`;
+  const title = `Plan for a testbed of ${counted(plan.nodes.length, "VM")} on ${hypervisor.node}`;
   const losses = [
     `The testbed needs ${neededGiB.toFixed(1)} GiB on ${storage.name} and ${(neededMiB / 1024).toFixed(1)} GiB of memory.`,
   ];
@@ -115,10 +115,7 @@ function createSteps(
       usually: "usually 30-90 s",
       check: async () => (await at("made")).length === 0,
       do: async () => {
-        const guests = await concurrently(await at("made"), async (vm) => {
-          await startVm(hypervisor, vm);
-          return awaitGuest(hypervisor, vm, options.bootMs);
-        });
+        const guests = await concurrently(await at("made"), (vm) => bootVm(hypervisor, vm, options.bootMs));
         return `${guests.length} responding (${[...new Set(guests.map(({ by }) => by))].join(", ")})`;
       },
     },

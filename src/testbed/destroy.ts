@@ -1,5 +1,7 @@
+import { counted } from "../format.ts";
 import { concurrently } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { qm } from "../pve/guests/qm.ts";
 import { listVms } from "../pve/guests/vms.ts";
@@ -15,14 +17,11 @@ import {
   type TestbedHost,
   type TestVm,
   type VmState,
-  vmCount,
 } from "./vms.ts";
 
-interface DestroyOptions {
+interface DestroyOptions extends Consent {
   readonly wanted: readonly string[];
   readonly plane: ControlPlane | undefined;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 /** The `result` of `tailmox testbed destroy --json`. */
@@ -96,7 +95,7 @@ function destroySteps(
         await stopVm(hypervisor, vm, { hard: true });
         await destroyVm(hypervisor, vm);
       });
-      return vmCount(vms.length);
+      return counted(vms.length, "VM");
     },
   };
   return plane ? [devices, destroy] : [destroy];
@@ -104,19 +103,18 @@ function destroySteps(
 
 function row({ vm, power, snapshots }: VmState): string {
   const disks = vm.config.disks.map(({ storage, gib }) => `${gib.toFixed(0)} GiB on ${storage}`).join(", ");
-  return `  ${vm.vmid}  ${vm.name}  ${power}  ${disks || "no disk"}  ${snapshots.length} ${snapshots.length === 1 ? "snapshot" : "snapshots"}`;
+  return `  ${vm.vmid}  ${vm.name}  ${power}  ${disks || "no disk"}  ${counted(snapshots.length, "snapshot")}`;
 }
 
 /**
  * Destroys a stopped test VM with only the disks in its configuration, because another disk with its VMID may belong to
  * somebody else. Throws E_QM or E_TESTBED_NODE.
  */
-export async function destroyVm({ host, node }: TestbedHost, vm: TestVm): Promise<void> {
+export async function destroyVm(hypervisor: TestbedHost, vm: TestVm): Promise<void> {
+  const { host, node } = hypervisor;
   await stillOurs(host, node, vm);
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
-    words: ["destroy", String(vm.vmid), "--purge", "1"],
+  await qm(hypervisor, vm.vmid, {
+    args: ["destroy", String(vm.vmid), "--purge", "1"],
     what: `destroy ${vm.name} (VM ${vm.vmid})`,
     undo: "none: tailmox testbed create creates a new VM",
     timeoutMs: 300_000,

@@ -123,11 +123,6 @@ export function assertNoForeignDevices(tagged: readonly Tagged[], vms: readonly 
   );
 }
 
-/** Lists the tagged devices according to the control server. */
-export async function taggedByApi(plane: ControlPlane, tag: string): Promise<Tagged[]> {
-  return (await plane.devices()).filter(({ tags, external }) => tags.includes(tag) && !external);
-}
-
 /** Lists the tagged peers of one host. A host that is in no tailnet has none. */
 export async function taggedPeers(reader: Reader, tag: string): Promise<Tagged[]> {
   const facts = await readTailnet(reader);

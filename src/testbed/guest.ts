@@ -15,7 +15,7 @@ export interface Guest {
 }
 
 /** Where to reach a VM over SSH, which large files and terminals need. */
-export interface SshEndpoint {
+interface SshEndpoint {
   readonly address: string;
   readonly key: HostKey;
 }
@@ -26,10 +26,14 @@ export async function tryGuest(hypervisor: TestbedHost, vm: TestVm): Promise<Gue
   if ((await agent.run(["true"], { timeoutMs: 5_000 })).exitCode === 0)
     return { vm, by: "agent", inside: agent };
   const endpoint = await endpointByNeighbours(hypervisor, vm);
-  if (!endpoint) return undefined;
-  const inside = hypervisor.host.ssh({ ...endpoint, name: vm.name });
-  const hello = await inside.run(["true"], { timeoutMs: 10_000 });
-  return hello.exitCode === 0 ? { vm, by: "ssh", inside } : undefined;
+  const inside = endpoint && (await logIn(hypervisor, vm, endpoint));
+  return inside && { vm, by: "ssh", inside };
+}
+
+/** Logs in to a VM over SSH, or returns undefined if that fails. */
+export async function logIn({ host }: TestbedHost, { name }: TestVm, endpoint: SshEndpoint) {
+  const inside = host.ssh({ ...endpoint, name });
+  return (await inside.run(["true"], { timeoutMs: 10_000 })).exitCode === 0 ? inside : undefined;
 }
 
 /** Waits for a VM to boot. Throws E_TESTBED_SILENT after `ms`. */
@@ -58,11 +62,11 @@ export async function findSshEndpoint(
   const neighbour = by === "ssh" ? await endpointByNeighbours(hypervisor, vm) : undefined;
   if (neighbour) return neighbour;
   const [addresses, text] = await Promise.all([
-    inside.run(["ip", "-json", "address", "show"]),
+    readLanAddresses(inside),
     inside.text("/etc/ssh/ssh_host_ed25519_key.pub"),
   ]);
   const [type = "", key = ""] = (text ?? "").split(" ");
-  for (const address of lanAddresses(addresses.stdout)) {
+  for (const address of addresses) {
     const offered = await presentedHostKey(hypervisor.host, address);
     if (offered?.type === type && offered.key === key) return { address, key: offered };
   }
@@ -73,8 +77,8 @@ export async function findSshEndpoint(
 }
 
 /** The IPv4 addresses that another host on the same network can use, which excludes loopback and the tailnet. */
-export function lanAddresses(text: string): string[] {
-  return parseAddresses(text)
+export async function readLanAddresses(inside: Reader): Promise<string[]> {
+  return parseAddresses((await inside.run(["ip", "-json", "address", "show"])).stdout)
     .filter(({ device, address }) => device !== "lo" && device !== "tailscale0" && !address.includes(":"))
     .map(({ address }) => address);
 }

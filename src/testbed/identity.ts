@@ -2,8 +2,9 @@ import { randomBytes } from "node:crypto";
 import { UserError } from "../errors.ts";
 import type { Argv, Host, Writer } from "../host/host.ts";
 import { poll, type RunOptions, runOrThrow } from "../host/run.ts";
+import { readNodeName } from "../pve/node.ts";
 import { createMissingCertificate } from "../pve/pvecm.ts";
-import { lanAddresses } from "./guest.ts";
+import { readLanAddresses } from "./guest.ts";
 
 /** What a clone shares with its template until it gets its own. */
 export interface Identity {
@@ -21,9 +22,9 @@ export interface Identity {
  * because the clones of a template may log in to each other (docs/facts/proxmox.md#virtual-machines).
  */
 export async function giveIdentity(inside: Host, name: string, rootKey: string): Promise<void> {
-  const old = (await inside.run(["uname", "-n"])).stdout.trim().split(".")[0] ?? "";
+  const old = await readNodeName(inside);
   const hosts = (await inside.text("/etc/hosts")) ?? "";
-  const [address] = lanAddresses((await inside.run(["ip", "-json", "address", "show"])).stdout);
+  const [address] = await readLanAddresses(inside);
   // This copy of corosync.conf exists even before /etc/pve is mounted.
   if ((await inside.text("/etc/corosync/corosync.conf")) !== undefined) throw isClustered(name);
   const change = {
@@ -48,14 +49,14 @@ export async function readIdentity(inside: Host): Promise<Identity> {
     inside.run(["uname", "-n"]),
     inside.text("/etc/machine-id"),
     inside.text("/etc/ssh/ssh_host_ed25519_key.pub"),
-    inside.run(["ip", "-json", "address", "show"]),
+    readLanAddresses(inside),
     inside.list("/etc/pve/nodes"),
   ]);
   return {
     hostname: uname.stdout.trim(),
     machineId: machineId?.trim() ?? "",
     hostKey: hostKey?.split(" ")[1] ?? "",
-    addresses: lanAddresses(addresses.stdout),
+    addresses,
     nodes,
   };
 }

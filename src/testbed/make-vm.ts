@@ -58,12 +58,11 @@ async function createOrClone(
   { name, vmid }: NodePlan,
   onProgress: (message: string) => void,
 ): Promise<TestVm> {
-  const { host, node } = hypervisor;
   const { source, storage } = plan;
   const uuid = source.kind === "image" ? crypto.randomUUID() : null;
   const mark: Mark = { vmid, uuid, name, stage: "making", snapshot: options.snapshot, devices: [] };
   const id = String(vmid);
-  const full = ["--full", "1", "--storage", storage.name, ...(FILES.includes(storage.type) ? QCOW2 : [])];
+  const full = ["--full", "1", "--storage", storage.name, ...formatFor(storage)];
   const description = withMark("", mark);
   const args: [string, ...string[]] =
     source.kind === "image"
@@ -72,10 +71,8 @@ async function createOrClone(
           ...(["clone", String(source.template), id, "--name", name] as const),
           ...["--description", description, ...(source.kind === "full clone" ? full : [])],
         ];
-  await qm(host, {
-    node,
-    vmid,
-    words: args,
+  await qm(hypervisor, vmid, {
+    args,
     what: `create VM ${vmid}, "${name}"`,
     undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 3_600_000,
@@ -85,10 +82,7 @@ async function createOrClone(
       const vm = await findVm(hypervisor, { name, vmid });
       return vm !== undefined && vm.config.lock === undefined;
     },
-    onOutput: (text) => {
-      const percent = text.match(/\((\d+)[.\d]*\s?%\)/g)?.at(-1);
-      if (percent) onProgress(`VM ${vmid} ${percent}`);
-    },
+    onOutput: (output) => showPercent(vmid, output, onProgress),
   });
   const vm = await findVm(hypervisor, { name, vmid });
   if (vm) return vm;
@@ -108,25 +102,13 @@ async function importImage(
   const read = () => readVm(host, node, vm.vmid);
   if ((await read()).disks.length > 0) return vm;
   if ((await read()).unused.length === 0) {
-    await qm(host, {
-      node,
-      vmid: vm.vmid,
-      words: [
-        "disk",
-        "import",
-        String(vm.vmid),
-        file,
-        storage.name,
-        ...(FILES.includes(storage.type) ? QCOW2 : []),
-      ],
+    await qm(hypervisor, vm.vmid, {
+      args: ["disk", "import", String(vm.vmid), file, storage.name, ...formatFor(storage)],
       what: `copy ${file} into VM ${vm.vmid}`,
       undo: `delete the VM and its disks: qm destroy ${vm.vmid}`,
       timeoutMs: 3_600_000,
       isDone: async () => (await read()).unused.length > 0,
-      onOutput: (text) => {
-        const percent = text.match(/\((\d+)[.\d]*\s?%\)/g)?.at(-1);
-        if (percent) onProgress(`VM ${vm.vmid} ${percent}`);
-      },
+      onOutput: (output) => showPercent(vm.vmid, output, onProgress),
     });
   }
   const [volume = ""] = (await read()).unused;
@@ -135,20 +117,19 @@ async function importImage(
 }
 
 async function setVm(
-  { host, node }: TestbedHost,
+  hypervisor: TestbedHost,
   { vmid }: TestVm,
   args: readonly string[],
   what: string,
 ): Promise<void> {
-  const before = await readVm(host, node, vmid);
-  await qm(host, {
-    node,
-    vmid,
-    words: ["set", String(vmid), ...args],
+  const read = async () => JSON.stringify(await readVm(hypervisor.host, hypervisor.node, vmid));
+  const before = await read();
+  await qm(hypervisor, vmid, {
+    args: ["set", String(vmid), ...args],
     what: `VM ${vmid}: ${what}`,
     undo: `delete the VM and its disks: qm destroy ${vmid}`,
     timeoutMs: 60_000,
-    isDone: async () => JSON.stringify(await readVm(host, node, vmid)) !== JSON.stringify(before),
+    isDone: async () => (await read()) !== before,
   });
 }
 
@@ -163,5 +144,12 @@ function hardware({ memoryMiB, cores, bridge, acceptNoNested }: CreateOptions, u
 }
 
 /** These storage types keep disks as files, and support snapshots only with qcow2. */
-const FILES: readonly string[] = ["dir", "nfs", "cifs", "glusterfs"];
-const QCOW2 = ["--format", "qcow2"];
+function formatFor({ type }: CreatePlan["storage"]): string[] {
+  return ["dir", "nfs", "cifs", "glusterfs"].includes(type) ? ["--format", "qcow2"] : [];
+}
+
+/** Shows the last percentage in qm's output. */
+function showPercent(vmid: number, output: string, onProgress: (message: string) => void): void {
+  const percent = output.match(/\((\d+)[.\d]*\s?%\)/g)?.at(-1);
+  if (percent) onProgress(`VM ${vmid} ${percent}`);
+}

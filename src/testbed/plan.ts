@@ -1,9 +1,10 @@
 import { z } from "zod";
 import { UserError } from "../errors.ts";
+import { counted } from "../format.ts";
 import { pveshGet } from "../pve/ask.ts";
 import { listVms, readVm, type VmConfig, type VmRow } from "../pve/guests/vms.ts";
 import { isNodeName } from "../pve/node.ts";
-import { readTestbed, type Testbed, type TestbedHost, type TestVm, vmCount } from "./vms.ts";
+import { readTestbed, type Testbed, type TestbedHost, type TestVm } from "./vms.ts";
 
 export interface CreateOptions {
   readonly template: number | undefined;
@@ -191,7 +192,7 @@ function badStorage(name: string, likely: string): UserError {
 function noSpace({ name, freeGiB }: Storage, neededGiB: number, nodes: number): UserError {
   return new UserError(
     "E_TESTBED_ROOM",
-    `${formatGiB(neededGiB)} is needed for ${vmCount(nodes)} on the storage "${name}"`,
+    `${formatGiB(neededGiB)} is needed for ${counted(nodes, "VM")} on the storage "${name}"`,
     {
       likely: `only ${formatGiB(freeGiB)} is free there`,
       fix: "use fewer --nodes or another --storage, or free some space",
@@ -202,7 +203,7 @@ function noSpace({ name, freeGiB }: Storage, neededGiB: number, nodes: number): 
 function noMemory(freeMiB: number, neededMiB: number, nodes: number): UserError {
   return new UserError(
     "E_TESTBED_ROOM",
-    `${formatGiB(neededMiB / 1024)} of memory is needed for ${vmCount(nodes)}`,
+    `${formatGiB(neededMiB / 1024)} of memory is needed for ${counted(nodes, "VM")}`,
     {
       likely: `only ${formatGiB(freeMiB / 1024)} is free`,
       fix: "use fewer --nodes, or stop other guests",

@@ -1,11 +1,12 @@
 import { UserError } from "../errors.ts";
 import { concurrently, waitFor } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { qm, runningTasks } from "../pve/guests/qm.ts";
 import { readPower, readVm } from "../pve/guests/vms.ts";
 import { recordDevice } from "./devices.ts";
-import { awaitGuest } from "./guest.ts";
+import { awaitGuest, type Guest } from "./guest.ts";
 import { chooseVms, readTestbed, readVmStates, stillOurs, type TestbedHost, type TestVm } from "./vms.ts";
 
 /** Starts a stopped VM, or resumes a paused one. */
@@ -15,16 +16,20 @@ export async function startVm(hypervisor: TestbedHost, vm: TestVm): Promise<void
   const power = await readPower(host, node, vm.vmid);
   if (power === "running") return;
   const verb = power === "stopped" ? "start" : "resume";
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
-    words: [verb, String(vm.vmid)],
+  await qm(hypervisor, vm.vmid, {
+    args: [verb, String(vm.vmid)],
     what: `${verb} ${vm.name} (VM ${vm.vmid})`,
     undo: `qm shutdown ${vm.vmid}`,
     timeoutMs: 120_000,
     task: `qm${verb}`,
     isDone: async () => (await readPower(host, node, vm.vmid)) === "running",
   });
+}
+
+/** Starts a VM and waits until it responds. Throws E_TESTBED_SILENT after `ms`. */
+export async function bootVm(hypervisor: TestbedHost, vm: TestVm, ms: number): Promise<Guest> {
+  await startVm(hypervisor, vm);
+  return awaitGuest(hypervisor, vm, ms);
 }
 
 /** Shuts a VM down, and powers it off after 90 s. With `hard`, it is powered off at once. */
@@ -36,10 +41,8 @@ export async function stopVm(hypervisor: TestbedHost, vm: TestVm, { hard = false
   const id = String(vm.vmid);
   // A VM that is paused cannot shut itself down.
   const gently = power === "running" && !hard;
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
-    words: gently ? ["shutdown", id, "--timeout", "90", "--forceStop", "1"] : ["stop", id],
+  await qm(hypervisor, vm.vmid, {
+    args: gently ? ["shutdown", id, "--timeout", "90", "--forceStop", "1"] : ["stop", id],
     what: `stop ${vm.name} (VM ${vm.vmid})`,
     undo: `qm start ${vm.vmid}`,
     timeoutMs: 200_000,
@@ -59,10 +62,8 @@ export async function unlockVm(hypervisor: TestbedHost, vm: TestVm): Promise<voi
   const { lock } = await readVm(host, node, vm.vmid);
   if (lock === undefined) return;
   if (!OWN_LOCKS.includes(lock)) throw locked(vm, `it is locked (${lock})`);
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
-    words: ["unlock", String(vm.vmid)],
+  await qm(hypervisor, vm.vmid, {
+    args: ["unlock", String(vm.vmid)],
     what: `unlock VM ${vm.vmid}: "${lock}" was interrupted, and no task is using the VM`,
     undo: "not needed",
     timeoutMs: 60_000,
@@ -92,11 +93,9 @@ function locked(vm: TestVm, likely: string): UserError {
   });
 }
 
-interface SwitchOptions {
+interface SwitchOptions extends Consent {
   readonly to: "running" | "stopped";
   readonly wanted: readonly string[];
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   readonly bootMs: number;
 }
 
@@ -129,12 +128,8 @@ export async function switchTestbed(
     check: async () => false,
     do: async () => {
       await concurrently(vms, async (vm) => {
-        if (to === "stopped") {
-          await stopVm(hypervisor, vm);
-          return;
-        }
-        await startVm(hypervisor, vm);
-        await recordDevice(hypervisor, await awaitGuest(hypervisor, vm, options.bootMs));
+        if (to === "stopped") await stopVm(hypervisor, vm);
+        else await recordDevice(hypervisor, await bootVm(hypervisor, vm, options.bootMs));
       });
       return names;
     },

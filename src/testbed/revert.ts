@@ -1,14 +1,15 @@
 import { UserError } from "../errors.ts";
-import { utcTime } from "../format.ts";
+import { counted, utcTime } from "../format.ts";
 import { concurrently } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
+import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { listVms, readSnapshots, readVm } from "../pve/guests/vms.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { DeviceHistory } from "./devices.ts";
 import { forgetDevices, readDevice, recordDevice } from "./devices.ts";
 import { awaitGuest, tryGuest } from "./guest.ts";
-import { startVm, unlockVm } from "./power.ts";
+import { bootVm, unlockVm } from "./power.ts";
 import { deleteSnapshot, planRollbacks, type Rollback, rollBack } from "./snapshots.ts";
 import {
   chooseVms,
@@ -23,19 +24,16 @@ import {
   type TestVm,
   updateMark,
   type VmState,
-  vmCount,
   withDevice,
 } from "./vms.ts";
 
-export interface RevertOptions {
+export interface RevertOptions extends Consent {
   /** Names or VMIDs. An empty list means all test VMs. */
   readonly wanted: readonly string[];
   /** By default this is the snapshot that `testbed create` took. */
   readonly snapshot: string | undefined;
   /** The tailnet's API. Without credentials it is undefined, and stale devices are not deleted. */
   readonly plane: ControlPlane | undefined;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   readonly bootMs: number;
 }
 
@@ -76,7 +74,7 @@ export async function revertTestbed(
   const run = planRevert(hypervisor, options, vmStates, rollbacks);
   const plan = {
     command: "testbed revert",
-    title: `Plan for ${vmCount(vms.length)} on ${hypervisor.node}`,
+    title: `Plan for ${counted(vms.length, "VM")} on ${hypervisor.node}`,
     steps: run.steps,
     losses: run.losses,
   };
@@ -146,7 +144,7 @@ export function planRevert(
             [...old, ...devices].reduce(withDevice, { ...before, devices: [] }),
           );
         });
-        return vmCount(rollbacks.length);
+        return counted(rollbacks.length, "VM");
       },
     },
     {
@@ -155,10 +153,7 @@ export function planRevert(
       title: "start the VMs and wait until their guest agent or SSH responds",
       usually: "usually 30-90 s",
       do: async () => {
-        const guests = await concurrently(vms, async (vm) => {
-          await startVm(hypervisor, vm);
-          return awaitGuest(hypervisor, vm, options.bootMs);
-        });
+        const guests = await concurrently(vms, (vm) => bootVm(hypervisor, vm, options.bootMs));
         for (const { vm, by } of guests) answers.set(vm.vmid, by);
         return `${guests.length} responding (${[...new Set(guests.map(({ by }) => by))].join(", ")})`;
       },

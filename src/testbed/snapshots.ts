@@ -52,11 +52,9 @@ export async function deleteSnapshot(hypervisor: TestbedHost, vm: TestVm, snapsh
   const isThere = async () =>
     (await readSnapshots(host, node, vm.vmid)).some(({ name }) => name === snapshot.name);
   if (!(await isThere())) return;
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
+  await qm(hypervisor, vm.vmid, {
     // An interrupted snapshot may already lack some of its parts.
-    words: ["delsnapshot", id, snapshot.name, ...(snapshot.unfinished ? ["--force", "1"] : [])],
+    args: ["delsnapshot", id, snapshot.name, ...(snapshot.unfinished ? ["--force", "1"] : [])],
     what: `delete the snapshot ${snapshot.name} of VM ${vm.vmid}`,
     undo: "none: the snapshot is deleted permanently",
     timeoutMs: 300_000,
@@ -81,10 +79,8 @@ export async function takeSnapshot(
   if (present) await deleteSnapshot(hypervisor, vm, present);
   const { uuid } = vm.mark;
   const description = snapshotText({ vmid: vm.vmid, uuid: uuid ?? "", device: device ?? null });
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
-    words: ["snapshot", String(vm.vmid), name, "--description", description],
+  await qm(hypervisor, vm.vmid, {
+    args: ["snapshot", String(vm.vmid), name, "--description", description],
     what: `take the snapshot ${name} of VM ${vm.vmid}`,
     undo: `delete the snapshot: qm delsnapshot ${vm.vmid} ${name}`,
     timeoutMs: 300_000,
@@ -98,10 +94,8 @@ export async function rollBack(hypervisor: TestbedHost, { vm, to }: Rollback): P
   const { host, node } = hypervisor;
   await unlockVm(hypervisor, vm);
   const id = String(vm.vmid);
-  await qm(host, {
-    node,
-    vmid: vm.vmid,
-    words: ["rollback", id, to.name],
+  await qm(hypervisor, vm.vmid, {
+    args: ["rollback", id, to.name],
     what: `roll VM ${vm.vmid} back to ${to.name}`,
     undo: "none: the changes since the snapshot are lost",
     timeoutMs: 600_000,

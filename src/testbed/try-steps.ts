@@ -1,19 +1,21 @@
 import { basename } from "node:path";
 import { z } from "zod";
-import { UserError } from "../errors.ts";
+import { afterChanges, UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { redact } from "../host/log.ts";
+import type { Program } from "../host/program.ts";
+import { copyProgram, hasProgram } from "../host/program.ts";
 import { PROGRAM } from "../host/programs.ts";
 import { concurrently } from "../host/run.ts";
-import { copyFile } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
+import type { Consent } from "../host/ui.ts";
 import { readMembership } from "../pve/membership.ts";
 import { PUBLISHES_HOSTNAME } from "../pve/web-interface.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
 import { assertNoForeignDevices, recordDevice, taggedPeers } from "./devices.ts";
-import { awaitGuest, findSshEndpoint, type Guest, type SshEndpoint } from "./guest.ts";
+import { awaitGuest, findSshEndpoint, type Guest } from "./guest.ts";
 import { startVm, stopVm } from "./power.ts";
 import { takeSnapshot } from "./snapshots.ts";
 import { readTestbed, type TestbedHost, type TestVm } from "./vms.ts";
@@ -48,7 +50,7 @@ export function trialSteps(
       usually: "usually 5-20 s",
       do: async () => {
         await enter();
-        await concurrently(hosts(), (host) => copyTailmox(hypervisor.host, host, options.executable));
+        await concurrently(hosts(), (host) => copyTailmox(host, options));
         await trustEachOther(hosts().map(({ shell }) => shell));
         return `${hosts().length} VMs`;
       },
@@ -126,11 +128,7 @@ export function trialSteps(
 async function enterVm(hypervisor: TestbedHost, vm: TestVm, bootMs: number): Promise<TrialHost> {
   const guest = await awaitGuest(hypervisor, vm, bootMs);
   const endpoint = await findSshEndpoint(hypervisor, guest);
-  return {
-    guest,
-    endpoint,
-    shell: hypervisor.host.ssh({ ...endpoint, name: vm.name }),
-  };
+  return { guest, shell: hypervisor.host.ssh({ ...endpoint, name: vm.name }) };
 }
 
 /** Each host has to see the whole cluster, and a second `up` must have nothing to do. */
@@ -172,39 +170,28 @@ interface TrialOptions {
   readonly clusterName: string;
 }
 
-export interface TryOptions extends TrialOptions {
+export interface TryOptions extends TrialOptions, Consent {
   readonly snapshot: string | undefined;
   readonly plane: ControlPlane | undefined;
   /** The running binary, which is the one under test. */
-  readonly executable: { readonly path: string; readonly sha256: string };
+  readonly executable: Program;
   readonly version: string;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
   readonly bootMs: number;
 }
 
 /** A test VM with tailmox on it. */
 interface TrialHost {
   readonly guest: Guest;
-  readonly endpoint: SshEndpoint;
   /** An SSH connection, because the guest agent truncates long output. */
   readonly shell: Host;
 }
 
 /** Copies this executable into a VM, and checks the copy. Throws E_COMMAND_FAILED, E_TESTBED_TRY. */
-async function copyTailmox(
-  here: Host,
-  { guest, endpoint, shell }: TrialHost,
-  executable: { readonly path: string; readonly sha256: string },
-): Promise<void> {
-  const there = { name: guest.vm.name, inside: shell, ...endpoint };
-  await copyFile(here, there, executable.path, PROGRAM);
-  const change = { what: `check the copy on ${guest.vm.name}`, undo: "not needed" };
-  const { stdout } = await shell.change(change, async (writer) => {
-    await writer.run(["chmod", "755", PROGRAM], { timeoutMs: 20_000 });
-    return writer.run(["sha256sum", PROGRAM], { timeoutMs: 60_000 });
+async function copyTailmox({ guest, shell }: TrialHost, { executable, version }: TryOptions): Promise<void> {
+  await copyProgram(shell, executable, version).catch((error: unknown) => {
+    throw afterChanges(error, "E_TESTBED_TRY");
   });
-  if (stdout.startsWith(executable.sha256)) return;
+  if (await hasProgram(shell, executable)) return;
   throw new UserError(
     "E_TESTBED_TRY",
     `the copy of ${basename(executable.path)} on ${guest.vm.name} is damaged`,

@@ -3,8 +3,9 @@ import { clock } from "../host/clock.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import { readLocalNode } from "../pve/node.ts";
+import { taggedDevices } from "../tailnet/api/devices.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
-import { assertNoForeignDevices, taggedByApi, taggedPeers } from "./devices.ts";
+import { assertNoForeignDevices, taggedPeers } from "./devices.ts";
 import type { TrialNode, TrialPhase, TrialReport } from "./report.ts";
 import { planRevert, readyVms } from "./revert.ts";
 import { planRollbacks } from "./snapshots.ts";
@@ -69,7 +70,7 @@ async function assertAlone(
   { plane, tag }: TryOptions,
   vms: readonly TestVm[],
 ): Promise<void> {
-  if (plane) assertNoForeignDevices(await taggedByApi(plane, tag), vms, tag);
+  if (plane) assertNoForeignDevices(await taggedDevices(plane, tag), vms, tag);
   assertNoForeignDevices(await taggedPeers(hypervisor.host, tag).catch(() => []), vms, tag);
 }
 

@@ -1,10 +1,17 @@
 import { messageOf } from "../errors.ts";
 import type { Argv } from "../host/host.ts";
 import { concurrently } from "../host/run.ts";
-import { readPower, readSnapshots } from "../pve/guests/vms.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
-import { findSshEndpoint, type Guest, tryGuest } from "./guest.ts";
-import { chooseVms, readSnapshotMark, readTestbed, type TestbedHost, type TestVm } from "./vms.ts";
+import { findSshEndpoint, logIn, tryGuest } from "./guest.ts";
+import type { VmState } from "./vms.ts";
+import {
+  chooseVms,
+  readSnapshotMark,
+  readTestbed,
+  readVmStates,
+  type TestbedHost,
+  type TestVm,
+} from "./vms.ts";
 
 /** The `result` of `tailmox testbed status --json`. */
 export interface TestbedStatus {
@@ -34,16 +41,16 @@ export interface VmStatus {
 
 export async function testbedStatus(hypervisor: TestbedHost): Promise<TestbedStatus> {
   const { vms, copies } = await readTestbed(hypervisor.host, hypervisor.node);
-  return { node: hypervisor.node, vms: await concurrently(vms, (vm) => vmStatus(hypervisor, vm)), copies };
+  const states = await readVmStates(hypervisor, vms);
+  return {
+    node: hypervisor.node,
+    vms: await concurrently(states, (one) => vmStatus(hypervisor, one)),
+    copies,
+  };
 }
 
-async function vmStatus(hypervisor: TestbedHost, vm: TestVm): Promise<VmStatus> {
-  const { host, node } = hypervisor;
+async function vmStatus(hypervisor: TestbedHost, { vm, power, snapshots }: VmState): Promise<VmStatus> {
   const { vmid, name, mark, config } = vm;
-  const [power, snapshots] = await Promise.all([
-    readPower(host, node, vmid),
-    readSnapshots(host, node, vmid),
-  ]);
   const guest = power === "running" ? await tryGuest(hypervisor, vm).catch(() => undefined) : undefined;
   const endpoint = guest && (await findSshEndpoint(hypervisor, guest).catch(() => undefined));
   const tailnet = guest && (await readTailnet(guest.inside).catch(() => undefined));
@@ -96,7 +103,9 @@ export async function runInside(
 async function runIn(hypervisor: TestbedHost, vm: TestVm, argv: Argv, timeoutMs: number) {
   const guest = await tryGuest(hypervisor, vm);
   if (!guest) throw new Error("neither its guest agent nor SSH responds");
-  const inside = (await bySsh(hypervisor, guest)) ?? guest.inside;
+  // SSH is preferred, because the guest agent truncates long output and stops commands at its timeout.
+  const endpoint = await findSshEndpoint(hypervisor, guest).catch(() => undefined);
+  const inside = (endpoint && (await logIn(hypervisor, vm, endpoint))) ?? guest.inside;
   const change = {
     what: `run ${argv[0]} in ${vm.name}`,
     undo: "tailmox testbed revert (discards all changes in the test VMs)",
@@ -108,12 +117,4 @@ async function runIn(hypervisor: TestbedHost, vm: TestVm, argv: Argv, timeoutMs:
     exitCode: null,
     stderr: `${result.stderr}it was stopped after ${timeoutMs / 1000} s\n`,
   };
-}
-
-/** SSH is preferred, because the guest agent truncates long output and stops commands at its timeout. */
-async function bySsh(hypervisor: TestbedHost, guest: Guest) {
-  const endpoint = await findSshEndpoint(hypervisor, guest).catch(() => undefined);
-  if (!endpoint) return undefined;
-  const inside = hypervisor.host.ssh({ ...endpoint, name: guest.vm.name });
-  return (await inside.run(["true"], { timeoutMs: 10_000 })).exitCode === 0 ? inside : undefined;
 }

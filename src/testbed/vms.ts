@@ -134,11 +134,6 @@ export async function readVmStates({ host, node }: TestbedHost, vms: readonly Te
   );
 }
 
-/** "1 VM", "3 VMs". */
-export function vmCount(count: number): string {
-  return `${count} ${count === 1 ? "VM" : "VMs"}`;
-}
-
 export function noTestbed(): UserError {
   return new UserError("E_TESTBED_NONE", "there is no testbed on this host", {
     likely: "it was not created yet, or all its VMs were destroyed",
@@ -149,38 +144,41 @@ export function noTestbed(): UserError {
 /** The snapshot that `create` makes unless told otherwise. */
 export const READY_SNAPSHOT = "ready-for-testing";
 
+const deviceJson = z.object({
+  /** The control server's ID for it. Another server may use the same ID for a different device. */
+  id: z.string(),
+  address: z.string(),
+  server: z.string(),
+});
+
+/** A tailnet device that was seen inside the VM. */
+export type RecordedDevice = z.infer<typeof deviceJson>;
+
+const markJson = z.object({
+  vmid: z.number().int(),
+  /** The UUID in the VM's smbios1 setting. It is null until a clone has its own. */
+  uuid: z.string().nullable(),
+  /** The hostname inside the VM. */
+  name: z.string(),
+  /** How far its creation has come. `createTestbed` describes the stages. */
+  stage: z.enum(["making", "made", "named", "ready"]),
+  /** The snapshot to which `revert` rolls back. */
+  snapshot: z.string(),
+  /** The tailnet devices of this VM, newest last. */
+  devices: z.array(deviceJson).default([]),
+});
+
 /**
  * The marker that identifies a test VM. It is stored in the VM's description, so that neither exists without the other.
  * Clones and rollbacks copy descriptions, so a marker counts only on the VM that it names
  * (docs/testbed.md#how-test-vms-are-identified).
  */
-export interface Mark {
-  readonly vmid: number;
-  /** The UUID in the VM's smbios1 setting. It is null until a clone has its own. */
-  readonly uuid: string | null;
-  /** The hostname inside the VM. */
-  readonly name: string;
-  /** How far its creation has come. `createTestbed` describes the stages. */
-  readonly stage: "making" | "made" | "named" | "ready";
-  /** The snapshot to which `revert` rolls back. */
-  readonly snapshot: string;
-  /** The tailnet devices of this VM, newest last. */
-  readonly devices: readonly RecordedDevice[];
-}
-
-/** A tailnet device that was seen inside the VM. */
-export interface RecordedDevice {
-  /** The control server's ID for it. Another server may use the same ID for a different device. */
-  readonly id: string;
-  readonly address: string;
-  readonly server: string;
-}
+export type Mark = z.infer<typeof markJson>;
 
 /** Returns the marker in a description, if there is one. It may have been inherited from another VM. */
 export function readMark(description: string): Mark | undefined {
   const line = description.split("\n").find((text) => text.startsWith(HEAD));
-  const parsed = line === undefined ? undefined : markJson.safeParse(parseJson(line.slice(HEAD.length)));
-  return parsed?.success ? parsed.data : undefined;
+  return line === undefined ? undefined : markJson.safeParse(parseJson(line.slice(HEAD.length))).data;
 }
 
 /** Puts a marker into a description, replacing an older one and keeping all other text. */
@@ -210,13 +208,15 @@ export function sameDevice(a: RecordedDevice, b: RecordedDevice): boolean {
   return a.id === b.id && a.server === b.server;
 }
 
-/** What tailmox writes into the description of its snapshots, to recognise them. */
-interface SnapshotMark {
-  readonly vmid: number;
-  readonly uuid: string;
+const snapshotJson = z.object({
+  vmid: z.number().int(),
+  uuid: z.string(),
   /** The VM's tailnet device when the snapshot was taken, which it still needs. */
-  readonly device: RecordedDevice | null;
-}
+  device: deviceJson.nullable().default(null),
+});
+
+/** What tailmox writes into the description of its snapshots, to recognise them. */
+type SnapshotMark = z.infer<typeof snapshotJson>;
 
 export function snapshotText(mark: SnapshotMark): string {
   return `${HEAD}${JSON.stringify(mark)}`;
@@ -225,11 +225,9 @@ export function snapshotText(mark: SnapshotMark): string {
 /** Returns a snapshot's marker, or undefined if the testbed did not take the snapshot. */
 export function readSnapshotMark(description: string, { vmid, uuid }: Mark): SnapshotMark | undefined {
   const text = description.trim();
-  const parsed = text.startsWith(HEAD)
-    ? snapshotJson.safeParse(parseJson(text.slice(HEAD.length)))
-    : undefined;
-  if (!parsed?.success || parsed.data.vmid !== vmid || parsed.data.uuid !== uuid) return undefined;
-  return parsed.data;
+  if (!text.startsWith(HEAD)) return undefined;
+  const mark = snapshotJson.safeParse(parseJson(text.slice(HEAD.length))).data;
+  return mark?.vmid === vmid && mark.uuid === uuid ? mark : undefined;
 }
 
 /** This word appears in the configuration file of every marked VM, however Proxmox encodes the rest. */
@@ -239,23 +237,6 @@ const HEAD = `${MARK_WORD}: `;
 const NOTE = "A test VM: `tailmox testbed revert` throws away what is on it.";
 /** The number of devices is limited because a description holds only 8192 characters. */
 const MAX_DEVICES = 20;
-
-const deviceJson = z.object({ id: z.string(), address: z.string(), server: z.string() });
-
-const markJson = z.object({
-  vmid: z.number().int(),
-  uuid: z.string().nullable(),
-  name: z.string(),
-  stage: z.enum(["making", "made", "named", "ready"]),
-  snapshot: z.string(),
-  devices: z.array(deviceJson).default([]),
-});
-
-const snapshotJson = z.object({
-  vmid: z.number().int(),
-  uuid: z.string(),
-  device: deviceJson.nullable().default(null),
-});
 
 /** The Proxmox host that runs the testbed. */
 export interface TestbedHost {

@@ -88,8 +88,3 @@ function shapingState(node: NodeUplink | undefined, uplinks: Uplinks): NodeRow["
   if (shaping !== "ours") return shaping;
   return isShaped(node.host.name, node, uplinks) ? "shared" : "outdated";
 }
-
-export interface Consent {
-  readonly yes: boolean;
-  readonly dryRun: boolean;
-}

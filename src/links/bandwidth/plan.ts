@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import type { Ui } from "../../host/ui.ts";
+import type { Consent, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { goesThroughTunnel, readMigration, setMigration } from "../../pve/datacenter.ts";
@@ -8,7 +8,7 @@ import { writeUplinks } from "../../pve/state/bandwidth.ts";
 import { formatRate, type Uplinks } from "../../pve/uplinks.ts";
 import { isPersistent, shapeNodes, unshapeNodes } from "./apply.ts";
 import { type MigrationPlan, planMigration } from "./migration.ts";
-import type { BandwidthFacts, Consent } from "./nodes.ts";
+import type { BandwidthFacts } from "./nodes.ts";
 import type { NodeUplink } from "./shaper.ts";
 import { isShaped, wantedShaper } from "./shaper.ts";
 

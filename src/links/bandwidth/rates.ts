@@ -1,12 +1,12 @@
 import { isoNow } from "../../host/clock.ts";
-import type { Ui } from "../../host/ui.ts";
+import type { Consent, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { writeUplinks } from "../../pve/state/bandwidth.ts";
 import type { Uplinks } from "../../pve/uplinks.ts";
 import { formatRate, readRouter, withGiven, withMeasured } from "../../pve/uplinks.ts";
 import { LIMITS, limitsFor, measureWays, waysAmong } from "./measure.ts";
-import type { BandwidthFacts, Consent } from "./nodes.ts";
+import type { BandwidthFacts } from "./nodes.ts";
 import { nodeRows } from "./nodes.ts";
 
 /** Records the rates that the operator entered for a node. Returns undefined for a dry run. */

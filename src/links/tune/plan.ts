@@ -3,7 +3,7 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
-import type { Progress, Ui } from "../../host/ui.ts";
+import type { Consent, Progress, Ui } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { type ConfEdit, presentValues } from "../../pve/corosync/conf.ts";
@@ -149,10 +149,8 @@ export function contradiction(): UserError {
   });
 }
 
-interface ApplyFlags {
+interface ApplyFlags extends Consent {
   readonly undo: boolean;
-  readonly dryRun: boolean;
-  readonly yes: boolean;
   readonly acceptRisk: readonly string[];
   /** The time for the confirmation, in ms. */
   readonly confirmWithin: number;

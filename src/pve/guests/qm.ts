@@ -3,16 +3,14 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { waitFor } from "../../host/run.ts";
 import { runInUnit } from "../../host/transient.ts";
 import { pveshGet } from "../ask.ts";
 
 /** A change of a VM through `qm`. */
 interface QmWork {
-  readonly node: string;
-  readonly vmid: number;
   /** The arguments of `qm`. */
-  readonly words: readonly [string, ...string[]];
+  readonly args: readonly [string, ...string[]];
   /** `what` and `undo` go into the journal. */
   readonly what: string;
   readonly undo: string;
@@ -30,25 +28,26 @@ interface QmWork {
  * Runs `qm` in a unit of its own, so that it continues if tailmox or its terminal ends. It has succeeded when its task
  * reports no error and the result is visible. Throws E_QM with Proxmox's message.
  */
-export async function qm(host: Host, work: QmWork): Promise<void> {
-  const { vmid, words, what, undo, timeoutMs } = work;
+export async function qm({ host, node }: { host: Host; node: string }, vmid: number, work: QmWork) {
+  const { args, what, undo, timeoutMs } = work;
   await host.change({ what, undo }, async (writer) => {
     const since = Math.floor(clock.now() / 1000);
-    const ended = await runInUnit(writer, ["qm", ...words], {
-      unit: `tailmox-qm-${vmid}-${words[0]}-${process.pid}`,
+    const ended = await runInUnit(writer, ["qm", ...args], {
+      unit: `tailmox-qm-${vmid}-${args[0]}-${process.pid}`,
       timeoutMs,
       // The VM itself must survive the unit. So must a running task, because half a rollback is worse than a late one.
       leaveChildren: true,
       ...(work.onOutput && { onOutput: work.onOutput }),
     });
-    const task = await taskStatus(writer, work, since).catch(() => undefined);
-    if (!isBad(task) && (await seenSoon(work.isDone))) return;
+    const task = await taskStatus(writer, node, work.task, work.taskOf ?? vmid, since).catch(() => undefined);
+    // pmxcfs may lag behind the worker by a moment.
+    if (!isBad(task) && (await waitFor(3_000, 500, () => work.isDone().catch(() => false)))) return;
     const reason = isBad(task) ? task : ended.stderr.trim() || lastLines(ended.stdout);
-    throw new UserError("E_QM", `qm ${words[0]} failed for VM ${vmid}`, {
+    throw new UserError("E_QM", `qm ${args[0]} failed for VM ${vmid}`, {
       likely: ended.timedOut
         ? `it was stopped after ${timeoutMs / 1000} s`
         : reason || "it reported no error",
-      fix: `on ${work.node}, check pvenode task list --vmid ${vmid}, then run the same command again to resume`,
+      fix: `on ${node}, check pvenode task list --vmid ${vmid}, then run the same command again to resume`,
     });
   });
 }
@@ -68,12 +67,6 @@ interface Task {
   readonly vmid: number;
 }
 
-/** pmxcfs may lag behind the worker by a moment. */
-async function seenSoon(isDone: () => Promise<boolean>): Promise<boolean> {
-  const seen = await poll(3_000, 500, async () => ((await isDone().catch(() => false)) ? true : undefined));
-  return seen === true;
-}
-
 /** An unknown status is not a failure, because the result decides then. */
 function isBad(status: string | undefined): status is string {
   return status !== undefined && !endedWell(status);
@@ -85,13 +78,19 @@ export function endedWell(status: string): boolean {
 }
 
 /** The exit status of the task, or undefined if there is no task or it has none. */
-async function taskStatus(reader: Reader, work: QmWork, since: number): Promise<string | undefined> {
-  if (work.task === undefined) return undefined;
-  const tasks = await listTasks(reader, work.node, work.task, since);
-  const own = tasks.filter(({ id }) => id === String(work.taskOf ?? work.vmid));
+async function taskStatus(
+  reader: Reader,
+  node: string,
+  type: string | undefined,
+  vmid: number,
+  since: number,
+) {
+  if (type === undefined) return undefined;
+  const tasks = await listTasks(reader, node, type, since);
+  const own = tasks.filter(({ id }) => id === String(vmid));
   const last = own.sort((a, b) => b.starttime - a.starttime)[0];
   if (!last) return undefined;
-  const path = `/nodes/${work.node}/tasks/${last.upid}/status`;
+  const path = `/nodes/${node}/tasks/${last.upid}/status`;
   return (await pveshGet(reader, statusJson, path)).exitstatus;
 }
 

@@ -1,5 +1,5 @@
 import { UserError } from "../../errors.ts";
-import type { Device, Service, ServiceHost } from "./server.ts";
+import type { ControlPlane, Device, Service, ServiceHost } from "./server.ts";
 
 interface PruneOptions {
   /** Names or IDs. An empty list selects the stale devices. */
@@ -92,6 +92,11 @@ export function staleDevices(devices: readonly Device[], nowMs: number): readonl
       },
     ];
   });
+}
+
+/** Lists the devices with exactly this tag, except those that another tailnet shares. */
+export async function taggedDevices(plane: ControlPlane, tag: string): Promise<Device[]> {
+  return (await plane.devices()).filter(({ tags, external }) => tags.includes(tag) && !external);
 }
 
 /** Returns the devices that share a hostname, grouped by that name. */
