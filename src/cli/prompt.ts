@@ -44,13 +44,11 @@ interface Terminal {
  */
 export function watchTerminal(): Terminal {
   let isGone = false;
-  let hangUp = () => {};
-  const gone = new Promise<void>((resolve) => {
-    hangUp = () => {
-      isGone = true;
-      resolve();
-    };
-  });
+  const { promise: gone, resolve } = Promise.withResolvers<void>();
+  const hangUp = () => {
+    isGone = true;
+    resolve();
+  };
   process.on("SIGHUP", hangUp);
   for (const stream of [process.stdout, process.stderr]) stream.on("error", hangUp);
   process.on("uncaughtException", (error) => {

@@ -13,7 +13,7 @@ import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
 import { envelope, errorEnvelope, errorLines, reportError } from "./report-error.ts";
 import { type RunRecorder, readApply, recordRun } from "./run-record.ts";
-import { makeScreen, type Output, type Screen, silentScreen } from "./screen.ts";
+import { makeScreen, NOWHERE, type Output, type Screen, silentScreen } from "./screen.ts";
 
 type ChangeFlags = Omit<Given<typeof changeFlags>, "yes" | "logFile"> & {
   /** Without a path no log is written. */
@@ -65,8 +65,8 @@ export async function changeHere(
   const screen = recordingScreen(openScreen(flags, terminal.output(stream), recorder), shownSoFar);
   const log = flags.dryRun || flags.logFile === undefined ? noJournal : openJournal(flags.logFile);
   const journal = flags.verbose ? verboseJournal(log, screen) : log;
-  const begin = isTailnetOnly ? async () => undefined : () => beginApply(recorder, screen, journal);
-  const gate = flags.dryRun ? closedGate : withBeginning(openGate(journal), begin);
+  const begin = isTailnetOnly ? undefined : () => beginApply(recorder, screen, journal);
+  const gate = flags.dryRun ? closedGate : openGate(journal, begin);
   const host = openHost(localTransport("this host"), gate, journal);
   const fail = (error: unknown): number => {
     screen.fail();
@@ -134,7 +134,6 @@ async function waitForKilledRun(screen: Screen): Promise<void> {
 function openScreen({ json, verbose }: ChangeFlags, stream: Output, { output }: RunRecorder): Screen {
   if (!json) return makeScreen(stream, output);
   if (verbose && process.stderr.isTTY) return makeScreen(process.stderr, output);
-  const nobody = { write: () => true };
   // A caller that follows stderr also gets each intermediate status, on a line of its own.
   const both = {
     write(text: string) {
@@ -142,8 +141,8 @@ function openScreen({ json, verbose }: ChangeFlags, stream: Output, { output }: 
       process.stderr.write(text);
     },
   };
-  if (verbose) return makeScreen(nobody, both);
-  return { ...makeScreen(nobody, output), visit: silentScreen.visit };
+  if (verbose) return makeScreen(NOWHERE, both);
+  return { ...makeScreen(NOWHERE, output), visit: silentScreen.visit };
 }
 
 /** What a run has shown so far. */
@@ -176,21 +175,6 @@ function recordingScreen(screen: Screen, { done, plans, warnings }: Shown): Scre
           shown.ok(result);
         },
       };
-    },
-  };
-}
-
-/** Wraps a gate so that `begin` completes before the first change. */
-function withBeginning(gate: Gate, begin: () => Promise<void>): Gate {
-  let begun: Promise<void> | undefined;
-  return {
-    get passed() {
-      return gate.passed;
-    },
-    async pass(host, change, apply) {
-      begun ??= begin();
-      await begun;
-      return gate.pass(host, change, apply);
     },
   };
 }

@@ -117,24 +117,12 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
   };
 }
 
+export const NOWHERE: Output = { write: () => true };
+
 /** The screen for --json. It shows only URLs that the user must open, on stderr. */
 export const silentScreen: Screen = {
+  ...makeScreen(NOWHERE),
   visit: (message, url) => makeScreen(process.stderr).visit(message, url),
-  phase: () => NO_PHASE,
-  together: (names) => names.map(() => NO_PHASE),
-  step: () => NO_PHASE,
-  note: () => undefined,
-  plan: () => undefined,
-  say: () => undefined,
-  fail: () => undefined,
-};
-
-const NO_PHASE = {
-  update: () => undefined,
-  ok: () => undefined,
-  absent: () => undefined,
-  warn: () => undefined,
-  pause: () => undefined,
 };
 
 interface Pending {
@@ -241,11 +229,9 @@ function startLive(stream: Output, rows: () => readonly Row[]): Live {
 function qrLines(url: string, { isTTY, columns }: Output): string[] {
   if (!isTTY || !speaksUtf8()) return [];
   const lines = renderUnicodeCompact(url, { border: 2 }).split("\n");
-  const fits = lines.every((line) => line.length + INDENT.length < (columns || 80));
-  return fits ? [...lines.map((line) => `${INDENT}${line}`), ""] : [];
+  const fits = lines.every((line) => line.length + NOTE.length < (columns || 80));
+  return fits ? [...lines.map((line) => `${NOTE}${line}`), ""] : [];
 }
-
-const INDENT = "      ";
 
 /** Half blocks need UTF-8. The first of these variables that is set decides (POSIX, locale). */
 function speaksUtf8(): boolean {

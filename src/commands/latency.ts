@@ -6,7 +6,7 @@ import { envelope } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { tagFlag } from "../cli/tailnet-flags.ts";
-import { UserError } from "../errors.ts";
+import { messageOf, UserError } from "../errors.ts";
 import { alignColumns, milliseconds, wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
 import { oneWayLoss } from "../host/ping.ts";
@@ -89,7 +89,7 @@ async function saveMatrix(file: string, measurement: Measurement): Promise<void>
     await writeFile(file, text);
   } catch (cause) {
     throw new UserError("E_USAGE", `--save: ${file} could not be written`, {
-      likely: cause instanceof Error ? cause.message : String(cause),
+      likely: messageOf(cause),
       fix: "choose a different path for --save",
       cause,
     });

@@ -12,7 +12,7 @@ import { envelope, printResult } from "../cli/report-error.ts";
 import { type CommandContext, readOnlyJournal } from "../cli/run.ts";
 import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "../cli/tailnet-flags.ts";
 import { messageOf, UserError } from "../errors.ts";
-import { wrap } from "../format.ts";
+import { counted, wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
 import { BACKUPS } from "../host/host.ts";
 import { agreed } from "../host/ui.ts";
@@ -29,7 +29,7 @@ import { type Features, formatNeed } from "../tailnet/policy/needs.ts";
 import { printPolicy } from "../tailnet/policy/print.ts";
 import { readPolicy } from "../tailnet/policy/read-policy.ts";
 import { formatMissing, type NeedReport, type PolicyReport, reportOn } from "../tailnet/policy/report.ts";
-import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
+import { type Dialect, type Problem, parsePolicyText } from "../tailnet/policy/text.ts";
 
 const STYLES = ["grants", "acls"] as const;
 const SERVERS = ["hosted", "headscale"] as const;
@@ -281,6 +281,8 @@ function whichOne(): UserError {
 function policyReportLines(report: PolicyReport, features: Features, name: string): string[] {
   const { needs, excess, problems } = report;
   const { tag, admins, service, qdevice } = features;
+  const problemsOf = (kind: Problem["severity"]) =>
+    problems.flatMap(({ line, words, severity }) => (severity === kind ? [{ line, text: words }] : []));
   const sides: readonly (readonly [string, NeedReport["need"]["from"], NeedReport["need"]["to"]])[] = [
     [`Between nodes (${tag} -> ${tag}, both directions)`, "members", "members"],
     [`From administrators (${admins.join(", ")} -> ${tag})`, "admins", "members"],
@@ -293,21 +295,15 @@ function policyReportLines(report: PolicyReport, features: Features, name: strin
       const of = needs.filter(({ need }) => need.from === from && need.to === to);
       return of.length === 0 ? [] : ["", `  ${title}`, ...of.flatMap(needLines)];
     }),
+    ...section("The control server would reject", problemsOf("refused")),
+    ...section("Not recognized by tailmox", problemsOf("note")),
     ...section(
-      "The control server would reject",
-      problems.filter(({ severity }) => severity === "refused"),
-    ),
-    ...section(
-      "Not recognized by tailmox",
-      problems.filter(({ severity }) => severity === "note"),
-    ),
-    ...listed(
       "More access than a cluster needs",
-      excess.filter(({ level }) => level !== "spare"),
+      excess.filter(({ level }) => level !== "spare").map(excessRow),
     ),
-    ...listed(
+    ...section(
       "More access between nodes than they need",
-      excess.filter(({ level }) => level === "spare"),
+      excess.filter(({ level }) => level === "spare").map(excessRow),
     ),
     ...(report.serviceApproved === false
       ? [
@@ -350,7 +346,7 @@ function formatVerdict({ verdict, needs, problems }: PolicyReport): string {
       return `the policy alone does not show whether a cluster works (${missing} of ${needs.length} requirements unconfirmed).`;
     case "broken":
       return refused > 0
-        ? `the control server would reject this policy (${refused} ${refused === 1 ? "error" : "errors"}).`
+        ? `the control server would reject this policy (${counted(refused, "error")}).`
         : `a cluster cannot work: ${unmet}.`;
   }
 }
@@ -376,28 +372,14 @@ function formatLineNumbers(lines: readonly number[]): string {
   return `line ${shown}${lines.length > 8 ? `, and ${lines.length - 8} more` : ""}`;
 }
 
-function section(title: string, problems: PolicyReport["problems"]): string[] {
-  if (problems.length === 0) return [];
-  const lines = problems
-    .slice(0, 20)
-    .flatMap(({ line, words }) => wrap(words, `      line ${line}  `, "        "));
-  return ["", `  ${title}`, ...lines, ...more(problems.length)];
+function excessRow({ line, who, to, what, level }: PolicyReport["excess"][number]) {
+  const login = level === "web" ? " (the web interface requires a login)" : "";
+  return { line, text: `"${who}" -> "${to}": ${what}${login}` };
 }
 
-function listed(title: string, excess: PolicyReport["excess"]): string[] {
-  if (excess.length === 0) return [];
-  const lines = excess
-    .slice(0, 20)
-    .flatMap(({ line, who, to, what, level }) =>
-      wrap(
-        `"${who}" -> "${to}": ${what}${level === "web" ? " (the web interface requires a login)" : ""}`,
-        `      line ${line}  `,
-        "        ",
-      ),
-    );
-  return ["", `  ${title}`, ...lines, ...more(excess.length)];
-}
-
-function more(count: number): string[] {
-  return count > 20 ? [`      and ${count - 20} more`] : [];
+/** Lists the first 20 rows under a title. */
+function section(title: string, rows: readonly { line: number; text: string }[]): string[] {
+  if (rows.length === 0) return [];
+  const lines = rows.slice(0, 20).flatMap(({ line, text }) => wrap(text, `      line ${line}  `, "        "));
+  return ["", `  ${title}`, ...lines, ...(rows.length > 20 ? [`      and ${rows.length - 20} more`] : [])];
 }

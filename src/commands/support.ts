@@ -4,6 +4,7 @@ import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, openReadOnlyHost } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
+import { counted } from "../format.ts";
 import { collectSupportFiles } from "../health/support.ts";
 import { isoNow } from "../host/clock.ts";
 import { openCluster } from "../pve/cluster.ts";
@@ -36,7 +37,7 @@ Examples:
     const result = { path, members, missing };
     const without =
       missing.length === 0 ? "" : `\nNot included, because SSH as root failed: ${missing.join(", ")}.`;
-    const written = `Wrote ${path} with data from ${members.length} ${members.length === 1 ? "host" : "hosts"}.`;
+    const written = `Wrote ${path} with data from ${counted(members.length, "host")}.`;
     console.log(flags.json ? envelope({ ok: true, result }) : `${written}${without}`);
     return 0;
   },

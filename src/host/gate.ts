@@ -16,14 +16,17 @@ export interface Gate {
   pass<T>(host: string, change: Change, apply: () => Promise<T>): Promise<T>;
 }
 
-/** Lets changes pass, and records each one in the journal when it begins and when it ends. */
-export function openGate(journal: Journal): Gate {
+/** Lets changes pass, and journals the start and the end of each. `begin` completes before the first one. */
+export function openGate(journal: Journal, begin?: () => Promise<void>): Gate {
+  let begun: Promise<void> | undefined;
   let passed = 0;
   return {
     get passed() {
       return passed;
     },
     async pass(host, change, apply) {
+      begun ??= begin?.();
+      if (begun) await begun;
       const started = clock.monotonic();
       journal.write({ event: "change", host, what: change.what, undo: change.undo });
       const ended = (how: object) => {

@@ -66,7 +66,7 @@ export async function tryPacketSizes(
 ): Promise<PacketSizes> {
   const answers = await Promise.all(
     tried.map(async (size) => {
-      const packets = ["-c", "3", "-i", "0.3", "-W", "2", "-M", "do", "-s", String(size - HEADERS)];
+      const packets = ["-c", "3", "-i", "0.3", ...unfragmented(size)];
       const result = await reader.run(["ping", "-n", ...packets, address], { timeoutMs: 6_000 });
       const { stdout, stderr } = assertPresent(result, "iputils-ping");
       return { size, passed: parseEchoes(stdout).length > 0, ownMtu: parseOwnMtu(stdout + stderr) };
@@ -86,8 +86,10 @@ export function parseOwnMtu(text: string): number | undefined {
   return mtu === undefined ? undefined : Number(mtu);
 }
 
-/** The IPv4 header has 20 bytes, and the ICMP header 8. */
-const HEADERS = 28;
+/** ping's options for packets of this size that may not be fragmented. The IPv4 and ICMP headers have 28 bytes. */
+export function unfragmented(size: number): string[] {
+  return ["-W", "2", "-M", "do", "-s", String(size - 28)];
+}
 
 /** Statistics of round-trip times, in ms. */
 export interface RttFigures {

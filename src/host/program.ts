@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { promisify } from "node:util";
 import { gzip } from "node:zlib";
@@ -41,19 +40,17 @@ async function readProgram(arch: string, name: string): Promise<Program> {
   const [own, ...script] = ownProgram();
   const isOwn = script.length === 0 && process.platform === "linux" && process.arch === arch;
   const path = isOwn ? own : join(dirname(own), `tailmox-linux-${arch}`);
-  const file = Bun.file(path);
-  if (!(await file.exists())) {
+  if (!(await Bun.file(path).exists())) {
     throw noProgram(
       `${name} needs tailmox for Linux on ${arch}`,
       `on this machine, save tailmox-linux-${arch} of the same version as ${path}`,
     );
   }
-  return {
-    path,
-    sha256: createHash("sha256")
-      .update(await file.bytes())
-      .digest("hex"),
-  };
+  return programAt(path);
+}
+
+export async function programAt(path: string): Promise<Program> {
+  return { path, sha256: Bun.SHA256.hash(await Bun.file(path).bytes(), "hex") };
 }
 
 function noProgram(what: string, fix: string): UserError {

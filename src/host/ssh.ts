@@ -2,8 +2,9 @@ import { createHash } from "node:crypto";
 import { mkdir, readdir } from "node:fs/promises";
 import { UserError } from "../errors.ts";
 import { bytesOf } from "./bytes.ts";
-import type { Argv, Host, HostKey, Reader, SshLogin, Transport, Writer } from "./host.ts";
-import { type RunResult, run } from "./run.ts";
+import type { Argv, HostKey, Reader, SshLogin, Transport, Writer } from "./host.ts";
+import type { Failure, RunOptions } from "./run.ts";
+import { type RunResult, run, runOrThrow } from "./run.ts";
 import WRITE_FILE from "./scripts/write-file.sh" with { type: "text" };
 import { spawn } from "./spawn.ts";
 
@@ -15,15 +16,7 @@ export function sshTransport({ name, address, key: hostKey, askpass }: SshLogin)
   const login = [...(askpass ? BY_KEY_OR_PASSWORD : ["BatchMode=yes"]), CONTROL_PATH];
   const remote: Writer["run"] = async (argv, options) => {
     await mkdir(CONTROL_DIR, { recursive: true, mode: 0o700 });
-    const line = argv.map(quote).join(" ");
-    const argvHere: Argv = [
-      "ssh",
-      ...login.flatMap((option) => ["-o", option]),
-      ...sshOptions(address, hostKey),
-      `root@${address}`,
-      "--",
-      `LC_ALL=C ${line}`,
-    ];
+    const argvHere = sshArgv([...asOptions(login), ...sshOptions(address, hostKey)], address, argv);
     return run(argvHere, askpass ? { ...options, env: { ...options?.env, ...askpass } } : options);
   };
   return {
@@ -39,12 +32,16 @@ export function sshTransport({ name, address, key: hostKey, askpass }: SshLogin)
  * behind the data, and it tolerates 30 s of silence. ssh uses the first value of an option that is given twice.
  */
 function streamingSsh(address: string, hostKey: HostKey, argv: Argv): Argv {
-  const own = ["BatchMode=yes", "ControlPath=none", "ServerAliveCountMax=6"].flatMap((option) => [
-    "-o",
-    option,
-  ]);
-  const line = argv.map(quote).join(" ");
-  return ["ssh", ...own, ...sshOptions(address, hostKey), `root@${address}`, "--", `LC_ALL=C ${line}`];
+  const own = asOptions(["BatchMode=yes", "ControlPath=none", "ServerAliveCountMax=6"]);
+  return sshArgv([...own, ...sshOptions(address, hostKey)], address, argv);
+}
+
+function sshArgv(options: readonly string[], address: string, argv: Argv): Argv {
+  return ["ssh", ...options, `root@${address}`, "--", `LC_ALL=C ${argv.map(quote).join(" ")}`];
+}
+
+function asOptions(settings: readonly string[]): string[] {
+  return settings.flatMap((setting) => ["-o", setting]);
 }
 
 /**
@@ -55,21 +52,16 @@ export function sshFromMember(
   outer: Writer,
   { name, address }: { readonly name: string; readonly address: string },
 ): Writer {
-  const options = [
+  const options = asOptions([
     "BatchMode=yes",
-    "ConnectTimeout=5",
-    "ServerAliveInterval=5",
-    "ServerAliveCountMax=2",
-    "StrictHostKeyChecking=yes",
+    ...EVERY_LOGIN,
     `HostKeyAlias=${name}`,
     `UserKnownHostsFile=/etc/pve/nodes/${name}/ssh_known_hosts`,
     "GlobalKnownHostsFile=/dev/null",
     "UpdateHostKeys=no",
-  ].flatMap((option) => ["-o", option]);
-  const remote: Writer["run"] = (argv, how) => {
-    const line = argv.map(quote).join(" ");
-    return outer.run(["ssh", ...NO_CONFIG, ...options, `root@${address}`, "--", `LC_ALL=C ${line}`], how);
-  };
+  ]);
+  const remote: Writer["run"] = (argv, how) =>
+    outer.run(sshArgv([...NO_CONFIG, ...options], address, argv), how);
   return { name, run: remote, ...filesByCommand(name, remote, `ssh root@${address}`) };
 }
 
@@ -118,14 +110,18 @@ const BY_KEY_OR_PASSWORD = ["PreferredAuthentications=publickey,password", "Numb
  */
 const NO_CONFIG = ["-F", "none"] as const;
 
-/** The options of every ssh and scp: timeouts, one accepted host key, and no other configuration. */
+const EVERY_LOGIN = [
+  "ConnectTimeout=5",
+  "ServerAliveInterval=5",
+  "ServerAliveCountMax=2",
+  "StrictHostKeyChecking=yes",
+];
+
+/** The options of every ssh: timeouts, one accepted host key, and no other configuration. */
 export function sshOptions(address: string, { type, key }: HostKey): string[] {
   const algorithms = type === "ssh-rsa" ? "rsa-sha2-512,rsa-sha2-256" : type;
   const options = [
-    "ConnectTimeout=5",
-    "ServerAliveInterval=5",
-    "ServerAliveCountMax=2",
-    "StrictHostKeyChecking=yes",
+    ...EVERY_LOGIN,
     "UserKnownHostsFile=/dev/null",
     "GlobalKnownHostsFile=/dev/null",
     "UpdateHostKeys=no",
@@ -137,7 +133,7 @@ export function sshOptions(address: string, { type, key }: HostKey): string[] {
     // The connection stays open while the other end of a join is busy.
     "ControlPersist=60",
   ];
-  return [...NO_CONFIG, ...options.flatMap((option) => ["-o", option])];
+  return [...NO_CONFIG, ...asOptions(options)];
 }
 
 /** Quotes an argument for a shell, because sshd passes the command to the login shell as one string. */
@@ -151,14 +147,13 @@ export function filesByCommand(
   run: Writer["run"],
   fix: string,
 ): Pick<Writer, "text" | "list" | "write" | "remove"> {
-  const runOk = async (argv: Argv, inputBytes?: Uint8Array) => {
-    const result = await run(argv, { timeoutMs: 60_000, ...(inputBytes && { inputBytes }) });
-    if (result.exitCode === 0) return result.stdout;
-    throw new UserError("E_COMMAND_FAILED", `${argv[0]} failed on ${name}`, {
-      likely: result.stderr.trim() || "it printed nothing",
+  const failure: Failure = (_, __, { stderr }) =>
+    new UserError("E_COMMAND_FAILED", `sh failed on ${name}`, {
+      likely: stderr.trim() || "it printed nothing",
       fix,
     });
-  };
+  const shell = (script: string, args: readonly string[], input: RunOptions = {}) =>
+    runOrThrow({ run }, ["sh", "-c", script, "tailmox", ...args], failure, { timeoutMs: 60_000, ...input });
   /** Returns the command's output, or undefined if the path does not exist. */
   const read = async (argv: Argv, path: string) => {
     const result = await run([...argv, path], { timeoutMs: 20_000 });
@@ -178,21 +173,15 @@ export function filesByCommand(
       const size = String(bytes.length);
       // One command does it all, because each command costs two round trips. It checks the size, because sshd simply
       // closes the input when the sending host loses power, and a partial file must not replace the old one.
-      await runOk(["sh", "-c", WRITE_FILE, "tailmox", path, unfinished, mode.toString(8), size], bytes);
+      await shell(WRITE_FILE, [path, unfinished, mode.toString(8), size], { inputBytes: bytes });
     },
     remove: async (path) => {
       // This also removes temporary files that a killed run has left.
-      await runOk(["sh", "-c", 'rm -f -- "$1" "$1".tailmox-*', "tailmox", path]);
+      await shell('rm -f -- "$1" "$1".tailmox-*', [path]);
     },
   };
 }
 
-/** Renames a complete file into place and syncs it, so that a power failure leaves either the old or the new content. */
-function moveIntoPlace(unfinished: string, path: string): Argv {
-  return ["sh", "-c", MOVE, "tailmox", path, unfinished];
-}
-
-const MOVE = 'sync "$2" && mv -f -T "$2" "$1" && sync "$(dirname "$1")"';
 /**
  * Whether cat or ls has reported that this path does not exist. A login shell also prints "No such file or directory"
  * about a missing locale, even if the file exists and could not be read for another reason.
@@ -204,34 +193,6 @@ function isAbsent(path: string, { stderr }: RunResult): boolean {
       (line) =>
         /^(cat|ls): /.test(line) && line.includes(path) && /: (No such file or|Not a) directory$/.test(line),
     );
-}
-
-/** Copies a file of any size to another host with scp, where it appears atomically. */
-export async function copyFile(
-  here: Host,
-  there: { readonly name: string; readonly inside: Host; readonly address: string; readonly key: HostKey },
-  from: string,
-  to: string,
-): Promise<void> {
-  const unfinished = `${to}.tailmox-${process.pid}`;
-  const change = { what: `copy ${from} to ${there.name}:${to}`, undo: `on ${there.name}: rm ${to}` };
-  await here.change(change, async (writer) => {
-    const options = ["-o", "BatchMode=yes", ...sshOptions(there.address, there.key)];
-    const argv = ["scp", "-q", "-p", ...options, from, `root@${there.address}:${unfinished}`] as const;
-    const { exitCode, stderr } = await writer.run(argv, { timeoutMs: 300_000 });
-    if (exitCode !== 0) throw failed(there.name, stderr);
-  });
-  await there.inside.change(change, async (writer) => {
-    const { exitCode, stderr } = await writer.run(moveIntoPlace(unfinished, to), { timeoutMs: 60_000 });
-    if (exitCode !== 0) throw failed(there.name, stderr);
-  });
-}
-
-function failed(name: string, stderr: string): UserError {
-  return new UserError("E_COMMAND_FAILED", `a file could not be copied to ${name}`, {
-    likely: stderr.trim() || "scp gave no reason",
-    fix: "check whether that host's disk is full, and whether you can log in to it over SSH",
-  });
 }
 
 /** The fingerprint of a public SSH key ("TYPE KEY"), as `ssh-keygen -l` shows it. */

@@ -1,4 +1,5 @@
 import { reasonOf, UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Writer } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
@@ -31,7 +32,7 @@ export async function shapeNodes(
   const before = await Promise.all(hosts.map(readCorosyncState));
   const shaping = display.step(
     "1 of 2",
-    `shaping traffic on ${hosts.length} ${hosts.length === 1 ? "node" : "nodes"}`,
+    `shaping traffic on ${counted(hosts.length, "node")}`,
     "usually 3 s",
   );
   try {

@@ -1,4 +1,5 @@
 import { UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { readLans } from "../../host/network.ts";
 import type { Progress } from "../../host/ui.ts";
@@ -53,7 +54,7 @@ export async function checkPeers(
     const asked = await askPeers(asking, peers, [], options, { progress, ask: undefined });
     const phase = progress.phase(
       "Network",
-      `testing the connection to ${peers.length} ${peers.length === 1 ? "host" : "hosts"} (usually 2-4 s)`,
+      `testing the connection to ${counted(peers.length, "host")} (usually 2-4 s)`,
     );
     const reached = await preflight(host, own, peers, beacon, async (peer) => {
       const contact = asked.find((one) => one.address === peer)?.contact;

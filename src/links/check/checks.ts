@@ -216,7 +216,7 @@ export const WAKING_PINGS = 3;
 /** The control server lists the peer as offline, and it does not answer a ping either. */
 export function offline(): Obstacle {
   return {
-    ...UNREACHABLE,
+    code: "E_PEER_UNREACHABLE",
     check: "online",
     what: "offline",
     likely: "the host is powered off, or tailscaled is not running on it",
@@ -227,15 +227,13 @@ export function offline(): Obstacle {
 /** If the two daemons cannot reach each other, nothing else can. */
 export function noPong(name: string): Obstacle {
   return {
-    ...UNREACHABLE,
+    code: "E_PEER_UNREACHABLE",
     check: "online",
     what: `no reply to ${WAKING_PINGS} Tailscale pings`,
     likely: "the host has just gone offline, and the control server has not noticed yet",
     fix: `on this host: tailscale ping ${name}; on ${name}: tailscale netcheck`,
   };
 }
-
-const UNREACHABLE = { code: "E_PEER_UNREACHABLE" } as const;
 
 /** A host with its tailnet name and, if known, its node name. */
 export interface Named {

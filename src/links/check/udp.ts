@@ -1,6 +1,7 @@
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
+import { LINK0_PORT } from "../discovery/beacon-protocol.ts";
 import { REJECTS } from "./checks.ts";
 
 /** The results of testing UDP 5405-5412 to one peer. */
@@ -19,18 +20,15 @@ export type UdpResult =
   | { readonly kind: "lost"; readonly how: "silence" | "way back" | "rejected" | "port 5405" }
   | { readonly kind: "unproven" };
 
-/** The port of link 0, which is the link that tailmox's clusters use. */
-const LINK0 = 5405;
-
 /** A silent port counts as blocked only if something was listening on it, or if all ports are silent. */
 export function judgeUdp({ beacon, byShell, knet }: UdpTries): UdpResult {
   if (knet?.connected) return { kind: "both ways", by: "corosync" };
   const { echoes, answers, facts } = beacon;
   // The echo service started over SSH may also answer the last packets of the first test.
-  if (byShell && hasEcho(byShell) && !facts) return overall(byShell.get(LINK0) === "silent", "ssh");
+  if (byShell && hasEcho(byShell) && !facts) return overall(byShell.get(LINK0_PORT) === "silent", "ssh");
   // On a cluster node, corosync holds port 5405 and replies only to the other nodes.
   if (hasEcho(echoes))
-    return overall(echoes.get(LINK0) === "silent" && facts?.place?.kind === "standalone", "tailmox");
+    return overall(echoes.get(LINK0_PORT) === "silent" && facts?.place?.kind === "standalone", "tailmox");
   // The peer replied to a random local port, but no reply reached the port that corosync uses.
   if (answers) return { kind: "lost", how: "way back" };
   if (all(echoes, "silent")) return { kind: "lost", how: "silence" };
@@ -47,51 +45,34 @@ export function udpObstacles(
   { tcpFine, pingsRefused, tag }: { tcpFine: boolean; pingsRefused: boolean; tag: string },
 ): Obstacle[] {
   if (result.kind !== "lost") return [];
-  const common = { check: "udp", code: "E_UDP_FILTERED" } as const;
-  switch (result.how) {
-    case "silence":
-      return [
-        {
-          ...common,
-          what: `UDP 5405-5412: no response within 3 s${tcpFine ? "; TCP 22 and 8006 work" : ""}`,
-          likely: tcpFine
-            ? `the tailnet policy allows TCP to ${tag}, but not UDP 5405-5412; or a firewall on one of the ` +
-              "two hosts drops UDP"
-            : pingsRefused
-              ? REJECTS
-              : "whatever blocks the other ports also blocks UDP",
-          fix: "run tailmox tailnet policy check --remote, and check the firewall on both hosts: nft list ruleset",
-        },
-      ];
-    case "port 5405":
-      return [
-        {
-          ...common,
-          what: "UDP 5405: no response within 3 s; the other ports up to 5412 respond",
-          likely: "a firewall on one of the two hosts drops this port",
-          fix: "check the firewall on both hosts: nft list ruleset",
-        },
-      ];
-    case "way back":
-      return [
-        {
-          ...common,
-          what: "UDP 5405-5412: packets reach that host, but its replies are lost",
-          likely:
-            "a firewall on one of the two hosts drops them, or the tailnet policy does not allow this direction",
-          fix: "check the firewall on both hosts with nft list ruleset, and run tailmox tailnet policy check --remote",
-        },
-      ];
-    case "rejected":
-      return [
-        {
-          ...common,
-          what: "UDP 5405-5412: refused",
-          likely: "the firewall on that host rejects these ports",
-          fix: "on that host: nft list ruleset",
-        },
-      ];
-  }
+  const whySilent = pingsRefused ? REJECTS : "whatever blocks the other ports also blocks UDP";
+  const explanations = {
+    silence: {
+      what: `UDP 5405-5412: no response within 3 s${tcpFine ? "; TCP 22 and 8006 work" : ""}`,
+      likely: tcpFine
+        ? `the tailnet policy allows TCP to ${tag}, but not UDP 5405-5412; or a firewall on one of the ` +
+          "two hosts drops UDP"
+        : whySilent,
+      fix: "run tailmox tailnet policy check --remote, and check the firewall on both hosts: nft list ruleset",
+    },
+    "port 5405": {
+      what: "UDP 5405: no response within 3 s; the other ports up to 5412 respond",
+      likely: "a firewall on one of the two hosts drops this port",
+      fix: "check the firewall on both hosts: nft list ruleset",
+    },
+    "way back": {
+      what: "UDP 5405-5412: packets reach that host, but its replies are lost",
+      likely:
+        "a firewall on one of the two hosts drops them, or the tailnet policy does not allow this direction",
+      fix: "check the firewall on both hosts with nft list ruleset, and run tailmox tailnet policy check --remote",
+    },
+    rejected: {
+      what: "UDP 5405-5412: refused",
+      likely: "the firewall on that host rejects these ports",
+      fix: "on that host: nft list ruleset",
+    },
+  };
+  return [{ check: "udp", code: "E_UDP_FILTERED", ...explanations[result.how] }];
 }
 
 export function udpUnproven(result: UdpResult): Obstacle[] {

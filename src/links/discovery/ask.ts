@@ -3,7 +3,7 @@ import type { Host } from "../../host/host.ts";
 import type { Ask, Phase, Ui } from "../../host/ui.ts";
 import { type Called, findPeer, type Peer } from "../../pve/types.ts";
 import type { Beacon } from "./beacon.ts";
-import { askFacts } from "./beacon-client.ts";
+import { askBeacon } from "./beacon-client.ts";
 import { completeMemberships, formatMembership } from "./claims.ts";
 import {
   type Asking,
@@ -29,7 +29,7 @@ export function askingFrom(
   { passwords, join }: Pick<Asking, "passwords" | "join">,
   { beacon }: { readonly beacon?: Pick<Beacon, "askFacts"> },
 ): Asking {
-  const facts = beacon?.askFacts ?? ((peer: string) => askFacts(address, peer));
+  const facts = beacon?.askFacts ?? ((peer: string) => askBeacon(address, peer, { factsOnly: true }));
   return { host, passwords, join, askFacts: facts, logIn: openShell };
 }
 

@@ -6,6 +6,7 @@ import {
   BEACON_PORTS,
   type BeaconFacts,
   joinFacts,
+  LINK0_PORT,
   LONGEST_PACKET,
   newNonce,
   type Packet,
@@ -35,46 +36,23 @@ interface AskOptions {
    * are open here.
    */
   readonly from?: Responder;
-  /** This is called as soon as it is known whether tailmox responds, which is seconds before silent ports time out. */
-  readonly heard?: (somebody: boolean) => void;
+  /** Returns as soon as the facts have arrived. Ports without a reply by then count as silent. */
+  readonly factsOnly?: boolean;
 }
 
 /** Tests all eight ports of a peer concurrently, and reads its facts if one responds. It never throws. */
 export async function askBeacon(
   ownAddress: string,
   peerAddress: string,
-  { timeoutMs = 3_000, from }: AskOptions = {},
-): Promise<BeaconAnswer> {
-  const ends = { own: ownAddress, peer: peerAddress };
-  const deadline = clock.monotonic() + timeoutMs;
-  return ask(ends, from, () => clock.monotonic() >= deadline);
-}
-
-/** Reads a peer's facts, and returns as soon as they have arrived. Ports without a reply by then count as silent. */
-export async function askFacts(
-  ownAddress: string,
-  peerAddress: string,
-  timeoutMs = 3_000,
+  { timeoutMs = 3_000, from, factsOnly = false }: AskOptions = {},
 ): Promise<BeaconAnswer> {
   const ends = { own: ownAddress, peer: peerAddress };
   const deadline = clock.monotonic() + timeoutMs;
   let isRead = false;
-  return ask(
-    ends,
-    undefined,
-    () => isRead || clock.monotonic() >= deadline,
-    () => {
-      isRead = true;
-    },
-  );
-}
-
-async function ask(
-  ends: Ends,
-  from: Responder | undefined,
-  isOver: () => boolean,
-  read?: () => void,
-): Promise<BeaconAnswer> {
+  const isOver = () => (factsOnly && isRead) || clock.monotonic() >= deadline;
+  const read = () => {
+    isRead = true;
+  };
   let reading: Promise<FactsAnswer> | undefined;
   let giveUpAt = Number.POSITIVE_INFINITY;
   const isLate = () => isOver() || (!reading && clock.monotonic() >= giveUpAt);
@@ -89,7 +67,7 @@ async function ask(
       reading ??= readFacts(ends, port, isOver).finally(read);
     };
     const echo = await tryPort(ends, port, { isOver: isLate, from, answered });
-    if (echo === "refused" && port !== LINK0) noneRuns();
+    if (echo === "refused" && port !== LINK0_PORT) noneRuns();
     return [port, echo];
   });
   const echoes = new Map(await Promise.all(tries));
@@ -98,8 +76,6 @@ async function ask(
 
 /** This leaves time for a reply that arrives shortly after a refusal. */
 const AFTER_REFUSAL_MS = 300;
-/** The port of link 0, which corosync holds on a cluster node. */
-const LINK0 = 5405;
 
 type FactsAnswer = Pick<BeaconAnswer, "facts" | "otherVersion">;
 

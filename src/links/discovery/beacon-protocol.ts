@@ -10,6 +10,9 @@ import type { Membership } from "../../pve/types.ts";
  */
 export const BEACON_PORTS = [5405, 5406, 5407, 5408, 5409, 5410, 5411, 5412] as const;
 
+/** The port of link 0, which corosync holds on a cluster node. */
+export const LINK0_PORT = 5405;
+
 /** One JSON datagram. `tailmox`, `nonce` and the request kinds must keep their meaning in all future versions. */
 export type Packet =
   /** "bye" stops the echo service that `echoByShell` has started. */

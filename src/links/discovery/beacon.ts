@@ -3,8 +3,9 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { readMembership } from "../../pve/membership.ts";
-import { askBeacon, askFacts, type BeaconAnswer } from "./beacon-client.ts";
+import { askBeacon, type BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";
+import { LINK0_PORT } from "./beacon-protocol.ts";
 import { type Responder, startResponder } from "./beacon-responder.ts";
 
 /** Lets this host and its peers query each other while `up`, `check` or `admit` runs here. */
@@ -12,8 +13,8 @@ export interface Beacon {
   /** The version of this tailmox, which peers compare with their own. */
   readonly version: string;
   readonly answering: Responder;
-  /** Tests all ports and reads the facts. `heard` is called as soon as it is known whether tailmox responds there. */
-  ask(address: string, heard?: (somebody: boolean) => void): Promise<BeaconAnswer>;
+  /** Tests all ports and reads the facts. */
+  ask(address: string): Promise<BeaconAnswer>;
   /** Reads only the facts, which is faster. */
   askFacts(address: string): Promise<BeaconAnswer>;
   /** Updates the facts that peers receive. An undefined value removes a field. */
@@ -54,27 +55,25 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
   };
   const answering = await startResponder(host, { address, tag, facts });
   // On a single node, corosync has not bound its port yet, but needs it as soon as a host joins.
-  if ((await facts()).place?.kind !== "standalone") answering.release(COROSYNC_PORT);
+  if ((await facts()).place?.kind !== "standalone") answering.release(LINK0_PORT);
   return {
     version,
     answering,
     ask: (peer) => askBeacon(address, peer, { from: answering }),
-    askFacts: (peer) => askFacts(address, peer),
+    askFacts: (peer) => askBeacon(address, peer, { factsOnly: true }),
     tell: (more) => {
       news = { ...news, ...more };
     },
     makeRoom: async ({ runsHere } = { runsHere: false }) => {
-      answering.release(COROSYNC_PORT);
+      answering.release(LINK0_PORT);
       // A running corosync may hold the port itself, although it binds it only once there is a second node.
       if (runsHere) return;
-      if (!(await waitFor(FREE_MS, 500, () => isFree(address, COROSYNC_PORT)))) throw portTaken(address);
+      if (!(await waitFor(FREE_MS, 500, () => isFree(address, LINK0_PORT)))) throw portTaken(address);
     },
     close: answering.close,
   };
 }
 
-/** The port of link 0 (docs/facts/proxmox.md#ports-and-services). */
-const COROSYNC_PORT = 5405;
 /** A `tailmox check` on this host holds the port for about 10 s. */
 const FREE_MS = 20_000;
 
@@ -91,10 +90,10 @@ function isFree(address: string, port: number): Promise<boolean> {
 function portTaken(address: string): UserError {
   return new UserError(
     "E_PORT_TAKEN",
-    `another program is using UDP ${COROSYNC_PORT} on ${address}, which corosync needs`,
+    `another program is using UDP ${LINK0_PORT} on ${address}, which corosync needs`,
     {
       likely: "a tailmox check is stuck, or one of your own programs uses the port",
-      fix: `on this host, find the program with ss -lunp sport = :${COROSYNC_PORT} and stop it, then run tailmox up again`,
+      fix: `on this host, find the program with ss -lunp sport = :${LINK0_PORT} and stop it, then run tailmox up again`,
     },
   );
 }

@@ -1,3 +1,4 @@
+import { counted } from "../../format.ts";
 import type { ClusterStatus, Peer, PeerMembership } from "../../pve/types.ts";
 
 /** What a host says about itself, and the evidence that confirms it. */
@@ -30,10 +31,8 @@ function lists(verdict: PeerMembership, address: string): boolean {
 /** Formats a membership, such as `in "tailmox", quorate, 2 of 2 votes`. */
 export function formatMembership(verdict: PeerMembership): string {
   switch (verdict.kind) {
-    case "member": {
-      const { name, presentVotes, expectedVotes, quorate } = verdict.cluster;
-      return `in "${name}", ${quorate ? "" : "not "}quorate, ${presentVotes} of ${expectedVotes} votes`;
-    }
+    case "member":
+      return `in "${verdict.cluster.name}", ${votesOf(verdict.cluster)}`;
     case "standalone":
       return verdict.guests === 0 ? "standalone" : `standalone, ${formatGuestCount(verdict.guests)}`;
     case "unknown":
@@ -42,8 +41,7 @@ export function formatMembership(verdict: PeerMembership): string {
 }
 
 export function formatGuestCount(guests: number): string {
-  if (guests === 0) return "no guests";
-  return guests === 1 ? "1 guest" : `${guests} guests`;
+  return guests === 0 ? "no guests" : counted(guests, "guest");
 }
 
 /** Such as "quorate, 2 of 2 votes". */

@@ -37,18 +37,16 @@ export interface WeakestHost {
  */
 export function weakestPair(mesh: Mesh, settings: TotemSettings): WeakestPair {
   let worst: WeakestPair | undefined;
-  for (const a of mesh.hosts.keys()) {
-    for (const b of mesh.hosts.keys()) {
-      if (a >= b) continue;
-      const [there, back] = [linkOf(mesh, a, b), linkOf(mesh, b, a)];
-      const pair: WeakestPair = {
-        names: [nameOf(mesh, a), nameOf(mesh, b)],
-        rttMs: Math.max(there.rttMs, back.rttMs),
-        ...((there.loss ?? back.loss) !== undefined && { loss: Math.max(there.loss ?? 0, back.loss ?? 0) }),
-        linkDownsPerDay: linkDownsPerDay(mesh, settings, a, b) + linkDownsPerDay(mesh, settings, b, a),
-      };
-      if (worst === undefined || isWeaker(pair, worst)) worst = pair;
-    }
+  for (const { from: a, to: b, link: there } of linksOf(mesh)) {
+    if (a > b) continue;
+    const back = linkOf(mesh, b, a);
+    const pair: WeakestPair = {
+      names: [nameOf(mesh, a), nameOf(mesh, b)],
+      rttMs: Math.max(there.rttMs, back.rttMs),
+      ...((there.loss ?? back.loss) !== undefined && { loss: Math.max(there.loss ?? 0, back.loss ?? 0) }),
+      linkDownsPerDay: linkDownsPerDay(mesh, settings, a, b) + linkDownsPerDay(mesh, settings, b, a),
+    };
+    if (worst === undefined || isWeaker(pair, worst)) worst = pair;
   }
   if (worst === undefined) throw new RangeError("a mesh of one host");
   return worst;

@@ -1,5 +1,6 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
+import { parseGivenJson } from "../../host/json.ts";
 
 /** One direction of the link between two hosts. Times are in ms, and loss is a fraction of this direction's packets. */
 export interface Link {
@@ -21,13 +22,6 @@ export interface MatrixHost {
   nodeid?: number;
   /** Periods in which the host's uplink loses packets in both directions, if the matrix lists them. */
   bursts?: HostBursts;
-}
-
-export interface HostBursts {
-  perHour: number;
-  meanMs: number;
-  /** The loss during a burst. 1 means an outage. */
-  loss: number;
 }
 
 /** The known links between some hosts. A missing link is unknown, not broken. */
@@ -53,6 +47,7 @@ const linkSchema = z.object({
 const burstsSchema = z.object({
   perHour: z.number().min(0).max(3600),
   meanMs: z.number().min(1).max(60_000, "a burst cannot last longer than a minute"),
+  /** The loss during a burst. 1 means an outage. */
   loss: z.number().min(0).max(1, "loss must be a fraction, such as 0.5 for 50 %").default(1),
 });
 const matrixSchema = z.object({
@@ -69,6 +64,7 @@ const matrixSchema = z.object({
   links: z.array(linkSchema),
 });
 
+export type HostBursts = z.output<typeof burstsSchema>;
 export type LatencyMatrixFile = z.output<typeof matrixSchema>;
 
 /**
@@ -79,7 +75,7 @@ export type LatencyMatrixFile = z.output<typeof matrixSchema>;
 export function parseLatencyMatrix(text: string, file: string): LatencyMatrix {
   const clean = text.replace(/^\uFEFF/, "");
   const raw = clean.trimStart().startsWith("{")
-    ? matrixIn(parseJson(clean, file))
+    ? matrixIn(parseGivenJson(clean, (why) => badMatrix(file, why)))
     : parseLatencyCsv(clean, file);
   const read = matrixSchema.safeParse(raw);
   if (!read.success) {
@@ -87,14 +83,6 @@ export function parseLatencyMatrix(text: string, file: string): LatencyMatrix {
     throw badMatrix(file, `${whereInMatrix(raw, issue?.path ?? [])}${issue?.message ?? "not a matrix"}`);
   }
   return latencyMatrix(read.data, file);
-}
-
-function parseJson(text: string, file: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch (error) {
-    throw badMatrix(file, `it is not valid JSON (${error instanceof Error ? error.message : "unknown"})`);
-  }
 }
 
 function matrixIn(raw: unknown): unknown {

@@ -2,10 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { LatencyMatrix, Link, MatrixHost } from "./matrix.ts";
 
 /** A matrix in which every link is known and works. */
-export interface Mesh {
-  hosts: readonly MatrixHost[];
-  links: readonly (readonly (Link | undefined)[])[];
-}
+export type Mesh = LatencyMatrix;
 
 /** The forecast goes through all pairs many times, and took minutes with 300 hosts. */
 const MOST_HOSTS = 100;
@@ -70,7 +67,7 @@ export function nameOf(mesh: Pick<Mesh, "hosts">, index: number): string {
 }
 
 /** Removes hosts from the matrix. Throws E_MATRIX for an unknown name. */
-export function without<M extends LatencyMatrix>(matrix: M, names: readonly string[]): LatencyMatrix {
+export function without(matrix: LatencyMatrix, names: readonly string[]): LatencyMatrix {
   const same = (name: string) => (other: string) => other.toLowerCase() === name.toLowerCase();
   for (const name of names) {
     if (!matrix.hosts.some((host) => same(name)(host.name))) {

@@ -1,4 +1,4 @@
-import { wrap } from "../../format.ts";
+import { counted, wrap } from "../../format.ts";
 import type { Forecast, ForecastOptions, RingForecast } from "./forecast.ts";
 import type { NodeIds } from "./ring.ts";
 import { perTime, type Rating, ratePerTime } from "./verdict.ts";
@@ -109,7 +109,7 @@ function measurement({ measured }: Forecast): string {
   const { fewestProbes, linksWithoutLoss, lossBound, wanted } = measured;
   const bound = `${(lossBound * 100).toFixed(lossBound < 0.01 ? 2 : 1)} %`;
   if (linksWithoutLoss > 0) {
-    return `not measured in ${linksWithoutLoss} link ${linksWithoutLoss === 1 ? "direction" : "directions"}; 0.05 % is assumed, and up to ${bound} is considered possible`;
+    return `not measured in ${counted(linksWithoutLoss, "link direction")}; 0.05 % is assumed, and up to ${bound} is considered possible`;
   }
   if (fewestProbes === undefined)
     return `up to ${bound}, taken as given because the matrix has no ping counts`;
@@ -133,7 +133,7 @@ function headroom({ moreHosts, verdict }: Forecast): string | undefined {
   if (verdict.colour === "red") return undefined;
   return moreHosts === 0
     ? "one more node with similar latency would make the verdict worse"
-    : `${moreHosts} more ${moreHosts === 1 ? "node" : "nodes"} with similar latency can join without making the verdict worse`;
+    : `${counted(moreHosts, "more node")} with similar latency can join without making the verdict worse`;
 }
 
 /** Lists what lies outside the tested range, except for loss, which is among the verdict's reasons. */
@@ -148,23 +148,17 @@ function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [st
     : "";
   const best = ring.best.order.map((name, index) => `${name} ${ring.best.nodeids[index]}`).join(", ");
   const other = changes.map(({ name, nodeid }) => `${name} as ID ${nodeid}`).join(", ");
-  return [
-    ...(planned
-      ? [["node IDs", `${best}${gain} (the gaps leave room for more nodes)`] as [string, string]]
-      : []),
-    ...joiners.map(({ name, nodeid, after, before, addsMs }): [string, string] => [
-      "joining host",
-      `${name} as ID ${nodeid}, between ${after} and ${before}, adds ${ms(addsMs)} to a rotation`,
-    ]),
-    ...(gain === "" || changes.length === 0
-      ? []
-      : [
-          [
-            "better IDs",
-            `${other}${gain}. A node cannot change its ID: migrate its guests away, remove it from the cluster and join it again, one node at a time`,
-          ] as [string, string],
-        ]),
-  ];
+  const rows: [string, string][] = [];
+  if (planned) rows.push(["node IDs", `${best}${gain} (the gaps leave room for more nodes)`]);
+  for (const { name, nodeid, after, before, addsMs } of joiners) {
+    const where = `${name} as ID ${nodeid}, between ${after} and ${before}`;
+    rows.push(["joining host", `${where}, adds ${ms(addsMs)} to a rotation`]);
+  }
+  if (gain !== "" && changes.length > 0) {
+    const how = "migrate its guests away, remove it from the cluster and join it again, one node at a time";
+    rows.push(["better IDs", `${other}${gain}. A node cannot change its ID: ${how}`]);
+  }
+  return rows;
 }
 
 function nextCommand(
@@ -271,7 +265,7 @@ interface Compared {
 
 /** States the verdict in one sentence, including the advice not to cluster at all where that applies. */
 function sentence(verdict: Rating, hosts: number, compared: Compared, settings: string): string {
-  const many = `${NUMBERS[hosts] ?? hosts} nodes`;
+  const many = `${FROM_TWO[hosts - 2] ?? hosts} nodes`;
   const [first] = verdict.reasons;
   if (verdict.colour === "green" || first === undefined) return `${many} will form a stable cluster.`;
   if (verdict.colour === "amber") return `${many} will work as a cluster, but ${first.text}.`;
@@ -281,13 +275,4 @@ function sentence(verdict: Rating, hosts: number, compared: Compared, settings: 
   return `Do not cluster these hosts: ${first.text}. Use separate clusters and Proxmox Datacenter Manager.`;
 }
 
-const NUMBERS: Readonly<Record<number, string>> = {
-  2: "Two",
-  3: "Three",
-  4: "Four",
-  5: "Five",
-  6: "Six",
-  7: "Seven",
-  8: "Eight",
-  9: "Nine",
-};
+const FROM_TWO = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];

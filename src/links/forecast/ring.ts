@@ -204,9 +204,7 @@ export function newIdsForBestRing(mesh: Mesh): NewId[] {
   const backwards = [...best.order].reverse();
   const bothWays = rotationMs(mesh, backwards) - best.rotationMs < 0.01;
   const rings = bothWays ? [best.order, backwards] : [best.order];
-  const plans = rings.flatMap((ring) =>
-    ring.map((_, i) => planFor(mesh, [...ring.slice(i), ...ring.slice(0, i)])),
-  );
+  const plans = rings.flatMap((ring) => ring.map((first) => planFor(mesh, startingAt(ring, first))));
   const possible = plans.filter((plan) => plan !== undefined);
   if (possible.length > 0) return possible.reduce((few, plan) => (plan.length < few.length ? plan : few));
   const ids = gappedIds(best.order.length);

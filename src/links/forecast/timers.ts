@@ -1,6 +1,7 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { seconds } from "../../format.ts";
+import { parseGivenJson } from "../../host/json.ts";
 import {
   type ConfEdit,
   editCorosyncConf,
@@ -106,18 +107,10 @@ export const FOUNDERS_SETTINGS = totemSettings.parse({
 export interface TunedSettings {
   settings: TotemSettings;
   /** The reason for each key's value. */
-  reasons: Record<TunedKey, string>;
+  reasons: Record<(typeof TOTEM_KEYS | typeof LINK_KEYS)[number], string>;
   /** This is false if the token timeout that the ring needs makes the outage after a crash exceed the limit. */
   fits: boolean;
 }
-
-type TunedKey =
-  | "token"
-  | "token_coefficient"
-  | "token_retransmits_before_loss_const"
-  | "knet_ping_interval"
-  | "knet_ping_timeout"
-  | "knet_mtu";
 
 /**
  * Calculates the settings of docs/facts/corosync.md#settings-for-long-distances for a ring, such that the outage after
@@ -204,12 +197,7 @@ export function parseSettingsFile(text: string, file: string): TotemSettings {
 }
 
 function fromJson(text: string, file: string): unknown {
-  let raw: unknown;
-  try {
-    raw = JSON.parse(text);
-  } catch (error) {
-    throw badSettings(file, `it is not valid JSON (${error instanceof Error ? error.message : "unknown"})`);
-  }
+  const raw = parseGivenJson(text, (why) => badSettings(file, why));
   const settings = jsonSettings.catch({}).parse(raw);
   const known = Object.keys(totemSettings.shape);
   const given = Object.keys(z.record(z.string(), z.unknown()).catch({}).parse(settings));

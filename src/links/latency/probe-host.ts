@@ -1,4 +1,5 @@
 import type { Argv, Reader } from "../../host/host.ts";
+import { unfragmented } from "../../host/ping.ts";
 import { assertPresent } from "../../host/run.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { readLinkStats } from "../../pve/corosync/runtime.ts";
@@ -103,23 +104,7 @@ async function largestPackets(reader: Reader, addresses: readonly string[]): Pro
     // A single packet may be lost by chance, so a failure is retried with two more.
     for (const count of ["1", "2"]) {
       if (left.length === 0) return found;
-      const payload = String(size - 28);
-      const argv: Argv = [
-        ...EACH,
-        "ping",
-        "-n",
-        "-c",
-        count,
-        "-i",
-        "0.5",
-        "-W",
-        "2",
-        "-M",
-        "do",
-        "-s",
-        payload,
-        "{}",
-      ];
+      const argv: Argv = [...EACH, "ping", "-n", "-c", count, "-i", "0.5", ...unfragmented(size), "{}"];
       const { stdout } = await reader.run(argv, { input: left.join("\n"), timeoutMs: 10_000 });
       for (const address of parseEchoLines(stdout).keys()) found.set(address, size);
       left = left.filter((address) => !found.has(address));

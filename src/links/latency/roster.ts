@@ -5,6 +5,7 @@ import { resolveName } from "../../host/network.ts";
 import { isMissing } from "../../host/run.ts";
 import { ask } from "../../pve/ask.ts";
 import { readMembership } from "../../pve/membership.ts";
+import { readNodeName } from "../../pve/node.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 
@@ -32,8 +33,7 @@ export interface Roster {
  * peers. Throws E_NOTHING_TO_MEASURE if there is no other host.
  */
 export async function readRoster(reader: Reader, tag: string): Promise<Roster> {
-  const { stdout } = await reader.run(["uname", "-n"]);
-  const own = stdout.trim().split(".")[0] ?? "";
+  const own = await readNodeName(reader);
   const isProxmox = !isMissing(await ask(reader, ["pveversion"]));
   const membership = isProxmox ? await readMembership(reader) : undefined;
   return membership?.kind === "member" ? nodeRoster(reader, membership.cluster, own) : tagged(reader, tag);

@@ -96,5 +96,3 @@ WantedBy=multi-user.target
 export function guardScript({ id, rank, withinS }: TuneGuardSpec): string {
   return fillIn(GUARD_TEMPLATE, { ID: id, RANK: rank, WITHIN: withinS });
 }
-
-/** @deprecated Import these from src/pve/corosync/files.ts. */

@@ -95,18 +95,18 @@ async function tuneUnderLock(
     const spec = { conf: texts.new, settings: settings.new, before, deadline, back: texts.back };
     const onTimersLag = () => reloadAll(here);
     const watched = await watchRing(all, spec, { onProgress: watching.update, onTimersLag });
-    if (watched.kind === "bad") throw new Rejected(watched.why);
+    if (watched.kind === "bad") throw new Error(watched.why);
     watching.ok("stable for 20 s");
-    if (!(await keep(deadline - clock.monotonic()))) throw new Rejected("you did not confirm them");
+    if (!(await keep(deadline - clock.monotonic()))) throw new Error("you did not confirm them");
 
     const confirming = display.step("4 of 4", "confirming", "usually 5 s");
     const last = faults(await Promise.all(all.map(readCorosyncState)), {
       conf: texts.new,
       settings: settings.new,
     });
-    if (last[0] !== undefined) throw new Rejected(last[0]);
-    if ((await corosync.read()) !== texts.new) throw new Rejected(`${MASTER_CONF} no longer contains them`);
-    if (clock.monotonic() > deadline + MARGIN_MS / 2) throw new Rejected("they were not confirmed in time");
+    if (last[0] !== undefined) throw new Error(last[0]);
+    if ((await corosync.read()) !== texts.new) throw new Error(`${MASTER_CONF} no longer contains them`);
+    if (clock.monotonic() > deadline + MARGIN_MS / 2) throw new Error("they were not confirmed in time");
     await confirm(here, { id, by: here.name, old: edits.old, new: edits.new });
     const left = await guardsLeft(all, 40_000);
     confirming.ok(
@@ -118,9 +118,6 @@ async function tuneUnderLock(
     throw await rollBack(cluster, all, tuning, error, display);
   }
 }
-
-/** The new settings proved unstable or were not confirmed, which is not a fault of tailmox. */
-class Rejected extends Error {}
 
 /** Arms the rollback on all nodes or on none. */
 async function armAll(here: Host, all: readonly Host[], tuning: Tuning): Promise<void> {

@@ -85,12 +85,8 @@ export function staleDevices(devices: readonly Device[], nowMs: number): readonl
         Date.parse(other.created) > seenMs,
     );
     if (!successor) return [];
-    return [
-      {
-        device,
-        why: `not seen since ${successor.name} was added, which has the same hostname and is online`,
-      },
-    ];
+    const why = `not seen since ${successor.name} was added, which has the same hostname and is online`;
+    return [{ device, why }];
   });
 }
 

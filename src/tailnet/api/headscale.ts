@@ -2,7 +2,7 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { line, parseJson } from "../../host/json.ts";
-import { type Api, formatRefusal } from "./http.ts";
+import { type Api, formatRefusal, withJson } from "./http.ts";
 import type { ControlPlane, Device } from "./server.ts";
 
 /**
@@ -34,7 +34,7 @@ export function headscaleControl(api: Api): ControlPlane {
     async validatePolicy(text) {
       const path = "/api/v1/policy/check";
       const answer = await api.request({
-        ...json("POST", { policy: text }),
+        ...withJson("POST", { policy: text }),
         path,
         scope,
         expect: [400, 500],
@@ -46,7 +46,7 @@ export function headscaleControl(api: Api): ControlPlane {
       // Headscale has no If-Match. Reading again makes it unlikely, but not impossible, that another change is
       // overwritten.
       if ((await read()).version !== version) return false;
-      const request = { ...json("PUT", { policy: text }), path: "/api/v1/policy", scope };
+      const request = { ...withJson("PUT", { policy: text }), path: "/api/v1/policy", scope };
       const answer = await api.request({ ...request, expect: [400, 500] });
       if (answer.status !== 200) throw policyRefused(answer.text);
       return true;
@@ -55,11 +55,11 @@ export function headscaleControl(api: Api): ControlPlane {
       const expiration = new Date(clock.now() + seconds * 1_000).toISOString();
       const body = { reusable, ephemeral: false, expiration, aclTags: [tag] };
       const path = "/api/v1/preauthkey";
-      const { preAuthKey } = await api.json(keyJson, { ...json("POST", body), path, scope });
+      const { preAuthKey } = await api.json(keyJson, { ...withJson("POST", body), path, scope });
       return { id: String(preAuthKey.id), key: preAuthKey.key, expires: preAuthKey.expiration ?? expiration };
     },
     async revokeKey(id) {
-      await api.request({ ...json("POST", { id }), path: "/api/v1/preauthkey/expire", scope });
+      await api.request({ ...withJson("POST", { id }), path: "/api/v1/preauthkey/expire", scope });
     },
     async devices() {
       const { nodes } = await api.json(nodesJson, { method: "GET", path: "/api/v1/node", scope });
@@ -88,10 +88,6 @@ function policyRefused(text: string): UserError {
     likely: formatRefusal(text) || "it gave no reason",
     fix: "nothing was written; look for the error with tailmox tailnet policy check --remote",
   });
-}
-
-function json(method: "POST" | "PUT", body: object) {
-  return { method, body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
 }
 
 const policyJson = z.object({ policy: z.string() });

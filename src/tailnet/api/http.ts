@@ -81,7 +81,8 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
     for (let attempt = 0; ; attempt++) {
       const answer = await send(request).catch((error: unknown) => {
         // After a timeout there is no point in waiting again.
-        if (mayRepeat && attempt < 2 && !hasTimedOut(error)) return undefined;
+        const hasTimedOut = error instanceof UserError && isTimeout(error.cause);
+        if (mayRepeat && attempt < 2 && !hasTimedOut) return undefined;
         throw error;
       });
       if (answer?.status !== 429 && answer && (answer.status < 500 || !mayRepeat || attempt >= 2))
@@ -145,6 +146,11 @@ export function openApi(url: string, credential: Credential, options: ApiOptions
   };
 }
 
+/** The parts of a request that sends JSON. */
+export function withJson(method: "POST" | "PUT", body: object) {
+  return { method, body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
+}
+
 const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
 
 const tokenJson = z.object({ access_token: z.string().min(1) });
@@ -178,10 +184,6 @@ function parseUrl(url: string): URL {
       cause,
     });
   }
-}
-
-function hasTimedOut(error: unknown): boolean {
-  return error instanceof UserError && isTimeout(error.cause);
 }
 
 function isTimeout(cause: unknown): boolean {
@@ -254,49 +256,41 @@ export function formatRefusal(text: string): string {
 }
 
 /** Turns a refusal into an error for the user. `scope` is the permission that the request needs. */
-function failureOf(answer: ApiAnswer, scope: string, base: string): UserError {
-  const message = formatRefusal(answer.text) || `status ${answer.status}`;
-  const known = KNOWN[answer.status];
-  if (!known) {
-    const busy = answer.status >= 500;
-    return new UserError(
-      busy ? "E_API_BUSY" : "E_API_ANSWER",
-      `${base} refused the request (${answer.status})`,
-      {
-        likely: message,
-        fix: busy
-          ? "the server has a problem; try again later"
-          : "correct the problem in the server's message above",
-      },
-    );
+function failureOf({ status, text }: ApiAnswer, scope: string, base: string): UserError {
+  const likely = formatRefusal(text) || `status ${status}`;
+  const refusal = (code: ErrorCode, what: string, fix: string) =>
+    new UserError(code, `${what} (${status})`, { likely, fix });
+  switch (status) {
+    case 401:
+      return refusal(
+        "E_API_LOGIN",
+        `${base} does not accept this credential`,
+        "create a new credential in the admin console (on a Headscale server: headscale apikeys create), and pass it with --credentials FILE",
+      );
+    case 403:
+      return refusal(
+        "E_API_SCOPE",
+        `the credential lacks permission for this request: it needs ${scope}`,
+        `give the OAuth client the scope ${scope}, or use an administrator's API token`,
+      );
+    case 404:
+      return refusal(
+        "E_API_NOT_FOUND",
+        "the control server did not find the requested item",
+        `check in the admin console that it exists, and that the credential has the scope ${scope}`,
+      );
+    case 409:
+      return refusal(
+        "E_API_CONFLICT",
+        "the control server reports a conflict",
+        "correct the problem in the server's message above, then try again",
+      );
   }
-  const [code, what, fix] = known;
-  return new UserError(code, `${what(scope, base)} (${answer.status})`, { likely: message, fix: fix(scope) });
+  const what = `${base} refused the request`;
+  return status >= 500
+    ? refusal("E_API_BUSY", what, "the server has a problem; try again later")
+    : refusal("E_API_ANSWER", what, "correct the problem in the server's message above");
 }
-
-type Known = readonly [ErrorCode, (scope: string, base: string) => string, (scope: string) => string];
-
-const NEW_CREDENTIAL = () =>
-  "create a new credential in the admin console (on a Headscale server: headscale apikeys create), and pass it with --credentials FILE";
-
-const KNOWN: Readonly<Record<number, Known>> = {
-  401: ["E_API_LOGIN", (_, base) => `${base} does not accept this credential`, NEW_CREDENTIAL],
-  403: [
-    "E_API_SCOPE",
-    (scope) => `the credential lacks permission for this request: it needs ${scope}`,
-    (scope) => `give the OAuth client the scope ${scope}, or use an administrator's API token`,
-  ],
-  404: [
-    "E_API_NOT_FOUND",
-    () => "the control server did not find the requested item",
-    (scope) => `check in the admin console that it exists, and that the credential has the scope ${scope}`,
-  ],
-  409: [
-    "E_API_CONFLICT",
-    () => "the control server reports a conflict",
-    () => "correct the problem in the server's message above, then try again",
-  ],
-};
 
 /** An administrator's credential for a control server. */
 export type Credential =

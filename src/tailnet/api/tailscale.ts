@@ -1,8 +1,7 @@
 import { z } from "zod";
-
 import { UserError } from "../../errors.ts";
 import { line, parseJson } from "../../host/json.ts";
-import { type Api, formatRefusal, warningsOnly } from "./http.ts";
+import { type Api, formatRefusal, warningsOnly, withJson } from "./http.ts";
 import type { ControlPlane, Device, Service, ServiceHost } from "./server.ts";
 
 /** Implements the control plane with Tailscale's API v2. Source: docs/facts/tailscale.md#control-api. */
@@ -63,7 +62,7 @@ export function hostedControl(api: Api): ControlPlane {
         capabilities: { devices: { create } },
       };
       const path = `${TAILNET}/keys`;
-      return api.json(keyJson, { ...json("POST", body), path, scope: "auth_keys" });
+      return api.json(keyJson, { ...withJson("POST", body), path, scope: "auth_keys" });
     },
     async revokeKey(id) {
       await api.request({
@@ -91,11 +90,11 @@ export function hostedControl(api: Api): ControlPlane {
     async serviceHosts(name) {
       const path = `${servicePath(name)}/devices`;
       const scope = "services:read and devices:core:read";
-      return (await api.json(hostsJson, { method: "GET", path, scope })).hosts.map(hostOf);
+      return (await api.json(hostsJson, { method: "GET", path, scope })).hosts?.map(hostOf) ?? [];
     },
     async putService({ name, addresses, ports, tags, comment }) {
       const body = { name, addrs: addresses, ports, tags, comment };
-      await api.request({ ...json("PUT", body), path: servicePath(name), scope: "services" });
+      await api.request({ ...withJson("PUT", body), path: servicePath(name), scope: "services" });
     },
     async deleteService(name) {
       await api.request({ method: "DELETE", path: servicePath(name), scope: "services", expect: [404] });
@@ -117,10 +116,6 @@ export function saysManagedElsewhere(text: string): boolean {
 
 function servicePath(name: string): string {
   return `${TAILNET}/services/${encodeURIComponent(name).replace("%3A", ":")}`;
-}
-
-function json(method: "POST" | "PUT", body: object) {
-  return { method, body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
 }
 
 function hujson(text: string) {
@@ -201,12 +196,7 @@ const hostJson = z.object({
   configured: z.string().default("unknown"),
 });
 
-const hostsJson = z.object({
-  hosts: z
-    .array(hostJson)
-    .nullish()
-    .transform((hosts) => hosts ?? []),
-});
+const hostsJson = z.object({ hosts: z.array(hostJson).nullish() });
 
 function hostOf({ stableNodeID, approvalLevel, configured }: z.infer<typeof hostJson>): ServiceHost {
   return { device: stableNodeID, approval: approvalLevel, configured };

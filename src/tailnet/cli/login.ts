@@ -4,10 +4,8 @@ import { trustedFetch } from "../../host/tls.ts";
 /** The result of `tailscale up`. */
 export type LoginAnswer =
   | { readonly kind: "ok" }
-  | { readonly kind: "tags refused"; readonly words: string }
-  | { readonly kind: "key refused"; readonly words: string }
-  | { readonly kind: "nobody came"; readonly waitingFor: WaitingFor }
-  | { readonly kind: "failed"; readonly words: string };
+  | { readonly kind: "tags refused" | "key refused" | "failed"; readonly words: string }
+  | { readonly kind: "nobody came"; readonly waitingFor: WaitingFor };
 
 /** What a login was still waiting for when it timed out. */
 export type WaitingFor = "login" | "approval" | "control server";

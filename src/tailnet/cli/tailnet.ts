@@ -260,28 +260,12 @@ export interface HurtfulSetting {
  * docs/facts/tailscale.md#settings-that-hurt.
  */
 export function hurtfulSettings(prefs: Prefs): HurtfulSetting[] {
-  return HARMFUL_SETTINGS.filter(({ name }) => isOn(prefs, name));
+  const settings = [
+    [prefs.acceptRoutes, "accept-routes", "another device's subnet route can override this host's LAN route"],
+    [prefs.acceptDns, "accept-dns", "this host cannot resolve names while tailscaled is down"],
+    [prefs.shieldsUp, "shields-up", "no peer can reach this host"],
+    [prefs.autoUpdate, "auto-update", "all nodes may restart tailscaled at the same time"],
+    [prefs.ssh, "ssh", "Tailscale SSH takes over port 22, where Proxmox needs this host's own sshd"],
+  ] as const;
+  return settings.flatMap(([isOn, name, why]) => (isOn ? [{ name, why }] : []));
 }
-
-function isOn(prefs: Prefs, name: HurtfulSetting["name"]): boolean {
-  switch (name) {
-    case "accept-routes":
-      return prefs.acceptRoutes;
-    case "accept-dns":
-      return prefs.acceptDns;
-    case "shields-up":
-      return prefs.shieldsUp;
-    case "auto-update":
-      return prefs.autoUpdate === true;
-    case "ssh":
-      return prefs.ssh;
-  }
-}
-
-const HARMFUL_SETTINGS: readonly HurtfulSetting[] = [
-  { name: "accept-routes", why: "another device's subnet route can override this host's LAN route" },
-  { name: "accept-dns", why: "this host cannot resolve names while tailscaled is down" },
-  { name: "shields-up", why: "no peer can reach this host" },
-  { name: "auto-update", why: "all nodes may restart tailscaled at the same time" },
-  { name: "ssh", why: "Tailscale SSH takes over port 22, where Proxmox needs this host's own sshd" },
-];

@@ -41,7 +41,8 @@ export function accessOf(policy: Policy, from: Device, to: Device, traffic: Traf
 export function accessBy(policy: Policy, matches: readonly Match[], traffic: Traffic): Access {
   // Headscale treats a policy without any rules as "allow all" (docs/facts/tailscale.md#headscale).
   if (!policy.hasRules && policy.dialect === "headscale") return { answer: "yes", by: [] };
-  const by = matches.filter(({ grant }) => includes(grant, traffic));
+  const { protocol, port } = traffic;
+  const by = matches.filter(({ grant }) => allowsAny(grant, protocol, { first: port, last: port }));
   return { answer: best(by.map(({ answer }) => answer)), by };
 }
 
@@ -68,25 +69,32 @@ function describeUnknownTarget({ name, service }: Device, { text }: PolicyTerm):
   return service === undefined ? `whether ${name} is "${text}"` : `whether "${text}" includes Services`;
 }
 
-function includes({ protocols, ports }: Grant, { protocol, port }: Traffic): boolean {
+/** Returns whether a grant allows any of these ports. Every protocol also allows pings. */
+export function allowsAny(
+  { protocols, ports }: Grant,
+  protocol: Traffic["protocol"],
+  wanted: PortRange,
+): boolean {
   if (protocol === "icmp") return protocols.length > 0;
   const number = protocol === "tcp" ? 6 : 17;
-  return protocols.includes(number) && ports.some((range) => inRange(range, port));
-}
-
-function inRange({ first, last }: PortRange, port: number): boolean {
-  return first <= port && port <= last;
+  return (
+    protocols.includes(number) &&
+    ports.some(({ first, last }) => first <= wanted.last && wanted.first <= last)
+  );
 }
 
 function sourceFits(policy: Policy, selector: PolicyTerm["selector"], device: Device): Answer {
-  if (selector.kind === "everybody") return "yes";
   if (selector.kind === "autogroup" && selector.name === "autogroup:danger-all") return "yes";
   return fits(policy, selector, device);
 }
 
-function targetFits(policy: Policy, selector: PolicyTerm["selector"], from: Device, to: Device): Answer {
+export function targetFits(
+  policy: Policy,
+  selector: PolicyTerm["selector"],
+  from: Device,
+  to: Device,
+): Answer {
   if (to.service !== undefined) return serviceFits(selector, to.service);
-  if (selector.kind === "everybody") return "yes";
   if (selector.kind === "autogroup" && selector.name === "autogroup:self") return sameOwner(from, to);
   return fits(policy, selector, to);
 }

@@ -1,10 +1,11 @@
 import { createScanner } from "jsonc-parser";
 import { UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
 import { accessOf } from "./access.ts";
 import { type Features, formatNeed, needsOf } from "./needs.ts";
-import { type Entry, outsiderOf, partsFor, rulesFor, type Style, testsFor } from "./print.ts";
+import { type Entry, entryLines, outsiderOf, partsFor, rulesFor, type Style, testsFor } from "./print.ts";
 import { type Policy, readPolicy } from "./read-policy.ts";
-import { adminDevice, reportOn } from "./report.ts";
+import { adminDevice, isApproved, reportOn } from "./report.ts";
 import {
   type Dialect,
   itemsOf,
@@ -50,13 +51,9 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
     .needs.filter(({ answer }) => answer !== "yes")
     .map(({ need }) => need);
   const owners = Object.entries(parts.owners).filter(([tag]) => !policy.tagOwners.has(tag));
+  const ownerEntries = owners.map(([, entry]) => entry);
   const additions = [
-    inSection(
-      source,
-      "tagOwners",
-      "object",
-      owners.map(([, entry]) => entry),
-    ),
+    inSection(source, "tagOwners", "object", ownerEntries),
     inSection(source, style, "array", rulesFor(unmet, features, style)),
     ...(parts.approver ? [approve(source, policy, features, parts.approver)] : []),
   ];
@@ -77,17 +74,19 @@ function addTests(text: string, { features, dialect }: EditOptions): PolicyEdit 
   if (dialect === "headscale") return { text, added: [] };
   const source = parsePolicyText(text);
   const policy = readPolicy(source, dialect);
-  const known = knownTests(propertyOf(source.root, "tests"));
+  const known = new Set(itemsOf(propertyOf(source.root, "tests")).flatMap(testKeys));
   const outsider = outsiderOf(features);
+  const node = { name: "a node", tags: [features.tag] };
+  // "maybe" means that some of these users have access, so only "no" counts as denied.
   const isOutsiderDenied =
     outsider !== undefined &&
-    OUTSIDER_TRAFFIC.every((traffic) => isDenied(policy, outsider, features, traffic));
+    OUTSIDER_TRAFFIC.every((one) => accessOf(policy, adminDevice(outsider), node, one).answer === "no");
   const tests = testsFor(needsOf(features), features, isOutsiderDenied ? outsider : undefined).filter(
     (entry) => !isKnown(entry, known),
   );
   return {
     text: applyAdditions(source, [inSection(source, "tests", "array", tests)]),
-    added: tests.length === 0 ? [] : [`${tests.length} policy ${tests.length === 1 ? "test" : "tests"}`],
+    added: tests.length === 0 ? [] : [counted(tests.length, "policy test")],
   };
 }
 
@@ -96,17 +95,6 @@ const OUTSIDER_TRAFFIC = [
   { protocol: "udp", port: 5405 },
   { protocol: "udp", port: 5412 },
 ] as const;
-
-function isDenied(
-  policy: Policy,
-  who: string,
-  { tag }: Features,
-  traffic: (typeof OUTSIDER_TRAFFIC)[number],
-): boolean {
-  const device = { name: "a node", tags: [tag] };
-  // "maybe" means that some of these users have access, so only "no" counts as denied.
-  return accessOf(policy, adminDevice(who), device, traffic).answer === "no";
-}
 
 /** Returns the style of the existing rules, or "grants" if there are none. */
 function usedStyle({ root }: PolicyText): Style {
@@ -162,10 +150,7 @@ function intoSection(
 
 function newSection(name: string, kind: "array" | "object", entries: readonly Entry[]): Entry {
   const [open, close] = kind === "array" ? ["[", "]"] : ["{", "}"];
-  const inner = entries.flatMap((entry) =>
-    entry.map((line, index) => `  ${line}${index === entry.length - 1 ? "," : ""}`),
-  );
-  return [`"${name}": ${open}`, ...inner, close];
+  return [`"${name}": ${open}`, ...entryLines(entries, "  "), close];
 }
 
 /** Lets the nodes advertise the Service without an administrator's approval. */
@@ -184,19 +169,11 @@ function approve(source: PolicyText, policy: Policy, features: Features, entry: 
   return { insertions, newSections: [] };
 }
 
-function isApproved({ serviceApprovers }: Policy, { service, tag }: Features): boolean {
-  return service !== undefined && (serviceApprovers.get(service) ?? []).includes(tag);
-}
-
-/** Returns a key for each existing test, made of its source, protocol, verb and target. */
-function knownTests(section: Node | undefined): ReadonlySet<string> {
-  return new Set(itemsOf(section).flatMap(testKeys));
-}
-
 function isKnown(entry: Entry, known: ReadonlySet<string>): boolean {
   return testKeys(parsePolicyText(entry.join("\n")).root).every((item) => known.has(item));
 }
 
+/** Returns a key for each claim of a test, made of its source, protocol, verb and target. */
 function testKeys(node: Node): string[] {
   const [src, proto] = ["src", "proto"].map((name) => String(propertyOf(node, name)?.value ?? ""));
   return ["accept", "deny"].flatMap((verb) =>
@@ -240,10 +217,9 @@ function appendEntries(
   const last = container.children?.at(-1);
   const base = indentAt(text, close);
   const indent = (last && ownIndent(text, last.offset)) ?? `${base}${text.includes("\n\t") ? "\t" : "  "}`;
-  const lines = entries.flatMap((entry) =>
-    entry.map((line, index) => `${indent}${inTabs(line, indent)}${index === entry.length - 1 ? "," : ""}`),
-  );
-  const comma = last && !hasComma(text, last.offset + last.length, close) ? [commaAfter(last)] : [];
+  const lines = entryLines(entries, "").map((line) => `${indent}${inTabs(line, indent)}`);
+  const end = last && last.offset + last.length;
+  const comma = end !== undefined && !hasComma(text, end, close) ? [{ offset: end, text: "," }] : [];
   const start = lineStart(text, close);
   const isAlone = text.slice(start, close).trim() === "" && start > container.offset;
   if (isAlone) return [...comma, { offset: start, text: lines.map((line) => `${line}${eol}`).join("") }];
@@ -263,10 +239,6 @@ function inTabs(line: string, indent: string): string {
   return indent.includes("\t")
     ? line.replace(/^(?: {2})+/, (blanks) => "\t".repeat(blanks.length / 2))
     : line;
-}
-
-function commaAfter(node: Node): Insertion {
-  return { offset: node.offset + node.length, text: "," };
 }
 
 /** Returns whether a comma follows the last entry, ignoring comments. */

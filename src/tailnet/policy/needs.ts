@@ -37,100 +37,46 @@ export interface Need {
 export function needsOf({ admins, migration, console, qdevice, service }: Features): readonly Need[] {
   const members = { from: "members", to: "members", essential: true } as const;
   const extra = { ...members, essential: false } as const;
-  return [
-    { ...members, protocol: "tcp", ports: one(22), why: "SSH: pvecm, migration, remote shells" },
-    ...(admins.length > 0
-      ? [{ ...extra, protocol: "tcp" as const, ports: one(443), why: "web interface (tailscale serve)" }]
-      : []),
-    { ...members, protocol: "tcp", ports: one(8006), why: "Proxmox VE API between nodes, and joins" },
-    ...(console ? CONSOLE.map((each) => ({ ...extra, ...each })) : []),
-    ...(migration ? [{ ...extra, ...MIGRATION }] : []),
-    {
-      ...extra,
-      ...{ optional: true, protocol: "tcp", ports: one(8016) },
-      why: "tailmox monitor, between nodes",
-    },
+  const toQdevice = { ...extra, to: "qdevice" } as const;
+  const web = { ...extra, from: "admins" } as const;
+  const hasWeb = admins.length > 0;
+  const needs: readonly (Need | false)[] = [
+    { ...members, ...tcp(22), why: "SSH: pvecm, migration, remote shells" },
+    hasWeb && { ...extra, ...tcp(443), why: "web interface (tailscale serve)" },
+    { ...members, ...tcp(8006), why: "Proxmox VE API between nodes, and joins" },
+    console && { ...extra, ...tcp(3128), why: "SPICE consoles" },
+    console && { ...extra, ...tcp(5900, 5999), why: "VNC consoles" },
+    migration && { ...extra, ...tcp(60_000, 60_050), why: "migration with type=insecure" },
+    { ...extra, optional: true, ...tcp(8016), why: "tailmox monitor, between nodes" },
     { ...members, protocol: "udp", ports: { first: 5405, last: 5412 }, why: "corosync, links 0 to 7" },
     { ...members, protocol: "icmp", ports: { first: 0, last: 65_535 }, why: "ping" },
-    ...(qdevice === undefined ? [] : QDEVICE),
-    ...(admins.length > 0 ? WEB : []),
-    ...(service !== undefined && admins.length > 0 ? [SERVICE] : []),
+    qdevice !== undefined && {
+      ...toQdevice,
+      ...tcp(22),
+      why: "SSH: tailmox qdevice add, pvecm qdevice setup",
+    },
+    qdevice !== undefined && { ...toQdevice, ...tcp(5403), why: "QDevice (corosync-qnetd)" },
+    hasWeb && { ...web, ...tcp(443), why: "web interface (tailscale serve)" },
+    hasWeb && { ...web, ...tcp(8006), why: "web interface" },
+    hasWeb && { ...web, optional: true, ...tcp(8016, 8017), why: "monitoring dashboard and metrics" },
+    hasWeb &&
+      service !== undefined && {
+        ...web,
+        to: "service",
+        ...tcp(443),
+        why: "web interface under one name for all nodes",
+      },
   ];
+  return needs.filter((need) => need !== false);
+}
+
+function tcp(first: number, last = first) {
+  return { protocol: "tcp", ports: { first, last } } as const;
 }
 
 /** For example "tcp 22", "udp 5405-5412" or "icmp". */
 export function formatNeed({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
   return protocol === "icmp" ? "icmp" : `${protocol} ${formatPortRange(ports)}`;
-}
-
-/** Formats a need for the `ip` field of a grant, for example "tcp:22" or "icmp:*". */
-export function formatGrantIp({ protocol, ports }: Pick<Need, "protocol" | "ports">): string {
-  return `${protocol}:${protocol === "icmp" ? "*" : formatPortRange(ports)}`;
-}
-
-const MIGRATION = {
-  protocol: "tcp" as const,
-  ports: { first: 60_000, last: 60_050 },
-  why: "migration with type=insecure",
-};
-
-const CONSOLE = [
-  { protocol: "tcp" as const, ports: one(3128), why: "SPICE consoles" },
-  { protocol: "tcp" as const, ports: { first: 5900, last: 5999 }, why: "VNC consoles" },
-];
-
-const EXTRA = { essential: false } as const;
-
-const QDEVICE: readonly Need[] = [
-  {
-    ...EXTRA,
-    from: "members",
-    to: "qdevice",
-    protocol: "tcp",
-    ports: one(22),
-    why: "SSH: tailmox qdevice add, pvecm qdevice setup",
-  },
-  {
-    ...EXTRA,
-    from: "members",
-    to: "qdevice",
-    protocol: "tcp",
-    ports: one(5403),
-    why: "QDevice (corosync-qnetd)",
-  },
-];
-
-const WEB: readonly Need[] = [
-  {
-    ...EXTRA,
-    from: "admins",
-    to: "members",
-    protocol: "tcp",
-    ports: one(443),
-    why: "web interface (tailscale serve)",
-  },
-  { ...EXTRA, from: "admins", to: "members", protocol: "tcp", ports: one(8006), why: "web interface" },
-  {
-    ...{ ...EXTRA, optional: true },
-    from: "admins",
-    to: "members",
-    protocol: "tcp",
-    ports: { first: 8016, last: 8017 },
-    why: "monitoring dashboard and metrics",
-  },
-];
-
-const SERVICE: Need = {
-  ...EXTRA,
-  from: "admins",
-  to: "service",
-  protocol: "tcp",
-  ports: one(443),
-  why: "web interface under one name for all nodes",
-};
-
-function one(port: number): PortRange {
-  return { first: port, last: port };
 }
 
 /** Describes what a rule allows, for example "tcp 22, 443" or "everything". */

@@ -1,4 +1,5 @@
-import { type Features, formatGrantIp, type Need, needsOf } from "./needs.ts";
+import { alignColumns } from "../../format.ts";
+import { type Features, type Need, needsOf } from "./needs.ts";
 import { formatPortRange } from "./rules.ts";
 import type { Dialect } from "./text.ts";
 
@@ -14,12 +15,12 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
       ? "  // The auth key assigns the tag: headscale preauthkeys create --tags"
       : "  // Who may assign the tag to a host.",
     '  "tagOwners": {',
-    ...entries(Object.values(owners)),
+    ...entryLines(Object.values(owners)),
     "  },",
     "",
     "  // Who may reach whom. Everything else is blocked.",
     `  "${style}": [`,
-    ...entries(rules),
+    ...entryLines(rules),
     "  ],",
     ...(approver
       ? [
@@ -27,7 +28,7 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
           `  // Nodes may advertise ${service ?? ""} without an administrator's approval.`,
           '  "autoApprovers": {',
           '    "services": {',
-          ...entries([approver], "      "),
+          ...entryLines([approver], "      "),
           "    },",
           "  },",
         ]
@@ -37,7 +38,7 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
           "",
           "  // The control server rejects later edits that make these tests fail.",
           '  "tests": [',
-          ...entries(tests),
+          ...entryLines(tests),
           "  ],",
         ]
       : []),
@@ -46,7 +47,8 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
   ].join("\n");
 }
 
-function entries(all: readonly Entry[], indent = "    "): string[] {
+/** The lines of these entries, with a comma after each entry. */
+export function entryLines(all: readonly Entry[], indent = "    "): string[] {
   return all.flatMap((entry) =>
     entry.map((line, index) => `${indent}${line}${index === entry.length - 1 ? "," : ""}`),
   );
@@ -70,13 +72,25 @@ interface Parts {
 
 /** Returns the rules for these needs, grouped by source and destination. */
 export function rulesFor(needs: readonly Need[], features: Features, style: Style): readonly Entry[] {
-  const sides = [...new Set(needs.map(({ from, to }) => `${from} ${to}`))];
-  return sides.flatMap((side) => {
-    const of = needs.filter(({ from, to }) => `${from} ${to}` === side);
+  const { tag, admins, qdevice = "", service = "" } = features;
+  const sides = [...Map.groupBy(needs, ({ from, to }) => `${from} ${to}`).values()];
+  // An ACL entry has only one protocol, so each protocol gets its own entry.
+  const groups =
+    style === "grants" ? sides : sides.flatMap((of) => [...Map.groupBy(of, (one) => one.protocol).values()]);
+  return groups.flatMap((of) => {
     const [first] = of;
     if (!first) return [];
-    const [sources, target] = [sourcesOf(first, features), targetOf(first, features)];
-    return style === "grants" ? [grant(sources, target, of)] : aclsOf(sources, target, of);
+    const sources = list(first.from === "members" ? [tag] : admins);
+    const target = { members: tag, qdevice, service }[first.to];
+    const head =
+      style === "grants"
+        ? `{ "src": ${sources}, "dst": ["${target}"], "ip": [`
+        : `{ "action": "accept", "proto": "${first.protocol}", "src": ${sources}, "dst": [`;
+    const rows = of.map(({ protocol, ports, why }) => {
+      const range = protocol === "icmp" ? "*" : formatPortRange(ports);
+      return [`  "${style === "grants" ? protocol : target}:${range}",`, `// ${why}`];
+    });
+    return [[head, ...alignColumns(rows, 1), "] }"]];
   });
 }
 
@@ -130,38 +144,6 @@ export function partsFor(features: Features, style: Style, dialect: Dialect): Pa
 /** Returns a source that must not reach the cluster: the tailnet's users, unless they are all administrators. */
 export function outsiderOf({ admins }: Features): string | undefined {
   return admins.includes("autogroup:member") || admins.includes("*") ? undefined : "autogroup:member";
-}
-
-function grant(sources: readonly string[], target: string, needs: readonly Need[]): Entry {
-  const items = needs.map((need) => `"${formatGrantIp(need)}",`);
-  const width = Math.max(...items.map((item) => item.length));
-  return [
-    `{ "src": ${list(sources)}, "dst": ["${target}"], "ip": [`,
-    ...needs.map(({ why }, index) => `  ${(items[index] ?? "").padEnd(width)} // ${why}`),
-    "] }",
-  ];
-}
-
-/** An ACL entry has only one protocol, so each protocol gets its own entry. */
-function aclsOf(sources: readonly string[], target: string, needs: readonly Need[]): Entry[] {
-  return [...new Set(needs.map(({ protocol }) => protocol))].map((protocol) => {
-    const of = needs.filter((need) => need.protocol === protocol);
-    const items = of.map(({ ports }) => `"${target}:${protocol === "icmp" ? "*" : formatPortRange(ports)}",`);
-    const width = Math.max(...items.map((item) => item.length));
-    return [
-      `{ "action": "accept", "proto": "${protocol}", "src": ${list(sources)}, "dst": [`,
-      ...of.map(({ why }, index) => `  ${(items[index] ?? "").padEnd(width)} // ${why}`),
-      "] }",
-    ];
-  });
-}
-
-function sourcesOf({ from }: Need, { tag, admins }: Features): readonly string[] {
-  return from === "members" ? [tag] : admins;
-}
-
-function targetOf({ to }: Need, { tag, qdevice, service }: Features): string {
-  return { members: tag, qdevice: qdevice ?? "", service: service ?? "" }[to];
 }
 
 function test(from: string, protocol: string, verb: "accept" | "deny", targets: readonly string[]): Entry {

@@ -1,5 +1,6 @@
 import { type Prefix, parsePrefix } from "../../ip.ts";
-import { parseAddressSets, parseRules, type Rule, splitDestination } from "./rules.ts";
+import { parseRules, type Rule, splitDestination } from "./rules.ts";
+import type { Note } from "./text.ts";
 import {
   type Dialect,
   itemsOf,
@@ -16,6 +17,7 @@ export interface Policy {
   readonly dialect: Dialect;
   readonly groups: ReadonlyMap<string, readonly string[]>;
   readonly hosts: ReadonlyMap<string, Prefix>;
+  /** The entries of each ipset, such as "add 10.0.0.0/8", "remove host:x" or "192.0.2.1". */
   readonly ipsets: ReadonlyMap<string, readonly string[]>;
   readonly tagOwners: ReadonlyMap<string, readonly string[]>;
   /** Who may advertise a Service without an administrator's approval. */
@@ -31,8 +33,8 @@ export interface Policy {
 export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
   const { root, lineOf } = source;
   const problems: Problem[] = [];
-  const note = (node: Node, words: string, severity: Problem["severity"] = "refused") =>
-    problems.push({ line: lineOf(node.offset), words, severity });
+  const note: Note = (node, message, severity = "refused") =>
+    problems.push({ line: lineOf(node.offset), words: message, severity });
 
   for (const { name, key } of propertiesOf(root)) {
     const known = name.toLowerCase();
@@ -67,7 +69,7 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
     dialect,
     groups,
     hosts,
-    ipsets: parseAddressSets(propertyOf(root, "ipsets")),
+    ipsets: namedLists(propertyOf(root, "ipsets")),
     tagOwners,
     serviceApprovers: namedLists(services),
     rules,
@@ -94,8 +96,6 @@ const SECTIONS = new Set([
   ...HEADSCALE_SECTIONS,
   ...["ipsets", "postures", "defaultsrcposture", "derpmap", "disableipv4", "onecgnatroute"],
 ]);
-
-type Note = (node: Node, words: string, severity?: Problem["severity"]) => void;
 
 /** Notes every name that is undefined or not allowed where it is used, because control servers reject those. */
 function noteUndefinedNames(policy: Policy, root: Node, note: Note): void {

@@ -1,8 +1,16 @@
 import { parsePrefix } from "../../ip.ts";
-import { type Answer, accessBy, type Device, type Match, matchesOf } from "./access.ts";
+import {
+  type Answer,
+  accessBy,
+  allowsAny,
+  type Device,
+  type Match,
+  matchesOf,
+  targetFits,
+} from "./access.ts";
 import { type Features, formatGrant, formatNeed, type Need, needsOf } from "./needs.ts";
 import type { Policy } from "./read-policy.ts";
-import { formatPortRange, type Grant, type PolicyTerm, type PortRange, type Rule } from "./rules.ts";
+import { formatPortRange, type Grant, type PolicyTerm, type PortRange } from "./rules.ts";
 import type { Problem } from "./text.ts";
 
 /** What a policy means for a cluster. */
@@ -44,15 +52,18 @@ export function reportOn(policy: Policy, features: Features, members: readonly D
     reportNeed(policy, need, pairsOf(need, features, members), matches),
   );
   const excess = excessOf(policy, features, members);
-  const { service, tag } = features;
   return {
     verdict: verdictOf(needs, excess, policy),
     needs,
     excess,
     problems: policy.problems,
-    serviceApproved:
-      service === undefined ? undefined : (policy.serviceApprovers.get(service) ?? []).includes(tag),
+    serviceApproved: features.service === undefined ? undefined : isApproved(policy, features),
   };
+}
+
+/** Returns whether the nodes may advertise the Service without an administrator's approval. */
+export function isApproved({ serviceApprovers }: Policy, { service, tag }: Features): boolean {
+  return service !== undefined && (serviceApprovers.get(service) ?? []).includes(tag);
 }
 
 function verdictOf(
@@ -117,7 +128,8 @@ function reportNeed(
   let why = "";
   for (const [from, to] of pairs) {
     const matches = matchesBetween(from, to);
-    const near = matches.filter(({ grant }) => touches(grant, need));
+    // In a policy with thousands of rules, few can affect a need at all.
+    const near = matches.filter(({ grant }) => allowsAny(grant, need.protocol, need.ports));
     for (let port = first; port <= last; port++) {
       const access = accessBy(policy, near, { protocol: need.protocol, port });
       for (const { grant, answer: given } of access.by) if (given === access.answer) lines.add(grant.line);
@@ -130,16 +142,6 @@ function reportNeed(
     }
   }
   return { need, answer, lines: [...lines].sort((a, b) => a - b), missing, why };
-}
-
-/** Returns whether a grant can affect a need at all. In a policy with thousands of rules, few do. */
-function touches({ protocols, ports }: Match["grant"], { protocol, ports: needed }: Need): boolean {
-  if (protocol === "icmp") return true;
-  const number = protocol === "tcp" ? 6 : 17;
-  return (
-    protocols.includes(number) &&
-    ports.some(({ first, last }) => first <= needed.last && needed.first <= last)
-  );
 }
 
 function explainMaybe(by: readonly Match[]): string {
@@ -203,18 +205,7 @@ function excessOf(policy: Policy, features: Features, members: readonly Device[]
 
 /** Returns whether the destination of a grant certainly includes this node, whatever the source is. */
 function reaches(policy: Policy, grant: Grant, to: Device): boolean {
-  const anybody = { kind: "everybody" } as const;
-  const rule: Rule = {
-    kind: "grant",
-    line: 0,
-    sources: [{ text: "*", selector: anybody, line: 0 }],
-    grants: [grant],
-    posture: false,
-  };
-  const from = { name: "anybody", tags: [], user: "" };
-  return matchesOf({ ...policy, rules: [rule], hasRules: true }, from, to).some(
-    ({ answer }) => answer === "yes",
-  );
+  return targetFits(policy, grant.to.selector, { name: "anybody", tags: [], user: "" }, to) === "yes";
 }
 
 function judge(source: PolicyTerm, grant: Grant, features: Features, needs: readonly Need[]): Excess[] {

@@ -1,13 +1,6 @@
 import { type Prefix, parsePrefix } from "../../ip.ts";
-import {
-  type Dialect,
-  itemsOf,
-  type Node,
-  type Problem,
-  propertiesOf,
-  propertyOf,
-  stringsOf,
-} from "./text.ts";
+import type { Note } from "./text.ts";
+import { type Dialect, itemsOf, type Node, propertiesOf, propertyOf, stringsOf } from "./text.ts";
 
 /** One entry of `acls` or `grants`. Rules can only allow. */
 export interface Rule {
@@ -41,7 +34,7 @@ interface Sections {
   readonly dialect: Dialect;
   readonly posture: Node | undefined;
   lineOf(offset: number): number;
-  note(node: Node, message: string, severity?: Problem["severity"]): void;
+  readonly note: Note;
 }
 
 /** Parses the rules of both sections. A rule that cannot be parsed is noted, and allows nothing. */
@@ -117,7 +110,7 @@ function grantRule(node: Node, sections: Sections, posture: boolean): Rule {
 }
 
 /** A capability has the form domain/path, and some are reserved. Source: the hosted service's error messages. */
-function noteInvalidCapabilities(node: Node, note: Sections["note"]): void {
+function noteInvalidCapabilities(node: Node, note: Note): void {
   const capabilities = propertiesOf(propertyOf(node, "app"));
   for (const { name, key } of capabilities) {
     if (name.includes("://")) note(key, `app: "${name}" does not have the form domain/path`);
@@ -139,7 +132,7 @@ function common(node: Node, { lineOf, dialect }: Sections, posture: boolean): Om
 }
 
 /** A protocol is a name in any case, or a number. Without one, a rule covers the default protocols. */
-function aclProtocols(node: Node | undefined, note: Sections["note"]): readonly number[] {
+function aclProtocols(node: Node | undefined, note: Note): readonly number[] {
   const name = String(node?.value ?? "").toLowerCase();
   if (!node || name === "") return DEFAULT_PROTOCOLS;
   const number = protocolNumber(name);
@@ -189,10 +182,9 @@ type Selector =
   | { readonly kind: "everybody" }
   | { readonly kind: "prefix"; readonly prefix: Prefix }
   | {
-      readonly kind: "tag" | "group" | "user" | "autogroup" | "host" | "ipset" | "service";
+      readonly kind: "tag" | "group" | "user" | "autogroup" | "host" | "ipset" | "service" | "unknown";
       readonly name: string;
-    }
-  | { readonly kind: "unknown"; readonly name: string };
+    };
 
 /** Parses a term in `src`, or in a grant's `dst`. It tries the forms in the same order as both control servers. */
 export function parseSelector(term: string): Selector {
@@ -200,8 +192,8 @@ export function parseSelector(term: string): Selector {
   if (prefix) return { kind: "prefix", prefix };
   if (term === "*") return { kind: "everybody" };
   if (term.includes("@")) return { kind: "user", name: term };
-  const [kind] = Object.entries(KINDS).find(([start]) => term.startsWith(start)) ?? [];
-  if (kind !== undefined && KINDS[kind]) return { kind: KINDS[kind], name: term };
+  const [, kind] = Object.entries(KINDS).find(([start]) => term.startsWith(start)) ?? [];
+  if (kind) return { kind, name: term };
   return term.includes(":") || term === "" ? { kind: "unknown", name: term } : { kind: "host", name: term };
 }
 
@@ -295,11 +287,4 @@ const PROTOCOLS: Readonly<Record<string, number>> = {
 
 function portOf(text: string): number | undefined {
   return /^\d{1,5}$/.test(text) && Number(text) <= 65_535 ? Number(text) : undefined;
-}
-
-/** Returns the entries of each ipset, such as "add 10.0.0.0/8", "remove host:x" or "192.0.2.1". */
-export function parseAddressSets(node: Node | undefined): ReadonlyMap<string, readonly string[]> {
-  return new Map(
-    propertiesOf(node).map(({ name, value }) => [name, stringsOf(value).map((each) => each.value)]),
-  );
 }

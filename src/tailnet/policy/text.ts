@@ -133,5 +133,8 @@ export interface Problem {
   readonly severity: "refused" | "note";
 }
 
+/** Adds a problem at a node of the file. The default severity is "refused". */
+export type Note = (node: Node, message: string, severity?: Problem["severity"]) => void;
+
 /** The two control servers support different parts of the policy syntax (docs/facts/tailscale.md#headscale). */
 export type Dialect = "hosted" | "headscale";
