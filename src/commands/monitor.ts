@@ -69,7 +69,7 @@ Examples:
       const given = { afterS: await afterS(host, flags.after), webhooks, heartbeat };
       const settings = { ...(await readSettings(host)), ...given };
       const step = switchOn(settings);
-      if (await step.check(host)) {
+      if (await step.check?.(host)) {
         return {
           outcome: "nothing to do",
           result: { page: pageOf(settings) },

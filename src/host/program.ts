@@ -86,7 +86,6 @@ export async function programSteps(host: Host): Promise<Step[]> {
     name: "tailmox",
     title: `install this version of tailmox on ${host.name} as ${PROGRAM}`,
     usually: "usually under 1 min",
-    check: async () => false,
     do: async () => {
       await copyProgram(host, program, VERSION);
       return `installed ${VERSION} on ${host.name}`;

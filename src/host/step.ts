@@ -18,8 +18,8 @@ export interface Step {
    * continues.
    */
   readonly optional?: string | undefined;
-  /** Whether there is nothing to do. */
-  check(host: Host): Promise<boolean>;
+  /** Whether there is nothing to do. A step without it runs every time, so it must be safe to repeat. */
+  check?(host: Host): Promise<boolean>;
   /** Performs the step, and returns its result as a message. */
   do(host: Host, onProgress: (message: string) => void): Promise<string>;
 }
@@ -47,7 +47,7 @@ export async function applySteps(
       shown.warn("skipped");
       continue;
     }
-    if (await step.check(host)) {
+    if (await step.check?.(host)) {
       shown.ok("already done");
       continue;
     }

@@ -17,7 +17,6 @@ export function backupStep(directory: string, contents = "/etc/pve"): Step {
     name: "backup",
     title,
     usually: "usually 2 s",
-    check: async () => false,
     do: async (host) => {
       await host.change({ what: title, undo: `rm -r ${directory}` }, (writer) =>
         makeBackups(writer, directory),

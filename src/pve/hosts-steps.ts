@@ -60,7 +60,7 @@ export async function distributeNames(
   if (editHosts(text, entries) !== text) await writeHosts(host, text, entries);
   if (manager.kind !== "template") return;
   const template = hostsTemplate({ entries });
-  if (!(await template.check(host))) await template.do(host, () => undefined);
+  if (!(await template.check?.(host))) await template.do(host, () => undefined);
 }
 
 export async function readHosts(host: Reader): Promise<string> {

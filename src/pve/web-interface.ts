@@ -112,7 +112,6 @@ export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolea
     why: PUBLISHES_HOSTNAME,
     usually: "usually 5-30 s",
     // tailscaled answers from its cache, so asking again costs nothing.
-    check: async () => false,
     do: async (host, onProgress) => {
       onProgress("waiting for the certificate authority");
       const pem = await host.change(

@@ -65,9 +65,7 @@ function destroySteps(
 ): Step[] {
   const vms = vmStates.map(({ vm }) => vm);
   const names = vms.map(({ name, vmid }) => `${name} (VM ${vmid})`).join(", ");
-  const always = { check: async () => false };
   const devices: Step = {
-    ...always,
     name: "devices",
     title: "delete these VMs' devices from the tailnet",
     usually: "usually 1-5 s",
@@ -84,7 +82,6 @@ function destroySteps(
     },
   };
   const destroy: Step = {
-    ...always,
     name: "destroy",
     title: `stop and destroy ${names}`,
     why: "only the disks in their configuration are deleted",

@@ -125,7 +125,6 @@ export async function switchTestbed(
     name: to === "running" ? "start" : "stop",
     title: to === "running" ? `start ${names} and wait for a response` : `shut down ${names}`,
     usually: to === "running" ? "usually 30-90 s" : "usually 5-30 s",
-    check: async () => false,
     do: async () => {
       await concurrently(vms, async (vm) => {
         if (to === "stopped") await stopVm(hypervisor, vm);

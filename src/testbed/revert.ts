@@ -109,10 +109,8 @@ export function planRevert(
   // The devices are remembered here, because the rollback may restore an older description.
   const recorded = new Map<number, readonly RecordedDevice[]>();
   const vms = rollbacks.map(({ vm }) => vm);
-  const always = { check: async () => false };
   const steps: Step[] = [
     {
-      ...always,
       name: "devices",
       title: "record each VM's current tailnet device",
       usually: "usually 1-5 s",
@@ -127,7 +125,6 @@ export function planRevert(
       },
     },
     {
-      ...always,
       name: "roll back",
       title: rollbacks.map(describeRollback).join("; "),
       why: "newer snapshots of the testbed are deleted first, because ZFS cannot roll back past them",
@@ -148,7 +145,6 @@ export function planRevert(
       },
     },
     {
-      ...always,
       name: "start",
       title: "start the VMs and wait until their guest agent or SSH responds",
       usually: "usually 30-90 s",
@@ -162,7 +158,6 @@ export function planRevert(
   const { plane } = options;
   if (plane) {
     steps.push({
-      ...always,
       name: "stale devices",
       title: "delete the old devices of these VMs from the tailnet",
       why: "otherwise a later test run would wait for hosts that no longer exist",

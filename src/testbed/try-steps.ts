@@ -35,7 +35,6 @@ export function trialSteps(
   vms: readonly TestVm[],
   { hosts: trial, outcomes }: TrialState,
 ): Step[] {
-  const always = { check: async () => false };
   const hosts = () => vms.flatMap(({ name }) => trial.get(name) ?? []);
   const enter = async () => {
     for (const host of await concurrently(vms, (vm) => enterVm(hypervisor, vm, options.bootMs))) {
@@ -44,7 +43,6 @@ export function trialSteps(
   };
   return [
     {
-      ...always,
       name: "copy",
       title: "copy this tailmox binary to each VM, and set up root's SSH access between them",
       usually: "usually 5-20 s",
@@ -56,7 +54,6 @@ export function trialSteps(
       },
     },
     {
-      ...always,
       name: "staging",
       title: `run tailmox up --staging on each VM, with ${options.tag}`,
       why: `if the tailnet has HTTPS certificates, each VM fetches one; ${PUBLISHES_HOSTNAME}`,
@@ -75,7 +72,6 @@ export function trialSteps(
       },
     },
     {
-      ...always,
       name: "staged",
       title: `shut the VMs down, take the snapshot "${STAGED}", and start them again`,
       why: "tailmox testbed revert --snapshot staged discards the cluster and returns to this point",
@@ -93,7 +89,6 @@ export function trialSteps(
       },
     },
     {
-      ...always,
       name: "up",
       title: `run tailmox up on each VM in turn to form the cluster "${options.clusterName}"`,
       usually: "usually 20-60 s each",
@@ -113,7 +108,6 @@ export function trialSteps(
       },
     },
     {
-      ...always,
       name: "verify",
       title: "check the cluster on each VM, and that a second tailmox up has nothing to do",
       usually: "usually 10-30 s",

@@ -25,7 +25,7 @@ if (first === "why") {
   const left = await unfinishedRenumbering(host, node);
   const wanted = renumberGuests(node, [{ kind: "qemu", from: Number(first), to: Number(second) }]);
   for (const step of [...(left.length > 0 ? [finishRenumbering(node, left)] : []), wanted]) {
-    const holds = await step.check(host);
+    const holds = await step.check?.(host);
     console.log(holds ? "holds already" : await step.do(host, () => undefined));
   }
 }

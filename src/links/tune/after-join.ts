@@ -41,7 +41,6 @@ export async function timeoutsStep(
     why: `${changes[0]?.why}. The change is rolled back unless the cluster stays stable for 20 s`,
     usually: "usually 60 s",
     optional: "timers",
-    check: async () => false,
     do: async (_, onProgress) => {
       onProgress("measuring the links between the nodes");
       const flags = { to: "tuned", undo: false, ha: false, acceptRisk: [], seed: FORECAST_DEFAULTS.seed };

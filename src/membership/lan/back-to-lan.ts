@@ -114,7 +114,6 @@ function linksToLan(
     title: "move corosync to the LAN addresses, in four edits of corosync.conf",
     why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
-    check: async () => false,
     do: async (here, onProgress) => {
       const wanted = lanLinks(members);
       await writeLanRecord(here, { moving: "lan", members: recorded(members) });
@@ -138,7 +137,6 @@ function namesToLan(members: readonly LanNode[]): Step {
     name: "hosts file",
     title: "on one node at a time: restore /etc/hosts, restart pve-cluster and renew the certificate",
     usually: "usually 15 s per node",
-    check: async () => false,
     do: async (here, onProgress) => {
       for (const { name, host, lan } of members) {
         const there = (message: string) => onProgress(`${name}: ${message}`);
@@ -147,7 +145,7 @@ function namesToLan(members: readonly LanNode[]): Step {
         await cleanTemplate(host);
         const address = hosts?.address ?? lan.published;
         const publish = publishAddress({ node: name, address, renewCertificate: true });
-        if (!(await publish.check(host))) await publish.do(host, there);
+        if (!(await publish.check?.(host))) await publish.do(host, there);
         if (await hasLanFallback(host)) await removeLanFallback(host);
         if (await hasDropIn(host)) await removeDropIn(host);
       }

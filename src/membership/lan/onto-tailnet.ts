@@ -159,7 +159,6 @@ async function copyTailmox(
     name: "tailmox",
     title: `copy tailmox ${version} to ${PROGRAM} on ${lacking.map(({ host }) => host.name).join(", ")}`,
     usually: "usually 5-20 s",
-    check: async () => false,
     do: async () => {
       await allEnded(lacking.map(({ host, program }) => copyProgram(host, program, version)));
       return "copied";
@@ -183,7 +182,6 @@ export function logInAll(here: Host, nodes: readonly MovingNode[], options: Move
           ]),
     ].join(". "),
     usually: "usually 10-60 s",
-    check: async () => false,
     do: async (_, onProgress) => {
       const logIn = async ({ name, host }: MovingNode) => {
         const there = (message: string) => onProgress(`${name}: ${message}`);
@@ -212,7 +210,6 @@ function tryPaths(nodes: readonly MovingNode[]): Step {
     name: "connectivity",
     title: "check that all nodes reach each other's SSH and web interface over the tailnet",
     usually: "usually 5 s",
-    check: async () => false,
     do: async () => {
       const all = await inTheTailnet(nodes);
       const pairs = all.flatMap((from) => all.filter((to) => to !== from).map((to) => ({ from, to })));
@@ -252,7 +249,6 @@ function prepareBoot(nodes: readonly MovingNode[]): Step {
     name: "boot",
     title: "on each node: start corosync after Tailscale, and fall back to the LAN while the tailnet is down",
     usually: "usually 3 s",
-    check: async () => false,
     do: async (here, onProgress) => {
       const all = await inTheTailnet(nodes);
       await allEnded(all.map(({ host }) => doMissing(corosyncOrder(), host, onProgress)));
@@ -269,7 +265,6 @@ function linksToTailnet(cluster: Cluster, nodes: readonly MovingNode[]): Step {
     title: "move corosync to the tailnet addresses, in four edits of corosync.conf",
     why: "corosync is not restarted; an edit that fails on any node is rolled back",
     usually: "usually 20-60 s",
-    check: async () => false,
     do: async (here, onProgress) => {
       const wanted = new Map((await inTheTailnet(nodes)).map(({ name, address }) => [name, address]));
       const before = await readLanRecord(here);
@@ -290,7 +285,6 @@ function namesToTailnet(nodes: readonly MovingNode[]): Step {
       "on one node at a time: put the tailnet addresses in /etc/hosts, restart pve-cluster and renew the certificate",
     why: "so that nodes at other sites can reach it; its LAN address stays available as NAME.lan",
     usually: "usually 15 s per node",
-    check: async () => false,
     do: async (here, onProgress) => {
       const all = await inTheTailnet(nodes);
       const listed = all.map(({ name, address }) => ({ name, link0: address }));
@@ -306,7 +300,7 @@ function namesToTailnet(nodes: readonly MovingNode[]): Step {
 }
 
 async function doMissing(step: Step, host: Host, onProgress: (message: string) => void): Promise<void> {
-  if (!(await step.check(host))) await step.do(host, onProgress);
+  if (!(await step.check?.(host))) await step.do(host, onProgress);
 }
 
 async function tailnetAddress(host: Host): Promise<string | undefined> {

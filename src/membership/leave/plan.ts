@@ -138,7 +138,7 @@ async function planForgetting(
   const on = (step: Step): Step => ({
     ...step,
     title: `on ${contact.host.name}: ${step.title}`,
-    check: () => step.check(contact.host),
+    check: async () => (await step.check?.(contact.host)) ?? false,
     do: (_, onProgress) => step.do(contact.host, onProgress),
   });
   return {
@@ -258,7 +258,6 @@ function ownKeys(node: string): Step {
     name: "keys",
     title: "create new keys and certificates, because the cluster still has the old ones",
     usually: "usually 5 s",
-    check: async () => false,
     do: async (host) => {
       await makeKeys(host, node);
       return "created";
@@ -276,7 +275,6 @@ async function ownName(here: Reader, node: string, address: string): Promise<Ste
       name: "hosts file",
       title: "remove the other nodes from /etc/hosts",
       usually: "usually under 1 s",
-      check: async () => false,
       do: async (host) => {
         await writeHosts(host, (await host.text("/etc/hosts")) ?? "", [own]);
         return "updated";

@@ -49,7 +49,6 @@ export function installPackages(missing: ReadonlyMap<Host, string>): Step {
     name: "packages",
     title: `install with apt: ${packages.join(", ")}`,
     usually: "usually 10-40 s",
-    check: async () => false,
     do: async (_, onProgress) => {
       onProgress(`apt-get on ${[...missing.keys()].map(({ name }) => name).join(", ")}`);
       await Promise.all([...missing].map(([host, name]) => install(host, name)));
@@ -118,7 +117,6 @@ export function makeCertificates(qdevice: QdeviceHost, nodes: readonly Host[], c
     name: "certificates",
     title: `create the certificates with which ${qdevice.host.name} and the nodes authenticate each other`,
     usually: "usually 5 s",
-    check: async () => false,
     do: async (here) => {
       // An installed corosync-qnetd may be stopped. The first test of the port did not involve it.
       await startQnetd(qdevice.host);
@@ -141,7 +139,6 @@ export function enableQdevice(
     name: "QDevice",
     title: `add ${qdevice.name} (${address}) to corosync.conf and start corosync-qdevice on all nodes`,
     usually: "usually 10 s, or 40 s with HA",
-    check: async () => false,
     do: async (_, onProgress) => {
       await cluster.corosync.untilUnlocked(onProgress);
       await cluster.ha.withDisarmed(onProgress, async () => {
@@ -204,7 +201,6 @@ export function removeQdevice(cluster: Cluster, nodes: readonly Host[]): Step {
     name: "QDevice",
     title: "remove the QDevice from corosync.conf, and its service and certificates from the nodes",
     usually: "usually 5 s, or 40 s with HA",
-    check: async () => false,
     do: async (_, onProgress) => {
       await cluster.corosync.untilUnlocked(onProgress);
       await cluster.ha.withDisarmed(onProgress, () => disableQdevice(cluster, nodes));

@@ -72,7 +72,6 @@ function stopCorosync(members: readonly PartitionNode[], kept: Side, backupDir: 
     name: "stop",
     title: `stop corosync on ${names}; guests keep running`,
     usually: "usually 3 s, or up to 60 s with HA",
-    check: async () => false,
     do: async () => {
       await Promise.all(
         members.map(({ shell, facts }) => {
@@ -109,7 +108,6 @@ function backUp(members: readonly PartitionNode[], backupDir: string): Step {
     name: "backup",
     title: `back up /etc/pve on ${members.map(({ facts }) => facts.name).join(" and ")} to ${backupDir}`,
     usually: "usually 2 s",
-    check: async () => false,
     do: async () => {
       await Promise.all(
         members.map(({ shell }) =>
@@ -141,7 +139,6 @@ function mergeChanges(
         ? "merge changes from the discarded side (there are none to merge)"
         : `merge the files that changed only on the discarded side: ${few}`,
     usually: "usually 1 s",
-    check: async () => false,
     do: async () => {
       let count = 0;
       for (const side of discarded) count += await mergeSide(side, kept, backupDir);
@@ -192,7 +189,6 @@ function replaceDatabases(members: readonly PartitionNode[], kept: Side, backupD
     name: "replace",
     title: `replace /etc/pve on ${names} with that of ${facts.name}`,
     usually: "usually 5 s",
-    check: async () => false,
     do: async (_, onProgress) => {
       const { database, version } = await exportDatabase(source, backupDir);
       const conf = await source.text(LOCAL_CONF);
@@ -262,7 +258,6 @@ function startCorosync(discarded: readonly Side[], kept: Side): Step {
     name: "start",
     title: `start corosync on ${names}`,
     usually: "usually 10 s",
-    check: async () => false,
     do: async (_, onProgress) => {
       await Promise.all(
         members.map(({ shell, facts }) =>

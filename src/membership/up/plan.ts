@@ -90,7 +90,7 @@ export async function planAll(
 /** Returns the steps that are not done yet. */
 async function pendingSteps(host: Host, steps: readonly (Step | undefined)[]): Promise<Step[]> {
   const all = steps.flatMap((step) => step ?? []);
-  const isDone = await Promise.all(all.map((step) => step.check(host)));
+  const isDone = await Promise.all(all.map((step) => step.check?.(host)));
   return all.filter((_, index) => !isDone[index]);
 }
 

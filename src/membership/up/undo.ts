@@ -101,7 +101,7 @@ async function planUndo(
   const publish = address && publishAddress({ node: node.name, address, renewCertificate: true });
   // The drop-in is removed last. If only it remains, an undo was interrupted, possibly before Proxmox advertised the
   // old address again.
-  const wasInterrupted = !hosts && hasOrder && publish && !(await publish.check(host));
+  const wasInterrupted = !hosts && hasOrder && publish && !(await publish.check?.(host));
   return [
     // This comes first, because it refuses while a ZFS hold is still needed.
     ...((await hasProtection(host)) ? [PROTECTION] : []),

@@ -73,7 +73,6 @@ export async function planStateUndo(
     name: "cluster records",
     title: `${revert.kind === "revert" ? `${revert.title}, and ` : ""}delete ${paths.join(", ")}`,
     usually: "usually 1 s",
-    check: async () => false,
     do: async (host) => {
       await host.change({ what: `remove ${paths.join(", ")}`, undo: "nothing" }, async (writer) => {
         const record = await writer.text(BANDWIDTH_FILE);

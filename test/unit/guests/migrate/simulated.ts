@@ -58,7 +58,7 @@ export async function migration(cluster: Cluster, given: Partial<MigrationReques
   const { migrations } = await findMigrations(cluster, request);
   const results: string[] = [];
   for (const step of (await planMigrations(cluster, migrations, request)).steps)
-    if (!(await step.check(cluster.here))) results.push(await step.do(cluster.here, () => undefined));
+    if (!(await step.check?.(cluster.here))) results.push(await step.do(cluster.here, () => undefined));
   return results;
 }
 

@@ -49,10 +49,10 @@ test("the alert delay and the webhooks survive a second installation, as after a
 
 test("there is nothing to do only if the monitor is running with the same settings", async () => {
   const { host } = await installed();
-  expect(await switchOn(SETTINGS).check(host)).toBe(true);
-  expect(await switchOn({ ...SETTINGS, afterS: 10 }).check(host)).toBe(false);
+  expect(await switchOn(SETTINGS).check?.(host)).toBe(true);
+  expect(await switchOn({ ...SETTINGS, afterS: 10 }).check?.(host)).toBe(false);
   const stopped = await installed({ "systemctl is-active": { exitCode: 3, stderr: "" } });
-  expect(await switchOn(SETTINGS).check(stopped.host)).toBe(false);
+  expect(await switchOn(SETTINGS).check?.(stopped.host)).toBe(false);
 });
 
 test.each([true, false])(

@@ -52,6 +52,6 @@ acl:1:/pool/shop:bob@pve:PVEVMUser:
 `);
   expect(await host.list("/etc/pve/firewall")).toEqual(["301.fw", "cluster.fw"]);
   expect(await host.list("/etc/pve/priv/storage")).toEqual(["vault.pw"]);
-  expect(await step?.check(host)).toBe(true);
+  expect(await step?.check?.(host)).toBe(true);
   expect(await forgetRights(host, PARTING)).toEqual([]);
 });

@@ -22,7 +22,7 @@ function host(size: string, files: Record<string, string> = { "/var/lib/tailmox/
 }
 
 const holds = (size: string, files?: Record<string, string>, among = cluster) =>
-  repairCorosyncKey(among).check(host(size, files).host);
+  repairCorosyncKey(among).check?.(host(size, files).host);
 
 test("an empty corosync key is replaced only in a single-node cluster that up created", async () => {
   expect(await holds("0\n")).toBe(false);

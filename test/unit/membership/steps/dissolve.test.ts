@@ -74,9 +74,9 @@ const step = dissolveCluster({ node: "pve1", address: "100.64.0.5", cluster, wai
 describe("dissolving a single-node cluster", () => {
   test("follows the documented order under the cluster lock, and deletes the record of the cluster", async () => {
     const fake = lone();
-    expect(await step.check(open(fake))).toBe(false);
+    expect(await step.check?.(open(fake))).toBe(false);
     expect(await step.do(open(fake), still)).toContain("standalone");
-    expect(await step.check(open(fake))).toBe(true);
+    expect(await step.check?.(open(fake))).toBe(true);
     const order = [
       /systemd-run .*--unit=tailmox-join-lock/,
       / tailmox .*config\.db .*\/backups\//,

@@ -21,7 +21,7 @@ const SELF = { name: "pve1", address: "100.64.0.1", waitMs: 0 };
 
 async function lacks(files: Record<string, string>, among = cluster): Promise<boolean> {
   const host = openHost(fakeHost(files, {}).transport, openGate(noJournal), noJournal);
-  return !(await setInitialTimeouts({ ...SELF, cluster: among }).check(host));
+  return !(await setInitialTimeouts({ ...SELF, cluster: among }).check?.(host));
 }
 
 test("a single-node cluster that up created gets WAN timeouts if it still has the defaults", async () => {

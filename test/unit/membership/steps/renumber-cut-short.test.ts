@@ -145,9 +145,9 @@ async function cutAndFinish(root: string, cut: { perl?: number; command?: number
   const host = hostAt(root);
   const left = await unfinishedRenumbering(host, "pve1");
   const rest = left.length > 0 ? finishRenumbering("pve1", left) : step;
-  if (!(await rest.check(host))) await rest.do(host, () => undefined);
+  if (!(await rest.check?.(host))) await rest.do(host, () => undefined);
   expect(await filesOf(root)).toEqual(RENUMBERED);
-  expect(await step.check(host)).toBe(true);
+  expect(await step.check?.(host)).toBe(true);
   return first === undefined;
 }
 

@@ -40,11 +40,11 @@ describe.each([
     const fake = fakeHost({ "/etc/hosts": "192.168.1.20 pve3.lan pve3 # by the installer\n" }, {});
     const host = open(fake);
     const before = await host.text("/etc/hosts");
-    expect(await step.check(host)).toBe(false);
+    expect(await step.check?.(host)).toBe(false);
     await step.do(host, still);
-    expect(await step.check(host)).toBe(true);
+    expect(await step.check?.(host)).toBe(true);
     await takeBack(host);
-    expect(await step.check(host)).toBe(false);
+    expect(await step.check?.(host)).toBe(false);
     expect(await host.text("/etc/hosts")).toBe(before);
   });
 });

@@ -79,9 +79,9 @@ describe("cloud-init", () => {
     const before = "## template:jinja\n127.0.1.1 {{fqdn}} {{hostname}}\n127.0.0.1 localhost\n";
     const { fake, host } = hostWith({ [HOSTS_TEMPLATE]: before });
     const step = hostsTemplate({ entries: ENTRIES });
-    expect(await step.check(host)).toBe(false);
+    expect(await step.check?.(host)).toBe(false);
     await step.do(host, () => {});
-    expect(await step.check(host)).toBe(true);
+    expect(await step.check?.(host)).toBe(true);
     expect(await hasTemplateLines(host)).toBe(true);
     expect(await fake.transport.text(HOSTS_TEMPLATE)).toContain("100.64.0.1 pve1.ts.net pve1\n");
     await cleanTemplate(host);
