@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import { cacheDir, projectDir } from "../lab/paths.ts";
-import { run, runOk } from "../src/host/run.ts";
+import { runOk } from "../scripts/run-ok.ts";
+import { run } from "../src/host/run.ts";
 
 /**
  * Whole runs of the demo as a user starts it. Cold means a clean clone with an empty .cache/, made in a temporary

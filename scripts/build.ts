@@ -2,7 +2,8 @@ import { createHash } from "node:crypto";
 import { mkdir, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
 import manifest from "../package.json" with { type: "json" };
-import { run, runOk } from "../src/host/run.ts";
+import { run } from "../src/host/run.ts";
+import { runOk } from "./run-ok.ts";
 
 export interface Sources {
   /** A release has a version such as "0.2.0". Other builds add the time, as in "0.2.0-dev.20261222083528". */

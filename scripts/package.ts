@@ -5,10 +5,10 @@ import { parseArgs } from "node:util";
 import { copyright } from "../packaging/copyright.ts";
 import { messageOf } from "../src/errors.ts";
 import { wrap } from "../src/format.ts";
-import { runOk } from "../src/host/run.ts";
 import { buildAll, dist, readSources, target, writeSums } from "./build.ts";
 import { bashCompletion, zshCompletion } from "./completion.ts";
 import { manPage } from "./docs.ts";
+import { runOk } from "./run-ok.ts";
 
 /** `npm run package` writes all files of a release to dist/ (docs/releasing.md). */
 async function makeRelease(keyFile: string | undefined): Promise<void> {

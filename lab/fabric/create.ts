@@ -1,6 +1,6 @@
 import { mkdir } from "node:fs/promises";
+import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
-import { runOk } from "../../src/host/run.ts";
 import type { LabPlan } from "../plan.ts";
 import { destroyFabric, existingNamespaces } from "./destroy.ts";
 import { createEdge } from "./edge.ts";

@@ -1,5 +1,5 @@
 import { readdir, rm } from "node:fs/promises";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { LabPlan } from "../plan.ts";
 import { killEverything } from "../processes.ts";
 import { NAMESPACE_DIR, namespacePrefix, runDir } from "./namespaces.ts";

@@ -1,4 +1,4 @@
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { HostPlan } from "../plan.ts";
 import { inNamespace } from "./in-namespace.ts";
 

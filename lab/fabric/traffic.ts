@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { z } from "zod";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { LabPlan } from "../plan.ts";
 import { inNamespace } from "./in-namespace.ts";
 import { portOf } from "./ports.ts";

@@ -1,4 +1,4 @@
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import { bootHost } from "../machines/boot.ts";
 import { hostExec } from "../machines/exec.ts";

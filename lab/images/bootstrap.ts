@@ -1,7 +1,8 @@
 import { readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
-import { run, runOk } from "../../src/host/run.ts";
+import { run } from "../../src/host/run.ts";
 import { debianMirror } from "./mirror.ts";
 import type { Recipe } from "./recipe.ts";
 import { requireSpace } from "./space.ts";

@@ -1,8 +1,8 @@
 import { existsSync } from "node:fs";
 import { mkdir, rename, rm, writeFile } from "node:fs/promises";
 import { join, resolve } from "node:path";
+import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
-import { runOk } from "../../src/host/run.ts";
 import { ensureImage } from "./image.ts";
 import type { Release } from "./recipe.ts";
 import { requireSpace } from "./space.ts";

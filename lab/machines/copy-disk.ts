@@ -1,6 +1,6 @@
 import { rename } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { markOf } from "../processes.ts";
 import { holderPid } from "./machine.ts";

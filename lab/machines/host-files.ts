@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { Lowers } from "../images/image.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";

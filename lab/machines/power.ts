@@ -1,7 +1,7 @@
 import { rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
-import { runOk } from "../../src/host/run.ts";
 import { baysOf } from "../hypervisor/bays.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { cgroupIsEmpty, cgroupOf, killCgroup, removeCgroups } from "./cgroup.ts";

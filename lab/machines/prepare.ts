@@ -1,6 +1,6 @@
 import { chmod, chown, mkdir, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { imageForHost, type Lowers } from "../images/image.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import { requireSpace } from "../images/space.ts";

@@ -1,8 +1,8 @@
 import { existsSync } from "node:fs";
 import { mkdir, readdir, rename, rm } from "node:fs/promises";
 import { join } from "node:path";
+import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
-import { runOk } from "../../src/host/run.ts";
 import { machinesOf, vmsDir } from "../hypervisor/bays.ts";
 import type { LabPlan } from "../plan.ts";
 import { markOf } from "../processes.ts";

@@ -1,6 +1,6 @@
 import { mkdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { markOf } from "../processes.ts";

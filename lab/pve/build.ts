@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { mkdir, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { goBuild } from "../go-build.ts";
 import { binDir, cacheDir, projectDir } from "../paths.ts";
 
@@ -40,7 +40,13 @@ async function build(progress: (line: string) => void): Promise<StandIn> {
 }
 
 /** What the executable is made of beside lab/pve. */
-const SHARED = ["src/host/run.ts", "src/errors.ts", "test/data/pve-api-9.1.json", "package-lock.json"];
+const SHARED = [
+  "scripts/run-ok.ts",
+  "src/host/run.ts",
+  "src/errors.ts",
+  "test/data/pve-api-9.1.json",
+  "package-lock.json",
+];
 
 async function ensureBuilt(
   name: string,

@@ -1,5 +1,6 @@
+import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
-import { run, runOk } from "../../src/host/run.ts";
+import { run } from "../../src/host/run.ts";
 
 /** Names of Debian packages, each with what for. */
 type Packages = Readonly<Record<string, string>>;

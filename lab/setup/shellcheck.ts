@@ -1,7 +1,7 @@
 import { mkdir, mkdtemp, readdir, rename, rm } from "node:fs/promises";
 import { join } from "node:path";
+import { runOk } from "../../scripts/run-ok.ts";
 import { messageOf, UserError } from "../../src/errors.ts";
-import { runOk } from "../../src/host/run.ts";
 import { binDir } from "../paths.ts";
 
 /**

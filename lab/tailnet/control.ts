@@ -1,4 +1,4 @@
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { LabPlan } from "../plan.ts";
 import { stopDaemon } from "../processes.ts";
 import { startHeadscale } from "./headscale.ts";

@@ -1,6 +1,6 @@
 import { mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { debianMirror } from "../images/mirror.ts";
 import { cacheDir } from "../paths.ts";
 import { makeOnce } from "./make-once.ts";

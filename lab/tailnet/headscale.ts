@@ -1,7 +1,7 @@
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { runDir } from "../fabric/namespaces.ts";
 import type { LabPlan } from "../plan.ts";
 import { startDaemon } from "../processes.ts";

@@ -1,6 +1,6 @@
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import type { LabPlan } from "../plan.ts";
 import { startDaemon, stopDaemon } from "../processes.ts";
 import { ACME_NAME, DEBIAN_NAME, internetNames, VENDOR_NAME } from "./addresses.ts";

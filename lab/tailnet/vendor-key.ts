@@ -1,7 +1,7 @@
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { cacheDir } from "../paths.ts";
 import { makeOnce } from "./make-once.ts";
 

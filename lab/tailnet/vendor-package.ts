@@ -1,6 +1,6 @@
 import { chmod, copyFile, mkdir, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { DEFAULTS, ONLINE_TARGET, POSTINST, POSTRM, PRERM, SERVICE, WAIT_ONLINE } from "./package-files.ts";
 
 export interface TailscalePackage {

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { ensureImage } from "../../lab/images/image.ts";
 import type { LabPlan } from "../../lab/plan.ts";
 import { daemonLog, daemonPid, startDaemon } from "../../lab/processes.ts";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { type Cmap, parseCmap } from "../../src/pve/corosync/cmap.ts";
 import { corosyncConf } from "./conf.ts";
 import { type PlacedCell, portAt } from "./fabric.ts";

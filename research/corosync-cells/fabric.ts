@@ -7,7 +7,7 @@ import { type HostPlan, type LabPlan, planLab } from "../../lab/plan.ts";
 import { daemonPid } from "../../lab/processes.ts";
 import { scenario } from "../../lab/scenario.ts";
 import { saveLab } from "../../lab/store.ts";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { type Cell, waysWithin } from "./cell.ts";
 
 /** A cell with its hosts' places in the lab. */

@@ -1,5 +1,5 @@
 import { ensureImage } from "../../lab/images/image.ts";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 
 /** The versions of corosync and knet in both images, as Debian names them. */
 export async function programVersions(): Promise<Record<string, string>> {

@@ -5,7 +5,8 @@ import { projectDir } from "../../lab/paths.ts";
 import manifest from "../../package.json" with { type: "json" };
 import { ensureExecutable } from "../../scripts/build.ts";
 import { makePackage } from "../../scripts/package.ts";
-import { run, runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
+import { run } from "../../src/host/run.ts";
 import { fakeSsh } from "./fake-ssh.ts";
 
 /** What is built here says when its sources were committed. */

@@ -11,7 +11,7 @@ import { planLab } from "../../lab/plan.ts";
 import { parseScenario } from "../../lab/scenarios/load.ts";
 import vote from "../../lab/scenarios/vote.ts";
 import { labUp } from "../../lab/up.ts";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { BOTH, DATA, untilQueue } from "../scenarios/copies.ts";
 import { type Fixture, fixtureOf, STARTABLE } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-house.ts";

@@ -13,7 +13,8 @@ import { createAuthKey } from "../../lab/tailnet/auth-key.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { labUp } from "../../lab/up.ts";
 import { ensureExecutable } from "../../scripts/build.ts";
-import { run, runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
+import { run } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, fixtureOf } from "./fixture.ts";
 

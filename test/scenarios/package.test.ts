@@ -4,7 +4,8 @@ import { join } from "node:path";
 import { putFile } from "../../lab/machines/exec.ts";
 import { ensureExecutable, writeSums } from "../../scripts/build.ts";
 import { makePackage, sign } from "../../scripts/package.ts";
-import { poll, runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
+import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 import { hostChanges } from "../../scripts/host-changes.ts";
-import { runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { FILES } from "../../src/pve/state/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/pve/state/units.ts";
 import { type Features, formatNeed, type Need, needsOf } from "../../src/tailnet/policy/needs.ts";

@@ -3,7 +3,8 @@ import { mkdir, mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import manifest from "../../package.json" with { type: "json" };
 import { ensureExecutable, readSources } from "../../scripts/build.ts";
-import { run, runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
+import { run } from "../../src/host/run.ts";
 
 /** Each would leave "taken" behind or change what is printed, if it were read. */
 const TRAPS: Readonly<Record<string, string>> = {

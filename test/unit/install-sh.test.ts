@@ -3,7 +3,8 @@ import { mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { writeSums } from "../../scripts/build.ts";
 import { makePackage, sign } from "../../scripts/package.ts";
-import { type RunResult, run, runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
+import { type RunResult, run } from "../../src/host/run.ts";
 
 const INSTALLER = join(import.meta.dir, "../../packaging/install.sh");
 const arch = process.arch === "arm64" ? "arm64" : "amd64";

@@ -4,7 +4,8 @@ import { dirname, join } from "node:path";
 import { bashCompletion, zshCompletion } from "../../scripts/completion.ts";
 import { manPage } from "../../scripts/docs.ts";
 import { makePackage } from "../../scripts/package.ts";
-import { run, runOk } from "../../src/host/run.ts";
+import { runOk } from "../../scripts/run-ok.ts";
+import { run } from "../../src/host/run.ts";
 
 /** Set-up installs these (lab/setup/debian-packages.ts). */
 const without = (program: string) => !Bun.which(program);

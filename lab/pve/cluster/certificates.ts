@@ -3,7 +3,7 @@ import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { isIP } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { searchDomain } from "../node/addresses.ts";
 import { exists, readText, setContents } from "../node/files.ts";
 import type { PveNode } from "../node/pve-node.ts";

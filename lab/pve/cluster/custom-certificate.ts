@@ -1,6 +1,6 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { rm } from "node:fs/promises";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { PveError, parameterError, textOf } from "../errors.ts";
 import { readText, setContents } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";

@@ -1,6 +1,6 @@
 import { spawn } from "node:child_process";
 import { readFile, rm } from "node:fs/promises";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { PveError } from "../errors.ts";
 import { makeFolder, readText, setContents } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { PveError } from "../errors.ts";
 import { type ConfigSection, makeFolder, readSections, readText, setContents } from "../node/files.ts";
 import { withClusterLock } from "../node/locks.ts";

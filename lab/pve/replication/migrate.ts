@@ -1,5 +1,5 @@
 import { rename } from "node:fs/promises";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { PveError } from "../errors.ts";
 import { runningVm } from "../guests/running.ts";
 import { assertUnlocked, loadVm } from "../guests/vm-files.ts";

@@ -1,5 +1,5 @@
 import { mkdir, writeFile } from "node:fs/promises";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { ensureRootKey } from "../cluster/ssh.ts";
 import { updateNodeFiles } from "../cluster/update-certs.ts";
 import { PveError } from "../errors.ts";

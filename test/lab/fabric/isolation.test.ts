@@ -5,7 +5,8 @@ import { portOf } from "../../../lab/fabric/ports.ts";
 import { cutRole, readLinks, readRelay } from "../../../lab/fabric/relay-control.ts";
 import { pingFrom } from "../../../lab/measure.ts";
 import type { LabPlan } from "../../../lab/plan.ts";
-import { run, runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
+import { run } from "../../../src/host/run.ts";
 import { describeLab } from "../../lab-only.ts";
 import { host, planOf, remove, start } from "./fabric-of.ts";
 

@@ -10,7 +10,7 @@ import { portOf } from "../../../lab/fabric/ports.ts";
 import { readLinks, startRelay, stopRelay } from "../../../lab/fabric/relay-control.ts";
 import { pingFrom } from "../../../lab/measure.ts";
 import { daemonPid, processesOf } from "../../../lab/processes.ts";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { describeLab } from "../../lab-only.ts";
 import { host, planOf, remove, start } from "./fabric-of.ts";
 

@@ -4,7 +4,7 @@ import { inNamespace } from "../../../lab/fabric/in-namespace.ts";
 import { portOf } from "../../../lab/fabric/ports.ts";
 import { pingFrom } from "../../../lab/measure.ts";
 import type { HostPlan } from "../../../lab/plan.ts";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { describeLab } from "../../lab-only.ts";
 import { host, planOf, remove, start } from "./fabric-of.ts";
 

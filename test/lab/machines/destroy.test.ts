@@ -6,7 +6,7 @@ import { takeDown } from "../../../lab/down.ts";
 import { holderPid } from "../../../lab/machines/machine.ts";
 import { planLab } from "../../../lab/plan.ts";
 import { scenario } from "../../../lab/scenario.ts";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { describeLab } from "../../lab-only.ts";
 import { footprint, NOTHING } from "./footprint.ts";
 import { hostsOf, planOf, start } from "./lab-of.ts";

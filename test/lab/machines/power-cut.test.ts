@@ -8,7 +8,7 @@ import { bootHost } from "../../../lab/machines/boot.ts";
 import { hostExec } from "../../../lab/machines/exec.ts";
 import { isRunning, runningInit } from "../../../lab/machines/machine.ts";
 import { crashHost } from "../../../lab/machines/power.ts";
-import { runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
 import { describeLab } from "../../lab-only.ts";
 import { hostsOf, planOf, script, start } from "./lab-of.ts";
 

@@ -13,7 +13,8 @@ import { startControl } from "../../../lab/tailnet/control.ts";
 import { loginServer } from "../../../lab/tailnet/login-server.ts";
 import { setPolicy } from "../../../lab/tailnet/policy.ts";
 import { ensurePrograms } from "../../../lab/tailnet/programs.ts";
-import { poll, type RunResult, run, runOk } from "../../../src/host/run.ts";
+import { runOk } from "../../../scripts/run-ok.ts";
+import { poll, type RunResult, run } from "../../../src/host/run.ts";
 import { parsePrefix } from "../../../src/ip.ts";
 
 /** A device of the real tailnet: a tailscaled in a namespace, without a host around it. */

@@ -2,9 +2,10 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtemp, rm, stat, truncate, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { runOk } from "../../../../scripts/run-ok.ts";
 import { openHistory } from "../../../../src/health/monitor/history.ts";
 import { historyView } from "../../../../src/health/monitor/view.ts";
-import { run, runOk } from "../../../../src/host/run.ts";
+import { run } from "../../../../src/host/run.ts";
 
 let folder: string;
 let path: string;

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect } from "node:tls";
 import { tlsFront } from "../../../../lab/pve/http/tls-front.ts";
-import { runOk } from "../../../../src/host/run.ts";
+import { runOk } from "../../../../scripts/run-ok.ts";
 
 const PORT = 18_006;
 

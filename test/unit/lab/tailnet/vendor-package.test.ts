@@ -3,7 +3,7 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buildTailscalePackage } from "../../../../lab/tailnet/vendor-package.ts";
-import { runOk } from "../../../../src/host/run.ts";
+import { runOk } from "../../../../scripts/run-ok.ts";
 
 let root: string;
 beforeAll(async () => {
