@@ -2,7 +2,7 @@ import { FORECAST_DEFAULTS, forecast, outlookOf } from "../src/links/forecast/fo
 import type { Mesh } from "../src/links/forecast/mesh.ts";
 import { seededRandom } from "../src/links/forecast/random.ts";
 import { bestRing, ringOrder } from "../src/links/forecast/ring.ts";
-import { EXACT_PLACES, exactTour, type TourCost } from "../src/links/forecast/shortest-ring.ts";
+import { EXACT_STOPS, exactTour, type TourCost } from "../src/links/forecast/shortest-ring.ts";
 import { simulateRing } from "../src/links/forecast/simulate.ts";
 import { stabilityModel } from "../src/links/forecast/stability.ts";
 import { PROXMOX_DEFAULTS, tunedSettings } from "../src/links/forecast/timers.ts";
@@ -29,8 +29,8 @@ export async function benchForecast(): Promise<void> {
   const tuned = timed(() => outlookOf(mesh, order, tunedSettings(mesh, order).settings, FORECAST_DEFAULTS));
   console.log(`  tuned, loss 1 %: context ${tuned.ms} ms`);
 
-  const twelve = scattered(EXACT_PLACES, 7);
-  console.log(`ring of 12 hosts, exact: ${timed(() => exactTour(EXACT_PLACES, twelve)).ms} ms`);
+  const twelve = scattered(EXACT_STOPS, 7);
+  console.log(`ring of 12 hosts, exact: ${timed(() => exactTour(EXACT_STOPS, twelve)).ms} ms`);
   const big = evenMesh(32, 50, 0.001);
   console.log(`best ring of a mesh of 32: ${timed(() => bestRing(big)).ms} ms`);
 }

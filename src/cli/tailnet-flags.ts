@@ -137,10 +137,10 @@ async function credentialFor(file: string | undefined, url: string): Promise<Cre
 }
 
 /** Whether a value is allowed in `src`. Nothing that could end a string in the policy file is. */
-function isSource(word: string): boolean {
-  return !/["\\\s]/.test(word) && !["unknown", "host", "service"].includes(parseSelector(word).kind);
+function isSource(term: string): boolean {
+  return !/["\\\s]/.test(term) && !["unknown", "host", "service"].includes(parseSelector(term).kind);
 }
 
-function isHost(word: string): boolean {
-  return ["prefix", "tag"].includes(parseSelector(word).kind) && !/["\\\s]/.test(word);
+function isHost(term: string): boolean {
+  return ["prefix", "tag"].includes(parseSelector(term).kind) && !/["\\\s]/.test(term);
 }

@@ -218,10 +218,10 @@ export function readable(markdown: string): string {
     if (isCode) return [line.replace(/\| ?/, "    ").trimEnd()];
     const [lead = ""] = /^ *(?:\* |\d+\. )?/.exec(line) ?? [];
     // A bare URL is rendered as a link to itself, and would appear twice.
-    const words = line.slice(lead.length).replace(/(https?:\S+) \(\1\)/g, "$1");
+    const rest = line.slice(lead.length).replace(/(https?:\S+) \(\1\)/g, "$1");
     const isFirst = lead.trim() !== "" && !isList;
     isList = lead !== "" || line === "";
-    return [...(isFirst ? [""] : []), ...wrap(words, lead, " ".repeat(lead.length))];
+    return [...(isFirst ? [""] : []), ...wrap(rest, lead, " ".repeat(lead.length))];
   });
   return shown
     .join("\n")
@@ -233,8 +233,8 @@ export function readable(markdown: string): string {
 function listOfTable(table: string): string {
   const [head = [], , ...rows] = table.trimEnd().split("\n").map(cellsOf);
   const entries = rows.map(([first = "", ...cells]) => {
-    const below = cells.flatMap((cell, place) => {
-      const name = cells.length > 1 ? head[place + 1] : "";
+    const below = cells.flatMap((cell, index) => {
+      const name = cells.length > 1 ? head[index + 1] : "";
       return cell === "" ? [] : [`    - ${name ? `${name}: ` : ""}${cell}`];
     });
     return [`- ${first === "" ? "also" : first}`, ...below].join("\n");
@@ -251,12 +251,12 @@ function cellsOf(row: string): string[] {
 }
 
 /** A link to a built-in page names the command that shows it. Any other page is reduced to the link's text. */
-function formatLink(link: string, words: string, target: string): string {
+function formatLink(link: string, label: string, target: string): string {
   if (/^https?:/.test(target)) return link;
   const [, name = ""] = /^(?:docs\/|\.\.\/)?([\w-]+)\.md/.exec(target) ?? [];
   const topic = name.toLowerCase();
-  if (!(topic in TOPICS)) return words;
-  return words.endsWith(`${name}.md`) ? `\`tailmox help ${topic}\`` : `${words} (\`tailmox help ${topic}\`)`;
+  if (!(topic in TOPICS)) return label;
+  return label.endsWith(`${name}.md`) ? `\`tailmox help ${topic}\`` : `${label} (\`tailmox help ${topic}\`)`;
 }
 
 function notMentioned(words: string): UserError {

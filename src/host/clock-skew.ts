@@ -44,10 +44,10 @@ export type ClockSync = "synchronised" | "not synchronised" | "unknown";
 export async function readClockSync(reader: Reader): Promise<ClockSync> {
   const argv = ["timedatectl", "show", "--property=NTPSynchronized"] as const;
   const { stdout } = await reader.run(argv, { timeoutMs: 10_000 });
-  return parseClockKept(stdout);
+  return parseClockSync(stdout);
 }
 
-export function parseClockKept(text: string): ClockSync {
+export function parseClockSync(text: string): ClockSync {
   const value = /^NTPSynchronized=(yes|no)$/m.exec(text)?.[1];
   if (value === undefined) return "unknown";
   return value === "yes" ? "synchronised" : "not synchronised";

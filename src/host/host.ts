@@ -171,7 +171,7 @@ function unsupported(name: string, ability: string): never {
  */
 function summary({ argv, exitCode, stdout, stderr, timedOut, durationMs }: RunResult) {
   const failed = exitCode !== 0;
-  const output = argv.some((word) => PRINTS_FILES.test(word)) ? "" : stdout;
+  const output = argv.some((arg) => PRINTS_FILES.test(arg)) ? "" : stdout;
   return {
     argv: argv.map(abridge),
     exit: exitCode,

@@ -65,7 +65,6 @@ const READING: readonly (readonly string[])[] = [
   ["ip", "-json", "route", "show"],
   ["journalctl", "--no-pager"],
   ["ping", "-n"],
-  ["sha256sum", "--"],
   ["pve8to9"],
   ["pvecm", "nodes"],
   ["pvecm", "status"],

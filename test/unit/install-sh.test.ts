@@ -52,14 +52,14 @@ test("install.sh says what is missing where there is no ssh-keygen", async () =>
   expect([exitCode, await told()]).toEqual([1, "nothing"]);
 });
 
-test("install.sh takes the place of the last release, and of what led to this one", async () => {
+test("install.sh replaces the previous release and the development versions of this one", async () => {
   for (const has of ["", "installed 0.1.0", "installed 0.2.0~dev.20251231235959", "config-files 0.3.0"]) {
     expect((await install({ has })).exitCode).toBe(0);
     expect(await told()).toMatch(/^install --yes \S+\/tailmox_0\.2\.0~dev\.20260101000000_\w+\.deb\n$/);
   }
 });
 
-test("install.sh goes back to an older one only when it is told to", async () => {
+test("install.sh downgrades only on request", async () => {
   const has = "installed 0.2.0";
   const refused = await install({ has });
   expect(refused.stderr).toContain("tailmox 0.2.0 is installed, and 0.2.0~dev.20260101000000 is older");

@@ -33,7 +33,7 @@ describe("the Debian package", () => {
   }, 120_000);
 
   test.skipIf(without("lintian"))(
-    "has no fault that lintian knows",
+    "has no problem that lintian reports",
     async () => {
       const argv = ["lintian", "--tag-display-limit=0", await make("checked")] as const;
       const { stdout } = await run(argv, { timeoutMs: 200_000 });

@@ -10,7 +10,7 @@ const tailmox = (...argv: string[]) => run([process.execPath, main, ...argv], { 
 const isProxmox = (await run(["pveversion"])).exitCode === 0;
 
 describe("tailmox", () => {
-  test("tells its version", async () => {
+  test("prints its version", async () => {
     expect((await tailmox("--version")).stdout).toMatch(/^tailmox \d+\.\d+\.\d+(-dev)?\n$/);
   });
 

@@ -38,7 +38,7 @@ function hostOf(commit: string) {
 describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
   const host = hostOf(commit);
 
-  test("an open join, which the guard ends", async () => {
+  test("an unfinished join, which the automatic rollback ends", async () => {
     expect(await readArmed(host)).toMatchObject({ node: "pve2", cluster: "tailmox" });
     expect(await isJoining(host)).toBe(true);
   });
@@ -47,7 +47,7 @@ describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
     expect(await readState(host, CREATED_STATE)).toMatchObject({ cluster: "tailmox", by: "tailmox up" });
   });
 
-  test("the timers before the last tuning", async () => {
+  test("the timeouts before the last tuning", async () => {
     const old = (await readState(host, TUNE_STATE))?.old;
     expect(old).toMatchObject({ totem: { token_retransmits_before_loss_const: 10, knet_mtu: 1200 } });
   });
@@ -67,7 +67,7 @@ describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
 describe("what c7967ee wrote is read", () => {
   const host = hostOf("c7967ee");
 
-  test("what a host brought into the cluster", async () => {
+  test("what a host imported into the cluster", async () => {
     const [record] = await readRecords(host);
     expect(record?.storages).toEqual([
       ["local", "local"],
@@ -85,7 +85,7 @@ describe("what c7967ee wrote is read", () => {
     expect(Object.keys(leaving?.hostKeys ?? {})).toEqual(["pve1"]);
   });
 
-  test("the lines of the members", async () => {
+  test("the bandwidth of the nodes", async () => {
     const { lines, ways } = await readUplinks(host);
     expect(lines.pve1).toMatchObject({ up: 382.4, down: 491.8, how: "measured" });
     expect(ways).toHaveLength(6);
@@ -96,7 +96,7 @@ describe("what c7967ee wrote is read", () => {
     expect(record).toMatchObject({ command: "tailmox bandwidth apply", end: { status: 0 } });
   });
 
-  test("the figures of its monitor", async () => {
+  test("the history of its monitor", async () => {
     const answers = await readAnswers(join(folder, "c7967ee/run/tailmox-monitor/facts"));
     expect(answers?.answers.get("quorum")?.stdout).toContain("Quorate:          Yes");
   });

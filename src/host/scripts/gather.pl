@@ -27,8 +27,8 @@ sub collect {
   }
 }
 while (@ARGV) {
-  my ($name, $seconds, $words) = splice @ARGV, 0, 3;
-  my @argv = splice @ARGV, 0, $words;
+  my ($name, $seconds, $count) = splice @ARGV, 0, 3;
+  my @argv = splice @ARGV, 0, $count;
   pipe(my $out, my $in) or die;
   my $pid = fork // die;
   if (!$pid) {

@@ -2,10 +2,10 @@ use strict;
 use Socket qw(:all);
 # perl-base has no finer clock than /proc/uptime, and no names for the socket options that are given as numbers.
 sub now { open my $file, "<", "/proc/uptime"; return (split / /, <$file>)[0] }
-sub place {
-  my ($error, $place) = getaddrinfo($_[0], $_[1], { flags => AI_NUMERICHOST, socktype => SOCK_STREAM });
+sub resolve {
+  my ($error, $endpoint) = getaddrinfo($_[0], $_[1], { flags => AI_NUMERICHOST, socktype => SOCK_STREAM });
   die "$_[0]: $error\n" if $error;
-  return $place;
+  return $endpoint;
 }
 $SIG{ALRM} = sub { print STDERR "no answer\n"; exit 1 };
 $SIG{PIPE} = "IGNORE";
@@ -13,11 +13,11 @@ $SIG{PIPE} = "IGNORE";
 sub receive_stream {
   my ($own, $port, $peer, $life) = @ARGV;
   alarm $life;
-  my $place = place($own, $port);
-  socket my $listener, $place->{family}, SOCK_STREAM, 0 or die "$!\n";
+  my $endpoint = resolve($own, $port);
+  socket my $listener, $endpoint->{family}, SOCK_STREAM, 0 or die "$!\n";
   setsockopt $listener, SOL_SOCKET, SO_REUSEADDR, 1;
   setsockopt $listener, SOL_SOCKET, 33, 32_000_000;        # SO_RCVBUFFORCE
-  bind $listener, $place->{addr} or die "port $port: $!\n";
+  bind $listener, $endpoint->{addr} or die "port $port: $!\n";
   listen $listener, 1;
   my $stream;
   while (my $from = accept $stream, $listener) {
@@ -39,14 +39,14 @@ sub receive_stream {
 sub send_stream {
   my ($peer, $port, $patience, $seconds, $most, $slower) = @ARGV;
   alarm $patience;
-  my $place = place($peer, $port);
+  my $endpoint = resolve($peer, $port);
   my ($stream, $begun) = (undef, now());
   while (1) {
-    socket $stream, $place->{family}, SOCK_STREAM, 0 or die "$!\n";
+    socket $stream, $endpoint->{family}, SOCK_STREAM, 0 or die "$!\n";
     setsockopt $stream, SOL_SOCKET, 32, 32_000_000;        # SO_SNDBUFFORCE
     setsockopt $stream, 6, 25, pack "i", 131_072;          # TCP_NOTSENT_LOWAT
     setsockopt $stream, 6, 13, "bbr";                      # TCP_CONGESTION; stays as it is without the module
-    last if connect $stream, $place->{addr};
+    last if connect $stream, $endpoint->{addr};
     die "$!\n" if now() > $begun + $patience - 1;
     select undef, undef, undef, 0.1;
   }

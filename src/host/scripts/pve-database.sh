@@ -15,10 +15,10 @@ take() {
     if cat "$database" >"$1" && { [ ! -s "$database-wal" ] || cat "$database-wal" >"$1-wal"; } &&
       cmp -s "$database" "$1" && [ "$before" = "$(log)" ]; then
       # This also merges the log into the copy and deletes it. On a full disk the log remains, with the newest data.
-      said=$(sqlite3 "$1" "pragma integrity_check" 2>&1)
-      [ "$said" = ok ] && [ ! -e "$1-wal" ] && return
-      [ "$said" = ok ] && said="its write-ahead log could not be merged, because the disk is full"
-      echo "the backup of the database is unusable: $said" >&2
+      result=$(sqlite3 "$1" "pragma integrity_check" 2>&1)
+      [ "$result" = ok ] && [ ! -e "$1-wal" ] && return
+      [ "$result" = ok ] && result="its write-ahead log could not be merged, because the disk is full"
+      echo "the backup of the database is unusable: $result" >&2
       return 1
     fi
     sleep 0.2

@@ -17,11 +17,11 @@ opendir my $folder, $logs or exit;
 for my $log (readdir $folder) {
   my ($id) = $log =~ /^(?:qemu|lxc)-(\d+)\.log$/ or next;
   open my $file, "<", "$logs/$log" or next;
-  my ($place, $end) = ("|", "running");
+  my ($archive, $end) = ("|", "running");
   while (<$file>) {
-    $place = "$1|$2" if / INFO: creating (.+) archive '([^']*)'/;
+    $archive = "$1|$2" if / INFO: creating (.+) archive '([^']*)'/;
     $end = "ok" if / INFO: Finished Backup of VM /;
     $end = "failed" if / ERROR: Backup of VM \d+ failed/;
   }
-  print "backup $id ", (stat $file)[9], " $end $place\n";
+  print "backup $id ", (stat $file)[9], " $end $archive\n";
 }

@@ -32,7 +32,7 @@ export function limitsFor(from: string, to: string, uplinks: Uplinks): StreamLim
 export async function measureWays(
   here: Reader,
   ways: readonly (readonly [StreamEnd, StreamEnd])[],
-  onProgress: (words: string) => void,
+  onProgress: (message: string) => void,
   limitsOf: (from: string, to: string) => StreamLimits,
 ): Promise<{ ways: Way[]; sentMegabytes: number }> {
   const found: Way[] = [];

@@ -40,13 +40,13 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
   let news: Parameters<Beacon["tell"]>[0] = {};
   const facts = async (): Promise<BeaconFacts> => {
     // /etc/pve is unavailable while the host is creating or joining a cluster.
-    const place = await readMembership(host).catch(() => undefined);
+    const membership = await readMembership(host).catch(() => undefined);
     const { elects, admits, admitted, rootKey } = news;
     return {
       node,
       tailmox: version,
       pve,
-      ...(place && { place }),
+      ...(membership && { place: membership }),
       ...(elects !== undefined && { elects }),
       ...(admits !== undefined && { admits }),
       ...(admitted !== undefined && { admitted }),

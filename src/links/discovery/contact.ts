@@ -81,11 +81,11 @@ export async function contactPeer(asking: Asking, peer: Called, before?: Contact
   const ranNotYet = !first.answers && [...first.echoes.values()].includes("refused");
   const answer = ranNotYet ? await asking.askFacts(peer.address) : first;
   const { facts, otherVersion } = answer;
-  const place = facts?.place;
+  const membership = facts?.place;
   const common = fromBeacon(answer, named);
   const tried = wasRefused ? "refused" : opened.password;
   const none = { ...common, noShell: why, ...(hostKey && { hostKey }), ...(tried && { password: tried }) };
-  if (place) return { verdict: place, answered: true, ...none, ask };
+  if (membership) return { verdict: membership, answered: true, ...none, ask };
   const silent =
     otherVersion !== undefined
       ? "it runs a different version of tailmox"

@@ -72,10 +72,10 @@ export function workedRotationMs(rotation: number, hosts: number): number {
 /** Returns the longest rotation among the rings that remain when one node fails. */
 function longestSurvivorsRing(mesh: Mesh, order: readonly number[]): number {
   return Math.max(
-    ...order.map((gone) =>
+    ...order.map((failed) =>
       rotationMs(
         mesh,
-        order.filter((place) => place !== gone),
+        order.filter((index) => index !== failed),
       ),
     ),
   );

@@ -138,8 +138,8 @@ function headroom({ moreHosts, verdict }: Forecast): string | undefined {
 
 /** Lists what lies outside the tested range, except for loss, which is among the verdict's reasons. */
 function beyond({ beyond: { hosts, rtt } }: Forecast): string | undefined {
-  const said = [hosts, rtt].filter((text) => text !== undefined);
-  return said.length === 0 ? undefined : said.join("; ");
+  const texts = [hosts, rtt].filter((text) => text !== undefined);
+  return texts.length === 0 ? undefined : texts.join("; ");
 }
 
 function idRows({ ring }: Forecast, { planned, changes, joiners }: NodeIds): [string, string][] {

@@ -2,7 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { ClusterNode, RingPosition } from "../../pve/types.ts";
 import type { LatencyMatrix, Link } from "./matrix.ts";
 import { fullMesh, linkOf, type Mesh, nameOf } from "./mesh.ts";
-import { EXACT_PLACES, exactTour, searchTour, tourLength } from "./shortest-ring.ts";
+import { EXACT_STOPS, exactTour, searchTour, tourLength } from "./shortest-ring.ts";
 
 /** A smaller difference is a rounding error. */
 const SAME_MS = 1e-6;
@@ -38,7 +38,7 @@ export function ringNames(mesh: Pick<Mesh, "hosts">, order: readonly number[]): 
 export function bestRing(mesh: Mesh): { order: number[]; rotationMs: number; exact: boolean } {
   const cost = (from: number, to: number) => linkOf(mesh, from, to).oneWayMs;
   const count = mesh.hosts.length;
-  const exact = count <= EXACT_PLACES;
+  const exact = count <= EXACT_STOPS;
   const found = exact ? exactTour(count, cost) : searchTour(ringOrder(mesh), cost);
   const there = startingAt(found, bestConnected(mesh));
   const back = startingAt([...found].reverse(), bestConnected(mesh));

@@ -2,7 +2,7 @@
 export type TourCost = (from: number, to: number) => number;
 
 /** With more stops, the exact search would need seconds and gigabytes. */
-export const EXACT_PLACES = 12;
+export const EXACT_STOPS = 12;
 
 export function tourLength(tour: readonly number[], cost: TourCost): number {
   return tour.reduce((sum, stop, i) => sum + cost(stop, tour[(i + 1) % tour.length] ?? stop), 0);
@@ -10,10 +10,10 @@ export function tourLength(tour: readonly number[], cost: TourCost): number {
 
 /**
  * Finds the shortest closed tour through the stops 0 to count - 1 with the Held-Karp algorithm. The tour starts at 0.
- * Throws RangeError for more than EXACT_PLACES stops.
+ * Throws RangeError for more than EXACT_STOPS stops.
  */
 export function exactTour(count: number, cost: TourCost): number[] {
-  if (count > EXACT_PLACES) throw new RangeError(`an exact tour of ${count} places`);
+  if (count > EXACT_STOPS) throw new RangeError(`an exact tour of ${count} stops`);
   if (count < 3) return Array.from({ length: count }, (_, i) => i);
   const others = count - 1; // Stop p > 0 is bit p - 1 of a set.
   const sets = 1 << others;
@@ -54,7 +54,7 @@ export function exactTour(count: number, cost: TourCost): number[] {
 
 /**
  * Improves the tour `start` by reversing stretches for as long as that shortens it (2-opt). It serves rings with more
- * than EXACT_PLACES nodes, which are rare over a WAN.
+ * than EXACT_STOPS nodes, which are rare over a WAN.
  */
 export function searchTour(start: readonly number[], cost: TourCost): number[] {
   const tour = [...start];

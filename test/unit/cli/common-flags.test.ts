@@ -32,12 +32,12 @@ const program = makeProgram(() => undefined);
 const commands = under(program);
 const working = commands.filter(([, command]) => command.commands.length === 0);
 
-test("every command that is said to change something is there", () => {
+test("every command that is listed as changing something exists", () => {
   expect(CHANGING.filter((name) => !working.some(([other]) => other === name))).toEqual([]);
 });
 
 describe.each([["", program] as const, ...commands])("tailmox %s", (_, command) => {
-  test("has help with examples, on 80 columns, and tells the version", () => {
+  test("has help with examples within 80 columns, and prints the version", () => {
     const text = helpOf(command);
     expect(text).toContain("Examples:\n");
     expect(text.split("\n").filter((line) => line.length > 80)).toEqual([]);
@@ -47,7 +47,7 @@ describe.each([["", program] as const, ...commands])("tailmox %s", (_, command) 
 });
 
 describe.each(working)("tailmox %s", (name, command) => {
-  test("has the flags that all have, and those of a change only when it changes something", () => {
+  test("has the common flags, and those for changes only if it changes something", () => {
     const flags = flagsOf(command);
     for (const flag of ["--json", "--verbose", "--log-file"]) expect(flags).toContain(flag);
     const isChanging = CHANGING.includes(name);

@@ -60,7 +60,7 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
     expect((await parse(words)).name).toMatch(new RegExp(`^${name}(?: status| show| list)?$`));
   });
 
-  test.each(Object.entries(flags))("%s gives the same value, wherever it stands", async (typed, old) => {
+  test.each(Object.entries(flags))("%s gives the same value in any position", async (typed, old) => {
     const [flag = "", ...values] = typed.split(" ");
     const lines = [
       [...words, flag, ...values],
@@ -190,7 +190,7 @@ test.each([
   }
 });
 
-test("a machine without /proc, such as a Mac, goes on with the key as it is", () => {
+test("a machine without /proc, such as a Mac, continues without hiding the key", () => {
   const before = process.argv;
   for (const flag of ["--auth-key=k", "--auth-key-file"]) {
     process.argv = [...before, flag];

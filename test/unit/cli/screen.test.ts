@@ -37,7 +37,7 @@ describe("the report", () => {
     expect(text).toMatch(/^ {2}4 of 4 {2}join through pve1: waiting for quorum \(usually 10-20 s\) +!!\n$/);
   });
 
-  test("shows a page to visit whole and on a line of its own, as a QR code only on a terminal", () => {
+  test("shows a URL in full on its own line, and as a QR code only on a terminal", () => {
     const url = "https://login.tailscale.com/a/0123456789ab";
     const text = shown((screen) => screen.visit("Open this page and log in", url));
     expect(text.split("\n")).toContain(`      ${url}`);

@@ -23,9 +23,9 @@ beforeAll(async () => {
   };
   await writeFile(file("far.json"), even(12, 600));
   await writeFile(file("joiner.json"), even(3, 40, [10, 20, undefined]));
-  const place = (name: string) => (name === "pve1" || name === "pve3" ? 0 : 1);
+  const site = (name: string) => (name === "pve1" || name === "pve3" ? 0 : 1);
   const crossed = JSON.parse(even(4, 100, [1, 2, 3, 4]));
-  for (const link of crossed.links) link.rttMs = place(link.from) === place(link.to) ? 1 : 100;
+  for (const link of crossed.links) link.rttMs = site(link.from) === site(link.to) ? 1 : 100;
   await writeFile(file("crossed.json"), JSON.stringify(crossed));
   await writeFile(file("corosync.conf"), "totem {\n  token: 10000\n  token_coefficient: 0\n}\n");
 });
@@ -104,7 +104,7 @@ describe("tailmox forecast", () => {
     expect(forecastJson.parse(JSON.parse(out)).result.totem).toMatchObject({ token: 10000 });
   });
 
-  test("says not to cluster hosts that no settings can hold together", async () => {
+  test("advises against clustering hosts that no settings can keep stable", async () => {
     const { status, out } = await tailmox("forecast", "--matrix", file("far.json"), "--ha");
     expect(status).toBe(0);
     expect(out).toStartWith("RED    Do not cluster these hosts:");
@@ -138,7 +138,7 @@ describe("tailmox forecast", () => {
       2,
       "E_USAGE",
     ],
-  ] as const)("with %s it ends with the code for it", async (_, argv, status, code) => {
+  ] as const)("with %s it exits with the matching error code", async (_, argv, status, code) => {
     const found = await tailmox(...argv.map((word) => (/\.(csv|json)$/.test(word) ? file(word) : word)));
     expect(found.err).toContain(code);
     expect(found.status).toBe(status);
@@ -160,19 +160,19 @@ describe("tailmox forecast", () => {
 });
 
 describe("the node ids of tailmox forecast", () => {
-  test("are there for a cluster that is only planned", async () => {
+  test("are proposed for a cluster that is only planned", async () => {
     const { out } = await tailmox("forecast", "--matrix", file("four.csv"));
     expect(out).toMatch(/node IDs .*fra1 10, /);
   });
 
-  test("have a place for a joiner between the members", async () => {
+  test("include a position for a joining host between the nodes", async () => {
     const { out } = await tailmox("forecast", "--matrix", file("joiner.json"), "--json");
     expect(JSON.parse(out)).toMatchObject({
       result: { ids: { planned: false, joiners: [{ name: "pve3", nodeid: 30, addsMs: 20 }] } },
     });
   });
 
-  test("that would make the ring shorter are named, and what it takes to get them", async () => {
+  test("that would shorten the ring are listed, with the steps to change them", async () => {
     const { out } = await tailmox("forecast", "--matrix", file("crossed.json"));
     expect(out.replace(/\s+/g, " ")).toMatch(
       /better IDs .* as ID \d+: a rotation would take .* A node cannot change its ID/,

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { parseClockKept } from "../../../src/host/clock-skew.ts";
+import { parseClockSync } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
 import { parseFreeBytes } from "../../../src/host/free-space.ts";
 import {
@@ -66,7 +66,7 @@ test("what the host's small tools and files say is read without a fault", () => 
       } catch (error) {
         expect(error).toMatchObject({ code: "E_PASSWORD_FILE" });
       }
-      expect(["synchronised", "not synchronised", "unknown"]).toContain(parseClockKept(text));
+      expect(["synchronised", "not synchronised", "unknown"]).toContain(parseClockSync(text));
       expect(parseFreeBytes(text) ?? 0).toBeGreaterThanOrEqual(0);
       for (const { server } of [...inStorages(text), ...inFstab(text)]) expect(server).not.toBe("");
     }),

@@ -1,7 +1,7 @@
 import { wrap } from "../../../src/format.ts";
 import { readReport } from "../../../src/health/monitor/peers.ts";
 import { clean } from "../../../src/health/support.ts";
-import { parseClockKept } from "../../../src/host/clock-skew.ts";
+import { parseClockSync } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
 import { parseFreeBytes } from "../../../src/host/free-space.ts";
 import { readGathered } from "../../../src/host/gather.ts";
@@ -140,7 +140,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
       parseWho(text),
       parseSs(text),
       parseFreeBytes(text),
-      parseClockKept(text),
+      parseClockSync(text),
     ],
   ],
   "answers of many commands": [

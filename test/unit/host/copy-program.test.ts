@@ -64,10 +64,10 @@ test.each([
     'is "tailmox 0.1.0", but tailmox 0.2.0 is needed',
   ],
   ["ends at once", "#!/bin/sh\nexit 1\n", "does not run on pve2"],
-])("a binary that %s leaves the old one in place", async (_, program, words) => {
+])("a binary that %s leaves the old one in place", async (_, program, message) => {
   await expect(copied(program)).rejects.toMatchObject({
     code: "E_SEAT_PROGRAM",
-    message: expect.stringContaining(words),
+    message: expect.stringContaining(message),
   });
   expect(await readFile(join(folder, "tailmox"), "utf8")).toBe("the one of before");
   expect((await readdir(folder)).sort()).toEqual(["new", "tailmox"]);

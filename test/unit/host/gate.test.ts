@@ -61,7 +61,7 @@ describe("the gate", () => {
       expect(started).toBe(false);
     }));
 
-  test("cannot be gone around: outside a change only the listed reading commands run", () =>
+  test("cannot be bypassed: outside a change, only the listed read-only commands run", () =>
     inFolder(async (folder) => {
       const host = openHost(localTransport("pve1", folder), openGate(noJournal), noJournal);
       for (const argv of [

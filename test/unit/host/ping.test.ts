@@ -24,7 +24,7 @@ test("the loss of one direction is lower than the loss of pings", () => {
   expect(oneWayLoss(40, 40)).toBe(1);
 });
 
-test.each([2, 3, 5, 7, 12])("%i hosts stay below 1 % of a line of 10 Mbit/s each", (hosts) => {
+test.each([2, 3, 5, 7, 12])("%i hosts each use less than 1 % of a 10 Mbit/s link", (hosts) => {
   const { intervalMs, count } = gentlePace(hosts, 5_000);
   // Echoes sent and echoes answered, 156 bytes each, and the probes of the MTU: 1340 bytes there and back.
   const bits = (hosts - 1) * 2 * 8 * (156 * count + 1340);

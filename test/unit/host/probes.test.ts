@@ -37,7 +37,7 @@ describe("ping", () => {
     );
   });
 
-  test("does not count its first packet, and tells a rejection from silence", async () => {
+  test("does not count its first packet, and distinguishes a rejection from silence", async () => {
     const some = answering({ stdout: reply(1) + reply(2) + reply(4) });
     expect(await pingHost(some, "100.64.0.2", 3)).toEqual({ sent: 3, rttMs: [21.5, 21.5] });
     const refused = answering({ exitCode: 1, stdout: "From 100.64.0.2 icmp_seq=1 Packet filtered\n" });
@@ -51,7 +51,7 @@ describe("ping", () => {
     expect(parsePingRefusal("PING 100.64.0.2 56(84) bytes of data.\n", "")).toBeUndefined();
   });
 
-  test("finds the largest packet that passes, and the own interface where that is too small", async () => {
+  test("finds the largest packet that passes, and the MTU of the local interface if that is the limit", async () => {
     const upTo = (most: number) =>
       answering((argv) => {
         const size = Number(argv[argv.indexOf("-s") + 1]) + 28;

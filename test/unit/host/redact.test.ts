@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { keepSecret, plain, redact } from "../../../src/host/log.ts";
 
-test("keys, tokens and tickets are taken out of a text, also where they stand in JSON", () => {
+test("keys, tokens and tickets are removed from a text, also inside JSON", () => {
   keepSecret('made "by" a machine 0123456789');
   expect(redact('it is made "by" a machine 0123456789.')).toBe("it is [secret].");
   expect(redact(JSON.stringify({ a: 'made "by" a machine 0123456789' }))).toBe('{"a":"[secret]"}');

@@ -25,7 +25,7 @@ function answering(keys: readonly string[]) {
   };
 }
 
-test("of the keys that a host presents the ed25519 one is pinned, by one connection", async () => {
+test("the ed25519 host key is preferred, and one connection is enough to read it", async () => {
   const both = answering(["ssh-rsa AAAAB3", "ssh-ed25519 AAAAC3"]);
   expect(await presentedHostKey(both, "100.64.0.1")).toEqual({ type: "ssh-ed25519", key: "AAAAC3" });
   expect(both.connections()).toBe(1);
@@ -39,7 +39,7 @@ test("a host that presents none has none", async () => {
   expect(await presentedHostKey(answering([]), "100.64.0.1")).toBeUndefined();
 });
 
-test("a peer gets nothing of what root's own ssh configuration grants, and root's keys are offered to it", async () => {
+test("a peer gains nothing from root's SSH configuration, and is offered root's keys", async () => {
   const folder = await mkdtemp("/tmp/tailmox-ssh-");
   const config = join(folder, "config");
   const grants = ["ForwardAgent yes", "RemoteForward 2222 localhost:22", "PermitLocalCommand yes"];

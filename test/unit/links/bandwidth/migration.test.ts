@@ -25,9 +25,9 @@ test.each([
 describe("Proxmox's migration setting", () => {
   const plan = (setting: string, addresses: number) => {
     const files = { "/etc/pve/datacenter.cfg": `keyboard: de\n${setting}` };
-    const found = Array.from({ length: addresses }, (_, place) => ({
+    const found = Array.from({ length: addresses }, (_, index) => ({
       ifname: "tailscale0",
-      addr_info: [{ local: `100.64.${place}.12`, prefixlen: 32 }],
+      addr_info: [{ local: `100.64.${index}.12`, prefixlen: 32 }],
     }));
     const answers = { "ip -json address show to 100.64.0.0/10": JSON.stringify(found) };
     const host = openHost(fakeHost(files, answers).transport, closedGate, noJournal);
@@ -39,7 +39,7 @@ describe("Proxmox's migration setting", () => {
     expect(await plan("migration: secure\n", 1)).toMatchObject({ kind: "set", from: "secure" });
   });
 
-  test("is noted before it is changed: undo finds it also where apply was cut off", async () => {
+  test("is recorded before it is changed, so that undo works after an interrupted apply", async () => {
     const datacenter = "/etc/pve/datacenter.cfg";
     const fake = fakeHost(
       { [datacenter]: "migration: secure\n" },

@@ -84,7 +84,7 @@ describe("the shaper script", () => {
     expect(log).not.toContain("100.64.0.1");
   });
 
-  test("puts corosync first in what arrives, where the others could send too much", async () => {
+  test("gives corosync priority in incoming traffic if the other nodes could saturate the downlink", async () => {
     const { log } = await shaper("start", "noqueue 0:", 46_000);
     expect(log).toContain("tc class add dev tailmox-in parent 7a11: classid 7a11:1 htb rate 46000kbit");
     expect(log).toContain("action mirred egress redirect dev tailmox-in");
@@ -120,7 +120,7 @@ describe("the shaper script", () => {
     expect(log).not.toContain("tc class");
   });
 
-  test("stops with nothing of its own left", async () => {
+  test("removes all of its settings when it stops", async () => {
     const { log } = await shaper("stop", "htb 7a11:");
     expect(log).toContain("tc qdisc del dev tailscale0 root");
     expect(log).toContain("ip -4 rule del priority 5260");
@@ -128,7 +128,7 @@ describe("the shaper script", () => {
   });
 });
 
-test("a name that is no name gets into no script", () => {
+test("an invalid node name never reaches a script", () => {
   const shape = { total: 1_000, members: new Map([["x'; reboot; '", 1_000]]), received: 0 };
   expect(() => shaperScript(shape, 0)).toThrow("cannot be used in a systemd unit");
 });

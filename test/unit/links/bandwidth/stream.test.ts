@@ -8,9 +8,9 @@ import { arrivalRate, PROBE_PORT, stream } from "../../../../src/links/bandwidth
 /** Every 50 ms, at this many Mbit/s. */
 const samples = (ms: number, mbit: (ms: number) => number) => {
   let bytes = 0;
-  return Array.from({ length: ms / 50 }, (_, place) => {
-    bytes += (mbit(place * 50) * 50_000) / 8;
-    return { ms: 1_000_000 + place * 50, bytes };
+  return Array.from({ length: ms / 50 }, (_, index) => {
+    bytes += (mbit(index * 50) * 50_000) / 8;
+    return { ms: 1_000_000 + index * 50, bytes };
   });
 };
 
@@ -26,14 +26,14 @@ test("a link that is too fast to sample still gets a rate", () => {
   expect(arrivalRate(samples(400, () => 4_000))).toBeCloseTo(4_000);
 });
 
-test("of next to nothing there is no rate", () => {
+test("no rate is calculated if almost nothing arrived", () => {
   expect(arrivalRate([])).toBeUndefined();
   expect(arrivalRate(samples(50, () => 1))).toBeUndefined();
 });
 
 const host = openHost(localTransport("here"), closedGate, noJournal);
 
-test("both programs, from one address of this machine to another", async () => {
+test("the sender and the receiver work between two addresses of this machine", async () => {
   const [from, to] = ["127.0.0.1", "127.0.0.2"].map((address) => ({ host, address }));
   if (!from || !to) throw new Error("two ends");
   const limits = { seconds: 1, megabytes: 20 };
@@ -44,7 +44,7 @@ test("both programs, from one address of this machine to another", async () => {
   expect(mbit).toBeGreaterThan(50);
 }, 20_000);
 
-test("without an address to listen on it says which port does not get through", async () => {
+test("without an address to listen on, the error names the port", async () => {
   const far = { host, address: "192.0.2.1" };
   const near = { host, address: "127.0.0.1" };
   const failed = stream(near, far, { seconds: 0, megabytes: 0 });

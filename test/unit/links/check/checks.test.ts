@@ -23,7 +23,7 @@ const ports = (ssh: TcpAnswer, web: TcpAnswer) =>
 const echoes = (back: number) => ({ sent: 20, rttMs: Array.from({ length: back }, () => 20) });
 
 describe("pings", () => {
-  test("that all come back say nothing; a few that are lost warn; a quarter of them stops", () => {
+  test("cause no finding if all are answered, a warning if a few are lost, and a refusal if a quarter are", () => {
     expect([icmpObstacles(echoes(20)), icmpWarnings(echoes(20))]).toEqual([[], []]);
     expect(icmpObstacles(echoes(16))).toEqual([]);
     expect(icmpWarnings(echoes(19))).toMatchObject([{ what: "1 of 20 pings was lost" }]);
@@ -42,7 +42,7 @@ describe("pings", () => {
 });
 
 describe("TCP 22 and 8006", () => {
-  test("that are open say nothing", () => {
+  test("cause no finding if they are open", () => {
     expect(tcpObstacles(ports(OPEN, OPEN), false)).toEqual([]);
   });
 
@@ -82,7 +82,7 @@ describe("packets", () => {
     ownMtu,
   });
 
-  test("of 1200 bytes are enough, with a warning; less stops", () => {
+  test("of 1200 bytes pass with a warning, and a smaller MTU is refused", () => {
     expect([mtuObstacles(sizes(1280), true), mtuWarnings(sizes(1280))]).toEqual([[], []]);
     expect(mtuObstacles(sizes(1200), true)).toEqual([]);
     expect(mtuWarnings(sizes(1200))[0]?.fix).toContain("knet_mtu to 1200");

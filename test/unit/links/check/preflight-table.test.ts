@@ -29,7 +29,7 @@ test("peers without findings have a row each and nothing below", () => {
   ]);
 });
 
-test("the column 443 is there where somebody serves", () => {
+test("the column for port 443 appears if a peer serves it", () => {
   const serving = new Map([...WELL.ports, [443, { kind: "open", ms: 90 }] as const]);
   const [, head, first, second] = preflightTable([peer("pve1", { ports: serving }), peer("pve2")]);
   expect(head).toContain("22  443  8006");

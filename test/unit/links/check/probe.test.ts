@@ -38,7 +38,7 @@ async function tried(
 }
 
 describe("a peer that the control server calls offline", () => {
-  test("and that is silent is off, and not tried further", async () => {
+  test("and that is silent counts as offline, and is not tested further", async () => {
     const { sights, ran } = await tried("");
     expect(sights.kind).toBe("offline");
     expect(ran.filter((line) => line.includes("ping"))).toEqual([
@@ -46,7 +46,7 @@ describe("a peer that the control server calls offline", () => {
     ]);
   });
 
-  test("and that has come online since is tried like the others", async () => {
+  test("and that has come online since is tested like the others", async () => {
     const peer = { ID: "n2", DNSName: "pve2.ts.test.", TailscaleIPs: [PEER.address], Online: true };
     const status = { Version: "1.90.0", BackendState: "Running", Self: { ID: "n1" }, Peer: { key: peer } };
     const { sights, ran } = await tried("", { status: JSON.stringify(status) });
@@ -54,7 +54,7 @@ describe("a peer that the control server calls offline", () => {
     expect(ran.at(-1)).toBe("tailscale ping -c 3 --timeout=2s 127.0.0.2");
   });
 
-  test("and that answers is tried like the others: the server may be late", async () => {
+  test("and that responds is tested like the others, because the server may lag", async () => {
     expect((await tried(PONG)).sights.kind).toBe("tried");
   });
 });

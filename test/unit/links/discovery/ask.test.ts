@@ -118,7 +118,7 @@ describe("a host that asks", () => {
     expect((await askBeacon(OWN, PEER, { timeoutMs: 5_000 })).facts).toEqual(factsOf());
   }, 10_000);
 
-  test("from hundreds of invented addresses causes no look-up for each, and peers still get answers", async () => {
+  test("from hundreds of invented addresses causes no lookup for each, and peers still get answers", async () => {
     let looks = 0;
     await answer(PEER, factsOf(), ["tag:tailmox"], () => {
       looks += 1;

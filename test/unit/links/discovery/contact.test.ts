@@ -106,7 +106,7 @@ describe("a peer", () => {
     expect(logins).toEqual([]);
   });
 
-  test("on which tailmox began while the login was tried is heard", async () => {
+  test("on which tailmox started during the login attempt is queried again", async () => {
     const { how } = asking({ pve1: {}, pve2: {} });
     const answers = [
       { echoes: new Map([[5406, "refused" as const]]) },
@@ -136,7 +136,7 @@ describe("a peer", () => {
     expect(logins).toEqual(["pve2 wrong", "pve2 by key"]);
   });
 
-  test("that is off is not asked, nor asked again", async () => {
+  test("that is offline is never queried", async () => {
     const { how, logins, visible } = asking({ pve1: {}, pve2: {} });
     const { transport } = fakeHost({}, { "tailscale ping": "" });
     const host = openHost(transport, closedGate, noJournal);

@@ -5,7 +5,7 @@ const pve1 = { name: "pve1", address: "100.64.0.1" };
 const pve2 = { name: "pve2", address: "100.64.0.2" };
 
 describe("a password", () => {
-  test("is for the host whose name or address stands before it, and for no other", () => {
+  test("belongs only to the host whose name or address precedes it", () => {
     const passwords = parsePasswords('PVE1=one=1\n100.64.0.2=" two "\n');
     expect(passwords.of(pve1)).toBe("one=1");
     expect(passwords.of(pve2)).toBe(" two ");

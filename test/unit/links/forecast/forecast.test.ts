@@ -29,7 +29,7 @@ describe("the verdict", () => {
     expect(changes?.mean ?? 0).toBeGreaterThan(24);
   });
 
-  test("is amber where a click is slow, though nothing breaks", () => {
+  test("is amber if the web interface is slow, although the ring is stable", () => {
     const { verdict } = judge(evenMesh(5, 150, 0));
     expect(verdict).toEqual({
       colour: "amber",
@@ -56,7 +56,7 @@ describe("the verdict", () => {
     expect(changes).toBeUndefined();
   });
 
-  test("does not promise what few probes cannot show", () => {
+  test("does not promise what a few pings cannot show", () => {
     const seen = (sent: number) => judge(evenMesh(7, 300, 0, { sent, lost: 0 }));
     const few = seen(40);
     expect(few.verdict.reasons.map(({ text }) => text).join()).toContain(
@@ -90,7 +90,7 @@ describe("beyond what was measured", () => {
 });
 
 describe("the count of membership changes", () => {
-  test("has its mean within its interval, wider where fewer probes stand behind it", () => {
+  test("has its mean within its interval, which is wider with fewer pings", () => {
     const of = (sent: number) => judge(evenMesh(5, 100, 0.01, { sent, lost: sent / 100 }), pve9).changes;
     const [few, many] = [of(100), of(10_000)];
     for (const changes of [few, many]) {
@@ -106,7 +106,7 @@ describe("the count of membership changes", () => {
     expect(judge(mesh, pve9, { seed: 5 })).toEqual(judge(mesh, pve9, { seed: 5 }));
   });
 
-  test("is said in a unit that one can picture", () => {
+  test("is formatted in a convenient unit", () => {
     expect(perTime(240)).toBe("10 membership changes an hour");
     expect(perTime(3)).toBe("3.0 membership changes a day");
     expect(perTime(0.05)).toBe("1.5 membership changes a month");
@@ -143,8 +143,8 @@ describe("the weakest", () => {
   });
 });
 
-describe("room for more hosts", () => {
-  test("ends where the limit of a crash's outage or a slow click is reached", () => {
+describe("the headroom for more nodes", () => {
+  test("ends when the outage after a crash or the delay of a write reaches its limit", () => {
     // Green ends at a rotation of 250 ms: five hosts at RTT 80 make 200, six 240.
     expect(judge(evenMesh(5, 80, 0)).moreHosts).toBe(1);
     expect(judge(evenMesh(5, 150, 0)).moreHosts).toBeGreaterThan(8);
@@ -156,7 +156,7 @@ describe("room for more hosts", () => {
   });
 });
 
-test("a forecast shows the best ids beside the present ones: each site in one stretch", () => {
+test("a forecast shows the best node IDs beside the present ones, with the nodes of each site together", () => {
   const { ring } = judge(siteMesh("ababab", 100));
   expect(ring).toMatchObject({ order: ["h0", "h1", "h2", "h3", "h4", "h5"], rotationMs: 300 });
   expect(ring.best).toMatchObject({ nodeids: [10, 20, 30, 40, 50, 60], rotationMs: 102, exact: true });
@@ -197,7 +197,7 @@ describe("other timeouts are worth mentioning", () => {
   const fitting = (mesh: Mesh) => tuned(mesh, ringOrder(mesh));
   const far = evenMesh(3, 90, 0);
 
-  test("never to a cluster with the founder's, whatever the distances", () => {
+  test("never to a cluster with the initial settings, whatever the latency", () => {
     for (const hosts of [2, 3, 5, 7]) {
       for (const rttMs of [2, 90, 200, 400]) {
         const mesh = evenMesh(hosts, rttMs, 0.01);

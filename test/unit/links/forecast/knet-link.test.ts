@@ -45,7 +45,7 @@ describe("a knet link", () => {
     },
   );
 
-  test("with tuned keys stands twelve lost pings in a row", () => {
+  test("with tuned settings survives twelve lost pings in a row", () => {
     const timers = totemTimers(
       totemSettings.parse({
         token: 10000,

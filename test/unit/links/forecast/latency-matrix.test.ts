@@ -84,10 +84,10 @@ describe("a latency matrix from JSON", () => {
       "lost is greater than sent",
     ],
     ["a text for a number", [{ from: "a", to: "b", rttMs: "1" }], "rttMs"],
-  ])("refuses %s, and names it", (_, links, words) => {
+  ])("refuses %s, and names it", (_, links, message) => {
     const error = errorOf(() => json(links));
     expect(error.code).toBe("E_MATRIX");
-    expect(error.message).toContain(words);
+    expect(error.message).toContain(message);
   });
 
   test.each([
@@ -105,10 +105,10 @@ describe("a latency matrix from JSON", () => {
       "nodeid 1",
     ],
     ["an id of 0", '{"schemaVersion":1,"hosts":[{"name":"a","nodeid":0}],"links":[]}', "nodeid"],
-  ])("refuses %s", (_, text, words) => {
+  ])("refuses %s", (_, text, message) => {
     const error = errorOf(() => parseLatencyMatrix(text, "m.json"));
     expect(error.code).toBe("E_MATRIX");
-    expect(error.message).toContain(words);
+    expect(error.message).toContain(message);
   });
 });
 
@@ -128,10 +128,10 @@ describe("a latency matrix from CSV", () => {
     ["a line without host", "from,to,rtt_ms,jitter_ms,loss\na,,1,,", "line 2"],
     ["six columns", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,0,9", "line 2"],
     ["loss in per cent", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,3", "link a to b, loss"],
-  ])("refuses %s, with the line", (_, text, words) => {
+  ])("refuses %s, with the line", (_, text, message) => {
     const error = errorOf(() => parseLatencyMatrix(text, "m.csv"));
     expect(error.code).toBe("E_MATRIX");
-    expect(error.message).toContain(words);
+    expect(error.message).toContain(message);
   });
 });
 

@@ -9,19 +9,19 @@ import {
 
 const link = { rttMs: 50, oneWayMs: 25, jitterMs: 0 };
 
-describe("what probes say of loss", () => {
+describe("the loss that pings indicate", () => {
   test("none lost of 40 still allows 7 %, of 36000 less than a hundredth of a per cent", () => {
     expect(upperBoundOfNone(40)).toBeCloseTo(0.072, 3);
     expect(lossOf({ ...link, loss: 0, sent: 36_000, lost: 0 }, "high")).toBeCloseTo(3 / 36_000, 5);
   });
 
-  test("none seen counts as a twentieth of a per cent, or less where the probes were many", () => {
+  test("counts as 0.05 % if none was lost, or less after many pings", () => {
     expect(lossOf({ ...link, loss: 0, sent: 40, lost: 0 }, "likely")).toBe(UNSEEN_LOSS);
     expect(lossOf({ ...link, loss: 0 }, "likely")).toBe(UNSEEN_LOSS);
     expect(lossOf({ ...link, loss: 0, sent: 36_000, lost: 0 }, "likely")).toBeLessThan(UNSEEN_LOSS / 10);
   });
 
-  test("some lost has a bound on either side", () => {
+  test("has a lower and an upper bound if some were lost", () => {
     const { low, high } = lossBounds({ ...link, loss: 0.05, sent: 200, lost: 10 });
     expect(low).toBeGreaterThan(0.025);
     expect(low).toBeLessThan(0.035);
@@ -34,7 +34,7 @@ describe("what probes say of loss", () => {
     expect(lossBounds({ ...link, loss: 0.02 })).toEqual({ low: 0.02, high: 0.02 });
   });
 
-  test("the views never cross", () => {
+  test("is never below its lower bound or above its upper bound", () => {
     for (const told of [
       {},
       { loss: 0 },

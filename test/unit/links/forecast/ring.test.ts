@@ -64,7 +64,7 @@ describe("nodeids", () => {
     expect(gappedIds(3)).toEqual([10, 20, 30]);
   });
 
-  test("a joiner comes between the neighbours that it lengthens the ring least between", () => {
+  test("a joining host is placed where it lengthens the ring least", () => {
     // h1 lies half way between h0 and h2; h3 is far from all.
     const rttMs = (a: number, b: number) => (a === 3 || b === 3 ? 200 : Math.abs(a - b) * 50);
     const mesh = withIds(
@@ -91,7 +91,7 @@ describe("nodeids", () => {
     expect(insertionId(full, 1).nodeid).toBe(10);
   });
 
-  test("the first of all gets 10", () => {
+  test("the first node gets ID 10", () => {
     expect(insertionId(evenMesh(2, 50, 0), 0).nodeid).toBe(10);
   });
 });
@@ -108,7 +108,7 @@ describe("changing a poor ring", () => {
     expect(rotationMs(moved, ringOrder(moved))).toBeCloseTo(bestRing(mesh).rotationMs, 6);
   });
 
-  test("gives all hosts new ids where consecutive ones leave no room", () => {
+  test("gives all hosts new IDs if consecutive ones leave no gap", () => {
     const mesh = withIds(siteMesh("ababab", 100), [1, 2, 3, 4, 5, 6]);
     const moves = newIdsForBestRing(mesh);
     const moved = withIds(

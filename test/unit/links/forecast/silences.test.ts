@@ -12,7 +12,7 @@ function model(settings = defaults, hosts = 5, rttMs = 50): StabilityModel {
   return stabilityModel(evenMesh(hosts, rttMs, 0), inOrder(hosts), settings);
 }
 
-describe("a host that is cut off", () => {
+describe("a node that is unreachable", () => {
   test("costs nothing for a tenth of a second, and two changes for a minute: a ring without it, then one with it", () => {
     const random = seededRandom(1);
     for (const settings of [defaults, FOUNDERS_SETTINGS]) {
@@ -31,7 +31,7 @@ describe("a host that is cut off", () => {
     expect(tuned.slice(0, 3).map(({ changes }) => changes)).toEqual([0, 0, 0]);
   });
 
-  test("costs the more the longer it lasts, with two hosts as with seven", () => {
+  test("costs more the longer it lasts, with two nodes as with seven", () => {
     for (const hosts of [2, 3, 7]) {
       const costs = costOfSilences(model(defaults, hosts), 1).map(({ changes }) => changes);
       expect(costs).toEqual(costs.toSorted((a, b) => a - b));
@@ -39,7 +39,7 @@ describe("a host that is cut off", () => {
   });
 });
 
-describe("bursts of loss on a host's uplink", () => {
+describe("bursts of packet loss on a host's uplink", () => {
   const changes = (perHour: number, loss: number) => {
     const mesh = evenMesh(3, 50, 0.0001);
     const [first, ...others] = mesh.hosts;

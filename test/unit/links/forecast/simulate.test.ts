@@ -93,7 +93,7 @@ describe("the simulation beside an earlier model and real corosync (docs/facts/c
     },
   );
 
-  test("the remedies rank as measured, and their sums agree within a factor of 2 where there are changes", () => {
+  test("the alternative settings rank as measured, and their sums agree within a factor of 2 where there are changes", () => {
     // Settings, libknet >= 1.27, changes measured over 3, 5 and 7 hosts at 1, 5 and 10 % loss, RTT 50, 150 s each.
     const tuned = { token: 10000, token_coefficient: 0, token_retransmits_before_loss_const: 10 };
     const pings = (interval: number, timeout: number) => ({

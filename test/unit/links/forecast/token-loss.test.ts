@@ -25,7 +25,7 @@ describe("the token under loss", () => {
     expect(perHour(5, 375, 3375, 803, 0.1)).toBeCloseTo(48, 0);
   });
 
-  test("with token 10000 and ten repeats is lost never to speak of", () => {
+  test("with token 10000 and ten retransmits is almost never lost", () => {
     expect(lossesThatBreak(10000, 375, 980)).toBe(10);
     expect(perHour(5, 375, 10000, 980, 0.05) / 8e-7).toBeCloseTo(1, 0);
     expect(perHour(5, 375, 10000, 980, 0.1) / 7e-4).toBeCloseTo(1, 0);
@@ -58,7 +58,7 @@ describe("the token under loss", () => {
   });
 });
 
-test("a rotation under hopeless loss keeps its whole chance in the tail", () => {
+test("under extreme loss, the tail keeps the whole probability", () => {
   const { tail } = lossyRotation([0.99, 0.99, 0.99], 4);
   expect(tail[0]).toBeCloseTo(1, 9);
   expect(tail[4] ?? 0).toBeGreaterThan(0.999);

@@ -6,7 +6,7 @@ import {
   totemTimers,
 } from "../../../../src/links/forecast/timers.ts";
 
-describe("totem timers", () => {
+describe("corosync's timeouts", () => {
   test.each([
     ["pve-9", [3000, 3125, 3375, 3625, 4000]],
     ["pve-8", [3000, 3650, 4950, 6250, 8200]],

@@ -92,7 +92,7 @@ test.each([
   [5, 150],
   [7, 300],
 ])(
-  "a founder's timers hold %i hosts at RTT %i ms, and a power cut stays within the limit",
+  "the initial timeouts suit %i nodes at an RTT of %i ms, and a power failure stays within the limit",
   (hosts, rttMs) => {
     const mesh = evenMesh(hosts, rttMs, 0.05);
     const { impossible, outageMs } = ringFigures(mesh, inOrder(hosts), FOUNDERS_SETTINGS);

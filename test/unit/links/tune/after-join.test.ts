@@ -60,7 +60,7 @@ describe("the timeouts at the end of up", () => {
     expect((await look(settings, { at: far })).outcome).toBe("they fit");
   });
 
-  test("that a cluster is created with are as good as others", async () => {
+  test("of a new cluster are good enough", async () => {
     for (const rtt of [20, 90, 200]) {
       expect(await look(FOUNDERS_SETTINGS, { at: evenMesh(3, rtt, 0) })).toMatchObject({
         outcome: "they fit",
@@ -89,7 +89,7 @@ test("without a measurement, the links are measured with ten pings, and one end 
   expect(lines[0]).toContain("token 3000 -> 10000");
 });
 
-test("a join has a step for them where the cluster's own would not do for the new distances", async () => {
+test("a join adjusts them if the cluster's own do not suit the new latencies", async () => {
   const cluster = openCluster(openHost(fakeHost({}, {}).transport, closedGate, noJournal));
   const member = (conf: string) => fakeHost({ "/etc/pve/corosync.conf": conf }, {}).transport;
   const step = await timeoutsStep(cluster, member("totem {\n  token: 3000\n}\n"), mesh, OUTPUT);

@@ -193,7 +193,7 @@ describe("the rollback service of a tuning", () => {
     expect(await read("etc/pve/corosync.conf")).toBe("new\n");
   });
 
-  test("after a reboot the time is over", async () => {
+  test("after a reboot, the deadline counts as passed", async () => {
     await Promise.all([isQuorate(true), master("new\n"), local("new\n")]);
     await start();
     await until(async () => (await read(`var/lib/tailmox/tune/${id}/armed`)) === "boot-1 1000\n");

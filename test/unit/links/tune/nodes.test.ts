@@ -45,7 +45,7 @@ describe("the faults of a ring include", () => {
     expect(found({})).toEqual([]);
   });
 
-  test("nothing about a node that is off on purpose, but still about the others", () => {
+  test("nothing about a node that is offline on purpose, but still about the others", () => {
     const nodes = [1, 2, 3, 4].map(
       (id) => `node {\n name: pve${id}\n nodeid: ${id}\n ring0_addr: 100.64.0.${id}\n}\n`,
     );
@@ -59,7 +59,7 @@ describe("the faults of a ring include", () => {
     expect(found({ conf: undefined })).toEqual(["pve3 has a different corosync.conf"]);
   });
 
-  test("a timer that corosync did not take over", () => {
+  test("a timeout that corosync did not apply", () => {
     const lagging = parseCmap(runtime.replace("ping_timeout (u32) = 8000", "ping_timeout (u32) = 1562"));
     expect(found({ runtime: lagging })).toEqual([
       "pve3: runtime.config.totem.interface.0.knet_ping_timeout is 1562, not 8000",

@@ -11,7 +11,7 @@ import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 describe.each(RELEASES)("a ring of three with %s", (release) => {
   const member = (state: string) => readCorosyncState(recordedHost(`${release}/${state}`));
 
-  test("is one healthy ring with corosync's own timers", async () => {
+  test("is one healthy ring with corosync's default timeouts", async () => {
     const found = await member("three-members");
     expect(found).toMatchObject({ name: "pve1", quorate: true, linksDown: [], linkDowns: 0 });
     expect(found.ringsFormed).toBeGreaterThanOrEqual(3);
@@ -25,7 +25,7 @@ describe.each(RELEASES)("a ring of three with %s", (release) => {
     );
   });
 
-  test("is none without quorum, and without corosync", async () => {
+  test("is not healthy without quorum, or without corosync", async () => {
     const lost = await member("no-quorum");
     expect(lost).toMatchObject({ quorate: false, linksDown: [10] });
     expect(await member("standalone")).toMatchObject({ conf: undefined, quorate: false, ringsFormed: 0 });

@@ -3,7 +3,7 @@ import { openApi, parseCredential } from "../../../../src/tailnet/api/http.ts";
 import { HOSTED_API, openControlPlane } from "../../../../src/tailnet/api/open.ts";
 
 test.each(["hskey-api-secret", "hskey-client-id-secret"])(
-  "a key of a headscale server is not sent to Tailscale's own, though nobody said where that server is: %s",
+  "a Headscale key is not sent to Tailscale's API when no URL is given: %s",
   async (key) => {
     const sent = spyOn(globalThis, "fetch").mockRejectedValue(new Error("no network here"));
     const opened = openControlPlane(`${HOSTED_API}/`, parseCredential(key));

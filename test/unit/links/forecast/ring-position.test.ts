@@ -14,7 +14,7 @@ const member = (name: string, id: number): ClusterNode => ({
 /** Hosts of one site, by the first letter of their names, are 2 ms apart, others 100. */
 const twoSites = (a: string, b: string) => (a[0] === b[0] ? 2 : 100);
 
-test("a joiner goes where the ring grows least, into the gap between the ids", () => {
+test("a joining host gets a free ID at the position where it lengthens the ring least", () => {
   const members = [member("home1", 10), member("rented1", 20), member("home2", 30)];
   expect(ringPosition(members, "rented2", twoSites)).toEqual({
     nodeid: 15,
@@ -49,7 +49,7 @@ test("an id is never below the lowest, and never one that is taken", () => {
   }
 });
 
-test("a cluster whose ids Proxmox chose has its next host behind them", () => {
+test("in a cluster whose IDs Proxmox chose, the next host gets a higher ID", () => {
   const members = [member("home1", 1), member("rented1", 2), member("home2", 3)];
   expect(ringPosition(members, "rented2", twoSites).nodeid).toBe(10);
 });
