@@ -171,7 +171,7 @@ const offCommand = defineCommand({
     return changeHere("tailmox monitor off", flags, async ({ host, screen, journal, ask }) => {
       const step = switchOff(flags);
       const steps = [step];
-      if (await step.check(host))
+      if (await step.check?.(host))
         return {
           outcome: "nothing to do",
           result: {},

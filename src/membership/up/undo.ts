@@ -105,7 +105,7 @@ async function planUndo(
   return [
     // This comes first, because it refuses while a ZFS hold is still needed.
     ...((await hasProtection(host)) ? [PROTECTION] : []),
-    ...((await monitor.check(host)) ? [] : [monitor]),
+    ...((await monitor.check?.(host)) ? [] : [monitor]),
     ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,
