@@ -24,6 +24,11 @@ export interface Step {
   do(host: Host, onProgress: (message: string) => void): Promise<string>;
 }
 
+/** Performs a step that is part of another one, unless it is already done. */
+export async function ensureStep(step: Step, host: Host, onProgress = (_: string) => {}): Promise<void> {
+  if (!(await step.check?.(host))) await step.do(host, onProgress);
+}
+
 /** A plan whose steps can be applied. */
 export interface Plan extends ShownPlan {
   readonly steps: readonly Step[];

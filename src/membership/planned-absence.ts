@@ -1,11 +1,11 @@
-import { UserError } from "../errors.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { fencingWarnings } from "../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
+import { findNode } from "../pve/membership.ts";
 import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../pve/state/planned-absence.ts";
-import { type ClusterNode, type ClusterStatus, sameName } from "../pve/types.ts";
+import { type ClusterNode } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
 import { currentVoters, formatVoters, votesOfVoters } from "./votes.ts";
 
@@ -33,7 +33,7 @@ export async function setPlannedAbsence(
 ): Promise<PlannedAbsenceResult> {
   const { undo } = options;
   const status = await cluster.status();
-  const named = options.nodes.map((node) => findNode(status, node));
+  const named = options.nodes.map((node) => findNode(status, node, ({ link0 }) => link0));
   const state = cluster.state(PLANNED_ABSENCE_STATE);
   const recorded = await state.read();
   const before = status.members.flatMap(({ name, link0 }) => {
@@ -111,13 +111,4 @@ async function catchesUpAtBoot(
   if (!online) return undefined;
   const reached = await cluster.tryNode({ name, address: link0 });
   return reached.kind === "host" ? fetchesAtBoot(reached.host) : undefined;
-}
-
-function findNode({ name, members }: ClusterStatus, wanted: string): ClusterNode {
-  const found = members.find((node) => sameName(node.name, wanted) || node.link0 === wanted);
-  if (found) return found;
-  throw new UserError("E_NO_SUCH_NODE", `"${name}" has no node named ${wanted}`, {
-    likely: `its nodes are ${members.map((node) => node.name).join(", ")}`,
-    fix: "use one of these names",
-  });
 }

@@ -1,15 +1,9 @@
-import { clock } from "../host/clock.ts";
-import { BACKUPS, type Host } from "../host/host.ts";
+import { type Host } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
 import type { Progress } from "../host/ui.ts";
 import { makeBackups } from "../pve/backups.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { LockOptions } from "../pve/lock.ts";
-
-/** A new directory for a configuration backup, named after the command and the present time. */
-export function backupDirectory(name: string): string {
-  return `${BACKUPS}/${name}-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-}
 
 export function backupStep(directory: string, contents = "/etc/pve"): Step {
   const title = `back up ${contents} to ${directory}`;

@@ -86,34 +86,13 @@ export async function readyDatabase(writer: Writer, directory: string): Promise<
 
 /** Returns the output of sha256sum for the regular files in /etc/pve, sorted by name. */
 export async function digestPve(writer: Writer): Promise<string> {
-  const { stdout } = await writer.run(
-    ["find", "/etc/pve", ...REGULAR_FILES, "-exec", "sha256sum", "{}", "+"],
-    {
-      timeoutMs: 60_000,
-    },
-  );
+  // This leaves out the files that pmxcfs generates, and those that the HA services rewrite every few seconds.
+  const excluded = [".*", "lrm_status*", "manager_status*"].flatMap((name) => ["!", "-name", name]);
+  const argv: Argv = ["find", "/etc/pve", "-xdev", "-type", "f", ...excluded, "-exec", "sha256sum", "{}", "+"];
+  const { stdout } = await writer.run(argv, { timeoutMs: 60_000 });
   const lines = stdout.split("\n").filter(Boolean);
   return `${lines.sort((a, b) => a.slice(64).localeCompare(b.slice(64))).join("\n")}\n`;
 }
-
-/**
- * These arguments for find leave out the files that pmxcfs generates, which begin with a dot, and those that the HA
- * services rewrite every few seconds.
- */
-const REGULAR_FILES = [
-  "-xdev",
-  "-type",
-  "f",
-  "!",
-  "-name",
-  ".*",
-  "!",
-  "-name",
-  "lrm_status*",
-  "!",
-  "-name",
-  "manager_status*",
-];
 
 async function copyDatabase(writer: Writer, directory: string): Promise<void> {
   const backup = `${directory}/config.db`;

@@ -14,16 +14,10 @@ export interface PveDatabase {
   readonly entries: ReadonlyMap<string, PveEntry>;
 }
 
-export interface PveEntry {
-  readonly path: string;
-  /** The database's version at the last change of this entry. */
-  readonly version: number;
-  /** The ID of the node that changed it last. */
-  readonly writer: number;
-  readonly mtime: number;
-  readonly type: number;
-  readonly digest: string;
-}
+export type PveEntry = z.output<typeof row>;
+
+/** The `type` of a regular file. */
+export const FILE = 8;
 
 /** Reads a node's database, whether or not pmxcfs is running. Throws E_COMMAND_FAILED. */
 export async function readDatabase(reader: Reader): Promise<PveDatabase> {
@@ -45,17 +39,22 @@ export async function readDatabase(reader: Reader): Promise<PveDatabase> {
 
 const row = z.object({
   path: line,
+  /** The database's version at the last change of this entry. */
   version: z.int(),
+  /** The ID of the node that changed it last. */
   writer: z.int(),
   mtime: z.int(),
   type: z.int(),
   digest: line,
 });
 
-/** sha3 is provided by the sqlite3 program, not by the library. */
-const ROWS = `with recursive p(inode, path) as (
+/** Begins a query with the table `p`, which has the path of each inode. */
+export const WITH_PATHS = `with recursive p(inode, path) as (
   select inode, name from tree where parent = 0 and inode <> 0
   union all select t.inode, p.path || '/' || t.name from tree t join p on t.parent = p.inode
-) select '' as path, version, writer, mtime, type, '' as digest from tree where inode = 0
+)`;
+
+/** sha3 is provided by the sqlite3 program, not by the library. */
+const ROWS = `${WITH_PATHS} select '' as path, version, writer, mtime, type, '' as digest from tree where inode = 0
 union all select path, version, writer, mtime, type, lower(hex(sha3(coalesce(data, ''), 256)))
   from p join tree using (inode)`;

@@ -9,7 +9,7 @@ import { timeSpan } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { pingHost } from "../host/ping.ts";
-import { poll } from "../host/run.ts";
+import { waitFor } from "../host/run.ts";
 import { presentedHostKey } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
 import type { Ui } from "../host/ui.ts";
@@ -140,7 +140,7 @@ export function forceQuorum(partition: Partition): Step {
           noQuorum(shell.name, stderr),
         );
         onProgress("waiting for /etc/pve to become writable");
-        const isWritable = await poll(60_000, 500, async () => ((await canWrite(shell)) ? true : undefined));
+        const isWritable = await waitFor(60_000, 500, () => canWrite(shell));
         if (!isWritable && needsQDevice) throw qdeviceStillExpected(shell.name);
         if (!isWritable) throw noQuorum(shell.name, "/etc/pve is still read-only after 60 s");
       });

@@ -1,3 +1,4 @@
+import { isIPv4 } from "node:net";
 import { UserError } from "../errors.ts";
 import { type ClusterNode, sameName } from "./types.ts";
 
@@ -19,8 +20,7 @@ export interface HostsEntry {
 export function editHosts(text: string, entries: readonly HostsEntry[]): string {
   for (const entry of entries) assertSingleFields(entry);
   const { foreign, block } = split(text);
-  const qualified = new Map<string, string>();
-  for (const [name, fqdn] of qualifiedNames(block)) qualified.set(name, fqdn);
+  const qualified = new Map(qualifiedNames(block));
   let lines = foreign;
   for (const entry of entries) {
     const taken = takeOut(lines, entry);
@@ -57,7 +57,7 @@ export function resolveIn(text: string, name: string): string[] {
   return text.split(/\r?\n/).flatMap((line) => {
     const { address, names } = parseLine(line);
     const loopback = address === undefined || address.startsWith("127.") || address === "::1";
-    return !loopback && names.some((other) => same(other, name)) ? [address] : [];
+    return !loopback && names.some((other) => sameName(other, name)) ? [address] : [];
   });
 }
 
@@ -82,7 +82,7 @@ const END = "# END tailmox";
 
 /** Splits the text into the lines outside and inside tailmox's block, with their line endings. */
 function split(text: string): { foreign: string[]; block: string[] } {
-  const lines = text.match(/[^\n]*\n|[^\n]+/g) ?? [];
+  const lines = linesOf(text);
   const begin = lines.findIndex((line) => line.startsWith("# BEGIN tailmox"));
   const length = begin < 0 ? -1 : lines.slice(begin).findIndex((line) => line.startsWith(END));
   // Without the end marker it is unknown where the block ends, so its lines are kept.
@@ -102,11 +102,11 @@ function qualifiedNames(block: readonly string[]): [string, string][] {
 function takeOut(lines: readonly string[], entry: HostsEntry): { lines: string[]; qualified: string[] } {
   const lan = `${entry.name}.lan`;
   const qualified: string[] = [];
-  let lanIsTaken = lines.some((line) => parseLine(line).names.some((name) => same(name, lan)));
+  let lanIsTaken = lines.some((line) => parseLine(line).names.some((name) => sameName(name, lan)));
   const left = lines.flatMap((line) => {
     const { address, names } = parseLine(line);
     if (address === undefined || address === entry.address) return [line];
-    const isGone = (name: string) => belongsTo(name, entry.name) && !same(name, lan);
+    const isGone = (name: string) => belongsTo(name, entry.name) && !sameName(name, lan);
     const gone = names.filter(isGone);
     if (gone.length === 0) return [line];
     qualified.push(...gone.filter((name) => name.includes(".")));
@@ -121,11 +121,7 @@ function takeOut(lines: readonly string[], entry: HostsEntry): { lines: string[]
 
 /** For pve1, this matches pve1 and pve1.example.lan, but neither pve10 nor www.pve1. */
 function belongsTo(name: string, short: string): boolean {
-  return same(name, short) || name.toLowerCase().startsWith(`${short.toLowerCase()}.`);
-}
-
-function same(a: string, b: string): boolean {
-  return a.toLowerCase() === b.toLowerCase();
+  return sameName(name, short) || name.toLowerCase().startsWith(`${short.toLowerCase()}.`);
 }
 
 function parseLine(line: string): { address: string | undefined; names: string[] } {
@@ -181,7 +177,8 @@ export function namesOfAll(
   self: HostsEntry,
   members: readonly Pick<ClusterNode, "name" | "link0">[],
 ): HostsEntry[] {
-  const others = members.filter(({ name, link0 }) => !sameName(name, self.name) && IPV4.test(link0));
+  // A node list may also contain hostnames, which cannot be used as addresses in /etc/hosts.
+  const others = members.filter(({ name, link0 }) => !sameName(name, self.name) && isIPv4(link0));
   return [self, ...others.map(({ name, link0 }) => ({ address: link0, name, dnsName: "" }))];
 }
 
@@ -198,6 +195,3 @@ export function namesForNode(
   const own = readBlock(hostsText)?.some(({ name }) => sameName(name, member.name));
   return self && own ? [self, ...others] : others;
 }
-
-/** A node list may also contain hostnames, which cannot be used as addresses in /etc/hosts. */
-const IPV4 = /^\d+\.\d+\.\d+\.\d+$/;

@@ -1,8 +1,8 @@
 import { UserError } from "../errors.ts";
-import { clock } from "../host/clock.ts";
 import { HOSTS_TEMPLATE, readHostsManager } from "../host/cloud-init.ts";
-import { BACKUPS, type Host, type Reader } from "../host/host.ts";
+import { BACKUPS, backupPath, type Host, type Reader } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
+import { ensureStep } from "../host/step.ts";
 import {
   editHosts,
   editTemplate,
@@ -25,9 +25,10 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
   const now = before === undefined ? "" : ` (${before} becomes ${node}.lan)`;
   return {
     name: "hosts file",
-    ...(before === address
-      ? { title: `add the names of all nodes to ${HOSTS}` }
-      : { title: `point ${node} to ${address} in ${HOSTS}${now}` }),
+    title:
+      before === address
+        ? `add the names of all nodes to ${HOSTS}`
+        : `point ${node} to ${address} in ${HOSTS}${now}`,
     usually: "usually under 1 s",
     check: async (host) => {
       const text = await readHosts(host);
@@ -43,10 +44,13 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
 
 /** Backs up /etc/hosts, whose current text is `before`, and writes the entries into it. */
 export async function writeHosts(host: Host, before: string, entries: readonly HostsEntry[]): Promise<void> {
-  const backup = `${BACKUPS}/hosts-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-  await host.change({ what: `edit ${HOSTS}`, undo: `cp ${backup} ${HOSTS}` }, async (writer) => {
+  await replaceFile(host, HOSTS, backupPath("hosts"), before, editHosts(before, entries));
+}
+
+function replaceFile(host: Host, path: string, backup: string, before: string, after: string): Promise<void> {
+  return host.change({ what: `edit ${path}`, undo: `cp ${backup} ${path}` }, async (writer) => {
     await writer.write(backup, before, 0o600);
-    await writer.write(HOSTS, editHosts(before, entries), 0o644);
+    await writer.write(path, after, 0o644);
   });
 }
 
@@ -58,9 +62,7 @@ export async function distributeNames(
   const [text, manager] = await Promise.all([readHosts(host), readHostsManager(host)]);
   const entries = namesFor(text);
   if (editHosts(text, entries) !== text) await writeHosts(host, text, entries);
-  if (manager.kind !== "template") return;
-  const template = hostsTemplate({ entries });
-  if (!(await template.check?.(host))) await template.do(host, () => undefined);
+  if (manager.kind === "template") await ensureStep(hostsTemplate({ entries }), host);
 }
 
 export async function readHosts(host: Reader): Promise<string> {
@@ -82,12 +84,7 @@ export function hostsTemplate({ entries }: { readonly entries: readonly HostsEnt
     },
     do: async (host) => {
       const text = (await host.text(HOSTS_TEMPLATE)) ?? "";
-      const backup = `${BACKUPS}/template-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
-      const change = { what: `edit ${HOSTS_TEMPLATE}`, undo: `cp ${backup} ${HOSTS_TEMPLATE}` };
-      await host.change(change, async (writer) => {
-        await writer.write(backup, text, 0o600);
-        await writer.write(HOSTS_TEMPLATE, editTemplate(text, entries), 0o644);
-      });
+      await replaceFile(host, HOSTS_TEMPLATE, backupPath("template"), text, editTemplate(text, entries));
       return "updated";
     },
   };
@@ -113,11 +110,8 @@ async function restoredTemplate(host: Host): Promise<string | undefined> {
   const now = (await host.text(HOSTS_TEMPLATE)) ?? "";
   const entries = readBlock(now);
   if (!entries) return undefined;
-  for (const name of (await host.list(BACKUPS)).filter((each) => each.startsWith("template-")).reverse()) {
-    const before = await host.text(`${BACKUPS}/${name}`);
-    if (before !== undefined && !readBlock(before) && editTemplate(before, entries) === now) return before;
-  }
-  return withoutBlock(now);
+  const isOriginal = (before: string) => !readBlock(before) && editTemplate(before, entries) === now;
+  return (await newestBackup(host, "template", isOriginal)) ?? withoutBlock(now);
 }
 
 /** The restored text of /etc/hosts, and the address to which the node's name then resolves. */
@@ -132,7 +126,8 @@ interface RestoredHosts {
  */
 export async function planRestoredHosts(reader: Reader, node: string): Promise<RestoredHosts | undefined> {
   const now = await readHosts(reader);
-  const text = undoHosts(now, (await savedHosts(reader)) ?? "");
+  const saved = await newestBackup(reader, "hosts", (text) => !text.includes("# BEGIN tailmox"));
+  const text = undoHosts(now, saved ?? "");
   if (text === undefined) return undefined;
   const [address] = resolveIn(text, node);
   if (address !== undefined) return { text, address };
@@ -146,12 +141,11 @@ export async function planRestoredHosts(reader: Reader, node: string): Promise<R
   );
 }
 
-/** Returns the newest backup that has no entries from tailmox. */
-async function savedHosts(reader: Reader): Promise<string | undefined> {
-  const names = (await reader.list(BACKUPS)).filter((name) => name.startsWith("hosts-"));
+async function newestBackup(reader: Reader, kind: string, fits: (text: string) => boolean) {
+  const names = (await reader.list(BACKUPS)).filter((name) => name.startsWith(`${kind}-`));
   for (const name of names.reverse()) {
     const text = await reader.text(`${BACKUPS}/${name}`);
-    if (text !== undefined && !text.includes("# BEGIN tailmox")) return text;
+    if (text !== undefined && fits(text)) return text;
   }
   return undefined;
 }

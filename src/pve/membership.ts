@@ -4,14 +4,14 @@ import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { TRY_PORTS } from "../host/programs.ts";
-import { ask } from "./ask.ts";
-import { type ConfNode, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
+import { parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
-import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
+import { readPvecmStatus } from "./pvecm.ts";
+import { type PvecmStatus } from "./quorum.ts";
 import { isYoung } from "./state/created.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";
-import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
+import { type ClusterNode, type ClusterStatus, type Membership, sameName } from "./types.ts";
 
 /**
  * The cheap view of the cluster: the node list with votes and quorum as one host sees it, or that it is standalone.
@@ -21,14 +21,12 @@ import type { ClusterNode, ClusterStatus, Membership } from "./types.ts";
  * E_COMMAND_TIMEOUT if pvecm is late, because that does not mean that the quorum is lost.
  */
 export async function readMembership(reader: Reader, { isMember = false } = {}): Promise<Membership> {
-  const readStatus = () => ask(reader, ["pvecm", "status"]);
-  const [membersText, conf, names, early] = await Promise.all([
-    reader.text("/etc/pve/.members"),
+  const [members, conf, names, early] = await Promise.all([
+    readMembers(reader),
     reader.text(MASTER_CONF),
     reader.list("/etc/pve"),
-    isMember ? readStatus() : undefined,
+    isMember && readPvecmStatus(reader),
   ]);
-  const members = membersText === undefined ? undefined : parseMembers(membersText);
   if (!members) throw pveDown(reader.name);
   if (conf === undefined) {
     // A single listing must show both that /etc/pve is mounted and that the file is absent.
@@ -37,8 +35,8 @@ export async function readMembership(reader: Reader, { isMember = false } = {}):
     const [guests, running] = await Promise.all([countGuests(reader), countRunning(reader)]);
     return { kind: "standalone", guests, running };
   }
-  const { stdout } = early ?? (await readStatus());
-  const cluster = await withPlannedAbsence(reader, describeCluster(conf, members, parsePvecmStatus(stdout)));
+  const status = early === false ? await readPvecmStatus(reader) : early;
+  const cluster = await withPlannedAbsence(reader, describeCluster(conf, members, status));
   const provisional = await isProvisional(reader, cluster);
   // An unreadable record counts as an unfinished move, which blocks joins. An error would also block `recover`.
   const moving = names.includes(basename(LAN_RECORD)) && movingTo(await reader.text(LAN_RECORD));
@@ -155,7 +153,14 @@ export function describeCluster(
   const conf = parseCorosyncConf(confText);
   const nodes = [...(conf?.nodes ?? [])].sort((a, b) => a.id - b.id);
   const present = new Set(status?.presentIds ?? []);
-  const listed = nodes.map((node): ClusterNode => asClusterNode(node, members, present));
+  const listed = nodes.map(({ name, id, votes, links }) => ({
+    name,
+    id,
+    votes,
+    link0: links.get(0) ?? "",
+    published: members.nodes.get(name)?.ip,
+    online: present.has(id),
+  }));
   return {
     name: conf?.clusterName ?? members.cluster?.name ?? "",
     quorate: status?.quorate ?? false,
@@ -164,17 +169,6 @@ export function describeCluster(
     members: listed,
     qdevice: conf?.qdevice ?? false,
     links: Math.max(1, ...nodes.map(({ links }) => links.size)),
-  };
-}
-
-function asClusterNode(node: ConfNode, members: Members, present: ReadonlySet<number>): ClusterNode {
-  return {
-    name: node.name,
-    id: node.id,
-    votes: node.votes,
-    link0: node.links.get(0) ?? "",
-    published: members.nodes.get(node.name)?.ip,
-    online: present.has(node.id),
   };
 }
 
@@ -212,6 +206,20 @@ export function noCluster(node: string): UserError {
   });
 }
 
+/** Finds a node by the name or the address that the user gave. Throws E_NO_SUCH_NODE. */
+export function findNode<Node extends { readonly name: string }>(
+  cluster: { readonly name: string; readonly members: readonly Node[] },
+  wanted: string,
+  addressOf: (node: Node) => string,
+): Node {
+  const found = cluster.members.find((node) => sameName(node.name, wanted) || addressOf(node) === wanted);
+  if (found) return found;
+  throw new UserError("E_NO_SUCH_NODE", `"${cluster.name}" has no node named ${wanted}`, {
+    likely: `its nodes are ${cluster.members.map(({ name }) => name).join(", ")}`,
+    fix: "use one of these names",
+  });
+}
+
 function pveDown(host: string): UserError {
   return new UserError("E_PVE_DOWN", `/etc/pve is not available on ${host}`, {
     likely: "pve-cluster is restarting or stopped, or this is not a Proxmox VE host",
@@ -221,7 +229,12 @@ function pveDown(host: string): UserError {
 
 /** Whether pmxcfs on this node lists the other node as online. It starts no program. */
 export async function isOnline(reader: Reader, node: string): Promise<boolean> {
-  return parseMembers((await reader.text("/etc/pve/.members")) ?? "")?.nodes.get(node)?.online === true;
+  return (await readMembers(reader))?.nodes.get(node)?.online === true;
+}
+
+/** Returns undefined while /etc/pve is not mounted. */
+export async function readMembers(reader: Pick<Reader, "text">): Promise<Members | undefined> {
+  return parseMembers((await reader.text("/etc/pve/.members")) ?? "");
 }
 
 /** The content of /etc/pve/.members, which is what this node's pmxcfs knows about the others. */
@@ -244,10 +257,7 @@ export function parseMembers(text: string): Members | undefined {
     nodeName: nodename,
     cluster: cluster && { name: cluster.name, quorate: cluster.quorate === 1 },
     nodes: new Map(
-      Object.entries(nodelist ?? {}).map(([name, { id, online, ip }]) => [
-        name,
-        { id, online: online === 1, ...(ip !== undefined && { ip }) },
-      ]),
+      Object.entries(nodelist ?? {}).map(([name, node]) => [name, { ...node, online: node.online === 1 }]),
     ),
   };
 }
@@ -256,8 +266,6 @@ const membersJson = z.object({
   nodename: z.string(),
   cluster: z.object({ name: z.string(), quorate: z.number() }).optional(),
   nodelist: z
-    .record(z.string(), z.object({ id: z.number(), online: z.number(), ip: z.string().optional() }))
+    .record(z.string(), z.object({ id: z.number(), online: z.number(), ip: z.string().exactOptional() }))
     .optional(),
 });
-
-export { type PvecmStatus, parsePvecmStatus };

@@ -25,12 +25,13 @@ export async function readLocalNode(reader: Reader): Promise<LocalNode> {
   if (isMissing(version) || !pve) throw notProxmox(isMissing(version) ? "" : version.stderr);
   const codename = /^VERSION_CODENAME=(\w+)$/m.exec(osRelease ?? "")?.[1];
   const debian = /^VERSION_ID="?(\d+)/m.exec(osRelease ?? "")?.[1] ?? "?";
-  const isSupported =
-    (pve.major === 8 && codename === "bookworm") || (pve.major === 9 && codename === "trixie");
-  if (!isSupported || (codename !== "bookworm" && codename !== "trixie")) throw otherVersion(pve, codename);
+  const supported = CODENAMES[pve.major];
+  if (supported === undefined || supported !== codename) throw otherVersion(pve, codename);
   if (!isNodeName(name)) throw badName(name);
-  return { name, pve, codename, debian };
+  return { name, pve, codename: supported, debian };
 }
+
+const CODENAMES: Readonly<Record<number, LocalNode["codename"]>> = { 8: "bookworm", 9: "trixie" };
 
 /** Proxmox names a node after its hostname without the domain. */
 export async function readNodeName(reader: Pick<Reader, "run">): Promise<string> {

@@ -1,6 +1,6 @@
 import { type ErrorCode, UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
-import { poll } from "../host/run.ts";
+import { waitFor } from "../host/run.ts";
 
 /** Returns the latest log lines of pmxcfs, the daemon behind /etc/pve, in this boot. */
 export async function readPmxcfsJournal(reader: Reader): Promise<string> {
@@ -24,11 +24,8 @@ export async function readGivenUp(
 ): Promise<boolean> {
   if (hasFailedToWrite(await readPmxcfsJournal(reader))) return true;
   if (id === undefined) return false;
-  const isBack = await poll(waitMs, 1_000, async () => {
-    const { stdout } = await reader.run(["corosync-cpgtool"], { timeoutMs: 6_000 });
-    return hasLeftGroup(stdout, id) ? undefined : true;
-  });
-  return !isBack;
+  const read = () => reader.run(["corosync-cpgtool"], { timeoutMs: 6_000 });
+  return !(await waitFor(waitMs, 1_000, async () => !hasLeftGroup((await read()).stdout, id)));
 }
 
 export function gaveUp(code: ErrorCode, name: string): UserError {

@@ -1,11 +1,11 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
-import { type Failure, poll, runOrThrow, SYNC_MS } from "../host/run.ts";
+import { type Failure, pollUntil, runOrThrow, SYNC_MS, waitFor } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import { PROXMOX_MS } from "./ask.ts";
 import { SYNC } from "./backups.ts";
-import { parseMembers } from "./membership.ts";
+import { readMembers } from "./membership.ts";
 import { readPublishedAddress } from "./node.ts";
 import * as pvecm from "./pvecm.ts";
 import { isCertifiedFor } from "./web-certificate.ts";
@@ -52,12 +52,8 @@ export function publishAddress({ node, address, renewCertificate }: PublishAddre
 }
 
 async function assertPublished(host: Host, node: string, address: string): Promise<void> {
-  const published = await poll(20_000, 300, async () => {
-    const mounted = parseMembers((await host.text("/etc/pve/.members")) ?? "") !== undefined;
-    const seen = await readPublishedAddress(host, node);
-    return mounted && seen === address ? seen : undefined;
-  });
-  if (published !== undefined) return;
+  const read = async () => (await readMembers(host)) && readPublishedAddress(host, node);
+  if (await waitFor(20_000, 300, async () => (await read()) === address)) return;
   const seen = await readPublishedAddress(host, node);
   throw new UserError(
     "E_NAMES_FAILED",
@@ -80,16 +76,12 @@ const failure: Failure = (command, likely) =>
  * with "ipcc_send_rec[1] failed: Connection refused" (docs/facts/proxmox.md#while-pmxcfs-is-down). Throws E_PVE_DOWN.
  */
 export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
-  let lastError = "";
-  const answered = await poll(30_000, 500, async () => {
-    const argv = ["pvesh", "get", "/version", "--output-format", "json"] as const;
-    const result = await reader.run(argv, { timeoutMs: PROXMOX_MS });
-    lastError = result.stderr.trim();
-    return result.exitCode === 0 ? true : undefined;
-  });
-  if (answered) return;
+  const argv = ["pvesh", "get", "/version", "--output-format", "json"] as const;
+  const read = () => reader.run(argv, { timeoutMs: PROXMOX_MS });
+  const { exitCode, stderr } = await pollUntil(30_000, 500, read, (result) => result.exitCode === 0);
+  if (exitCode === 0) return;
   throw new UserError("E_PVE_DOWN", `pve-cluster on ${reader.name} does not respond to the Proxmox tools`, {
-    likely: lastLines(lastError) || "pmxcfs is not running",
+    likely: lastLines(stderr.trim()) || "pmxcfs is not running",
     fix: `on ${reader.name}, check systemctl status pve-cluster and journalctl -u pve-cluster`,
   });
 }
@@ -100,4 +92,9 @@ export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
  */
 export async function syncDisk(writer: Writer): Promise<void> {
   await writer.run(SYNC, { timeoutMs: SYNC_MS });
+}
+
+/** `syncDisk` as a change of its own. */
+export function syncNode(node: Host): Promise<void> {
+  return node.change({ what: "sync", undo: "nothing" }, syncDisk);
 }

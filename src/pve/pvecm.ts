@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
-import { type Failure, poll, runOrThrow } from "../host/run.ts";
+import { type Failure, runOrThrow, waitFor } from "../host/run.ts";
 import { ask, PROXMOX_MS } from "./ask.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
@@ -116,12 +116,12 @@ export async function removeNode(remainingNode: Host, node: ListedNode): Promise
     if (status && !status.quorate) await expectOne(writer, status, node.name);
     let lastError = "";
     // pmxcfs takes a few seconds to notice a new quorum.
-    const gone = await poll(20_000, 1_000, async () => {
+    const gone = await waitFor(20_000, 1_000, async () => {
       const name = await listedAs(writer, node);
       if (name === undefined) return true;
       const result = await writer.run(["pvecm", "delnode", name], { timeoutMs: PROXMOX_MS });
       lastError = lastLines(result.stderr);
-      return result.exitCode === 0 ? true : undefined;
+      return result.exitCode === 0;
     });
     if (!gone) throw failed(remainingNode.name, node.name, lastError);
   });

@@ -33,11 +33,7 @@ export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: U
  * addresses.
  */
 export function guestsOnTheWay(
-  {
-    gateways,
-    resolvers,
-    controlAddresses = [],
-  }: Pick<Underlay, "gateways" | "resolvers" | "controlAddresses">,
+  { gateways, resolvers, controlAddresses = [] }: Omit<Underlay, "addresses" | "ownTailnet">,
   neighbours: ReadonlyMap<string, string>,
   guestMacs: ReadonlyMap<string, string>,
 ): string[] {

@@ -132,8 +132,8 @@ const UNITS: Readonly<Record<string, number>> = { k: 0.001, m: 1, g: 1000 };
 
 /** Returns the MAC address of the router through which a host reaches the internet. */
 export async function readRouter(reader: Reader): Promise<string | null> {
-  const ip = async (...words: readonly string[]) =>
-    (await reader.run(["ip", "-json", ...words], { timeoutMs: 10_000 })).stdout;
+  const ip = async (...args: readonly string[]) =>
+    (await reader.run(["ip", "-json", ...args], { timeoutMs: 10_000 })).stdout;
   const [routes, neighbours] = await Promise.all([ip("route", "show", "default"), ip("neigh", "show")]);
   return parseRouter(routes, neighbours);
 }

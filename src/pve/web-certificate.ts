@@ -36,9 +36,9 @@ export async function hasAcme(reader: Pick<Reader, "text">, node: string): Promi
 }
 
 /** Returns for how many days a PEM certificate is still valid, or undefined if the text is not a certificate. */
-export function daysLeft(pem: string, now = clock.now()): number | undefined {
+export function daysLeft(pem: string): number | undefined {
   try {
-    return daysUntil(new Date(new X509Certificate(pem).validTo), now);
+    return daysUntil(new Date(new X509Certificate(pem).validTo));
   } catch {
     return undefined;
   }
@@ -57,6 +57,6 @@ export async function isCertifiedFor(
   }
 }
 
-export function daysUntil(date: Date, now = clock.now()): number {
-  return Math.floor((date.getTime() - now) / 86_400_000);
+export function daysUntil(date: Date): number {
+  return Math.floor((date.getTime() - clock.now()) / 86_400_000);
 }

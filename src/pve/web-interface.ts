@@ -36,14 +36,19 @@ export function serveWeb({ dnsName, address }: ServeSpec): Step {
       );
       onProgress("testing the connection");
       // tailscaled loads the certificate with the first connection.
-      const verified = await poll(45_000, 1_000, async () => {
-        const answer = await tryTls({ address, port: 443, name: dnsName });
-        return answer.kind === "verified" ? true : undefined;
-      });
+      const verified = await untilVerified(45_000, { address, port: 443, name: dnsName });
       if (!verified) throw failed("its certificate could not be verified", "check journalctl -u tailscaled");
       return `https://${dnsName}`;
     },
   };
+}
+
+/** Returns when the certificate expires, or undefined if it could not be verified in time. */
+function untilVerified(ms: number, server: Parameters<typeof tryTls>[0]): Promise<Date | undefined> {
+  return poll(ms, 1_000, async () => {
+    const answer = await tryTls(server);
+    return answer.kind === "verified" ? answer.validTo : undefined;
+  });
 }
 
 /** Stops serving the web interface on port 443. */
@@ -168,17 +173,11 @@ function notIssued(likely: string): UserError {
   });
 }
 
-interface SetCertificateSpec {
-  readonly node: string;
-  readonly dnsName: string;
-  readonly address: string;
-}
-
 /**
  * Installs Tailscale's certificate in pveproxy. This must come after a join, which removes it
  * (docs/facts/proxmox.md#certificates).
  */
-export function setCertificate({ node, dnsName, address }: SetCertificateSpec): Step {
+export function setCertificate({ node, dnsName, address }: ServeSpec & { readonly node: string }): Step {
   return {
     name: "pveproxy",
     title: `use that certificate for the web interface at https://${dnsName}:8006 (pvenode cert set)`,
@@ -193,25 +192,14 @@ export function setCertificate({ node, dnsName, address }: SetCertificateSpec): 
         },
         async (writer) => {
           // --force is left out so that somebody else's certificate is never replaced, even one that was set just now.
-          const argv = [
-            "pvenode",
-            "cert",
-            "set",
-            CERTIFICATE.cert,
-            CERTIFICATE.key,
-            "--restart",
-            "1",
-          ] as const;
+          const argv: Argv = ["pvenode", "cert", "set", CERTIFICATE.cert, CERTIFICATE.key, "--restart", "1"];
           const { exitCode, stderr } = await writer.run(argv, { timeoutMs: PROXMOX_MS });
           if (exitCode !== 0) throw notSet(stderr.trim());
           await writer.write(CERTIFICATE.set, (await writer.text(CERTIFICATE.cert)) ?? "", 0o600);
         },
       );
       onProgress("testing the connection");
-      const validTo = await poll(30_000, 1_000, async () => {
-        const answer = await tryTls({ address, port: 8006, name: dnsName });
-        return answer.kind === "verified" ? answer.validTo : undefined;
-      });
+      const validTo = await untilVerified(30_000, { address, port: 8006, name: dnsName });
       if (!validTo) throw notSet("pveproxy still presents a different certificate after 30 s");
       return `https://${dnsName}:8006, valid for ${daysUntil(validTo)} days`;
     },
@@ -270,22 +258,18 @@ export async function renews(reader: Reader, spec: { node: string; dnsName: stri
 
 /** Whether any of the renewal units is installed. */
 export async function hasRenewal(reader: Reader): Promise<boolean> {
-  const texts = await Promise.all(
-    renewalUnits({ node: "", dnsName: "" }).map(({ path }) => reader.text(path)),
-  );
+  const texts = await Promise.all(renewalPaths().map((path) => reader.text(path)));
   return texts.some((text) => text !== undefined);
 }
 
 export async function stopRenewing(host: Host): Promise<void> {
   await host.change({ what: `remove ${TIMER}`, undo: "tailmox up --web cert" }, (writer) =>
-    removeUnit(writer, {
-      disable: [TIMER],
-      files: renewalUnits({ node: "", dnsName: "" }).map(({ path }) => path),
-    }),
+    removeUnit(writer, { disable: [TIMER], files: renewalPaths() }),
   );
 }
 
 const TIMER = "tailmox-certificate.timer";
+const renewalPaths = () => renewalUnits({ node: "", dnsName: "" }).map(({ path }) => path);
 
 function renewalUnits(spec: { node: string; dnsName: string }): [timer: UnitFile, ...UnitFile[]] {
   const { cert, key, set } = CERTIFICATE;

@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { readAddresses, readLans } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
+import { ensureStep } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
@@ -16,10 +17,9 @@ import {
   type LanNode,
   type LanUi,
   lanLinks,
-  moveOrReturn,
+  moveLinksStep,
   reachOnLan,
   readMovable,
-  recorded,
 } from "./nodes.ts";
 
 /** The `result` of `tailmox up --to-lan --json`. */
@@ -54,7 +54,9 @@ export async function moveBackToLan(
   const members = await reachOnLan(cluster, known);
   await Promise.all(members.map(assertStillThere));
   phase.ok(members.map(({ name, lan }) => `${name} (${lan.link0})`).join(", "));
-  const steps = [linksToLan(cluster, status, members, record), namesToLan(members)];
+  const origin = new Map(status.members.map(({ name, link0 }) => [name, link0]));
+  const links = moveLinksStep(cluster, members, { to: "lan", origin, wanted: async () => lanLinks(members) });
+  const steps = [links, namesToLan(members)];
   const plan = {
     command: "up --to-lan",
     title: `Plan: move "${status.name}" back to its LAN`,
@@ -103,35 +105,6 @@ async function assertStillThere({ name, host, lan }: LanNode): Promise<void> {
   });
 }
 
-function linksToLan(
-  cluster: Cluster,
-  status: ClusterStatus,
-  members: readonly LanNode[],
-  record: LanRecord,
-): Step {
-  return {
-    name: "links",
-    title: "move corosync to the LAN addresses, in four edits of corosync.conf",
-    why: "corosync is not restarted; an edit that fails on any node is rolled back",
-    usually: "usually 20-60 s",
-    do: async (here, onProgress) => {
-      const wanted = lanLinks(members);
-      await writeLanRecord(here, { moving: "lan", members: recorded(members) });
-      // An interrupted move has no consistent state to return to.
-      const origin = record.moving
-        ? undefined
-        : new Map(status.members.map(({ name, link0 }) => [name, link0]));
-      await moveOrReturn(
-        cluster,
-        members,
-        { wanted, origin, atOrigin: () => writeLanRecord(here, record) },
-        onProgress,
-      );
-      return "link 0 uses the LAN";
-    },
-  };
-}
-
 function namesToLan(members: readonly LanNode[]): Step {
   return {
     name: "hosts file",
@@ -144,8 +117,7 @@ function namesToLan(members: readonly LanNode[]): Step {
         if (hosts) await restoreHostsFile(name, hosts).do(host, there);
         await cleanTemplate(host);
         const address = hosts?.address ?? lan.published;
-        const publish = publishAddress({ node: name, address, renewCertificate: true });
-        if (!(await publish.check?.(host))) await publish.do(host, there);
+        await ensureStep(publishAddress({ node: name, address, renewCertificate: true }), host, there);
         if (await hasLanFallback(host)) await removeLanFallback(host);
         if (await hasDropIn(host)) await removeDropIn(host);
       }

@@ -1,4 +1,4 @@
-import { type ConfLine, corosyncLines, parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { type ConfLine, corosyncLines, linesOf, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 
 /** An address for each node, by node name. */
 export type Addresses = ReadonlyMap<string, string>;
@@ -61,24 +61,24 @@ const NETWORK_KEYS = ["bindnetaddr", "mcastaddr", "mcastport"];
 
 /** Returns the lines of the link's `interface` section, including the braces, or none if there is no such section. */
 function interfaceOf(lines: readonly ConfLine[], link: number): ConfLine[] {
-  for (const [from, opens] of lines.entries()) {
-    if (opens.kind !== "opens" || opens.section.name !== "interface") continue;
-    const to = lines.findIndex((line) => line.kind === "closes" && line.section === opens.section);
-    const section = lines.slice(from, to + 1);
-    const number = section.find((line) => line.kind === "pair" && NUMBER_KEYS.includes(line.key));
-    if (Number(number?.kind === "pair" ? number.value.text : 0) === link) return section;
-  }
-  return [];
+  const interfaces = lines.flatMap((line) =>
+    line.kind === "opens" && line.section.name === "interface" ? [linesOf(lines, line.section)] : [],
+  );
+  return interfaces.find((section) => Number(section.find(isNumber)?.value.text ?? 0) === link) ?? [];
+}
+
+function isNumber(line: ConfLine): line is Extract<ConfLine, { kind: "pair" }> {
+  return line.kind === "pair" && NUMBER_KEYS.includes(line.key);
 }
 
 function copyOf(section: readonly ConfLine[], link: number): string {
   const number = `linknumber: ${link}`;
-  const isNumber = (line: ConfLine) => line.kind === "pair" && NUMBER_KEYS.includes(line.key);
   return section
     .map((line) => {
-      if (isNumber(line)) return like(line, number);
       if (line.kind === "closes" && !section.some(isNumber)) return like(line, `  ${number}`) + line.text;
-      return line.kind === "pair" && NETWORK_KEYS.includes(line.key) ? "" : line.text;
+      if (line.kind !== "pair") return line.text;
+      if (NUMBER_KEYS.includes(line.key)) return like(line, number);
+      return NETWORK_KEYS.includes(line.key) ? "" : line.text;
     })
     .join("");
 }

@@ -1,12 +1,12 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil, waitFor } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { Cmap } from "../../pve/corosync/cmap.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, readRunningLinks, reloadAll } from "../../pve/corosync/runtime.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import { type Addresses, nextLinkEdit } from "./link-edits.ts";
 
 /** All nodes, reached over a path that does not depend on the link that is being changed. */
@@ -57,7 +57,7 @@ export async function moveLinks(ring: Ring, wanted: Addresses): Promise<void> {
  */
 async function publish({ cluster, all }: Ring, from: string, to: string, what: string): Promise<void> {
   await cluster.corosync.publish(from, to, { what, undo: "tailmox up --to-lan" });
-  await Promise.allSettled(all.map((host) => host.change({ what: "sync", undo: "nothing" }, syncDisk)));
+  await Promise.allSettled(all.map(syncNode));
 }
 
 /** Restores the text `before`, and returns the faults that remain. */
@@ -74,7 +74,7 @@ async function rollBack(ring: Ring, failed: string, before: string): Promise<str
       all.map((host) => host.change(change, (writer) => writer.write(LOCAL_CONF, before, 0o644))),
     );
     await Promise.allSettled(all.map(reloadAll));
-    await poll(ring.linkTimeoutMs, 1_000, async () => (await isQuorate(cluster.here)) || undefined);
+    await waitFor(ring.linkTimeoutMs, 1_000, () => isQuorate(cluster.here));
   }
   try {
     if ((await cluster.corosync.read()) === failed)
@@ -86,15 +86,12 @@ async function rollBack(ring: Ring, failed: string, before: string): Promise<str
 }
 
 /** Waits for all links to work, and returns the faults that remain at the timeout. */
-async function untilWhole(ring: Ring, text: string, description: string): Promise<string[]> {
-  let faults: string[] = [];
-  await poll(ring.linkTimeoutMs, 500, async () => {
-    faults = await faultsOf(ring, text);
-    if (faults.length === 0) return true;
-    ring.onProgress(`${description}: ${faults[0]}`);
-    return undefined;
-  });
-  return faults;
+function untilWhole(ring: Ring, text: string, description: string): Promise<string[]> {
+  const isWhole = ([fault]: string[]) => {
+    if (fault !== undefined) ring.onProgress(`${description}: ${fault}`);
+    return fault === undefined;
+  };
+  return pollUntil(ring.linkTimeoutMs, 500, () => faultsOf(ring, text), isWhole);
 }
 
 async function faultsOf({ all }: Ring, text: string): Promise<string[]> {

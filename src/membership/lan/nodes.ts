@@ -5,10 +5,10 @@ import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { parseCorosyncConf, parseSections } from "../../pve/corosync/conf.ts";
+import { parseCorosyncConf, parseSections, sectionAt } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { FENCING_REASON, fencingDanger, WITHOUT_HA } from "../../pve/ha/fencing.ts";
-import { addressOfLink, type LanRecord } from "../../pve/state/lan-move.ts";
+import { addressOfLink, type LanRecord, readLanRecord, writeLanRecord } from "../../pve/state/lan-move.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { Addresses } from "./link-edits.ts";
 import { moveLinks } from "./links.ts";
@@ -71,7 +71,7 @@ export function objectionTo(
   isMoving: boolean,
 ): readonly [what: string, fix: string] | undefined {
   const conf = parseCorosyncConf(text);
-  const totem = parseSections(text)?.sections.find(({ name }) => name === "totem")?.keys;
+  const totem = sectionAt(parseSections(text), "totem")?.keys;
   const links = new Set(conf?.nodes.flatMap((node) => [...node.links.keys()]));
   if (conf?.qdevice) {
     return [
@@ -151,11 +151,7 @@ export async function applyMove(
 
 /** A node that has joined since the plan was made would get no address on the new link. */
 async function assertSameNodes({ here }: Cluster, planned: ClusterStatus): Promise<void> {
-  const names = (list: readonly { readonly name: string }[]) =>
-    list
-      .map(({ name }) => name)
-      .sort()
-      .join();
+  const names = (list: readonly { readonly name: string }[]) => String(list.map(({ name }) => name).sort());
   if (names(await readNodeList(here)) === names(planned.members)) return;
   throw new UserError(
     "E_LAN_CLUSTER",
@@ -168,34 +164,43 @@ async function assertSameNodes({ here }: Cluster, planned: ClusterStatus): Promi
 }
 
 /**
- * Moves corosync to `wanted` while HA is disarmed. After a failure it tries to return to `origin`, if there is one, and
- * calls `atOrigin` if that worked. It then throws the original error.
+ * Records the direction, and moves corosync to the `wanted` addresses while HA is disarmed. After a failure it tries to
+ * return to `origin`, and throws the original error.
  */
-export function moveOrReturn(
+export function moveLinksStep(
   cluster: Cluster,
   nodes: readonly LanNode[],
-  move: {
-    readonly wanted: Addresses;
-    readonly origin: Addresses | undefined;
-    readonly atOrigin: () => Promise<void>;
-  },
-  onProgress: (message: string) => void,
-): Promise<void> {
-  const ring = { cluster, all: nodes.map(({ host }) => host), onProgress, linkTimeoutMs: LINK_MS };
-  return cluster.ha.withDisarmed(onProgress, async () => {
-    try {
-      await moveLinks(ring, move.wanted);
-    } catch (error) {
-      const isWhole = await readMovable(cluster, true).then(Boolean, () => false);
-      if (!isWhole || !move.origin || !(error instanceof UserError)) throw error;
-      await moveLinks(ring, move.origin).catch(() => Promise.reject(error));
-      await move.atOrigin();
-      throw new UserError(error.code, error.message, {
-        likely: `${error.likely}, and corosync is running as before`,
-        fix: "fix the cause (tailmox tailnet policy check --remote tests the policy), then run the same command again",
+  move: { readonly to: "tailnet" | "lan"; readonly origin: Addresses; wanted(): Promise<Addresses> },
+): Step {
+  const network = move.to === "lan" ? "LAN" : "tailnet";
+  return {
+    name: "links",
+    title: `move corosync to the ${network} addresses, in four edits of corosync.conf`,
+    why: "corosync is not restarted; an edit that fails on any node is rolled back",
+    usually: "usually 20-60 s",
+    do: async (here, onProgress) => {
+      const wanted = await move.wanted();
+      const before = await readLanRecord(here);
+      await writeLanRecord(here, { moving: move.to, members: recorded(nodes) });
+      const ring = { cluster, all: nodes.map(({ host }) => host), onProgress, linkTimeoutMs: LINK_MS };
+      await cluster.ha.withDisarmed(onProgress, async () => {
+        try {
+          await moveLinks(ring, wanted);
+        } catch (error) {
+          const isWhole = await readMovable(cluster, true).then(Boolean, () => false);
+          // After an interrupted run, some names may have moved already, so there is no state to return to.
+          if (!isWhole || before?.moving || !(error instanceof UserError)) throw error;
+          await moveLinks(ring, move.origin).catch(() => Promise.reject(error));
+          await writeLanRecord(here, move.to === "lan" ? before : undefined);
+          throw new UserError(error.code, error.message, {
+            likely: `${error.likely}, and corosync is running as before`,
+            fix: "fix the cause (tailmox tailnet policy check --remote tests the policy), then run the same command again",
+          });
+        }
       });
-    }
-  });
+      return `link 0 uses the ${network}`;
+    },
+  };
 }
 
 /** It took up to 32 s until a new link carried full-size packets (docs/facts/corosync.md#changing-links). */

@@ -2,11 +2,11 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, programFor } from "../../host/program.ts";
 import { PROGRAM, TRY_PORTS } from "../../host/programs.ts";
-import { poll } from "../../host/run.ts";
+import { concurrently, pollUntil } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { ensureStep } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
-import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
 import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { namesOfAll } from "../../pve/hosts-file.ts";
@@ -30,7 +30,7 @@ import {
   type LanUi,
   lanAddressesOf,
   lanLinks,
-  moveOrReturn,
+  moveLinksStep,
   reachOnLan,
   readMovable,
   recorded,
@@ -60,30 +60,26 @@ export async function moveOntoTailnet(
   const record = await readLanRecord(here);
   const isMoving = Boolean(record?.moving);
   const status = await readMovable(cluster, isMoving);
-  const addresses = await Promise.all(
-    status.members.map(async (node) => {
-      const noted = isMoving ? record?.members[node.name] : undefined;
-      return [node.name, noted ?? (await lanAddressesOf(here, node))] as const;
-    }),
-  );
-  const known = Object.fromEntries(addresses);
-  const nodes = await Promise.all(
-    (await reachOnLan(cluster, known)).map(async (node): Promise<MovingNode> => {
-      const { host } = node;
-      return { ...node, own: host === here ? own : await readLocalHost(host, within(progress, ignore)) };
-    }),
-  );
+  const known = await concurrently(status.members, async (node) => {
+    const noted = isMoving ? record?.members[node.name] : undefined;
+    return [node.name, noted ?? (await lanAddressesOf(here, node))] as const;
+  });
+  const nodes = await concurrently(await reachOnLan(cluster, Object.fromEntries(known)), async (node) => ({
+    ...node,
+    own: node.host === here ? own : await readLocalHost(node.host, within(progress, ignore)),
+  }));
   const where = nodes.map(({ name, lan }) => `${name} (${lan.link0})`).join(", ");
   phase.absent(isMoving ? `an earlier move was interrupted: ${where}` : `on a LAN: ${where}`);
 
-  const inTailnet = await Promise.all(nodes.map(({ host }) => tailnetAddress(host)));
-  const isStaged = isMoving && !inTailnet.includes(undefined);
+  const inTailnet = await readTailnetNodes(nodes);
+  const isStaged = isMoving && inTailnet.length === nodes.length;
   await assertAccess(nodes, inTailnet);
+  const wanted = async () => new Map((await inTheTailnet(nodes)).map(({ name, address }) => [name, address]));
   const steps = [
     ...(isStaged ? [] : [...(await copyTailmox(here, nodes, options)), logInAll(here, nodes, options, ui)]),
     tryPaths(nodes),
     prepareBoot(nodes),
-    linksToTailnet(cluster, nodes),
+    moveLinksStep(cluster, nodes, { to: "tailnet", origin: lanLinks(nodes), wanted }),
     namesToTailnet(nodes),
   ];
   const plan = {
@@ -126,17 +122,11 @@ async function risksOf(nodes: readonly MovingNode[], { acceptRisks }: UpOptions)
 }
 
 /** Throws E_FIREWALL_LOCKOUT. The access between the nodes can be checked only once all of them are in the tailnet. */
-async function assertAccess(nodes: readonly MovingNode[], addresses: readonly (string | undefined)[]) {
-  const all = nodes.flatMap(({ name }, index) => {
-    const address = addresses[index];
-    return address === undefined ? [] : [{ name, address }];
+async function assertAccess(nodes: readonly MovingNode[], all: readonly { name: string; address: string }[]) {
+  await concurrently(nodes, ({ name, host, own }) => {
+    const peers = all.length === nodes.length ? all.filter((peer) => peer.name !== name) : [];
+    return assertNotLockedOut(host, host, { node: name, resolvesTo: own.facts.resolvesTo }, peers, name);
   });
-  await Promise.all(
-    nodes.map(({ name, host, own }) => {
-      const peers = all.length === nodes.length ? all.filter((peer) => peer.name !== name) : [];
-      return assertNotLockedOut(host, host, { node: name, resolvesTo: own.facts.resolvesTo }, peers, name);
-    }),
-  );
 }
 
 /** Returns the step that copies this binary to the nodes that have neither it nor a newer one. */
@@ -145,14 +135,12 @@ async function copyTailmox(
   nodes: readonly MovingNode[],
   { version }: UpOptions,
 ): Promise<Step[]> {
-  const found = await Promise.all(
-    nodes.map(async ({ host }) => {
-      if (host === here) return [];
-      const program = await programFor(host);
-      const isThere = (await hasProgram(host, program)) || (await newerThere(host, version)) !== undefined;
-      return isThere ? [] : [{ host, program }];
-    }),
-  );
+  const found = await concurrently(nodes, async ({ host }) => {
+    if (host === here) return [];
+    const program = await programFor(host);
+    const isThere = (await hasProgram(host, program)) || (await newerThere(host, version)) !== undefined;
+    return isThere ? [] : [{ host, program }];
+  });
   const lacking = found.flat();
   if (lacking.length === 0) return [];
   const step: Step = {
@@ -160,7 +148,7 @@ async function copyTailmox(
     title: `copy tailmox ${version} to ${PROGRAM} on ${lacking.map(({ host }) => host.name).join(", ")}`,
     usually: "usually 5-20 s",
     do: async () => {
-      await allEnded(lacking.map(({ host, program }) => copyProgram(host, program, version)));
+      await concurrently(lacking, ({ host, program }) => copyProgram(host, program, version));
       return "copied";
     },
   };
@@ -198,7 +186,7 @@ export function logInAll(here: Host, nodes: readonly MovingNode[], options: Move
             : error;
         }
       };
-      await allEnded(nodes.map(logIn));
+      await concurrently(nodes, logIn);
       return (await inTheTailnet(nodes)).map(({ name, address }) => `${name} ${address}`).join(", ");
     },
   };
@@ -213,29 +201,23 @@ function tryPaths(nodes: readonly MovingNode[]): Step {
     do: async () => {
       const all = await inTheTailnet(nodes);
       const pairs = all.flatMap((from) => all.filter((to) => to !== from).map((to) => ({ from, to })));
-      let closed: string[] = [];
-      // A node learns of another a few seconds after that one has logged in.
-      await poll(30_000, 1_000, async () => {
-        const found = pairs.map(async ({ from, to }) => {
-          const { stdout } = await from.host.run([...TRY_PORTS, "5", to.address, ...PORTS], {
-            timeoutMs: 20_000,
-          });
-          const missing = PORTS.filter((port) => !stdout.split("\n").includes(`${port} open`));
-          return missing.map((port) => `${from.name} cannot reach TCP ${port} on ${to.name} (${to.address})`);
+      const tryPair = async ({ from, to }: (typeof pairs)[number]) => {
+        const { stdout } = await from.host.run([...TRY_PORTS, "5", to.address, ...PORTS], {
+          timeoutMs: 20_000,
         });
-        closed = (await Promise.all(found)).flat();
-        return closed.length === 0 || undefined;
-      });
+        const missing = PORTS.filter((port) => !stdout.split("\n").includes(`${port} open`));
+        return missing.map((port) => `${from.name} cannot reach TCP ${port} on ${to.name} (${to.address})`);
+      };
+      const tryAll = async () => (await Promise.all(pairs.map(tryPair))).flat();
+      // A node learns of another a few seconds after that one has logged in.
+      const closed = await pollUntil(30_000, 1_000, tryAll, ({ length }) => length === 0);
       if (closed.length > 0) {
         throw new UserError("E_PEER_UNREACHABLE", closed.slice(0, 3).join("; "), {
           likely: "the tailnet policy or a firewall blocks the port; the cluster is still running on its LAN",
           fix: "on this node, find the cause with tailmox tailnet policy check --remote, then run the same command again",
         });
       }
-      await assertAccess(
-        nodes,
-        all.map(({ address }) => address),
-      );
+      await assertAccess(nodes, all);
       return "all ports are open";
     },
   };
@@ -251,29 +233,10 @@ function prepareBoot(nodes: readonly MovingNode[]): Step {
     usually: "usually 3 s",
     do: async (here, onProgress) => {
       const all = await inTheTailnet(nodes);
-      await allEnded(all.map(({ host }) => doMissing(corosyncOrder(), host, onProgress)));
+      await concurrently(all, ({ host }) => ensureStep(corosyncOrder(), host, onProgress));
       const fallbacks = await planLanFallbacks(all.map((node) => ({ ...node, shell: node.host })));
       await fallbacks?.do(here, onProgress);
       return "prepared";
-    },
-  };
-}
-
-function linksToTailnet(cluster: Cluster, nodes: readonly MovingNode[]): Step {
-  return {
-    name: "links",
-    title: "move corosync to the tailnet addresses, in four edits of corosync.conf",
-    why: "corosync is not restarted; an edit that fails on any node is rolled back",
-    usually: "usually 20-60 s",
-    do: async (here, onProgress) => {
-      const wanted = new Map((await inTheTailnet(nodes)).map(({ name, address }) => [name, address]));
-      const before = await readLanRecord(here);
-      await writeLanRecord(here, { moving: "tailnet", members: recorded(nodes) });
-      // After an interrupted run, some names may already resolve to the tailnet, so there is no way back here.
-      const origin = before?.moving ? undefined : lanLinks(nodes);
-      const atOrigin = () => writeLanRecord(here, undefined);
-      await moveOrReturn(cluster, nodes, { wanted, origin, atOrigin }, onProgress);
-      return "link 0 uses the tailnet";
     },
   };
 }
@@ -291,7 +254,7 @@ function namesToTailnet(nodes: readonly MovingNode[]): Step {
       for (const { name, address, dnsName, host } of all) {
         await distributeNames(host, () => namesOfAll({ name, address, dnsName }, listed));
         const step = publishAddress({ node: name, address, renewCertificate: true });
-        await doMissing(step, host, (message) => onProgress(`${name}: ${message}`));
+        await ensureStep(step, host, (message) => onProgress(`${name}: ${message}`));
       }
       await writeLanRecord(here, { moving: null, members: recorded(nodes) });
       return "all nodes publish their tailnet address";
@@ -299,37 +262,26 @@ function namesToTailnet(nodes: readonly MovingNode[]): Step {
   };
 }
 
-async function doMissing(step: Step, host: Host, onProgress: (message: string) => void): Promise<void> {
-  if (!(await step.check?.(host))) await step.do(host, onProgress);
+/** Returns the nodes that are in the tailnet, with their addresses there. */
+async function readTailnetNodes(nodes: readonly MovingNode[]) {
+  const found = nodes.map(async (node) => {
+    const facts = await readTailnet(node.host);
+    if (facts.kind !== "answers" || facts.status.state !== "Running") return [];
+    const { address, dnsName } = facts.status.self;
+    return address === undefined ? [] : [{ ...node, address, dnsName }];
+  });
+  return (await Promise.all(found)).flat();
 }
 
-async function tailnetAddress(host: Host): Promise<string | undefined> {
-  return (await readSelf(host))?.address;
-}
-
-async function readSelf(host: Host) {
-  const facts = await readTailnet(host);
-  return facts.kind === "answers" && facts.status.state === "Running" ? facts.status.self : undefined;
-}
-
-/** Throws E_TAILSCALE_DOWN. */
-function inTheTailnet(nodes: readonly MovingNode[]) {
-  return Promise.all(
-    nodes.map(async (node) => {
-      const { address, dnsName = "" } = (await readSelf(node.host)) ?? {};
-      if (address !== undefined) return { ...node, address, dnsName };
-      throw new UserError("E_TAILSCALE_DOWN", `${node.name} has no tailnet address`, {
-        likely: "Tailscale was stopped on that node, or has no internet connection",
-        fix: `on ${node.name}, check tailscale status, then run the same command again`,
-      });
-    }),
-  );
-}
-
-/** Waits for all promises to settle, and then throws the first failure. */
-async function allEnded(works: readonly Promise<unknown>[]): Promise<void> {
-  const failed = (await Promise.allSettled(works)).find((one) => one.status === "rejected");
-  if (failed) throw failed.reason;
+/** Throws E_TAILSCALE_DOWN unless all nodes are in the tailnet. */
+async function inTheTailnet(nodes: readonly MovingNode[]) {
+  const found = await readTailnetNodes(nodes);
+  const missing = nodes.find(({ name }) => !found.some((node) => node.name === name));
+  if (!missing) return found;
+  throw new UserError("E_TAILSCALE_DOWN", `${missing.name} has no tailnet address`, {
+    likely: "Tailscale was stopped on that node, or has no internet connection",
+    fix: `on ${missing.name}, check tailscale status, then run the same command again`,
+  });
 }
 
 const ignore = () => undefined;

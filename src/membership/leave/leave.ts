@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
+import { backupPath } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -9,7 +10,7 @@ import { readHolds } from "../../pve/state/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { isListed } from "../remove/forget-node.ts";
-import { backupDirectory, withShownLock } from "../shared-steps.ts";
+import { withShownLock } from "../shared-steps.ts";
 import { type Contact, connectAll, findContact, readLeaveFacts } from "./facts.ts";
 import { planLeaving } from "./plan.ts";
 import { isStandalone } from "./standalone.ts";
@@ -44,7 +45,7 @@ export interface LeaveResult {
 export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: Ui): Promise<LeaveResult> {
   const { here } = cluster;
   const phase = ui.progress.phase("Cluster", "checking all nodes");
-  const leaving = await readLeaveFacts(cluster, backupDirectory("leave"));
+  const leaving = await readLeaveFacts(cluster, backupPath("leave"));
   const { node, address, place: membership, guests, copies } = leaving;
   if (membership.kind !== "member") throw new Error("the record of an unfinished leave describes no cluster");
   const status = membership.cluster;
@@ -52,7 +53,7 @@ export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: 
   phase.ok(
     `${node} is in "${status.name}"; ${contact ? `${contact.host.name} will remove it from the cluster` : "no other node is involved"}`,
   );
-  const plan = await planLeaving(cluster, { leaving, status, contact });
+  const plan = await planLeaving(cluster, leaving, status, contact);
   const result = { node, cluster: status.name, guests, forgottenBy: contact?.host.name ?? null, copies };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   const apply = () => applySteps(here, plan.steps, ui.progress);
@@ -126,16 +127,15 @@ async function contactFor(
 }
 
 async function verify(here: Host, node: string, contact: Contact | undefined): Promise<void> {
-  const left = (await isStandalone(here)) ? [] : [`${node} is not standalone`];
-  // This host's key has been revoked, so this works only over a connection that is still open.
-  const isThere = contact && (await isListed(contact.host, node).catch(() => false));
-  const listed = isThere ? [`${contact.host.name} still lists it`] : [];
   const directories = (await here.list("/etc/pve/nodes")).filter((name) => name !== node);
-  const foreign =
-    directories.length === 0
-      ? []
-      : [`the directories of ${directories.join(", ")} are still in /etc/pve/nodes`];
-  const wrong = [...left, ...listed, ...foreign];
+  const wrong = [
+    !(await isStandalone(here)) && `${node} is not standalone`,
+    // This host's key has been revoked, so this works only over a connection that is still open.
+    contact &&
+      (await isListed(contact.host, node).catch(() => false)) &&
+      `${contact.host.name} still lists it`,
+    directories.length > 0 && `the directories of ${directories.join(", ")} are still in /etc/pve/nodes`,
+  ].filter(Boolean);
   if (wrong.length === 0) return;
   throw new UserError("E_VERIFY_FAILED", `${node} has not left yet: ${wrong.join(", ")}`, {
     likely: "another program changed the cluster at the same time",

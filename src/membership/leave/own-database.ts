@@ -3,7 +3,9 @@ import { UserError } from "../../errors.ts";
 import type { Argv, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
+import type { Failure } from "../../host/run.ts";
 import { runOrThrow } from "../../host/run.ts";
+import { FILE, WITH_PATHS } from "../../pve/database.ts";
 import type { Leaving } from "../../pve/state/leave.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { isClusterRecord, ownPart, READ_FILES } from "./own-part.ts";
@@ -45,11 +47,8 @@ export async function makeOwnDatabase(
     ),
     "commit;",
   ].join("\n");
-  const { exitCode, stderr } = await writer.run(["sqlite3", "-bail", OWN_DATABASE], {
-    timeoutMs: 60_000,
-    input: script,
-  });
-  if (exitCode !== 0) throw failed("writing the database", stderr);
+  const failure: Failure = (_, likely) => failed("writing the database", likely);
+  await runOrThrow(writer, ["sqlite3", "-bail", OWN_DATABASE], failure, { timeoutMs: 60_000, input: script });
   await assertWhole(writer, files.length - drop.size);
   await run(writer, ["sync", OWN_DATABASE]);
   return true;
@@ -62,8 +61,6 @@ function isDroppedDirectory(path: string, node: string): boolean {
     (host !== undefined && host !== node) || /^(?:ha|priv\/lock)(?:\/|$)/.test(path) || isClusterRecord(path)
   );
 }
-
-const FILE = 8;
 
 const row = z.object({
   inode: z.int().positive(),
@@ -83,10 +80,7 @@ async function readRows(writer: Writer): Promise<z.infer<typeof row>[]> {
   return rows.data;
 }
 
-const ROWS = `with recursive p(inode, path) as (
-  select inode, name from tree where parent = 0 and inode <> 0
-  union all select t.inode, p.path || '/' || t.name from tree t join p on t.parent = p.inode
-) select inode, type, path, case when path in (${READ_FILES.map((path) => `'${path}'`).join(", ")})
+const ROWS = `${WITH_PATHS} select inode, type, path, case when path in (${READ_FILES.map((path) => `'${path}'`).join(", ")})
   then hex(data) end as text from p join tree using (inode)`;
 
 /** pmxcfs refuses a database with an entry whose directory is missing. */

@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import { isInstalled, switchOff } from "../../health/index.ts";
 import type { Reader } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { waitFor } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { makeBackups } from "../../pve/backups.ts";
@@ -40,45 +40,33 @@ import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 
-interface LeaveFacts {
-  readonly leaving: Leaving;
-  readonly status: ClusterStatus;
-  readonly contact: Contact | undefined;
-}
-
 /** The steps are ordered so that leaving can be interrupted anywhere and run again. */
-export async function planLeaving(cluster: Cluster, { leaving, status, contact }: LeaveFacts): Promise<Plan> {
+export async function planLeaving(
+  cluster: Cluster,
+  leaving: Leaving,
+  status: ClusterStatus,
+  contact: Contact | undefined,
+): Promise<Plan> {
   const { here } = cluster;
   const { node, guests } = leaving;
-  const gone = new Set(guests);
-  const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone };
   const staying = (contact?.status.members ?? []).filter(({ name }) => !sameName(name, node));
   const reached = connectAll(cluster, leaving.hostKeys, staying).filter((one) => one.node.online);
   const hasLeft = await isStandalone(here);
   const shared = await sharedStorages(here, node);
   const migration = await readMigrationRevert(here);
-  const there = contact
-    ? await planForgetting(contact, {
-        ownKey: await readRootKey(here),
-        leaving,
-        parting,
-        staying,
-        reached,
-        hasLeft,
-      })
-    : { before: [], after: [] };
+  const there = contact && (await planForgetting(here, contact, leaving, { staying, reached, hasLeft }));
   const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
-  const usesHa = hasHaResources(await contact?.host.text(HA_RESOURCES), gone);
+  const usesHa = hasHaResources(await contact?.host.text(HA_RESOURCES), new Set(guests));
   const owned = guests.length === 0 ? "" : `; its ${formatGuests(guests)} will not be interrupted`;
   return {
     command: "leave",
     title: `Plan for ${node} to leave "${status.name}"`,
     steps: [
       recordAndBackUp(leaving),
-      ...there.before,
+      ...(there?.before ?? []),
       standalone(leaving, contact, reached, owned),
       ownKeys(node),
-      ...there.after,
+      ...(there?.after ?? []),
       ...(await ownName(here, node, leaving.address)),
       ...((await isInstalled(here)) ? [switchOff({ forget: false })] : []),
     ],
@@ -108,30 +96,21 @@ export async function planLeaving(cluster: Cluster, { leaving, status, contact }
  * last, because this host logs in with it.
  */
 async function planForgetting(
+  here: Reader,
   contact: Contact,
-  {
-    ownKey,
-    leaving: { node, copies, rootKeys },
-    parting,
-    staying,
-    reached,
-    hasLeft,
-  }: {
-    ownKey: string | undefined;
-    leaving: Leaving;
-    parting: Parting;
-    staying: readonly ClusterNode[];
-    reached: readonly RemainingNode[];
-    hasLeft: boolean;
-  },
+  { node, guests, copies, rootKeys }: Leaving,
+  { staying, reached, hasLeft }: { staying: ClusterNode[]; reached: RemainingNode[]; hasLeft: boolean },
 ): Promise<{ before: Step[]; after: Step[] }> {
-  const [ha, replicated, jobs, rights, haNote, knownBy] = await Promise.all([
+  const gone = new Set(guests);
+  const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone };
+  const [ha, replicated, jobs, rights, haNote, knownBy, ownKey] = await Promise.all([
     namedEntries(contact.host, HA_FILES, parting),
     replicationJobs(contact.host, parting),
     namedEntries(contact.host, JOB_FILES, parting),
     forgetRights(contact.host, parting),
     contact.host.text(HA_NOTE),
     whoKnows(node, reached),
+    readRootKey(here),
   ]);
   // Replication has a step of its own.
   const others = jobs.filter((entry) => !entry.startsWith("replication"));
@@ -244,8 +223,7 @@ function endReplication(ids: readonly string[], parting: Parting, waitMs: number
       return host.change(change, async (writer) => {
         await requestJobRemoval(writer, ids);
         onProgress("waiting for Proxmox to delete the replicas");
-        const gone = await poll(waitMs, 2_000, async () => ((await areGone(writer)) ? true : undefined));
-        if (gone) return "removed";
+        if (await waitFor(waitMs, 2_000, () => areGone(writer))) return "removed";
         await editEntries(writer, REPLICATION, parting);
         return "removed, but replicas may remain (check with pvesm list STORAGE)";
       });

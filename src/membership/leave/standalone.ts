@@ -2,7 +2,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import type { Host, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import type { Failure } from "../../host/run.ts";
-import { poll, runOrThrow } from "../../host/run.ts";
+import { runOrThrow, waitFor } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
 import { readMembership } from "../../pve/membership.ts";
@@ -12,6 +12,7 @@ import { pathsDeletedBy } from "../../pve/state/clean-up.ts";
 import type { Leaving } from "../../pve/state/leave.ts";
 import { endUnits, isOff, putBack } from "../rollback/restore.ts";
 import { ringState, untilStandalone } from "../steps/dissolve-cluster.ts";
+import { tryReadCluster } from "../steps/own-cluster.ts";
 import { makeOwnDatabase, OWN_DATABASE } from "./own-database.ts";
 import { keysOf } from "./own-part.ts";
 
@@ -89,8 +90,7 @@ export const HA_UNITS = ["pve-ha-lrm", "pve-ha-crm"];
 export async function stopHa(writer: Writer): Promise<void> {
   for (const unit of HA_UNITS) {
     await writer.run(["systemctl", "stop", "--no-block", unit], { timeoutMs: 20_000 });
-    const off = await poll(85_000, 500, async () => ((await isOff(writer, unit)) ? true : undefined));
-    if (!off) throw new Error(`${unit} did not stop`);
+    if (!(await waitFor(85_000, 500, () => isOff(writer, unit)))) throw new Error(`${unit} did not stop`);
   }
 }
 
@@ -114,10 +114,7 @@ async function restore(writer: Writer, leaving: Leaving): Promise<string | undef
   await putBack(writer, leaving);
   await runOrThrow(writer, ["systemctl", "start", "corosync", "pve-cluster"], failure);
   await writer.run(["systemctl", "start", ...HA_UNITS], { timeoutMs: 60_000 });
-  const hasRejoined = await poll(60_000, 500, async () => {
-    const membership = await readMembership(writer).catch(() => undefined);
-    return membership?.kind === "member" ? true : undefined;
-  });
+  const hasRejoined = await waitFor(60_000, 500, async () => (await tryReadCluster(writer)) !== undefined);
   return hasRejoined ? undefined : "it had not rejoined the cluster after 60 s";
 }
 

@@ -2,22 +2,24 @@ import { isIPv4 } from "node:net";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
+import { backupPath } from "../../host/host.ts";
 import { RECEIVE_STREAM } from "../../host/programs.ts";
-import { isMissing } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
+import { isThere } from "../../pve/backups.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
+import { QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { assertSameNodes, noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
-import { formatMayFail, majorityOf, spareOf } from "../../pve/quorum.ts";
+import { formatMayFail, spareOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { backupDirectory, backupStep, withShownLock } from "../shared-steps.ts";
+import { backupStep, withShownLock } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
 import {
   assertPortOpen,
@@ -93,7 +95,7 @@ export async function addQdevice(
   const missing = await missingPackages(qdevice, nodes);
   await assertReachable(qdevice, nodes);
   checking.ok(`${there.name}, ${qdevice.address}; every node can reach TCP ${QNETD_PORT}`);
-  const copies = backupDirectory("vote-add");
+  const copies = backupPath("vote-add");
   const plan = {
     command: `qdevice add ${there.name}`,
     title: `Plan to add a QDevice to "${status.name}"`,
@@ -109,8 +111,11 @@ export async function addQdevice(
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   await applyLocked(cluster, status, nodes, plan.steps, ui);
   const silent = await untilVoting(nodes, 10_000);
-  if (silent.length > 0) throw notVoting(there.name, silent);
-  return { outcome: "added", ...result, copies };
+  if (silent.length === 0) return { outcome: "added", ...result, copies };
+  throw new UserError("E_VERIFY_FAILED", `the vote of ${there.name} no longer reaches ${silent.join(", ")}`, {
+    likely: `${there.name} or its internet connection has just gone down`,
+    fix: "on this node, run tailmox doctor, or remove the QDevice again with tailmox qdevice remove",
+  });
 }
 
 /** Removes the QDevice, whoever set it up, and whatever a failed attempt has left. */
@@ -128,10 +133,10 @@ export async function removeQdeviceHere(
   const voters = status.members;
   const after = votesOfVoters(voters);
   const result = { cluster: status.name, address: address ?? null, votes: { before, after }, copies: null };
-  const isClean = address === undefined && (await nodesWithCertificates(nodes)).length === 0;
+  const isClean = address === undefined && !(await hasCertificates(nodes));
   phase.ok(`"${status.name}", ${formatVotes(before)}; ${address ? `QDevice at ${address}` : "no QDevice"}`);
   if (isClean) return { outcome: "nothing to do", ...result, sides: [] };
-  const copies = backupDirectory("vote-remove");
+  const copies = backupPath("vote-remove");
   const plan = {
     command: "qdevice remove",
     title: `Plan to remove the QDevice from "${status.name}"`,
@@ -144,8 +149,12 @@ export async function removeQdeviceHere(
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result, sides: [] };
   await applyLocked(cluster, status, nodes, plan.steps, ui);
-  if (qdeviceAddress((await cluster.corosync.read()) ?? "") !== undefined) throw stillThere();
-  return { outcome: "removed", ...result, sides: [], copies };
+  const isRemoved = qdeviceAddress((await cluster.corosync.read()) ?? "") === undefined;
+  if (isRemoved) return { outcome: "removed", ...result, sides: [], copies };
+  throw new UserError("E_VERIFY_FAILED", "corosync.conf still lists a QDevice", {
+    likely: "another program changed it at the same time",
+    fix: "run tailmox qdevice remove on this node again",
+  });
 }
 
 async function readCluster(cluster: Cluster): Promise<{ status: ClusterStatus; conf: string }> {
@@ -183,7 +192,7 @@ async function assertFit(
       fix: "use a host at another site, such as a VPS or a Raspberry Pi",
     });
   }
-  if (isMissing(apt) || apt.exitCode !== 0) {
+  if (apt.exitCode !== 0) {
     throw unfit("does not have apt", {
       likely:
         "it does not run Debian, Ubuntu or Raspberry Pi OS, and tailmox installs corosync-qnetd with apt",
@@ -244,19 +253,9 @@ async function missingPackages({ host }: QdeviceHost, nodes: readonly Host[]): P
 /** corosync-qnetd may not be installed yet, so a temporary listener accepts the test connections. */
 async function assertReachable(qdevice: QdeviceHost, nodes: readonly Host[]): Promise<void> {
   // It expects a sender that does not exist, so it closes every connection at once.
-  const listener = [
-    ...RECEIVE_STREAM,
-    "0.0.0.0",
-    String(QNETD_PORT),
-    "0.0.0.0",
-    String(CONNECT_S + 1),
-  ] as const;
+  const listener = [...RECEIVE_STREAM, "0.0.0.0", `${QNETD_PORT}`, "0.0.0.0", `${CONNECT_S + 1}`] as const;
   const listening = qdevice.host.run(listener, { timeoutMs: 20_000 });
-  try {
-    await assertPortOpen(qdevice, nodes);
-  } finally {
-    await listening;
-  }
+  await assertPortOpen(qdevice, nodes).finally(() => listening);
 }
 
 function applyLocked(
@@ -277,12 +276,9 @@ function applyLocked(
   });
 }
 
-/** The nodes on which a failed attempt has left certificates. */
-async function nodesWithCertificates(nodes: readonly Host[]): Promise<string[]> {
-  const found = nodes.map(async (node) =>
-    (await node.list("/etc/corosync")).includes("qdevice") ? [node.name] : [],
-  );
-  return (await Promise.all(found)).flat();
+/** A failed attempt may have left them. */
+async function hasCertificates(nodes: readonly Host[]): Promise<boolean> {
+  return (await Promise.all(nodes.map((node) => isThere(node, QDEVICE_DIR)))).includes(true);
 }
 
 /** Describes which side keeps quorum in a network partition (measured: docs/facts/proxmox.md#third-vote). */
@@ -300,9 +296,10 @@ function sidesOf({ members }: ClusterStatus, qdevice: string): string[] {
 
 function isOdd({ name, members }: ClusterStatus): UserError {
   const { length } = members;
-  const votes = members.reduce((sum, node) => sum + node.votes, 0);
   const why =
-    length === 1 ? "a single node always has quorum" : formatMayFail(spareOf(members, majorityOf(votes)));
+    length === 1
+      ? "a single node always has quorum"
+      : formatMayFail(spareOf(members, votesOfVoters(members).quorum));
   return new UserError(
     "E_VOTE_ODD",
     `"${name}" has ${counted(length, "node")} and does not need a QDevice: ${why}`,
@@ -318,19 +315,5 @@ function hasAnother(address: string): UserError {
   return new UserError("E_VOTE_THERE", `the cluster already has a QDevice, at ${address}`, {
     likely: "corosync supports only one QDevice",
     fix: "to replace it, run tailmox qdevice remove on this node, then run the same command again",
-  });
-}
-
-function notVoting(name: string, silent: readonly string[]): UserError {
-  return new UserError("E_VERIFY_FAILED", `the vote of ${name} no longer reaches ${silent.join(", ")}`, {
-    likely: `${name} or its internet connection has just gone down`,
-    fix: "on this node, run tailmox doctor, or remove the QDevice again with tailmox qdevice remove",
-  });
-}
-
-function stillThere(): UserError {
-  return new UserError("E_VERIFY_FAILED", "corosync.conf still lists a QDevice", {
-    likely: "another program changed it at the same time",
-    fix: "run tailmox qdevice remove on this node again",
   });
 }

@@ -3,13 +3,13 @@ import { counted, lastLines } from "../../format.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { SEND_STREAM } from "../../host/programs.ts";
 import type { Failure } from "../../host/run.ts";
-import { poll, runOrThrow } from "../../host/run.ts";
+import { pollUntil, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
 import { installQdeviceCertificates, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
-import { syncDisk } from "../../pve/publish-address.ts";
+import { syncDisk, syncNode } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 
 /** corosync-qnetd's port. */
@@ -81,11 +81,9 @@ async function install(host: Host, name: string): Promise<void> {
   });
 }
 
-async function startQnetd(host: Host): Promise<void> {
-  const unit = "corosync-qnetd";
-  await host.change({ what: `start ${unit}`, undo: `systemctl disable --now ${unit}` }, (writer) =>
-    run(writer, ["systemctl", "enable", "--now", unit]),
-  );
+function startQnetd(host: Host) {
+  const change = { what: "start corosync-qnetd", undo: "systemctl disable --now corosync-qnetd" };
+  return host.change(change, (writer) => run(writer, ["systemctl", "enable", "--now", "corosync-qnetd"]));
 }
 
 /** Throws E_VOTE_PORT, with the reason, if a node cannot connect. */
@@ -181,18 +179,12 @@ async function lastLogLines(node: Host | undefined): Promise<string> {
 }
 
 /** Returns the names of the nodes that do not get the vote within that time. */
-export async function untilVoting(nodes: readonly Reader[], ms: number): Promise<string[]> {
-  let silent: string[] = [];
-  await poll(ms, 1_000, async () => {
-    const got = await Promise.all(nodes.map(getsVote));
-    silent = nodes.filter((_, index) => !got[index]).map(({ name }) => name);
-    return silent.length === 0 ? true : undefined;
-  });
-  return silent;
-}
-
-async function getsVote(node: Reader): Promise<boolean> {
-  return (await readQuorum(node))?.device?.startsWith("A,V") ?? false;
+export function untilVoting(nodes: readonly Reader[], ms: number): Promise<string[]> {
+  const readSilent = async () => {
+    const quorums = await Promise.all(nodes.map(readQuorum));
+    return nodes.filter((_, index) => !quorums[index]?.device?.startsWith("A,V")).map(({ name }) => name);
+  };
+  return pollUntil(ms, 1_000, readSilent, ({ length }) => length === 0);
 }
 
 /** Removes the QDevice from the cluster, and its service and certificates from the nodes. */
@@ -240,11 +232,11 @@ async function configureQdevice(
     await cluster.corosync.publish(old, withQdevice(old, address), change);
   }
   const isTaken = async (node: Reader) => (await readLoadedQdevice(node)) === address;
-  const taken = await poll(30_000, 500, async () =>
-    (await Promise.all(nodes.map(isTaken))).includes(false) ? undefined : true,
+  const taken = await waitFor(30_000, 500, async () =>
+    (await Promise.all(nodes.map(isTaken))).every(Boolean),
   );
   // A node that lost power now would start with the old file, and its corosync would exit.
-  await Promise.all(nodes.map((node) => node.change({ what: "sync", undo: "nothing" }, syncDisk)));
+  await Promise.all(nodes.map(syncNode));
   if (taken) return;
   throw failed("not all nodes have loaded the new corosync.conf", "a node is offline or overloaded", {
     fix: "on this node, run tailmox doctor, then run the same command again",

@@ -1,4 +1,4 @@
-import type { PveDatabase, PveEntry } from "../../pve/database.ts";
+import { FILE, type PveDatabase, type PveEntry } from "../../pve/database.ts";
 
 /** What one side of a split brain has in /etc/pve. */
 export interface SideFiles extends PveDatabase {
@@ -130,6 +130,5 @@ function isUserFile({ path, type }: PveEntry): boolean {
   return type === FILE && !WRITTEN_BY_SERVICES.test(path);
 }
 
-const FILE = 8;
 const WRITTEN_BY_SERVICES =
   /lrm_status|^priv\/lock\/|^ha\/(?:manager_status|crm_commands)|^authkey\.pub|^priv\/authkey\.key|\.srl$|\.tmp\.\d+$|\.tailmox$/;

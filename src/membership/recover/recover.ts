@@ -10,9 +10,8 @@
  */
 
 import { UserError } from "../../errors.ts";
-import { alignColumns } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
-import { BACKUPS, type Host } from "../../host/host.ts";
+import { alignColumns, utcTime } from "../../format.ts";
+import { backupPath, type Host } from "../../host/host.ts";
 import type { Plan } from "../../host/step.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
@@ -28,9 +27,8 @@ import {
 } from "../../pve/force-quorum.ts";
 import { fencingDanger } from "../../pve/ha/fencing.ts";
 import type { Inspection } from "../../pve/inspect.ts";
-import { noCluster } from "../../pve/membership.ts";
+import { findNode, noCluster } from "../../pve/membership.ts";
 import type { Partition } from "../../pve/partitions.ts";
-import { sameName } from "../../pve/types.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
 import { backupStep } from "../shared-steps.ts";
 import { changesOf, planMerge, type SideChange, wins } from "./compare-sides.ts";
@@ -104,7 +102,7 @@ async function restoreQuorum(
   phase.warn(missing.map(formatAbsence).join("; "));
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
-  const backupDir = newBackupDir();
+  const backupDir = backupPath("recover");
   const plan = planForcedQuorum(own, missing, backupDir);
   const result = {
     cluster: facts.name,
@@ -160,7 +158,7 @@ async function resolveSplitBrain(
   const discarded = sides.filter((side) => side !== kept);
   await assertCanDiscard(kept, discarded);
   const merges = discarded.map((side) => planMerge(side.files, kept.files, side.names));
-  const backupDir = interrupted?.backupDir ?? newBackupDir();
+  const backupDir = interrupted?.backupDir ?? backupPath("recover");
   const plan = planSplitBrain({ kept, discarded, merges, backupDir });
   const result = {
     cluster: clusterName,
@@ -194,7 +192,7 @@ function sideLines(sides: readonly Side[], changes: readonly (readonly SideChang
       side.quorate ? "yes" : "no",
       `${running} of ${countOwnGuests(side)}`,
       String(side.files.version),
-      `${own.length}${last === 0 ? "" : `, last ${new Date(last * 1000).toISOString().slice(0, 16).replace("T", " ")}`}`,
+      `${own.length}${last === 0 ? "" : `, last ${utcTime(last * 1000)}`}`,
     ];
   });
   const head = ["", "votes", "quorate", "guests running", "version", "own changes (UTC)"];
@@ -261,19 +259,9 @@ async function assertCanDiscard(kept: Side, discarded: readonly Side[]): Promise
 /** Resolves the name or address that the user gave. Throws E_NO_SUCH_NODE or E_MEMBER_UNREACHED. */
 function resolveNodeName(wanted: string | undefined, { facts, shells }: Inspection): string | undefined {
   if (wanted === undefined) return undefined;
-  const node = facts.members.find(({ name, address }) => sameName(name, wanted) || address === wanted);
-  if (!node) {
-    throw new UserError("E_NO_SUCH_NODE", `"${facts.name}" has no node named ${wanted}`, {
-      likely: `its nodes are ${facts.members.map(({ name }) => name).join(", ")}`,
-      fix: "use one of these names",
-    });
-  }
+  const node = findNode(facts, wanted, ({ address }) => address);
   if (!shells.has(node.name)) throw notReached(node.name);
   return node.name;
-}
-
-function newBackupDir(): string {
-  return `${BACKUPS}/recover-${new Date(clock.now()).toISOString().replace(/[:.]/g, "-")}`;
 }
 
 function notReached(name: string): UserError {

@@ -17,7 +17,7 @@ import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
-import { poll, runOrThrow } from "../../host/run.ts";
+import { runOrThrow, waitFor } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { makeBackups } from "../../pve/backups.ts";
@@ -25,10 +25,10 @@ import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { forceQuorum, formatNames } from "../../pve/force-quorum.ts";
-import { parseMembers } from "../../pve/membership.ts";
 import type { PartitionNode } from "../../pve/partitions.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
 import { endUnits } from "../rollback/restore.ts";
+import { tryReadMembers } from "../steps/own-cluster.ts";
 import { type MergePlan, planMerge } from "./compare-sides.ts";
 import { firstName, readSideFiles, type Side, YIELDS_TO } from "./facts.ts";
 import SWAP_DATABASE from "./swap-database.sh" with { type: "text" };
@@ -109,17 +109,12 @@ function backUp(members: readonly PartitionNode[], backupDir: string): Step {
     title: `back up /etc/pve on ${members.map(({ facts }) => facts.name).join(" and ")} to ${backupDir}`,
     usually: "usually 2 s",
     do: async () => {
-      await Promise.all(
-        members.map(({ shell }) =>
-          shell.change(
-            { what: `back up /etc/pve to ${backupDir}`, undo: `rm -r ${backupDir}` },
-            async (writer) => {
-              // This is the last file that a backup gets, so it marks a complete one.
-              if (!(await writer.list(backupDir)).includes("digests")) await makeBackups(writer, backupDir);
-            },
-          ),
-        ),
-      );
+      const change = { what: `back up /etc/pve to ${backupDir}`, undo: `rm -r ${backupDir}` };
+      const save = async (writer: Writer) => {
+        // This is the last file that a backup gets, so it marks a complete one.
+        if (!(await writer.list(backupDir)).includes("digests")) await makeBackups(writer, backupDir);
+      };
+      await Promise.all(members.map(({ shell }) => shell.change(change, save)));
       return "saved";
     },
   };
@@ -154,27 +149,23 @@ async function mergeSide(side: Side, kept: Side, backupDir: string): Promise<num
   const [theirs, ours] = await Promise.all([readSideFiles(side), readSideFiles(kept)]);
   const { merged, aside } = planMerge(theirs, ours, side.names);
   if (aside.length > 0) {
-    await from.change(
-      { what: `save ${counted(aside.length, "file")} in ${backupDir}/aside`, undo: "nothing" },
-      async (writer) => {
-        await runOrThrow(writer, ["install", "-d", "-m", "0700", `${backupDir}/aside`], failed);
-        const paths = aside.map(({ path }) => `./${path}`);
-        const tar: Argv = ["tar", "-x", "-C", `${backupDir}/aside`, "-f", `${backupDir}/etc-pve.tar`];
-        await runOrThrow(writer, [...tar, "--", ...paths], failed);
-      },
-    );
+    const change = { what: `save ${counted(aside.length, "file")} in ${backupDir}/aside`, undo: "nothing" };
+    await from.change(change, async (writer) => {
+      await runOrThrow(writer, ["install", "-d", "-m", "0700", `${backupDir}/aside`], failed);
+      const paths = aside.map(({ path }) => `./${path}`);
+      const tar: Argv = ["tar", "-x", "-C", `${backupDir}/aside`, "-f", `${backupDir}/etc-pve.tar`];
+      await runOrThrow(writer, [...tar, "--", ...paths], failed);
+    });
   }
   if (merged.length === 0) return 0;
   const undo = `restore the files from ${backupDir}/etc-pve.tar`;
-  await to.change(
-    { what: `merge ${counted(merged.length, "file")} from ${formatNames(side)}`, undo },
-    async (writer) => {
-      for (const { path } of merged) {
-        const text = await from.text(`/etc/pve/${path}`);
-        if (text !== undefined) await updatePveFile(writer, `/etc/pve/${path}`, () => text);
-      }
-    },
-  );
+  const what = `merge ${counted(merged.length, "file")} from ${formatNames(side)}`;
+  await to.change({ what, undo }, async (writer) => {
+    for (const { path } of merged) {
+      const text = await from.text(`/etc/pve/${path}`);
+      if (text !== undefined) await updatePveFile(writer, `/etc/pve/${path}`, () => text);
+    }
+  });
   return merged.length;
 }
 
@@ -207,21 +198,16 @@ function replaceDatabases(members: readonly PartitionNode[], kept: Side, backupD
 }
 
 /** The database travels as base64. It contains keys, so it is never passed as an argument and never logged. */
-async function exportDatabase(
-  source: Host,
-  backupDir: string,
-): Promise<{ database: string; version: string }> {
+function exportDatabase(source: Host, backupDir: string): Promise<{ database: string; version: string }> {
   const file = `${backupDir}/for-the-others.db`;
-  return source.change(
-    { what: "export the database for the other nodes", undo: `rm ${file}` },
-    async (writer) => {
-      await runOrThrow(writer, [...COPY_DATABASE, file], failed);
-      const { stdout: version } = await runOrThrow(writer, ["sqlite3", file, CHECK], failed);
-      const { stdout: database } = await runOrThrow(writer, ["sh", "-c", PACK, "tailmox", file], failed);
-      await runOrThrow(writer, ["rm", "-f", "--", file], failed);
-      return { database, version: version.trim().replace(/^ok\n/, "") };
-    },
-  );
+  const change = { what: "export the database for the other nodes", undo: `rm ${file}` };
+  return source.change(change, async (writer) => {
+    await runOrThrow(writer, [...COPY_DATABASE, file], failed);
+    const { stdout: version } = await runOrThrow(writer, ["sqlite3", file, CHECK], failed);
+    const { stdout: database } = await runOrThrow(writer, ["sh", "-c", PACK, "tailmox", file], failed);
+    await runOrThrow(writer, ["rm", "-f", "--", file], failed);
+    return { database, version: version.trim().replace(/^ok\n/, "") };
+  });
 }
 
 const CHECK = "pragma integrity_check; select version from tree where inode = 0";
@@ -244,10 +230,7 @@ async function swapDatabase(writer: Writer, database: string, version: string): 
     timeoutMs: 120_000,
     failure: failed,
   });
-  const mounted = await poll(30_000, 300, async () => {
-    const text = await writer.text("/etc/pve/.members").catch(() => undefined);
-    return parseMembers(text ?? "") ? true : undefined;
-  });
+  const mounted = await waitFor(30_000, 300, async () => (await tryReadMembers(writer)) !== undefined);
   if (!mounted) throw failed("systemctl start pve-cluster", "/etc/pve was not mounted within 30 s");
 }
 
@@ -274,11 +257,7 @@ function startCorosync(discarded: readonly Side[], kept: Side): Step {
         ),
       );
       onProgress(`waiting for ${names} to reconnect to ${firstName(kept)}`);
-      const hasJoined = await poll(
-        45_000,
-        500,
-        async () => (await isReconnected(kept, discarded)) || undefined,
-      );
+      const hasJoined = await waitFor(45_000, 500, () => isReconnected(kept, discarded));
       return hasJoined ? "reconnected" : "not connected yet";
     },
   };

@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { backupPath } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -13,7 +14,7 @@ import { formatAway } from "../../pve/planned-absence.ts";
 import { failoversWith, isOpen } from "../../pve/state/failovers.ts";
 import { sameName } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
-import { backupDirectory, withShownLock } from "../shared-steps.ts";
+import { withShownLock } from "../shared-steps.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
 import { formatVotes, type Votes, votersWithout, votesNow, votesOfVoters } from "../votes.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
@@ -61,7 +62,7 @@ export async function removeFromCluster(
   const voters = votersWithout(status, listed);
   const votes = { before: votesNow(status), after: votesOfVoters(voters) };
   phase.ok(`"${status.name}", ${formatVotes(votes.before)}; ${node} is offline`);
-  const backup = backupDirectory(`remove-${node}`);
+  const backup = backupPath(`remove-${node}`);
   const plan = planRemoval(cluster, facts, backup, options.plane);
   const losses = [
     ...plan.losses,

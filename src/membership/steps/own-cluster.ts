@@ -1,6 +1,6 @@
 import type { Reader } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
-import { parseMembers, readMembership } from "../../pve/membership.ts";
+import { readMembers, readMembership } from "../../pve/membership.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 
 /* These read a host whose pmxcfs may be restarting. They never throw, and undefined does not prove anything. */
@@ -10,8 +10,8 @@ export async function tryReadCluster(reader: Reader): Promise<ClusterStatus | un
   return membership?.kind === "member" ? membership.cluster : undefined;
 }
 
-export async function tryReadMembers(reader: Reader) {
-  return parseMembers((await reader.text("/etc/pve/.members").catch(() => undefined)) ?? "");
+export function tryReadMembers(reader: Reader) {
+  return readMembers(reader).catch(() => undefined);
 }
 
 /** Returns false if the host has no quorum after 30 s. */

@@ -19,16 +19,14 @@ interface CorosyncConf {
 /** Parses a corosync.conf. Returns undefined unless it has a totem section with a cluster name. */
 export function parseCorosyncConf(text: string): CorosyncConf | undefined {
   const root = parseSections(text);
-  const totem = root?.sections.find(({ name }) => name === "totem");
+  const totem = sectionAt(root, "totem");
   const clusterName = totem?.keys.get("cluster_name");
-  if (!root || !totem || clusterName === undefined) return undefined;
-  const nodelist = root.sections.find(({ name }) => name === "nodelist");
-  const quorum = root.sections.find(({ name }) => name === "quorum");
+  if (!totem || clusterName === undefined) return undefined;
   return {
     clusterName,
     configVersion: Number(totem.keys.get("config_version") ?? 0),
-    nodes: (nodelist?.sections ?? []).filter(({ name }) => name === "node").map(confNode),
-    qdevice: (quorum?.sections ?? []).some(({ name }) => name === "device"),
+    nodes: (sectionAt(root, "nodelist")?.sections ?? []).filter(({ name }) => name === "node").map(confNode),
+    qdevice: sectionAt(root, "quorum", "device") !== undefined,
   };
 }
 
@@ -68,6 +66,11 @@ export function parseSections(text: string): Section | undefined {
     }
   }
   return open.length === 1 ? root : undefined;
+}
+
+/** Descends through the first section of each name. */
+export function sectionAt(root: Section | undefined, ...path: readonly string[]): Section | undefined {
+  return path.reduce((parent, name) => parent?.sections.find((one) => one.name === name), root);
 }
 
 function confNode({ keys }: Section): ConfNode {
@@ -152,39 +155,46 @@ const OPENS = /^\s*([^\s:{}#]+)\s*\{\s*(?:#.*)?\r?\n?$/;
 const CLOSES = /^\s*\}\s*(?:#.*)?\r?\n?$/;
 const PAIR = /^(\s*([^\s:{}#]+):[ \t]+)([^\s#{}](?:[^#{}\r\n]*[^\s#{}])?)\s*(?:#.*)?\r?\n?$/;
 
+/** Returns the lines of a section, including its braces, or none for no section. */
+export function linesOf(lines: readonly ConfLine[], section: ConfSection | undefined): ConfLine[] {
+  const isOwn = (line: ConfLine) => line.kind !== "nothing" && line.section === section;
+  return section ? lines.slice(lines.findIndex(isOwn), lines.findLastIndex(isOwn) + 1) : [];
+}
+
 /** Returns a node's section with its braces, or undefined if it is not listed. Throws as `corosyncLines` does. */
 export function nodeSection(text: string, name: string): string | undefined {
   const lines = corosyncLines(text);
-  const span = nodeSpan(lines, name);
-  return span && textOf(lines.slice(span.from, span.to + 1));
+  return textOf(linesOf(lines, findNode(lines, name))) || undefined;
 }
 
 /** Removes a node and increments config_version. Throws as `corosyncLines` does. */
 export function withoutNode(text: string, name: string): string {
   const lines = corosyncLines(text);
-  const span = nodeSpan(lines, name);
-  return textOf(withNextVersion(span ? lines.toSpliced(span.from, span.to + 1 - span.from) : lines));
+  return textOf(withNextVersion(withoutSection(lines, findNode(lines, name))));
 }
 
 /** Adds a node's section with this address on link 0, and increments config_version. Throws as `corosyncLines` does. */
 export function withNode(text: string, section: string, address: string): string {
   const moved = section.replace(/^(\s*ring0_addr:[ \t]+)\S+/m, (_, head: string) => `${head}${address}`);
   const lines = corosyncLines(text);
-  const at = lines.findIndex((line) => line.kind === "opens" && line.section.name === "nodelist");
-  if (at < 0) throw notUnderstood("it has no nodelist section");
-  const raisedLines = withNextVersion(lines);
-  return textOf(raisedLines.slice(0, at + 1)) + moved + textOf(raisedLines.slice(at + 1));
+  return withFirst(withNextVersion(lines), onlySection(lines, "nodelist"), moved);
 }
 
-function nodeSpan(lines: readonly ConfLine[], name: string): { from: number; to: number } | undefined {
-  const pair = lines.find(
-    (line) =>
-      line.kind === "pair" && line.section.name === "node" && line.key === "name" && line.value.text === name,
-  );
-  if (pair?.kind !== "pair") return undefined;
-  const indexOf = (kind: "opens" | "closes") =>
-    lines.findIndex((line) => line.kind === kind && line.section === pair.section);
-  return { from: indexOf("opens"), to: indexOf("closes") };
+function findNode(lines: readonly ConfLine[], name: string): ConfSection | undefined {
+  return lines
+    .filter((line) => line.kind === "pair")
+    .find(({ section, key, value }) => section.name === "node" && key === "name" && value.text === name)?.section;
+}
+
+function withoutSection(lines: readonly ConfLine[], section: ConfSection | undefined): ConfLine[] {
+  const removed = linesOf(lines, section);
+  return lines.filter((line) => !removed.includes(line));
+}
+
+/** Returns the text of the file, with `block` at the beginning of the section. */
+function withFirst(lines: readonly ConfLine[], section: ConfSection, block: string): string {
+  const [opens] = linesOf(lines, section);
+  return lines.map((line) => (line === opens ? line.text + block : line.text)).join("");
 }
 
 function withNextVersion(lines: readonly ConfLine[]): readonly ConfLine[] {
@@ -209,22 +219,14 @@ export interface ConfEdit {
  * link.
  */
 export function editCorosyncConf(text: string, edit: ConfEdit): string {
-  const lines = corosyncLines(text);
-  const totem = onlySection(lines, "totem");
-  assertOneLink(lines, totem);
-  const interfaceSection = sectionsOf(lines, totem, "interface")[0];
-  const inTotem = editSection(lines, totem, edit.totem);
-  const edited = interfaceSection
-    ? editSection(inTotem, interfaceSection, edit.link)
-    : withInterface(inTotem, totem, edit.link);
-  return textOf(edited);
+  const { lines, totem, link } = parseSingleLink(text);
+  const edited = editSection(lines, totem, edit.totem);
+  return textOf(link ? editSection(edited, link, edit.link) : withInterface(edited, totem, edit.link));
 }
 
 /** Returns the address of the QDevice host, or undefined if there is no QDevice. */
 export function qdeviceAddress(text: string): string | undefined {
-  const quorum = parseSections(text)?.sections.find(({ name }) => name === "quorum");
-  const device = quorum?.sections.find(({ name }) => name === "device");
-  return device?.sections.find(({ name }) => name === "net")?.keys.get("host");
+  return sectionAt(parseSections(text), "quorum", "device", "net")?.keys.get("host");
 }
 
 /**
@@ -234,21 +236,12 @@ export function qdeviceAddress(text: string): string | undefined {
  */
 export function withQdevice(text: string, host: string | undefined): string {
   const lines = corosyncLines(text);
-  const [totem, quorum] = [onlySection(lines, "totem"), onlySection(lines, "quorum")];
+  const quorum = onlySection(lines, "quorum");
   const other = TIE_KEYS.find((key) => pairOf(lines, quorum, key) !== undefined);
   if (other !== undefined && host !== undefined)
     throw notUnderstood(`the quorum section sets ${other}, which cannot be combined with a QDevice`);
-  const version = numberOf(pairOf(lines, totem, "config_version")) ?? 0;
-  const [device] = sectionsOf(lines, quorum, "device");
-  const edge = (kind: "opens" | "closes", section: ConfSection) =>
-    lines.findIndex((line) => line.kind === kind && line.section === section);
-  const withoutDevice = device
-    ? [...lines.slice(0, edge("opens", device)), ...lines.slice(edge("closes", device) + 1)]
-    : lines;
-  const edited = editSection(withoutDevice, totem, { config_version: version + 1 });
-  const at = edited.findIndex((line) => line.kind === "opens" && line.section === quorum) + 1;
-  const block = host === undefined ? [] : [{ text: deviceSection(host) }];
-  return [...edited.slice(0, at), ...block, ...edited.slice(at)].map((line) => line.text).join("");
+  const edited = withNextVersion(withoutSection(lines, sectionsOf(lines, quorum, "device")[0]));
+  return withFirst(edited, quorum, host === undefined ? "" : deviceSection(host));
 }
 
 /** corosync refuses a QDevice in combination with these keys (votequorum(5)). */
@@ -269,10 +262,7 @@ function deviceSection(host: string): string {
 
 /** Returns the edit that would revert `edit`: the present values of its keys. Throws as `editCorosyncConf` does. */
 export function presentValues(text: string, edit: ConfEdit): ConfEdit {
-  const lines = corosyncLines(text);
-  const totem = onlySection(lines, "totem");
-  assertOneLink(lines, totem);
-  const link = sectionsOf(lines, totem, "interface")[0];
+  const { lines, totem, link } = parseSingleLink(text);
   const now = (section: ConfSection | undefined, keys: ConfEdit["totem"]) =>
     Object.fromEntries(
       Object.keys(keys).map((key) => [key, section ? numberOf(pairOf(lines, section, key)) : null]),
@@ -330,10 +320,9 @@ function newPair(lines: readonly ConfLine[], section: ConfSection, key: string, 
   const neighbour = lines.findLast((line) => line.kind === "pair" && line.section === section);
   const opening = lines.find((line) => line.kind === "opens" && line.section === section);
   const indent = neighbour ? indentOf(neighbour) : `${indentOf(opening)}  `;
-  const text = `${indent}${key}: ${value}${lineEnd(neighbour ?? opening)}`;
-  const start = `${indent}${key}: `.length;
-  const span = { start, end: start + String(value).length, text: String(value) };
-  return { kind: "pair", section, key, text, value: span };
+  const head = `${indent}${key}: `;
+  const empty = { start: head.length, end: head.length, text: "" };
+  return withValue({ kind: "pair", section, key, text: head + lineEnd(neighbour ?? opening), value: empty }, value);
 }
 
 /** Appends an interface section for link 0 to a totem section that has none. */
@@ -377,7 +366,9 @@ function sectionsOf(lines: readonly ConfLine[], parent: ConfSection, name: strin
 }
 
 /** With a second link, tailmox's long ping timeouts would keep corosync from switching to it in time. */
-function assertOneLink(lines: readonly ConfLine[], totem: ConfSection): void {
+function parseSingleLink(text: string) {
+  const lines = corosyncLines(text);
+  const totem = onlySection(lines, "totem");
   const interfaces = sectionsOf(lines, totem, "interface");
   const pairs = lines.filter((line): line is Pair => line.kind === "pair");
   const second = pairs.find(({ key }) => /^ring[1-7]_addr$/.test(key));
@@ -389,6 +380,7 @@ function assertOneLink(lines: readonly ConfLine[], totem: ConfSection): void {
   if (number && number.value.text !== "0") throw otherLinks(`its interface is link ${number.value.text}`);
   const transport = pairOf(lines, totem, "transport")?.value.text ?? "knet";
   if (transport !== "knet") throw otherLinks(`its transport is ${transport}, not knet`);
+  return { lines, totem, link };
 }
 
 function otherLinks(what: string): UserError {

@@ -8,7 +8,7 @@ export interface Section {
   readonly settings: readonly Setting[];
 }
 
-/** A key may be there several times, as "map" is in a resource mapping. */
+/** A key may appear several times, as "map" does in a resource mapping. */
 type Setting = readonly [key: string, value: string];
 
 export function parseSections(text: string): Section[] {
@@ -19,12 +19,12 @@ export function setting({ settings }: Section, key: string): string | undefined 
   return settings.find(([name]) => name === key)?.[1];
 }
 
-/** Whether a switch is set, in the words that Proxmox takes for it; `disable` it writes without any. */
+/** Whether a boolean is true, in any spelling that Proxmox accepts. It writes `disable` without a value. */
 export function isOn(section: Section, key: string): boolean {
   return /^(?:1|on|yes|true)?$/i.test(setting(section, key) ?? "0");
 }
 
-/** With this value, in its place where the key is there already; undefined removes it. */
+/** Sets a key, which keeps its position if it exists already. Undefined removes it. */
 export function withSetting(section: Section, key: string, value: string | undefined): Section {
   const isThere = section.settings.some(([name]) => name === key);
   const settings = section.settings.flatMap((one): Setting[] => {
@@ -38,7 +38,7 @@ export function isSameSection(one: Section, other: Section): boolean {
   return format(one) === format(other);
 }
 
-/** Puts these sections into the text: in the place of those of the same id, else at its end. The rest stays as it is. */
+/** Replaces the sections that have the same IDs, and appends the others. The rest of the text stays as it is. */
 export function putSections(text: string, sections: readonly Section[]): string {
   const left = new Map(sections.map((section) => [section.id, section]));
   const before = editBlocks(text, (section) => {
@@ -51,10 +51,10 @@ export function putSections(text: string, sections: readonly Section[]): string 
   return `${before}${gap}${[...left.values()].map(format).join("\n")}`;
 }
 
-/** What becomes of a section: undefined takes it out, keys that are null go, others are set. */
+/** The change to a section. Undefined deletes the section, and null deletes a key. */
 export type SectionEdit = { readonly [key: string]: string | null } | undefined;
 
-/** The text with some sections changed; all others stay byte for byte. */
+/** Changes some sections. All others stay byte for byte. */
 export function editSections(text: string, edit: (section: Section) => SectionEdit): string {
   return editBlocks(text, (section) => {
     const changes = edit(section);
@@ -66,7 +66,7 @@ export function editSections(text: string, edit: (section: Section) => SectionEd
   });
 }
 
-/** The sections that one text has otherwise than the other, or not at all. */
+/** Returns the sections of `before` that are different or missing in `after`. */
 export function changedSections(before: string, after: string): Section[] {
   const kept = new Set(parseSections(after).map(format));
   return parseSections(before).filter((section) => !kept.has(format(section)));
@@ -87,7 +87,7 @@ function editBlocks(text: string, edit: (section: Section) => Section | undefine
     .join("");
 }
 
-/** The lines of a section with its new settings; comments, and lines that stay as they are, keep each byte. */
+/** Formats a section with its new settings. Comments and unchanged lines stay byte for byte. */
 function rewritten({ section, head, lines }: Block, changed: Section): string {
   const left = [...changed.settings];
   const take = (found: number) => left.splice(found, 1)[0];
@@ -102,7 +102,7 @@ function rewritten({ section, head, lines }: Block, changed: Section): string {
   });
   const isNamedSame = section?.id === changed.id && section.type === changed.type;
   const before = [isNamedSame ? head : headOf(changed), ...kept].join("");
-  // The last line of a file may have no end.
+  // The last line of a file may have no line break.
   const gap = left.length === 0 || before.endsWith("\n") ? "" : "\n";
   return `${before}${gap}${left.map(lineOf).join("")}`;
 }
@@ -119,7 +119,7 @@ function lineOf([key, value]: Setting): string {
   return `\t${`${key} ${value}`.trimEnd()}\n`;
 }
 
-/** A section as it is written, and what stands behind it until the next; without one what stands before the first. */
+/** The text of a section, and the `rest` up to the next one. The first block has only the text before all sections. */
 interface Block {
   readonly section: (Section & { readonly settings: Setting[] }) | undefined;
   readonly head: string;
@@ -128,14 +128,13 @@ interface Block {
 }
 
 /**
- * As Proxmox reads them (PVE::SectionConfig): an empty line ends a section, comments are passed over wherever they stand,
- * and so is a line that says nothing.
+ * Splits the text as Proxmox does (PVE::SectionConfig). An empty line ends a section. Comments are skipped wherever they
+ * are, and so are lines with only white space.
  */
 function blocksOf(text: string): readonly Block[] {
   const blocks: Block[] = [{ section: undefined, head: "", lines: [], rest: "" }];
   for (const line of text.match(/[^\n]*\n|[^\n]+$/g) ?? []) {
     const last = blocks.at(-1);
-    const words = line.trim();
     const isOpen = last?.section !== undefined && last.rest === "" && line !== "\n";
     if (isOpen) {
       const [, key, value = ""] = /^[ \t]+([^\s#]\S*)\s*(.*)$/.exec(line.trimEnd()) ?? [];
@@ -144,7 +143,7 @@ function blocksOf(text: string): readonly Block[] {
       if (setting) last.section?.settings.push(setting);
       continue;
     }
-    const [, type, id] = /^(?:([\w-]+):\s*)?([^\s#]\S*)$/.exec(words) ?? [];
+    const [, type, id] = /^(?:([\w-]+):\s*)?([^\s#]\S*)$/.exec(line.trim()) ?? [];
     if (id !== undefined && !/^\s/.test(line))
       blocks.push({ section: { type, id, settings: [] }, head: line, lines: [], rest: "" });
     else if (last) last.rest += line;

@@ -3,10 +3,11 @@
  * and releases it again within a single command, so that a run that is killed or loses its connection leaves no lock.
  * Sources: docs/facts/proxmox.md#cluster-file-system and docs/facts/proxmox.md#corosync-conf.
  */
+
 import { UserError } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Reader, Writer } from "../../host/host.ts";
-import { type Failure, poll, runOrThrow } from "../../host/run.ts";
+import { type Failure, poll, runOrThrow, waitFor } from "../../host/run.ts";
 import script from "./change-pve.pl" with { type: "text" };
 import { readPveFile } from "./pve-files.ts";
 
@@ -69,13 +70,12 @@ export async function movePveFile(writer: Writer, from: string, to: string): Pro
 
 /** Waits until a file's lock is free or has expired, and returns false if another program keeps it. Throws E_PVE_WRITE. */
 export async function untilUnlocked(writer: Writer, path: string): Promise<boolean> {
-  const isFree = await poll(STALE_LOCK_MS, 500, async () => {
+  return waitFor(STALE_LOCK_MS, 500, async () => {
     const text = await writer.text(path);
     const outcome = await swapPveFile(writer, path, text, text);
     if (outcome.kind === "failed") throw writeFailed(`waiting for ${lockPath(path)}`, outcome.reason);
-    return outcome.kind === "locked" ? undefined : true;
+    return outcome.kind !== "locked";
   });
-  return isFree ?? false;
 }
 
 export async function isLocked(reader: Reader, path: string): Promise<boolean> {

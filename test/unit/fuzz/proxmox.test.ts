@@ -6,9 +6,10 @@ import { isFirewallOn } from "../../../src/membership/import/firewall-settings.t
 import { mergePve } from "../../../src/membership/import/merge.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { macsOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
-import { describeCluster, parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
+import { describeCluster, parseMembers } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
+import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { CREATED_STATE } from "../../../src/pve/state/created.ts";
 import { daysLeft } from "../../../src/pve/web-certificate.ts";
 import { ownConfig } from "../membership/import/samples.ts";

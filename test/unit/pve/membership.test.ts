@@ -1,12 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
-import {
-  describeCluster,
-  parseMembers,
-  parsePvecmStatus,
-  readMembership,
-} from "../../../src/pve/membership.ts";
+import { describeCluster, parseMembers, readMembership } from "../../../src/pve/membership.ts";
 import { awayIn } from "../../../src/pve/planned-absence.ts";
+import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../src/pve/state/planned-absence.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 

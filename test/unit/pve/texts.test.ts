@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
-import { parseMembers, parsePvecmStatus } from "../../../src/pve/membership.ts";
+import { parseMembers } from "../../../src/pve/membership.ts";
 import {
   isNodeName,
   parsePublishedAddress,
@@ -11,6 +11,7 @@ import {
   readPublishedAddress,
 } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
+import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
 const VERSIONS = { pve8: "8.4.21", pve9: "9.2.11" } as const;
