@@ -2,10 +2,13 @@ import { resolve } from "node:path";
 import { z } from "zod";
 import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { listLines, listReplicas } from "../guests/replication/list.ts";
+import { formatGuests, wrap } from "../format.ts";
+import { listReplicas } from "../guests/replication/list.ts";
+import { listLines } from "../guests/replication/list-lines.ts";
 import {
   type Applied,
   importSeed,
@@ -60,6 +63,10 @@ const replicateFlags = {
   ],
   stop: ["--remove", "stop replicating, and delete the replica"],
   keep: ["--keep", "with --remove: keep the replica on NODE"],
+  acceptRisk: riskFlag({
+    "no-system-disk":
+      "Replicate the other disks of a guest whose system disk is not replicated. It cannot start from them.",
+  }),
   service: ["--service", ""],
   snippets: ["--snippets", ""],
   ...changeFlags,
@@ -68,12 +75,15 @@ type ReplicateFlags = Given<typeof replicateFlags>;
 
 export const replicateCommand = defineCommand({
   name: "replicate",
-  summary: "Replicate guests to another node, or list the replicas.",
+  summary: "Replicate guests to another node, or list their protection.",
   args: "[VMID... NODE]",
   flags: replicateFlags,
   help: `The initial sync runs in the background, and resumes after a network outage or
 a reboot. Proxmox's storage replication then keeps the replica up to date. Both
 nodes need ZFS. Replication is not a backup: deletions are replicated as well.
+
+Without arguments, it lists for each guest whether it would start on another
+node if its own failed, from which data, and without what.
 
 --rate also limits the later runs, but Proxmox raises a limit below 8 Mbit/s to
 that value. More: tailmox help replication
@@ -155,15 +165,27 @@ async function change(
     ? importSeed(cluster, { ...options, seedFrom }, context)
     : flags.stop
       ? removeReplicas(cluster, options, context)
-      : replicateGuests(cluster, { ...options, window: flags.only, seedTo }, context));
-  const { outcome, details } = applied;
-  return { outcome, result: { outcome, ...details }, lines: ["", ...closingLines(applied, target, seedTo)] };
+      : replicateGuests(
+          cluster,
+          { ...options, window: flags.only, seedTo, mayLackSystemDisk: flags.acceptRisk.length > 0 },
+          context,
+        ));
+  const { outcome, details, unprotected = [] } = applied;
+  const warning = `!! As things are, ${formatGuests(unprotected)} cannot start on ${target}. See the fixes above.`;
+  const lines = [
+    ...closingLines(applied, target, seedTo),
+    ...(unprotected.length > 0 ? wrap(warning, "", "   ") : []),
+  ];
+  return { outcome, result: { outcome, ...details }, lines: ["", ...lines] };
 }
 
-function closingLines({ outcome, warnings }: Applied, target: string, seedTo = ""): string[] {
+function closingLines({ outcome, warnings, unprotected }: Applied, target: string, seedTo = ""): string[] {
   switch (outcome) {
     case "nothing to do":
-      return [...warnings, "Nothing to do."];
+      return [
+        ...warnings.flatMap((line) => wrap(line, "", "   ")),
+        unprotected?.length ? "There is nothing more to replicate." : "Nothing to do.",
+      ];
     case "dry run":
       return ["Dry run: nothing was changed."];
     case "queued":

@@ -1,4 +1,5 @@
 import { UserError } from "../errors.ts";
+import { gather } from "../host/gather.ts";
 import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Ui } from "../host/ui.ts";
@@ -9,7 +10,9 @@ import type { ClusterFacts } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
+import { readGuestFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
+import { CONFIG_PROBES, parseGuestConfigs } from "./guest-configs.ts";
 import { doctorLines, standaloneLines } from "./report.ts";
 
 export interface Diagnosis {
@@ -23,11 +26,12 @@ export interface Diagnosis {
   readonly inspection: Inspection | undefined;
 }
 
-/** Inspects every node, waiting at most `withinMs`, and finds what is wrong. It changes nothing. */
+/** Inspects every node, waiting at most `withinMs` for each of two questions, and finds what is wrong. It changes nothing. */
 export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promise<Diagnosis> {
-  const [inspection, local] = await Promise.all([
+  const [inspection, local, configs] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
     readLocalStateFindings(cluster.here),
+    gather(cluster.here, CONFIG_PROBES, withinMs),
   ]);
   if (!inspection) {
     const findings = diagnose(await inspectHost(cluster.here, withinMs), [...STANDALONE_CHECKS, () => local]);
@@ -35,7 +39,8 @@ export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promi
     return { findings, lines: standaloneLines(findings), result, inspection };
   }
   const { facts } = inspection;
-  const findings = diagnose(facts, [...CHECKS, () => local]);
+  const guests = await readGuestFindings(cluster, inspection, parseGuestConfigs(configs?.answers), withinMs);
+  const findings = diagnose(facts, [...CHECKS, () => local, () => guests]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 
@@ -68,7 +73,8 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
     const work = () => repair.do((name) => (inspection ? shellOf(name, inspection) : cluster.here));
     return {
       ...{ name: repair.title, title: repair.title, usually: repair.usually, check: async () => false },
-      do: (_, onProgress) => (haNode ? withHaDisarmed(haNode, onProgress, work) : work()),
+      do: (_, onProgress) =>
+        haNode && !repair.keepsHaArmed ? withHaDisarmed(haNode, onProgress, work) : work(),
     };
   });
   const plan = { command: "doctor --fix", title: "Plan", steps, losses: [] };

@@ -9,6 +9,8 @@ export interface Finding {
   readonly level: "broken" | "danger" | "advice";
   /** The names of the affected nodes. It is empty if the finding concerns the whole cluster. */
   readonly members: readonly string[];
+  /** The VMID, if each guest has a finding of this kind and an alert of its own. */
+  readonly guest?: string;
   /** What was seen. */
   readonly what: string;
   /** Why it matters. */
@@ -22,6 +24,8 @@ export interface Repair {
   /** Its line in the plan. */
   readonly title: string;
   readonly usually: string;
+  /** HA is disarmed during any other repair, because it may interrupt corosync or /etc/pve. */
+  readonly keepsHaArmed?: true;
   /** Makes the repair, and returns a description of the result. `shellOf` throws if the node was not reached. */
   readonly do: (shellOf: (member: string) => Host) => Promise<string>;
 }

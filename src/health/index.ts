@@ -3,5 +3,14 @@
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
 export { diagnose } from "./diagnose.ts";
 export type { Finding } from "./finding.ts";
+export {
+  assessProtection,
+  fixesOf,
+  formatVerdict,
+  type GuestProtection,
+  type ProtectionReport,
+  protectionReport,
+  survives,
+} from "./guest-protection.ts";
 export { guestsProbe, replicasOf } from "./monitor/guests.ts";
 export { isInstalled, switchOff } from "./monitor/install.ts";

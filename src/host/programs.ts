@@ -7,6 +7,7 @@ import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text"
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
+import readGuestConfigs from "./scripts/read-guest-configs.pl" with { type: "text" };
 import readGuestFiles from "./scripts/read-guest-files.pl" with { type: "text" };
 import readGuests from "./scripts/read-guests.pl" with { type: "text" };
 import readHardware from "./scripts/read-hardware.pl" with { type: "text" };
@@ -48,6 +49,12 @@ export const LIST_UPDATES = ["sh", "-c", listUpdates] as const;
  * /etc/pve, and the directory of vzdump's logs.
  */
 export const READ_GUESTS = ["perl", "-e", readGuests] as const;
+
+/**
+ * Prints the files that it is given and the configurations of all guests, each as its path and its lines behind ">".
+ * Snapshots and notes are left out, and the values that may be secrets are replaced.
+ */
+export const READ_GUEST_CONFIGS = ["perl", "-e", readGuestConfigs] as const;
 
 /**
  * Prints files in hexadecimal, each followed by its path. One command reads hundreds of files, because each separate

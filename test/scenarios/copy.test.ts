@@ -62,7 +62,7 @@ describeLab("tailmox copy", () => {
     await expectCopied(lab, "vm-100-disk-0", "vm-100-disk-1");
     expect((await sentBytes(lab)) - before).toBeLessThan(85e6);
     expect(await lab.sh("pve1", "pvesr list")).toMatch(/100-0 +local\/pve2 +3:07 +10 +yes/);
-    expect(await copy(lab, "")).toMatch(/100 vm100 pve1 pve2: \d min old 190 pve1 none/);
+    expect(await copy(lab, "")).toMatch(/100 vm100 pve1 pve2 \d min ago starts on pve2.* 190 pve1 - - /);
     expect(await copy(lab, "100 pve2")).toContain("Nothing to do");
     expect(await lab.sh("pve1", "find /etc/systemd -name 'tailmox-copy*'")).toBe("");
   });

@@ -73,7 +73,7 @@ describeLab("three nodes at two sites keep unreplicated data", () => {
     await switchOn(lab, ["pve2"]);
     await untilWritable(lab, ["pve2", "far"]);
 
-    expect(await succeeds(lab, "far", "copy")).toMatch(/pve2: \d+ min old/);
+    expect(await succeeds(lab, "far", "copy")).toMatch(/pve2 +\d+ min ago/);
     await succeeds(lab, "far", "remove pve1 --accept-risk alive");
     expect(await untilKept(lab, "pve2", 100)).toEqual([newer]);
     await untilSaved(lab, "far");

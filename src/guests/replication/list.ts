@@ -1,27 +1,42 @@
-import { UserError } from "../../errors.ts";
-import { longTime, wrap } from "../../format.ts";
-import { guestsProbe, replicasOf } from "../../health/index.ts";
-import { type Gathered, gather } from "../../host/gather.ts";
+/** Reads what `tailmox replicate` lists. It needs neither quorum nor the guests' own nodes. */
+
+import {
+  assessProtection,
+  type GuestProtection,
+  guestsProbe,
+  type ProtectionReport,
+  protectionReport,
+  replicasOf,
+} from "../../health/index.ts";
+import { clock } from "../../host/clock.ts";
+import { gather } from "../../host/gather.ts";
+import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { readBackupSite, readBackups } from "../../pve/guests/backups.ts";
+import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { type NodeFacts, parseNodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
+import { isShared } from "../../pve/guests/storage.ts";
 import { file } from "../../pve/node-probes.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";
-import { lastSyncMs } from "../../pve/zfs/names.ts";
-import { readReplicatedGuest } from "./facts.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */
-interface GuestRow {
+export interface GuestRow {
   readonly guest: string;
   readonly name: string | null;
   readonly node: string;
-  /** This is false if its node does not answer, in which case only its jobs are known. */
+  /** This is false if its node does not answer, in which case failed runs and initial syncs are not known. */
   readonly answered: boolean;
   /** Its unfinished initial syncs. */
   readonly firstCopies: readonly SyncProgress[];
   readonly replicas: readonly Replica[];
+  /** The last attempt that vzdump has logged on any node. */
   readonly backup: RecoveryPoint | null;
+  /** What happens if its node fails. It is null for a template, and for a deleted guest that is still queued. */
+  readonly protection: ProtectionReport | null;
 }
 
 interface Replica extends RecoveryPoint {
@@ -42,119 +57,108 @@ interface RecoveryPoint {
 
 export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
   const config = await cluster.config();
-  const asked = [...new Set([cluster.here.name, ...config.members.keys()])].map(async (name) => {
-    const host = await cluster.node(name).catch(() => undefined);
+  const [facts, guests, reached] = await Promise.all([
+    readClusterFacts(cluster.here),
+    Promise.all([...config.homes.keys()].map((id) => readSetup(config, id))),
+    cluster.tryNodes([...new Set([cluster.here.name, ...config.members.keys()])]),
+  ]);
+  const hosts = new Map<string, Reader>(
+    [...reached].flatMap(([name, one]) => (one.kind === "host" ? [[name, one.host] as const] : [])),
+  );
+  const readLogs = async ([name, host]: readonly [string, Reader]) => {
     const probes = {
       copies: file(REPLICATION_STATE),
       firstCopies: file(QUEUE_FILE),
       guests: guestsProbe(name),
     };
-    const gathered = host && (await gather(host, probes, 20_000));
+    const gathered = await gather(host, probes, 20_000);
     return gathered?.late.size === 0 ? [[name, gathered] as const] : [];
-  });
-  const rows = rowsOf(config, new Map((await Promise.all(asked)).flat()));
-  return Promise.all(rows.map((row) => withTimesFromZfs(cluster, config, row)));
-}
-
-/** After a failover, the guest's new node has no record of its replicas, but their snapshots tell how old they are. */
-async function withTimesFromZfs(cluster: Cluster, config: ClusterConfig, row: GuestRow): Promise<GuestRow> {
-  const replicas = row.replicas.map(async (replica) => {
-    if (replica.time !== null || row.firstCopies.some(({ target }) => target === replica.place))
-      return replica;
-    try {
-      const { volumes } = await readReplicatedGuest(config, { guest: row.guest, target: replica.place });
-      const names = volumes.map(({ dataset }) => dataset);
-      const found = await (await cluster.node(replica.place)).zfs.datasets(names);
-      return {
-        ...replica,
-        time: Math.max(...names.map((name) => lastSyncMs(found.get(name)))) / 1000 || null,
-      };
-    } catch (error) {
-      if (!(error instanceof UserError)) throw error;
-      return error.code === "E_MEMBER_UNREACHED" ? { ...replica, answered: false as const } : replica;
-    }
-  });
-  return { ...row, replicas: await Promise.all(replicas) };
-}
-
-export function rowsOf(
-  { homes, jobs }: Pick<ClusterConfig, "homes" | "jobs">,
-  members: ReadonlyMap<string, Pick<Gathered, "answers" | "clockMs">>,
-): GuestRow[] {
-  const { copies, notSaved } = replicasOf(members);
-  const queued = [...members].flatMap(([node, { answers, clockMs }]) =>
+  };
+  const readFacts = (name: string) => {
+    const host = hosts.get(name);
+    const foreign = guests.filter(({ home }) => home !== name);
+    return host ? readNodeFacts(host, foreign) : parseNodeFacts(name, new Map());
+  };
+  const [logs, nodes] = await Promise.all([
+    Promise.all([...hosts].map(readLogs)).then((all) => new Map(all.flat())),
+    Promise.all([...reached.keys()].map(readFacts)),
+  ]);
+  const protections = await withBackups(facts, guests, nodes, hosts);
+  const { copies } = replicasOf(logs);
+  const queued = [...logs].flatMap(([node, { answers, clockMs }]) =>
     initialSyncs(answers.get("firstCopies")?.stdout ?? "", clockMs).map((sync) => ({ node, sync })),
   );
   // A guest that was deleted keeps its row for as long as it is queued.
-  const guests = new Map([...queued.map(({ node, sync }) => [sync.guest, node] as const), ...homes]);
-  const rows = [...guests].map(([guest, node]): GuestRow => {
-    const own = copies.filter((one) => one.guest === guest && one.node === node);
+  const homes = new Map([...queued.map(({ node, sync }) => [sync.guest, node] as const), ...config.homes]);
+  const rows = [...homes].map(([id, node]): GuestRow => {
+    const guest = guests.find((one) => one.id === id);
+    const own = copies.filter((one) => one.guest === id && one.node === node);
     const backup = own.find(({ kind }) => kind === "backup");
-    const replicas = jobsOf({ jobs, homes }, guest).map(({ id, target, isEnabled }) => {
+    const replicas = jobsOf(config, id).map(({ id: job, target, isEnabled: enabled }): Replica => {
       const { time = null, ok = true } =
         own.find((one) => one.kind === "replica" && one.place === target) ?? {};
-      return { place: target, time, failed: !ok, job: id, enabled: isEnabled };
+      const replica = { place: target, time, failed: !ok, job, enabled };
+      const { datasets } = nodes.find(({ name }) => name === target) ?? {};
+      if (guest && datasets) return { ...replica, time: lastSync(guest, datasets) };
+      return time === null ? { ...replica, answered: false } : replica;
     });
+    const assessment = protections.find((one) => one.guest === guest)?.assessment;
     return {
-      guest,
-      name: (backup ?? notSaved.find((one) => one.guest === guest))?.name ?? null,
+      guest: id,
+      name: guest?.name ?? null,
       node,
-      answered: members.has(node),
-      firstCopies: queued.map(({ sync }) => sync).filter((sync) => sync.guest === guest),
+      answered: logs.has(node),
+      firstCopies: queued.map(({ sync }) => sync).filter((sync) => sync.guest === id),
       replicas,
       backup: backup ? { place: backup.place, time: backup.time, failed: !backup.ok } : null,
+      protection: assessment ? protectionReport(assessment, clock.now()) : null,
     };
   });
   return rows.sort((a, b) => Number(a.guest) - Number(b.guest));
 }
 
-export function listLines(rows: readonly GuestRow[], nowMs: number): string[] {
-  if (rows.length === 0) return ["There are no guests."];
-  const table = [
-    { guest: "guest", node: "node", lines: ["replicas and backups"] },
-    ...rows.map((row) => ({
-      guest: `${row.guest} ${row.name ?? ""}`.slice(0, 24),
-      node: row.node,
-      lines: describeGuest(row, nowMs),
-    })),
-  ];
-  const width = (column: "guest" | "node") => 2 + Math.max(...table.map((row) => row[column].length));
-  const body = table.flatMap(({ guest, node, lines }) => {
-    const head = `  ${guest.padEnd(width("guest"))}${node.padEnd(width("node"))}`;
-    const blank = " ".repeat(head.length);
-    return lines.flatMap((one, index) => wrap(one, index === 0 ? head : blank, `${blank}  `));
-  });
-  const replicated = rows.filter(({ replicas }) => replicas.some(({ time }) => time !== null)).length;
-  const unknown = rows.filter(({ answered }) => !answered).length;
-  const hasNone = rows.some((row) => row.answered && row.replicas.length + row.firstCopies.length === 0);
-  return [
-    `Guests with a replica on another node: ${replicated} of ${rows.length}${unknown > 0 ? ` (${unknown} unknown)` : ""}`,
-    "",
-    ...body,
-    ...(hasNone ? ["", "To replicate a guest: tailmox replicate VMID NODE"] : []),
-  ];
+/** The replica's own snapshots decide, because the guest's node may be down, or new to the guest after a failover. */
+function lastSync(guest: GuestSetup, datasets: NonNullable<NodeFacts["datasets"]>): number | null {
+  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
+  const times = guest.disks.flatMap(
+    ({ slot, dataset = "" }) => (slots.includes(slot) && datasets.get(dataset)?.syncedMs) || [],
+  );
+  return times.length > 0 ? Math.min(...times) / 1000 : null;
 }
 
-function describeGuest(
-  { node, answered, firstCopies: syncs, replicas, backup }: GuestRow,
-  nowMs: number,
-): string[] {
-  if (!answered)
-    return [`unknown: ${node} is unreachable`, ...replicas.map(({ place, job }) => `${place}: job ${job}`)];
-  const age = ({ time, failed }: RecoveryPoint, none: string) =>
-    `${time === null ? none : `${longTime(nowMs - time * 1000)} old`}${failed ? "; the last attempt failed" : ""}`;
-  const lines = [
-    ...syncs.flatMap(({ target, words, fix }) => [
-      `${target}: initial sync, ${words}`,
-      ...(fix ? [`Fix: ${fix}`] : []),
-    ]),
-    ...replicas
-      .filter(({ place, time }) => time !== null || !syncs.some(({ target }) => target === place))
-      .map(
-        (one) =>
-          `${one.place}: ${age(one, one.answered === false ? "age unknown, the node is unreachable" : "not synced yet")}${one.enabled ? "" : `; job ${one.job} is disabled`}`,
-      ),
-    ...(backup ? [`backup${backup.place && ` on ${backup.place}`}: ${age(backup, "age unknown")}`] : []),
-  ];
-  return lines.length > 0 ? lines : ["none"];
+/** Looking for a backup takes seconds, so it is done only for the guests that would need one. */
+async function withBackups(
+  cluster: ClusterFacts,
+  guests: readonly GuestSetup[],
+  nodes: readonly NodeFacts[],
+  hosts: ReadonlyMap<string, Reader>,
+): Promise<GuestProtection[]> {
+  const needy = assessProtection(cluster, guests, nodes).flatMap(({ guest, assessment }) =>
+    assessment.source.kind === "none" ? guest : [],
+  );
+  const backups = await readBackups([...hosts.values()], cluster.storages, needy);
+  const sites = new Map<string, ReturnType<typeof readBackupSite>>();
+  const warningOf = async ({ guest: { id, home }, assessment: { source } }: GuestProtection) => {
+    if (source.kind === "none" && backups.get(home)?.newest.has(id))
+      return `its only backup is on ${home} itself, and is lost with that node`;
+    const host = hosts.get(home);
+    if (source.kind !== "backup" || !isShared(source.backup.storage) || !host) return undefined;
+    const { storage } = source.backup;
+    const site = sites.get(`${home} ${storage.id}`) ?? readBackupSite(host, storage);
+    sites.set(`${home} ${storage.id}`, site);
+    return {
+      "same site": `its backup is on ${storage.id}, at the same site as ${home}, and is lost if the whole site is`,
+      unknown: `it is not known whether its backup on ${storage.id} is at another site than ${home}`,
+      offsite: undefined,
+    }[await site];
+  };
+  return Promise.all(
+    assessProtection(cluster, guests, nodes, { backups }).map(async (one) => {
+      const { guest, assessment } = one;
+      const warning = await warningOf(one);
+      return warning
+        ? { guest, assessment: { ...assessment, remarks: [...assessment.remarks, warning] } }
+        : one;
+    }),
+  );
 }

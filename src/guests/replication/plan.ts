@@ -19,6 +19,7 @@ import { protectionSteps } from "../../pve/zfs/protection.ts";
 import { type ReplicaFacts, readReplica } from "./facts.ts";
 import { enqueue, readQueue } from "./queue.ts";
 import {
+  assertHasSystemDisk,
   assertOnlyReplicas,
   assertStaysEncrypted,
   assertTargetCapacity,
@@ -31,6 +32,8 @@ export interface SyncRequest extends Pick<InitialSync, "target" | "limitMbit" | 
   /** The hours during which data may be sent, such as "23:00-07:00". */
   readonly window?: string | undefined;
   readonly guests: readonly string[] | "all";
+  /** Replicate a guest although its system disk is left out. */
+  readonly mayLackSystemDisk?: boolean;
 }
 
 export interface PlannedSync {
@@ -65,6 +68,7 @@ export async function findSyncs(
   const add = async (guest: string): Promise<void> => {
     if ([...planned.map(({ facts }) => facts), ...replicated].some((one) => one.guest.id === guest)) return;
     const facts = await readReplica(cluster, config, { guest, target });
+    if (!request.mayLackSystemDisk) assertHasSystemDisk(facts);
     const queued = (await readQueue(facts.source)).find((one) => isSameReplica(one, { guest, target }));
     if (facts.disks.length === 0 && !queued) {
       replicated.push(facts);

@@ -45,6 +45,23 @@ export function assertOnlyReplicas(facts: ReplicaFacts, sync: InitialSync): void
   }
 }
 
+/** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */
+export function assertHasSystemDisk({
+  guest: { title, missingSystemDisk: slot, leftOut },
+}: ReplicaFacts): void {
+  if (slot === undefined) return;
+  throw new UserError(
+    "E_COPY_STORAGE",
+    `${title} could not start from its replica, because its system disk ${slot} is not replicated`,
+    {
+      likely: `Proxmox does not replicate ${leftOut.join(", ")}`,
+      fix:
+        `put ${slot} on ZFS, and clear "Skip replication" (replicate=0) in its options. ` +
+        "To replicate only the other disks, add --accept-risk no-system-disk",
+    },
+  );
+}
+
 /** The templates of a linked clone that the target lacks. Throws E_COPY_STORAGE for a clone of anything else. */
 export function missingTemplates(facts: ReplicaFacts): string[] {
   return facts.disks.flatMap(({ dataset, volume: { origin } }) => {

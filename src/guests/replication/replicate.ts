@@ -1,7 +1,12 @@
 /** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
+import type { GuestProtection } from "../../health/index.ts";
+import { fixesOf, formatVerdict, protectionReport } from "../../health/index.ts";
+import { clock } from "../../host/clock.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { verdictOf } from "../../pve/guests/assessment.ts";
+import { planOutcome } from "./outcome.ts";
 import { describeFindings, findSyncs, planSyncs, type SyncRequest } from "./plan.ts";
 import { planRemoval, type RemoveRequest } from "./remove.ts";
 import { planSeedFrom, planSeedTo } from "./seed.ts";
@@ -17,6 +22,8 @@ export interface Applied {
   readonly outcome: "nothing to do" | "dry run" | "queued" | "changed" | "written" | "stopped";
   /** The plan's warnings. They have been shown already, unless there was nothing to do. */
   readonly warnings: readonly string[];
+  /** The guests that could not start on the target, even after the plan. */
+  readonly unprotected?: readonly string[];
   /** Further fields of the JSON result. */
   readonly details?: object;
 }
@@ -42,17 +49,48 @@ export async function replicateGuests(
   const { planned, replicated, skipped } = findings;
   phase[skipped.length > 0 ? "warn" : "ok"](`${planned.length} to replicate`);
   ui.progress.note(...describeFindings(findings));
-  const plan = seedTo
-    ? await planSeedTo(cluster, config, planned, options, seedTo)
-    : await planSyncs(cluster, findings, options);
-  const outcome = seedTo ? "written" : planned.length > 0 ? "queued" : "changed";
+  const [syncs, { steps, losses, protections }] = await Promise.all([
+    seedTo ? planSeedTo(cluster, config, planned, options, seedTo) : planSyncs(cluster, findings, options),
+    planOutcome(cluster, config, [...planned.map(({ facts }) => facts), ...replicated]),
+  ]);
+  const plan = {
+    ...syncs,
+    steps: [...steps, ...syncs.steps],
+    losses: [...syncs.losses, ...losses, ...protections.flatMap(describeOutcome)],
+  };
+  const outcome = planned.length === 0 ? "changed" : seedTo ? "written" : "queued";
   const details = {
     target,
     guests: planned.map(({ sync: { guest, leftBytes, mbit } }) => ({ guest, bytes: leftBytes, mbit })),
     copied: replicated.map(({ guest }) => guest.id),
     skipped,
+    protection: protections.map(({ guest, assessment }) => ({
+      guest: guest.id,
+      ...protectionReport(assessment, clock.now()),
+    })),
   };
-  return { ...(await apply(cluster, plan, outcome, options, ui)), details };
+  const unprotected = protections.flatMap(({ guest, assessment }) =>
+    assessment.obstacles.length > 0 ? guest.id : [],
+  );
+  return { ...(await apply(cluster, plan, outcome, options, ui)), details, unprotected };
+}
+
+/** Says what a failover will do with a guest. Anything but a complete start is a warning. */
+function describeOutcome({ guest, assessment }: GuestProtection): string[] {
+  const reasons = [
+    ...new Set(
+      [...(assessment.source.kind === "none" ? assessment.obstacles : []), ...assessment.adjustments].map(
+        ({ why }) => why,
+      ),
+    ),
+  ];
+  const verdict =
+    formatVerdict(assessment, clock.now()) + (reasons.length > 0 ? ` (${reasons.join("; ")})` : "");
+  const mark = verdictOf(assessment) === "starts" ? "" : "!! ";
+  return [
+    `${mark}If ${guest.home} fails, ${guest.title} ${verdict.replace(/^(?=NOT |unknown)/, "is ")}.`,
+    ...fixesOf(assessment).map((fix) => `   Fix: ${fix}`),
+  ];
 }
 
 /** Imports the seed disk that is mounted at `seedFrom` on the target node, and queues the rest of its syncs. */

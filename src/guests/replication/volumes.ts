@@ -2,7 +2,7 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
-import { allVolumesOf, disksOf, isSet, snapshotNames } from "../../pve/guests/config.ts";
+import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, isAvailableOn, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 
@@ -14,6 +14,8 @@ export interface ReplicatedGuest {
   readonly volumes: readonly Volume[];
   /** The disks that are not replicated, each with the reason. */
   readonly leftOut: readonly string[];
+  /** The key of the system disk, if the target would not have that disk. */
+  readonly missingSystemDisk: string | undefined;
   /** The names of the snapshots that Proxmox knows about. */
   readonly snapshots: readonly string[];
 }
@@ -64,7 +66,17 @@ export function replicatedGuest(
   }
   // The snapshot "vzdump" exists only during a backup, and "__base__" is that of a template.
   const snapshots = snapshotNames(setup).filter((name) => name !== "vzdump");
-  return { id, title, volumes: [...volumes.values()], leftOut, snapshots: [...snapshots, "__base__"] };
+  const system = setup.disks.find(({ slot }) => slot === systemDiskOf(setup)?.slot);
+  const missingSystemDisk =
+    system && !system.isShared && !volumes.has(system.volid) ? system.slot : undefined;
+  return {
+    id,
+    title,
+    volumes: [...volumes.values()],
+    leftOut,
+    missingSystemDisk,
+    snapshots: [...snapshots, "__base__"],
+  };
 }
 
 /** ISO images and other files that a guest may use as a disk, but that Proxmox's job passes over. */

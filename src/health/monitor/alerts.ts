@@ -75,8 +75,8 @@ export function watchFindings(
 /** A finding may return soon, so it must stay away for longer than it had to last. */
 const GONE_TIMES = 2;
 
-function keyOf({ id, members }: Finding): string {
-  return [id, ...[...members].sort()].join(" ");
+function keyOf({ id, members, guest }: Finding): string {
+  return [id, ...[...members].sort(), ...(guest ? [`guest:${guest}`] : [])].join(" ");
 }
 
 interface Notifiers {

@@ -99,7 +99,9 @@ MemoryMax=200M
 Environment=LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 NoNewPrivileges=yes
 ProtectSystem=strict
-ProtectHome=yes
+# A container's bind mount may be below /home.
+ProtectHome=read-only
+InaccessiblePaths=-/root/.ssh
 PrivateTmp=yes
 ReadWritePaths=/run/tailmox-monitor
 LockPersonality=yes

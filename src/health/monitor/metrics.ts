@@ -1,5 +1,6 @@
 import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { spareVotes, votesOf } from "../checks/votes.ts";
+import { survives } from "../guest-protection.ts";
 import type { ClusterView } from "./view.ts";
 
 type Sample = readonly [labels: Readonly<Record<string, string>>, value: number | null | undefined];
@@ -83,6 +84,14 @@ export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
       "tailmox_copy_timestamp_seconds",
       "Unix time of the guest's last successful replication or backup.",
       view.copies.map(({ guest, node, kind, place, time }) => [{ guest, node, kind, target: place }, time]),
+    ),
+    metric(
+      "tailmox_guest_protected",
+      "Whether a failover could start the guest on another node, from the source of its data.",
+      (view.protection?.guests ?? []).map(({ guest, node, source, verdict }) => [
+        { guest, node, source },
+        verdict === "unknown" ? null : Number(survives(verdict)),
+      ]),
     ),
     metric("tailmox_monitor_info", "The node and cluster that serve these metrics.", [
       [{ node, cluster: facts.name }, 1],

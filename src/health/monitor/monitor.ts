@@ -10,7 +10,7 @@ import type { ConfNode } from "../../pve/corosync/conf.ts";
 import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, canSeeEnd, openAges } from "../age.ts";
-import { diagnose } from "../diagnose.ts";
+import { CHECKS, diagnose } from "../diagnose.ts";
 import { messageOf, toNotify, type Watched, watchedList, watchFindings } from "./alerts.ts";
 import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
@@ -18,6 +18,7 @@ import { openListeners } from "./listeners.ts";
 import { metricsOf } from "./metrics.ts";
 import { type Channel, mailToRoot, type News, openOutbox, webhook } from "./notify.ts";
 import { askMonitor, MONITOR_PORT, type PeerReport, reportText, STALE_MS, withIds } from "./peers.ts";
+import { watchProtection } from "./protection.ts";
 import { type OwnAnswers, ROUND_S, readAnswers, writtenMs } from "./reader.ts";
 import { factsOfAll, lossMeter, readNodes, viewOf } from "./sampler.ts";
 import type { Body, Served } from "./server.ts";
@@ -104,6 +105,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
   const listeners = openListeners(options.onLoopback, () => served, addNews);
   const jumps = clockWatch(addNews);
   const ages = openAges();
+  const verdicts = watchProtection();
   const names = new Set([options.node]);
   let changed = { state: "", ms: 0 };
   let served: Served | undefined;
@@ -146,7 +148,8 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const facts = factsOfAll({ ...members, here, answers }, loss);
     const state = stateOf(facts);
     if (state !== changed.state) changed = { state, ms: clock.monotonic() };
-    const findings = diagnose(facts, undefined, ages(facts, clock.monotonic()));
+    const guests = verdicts(facts, answers, nowMs);
+    const findings = diagnose(facts, [...CHECKS, () => guests.findings], ages(facts, clock.monotonic()));
     const view = viewOf(facts, findings, answers);
     const nowS = Math.floor(nowMs / 1000);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
@@ -185,6 +188,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const full = {
       ...view,
       time: nowS,
+      protection: guests.protection,
       heartbeat: heard.find(isBeating) ?? null,
       verdict: {
         ...view.verdict,

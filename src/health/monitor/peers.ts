@@ -9,6 +9,8 @@ import { type ClusterView, clusterView } from "./view.ts";
 /** The monitor's TCP port on the node's tailnet address. src/tailnet/policy/needs.ts allows it. */
 export const MONITOR_PORT = 8016;
 
+const LONGEST_ANSWER = 400_000;
+
 /**
  * What one monitor sends to the others: the raw output of the probes, which is parsed like output that arrives over
  * SSH.
@@ -18,9 +20,11 @@ const report = z.object({
   clockMs: z.number(),
   /** The node's time when the oldest frequently changing answer was read. Older monitors do not send it. */
   oldestMs: z.number().optional(),
+  /** The node's time when it read the facts about guests. Older monitors do not send it. */
+  seldomMs: z.number().optional(),
   answers: z.record(
     z.string().regex(/^[\w.-]{1,60}$/),
-    z.object({ exitCode: z.number().int(), stdout: z.string().max(400_000) }),
+    z.object({ exitCode: z.number().int(), stdout: z.string().max(LONGEST_ANSWER) }),
   ),
   late: z.array(z.string()).default([]),
   /** The findings for which an alert was sent, each with the node that sent it. */
@@ -43,17 +47,22 @@ export type PeerReport = Report & Notified;
 /** Serializes this node's report. */
 export function reportText(own: OwnAnswers, notified: Notified, addresses: readonly string[]): string {
   const answers = Object.fromEntries(
-    [...own.answers].map(([name, answer]) => [
-      name,
-      { ...answer, stdout: (PASSED_ON[name] ?? asItIs)(answer.stdout, addresses) },
-    ]),
+    [...own.answers].flatMap(([name, answer]) => {
+      const stdout = (PASSED_ON[name] ?? asItIs)(answer.stdout, addresses);
+      // The others would reject the whole report for one answer that is too long.
+      return stdout === undefined || stdout.length > LONGEST_ANSWER ? [] : [[name, { ...answer, stdout }]];
+    }),
   );
-  const { clockMs, oldestMs, late } = own;
-  return JSON.stringify({ clockMs, oldestMs, answers, late: [...late], ...notified });
+  const { clockMs, oldestMs, seldomMs, late } = own;
+  return JSON.stringify({ clockMs, oldestMs, seldomMs, answers, late: [...late], ...notified });
 }
 
-/** Filters that remove from an answer what the other nodes must not see. */
-const PASSED_ON: Readonly<Record<string, (text: string, addresses: readonly string[]) => string>> = {
+/** Filters that remove from an answer what the other nodes must not see or do not need. */
+const PASSED_ON: Readonly<
+  Record<string, (text: string, addresses: readonly string[]) => string | undefined>
+> = {
+  guestConfigs: () => undefined,
+  nodeSnapshots: (text) => text.match(/^.+@__replicate_.+\n/gm)?.join("") ?? "",
   tailnet: membersOnly,
   // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.
   prefs: (text) =>

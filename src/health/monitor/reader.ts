@@ -5,7 +5,9 @@ import { type Answer, type Gathered, gatherArgv, readGathered } from "../../host
 import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
+import { NODE_PROBES } from "../../pve/guests/node-facts.ts";
 import { probesFor } from "../../pve/node-probes.ts";
+import { CONFIG_PROBES } from "../guest-configs.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 
@@ -55,7 +57,12 @@ export function readerProgram({
   readonly node: string;
   readonly address: string;
 }): string {
-  const probes = Object.entries({ ...probesFor(node, [], false), guests: guestsProbe(node) });
+  const probes = Object.entries({
+    ...probesFor(node, [], false),
+    guests: guestsProbe(node),
+    ...CONFIG_PROBES,
+    ...NODE_PROBES,
+  });
   const gather = gatherArgv({}, "").slice(0, -1);
   const argsOf = (part: Part) => {
     const chosen = probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
@@ -109,7 +116,7 @@ export async function readAnswers(folder = FACTS_DIR): Promise<OwnAnswers | unde
   }
   const changing = [...readMs].filter(([name]) => partOf(name) !== "seldom");
   const oldestMs = Math.min(newest.clockMs, ...changing.map(([, ms]) => ms));
-  return { clockMs: newest.clockMs, oldestMs, answers, late };
+  return { clockMs: newest.clockMs, oldestMs, seldomMs: readMs.get("guestConfigs"), answers, late };
 }
 
 /** The time of the reader's last write in ms since 1970, or 0. It is cheap enough to be called every 2 s. */
@@ -121,4 +128,6 @@ export function writtenMs(folder = FACTS_DIR): number {
 export interface OwnAnswers extends Omit<Gathered, "clock"> {
   /** When the oldest of the frequently changing answers was read, by the same clock. */
   readonly oldestMs: number;
+  /** When the facts about guests were read. An older reader does not read them. */
+  readonly seldomMs?: number | undefined;
 }

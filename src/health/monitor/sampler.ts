@@ -109,7 +109,7 @@ export function viewOf(
   facts: ClusterFacts,
   findings: readonly Finding[],
   answers: Heard["answers"],
-): Omit<ClusterView, "time" | "heartbeat" | "events" | "verdict"> & {
+): Omit<ClusterView, "time" | "heartbeat" | "events" | "protection" | "verdict"> & {
   readonly verdict: Omit<ClusterView["verdict"], "since">;
 } {
   const votes = votesOf(facts);

@@ -16,6 +16,7 @@ const finding = z.object({
   id: z.string().regex(/^[a-z-]{1,40}$/),
   level: z.enum(["broken", "danger", "advice"]),
   members: z.array(member),
+  guest: line.optional(),
   what: line,
   why: line,
   fix: line,
@@ -104,6 +105,22 @@ export const clusterView = z.object({
     .default([]),
   /** The last test failover for each node; `words` is the result. */
   rehearsals: z.array(z.object({ node: member, time, words: line, ok: z.boolean() })).default([]),
+  /** What becomes of each guest if its node fails. It is null if that could not be read, and from older monitors. */
+  protection: z
+    .object({
+      /** When the oldest fact behind it was read. */
+      asOf: time,
+      guests: z.array(
+        guest.extend({
+          verdict: z.enum(["starts", "adjusted", "unknown", "blocked", "unprotected"]),
+          source: z.enum(["replica", "shared", "backup", "none"]),
+          text: line,
+          fixes: z.array(line),
+        }),
+      ),
+    })
+    .nullable()
+    .default(null),
   /** The guests for which no node knows of a backup. */
   notSaved: z.array(guest),
   /** The node that sends the heartbeat, or null if none does. */

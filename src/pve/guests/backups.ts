@@ -143,7 +143,7 @@ async function listBackups(node: Reader, storages: readonly Section[]) {
   return { listed: listed.flat().sort((a, b) => b.timeMs - a.timeMs), unreadable };
 }
 
-function holdsBackups(storage: Section): boolean {
+export function holdsBackups(storage: Section): boolean {
   const content = setting(storage, "content");
   return content === undefined ? storage.type === "pbs" : listOf(content).includes("backup");
 }

@@ -64,6 +64,38 @@ export function healthy(count: number): ClusterView {
         ok: true,
       },
     ],
+    protection: {
+      asOf: NOW - 7 * 60,
+      guests: [
+        {
+          guest: "101",
+          name: "nextcloud",
+          node: "home",
+          verdict: "starts",
+          source: "replica",
+          text: "starts on parents",
+          fixes: [],
+        },
+        {
+          guest: "102",
+          name: "homeassistant",
+          node: "home",
+          verdict: "adjusted",
+          source: "replica",
+          text: "starts on parents without usb0",
+          fixes: [],
+        },
+        {
+          guest: "104",
+          name: "mail",
+          node: "vps",
+          verdict: "blocked",
+          source: "backup",
+          text: "CANNOT START: home has 4 CPUs, but it needs 8",
+          fixes: ["on vps: qm set 104 --cores 4"],
+        },
+      ],
+    },
     notSaved: [{ guest: "102", name: "homeassistant", node: "home" }],
     events: [
       { time: NOW - 12 * DAY, level: "good", text: "parents is back; all members are there" },

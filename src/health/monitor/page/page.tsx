@@ -3,6 +3,7 @@ import { useEffect } from "preact/hooks";
 import { useView } from "./data.ts";
 import { History } from "./history.tsx";
 import { Lines } from "./map.tsx";
+import { Protection } from "./protection.tsx";
 import { Copies, Events, Findings, Ring } from "./sections.tsx";
 import { Connection, headlineOf, Verdict } from "./verdict.tsx";
 
@@ -27,6 +28,9 @@ function Page() {
               <Ring view={view} />
               <Findings findings={view.findings} />
             </div>
+            {view.protection && view.protection.guests.length > 0 && (
+              <Protection verdicts={view.protection} now={view.time} />
+            )}
             <Copies
               copies={view.copies}
               firstCopies={view.firstCopies}

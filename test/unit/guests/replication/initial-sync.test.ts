@@ -424,7 +424,7 @@ test.each([
       async (sim) => {
         expect(await sim.run("pve1", replicate({ limitMbit }))).toMatchObject({
           outcome: "changed",
-          warnings,
+          warnings: [...warnings, "If pve1 fails, guest 100 starts on pve2."],
         });
         expect(sim.logged(/pvesr/)).toEqual([`pve1: pvesr update 100-0 ${option}`]);
       },

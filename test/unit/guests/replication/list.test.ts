@@ -1,78 +1,138 @@
 import { expect, test } from "bun:test";
-import { listLines, rowsOf } from "../../../../src/guests/replication/list.ts";
-import { parseSections } from "../../../../src/pve/files/section-file.ts";
-import {
-  type InitialSync,
-  initialSyncs,
-  isWithin,
-  timeWindow,
-} from "../../../../src/pve/state/initial-syncs.ts";
+import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { listLines } from "../../../../src/guests/replication/list-lines.ts";
+import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/backups.ts";
+import { JOBS } from "../../../sim/programs/replication.ts";
+import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { Exit } from "../../../sim/world.ts";
+import { DISK, jobsText, replicate } from "./simulated.ts";
 
-const NOW = 1_800_000_000_000;
-const HOUR = 3_600_000;
-
-function queue(...copies: Partial<InitialSync>[]): string {
-  const one = { guest: "101", target: "pve2", askedMs: 0, stage: "sending", datasets: [], sent: [] };
-  const figures = { totalBytes: 200e9, leftBytes: 120e9, mbit: 10 };
-  return JSON.stringify({
-    schemaVersion: 1,
-    writtenMs: NOW,
-    copies: copies.map((more) => ({ ...one, ...figures, ...more })),
-  });
+async function list(sim: Simulator, node = "pve1"): Promise<string> {
+  return listLines(await sim.run(node, listReplicas), sim.clock.now()).join("\n");
 }
 
-test("the list says what each guest has, and what is not known", () => {
-  const outputs = {
-    guests: `guest 100 photos\nguest 101 mail\nguest 102 \nbackup 100 ${NOW / 1000 - 7200} ok Proxmox Backup Server|vm/100\n`,
-    // The job of 102 is gone; Proxmox forgets its state a minute later.
-    copies: JSON.stringify({
-      100: { "local/pve2": { last_sync: NOW / 1000 - 720 } },
-      102: { "local/pve2": { last_sync: 1 } },
-    }),
-    firstCopies: queue({}),
-  };
-  const answers = new Map(Object.entries(outputs).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));
-  const homes = new Map(Object.entries({ 100: "pve1", 101: "pve1", 102: "pve1", 200: "pve3" }));
-  const jobs = parseSections("local: 100-0\n\ttarget pve2\n\tdisable\n");
-  expect(listLines(rowsOf({ homes, jobs }, new Map([["pve1", { answers, clockMs: NOW }]])), NOW)).toEqual([
-    "Guests with a replica on another node: 1 of 4 (1 unknown)",
-    "",
-    "  guest       node  replicas and backups",
-    "  100 photos  pve1  pve2: 12 min old; job 100-0 is disabled",
-    "                    backup on Proxmox Backup Server: 2 h old",
-    "  101 mail    pve1  pve2: initial sync, 40 % of 200 GB, needs about 1 day 3 h",
-    "  102         pve1  none",
-    "  200         pve3  unknown: pve3 is unreachable",
-    "",
-    "To replicate a guest: tailmox replicate VMID NODE",
-  ]);
-});
+const replicas = ["pve2"];
 
-test("the time that a sync needs includes the syncs before it, and its time window", () => {
-  const only = "23:00-07:00";
-  expect(initialSyncs(queue({ only }, { only, stage: "queued" }), NOW).map(({ words }) => words)).toEqual([
-    "40 % of 200 GB, needs about 4 days, sending only during 23:00-07:00",
-    "40 % of 200 GB, queued, needs about 7 days, sending only during 23:00-07:00",
-  ]);
-});
+test("each guest has a verdict, and the summary is followed by the fixes", () =>
+  simulate({ nodes: 2 }, async (sim) => {
+    await sim.addGuest("100", { replicas, config: "name: files\n" });
+    await sim.addGuest("101", { replicas, config: "name: mail\ncores: 12\n" });
+    await sim.addGuest("102", { replicas, config: "usb0: host=1a86:7523\n" });
+    await sim.addGuest("103", { replicas, kind: "ct", config: "mp0: /srv/films,mp=/films,replicate=0\n" });
+    await sim.addGuest("104");
+    await sim.addGuest("105");
+    await sim.addGuest("106", { disks: ["shared"] });
+    await sim.addGuest("900", { running: false, config: "template: 1\n" });
+    await sim.wait(4 * 60_000);
+    expect(await list(sim)).toMatchInlineSnapshot(`
+      "guest      node  replica  last sync  if its node fails
+      100 files  pve1  pve2     4 min ago  starts on pve2
+      101 mail   pve1  pve2     4 min ago  CANNOT START: pve2 has 8 CPUs, but it needs
+                                           12
+      102        pve1  pve2     4 min ago  starts on pve2 without usb0
+      103        pve1  pve2     4 min ago  starts on pve2 without mp0
+          /srv/films belongs to pve1
+      104        pve1  -        -          NOT PROTECTED
+      105        pve1  -        -          NOT PROTECTED
+      106        pve1  -        -          starts on pve2
+      900        pve1  -        -          -
 
-test("a link that is down for a night needs no fix, but one that is down for a day, a full pool and a dead service do", () => {
-  const fixOf = (copy: Partial<InitialSync>, nowMs = NOW) => initialSyncs(queue(copy), nowMs)[0]?.fix;
-  expect(fixOf({ trouble: { sinceMs: NOW - 9 * HOUR, what: "off" } })).toBeNull();
-  expect(fixOf({ trouble: { sinceMs: NOW - 24 * HOUR, what: "off" } })).toBe("tailmox check pve2");
-  expect(fixOf({ trouble: { sinceMs: NOW, what: "full", fix: "make room" } })).toBe("make room");
-  expect(fixOf({ limitMbit: 5, schedule: "*/5" }, NOW + HOUR)).toBe(
-    "tailmox replicate 101 pve2 --rate 5mbit --schedule '*/5'",
-  );
-});
+      4 of 7 guests survive the loss of their node, but 1 without some data or a
+        script.
+      Fix 101: on pve1: qm set 101 --cores 8
+      Fix 103: if /srv/films has the same content on pve1 and pve2, on pve1: pct set
+        103 --mp0 /srv/films,mp=/films,replicate=0,shared=1
+      Fix 104, 105: tailmox replicate 104 105 pve2"
+    `);
+    const [, mail, stick] = await sim.run("pve2", listReplicas);
+    expect(mail?.protection).toMatchObject({
+      verdict: "blocked",
+      node: "pve2",
+      obstacles: [{ fix: expect.any(String) }],
+    });
+    expect(stick).toMatchObject({
+      replicas: [
+        { place: "pve2", time: stick?.protection?.time, failed: false, job: "102-0", enabled: true },
+      ],
+      protection: { verdict: "adjusted", source: "replica", adjustments: [{ key: "usb0", risky: false }] },
+    });
+  }));
 
-test("a node that was off for a day has time to start its service", () => {
-  expect(initialSyncs(queue({}), NOW + 24 * HOUR, 60_000)[0]?.fix).toBeNull();
-});
+test.each([2, 3])("with the guest's node down, one of %i nodes lists its name, age and verdict", (nodes) =>
+  simulate({ nodes }, async (sim) => {
+    await sim.addGuest("100", { replicas, config: "name: files\n" });
+    await sim.addGuest("101", { config: "name: test\n" });
+    await sim.crash("pve1");
+    await sim.wait(7 * 60_000);
+    expect(sim.node("pve2").canWrite).toBe(nodes === 3);
+    expect(await list(sim, `pve${nodes}`)).toMatchInlineSnapshot(`
+      "guest      node  replica  last sync  if its node fails
+      100 files  pve1  pve2     7 min ago  starts on pve2
+      101 test   pve1  -        -          NOT PROTECTED
 
-test("a time window may cross midnight, and excludes its end", () => {
-  const at = (time: string) => isWithin("23:00-07:00", new Date(`2026-01-01T${time}`));
-  expect(["22:59", "23:00", "00:00", "06:59", "07:00"].map(at)).toEqual([false, true, true, true, false]);
-  for (const text of ["23-7", "25:00-07:00", "7:00-07:00"])
-    expect(timeWindow.safeParse(text).success).toBe(false);
-});
+      1 of 2 guests survive the loss of their node.
+      pve1 is unreachable. If it has failed: tailmox failover pve1"
+    `);
+  }),
+);
+
+test("a replica on a node that is down has its last known age, and no promise", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas });
+    await sim.crash("pve2");
+    const text = await list(sim);
+    expect(text).toMatch(/pve2 +1 min ago +unknown/);
+    expect(text).toEndWith("0 of 1 guest survives the loss of its node. For 1, that is not known.");
+  }));
+
+test("a replica that was deleted has no age, whatever the job has recorded", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas });
+    sim.node("pve2").volumes.delete(DISK);
+    expect(await list(sim)).toMatch(/pve2 +none +NOT PROTECTED\n.*has not been replicated to pve2/);
+  }));
+
+test("a second replica has a row of its own, and a disabled job is pointed out", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2", "pve3"] });
+    sim.node("pve1").write(JOBS, jobsText(sim).replace("target pve3", "target pve3\n\tdisable"));
+    expect(await list(sim)).toMatch(
+      /pve2 +1 min ago +starts on pve\d\n +pve3 +1 min ago\n +!! job 100-1 is disabled/,
+    );
+  }));
+
+test("a guest in its initial sync is not protected yet, and needs no fix", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100");
+    await sim.run("pve1", replicate({ window: "03:00-03:01" }));
+    const text = await list(sim);
+    expect(text).toMatch(/NOT PROTECTED YET\n +pve2: initial sync/);
+    expect(text).not.toContain("Fix");
+  }));
+
+test.each([
+  ["0.3", "!! its backup is on vault, at the same site as pve1"],
+  ["25", "old)\n\n"],
+  [undefined, "!! it is not known whether its backup on vault is at another site"],
+])("a backup on a server that is %p ms away protects a guest without a replica", (rtt, warning) =>
+  simulate({ nodes: 2 }, async (sim) => {
+    addBackupStorage(sim);
+    await addThinGuest(sim, "100");
+    await addThinGuest(sim, "101");
+    backUp(sim, "101");
+    await sim.wait(30 * 60_000);
+    sim.interceptors.push((line) => {
+      if (!/ping .*100\.64\.0\.50/.test(line)) return undefined;
+      const echoes = [1, 2, 3, 4].map(
+        (seq) => `64 bytes from 100.64.0.50: icmp_seq=${seq} ttl=64 time=${rtt} ms\n`,
+      );
+      return new Exit("", rtt ? 0 : 1, rtt && echoes.join(""));
+    });
+    const text = await list(sim);
+    expect(text).toMatch(
+      /100 .*NOT PROTECTED\n.*on local-lvm, which Proxmox cannot replicate\n101 .*restores on pve2 from a backup \(30 min old\)/,
+    );
+    expect(text).toContain(warning);
+    expect(text).toContain("1 of 2 guests survive");
+  }),
+);

@@ -45,7 +45,9 @@ vmstate: tank:vm-100-state-before
 });
 
 test("an image that is attached as a disk is passed over, as Proxmox's job does", () => {
-  const { volumes, leftOut } = replicated("sata0: local:iso/loader.img,cache=unsafe\nvirtio0: tank:vm-100-disk-0\n");
+  const { volumes, leftOut } = replicated(
+    "sata0: local:iso/loader.img,cache=unsafe\nvirtio0: tank:vm-100-disk-0\n",
+  );
   expect(volumes).toHaveLength(1);
   expect(leftOut).toEqual([expect.stringMatching(/^local:iso\/loader.img .*pve2 needs its own copy/)]);
 });

@@ -68,6 +68,7 @@ async function writeAll(ids: readonly number[]): Promise<void> {
   await write("often", { masterConf: confOf(5), tailnet });
   await write("seldom", {
     packages: "pve-manager\t9.2.11\n",
+    guestConfigs: "/etc/pve/nodes/pve1/qemu-server/100.conf\n>scsi0: local:100/vm-100-disk-0.raw\n",
     guests: "guest 100 web\nbackup 100 1000 ok vzdump|/mnt/pve/nas/dump/vzdump-qemu-100.vma.zst\n",
   });
 }
@@ -111,6 +112,7 @@ describe("the monitor", () => {
     expect(metrics).toContain(
       'tailmox_copy_timestamp_seconds{guest="100",node="pve1",kind="backup",target="nas"} 1000\n',
     );
+    expect(metrics).toContain('tailmox_guest_protected{guest="100",node="pve1",source="none"} 0\n');
     expect(historyView.parse(JSON.parse(monitor.served?.history("day").text ?? "")).span).toBe("day");
     monitor.close();
   });

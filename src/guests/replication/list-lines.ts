@@ -1,0 +1,113 @@
+/** The list of `tailmox replicate` for people: a row for each guest, a summary, and the fixes. */
+
+import { alignColumns, counted, longTime, wrap } from "../../format.ts";
+import { survives } from "../../health/index.ts";
+import type { GuestRow } from "./list.ts";
+
+/** If the other columns are wider than this, the verdict begins on a line of its own. */
+const WIDEST_HEAD = 56;
+
+export function listLines(rows: readonly GuestRow[], nowMs: number): string[] {
+  if (rows.length === 0) return ["There are no guests."];
+  const table = [
+    { cells: ["guest", "node", "replica", "last sync"], verdict: "if its node fails", notes: [] },
+    ...rows.flatMap((row) => tableRows(row, nowMs)),
+  ];
+  const heads = alignColumns(table.map(({ cells }) => cells));
+  const width = 2 + Math.max(...heads.map(({ length }) => length));
+  const body = table.flatMap(({ verdict, notes }, index) => {
+    const head = heads[index] ?? "";
+    const lines =
+      width > WIDEST_HEAD && verdict.length > 80 - width
+        ? [head, ...wrap(verdict, "    ", "      ")]
+        : wrap(verdict, head.padEnd(width), " ".repeat(width));
+    return [...lines, ...notes.flatMap((note) => wrap(note, "    ", "      "))];
+  });
+  return [...body, "", ...[...summary(rows), ...fixes(rows)].flatMap((line) => wrap(line, "", "  "))];
+}
+
+/** A guest takes one row for each replica. */
+function tableRows(row: GuestRow, nowMs: number) {
+  const { guest, name, node, replicas, firstCopies: syncs } = row;
+  const targets = [...new Set([...replicas.map(({ place }) => place), ...syncs.map(({ target }) => target)])];
+  return (targets.length > 0 ? targets : ["-"]).map((target, index, all) => {
+    const { time = null, answered } = replicas.find(({ place }) => place === target) ?? {};
+    const none = target === "-" ? "-" : answered === false ? "unknown" : "none";
+    const age = time === null ? none : `${longTime(nowMs - time * 1000)} ago`;
+    return {
+      cells: index === 0 ? [`${guest} ${name ?? ""}`.slice(0, 24), node, target, age] : ["", "", target, age],
+      verdict: index === 0 ? verdictOf(row) : "",
+      notes: index === all.length - 1 ? notesOf(row, nowMs) : [],
+    };
+  });
+}
+
+function verdictOf({ protection, firstCopies }: GuestRow): string {
+  if (!protection) return "-";
+  return protection.verdict === "unprotected" && firstCopies.length > 0
+    ? "NOT PROTECTED YET"
+    : protection.text;
+}
+
+function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow, nowMs: number): string[] {
+  const lacks = protection?.verdict === "unprotected" && syncs.length === 0 ? protection.obstacles : [];
+  const reasons = [
+    // The row itself shows that the guest has no replica.
+    ...lacks.filter(({ why }) => !/has no replica of \S+$/.test(why)),
+    ...(protection?.adjustments.filter(({ risky }) => risky) ?? []),
+  ];
+  const where = backup?.place ? ` on ${backup.place}` : "";
+  return [
+    ...syncs.map(({ target, words }) => `${target}: initial sync, ${words}`),
+    ...new Set(reasons.map(({ why }) => why)),
+    ...replicas.flatMap(({ place, job, enabled, failed }) => [
+      ...(failed ? [`!! the last run of job ${job} to ${place} failed`] : []),
+      ...(enabled || syncs.some(({ target }) => target === place) ? [] : [`!! job ${job} is disabled`]),
+    ]),
+    ...(backup?.failed ? [`!! the last backup${where} failed`] : []),
+    ...(backup?.time && protection?.source !== "backup"
+      ? [`last backup${where}: ${longTime(nowMs - backup.time * 1000)} ago`]
+      : []),
+    ...(protection?.remarks ?? []).map((remark) => `!! ${remark}`),
+  ];
+}
+
+function summary(rows: readonly GuestRow[]): string[] {
+  const all = rows.flatMap(({ protection }) => protection ?? []);
+  if (all.length === 0) return [];
+  const safe = all.filter(({ verdict }) => survives(verdict));
+  const partial = safe.filter(({ adjustments }) => adjustments.some(({ risky }) => risky)).length;
+  const unknown = all.filter(({ verdict }) => verdict === "unknown").length;
+  const verb = all.length === 1 ? "survives the loss of its node" : "survive the loss of their node";
+  return [
+    `${safe.length} of ${counted(all.length, "guest")} ${verb}` +
+      (partial > 0 ? `, but ${partial} without some data or a script.` : ".") +
+      (unknown > 0 ? ` For ${unknown}, that is not known.` : ""),
+  ];
+}
+
+/** Guests with the same fix share a line. The fixes of an unreachable node's guests would have to be run on that node. */
+function fixes(rows: readonly GuestRow[]): string[] {
+  const all = rows.flatMap(({ guest, answered, protection, firstCopies: syncs }) => {
+    const isWaiting = protection?.source === "none" && (syncs.length > 0 || protection.verdict === "unknown");
+    const problems =
+      protection && answered && !isWaiting
+        ? [...protection.obstacles, ...protection.adjustments.filter(({ risky }) => risky)]
+        : [];
+    const texts = new Set([...syncs, ...problems].flatMap(({ fix }) => fix ?? []));
+    return [...texts].map((fix) => ({
+      guest,
+      fix: fix.replace(/^tailmox replicate \d+ (?=\S+$)/, REPLICATE),
+    }));
+  });
+  const unreachable = new Set(rows.flatMap(({ node, answered }) => (answered ? [] : node)));
+  return [
+    ...[...unreachable].map((node) => `${node} is unreachable. If it has failed: tailmox failover ${node}`),
+    ...[...Map.groupBy(all, ({ fix }) => fix)].map(([fix, same]) => {
+      const ids = same.map(({ guest }) => guest);
+      return `Fix ${ids.join(", ")}: ${fix.replace(REPLICATE, `tailmox replicate ${ids.join(" ")} `)}`;
+    }),
+  ];
+}
+
+const REPLICATE = "tailmox replicate VMID... ";

@@ -1,0 +1,53 @@
+/** The part of the plan of `tailmox replicate` that makes a guest start on the target, and says whether it will. */
+
+import { assessProtection, type GuestProtection } from "../../health/index.ts";
+import { clock } from "../../host/clock.ts";
+import type { Plan } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { parseSections } from "../../pve/files/section-file.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
+import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { planSnippets } from "../../pve/replication/snippets.ts";
+import type { ReplicaFacts } from "./facts.ts";
+
+interface Outcome extends Pick<Plan, "steps" | "losses"> {
+  /** What a failover to the target will do once the whole plan has been carried out. */
+  readonly protections: readonly GuestProtection[];
+}
+
+/** Plans the copies of hookscripts and snippets, and assesses the guests. All `replicas` have the same target. */
+export async function planOutcome(
+  cluster: Cluster,
+  config: ClusterConfig,
+  replicas: readonly ReplicaFacts[],
+): Promise<Outcome> {
+  const target = replicas[0]?.target;
+  if (!target) return { steps: [], losses: [], protections: [] };
+  const guests = await Promise.all(replicas.map(({ guest }) => readSetup(config, guest.id)));
+  const sources = new Map(replicas.map(({ source }) => [source.name, source]));
+  const targets = guests.map((guest) => ({ guest, target: target.name }));
+  const [facts, snippets, present, homes] = await Promise.all([
+    readClusterFacts(cluster.here),
+    planSnippets(cluster, config, targets, { keepCurrent: true }),
+    readNodeFacts(target, guests),
+    Promise.all([...sources.values()].map((source) => readNodeFacts(source, []))),
+  ]);
+  const jobs = replicas.flatMap(({ guest, job }) =>
+    job ? [] : parseSections(`local: ${guest.id}-0\n\ttarget ${target.name}\n`),
+  );
+  const synced = { syncedMs: clock.now(), isLocked: false };
+  const sent = replicas.flatMap(({ disks }) => disks.map(({ dataset }) => [dataset, synced] as const));
+  const protections = homes.flatMap((home) => {
+    const copies = [...home.files].filter(([volid]) => snippets.copied.has(`${target.name} ${volid}`));
+    const future: NodeFacts = {
+      ...present,
+      files: new Map([...present.files, ...copies]),
+      datasets: present.datasets && new Map([...present.datasets, ...sent]),
+    };
+    const own = guests.filter((guest) => guest.home === home.name);
+    return assessProtection({ ...facts, jobs: [...facts.jobs, ...jobs] }, own, [home, future]);
+  });
+  return { steps: snippets.steps, losses: snippets.warnings, protections };
+}

@@ -1,0 +1,76 @@
+import { verdictOf } from "../../pve/guests/assessment.ts";
+import type { ClusterFacts as GuestFacts } from "../../pve/guests/cluster-facts.ts";
+import type { NodeFacts } from "../../pve/guests/node-facts.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import type { Finding } from "../finding.ts";
+import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
+
+/**
+ * Finds the guests that a failover would not start as they are. A replication job shows that somebody means to protect
+ * a guest, so the others cause no finding. Neither does a replica on a node that did not answer, which is reported as
+ * such.
+ */
+export function guestFindings(
+  { members }: ClusterFacts,
+  cluster: GuestFacts,
+  nodes: readonly NodeFacts[],
+  protections: readonly GuestProtection[],
+): Finding[] {
+  return protections.flatMap(({ guest, assessment }): Finding[] => {
+    const { id, home, title } = guest;
+    const { node, source, obstacles, adjustments, unknowns } = assessment;
+    const jobs = jobsOf({ jobs: cluster.jobs, homes: new Map([[id, home]]) }, id);
+    const targets = jobs.flatMap(({ target, isBeingRemoved }) => (isBeingRemoved ? [] : target));
+    const owner = members.find(({ name }) => name === home);
+    const isSyncing = owner?.initialSyncs?.some((sync) => sync.guest === id);
+    const isUntried = targets.every((target) =>
+      owner?.untriedJobs?.some((job) => job.guest === id && job.target === target),
+    );
+    const there = nodes.find(({ name }) => name === node);
+    if (targets.length === 0 || !there?.hardware) return [];
+    // A guest whose first replica is still on its way has not lost anything.
+    if (source.kind === "none" && (isSyncing || isUntried)) return [];
+
+    const about = { guest: id, members: [home, ...targets], fix: fixesOf(assessment).join(". Also: ") };
+    const problems = source.kind === "none" && !there.datasets ? [] : problemsOf(assessment);
+    const reasons = [...new Set(problems.map(({ why }) => why))].join("; ");
+    const blockers = obstacles.filter((one) => problems.includes(one));
+    const cannotStart = {
+      ...about,
+      id: "guest-cannot-start",
+      what: `${title} cannot start on ${node} if ${home} fails: ${reasons}`,
+    };
+    // Free memory changes all the time, and a failover can be told to overcommit it.
+    if (blockers.length > 0 && blockers.every(({ override }) => override === "overcommit")) {
+      const why = `The guests of ${home} do not all fit. A failover starts this one only with --accept-risk memory.`;
+      return [{ ...cannotStart, level: "advice", why }];
+    }
+    if (blockers.length > 0)
+      return [
+        {
+          ...cannotStart,
+          level: "danger",
+          why: "It has a replication job, but a failover would not start it.",
+        },
+      ];
+    if (reasons !== "") {
+      // The owner may have excluded a disk on purpose, and a new one arrives with the next run.
+      const level = adjustments.some(({ kind }) => kind === "script") ? "danger" : "advice";
+      const what = `${title} would be incomplete on ${node} if ${home} fails: ${reasons}`;
+      const why = "A failover starts it without that, and only with --accept-risk missing-data.";
+      return [{ ...about, id: "guest-incomplete", level, what, why }];
+    }
+    if (verdictOf(assessment) !== "unknown") return [];
+    return [
+      {
+        ...about,
+        id: "guest-unconfirmed",
+        level: "advice",
+        what: `${title} may not start on ${node} if ${home} fails: ${unknowns.join("; ")}`,
+        why: "A failover would try to start it.",
+        fix: `try it: tailmox failover ${home} ${id} --test`,
+      },
+    ];
+  });
+}

@@ -1,0 +1,128 @@
+/** What becomes of each guest if its node fails, as `replicate`, `doctor`, the dashboard and the metrics report it. */
+
+import { longTime } from "../format.ts";
+import { placeGuests } from "../pve/guests/assess.ts";
+import {
+  type Assessment,
+  type AssessOptions,
+  formatAdjustments,
+  isRisky,
+  type Obstacle,
+  type Verdict,
+  verdictOf,
+} from "../pve/guests/assessment.ts";
+import type { ClusterFacts } from "../pve/guests/cluster-facts.ts";
+import { isSet } from "../pve/guests/config.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
+import type { NodeFacts } from "../pve/guests/node-facts.ts";
+
+export interface GuestProtection {
+  readonly guest: GuestSetup;
+  /** That of the node which a failover would choose, or which comes closest. */
+  readonly assessment: Assessment;
+}
+
+/**
+ * Plans the failover of each node in turn, so that its guests compete for memory as they would then. `nodes` are all
+ * nodes, including those that did not answer. Templates are left out, because they never start.
+ */
+export function assessProtection(
+  cluster: ClusterFacts,
+  guests: readonly GuestSetup[],
+  nodes: readonly NodeFacts[],
+  options: Pick<AssessOptions, "backups"> = {},
+): GuestProtection[] {
+  const byHome = Map.groupBy(
+    guests.filter((guest) => !isSet(guest, "template")),
+    ({ home }) => home,
+  );
+  const all = [...byHome.values()].flatMap((own) => {
+    const { placed, left } = placeGuests(cluster, own, nodes, options);
+    return [
+      ...placed.map(({ guest, ...assessment }) => ({ guest, assessment })),
+      ...left.map(({ guest, assessment = NO_OTHER_NODE }) => ({ guest, assessment })),
+    ];
+  });
+  return all.sort((a, b) => Number(a.guest.id) - Number(b.guest.id));
+}
+
+const NO_OTHER_NODE: Assessment = {
+  node: "",
+  source: { kind: "none" },
+  obstacles: [{ key: "node", why: "there is no other node", fix: "run tailmox up on a second host" }],
+  adjustments: [],
+  unknowns: [],
+  remarks: [],
+};
+
+/** Whether the guest is known to start. */
+export function survives(verdict: Verdict): boolean {
+  return verdict === "starts" || verdict === "adjusted";
+}
+
+/** Completes "if its node fails", such as "starts on pve2 without usb0". */
+export function formatVerdict(assessment: Assessment, nowMs: number): string {
+  const { node, source, obstacles, adjustments, unknowns } = assessment;
+  const verdict = verdictOf(assessment);
+  if (verdict === "unprotected") return "NOT PROTECTED";
+  if (verdict === "blocked")
+    return `CANNOT START: ${[...new Set(obstacles.map(({ why }) => why))].join("; ")}`;
+  if (source.kind === "none") return `unknown: ${unknowns.join("; ")}`;
+  const outcome =
+    source.kind === "backup"
+      ? `restores on ${node} from a backup (${longTime(nowMs - source.backup.timeMs)} old)`
+      : `starts on ${node}`;
+  const adjusted = `${outcome} ${formatAdjustments(adjustments)}`.trimEnd();
+  return verdict === "unknown" ? `probably ${adjusted}, but ${unknowns.join("; ")}` : adjusted;
+}
+
+type Problem = Pick<Obstacle, "key" | "why" | "fix">;
+
+/**
+ * What keeps the guest from starting, or from starting with its data and scripts. A device or a CD that stays behind is
+ * nothing to fix.
+ */
+export function problemsOf({ obstacles, adjustments }: Assessment): Problem[] {
+  return [...obstacles, ...adjustments.filter(isRisky)];
+}
+
+/** The fixes of these problems, each once. */
+export function fixesOf(assessment: Assessment): string[] {
+  return [...new Set(problemsOf(assessment).map(({ fix }) => fix))];
+}
+
+/** An assessment as --json shows it. */
+export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks"> {
+  readonly verdict: Verdict;
+  /** The verdict for people. */
+  readonly text: string;
+  /** The node on which the guest starts, or which comes closest. It is null if there is no other node. */
+  readonly node: string | null;
+  readonly source: Assessment["source"]["kind"];
+  /** The time of the replica or backup, in seconds since 1970. */
+  readonly time: number | null;
+  /** The volume of the backup. */
+  readonly backup: string | null;
+  readonly obstacles: readonly Problem[];
+  /** A `risky` one leaves out data or a script, which a failover does only with the user's explicit consent. */
+  readonly adjustments: readonly (Problem & { readonly kind: string; readonly risky: boolean })[];
+}
+
+export function protectionReport(assessment: Assessment, nowMs: number): ProtectionReport {
+  const { node, source, obstacles, adjustments, unknowns, remarks } = assessment;
+  const backup = source.kind === "backup" ? source.backup : undefined;
+  const timeMs = source.kind === "replica" ? source.syncedMs : backup?.timeMs;
+  const problemOf = ({ key, why, fix }: Problem) => ({ key, why, fix });
+  return {
+    verdict: verdictOf(assessment),
+    text: formatVerdict(assessment, nowMs),
+    node: node || null,
+    source: source.kind,
+    time: timeMs === undefined ? null : timeMs / 1000,
+    backup: backup?.volid ?? null,
+    obstacles: obstacles.map(problemOf),
+    adjustments: adjustments.map((one) => ({ ...problemOf(one), kind: one.kind, risky: isRisky(one) })),
+    unknowns,
+    remarks,
+  };
+}

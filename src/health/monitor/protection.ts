@@ -1,0 +1,128 @@
+/** The monitor's verdict on each guest. Its facts are read seldom, so it is computed only when they have been read again. */
+
+import { type Section, setting } from "../../pve/files/section-file.ts";
+import { verdictOf } from "../../pve/guests/assessment.ts";
+import { type Backup, holdsBackups, type NodeBackups } from "../../pve/guests/backups.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { type NodeFacts, parseNodeFacts } from "../../pve/guests/node-facts.ts";
+import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
+import type { ClusterFacts } from "../../pve/node-facts.ts";
+import { guestFindings } from "../checks/guests.ts";
+import type { Finding } from "../finding.ts";
+import { type GuestConfigs, parseGuestConfigs } from "../guest-configs.ts";
+import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";
+import { replicasOf } from "./guests.ts";
+import type { Report } from "./peers.ts";
+import type { ClusterView } from "./view.ts";
+
+type Reports = ReadonlyMap<string, Pick<Report, "answers" | "seldomMs" | "nowMs">>;
+
+interface Assessed extends GuestConfigs {
+  readonly nodes: readonly NodeFacts[];
+  /** When the oldest of the facts was read. */
+  readonly readMs: number;
+  /** From replicas and shared storage alone, as `doctor` sees them. */
+  readonly replicated: readonly GuestProtection[];
+  readonly withBackups: readonly GuestProtection[];
+}
+
+interface Verdicts {
+  readonly findings: readonly Finding[];
+  readonly protection: ClusterView["protection"];
+}
+
+/** Returns the function to call in each round. `reports` are by node name. */
+export function watchProtection(): (facts: ClusterFacts, reports: Reports, nowMs: number) => Verdicts {
+  let last: { readonly key: string; readonly assessed: Assessed | undefined } | undefined;
+  /** For each finding, the times of the facts in which it first appeared. */
+  let firstSeen: ReadonlyMap<string, ReadonlyMap<string, number | undefined>> | undefined;
+  return (facts, reports, nowMs) => {
+    const times = new Map([...reports].map(([name, { seldomMs }]) => [name, seldomMs]));
+    const key = JSON.stringify([...times]);
+    // While /etc/pve cannot be read, the last verdicts stand.
+    if (last?.key !== key) last = { key, assessed: assess(facts, reports, nowMs) ?? last?.assessed };
+    const { assessed } = last;
+    if (!assessed) return { findings: [], protection: null };
+
+    // The nodes are read up to 20 minutes apart, so a guest's new disk can seem to be missing from its replica. A
+    // finding counts once its nodes have all been read again. At the start, those of the last run must not seem resolved.
+    const found = guestFindings(facts, assessed.cluster, assessed.nodes, assessed.replicated);
+    const before = firstSeen;
+    const keyOf = ({ id, guest }: Finding) => `${id} ${guest}`;
+    const seen = new Map(
+      found.map((one) => [keyOf(one), before?.get(keyOf(one)) ?? (before ? times : new Map())]),
+    );
+    // A finding that is hidden because a node does not answer need not be confirmed again.
+    firstSeen = assessed.nodes.every(({ hardware }) => hardware)
+      ? seen
+      : new Map([...(before ?? []), ...seen]);
+    const findings = found.filter((one) =>
+      facts.members
+        .filter(({ name, here }) => times.has(name) && (here || one.members.includes(name)))
+        .every(({ name }) => seen.get(keyOf(one))?.get(name) !== times.get(name)),
+    );
+    const guests = assessed.withBackups.map(({ guest, assessment }) => ({
+      guest: guest.id,
+      name: guest.name ?? null,
+      node: guest.home,
+      verdict: verdictOf(assessment),
+      source: assessment.source.kind,
+      text: formatVerdict(assessment, nowMs),
+      fixes: fixesOf(assessment),
+    }));
+    return { findings, protection: { asOf: Math.floor(assessed.readMs / 1000), guests } };
+  };
+}
+
+function assess({ members }: ClusterFacts, reports: Reports, nowMs: number): Assessed | undefined {
+  const configs = parseGuestConfigs(reports.get(members.find(({ here }) => here)?.name ?? "")?.answers);
+  if (!configs) return undefined;
+  const { cluster, guests } = configs;
+  const nodes = members.map(({ name }) => parseNodeFacts(name, reports.get(name)?.answers ?? new Map()));
+  const storages = cluster.storages.filter((storage) => holdsBackups(storage) && isShared(storage));
+  const logs = replicasOf(reports).copies.filter(({ kind }) => kind === "backup");
+  const logOf = ({ id }: GuestSetup) => logs.find(({ guest }) => guest === id);
+  const backupsOn = (node: string): NodeBackups => {
+    const reachable = storages.filter((storage) => isAvailableOn(storage, node));
+    const newest = guests.flatMap((guest) => {
+      const backup = loggedBackup(guest, logOf(guest), reachable);
+      return backup ? [[guest.id, backup] as const] : [];
+    });
+    return { newest: new Map(newest), skipped: new Map(), unreadable: new Map() };
+  };
+  const backups = new Map(nodes.map(({ name }) => [name, backupsOn(name)]));
+  const withBackups = assessProtection(cluster, guests, nodes, { backups }).map((one) => {
+    const { guest, assessment } = one;
+    // vzdump keeps only the log of the last attempt, and only on the guest's node.
+    const isLogMissing = !reports.has(guest.home) || logOf(guest)?.time === null;
+    if (verdictOf(assessment) !== "unprotected" || storages.length === 0 || !isLogMissing) return one;
+    const unknowns = ["it has no replica, and tailmox replicate tells whether it has a backup"];
+    return { guest, assessment: { ...assessment, unknowns } };
+  });
+  const ages = [...reports.values()].map((one) => one.nowMs - (one.seldomMs ?? one.nowMs));
+  return {
+    ...configs,
+    nodes,
+    readMs: nowMs - Math.max(0, ...ages),
+    replicated: assessProtection(cluster, guests, nodes),
+    withBackups,
+  };
+}
+
+/**
+ * Listing a backup storage takes seconds and may wake its disks, so the monitor believes vzdump's log. It assumes that
+ * the backup still exists, has the guest's present disks, and fits.
+ */
+function loggedBackup(
+  guest: GuestSetup,
+  log: ClusterView["copies"][number] | undefined,
+  storages: readonly Section[],
+): Backup | undefined {
+  const isPbs = log?.place === "Proxmox Backup Server";
+  const storage = storages.find((one) =>
+    isPbs ? one.type === "pbs" : one.id === log?.place || setting(one, "path") === log?.place,
+  );
+  if (!log?.time || !storage) return undefined;
+  const target = { storageId: "", needBytes: 0, freeBytes: 0 };
+  return { volid: storage.id, storage, timeMs: log.time * 1000, bytes: 0, isPbs, config: guest, target };
+}

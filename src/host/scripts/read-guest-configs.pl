@@ -1,0 +1,19 @@
+use strict;
+sub names { opendir my $directory, shift or return; readdir $directory }
+-e "/etc/pve/.vmlist" or exit 1;
+my @guests = map { my $directory = $_; map { "$directory/$_" } grep { /^\d+\.conf$/ } names $directory }
+  map { ("/etc/pve/nodes/$_/qemu-server", "/etc/pve/nodes/$_/lxc") } grep { !/^\./ } names "/etc/pve/nodes";
+for my $path (@ARGV, @guests) {
+  open my $file, "<", $path or do { $! == 2 ? next : exit 1 };
+  print "$path\n";
+  my $isSnapshot;
+  while (<$file>) {
+    chomp;
+    $isSnapshot = !/^\[(?:pve:)?pending\]/i if /^\[/;
+    next if $isSnapshot || /^#/;
+    s/^(cipassword|description|entrypoint|env|lxc\.environment[\w.]*|sshkeys)\s*[:=].*/$1: hidden/;
+    s/^(\s+\S*(?:key|pass|secret|token)\S*)\s.*/$1 hidden/;
+    s/\b(data|osk|password|secret)=[^\s,]*/$1=hidden/g if /^args:/;
+    print ">$_\n";
+  }
+}

@@ -1,0 +1,84 @@
+import { expect, test } from "bun:test";
+import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
+import { JOBS } from "../../sim/programs/replication.ts";
+import { type Simulator, simulate } from "../../sim/simulator.ts";
+
+const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
+
+async function findings(sim: Simulator) {
+  const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+  return findings.filter(({ id }) => id.startsWith("guest"));
+}
+
+function append(sim: Simulator, path: string, text: string): void {
+  sim.node("pve1").write(path, (sim.node("pve1").read(path) ?? "") + text);
+}
+
+function withReplica(body: (sim: Simulator) => Promise<void>): Promise<void> {
+  return simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"], config: "net0: virtio,bridge=vmbr0\n" });
+    await body(sim);
+  });
+}
+
+test.each([
+  ["cores: 12", "guest-cannot-start", "danger", "8 CPUs"],
+  ["net1: virtio,bridge=vmbr7", "guest-cannot-start", "danger", "vmbr7"],
+  ["memory: 64000", "guest-cannot-start", "advice", "memory"],
+  ["scsi0: local-zfs:vm-100-disk-0,replicate=0", "guest-cannot-start", "danger", "Skip replication"],
+  ["scsi1: local-zfs:vm-100-disk-1,replicate=0", "guest-incomplete", "advice", "scsi1"],
+  ["hookscript: local:snippets/hook.sh", "guest-incomplete", "danger", "hook.sh"],
+  ["args: -no-hpet", "guest-unconfirmed", "advice", "args"],
+])("a replicated guest that gets %j raises %s", (line, id, level, reason) =>
+  withReplica(async (sim) => {
+    append(sim, CONFIG, `${line}\n`);
+    expect(await findings(sim)).toMatchObject([
+      {
+        id,
+        level,
+        guest: "100",
+        members: ["pve1", "pve2"],
+        what: expect.stringContaining(reason),
+        fix: expect.stringMatching(/\w/),
+      },
+    ]);
+  }),
+);
+
+test.each([
+  ["its bridge", (sim: Simulator) => sim.node("pve2").write("/sys/class/net/vmbr0/mtu", undefined)],
+  ["the replica", (sim: Simulator) => sim.node("pve2").volumes.clear()],
+])("a target that loses %s raises a finding", (_, lose) =>
+  withReplica(async (sim) => {
+    expect(await findings(sim)).toEqual([]);
+    lose(sim);
+    expect(await findings(sim)).toMatchObject([{ id: "guest-cannot-start", level: "danger" }]);
+  }),
+);
+
+test("a device, a guest without a job, a new job, a template and a target that is down raise none", () =>
+  withReplica(async (sim) => {
+    append(sim, CONFIG, "usb0: host=1a86:7523\n");
+    await sim.addGuest("101", { config: "cores: 12\n" });
+    await sim.addGuest("102");
+    append(sim, JOBS, "local: 102-0\n\ttarget pve2\n\tschedule 2099-01-01\n\n");
+    await sim.addGuest("900", { replicas: ["pve2"], running: false, config: "template: 1\n" });
+    expect(await findings(sim)).toEqual([]);
+    await sim.crash("pve2");
+    expect(await findings(sim)).toEqual([]);
+  }));
+
+test("--fix copies a missing hookscript, and leaves HA armed", () =>
+  withReplica(async (sim) => {
+    await sim.addGuest("101", { replicas: ["pve2", "pve3"], ha: true });
+    append(sim, "/etc/pve/storage.cfg", "\ndir: local\n\tpath /var/lib/vz\n");
+    append(sim, CONFIG, "hookscript: local:snippets/hook.sh\n");
+    append(sim, "/var/lib/vz/snippets/hook.sh", "#!/bin/sh\n");
+    sim.node("pve2").write("/var/lib/vz/snippets/other", "");
+    await sim.run("pve3", (cluster, ui) =>
+      repairCluster(cluster, { withinMs: 8_000, yes: true, dryRun: false }, ui),
+    );
+    expect(sim.node("pve2").read("/var/lib/vz/snippets/hook.sh")).toBe("#!/bin/sh\n");
+    expect(await findings(sim)).toEqual([]);
+    expect(sim.logged(/disarm-ha/)).toEqual([]);
+  }));

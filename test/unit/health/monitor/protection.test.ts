@@ -1,0 +1,100 @@
+import { expect, test } from "bun:test";
+import { watchFindings } from "../../../../src/health/monitor/alerts.ts";
+import { readReport, reportText } from "../../../../src/health/monitor/peers.ts";
+import { watchProtection } from "../../../../src/health/monitor/protection.ts";
+import { factsOf } from "../../../../src/pve/node-facts.ts";
+
+const NOW = 1_800_000_000_000;
+const SYNCED = `__replicate_100-0_${NOW / 1000 - 600}__`;
+
+const answersOf = (texts: Readonly<Record<string, string>>) =>
+  new Map(Object.entries(texts).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));
+
+const facts = {
+  name: "family",
+  members: ["pve1", "pve2"].map((name, id) => ({
+    ...factsOf({ name, id, address: "", here: id === 0 }, undefined),
+    silent: undefined,
+  })),
+};
+
+/** Guests 100 and 101 are replicated to a node with 4 CPUs, and 102 is not. `times` are those of the nodes' facts. */
+function reports(cores: number, times: readonly number[], log = "") {
+  const guest = (id: number) =>
+    `/etc/pve/nodes/pve1/qemu-server/${id}.conf\n>cores: ${cores}\n>kvm: 0\n>scsi0: tank:vm-${id}-disk-0\n`;
+  const texts = {
+    guestConfigs:
+      "/etc/pve/storage.cfg\n>zfspool: tank\n>\tpool tank\n>\n>nfs: nas\n>\tcontent backup\n" +
+      "/etc/pve/replication.cfg\n>local: 100-0\n>\ttarget pve2\n>\n>local: 101-0\n>\ttarget pve2\n" +
+      [100, 101, 102].map(guest).join(""),
+    guests: `guest 102 \n${log}`,
+    nodeHardware: "cpus 4\narch x86_64\navailable 8000000\nmachines pc-i440fx-10.0\n",
+    nodeRelease: "pve-manager\t9.2.11\n",
+    nodeDatasets: "tank\t-\ntank/vm-100-disk-0\t-\ntank/vm-101-disk-0\t-\n",
+    nodeSnapshots: `tank/vm-100-disk-0@${SYNCED}\ntank/vm-101-disk-0@${SYNCED}\n`,
+  };
+  return new Map(
+    times.map((seldomMs, index) => [
+      `pve${index + 1}`,
+      { answers: answersOf(index === 0 ? texts : { ...texts, guests: "" }), seldomMs, nowMs: NOW },
+    ]),
+  );
+}
+
+test("a changed guest is shown at once, and raises a finding when both nodes have been read again", () => {
+  const watch = watchProtection();
+  expect(watch(facts, reports(2, [1, 1]), NOW).protection?.guests.map(({ verdict }) => verdict)).toEqual([
+    "starts",
+    "starts",
+    "unprotected",
+  ]);
+  const changed = watch(facts, reports(8, [2, 1]), NOW);
+  expect(changed.protection?.guests[0]).toMatchObject({
+    verdict: "blocked",
+    fixes: [expect.stringContaining("qm set 100")],
+  });
+  expect(changed.findings).toEqual([]);
+  expect(watch(facts, reports(8, [2, 2]), NOW).findings).toEqual([]);
+  expect(watch(facts, reports(8, [3, 2]), NOW).findings).toMatchObject([{ guest: "100" }, { guest: "101" }]);
+  expect(watch(facts, reports(2, [4, 2]), NOW).findings).toEqual([]);
+});
+
+test("a finding survives a restart of the monitor, a short absence of the target, and an unreadable /etc/pve", () => {
+  const watch = watchProtection();
+  expect(watch(facts, reports(8, [1, 1]), NOW).findings).toHaveLength(2);
+  expect(watch(facts, reports(8, [1]), NOW).protection?.guests[0]?.verdict).toBe("unknown");
+  expect(watch(facts, reports(8, [1, 1]), NOW).findings).toHaveLength(2);
+  const unreadable = reports(8, [2, 1]);
+  unreadable.get("pve1")?.answers.delete("guestConfigs");
+  expect(watch(facts, unreadable, NOW).findings).toHaveLength(2);
+});
+
+test("each guest has an alert of its own", () => {
+  const { findings } = watchProtection()(facts, reports(8, [1, 1]), NOW);
+  const first = watchFindings([], findings.slice(0, 1), 0, 0);
+  expect(watchFindings(first.watched, findings, 60, 0).came).toMatchObject([
+    { what: expect.stringContaining("guest 101") },
+  ]);
+});
+
+test.each([
+  ["ok vzdump|/mnt/pve/nas/dump/a.vma", "restores on pve2 from a backup (2 h old)"],
+  ["ok vzdump|/var/lib/vz/dump/a.vma", "NOT PROTECTED"],
+  ["running vzdump|/mnt/pve/nas/dump/a.vma", "unknown"],
+])("a guest whose backup log says %j gets the verdict %j", (log, text) => {
+  const all = reports(2, [1, 1], `backup 102 ${NOW / 1000 - 7_200} ${log}\n`);
+  expect(watchProtection()(facts, all, NOW).protection?.guests[2]?.text).toStartWith(text);
+});
+
+test("the other monitors get no configurations, only replication snapshots, and nothing that they would reject", () => {
+  const answers = answersOf({
+    guestConfigs: "private",
+    nodeSnapshots: `${"tank/a@hourly\n".repeat(50_000)}tank/a@${SYNCED}\n`,
+    nodeDatasets: "tank/a\t-\n".repeat(50_000),
+  });
+  const own = { answers, late: new Set<string>(), clockMs: NOW, oldestMs: NOW, seldomMs: 5 };
+  const text = reportText(own, { told: {}, isBeating: false }, []);
+  const report = readReport(text, NOW, { aheadMs: 0, accuracyMs: 0 });
+  expect(report?.answers).toEqual(answersOf({ nodeSnapshots: `tank/a@${SYNCED}\n` }));
+  expect(report?.seldomMs).toBe(5);
+});
