@@ -8,8 +8,8 @@ type HostsManager =
   | { readonly kind: "nobody" }
   /** cloud-init renders its template. */
   | { readonly kind: "template"; readonly text: string }
-  /** cloud-init writes the file in a way that no edit would survive. `words` names the setting. */
-  | { readonly kind: "cloud-init"; readonly words: string };
+  /** cloud-init writes the file in a way that no edit would survive. `message` names the setting. */
+  | { readonly kind: "cloud-init"; readonly message: string };
 
 /** Reads cloud-init's configuration, in which the instance's settings override those of the image. */
 export async function readHostsManager(reader: Pick<Reader, "text" | "list">): Promise<HostsManager> {
@@ -29,7 +29,7 @@ export async function readHostsManager(reader: Pick<Reader, "text" | "list">): P
     return { kind: "template", text };
   }
   const missing = text === undefined ? `, and ${HOSTS_TEMPLATE} does not exist` : "";
-  return { kind: "cloud-init", words: `manage_etc_hosts is ${value}${missing}` };
+  return { kind: "cloud-init", message: `manage_etc_hosts is ${value}${missing}` };
 }
 
 /** The value of manage_etc_hosts in lower case, or undefined if it is not set. */

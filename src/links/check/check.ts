@@ -44,9 +44,9 @@ export async function checkPeers(
 ): Promise<CheckReport> {
   // This comes first, so that a host without Proxmox gets that error instead of one about /etc/pve.
   const node = await readLocalNode(host);
-  const [place, facts] = await Promise.all([readMembership(host), readTailnet(host)]);
+  const [membership, facts] = await Promise.all([readMembership(host), readTailnet(host)]);
   const { status, prefs, address } = assertFit(facts, { tag: options.tag, loginServer: undefined });
-  const own: LocalEnd = { node: node.name, pve: node.pve.version, address, place, tag: options.tag };
+  const own: LocalEnd = { node: node.name, pve: node.pve.version, address, membership, tag: options.tag };
   const peers = chosen(await findPeers(host, visiblePeers(status, options.tag), options, progress), options);
   const beacon = await startBeacon(host, { ...own, version: options.version });
   try {

@@ -53,7 +53,7 @@ export interface LocalEnd {
   readonly node: string;
   readonly pve: string;
   readonly address: string;
-  readonly place: Membership;
+  readonly membership: Membership;
   readonly tag: string;
 }
 
@@ -89,10 +89,10 @@ function judged(
 }
 
 /** Lists the other nodes of this host's cluster, if any, with the local corosync's statistics for each link. */
-async function otherNodes(host: Host, { place, node }: LocalEnd): Promise<Prober["members"]> {
-  if (place.kind !== "member") return new Map();
+async function otherNodes(host: Host, { membership, node }: LocalEnd): Promise<Prober["members"]> {
+  if (membership.kind !== "member") return new Map();
   const stats = await readLinkStats(host);
-  const others = place.cluster.members.filter(({ name }) => name !== node);
+  const others = membership.cluster.members.filter(({ name }) => name !== node);
   return new Map(others.map(({ id, name, link0 }) => [link0, { node: name, knet: stats.get(id) }]));
 }
 

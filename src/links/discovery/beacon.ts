@@ -18,9 +18,9 @@ export interface Beacon {
   /** Reads only the facts, which is faster. */
   askFacts(address: string): Promise<BeaconAnswer>;
   /** Updates the facts that peers receive. An undefined value removes a field. */
-  tell(news: { readonly [Key in keyof News]?: News[Key] | undefined }): void;
+  announce(news: { readonly [Key in keyof News]?: News[Key] | undefined }): void;
   /** Releases corosync's port before corosync starts. Throws E_PORT_TAKEN if another program holds it. */
-  makeRoom(corosync?: { readonly runsHere: boolean }): Promise<void>;
+  releasePort(corosync?: { readonly runsHere: boolean }): Promise<void>;
   close(): void;
 }
 
@@ -37,7 +37,7 @@ interface BeaconSpec {
 /** Starts responding to tagged peers, until `close` is called. It changes nothing. */
 export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon> {
   const { node, pve, version, address, tag } = spec;
-  let news: Parameters<Beacon["tell"]>[0] = {};
+  let news: Parameters<Beacon["announce"]>[0] = {};
   const facts = async (): Promise<BeaconFacts> => {
     // /etc/pve is unavailable while the host is creating or joining a cluster.
     const membership = await readMembership(host).catch(() => undefined);
@@ -61,10 +61,10 @@ export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon>
     answering,
     ask: (peer) => askBeacon(address, peer, { from: answering }),
     askFacts: (peer) => askBeacon(address, peer, { factsOnly: true }),
-    tell: (more) => {
+    announce: (more) => {
       news = { ...news, ...more };
     },
-    makeRoom: async ({ runsHere } = { runsHere: false }) => {
+    releasePort: async ({ runsHere } = { runsHere: false }) => {
       answering.release(LINK0_PORT);
       // A running corosync may hold the port itself, although it binds it only once there is a second node.
       if (runsHere) return;

@@ -126,7 +126,7 @@ function assertLoggedIn(answer: LoginAnswer, { loginServer, timeouts }: LoginSpe
     throw answer.waitingFor === "login" ? notOpened(timeouts) : notApproved(loginServer, timeouts);
   }
   const message =
-    answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.words;
+    answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.message;
   throw new UserError("E_LOGIN_FAILED", `the login to ${loginServer ?? "Tailscale"} failed`, {
     likely: lastLines(message, 3) || "tailscale up gave no reason",
     fix: FIXES[answer.kind],
@@ -212,7 +212,8 @@ export async function tailscaleUp(
   timeouts: LoginTimeouts,
   onProgress: (message: string) => void,
 ): Promise<LoginAnswer> {
-  const run = (more: readonly string[]) => runWithTimeouts(writer, [...flags, ...more], spec, timeouts, onProgress);
+  const run = (more: readonly string[]) =>
+    runWithTimeouts(writer, [...flags, ...more], spec, timeouts, onProgress);
   const attempt = async (): Promise<LoginAnswer> => {
     const first = await run([]);
     const others = unmentionedFlags(first.stderr, [...flags, "--timeout"]);

@@ -51,7 +51,7 @@ export async function admit(host: Host, options: AdmitOptions, ui: Ui): Promise<
   phase.ok(`${own.name}, ${formatMembership(membership)}`);
   const { tag, version } = options;
   const beacon = await startBeacon(host, { node: own.name, pve: own.pve.version, version, address, tag });
-  beacon.tell({ admits: true });
+  beacon.announce({ admits: true });
   try {
     const { cluster } = membership;
     const inspect = () => readApplicants(host, { tag, cluster }, beacon.askFacts);
@@ -149,7 +149,7 @@ function authorizeAndWatch(
   return host.change(change, async (writer) => {
     const phase = progress.phase("Join", `accepting the key of ${name}`);
     const grant = await acceptKey(writer, { address, key, forMs: waitMs });
-    beacon.tell({ admitted: address });
+    beacon.announce({ admitted: address });
     let end: JoinEnd | undefined;
     try {
       end = await watchJoin(applicant, {
@@ -160,7 +160,7 @@ function authorizeAndWatch(
         onProgress: phase.update,
       });
     } finally {
-      beacon.tell({ admitted: undefined });
+      beacon.announce({ admitted: undefined });
       await withdrawKey(writer, grant, { joined: end?.kind === "joined" && { node } });
     }
     if (end.kind !== "joined") {

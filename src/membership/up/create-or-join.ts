@@ -55,7 +55,7 @@ async function bindDecision({ host, own, tailnet, options, ui }: UpContext) {
   return (known: readonly KnownPeer[]) => {
     const peers = known.map(({ peer }) => peer);
     const decision = decide(self, peers, { create, without, unattended, join });
-    ui.beacon?.tell({ elects: electedBy(self, decision) });
+    ui.beacon?.announce({ elects: electedBy(self, decision) });
     return decision;
   };
 }

@@ -73,7 +73,7 @@ async function surveyPeers(
   const all = await askPeers(askingFrom(host, address, options, ui), seen, met, options, ui);
   const asked = all.filter((one) => !isOffOnPurpose(one, all));
   const there = seen.filter((peer) => asked.some((one) => one.address === peer.address));
-  const own = { node: node.name, pve: node.pve.version, address, place: membership, tag: options.tag };
+  const own = { node: node.name, pve: node.pve.version, address, membership, tag: options.tag };
   const phase = progress.phase(
     "Network",
     `testing ports and MTU to ${counted(there.length, "peer")} (usually 2-4 s)`,

@@ -41,7 +41,7 @@ export async function assertServiceCan(
   const port = await askServicePort(reader, name);
   if (port?.kind === "free" || port?.kind === "web page") return name;
   throw new UserError("E_WEB_REFUSED", `${service} cannot be advertised: its port 443 is in use`, {
-    likely: port?.words ?? "tailmox cannot parse the output of tailscale serve",
+    likely: port?.message ?? "tailmox cannot parse the output of tailscale serve",
     fix: `check tailscale serve status --json; then choose another name with --service, or free the port: tailscale serve clear ${service}`,
   });
 }

@@ -171,7 +171,7 @@ export async function awaitAdmission(
     `Check that it shows this key fingerprint: ${fingerprint(rootKey)}`,
   );
   const phase = progress.phase("Admission", `waiting to be authorized, for up to ${timeSpan(ms)}`);
-  beacon.tell({ rootKey });
+  beacon.announce({ rootKey });
   try {
     const deadline = clock.monotonic() + ms;
     while (clock.monotonic() < deadline && !stopAsked()) {
@@ -194,7 +194,7 @@ export async function awaitAdmission(
     phase.warn("this host was not authorized in time");
     return undefined;
   } finally {
-    beacon.tell({ rootKey: undefined });
+    beacon.announce({ rootKey: undefined });
   }
 }
 

@@ -172,7 +172,7 @@ export async function hasHostsTemplate(reader: Reader): Promise<boolean> {
   if (manager.kind !== "cloud-init") return manager.kind === "template";
   throw new UserError(
     "E_CLOUD_INIT",
-    `cloud-init writes this host's name into /etc/hosts: ${manager.words}`,
+    `cloud-init writes this host's name into /etc/hosts: ${manager.message}`,
     {
       likely:
         "the host was installed from a cloud image; after the next boot, its name would resolve to the old address again",

@@ -170,7 +170,7 @@ export function chooseWeb(facts: WebFacts, wanted: WebKind | undefined): WebChoi
 
 function chooseServe({ port443 }: WebFacts): WebChoice {
   if (port443.kind === "foreign") {
-    return { kind: "none", why: port443.words, fix: "free port 443, or use --web cert" };
+    return { kind: "none", why: port443.message, fix: "free port 443, or use --web cert" };
   }
   return { kind: "serve", isSetUp: port443.kind === "web page" };
 }
@@ -207,7 +207,7 @@ async function readWeb(host: Host, node: string, { status, address }: LocalTailn
 
 async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {
   const port = await askPort443(host, dnsName);
-  if (!port) return { kind: "foreign", words: "tailmox cannot parse the output of tailscale serve" };
+  if (!port) return { kind: "foreign", message: "tailmox cannot parse the output of tailscale serve" };
   if (port.kind !== "free" || (await host.tryTcp(address, 443, 2_000)).kind !== "open") return port;
-  return { kind: "foreign", words: "another program on this host uses port 443" };
+  return { kind: "foreign", message: "another program on this host uses port 443" };
 }

@@ -11,7 +11,7 @@ export function assertFit(
 ): { status: TailnetStatus; prefs: Prefs; address: string } {
   if (facts.kind !== "answers") {
     throw new UserError("E_TAILSCALE_DOWN", "tailscaled does not respond", {
-      likely: facts.kind === "daemon down" ? facts.words : "it was removed while tailmox was running",
+      likely: facts.kind === "daemon down" ? facts.message : "it was removed while tailmox was running",
       fix: "check systemctl status tailscaled",
     });
   }

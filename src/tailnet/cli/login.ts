@@ -4,7 +4,7 @@ import { trustedFetch } from "../../host/tls.ts";
 /** The result of `tailscale up`. */
 export type LoginAnswer =
   | { readonly kind: "ok" }
-  | { readonly kind: "tags refused" | "key refused" | "failed"; readonly words: string }
+  | { readonly kind: "tags refused" | "key refused" | "failed"; readonly message: string }
   | { readonly kind: "nobody came"; readonly waitingFor: WaitingFor };
 
 /** What a login was still waiting for when it timed out. */
@@ -15,14 +15,14 @@ export type WaitingFor = "login" | "approval" | "control server";
  * docs/facts/tailscale.md#tags-and-keys.
  */
 export function readLoginAnswer(exitCode: number | null, stderr: string): LoginAnswer {
-  const words = stderr.trim();
+  const message = stderr.trim();
   if (exitCode === 0) return { kind: "ok" };
-  if (/requested tags \[.*\] are invalid or not permitted/.test(words))
-    return { kind: "tags refused", words };
-  if (/invalid (?:pre)?auth ?key|invalid key|authkey (?:expired|already used)/i.test(words)) {
-    return { kind: "key refused", words };
+  if (/requested tags \[.*\] are invalid or not permitted/.test(message))
+    return { kind: "tags refused", message };
+  if (/invalid (?:pre)?auth ?key|invalid key|authkey (?:expired|already used)/i.test(message)) {
+    return { kind: "key refused", message };
   }
-  return { kind: "failed", words };
+  return { kind: "failed", message };
 }
 
 /**

@@ -6,7 +6,7 @@ export type Port443 =
   | { readonly kind: "free" }
   /** The port serves only the Proxmox web interface. */
   | { readonly kind: "web page" }
-  | { readonly kind: "foreign"; readonly words: string };
+  | { readonly kind: "foreign"; readonly message: string };
 
 /**
  * The backend of `tailscale serve`. It is "insecure" because pveproxy's certificate comes from the cluster's own CA.
@@ -23,21 +23,21 @@ export function readPort443(text: string, dnsName: string): Port443 | undefined 
   const { TCP, Web, AllowFunnel, Foreground } = parsed.data;
   const name = `${dnsName}:443`;
   if (AllowFunnel?.[name]) {
-    return { kind: "foreign", words: "Tailscale Funnel exposes port 443 of this host to the internet" };
+    return { kind: "foreign", message: "Tailscale Funnel exposes port 443 of this host to the internet" };
   }
   const sessions = Object.values(Foreground ?? {});
   if (sessions.some((session) => session.TCP?.["443"])) {
-    return { kind: "foreign", words: "a foreground tailscale serve session uses port 443" };
+    return { kind: "foreign", message: "a foreground tailscale serve session uses port 443" };
   }
   const handler = TCP?.["443"];
   if (!handler) return { kind: "free" };
-  if (!handler.HTTPS) return { kind: "foreign", words: "tailscale serve forwards port 443 as plain TCP" };
+  if (!handler.HTTPS) return { kind: "foreign", message: "tailscale serve forwards port 443 as plain TCP" };
   const handlers = Web?.[name]?.Handlers ?? {};
   const foreign = Object.entries(handlers).find(([path, to]) => path !== "/" || !isWebPage(to.Proxy));
   if (foreign) {
     const [path, to] = foreign;
     const what = to.Proxy || to.Path || "static text";
-    return { kind: "foreign", words: `tailscale serve already serves ${what} at ${path}` };
+    return { kind: "foreign", message: `tailscale serve already serves ${what} at ${path}` };
   }
   // Handlers are stored by name and port, so those of the old name remain after a rename
   // (docs/facts/tailscale.md#serve).

@@ -178,7 +178,7 @@ export function formatPath(path: Path): string {
 /** The state of Tailscale on a host. */
 export type TailnetFacts =
   | { readonly kind: "not installed" }
-  | { readonly kind: "daemon down"; readonly words: string }
+  | { readonly kind: "daemon down"; readonly message: string }
   | { readonly kind: "answers"; readonly status: TailnetStatus; readonly prefs: Prefs };
 
 /** The settings that matter to a cluster, named after the flags of `tailscale set`. */
@@ -205,7 +205,7 @@ export async function readTailnet(reader: Reader): Promise<TailnetFacts> {
   if (isMissing(status)) return { kind: "not installed" };
   // It also exits with 0 when logged out or stopped, so any other status means that tailscaled did not answer
   // (docs/facts/tailscale.md#status).
-  if (status.exitCode !== 0) return { kind: "daemon down", words: status.stderr.trim() };
+  if (status.exitCode !== 0) return { kind: "daemon down", message: status.stderr.trim() };
   const parsed = parseStatus(status.stdout);
   const parsedPrefs = parsePrefs(prefs.stdout);
   if (parsed && parsedPrefs) return { kind: "answers", status: parsed, prefs: parsedPrefs };

@@ -9,7 +9,7 @@ const OWN = {
   pve: "9.1.2",
   address: "100.64.0.9",
   tag: "tag:tailmox",
-  place: { kind: "standalone", guests: 0 },
+  membership: { kind: "standalone", guests: 0 },
 } as const;
 
 function peer(name: string, more: Partial<ProbeResult> = {}): ReachedPeer {

@@ -112,8 +112,8 @@ function beaconOn(node: SimNode): Beacon {
     answering: { ports: [], channel: ignore, release: ignore, close: ignore },
     ask,
     askFacts: ask,
-    tell: (more) => void Object.assign(node.remember(news), more),
-    makeRoom: async () => void world.log.push(`${node.name}: (the beacon releases corosync's port)`),
+    announce: (more) => void Object.assign(node.remember(news), more),
+    releasePort: async () => void world.log.push(`${node.name}: (the beacon releases corosync's port)`),
     close: () => void Object.assign(node.remember(news), news()),
   };
 }

@@ -13,7 +13,7 @@ import { OPTIONS, silentProgress } from "./options.ts";
 async function notesFor(reach: typeof WELL): Promise<string> {
   const notes: string[] = [];
   const progress = { ...silentProgress, note: (...lines: readonly string[]) => notes.push(...lines) };
-  const beacon = { tell: () => undefined } as Partial<Beacon> as Beacon;
+  const beacon = { announce: () => undefined } as Partial<Beacon> as Beacon;
   const { transport } = fakeHost({ "/root/.ssh/id_rsa.pub": "ssh-rsa AAAAB3 root@pve2\n" }, {});
   const membership: Membership = { kind: "standalone", guests: 0 };
   const context = {

@@ -9,7 +9,7 @@ const FACTS: WebFacts = {
   acme: false,
   renews: false,
 };
-const FOREIGN = { kind: "foreign", words: "nginx" } as const;
+const FOREIGN = { kind: "foreign", message: "nginx" } as const;
 
 describe("the web interface", () => {
   test("is served if the tailnet supports it, and then counts as set up", () => {
