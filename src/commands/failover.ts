@@ -27,6 +27,20 @@ const bootTime = duration("1s", "1h");
 
 const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],
+  bridgeMap: [
+    "--map-bridge <OLD=NEW...>",
+    "use the bridge NEW on a node that lacks OLD",
+    z
+      .array(z.string().regex(/^[\w.-]+=[\w.-]+$/, "expected two bridges, such as vmbr1=vmbr0"))
+      .default([])
+      .transform((pairs) => pairs.map((pair) => pair.split("=")))
+      .refine((pairs) => new Set(pairs.map(([old]) => old)).size === pairs.length, "a bridge is mapped twice")
+      .transform((pairs) => new Map(pairs.map(([old = "", bridge = ""]) => [old, bridge]))),
+  ],
+  changeHardware: [
+    "--change-hardware",
+    "start guests with fewer CPUs, another CPU type or machine version, or without a network card, if the node requires it",
+  ],
   acceptRisks: riskFlag({
     alone: {
       name: "node-is-off",
@@ -34,6 +48,8 @@ const failoverFlags = {
     },
     alive: "fail over although NODE still responds or appears online in the tailnet",
     memory: "start guests although the target node has too little free memory",
+    "missing-data":
+      "start guests without a disk, bind mount, hookscript or snippet that the new node lacks. Their services may then write to an empty mount point",
     "whole-disk": "let --delete also destroy whole disks, which may exist nowhere else",
   }),
   rehearse: ["--test", "test failover: boot isolated clones of the replicas, then delete them"],
@@ -77,6 +93,9 @@ The guests start without the changes made since their last sync. When NODE
 returns, tailmox saves those unreplicated changes before replication can
 overwrite them. To fail back, use tailmox migrate.
 
+A guest starts without what the new node lacks, such as a USB device. The plan
+names each such change, and the failback restores the original settings.
+
 Without arguments, it lists failovers in progress, saved changes and ZFS holds.
 More: tailmox help failover, tailmox help failback
 
@@ -85,6 +104,7 @@ Examples:
   tailmox failover pve1
   tailmox failover pve1 104 --accept-risk node-is-off
       two nodes without a QDevice, and you know that pve1 is powered off
+  tailmox failover pve1 --map-bridge vmbr1=vmbr0
   tailmox failover --unreplicated 104
   tailmox failover --unreplicated 104 --delete
       permanently deletes the saved changes of guest 104`,
@@ -111,7 +131,11 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
     ],
     [
       args.length === 0 &&
-        (flags.all || flags.rehearse || flags.acceptRisks.some((risk) => risk !== "whole-disk")),
+        (flags.all ||
+          flags.rehearse ||
+          flags.changeHardware ||
+          flags.bridgeMap.size > 0 ||
+          flags.acceptRisks.some((risk) => risk !== "whole-disk")),
       "name the failed node",
     ],
     [flags.all && args.length > 1, "give VMIDs or --all, not both"],
@@ -167,8 +191,8 @@ async function act(
   const result = await failOver(cluster, options, ui);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix =
-    `correct the cause (the guest configurations are in /etc/pve/nodes/${node}), then run this command again. ` +
-    "Restore a guest that has no replica from a backup";
+    "follow the advice in parentheses, then run this command again. " +
+    "tailmox help failover explains each reason, and what to do about a guest without a replica";
   return {
     outcome: result.outcome,
     result,

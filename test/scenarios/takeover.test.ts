@@ -126,7 +126,7 @@ describeLab("a house is lost, and comes back", () => {
     const plan = await succeeds(lab, "pve2", "takeover pve1 --all --dry-run");
     expect(plan).toMatch(/guest 100: starts on pve2 from a replica that is \d+ min old/);
     expect(plan).toContain("guest 102: its last replication run was interrupted");
-    expect(plan).toContain("guest 110 cannot start: no reachable node has a replica");
+    expect(plan).toMatch(/guest 110 cannot start: \w+ has no replica/);
     await expectRefused("pve2", "takeover pve1 --accept-risk alive", "E_RISK");
   });
 

@@ -3,7 +3,7 @@
  * after their last sync. Each guest gets a record in /etc/pve (`Failover`), whose `stage` goes through these states:
  *
  *   away    The command (steps.ts) writes the record, disables the guest's replication jobs and starts the service.
- *           Only then does it reassign and start the guest. The service (service.ts) waits for the failed node.
+ *           Only then does it reassign, adjust and start the guest. The service (service.ts) waits for the failed node.
  *   saving  That node is reachable again. The service has stopped the guest there and pinned its volumes (pins.ts), and
  *           now sends their unreplicated changes to a read-only clone on the guest's new node (save.ts).
  *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
@@ -39,12 +39,12 @@ import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { type Partition, readPartitions } from "../../pve/partitions.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection } from "./find.ts";
+import { dataRisks } from "./place.ts";
 import { failoverSteps } from "./steps.ts";
 
 export interface FailoverOptions extends Selection {
   /** The command line as the user typed it, without "tailmox". */
   readonly command: string;
-  readonly yes: boolean;
   readonly dryRun: boolean;
 }
 
@@ -54,7 +54,14 @@ export interface FailoverResult {
   readonly node: string;
   /** Whether this command had to force quorum on the remaining nodes. */
   readonly alone: boolean;
-  readonly guests: readonly { readonly guest: string; readonly on: string; readonly copied: number | null }[];
+  readonly guests: readonly {
+    readonly guest: string;
+    readonly on: string;
+    readonly copied: number | null;
+    /** The settings that are left out or changed until the failback. */
+    readonly adjustments: readonly { readonly key: string; readonly why: string }[];
+    readonly remarks: readonly string[];
+  }[];
   readonly byHa: readonly string[];
   readonly left: readonly { readonly guest: string; readonly why: string }[];
 }
@@ -78,10 +85,12 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   const result = {
     node,
     alone: hasWork && !partition.quorate,
-    guests: placed.map(({ guest, node: on, copiedMs }) => ({
+    guests: placed.map(({ guest, node: on, copiedMs, adjustments, remarks, unknowns }) => ({
       guest: guest.id,
       on,
       copied: copiedMs ? copiedMs / 1000 : null,
+      adjustments: adjustments.map(({ key, why }) => ({ key, why })),
+      remarks: [...remarks, ...unknowns],
     })),
     byHa: byHa.map(({ guest }) => guest.id),
     left: left.map(({ guest, why }) => ({ guest: guest.id, why })),
@@ -109,7 +118,8 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
               : inspection.facts.members.filter(({ name }) => !partition.names.includes(name)),
           ),
         ];
-  const plan = { command: options.command, title: `Plan: fail over the guests of ${node}`, steps, losses };
+  const title = `Plan: fail over the guests of ${node}`;
+  const plan = { command: options.command, title, steps, losses, risks: dataRisks(placed, options) };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   await applyFailover(here, steps, ui.progress);
   return { outcome: "taken over", ...result };

@@ -3,33 +3,41 @@ import { formatGuests, longTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { assessOnNodes, type Left, placeGuests } from "../../pve/guests/assess.ts";
+import { formatAdjustments } from "../../pve/guests/assessment.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { type Left, type Placed, placeGuests, readCapacity } from "../../pve/guests/placement.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
-import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
-import { readDatasets } from "../../pve/zfs/datasets.ts";
-import { lastSyncMs } from "../../pve/zfs/names.ts";
-import { haObstacle, isFrozen } from "./frozen.ts";
+import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
+import { findMovedGuests, findStuckGuests } from "./moved.ts";
+import {
+  absentCloudInitDrives,
+  type Corrections,
+  findCorrections,
+  formatCorrections,
+  hasCorrections,
+} from "./outdated.ts";
+import { type Allowances, complete, type Planned, planStarts, readSurvey, type Survey } from "./place.ts";
 import { readFailovers } from "./records.ts";
 
 /** The guests that the user wants to fail over from `node`. */
-export interface Selection {
+export interface Selection extends Allowances {
   readonly node: string;
   /** An empty list selects the guests that start at boot. */
   readonly guests: readonly string[];
   readonly all: boolean;
-  readonly acceptRisks: readonly string[];
 }
 
 export interface Candidates {
-  readonly placed: readonly Placed[];
+  readonly placed: readonly Planned[];
   /** The selected guests that cannot start on any node. */
   readonly left: readonly Left[];
   readonly unchosen: readonly GuestSetup[];
   /** The guests that HA has moved or is going to move. tailmox only has to protect their unreplicated data. */
-  readonly byHa: readonly Pick<Placed, "guest" | "copiedMs">[];
+  readonly byHa: readonly (Pick<Planned, "guest" | "copiedMs"> & { readonly corrections?: Corrections })[];
+  /** The node that has the configuration of each guest. For one that HA has moved in vain, it is not the failed node. */
+  readonly owners: ReadonlyMap<string, string>;
   /** The unfinished records of earlier runs. */
   readonly earlier: readonly Failover[];
 }
@@ -90,94 +98,103 @@ export async function findGuests(
     cluster.ha.memory(),
   ]);
   const earlier = failovers.filter((one) => one.lost === node && (isOpen(one) || one.mustStart));
+  const stuck = isBack
+    ? []
+    : await findStuckGuests(config, remaining, selection.guests, { moved, earlier, ha });
   assertSelectable(config, selection, [
     ...own.map(({ id }) => id),
-    ...moved.map(({ guest }) => guest.id),
+    ...[...moved, ...stuck].map(({ guest }) => guest.id),
     ...earlier.map(({ guest }) => guest),
   ]);
-  // An interrupted run may have left a frozen guest in HA's state "ignored".
-  const stranded = (isBack ? [] : own).map((guest) => ({
+  // An interrupted run may have left a guest in HA's state "ignored".
+  const takenFromHa = (id: string) => earlier.find((one) => one.guest === id)?.haState;
+  const stranded = [...(isBack ? [] : own), ...stuck.map(({ guest }) => guest)].map((guest) => ({
     ...guest,
-    ha: guest.ha ?? earlier.find((one) => one.guest === guest.id)?.haState,
+    home: node,
+    ha: guest.ha ?? takenFromHa(guest.id),
   }));
-  const isLeftToUs = (guest: GuestSetup) =>
-    guest.ha === undefined ||
-    isFrozen(guest, ha) ||
-    haObstacle(guest, ha) !== undefined ||
-    earlier.some((one) => one.guest === guest.id && one.haState !== undefined);
-  const ofHa = stranded.filter((guest) => !isLeftToUs(guest));
-  const wanted = stranded.filter((guest) => isLeftToUs(guest) && isChosen(selection, guest));
-  const capacities = await Promise.all(remaining.map((host) => readCapacity(host, [...wanted, ...ofHa])));
-  const overcommit = selection.acceptRisks.includes("memory");
+  const survey = await readSurvey(cluster, remaining, [...stranded, ...moved.map(({ guest }) => guest)]);
+  const fixed = new Map(stuck.flatMap(({ guest, hasDisks }) => (hasDisks ? [[guest.id, guest.home]] : [])));
+  const ofHa = stranded.filter(
+    (guest) =>
+      guest.ha !== undefined &&
+      !isGivenUp(guest, ha) &&
+      haObstacle(guest, ha) === undefined &&
+      takenFromHa(guest.id) === undefined,
+  );
+  const isLeftToHa = (guest: GuestSetup) =>
+    ofHa.includes(guest) &&
+    !stuck.some((one) => one.guest.id === guest.id && !one.hasDisks) &&
+    startsAsItIs(survey, guest, fixed.get(guest.id));
+  const wanted = stranded.filter((guest) => isChosen(selection, guest) && !isLeftToHa(guest));
   const blocked = wanted.flatMap((guest) => {
     const why = haObstacle(guest, ha);
     return why === undefined ? [] : [{ guest, why }];
   });
-  const { placed, left } = placeGuests(
-    config,
-    wanted.filter((guest) => !blocked.some((one) => one.guest === guest)),
-    capacities,
-    overcommit,
-  );
-  const recoveredByHa = ofHa.map((guest) => ({
-    guest,
-    copiedMs: placeGuests(config, [guest], capacities, true).placed[0]?.copiedMs,
-  }));
+  const startable = wanted.filter((guest) => !blocked.some((one) => one.guest === guest));
+  const { placed, left } = planStarts(survey, startable, selection, fixed);
+  const isPlaced = ({ id }: GuestSetup) => placed.some(({ guest }) => guest.id === id);
+  const movedByHa = moved.map((one) => {
+    const replicas = survey.replicas.get(one.guest.home);
+    return { ...one, ...(replicas && { corrections: findCorrections(one.guest, replicas) }) };
+  });
+  // HA moves its guests even if they cannot start, so their unreplicated data needs protection in any case.
+  const recoveredByHa = ofHa
+    .filter(({ id }) => config.homes.get(id) === node)
+    .map((guest) => ({ guest, copiedMs: newestReplicaMs(survey, guest) }));
   return {
-    placed,
+    placed: placed.map((one) => ({ ...one, remarks: [...formatTakeover(one.guest, ha), ...one.remarks] })),
     left: [...left, ...blocked],
     unchosen: skippedGuests(
       selection,
       stranded.filter((guest) => !ofHa.includes(guest)),
     ),
-    byHa: [...moved, ...recoveredByHa],
+    byHa: [...movedByHa, ...recoveredByHa].filter(({ guest }) => !isPlaced(guest)),
+    owners: config.homes,
     earlier,
   };
 }
 
-/** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on `node`. */
-async function findMovedGuests(
-  config: ClusterConfig,
-  host: Reader,
-  node: string,
-): Promise<Candidates["byHa"]> {
-  const untried = untriedJobs(
-    host.name,
-    config.homes,
-    config.jobs,
-    (await host.text(REPLICATION_STATE)) ?? "",
+/** Whether HA can start the guest without delay, and with a configuration that matches its data. */
+function startsAsItIs(survey: Survey, guest: GuestSetup, owner: string | undefined): boolean {
+  const nodes = survey.nodes.filter(({ name }) => name === (owner ?? name));
+  // HA does not look at free memory.
+  const [placed] = placeGuests(survey.facts, [guest], nodes, { overcommit: true }).placed;
+  const replicas = placed && survey.replicas.get(placed.node);
+  if (!replicas) return false;
+  const { changes, corrections } = complete(survey, placed);
+  return changes.length + absentCloudInitDrives(guest, replicas).length === 0 && !hasCorrections(corrections);
+}
+
+function newestReplicaMs({ facts, nodes }: Survey, guest: GuestSetup): number | undefined {
+  const times = assessOnNodes(facts, guest, nodes).flatMap(({ source }) =>
+    source.kind === "replica" ? source.syncedMs : [],
   );
-  const guests = await Promise.all(
-    untried.filter(({ target }) => target === node).map(({ guest }) => readSetup(config, guest)),
-  );
-  const namesOf = ({ disks }: GuestSetup) => disks.flatMap(({ dataset }) => dataset ?? []);
-  const datasets = await readDatasets(host, guests.flatMap(namesOf));
-  return guests
-    .map((guest) => ({
-      guest,
-      copiedMs: Math.max(0, ...namesOf(guest).map((name) => lastSyncMs(datasets.get(name)))),
-    }))
-    .filter((one) => one.copiedMs > 0);
+  return times.length > 0 ? Math.max(...times) : undefined;
 }
 
 export function formatCandidates(
-  { placed, left, unchosen, byHa }: Omit<Candidates, "earlier">,
+  { placed, left, unchosen, byHa }: Omit<Candidates, "earlier" | "owners">,
   node: string,
 ): string[] {
   const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
+  const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
+    lines.map((line) => `!! ${title}: ${line}`);
   return [
-    ...placed.flatMap(({ guest, node: target, copiedMs: ms, remarks }) => [
-      `${guest.title}: starts on ${target}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}`,
-      ...(guest.ha === undefined
-        ? []
-        : [`${guest.title}: HA has frozen this guest and will not recover it, so tailmox starts it`]),
-      ...remarks.map((remark) => `!! ${guest.title}: ${remark}`),
+    ...placed.flatMap(({ guest, node: target, copiedMs: ms, adjustments, remarks, unknowns }) => [
+      `${guest.title}: starts on ${target}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}` +
+        (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
+      ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
+      ...warn(guest, [...remarks, ...unknowns]),
     ]),
-    ...byHa.map(({ guest: { title, home, ha }, copiedMs: ms }) =>
-      home === node
-        ? `${title}: HA recovers it automatically within 4 min${ms === undefined ? "" : `; there is ${age(ms)}`}`
-        : `${title}: already moved to ${home}${ha ? " by HA" : ""}`,
-    ),
+    ...byHa
+      .filter(({ guest }) => !left.some((one) => one.guest.id === guest.id))
+      .flatMap(({ guest, copiedMs: ms, corrections }) => [
+        guest.home === node
+          ? `${guest.title}: HA recovers it automatically within 4 min${ms === undefined ? "" : `; there is ${age(ms)}`}`
+          : `${guest.title}: already moved to ${guest.home}${guest.ha ? " by HA" : ""}`,
+        ...warn(guest, corrections ? formatCorrections(corrections) : []),
+      ]),
     ...left.map(({ guest, why }) => `!! ${guest.title} cannot start: ${why}`),
     ...(unchosen.length === 0
       ? []

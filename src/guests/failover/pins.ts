@@ -85,6 +85,16 @@ export async function pin(node: PveNode, scope: Scope, read = readFlushed): Prom
   await node.zfs.snapshotAndHold(snapshots);
 }
 
+/** Like `pin` for each of these guests, but with as many commands as for one. */
+export function pinGuests(node: PveNode, scopes: readonly Scope[]): Promise<void> {
+  return pin(node, {
+    // The volumes are found by a regular expression that has this in place of the VMID.
+    guest: `(?:${scopes.map(({ guest }) => guest).join("|")})`,
+    pools: [...new Set(scopes.flatMap(({ pools }) => pools))],
+    otherPools: [...new Set(scopes.flatMap(({ otherPools = [] }) => otherPools))],
+  });
+}
+
 export function isHeldPin(snapshot: Snapshot): boolean {
   return isPin(snapshot) && snapshot.isHeld;
 }

@@ -122,6 +122,10 @@ async function compare(
 
   const volumes = await readVolumes(node, scope);
   const live: Datasets = home ? await readVolumes(home, scope) : new Map();
+  // HA may recover a guest on a node without a replica. These volumes are then the only ones from which it can start.
+  const disks = setup?.disks.flatMap(({ dataset }) => dataset ?? []) ?? [];
+  if (disks.some((name) => volumes.has(name)) && !disks.some((name) => live.has(name)))
+    return waiting(`its node ${setup?.home} has none of its disks`);
   const job = setup && findJob(config, { guest, target: node.name });
   const evidence = await readEvidence(cluster, config, { node, home, job, volumes, live, guest });
   const differing: Dataset[] = [];

@@ -1,4 +1,4 @@
-import { reasonOf, UserError } from "../../errors.ts";
+import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
@@ -6,23 +6,23 @@ import { programSteps } from "../../host/program.ts";
 import { startService, stopService } from "../../host/service.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { startupOf } from "../../pve/guests/config.ts";
-import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { missingCds, type Placed, readCapacity } from "../../pve/guests/placement.ts";
+import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { recordAdjustments } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import type { Candidates } from "./find.ts";
-import { restoreHa, takeFromHa } from "./frozen.ts";
-import { pin } from "./pins.ts";
-import { editRecords, otherPoolsOf, readFailovers, updateFailovers } from "./records.ts";
+import { takeFromHa } from "./frozen.ts";
+import { hasCorrections } from "./outdated.ts";
+import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
 import { SERVICE } from "./service.ts";
+import { startSteps } from "./start.ts";
 
 /**
  * In this order, nothing is lost wherever the run is interrupted: no guest is reassigned before its jobs are disabled
- * and the service is waiting for the failed node.
+ * and the service is waiting for the failed node, and a configuration changes only after it has left that node.
  */
 export async function failoverSteps(
   cluster: Cluster,
@@ -30,26 +30,34 @@ export async function failoverSteps(
   node: string,
   candidates: Candidates,
 ): Promise<Step[]> {
-  const { placed, byHa, earlier } = candidates;
+  const { placed, left, byHa, earlier } = candidates;
   const { homes } = await cluster.config();
-  const unstarted = earlier.filter(
-    ({ guest, mustStart }) => mustStart && (homes.get(guest) ?? node) !== node,
-  );
-  const toStart = [...unstarted.map(({ guest }) => guest), ...placed.map(({ guest }) => guest.id)];
+  const decided = [...placed, ...left].map(({ guest }) => guest.id);
+  const unstarted = earlier
+    .filter(
+      ({ guest, mustStart }) => mustStart && (homes.get(guest) ?? node) !== node && !decided.includes(guest),
+    )
+    .map(({ guest }) => guest);
+  const toStart = [...unstarted, ...placed.map(({ guest }) => guest.id)];
+  const toAdjust = [
+    ...unstarted,
+    ...placed.filter(({ changes }) => changes.length > 0).map(({ guest }) => guest.id),
+    ...[...placed, ...byHa].flatMap(({ guest, corrections }) =>
+      corrections && hasCorrections(corrections) ? guest.id : [],
+    ),
+  ];
   return [
     ...(await programSteps(cluster.here)),
     pauseReplication(cluster, remaining, node, candidates),
-    ...(placed.length > 0 ? [reassignGuests(cluster, node, placed)] : []),
+    ...(placed.length > 0 ? [reassignGuests(cluster, node, candidates)] : []),
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, node, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
-    ...(toStart.length > 0 ? [startGuests(cluster, toStart)] : []),
+    ...startSteps(cluster, [...new Set(toAdjust)], toStart),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
     ...(await protectionSteps(remaining)),
   ];
 }
-
-const neverDone = async () => false;
 
 function pauseReplication(
   cluster: Cluster,
@@ -62,7 +70,6 @@ function pauseReplication(
     title: `pause the guests' replication until their unreplicated changes on ${node} are saved`,
     why: `otherwise Proxmox would overwrite those changes when ${node} returns`,
     usually: "usually 5 s",
-    check: neverDone,
     do: async (here) => {
       const config = await cluster.config();
       await stopService(here, SERVICE);
@@ -121,20 +128,27 @@ export function withNewRecords(
   return [...others.map((one) => (isOurs(one) ? { ...one, keeper } : one)), ...fresh];
 }
 
-function reassignGuests(cluster: Cluster, node: string, placed: readonly Placed[]): Step {
+function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Candidates): Step {
   const byTarget = [...Map.groupBy(placed, (one) => one.node)];
+  const ofHa = placed.filter(({ guest }) => guest.ha !== undefined).map(({ guest }) => guest.id);
   return {
     name: "reassign",
     title: `reassign ${byTarget.map(([name, own]) => `${formatGuests(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
     usually: "usually 2 s",
-    check: neverDone,
-    do: async () => {
+    do: async (here) => {
       await takeFromHa(
         cluster,
         placed.map(({ guest }) => guest),
       );
+      await assertUnmoved(here, node, ofHa, owners);
+      await recordAdjustments(
+        here,
+        placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
+      );
+      const targets = await cluster.nodes(byTarget.map(([name]) => name));
       for (const { guest, node: name } of placed) {
-        const target = await cluster.node(name);
+        const [owner = node, target] = [owners.get(guest.id), targets.get(name)];
+        if (!target || owner === name) continue;
         if (await cluster.isOnline(node)) {
           throw new UserError(
             "E_NODE_ALIVE",
@@ -145,12 +159,26 @@ function reassignGuests(cluster: Cluster, node: string, placed: readonly Placed[
             },
           );
         }
-        await cluster.guests.reassign(target, guest);
+        await cluster.guests.reassign(target, { ...guest, home: owner });
       }
       await Promise.all(placed.map((one) => cluster.guests.hasArrived(one.guest.id, one.node)));
       return `${placed.length} reassigned`;
     },
   };
+}
+
+/** Until HA has let go of a guest, it may move it to another node and start it there. */
+async function assertUnmoved(here: Host, node: string, ids: readonly string[], owners: Candidates["owners"]) {
+  if (ids.length === 0) return;
+  // The list of guests lags up to a second behind HA's own file.
+  await clock.sleep(1_500);
+  const homes = await readGuestNumbers(here);
+  const moved = ids.filter((id) => homes.get(id) !== owners.get(id));
+  if (moved.length === 0) return;
+  throw new UserError("E_GUEST_FAILED", `HA has just moved ${formatGuests(moved)}, so the plan is outdated`, {
+    likely: `HA recovered the guests of ${node} while the plan was waiting for confirmation`,
+    fix: "run the same command again",
+  });
 }
 
 /** The guests' jobs are disabled by now, so any import that is still running comes from the failed node. */
@@ -164,7 +192,6 @@ function endImports(
     name: "replicas",
     title: `stop any unfinished replication runs from ${node}`,
     usually: "usually 2 s",
-    check: neverDone,
     do: async () => {
       await Promise.all(remaining.map((one) => cluster.replication.endImports(one, guests)));
       await syncAll(remaining);
@@ -178,68 +205,4 @@ function endImports(
  */
 async function syncAll(nodes: readonly Host[]): Promise<void> {
   await Promise.all(nodes.map((node) => node.change({ what: "sync", undo: "nothing" }, syncDisk)));
-}
-
-/** Each start runs a large Perl program, so only a few run at once. */
-const AT_ONCE = 3;
-
-/** A guest that fails to start does not prevent the others from starting. */
-function startGuests(cluster: Cluster, ids: readonly string[]): Step {
-  return {
-    name: "start",
-    title: `start ${formatGuests(ids)}${ids.length > 1 ? ", in boot order" : ""}`,
-    usually: "usually 5 s each",
-    check: neverDone,
-    do: async (here, onProgress) => {
-      const config = await cluster.config();
-      const guests = (await Promise.all(ids.map((id) => readSetup(config, id)))).sort(byBootOrder);
-      const failed = new Map<string, string>();
-      for (const waiting of Map.groupBy(guests, (guest) => startupOf(guest).order).values()) {
-        const work = async () => {
-          for (let guest = waiting.shift(); guest; guest = waiting.shift()) {
-            onProgress(guest.title);
-            try {
-              await start(cluster, guest);
-              if (guest !== guests.at(-1)) await clock.sleep(startupOf(guest).upMs);
-            } catch (error) {
-              failed.set(guest.id, reasonOf(error));
-            }
-          }
-        };
-        await Promise.all(
-          Array.from({ length: waiting.some((guest) => startupOf(guest).upMs > 0) ? 1 : AT_ONCE }, work),
-        );
-      }
-      const started = (await readFailovers(here)).filter(
-        ({ guest, mustStart }) => mustStart && ids.includes(guest) && !failed.has(guest),
-      );
-      // HA would shut a guest down again whose state was "stopped".
-      await restoreHa(cluster, started, "started");
-      await updateFailovers(cluster, started, { mustStart: false, haState: undefined });
-      if (failed.size === 0) return `${ids.length} running`;
-      throw new UserError(
-        "E_GUEST_FAILED",
-        `${formatGuests([...failed.keys()])} did not start${failed.size < ids.length ? "; the others are running" : ""}`,
-        {
-          likely: [...new Set(failed.values())].join("\n"),
-          fix: "correct the cause, then run the same command again",
-        },
-      );
-    },
-  };
-}
-
-async function start(cluster: Cluster, guest: GuestSetup): Promise<void> {
-  const node = await cluster.node(guest.home);
-  // A node that is only unreachable may still send a replication run, which would roll the running guest back.
-  const failover = (await readFailovers(node)).find((one) => one.guest === guest.id && one.stage === "away");
-  if (failover) await pin(node, failover);
-  // The process that held one of these locks has died with its node. HA breaks the same locks.
-  if (["backup", "mounted"].includes(guest.settings.get("lock") ?? ""))
-    await cluster.guests.unlock(node, guest);
-  for (const slot of missingCds(guest, await readCapacity(node, [guest])))
-    await cluster.guests.ejectCd(node, guest, slot);
-  const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);
-  if (await cluster.guests.isRunning(node, guest)) return;
-  throw failure ?? new Error(`${guest.title} stopped right after its start`);
 }

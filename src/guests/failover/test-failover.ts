@@ -1,4 +1,3 @@
-import { dirname } from "node:path/posix";
 import { reasonOf, UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -9,14 +8,17 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
-import { isSet } from "../../pve/guests/config.ts";
+import { allVolumesOf, isSet, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { type Placed, placeGuests, readCapacity } from "../../pve/guests/placement.ts";
-import { addressOf, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
+import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import type { TestFailover } from "../../pve/state/failovers.ts";
 import { runTime } from "../../pve/zfs/names.ts";
+import { adjustedSettings, cloneConfig, cloneVolume, isClone, ownDisks } from "./clone-config.ts";
 import type { FailoverOptions } from "./failover.ts";
 import { assertSelectable, formatCandidates, guestsOn, isChosen, skippedGuests } from "./find.ts";
+import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
+import { dataRisks, type Planned, planStarts, readSurvey } from "./place.ts";
 import { editRecords, UNDO } from "./records.ts";
 
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */
@@ -44,11 +46,12 @@ export async function testFailover(
   const chosen = own.filter((guest) => isChosen(options, guest) && !isClone(guest));
   const others = [...config.members.keys()].filter((name) => name !== node);
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
-  const capacities = await Promise.all(remaining.map((host) => readCapacity(host, chosen)));
-  const { placed, left } = placeGuests(config, chosen, capacities, options.acceptRisks.includes("memory"));
-  const testable = placed.filter(
-    ({ guest: { disks } }) => disks.length > 0 && disks.every(({ dataset }) => dataset),
-  );
+  const survey = await readSurvey(cluster, remaining, chosen);
+  const { placed, left } = planStarts(survey, chosen, options);
+  const testable = placed.filter((one) => {
+    const disks = ownDisks(adjustedSettings(one));
+    return disks.length > 0 && disks.every(({ volid }) => datasetIn(config, volid));
+  });
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
     ...formatCandidates({ placed: testable, left, byHa: [], unchosen: skippedGuests(options, own) }, node),
@@ -76,9 +79,12 @@ export async function testFailover(
   ];
   if (steps.length + guests.length === 0) return report;
   const losses = [
-    "The clones have no network and no passed-through devices. The guests and their replicas are not affected.",
+    "The clones have no network, no passed-through devices, no host directories and no hookscript. " +
+      "The guests and their replicas are not affected.",
   ];
-  const plan = { command: options.command, title: `Plan: test a failover of ${node}`, steps, losses };
+  // The test asks for the same consent as the failover, so that it does not pass for a guest that would be left.
+  const risks = dataRisks(testable, options);
+  const plan = { command: options.command, title: `Plan: test a failover of ${node}`, steps, losses, risks };
   if (!(await agreed(plan, options, ui))) return undefined;
   await applySteps(cluster.here, steps, ui.progress);
   assertNotStopped();
@@ -88,78 +94,52 @@ export async function testFailover(
   return report;
 }
 
-const TAG = "tailmox-rehearsal";
 /** Clones get VMIDs far above those that people choose. */
 const FIRST_VMID = 999_999_000;
 
-function isClone({ id, settings, disks }: GuestSetup): boolean {
-  return settings.get("tags") === TAG && disks.every(({ volid }) => volid.includes(`-${id}-rehearsal-`));
+function datasetIn({ storages }: ClusterConfig, volid: string): string | undefined {
+  return datasetOf(storageOf(storages, volid), volid);
 }
 
-/**
- * Any other setting might reach outside the clone, such as networks, devices, host directories, hooks and raw
- * arguments.
- */
-const HARMLESS =
-  /^(?:acpi|agent|arch|balloon|bios|bootdisk|cores|cpu|features|hostname|kvm|localtime|machine|memory|numa|ostype|rng0|scsihw|smbios1|sockets|swap|unprivileged|vga)$/;
-
-/** Returns the configuration of a guest's clone, whose VMID is `id`. */
-export function cloneConfig(guest: GuestSetup, id: string): string {
-  const settings = new Map<string, string>();
-  for (const [key, value] of guest.settings) {
-    const index = guest.disks.findIndex(({ slot }) => slot === key);
-    const volid = guest.disks[index]?.volid;
-    if (volid)
-      settings.set(key, value.replace(volid, `${volid.split(":")[0]}:${cloneName(guest, id, index)}`));
-    else if (HARMLESS.test(key) || (key.startsWith("serial") && value === "socket")) settings.set(key, value);
-  }
-  const boot = /order=([^,]+)/
-    .exec(guest.settings.get("boot") ?? "")?.[1]
-    ?.split(";")
-    .filter((slot) => settings.has(slot));
-  if (boot?.length) settings.set("boot", `order=${boot.join(";")}`);
-  if (guest.tool === "qm") settings.set("name", `rehearsal-of-${guest.id}`);
-  return [...settings.set("tags", TAG)].map(([key, value]) => `${key}: ${value}\n`).join("");
-}
-
-function cloneName({ tool }: GuestSetup, id: string, index: number): string {
-  return `${tool === "qm" ? "vm" : "subvol"}-${id}-rehearsal-${index}`;
-}
-
-function testGuest(
-  cluster: Cluster,
-  { guest, node: target }: Placed,
-  waitMs: number,
-  results: GuestResult[],
-): Step {
+function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: GuestResult[]): Step {
+  const { guest, node: target, unknowns } = planned;
+  const settings = adjustedSettings(planned);
   return {
     name: `guest ${guest.id}`,
     title: `start a clone of ${guest.title} on ${target}, check that it boots, and delete it`,
     usually: "usually under 1 min",
     optional: guest.id,
-    check: async () => false,
     do: async (_, onProgress) => {
-      const { homes } = await cluster.config();
+      const config = await cluster.config();
       const result: GuestResult = { guest: guest.id, on: target, ok: false, words: "", startMs: 0, ageMs: 0 };
       results.push(result);
       let number = FIRST_VMID;
-      while (homes.has(String(number))) number += 1;
-      const clone = { ...guest, id: String(number) };
+      while (config.homes.has(String(number))) number += 1;
+      const clone = { ...guest, settings, id: String(number) };
+      const volumes = new Map(
+        ownDisks(settings).map(({ slot, storageId }, index) => [
+          slot,
+          cloneVolume(guest, clone.id, storageId, index),
+        ]),
+      );
+      const { text, untried } = cloneConfig({ ...guest, settings }, clone.id, volumes);
       try {
         const host = await cluster.node(target);
         // The configuration is written first, so that the next test finds whatever a killed one has left behind.
-        await editConfig(
-          host,
-          clone,
-          `make guest ${clone.id}`,
-          (text) => text ?? cloneConfig(guest, clone.id),
-        );
+        await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
         try {
           const beganMs = clock.now();
-          result.ageMs = beganMs - (await cloneDisks(host, guest, clone.id));
+          result.ageMs = beganMs - (await cloneDisks(host, config, clone, volumes));
+          const written = parseGuestConfig(text);
+          const replicas = await readReplicas(host, config.storages, [written]);
+          for (const dataset of absentCloudInitDrives(written, replicas))
+            await host.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
           await cluster.guests.start(host, clone);
           onProgress("waiting for it to boot");
-          result.words = await waitForBoot(cluster, host, clone, waitMs);
+          const sign = await waitForBoot(cluster, host, clone, waitMs);
+          assertChecked(unknowns);
+          result.words =
+            untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
           Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
         } finally {
           await deleteClone(cluster, host, await readSetup(await readClusterConfig(host), clone.id));
@@ -176,19 +156,33 @@ function testGuest(
 /**
  * Returns the time of the oldest snapshot that was cloned. The datasets are read again because replication continues.
  */
-async function cloneDisks(host: PveNode, guest: GuestSetup, id: string): Promise<number> {
+async function cloneDisks(
+  host: PveNode,
+  config: ClusterConfig,
+  guest: GuestSetup,
+  volumes: ReadonlyMap<string, string>,
+): Promise<number> {
   const times: number[] = [];
-  for (const [index, { dataset = "" }] of guest.disks.entries()) {
+  for (const { slot, volid } of ownDisks(guest.settings)) {
+    const [dataset = "", name = ""] = [volid, volumes.get(slot) ?? ""].map((one) => datasetIn(config, one));
     const newest = (await host.zfs.datasets([dataset])).get(dataset)?.snapshots.findLast(runTime) ?? {
       name: "",
     };
     // A clone does not inherit what Proxmox sets on a container's volume.
     const properties = guest.tool === "pct" ? { acltype: "posixacl", xattr: "sa" } : {};
-    const name = `${dirname(dataset)}/${cloneName(guest, id, index)}`;
     await host.zfs.clone(`${dataset}@${newest.name}`, name, properties);
     times.push(runTime(newest) * 1000);
   }
   return Math.min(...times);
+}
+
+/** The clone has none of the settings that could not be checked, so its start says nothing about them. */
+function assertChecked(unknowns: readonly string[]): void {
+  if (unknowns.length === 0) return;
+  throw new UserError("E_GUEST_FAILED", "the clone booted, but the real failover may fail", {
+    likely: unknowns.join("; "),
+    fix: "correct the cause, then repeat the test",
+  });
 }
 
 /** Returns a description of the sign that the clone has booted. Throws E_GUEST_FAILED. */
@@ -218,7 +212,6 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
     name: "old clone",
     title: `delete ${clone.title} on ${clone.home}, left over from an earlier test`,
     usually: "usually 10 s",
-    check: async () => false,
     do: async () => {
       await deleteClone(cluster, await cluster.node(clone.home), clone);
       return "deleted";
@@ -229,7 +222,11 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
 async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): Promise<void> {
   if (!isClone(clone)) return;
   if (await cluster.guests.isRunning(host, clone)) await cluster.guests.stop(host, clone);
-  for (const { dataset = "" } of clone.disks) {
+  const config = await cluster.config();
+  const own = allVolumesOf(clone).filter(({ volid }) =>
+    new RegExp(`-${clone.id}-(?:rehearsal-|cloudinit$)`).test(volid),
+  );
+  for (const dataset of own.flatMap(({ volid }) => datasetIn(config, volid) ?? [])) {
     const destroy = () => host.zfs.destroy(dataset).then(() => true);
     // udev keeps a volume busy for a moment after QEMU has closed it.
     if (

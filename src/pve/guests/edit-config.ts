@@ -56,3 +56,16 @@ function splitSections(text: string): string[] {
 function headingOf(body: string): string | undefined {
   return /^\[([^\]\n]*)/.exec(body)?.[1];
 }
+
+/** Removes snapshots from the text. Whatever followed one of them then follows its parent, as after `qm delsnapshot`. */
+export function withoutSnapshots(text: string, names: readonly string[]): string {
+  return names.reduce((rest, name) => {
+    const parent = new Map([["parent", settingsIn(rest, name)?.parent]]);
+    const others = splitSections(rest).filter((body) => headingOf(body) !== name);
+    const relinked = others.map((body) =>
+      settingsIn(body, headingOf(body))?.parent === name ? withSettings(body, parent, headingOf(body)) : body,
+    );
+    // The empty line before a heading goes with its section.
+    return relinked.join("").replace(/\n+$/, "\n");
+  }, text);
+}

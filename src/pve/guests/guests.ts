@@ -24,6 +24,8 @@ export interface Guests {
   isRunning(node: Reader, guest: GuestId): Promise<boolean>;
   /** Whether Proxmox's task list has a successful start of the guest since the node booted. */
   wasStartedSinceBoot(node: Reader, guest: GuestId): Promise<boolean>;
+  /** The last tasks of each node. Those of a failed node stay listed until this node reboots. */
+  recentTasks(): Promise<ClusterTask[]>;
   /** It may fail with a timeout although the guest starts, so ask `isRunning` afterwards. */
   start(node: Host, guest: GuestId): Promise<void>;
   /** Powers the guest off without asking it. */
@@ -31,7 +33,6 @@ export interface Guests {
   /** Asks the guest to shut down. With `force`, Proxmox powers it off when the time is over. */
   shutdown(node: Host, guest: GuestId, options: { timeoutS: number; force?: boolean }): Promise<void>;
   unlock(node: Host, guest: GuestId): Promise<void>;
-  ejectCd(node: Host, guest: GuestId, slot: string): Promise<void>;
   /** Migrates a guest that is off. */
   migrate(node: Host, guest: GuestId, target: string): Promise<void>;
   migrateLive(node: Host, guest: GuestId, target: string, limitMbit: number | undefined): Promise<void>;
@@ -66,6 +67,7 @@ export function openGuests(nodes: Nodes): Guests {
     },
     isRunning,
     wasStartedSinceBoot,
+    recentTasks: () => pveshGet(here, z.array(clusterTaskJson), "/cluster/tasks"),
     start: (node, { tool, id }) => order(node, [tool, "start", id]),
     stop: (node, { tool, id }) => order(node, [tool, "stop", id]),
     shutdown(node, { tool, id }, { timeoutS, force }) {
@@ -75,7 +77,6 @@ export function openGuests(nodes: Nodes): Guests {
         : order(node, argv);
     },
     unlock: (node, { tool, id }) => order(node, [tool, "unlock", id]),
-    ejectCd: (node, { tool, id }, slot) => order(node, [tool, "set", id, `--${slot}`, "none,media=cdrom"]),
     migrate: (node, { tool, id }, target) => order(node, [tool, "migrate", id, target], MIGRATION_MS),
     migrateLive(node, { id }, target, limitMbit) {
       // Proxmox takes the limit in KiB/s.
@@ -150,6 +151,14 @@ async function hasWritten(node: Reader, { id }: GuestId): Promise<boolean> {
     ([slot, stats]) => volumeRole(slot) === "drive" && stats.wr_bytes > 0,
   );
 }
+
+const clusterTaskJson = z.object({
+  node: z.string(),
+  type: z.string(),
+  id: z.coerce.string().default(""),
+  starttime: z.coerce.number(),
+});
+export type ClusterTask = z.output<typeof clusterTaskJson>;
 
 const statusJson = z.object({
   blockstat: z.record(z.string(), z.object({ wr_bytes: z.coerce.number().default(0) })).default({}),

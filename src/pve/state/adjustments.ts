@@ -87,6 +87,8 @@ export interface SettingChange {
 /** A guest that is about to be failed over. `home` is the failed node. */
 interface AdjustedGuest {
   readonly guest: GuestId & { readonly home: string };
+  /** The node that has its configuration, if HA has already moved it. */
+  readonly owner?: string | undefined;
   readonly adjustments: readonly (SettingChange & { readonly why: string })[];
 }
 
@@ -96,7 +98,7 @@ interface AdjustedGuest {
  */
 export async function recordAdjustments(here: Host, guests: readonly AdjustedGuest[]): Promise<void> {
   const texts = await Promise.all(
-    guests.map(({ guest }) => readPveFile(here, configPath(guest, guest.home))),
+    guests.map(({ guest, owner = guest.home }) => readPveFile(here, configPath(guest, owner))),
   );
   const what = `record the original settings of ${guests.map(({ guest }) => guest.id).join(", ")}`;
   await editAdjustments(here, what, (records) =>

@@ -43,17 +43,21 @@ function setOption(node: SimNode, id: string, key: string, value: string | null)
 /** The disks that a guest would open on this node. */
 export function disksOn(node: SimNode, id: string): Volume[] {
   return [
-    ...configOn(node, id).text.matchAll(/^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm),
+    ...configOn(node, id).text.matchAll(
+      /^(?!unused)\w+: (local-zfs|local-lvm|shared):(?:base-[\w-]+\/)?([\w./-]+)/gm,
+    ),
   ].map(([, storage, name]) => {
     const volume =
-      storage === "shared" ? node.world.shared.get(`shared:${name}`) : node.volumes.get(`${storage === "local-lvm" ? THIN_POOL : POOL}/${name}`);
+      storage === "shared"
+        ? node.world.shared.get(`shared:${name}`)
+        : node.volumes.get(`${storage === "local-lvm" ? THIN_POOL : POOL}/${name}`);
     if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
       throw new Exit(`start failed: volume '${storage}:${name}' does not exist`, 255);
     return volume;
   });
 }
 
-function recordTask(node: SimNode, type: string, id: string, started: number): void {
+export function recordTask(node: SimNode, type: string, id: string, started: number): void {
   const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
   node.write(
     TASKS,
@@ -167,6 +171,14 @@ export function tick(node: SimNode): void {
   }
 }
 
+/** Proxmox first waits for the device of a drive that does not exist (docs/facts/proxmox.md#cloud-init-drives). */
+async function createCloudInitDrive(node: SimNode, id: string, sleep: (ms: number) => Promise<void>) {
+  const name = /^\w+: local-zfs:(vm-\d+-cloudinit)/m.exec(configOn(node, id).text)?.[1];
+  if (name === undefined || node.volumes.has(`${POOL}/${name}`)) return;
+  await sleep(300_000);
+  node.volumes.set(`${POOL}/${name}`, { data: ["empty"], snapshots: [] });
+}
+
 const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id = "", ...args] }) => {
   if (verb === "guest" || verb === "exec") {
     if (!node.running.has(verb === "exec" ? id : (args[0] ?? "")))
@@ -176,6 +188,7 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
   const { path } = configOn(node, id);
   const sid = `${path.includes("/lxc/") ? "ct" : "vm"}:${id}`;
   if (verb === "status") return `status: ${node.running.has(id) ? "running" : "stopped"}\n`;
+  if (verb === "start") await createCloudInitDrive(node, id, sleep);
   if (verb === "start") startGuest(node, id);
   else if (verb === "unlock") setOption(node, id, "lock", null);
   else if (verb === "migrate")
@@ -201,6 +214,18 @@ export const programs: Record<string, Program> = {
   pct: guestCommand,
   "stop-stray.sh": ({ node, args: [id = ""] }) => (node.running.delete(id) ? "stopped\n" : ""),
   pvesh({ world, args: [verb, path = ""] }) {
+    if (path === "/cluster/tasks") {
+      const lines = world.nodes.map((node) => node.files.get(TASKS) ?? "").join("");
+      const tasks = [...lines.matchAll(/^UPID:(\w+):1:1:(\w+):(\w+):(\d+)/gm)];
+      return JSON.stringify(
+        tasks.map(([, node, time = "", type, id]) => ({
+          node,
+          type,
+          id,
+          starttime: Number.parseInt(time, 16),
+        })),
+      );
+    }
     const [, name, rest = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(path) ?? [];
     if (verb !== "get" || !name) return undefined;
     const node = world.node(name);

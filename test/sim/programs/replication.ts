@@ -60,9 +60,11 @@ function editJobs(node: SimNode, edit: (job: Section) => SectionEdit): void {
 /** The guest's replicated disks. */
 export function datasetsOf(db: Database, guest: string): string[] {
   const config = db.files.get(db.guests.get(guest)?.path ?? "") ?? "";
-  return [...config.matchAll(/^\w+: local-zfs:(?:base-[\w-]+\/)?([\w-]+)(?!.*replicate=0)/gm)].map(
-    ([, name]) => `${POOL}/${name}`,
-  );
+  const found = [
+    ...config.matchAll(/^\w+: local-zfs:(?:base-[\w-]+\/)?([\w-]+)(?![\w-]|.*(?:replicate=0|media=cdrom))/gm),
+  ].map(([, name]) => `${POOL}/${name}`);
+  // Snapshots name the same disks again.
+  return [...new Set(found)];
 }
 
 /** Points the job that led to the guest's new node back at its old one. */

@@ -147,7 +147,7 @@ describe("refusals", () => {
     }));
 
   test.each([
-    ["has no replica", { replicas: [] }, "no reachable node has a replica"],
+    ["has no replica", { replicas: [] }, "has no replica of local-zfs:vm-100-disk-0"],
     ["needs more memory than is free", { config: "memory: 64000\n" }, "--accept-risk memory"],
   ])("a guest that %s stays where it is", (_, spec, why) =>
     simulate({}, async (sim) => {
@@ -280,22 +280,21 @@ describe("guests that HA manages", () => {
 
   test("one that HA is going to recover is left to HA, with its job disabled", () =>
     simulate({}, async (sim) => {
-      await sim.addGuest("100", { replicas: ["pve2"], ha: true });
+      await sim.addGuest("100", { replicas: ["pve2", "pve3"], ha: true });
       await sim.crash("pve1");
       expect(await sim.run("pve2", failover())).toMatchObject({ guests: [], byHa: ["100"] });
-      expect([sim.logged(/mv -T|qm start/), disabledJobs(sim)]).toEqual([[], ["100-0"]]);
+      expect([sim.logged(/mv -T|qm start/), disabledJobs(sim)]).toEqual([[], ["100-0", "100-1"]]);
     }));
 
   test.each([
-    ["error", {}, "error state"],
-    ["freeze", { disarm: { mode: "freeze" } }, "HA is disarmed"],
-  ])("one in state %s, with %j, is reported as one that will not start", (state, more, why) =>
+    ["error", {}, { guests: [{ guest: "100" }], left: [] }],
+    ["freeze", { disarm: {} }, { guests: [], left: [{ why: expect.stringContaining("HA is disarmed") }] }],
+  ])("one in state %s, with %j, is never left to HA", (state, more, expected) =>
     simulate({}, async (sim) => {
       await failPve1(sim, { ha: true });
       const status = { node_status: {}, service_status: { "vm:100": { node: "pve1", state } }, ...more };
       sim.node("pve2").write(HA_MEMORY, JSON.stringify(status));
-      const result = await sim.run("pve2", failover());
-      expect(result).toMatchObject({ guests: [], byHa: [], left: [{ why: expect.stringContaining(why) }] });
+      expect(await sim.run("pve2", failover())).toMatchObject({ byHa: [], ...expected });
     }),
   );
 });

@@ -1,7 +1,9 @@
 import { expect, test } from "bun:test";
+import { cloneConfig } from "../../../../src/guests/failover/clone-config.ts";
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { before, disabledJobs, expectRefusal, failing, OPTIONS } from "./on-simulator.ts";
 
@@ -61,3 +63,61 @@ test("the next test removes what one that was killed at any change has left behi
   });
   expect(kills).toBeGreaterThan(5);
 });
+
+test("a clone has its own disks and cloud-init drive, and nothing that reaches out of it", () => {
+  const { settings } = parseGuestConfig(`boot: order=net0;scsi0
+cicustom: user=local:snippets/user.yaml
+cores: 4
+vcpus: 2
+scsi0: zfs:vm-1-disk-0,size=1G
+ide0: local:iso/loader.iso,size=150M
+ide1: local:iso/setup.iso,media=cdrom
+ide2: lvm:vm-1-cloudinit,media=cdrom
+net0: virtio,bridge=vmbr0
+onboot: 1
+hostpci0: mapping=gpu
+args: -x
+hookscript: local:snippets/h
+serial0: /dev/ttyS0
+serial1: socket
+scsi1: /dev/disk/by-id/x,shared=1
+`);
+  expect(
+    cloneConfig({ id: "1", tool: "qm", settings }, "99", new Map([["scsi0", "zfs:vm-99-rehearsal-0"]])),
+  ).toEqual({
+    text: `boot: order=scsi0
+cicustom: user=local:snippets/user.yaml
+cores: 4
+ide0: local:iso/loader.iso,size=150M,snapshot=1
+ide1: local:iso/setup.iso,media=cdrom
+ide2: zfs:vm-99-cloudinit,media=cdrom
+name: rehearsal-of-1
+scsi0: zfs:vm-99-rehearsal-0,size=1G
+serial1: socket
+tags: tailmox-rehearsal
+vcpus: 2
+`,
+    untried: ["hostpci0", "args", "hookscript", "serial0", "scsi1"],
+  });
+});
+
+test("a clone with a cloud-init drive starts without a wait, and leaves no volume", () =>
+  simulate({}, async (sim) => {
+    sim.node("pve1").volumes.set("rpool/data/vm-100-cloudinit", { data: [], snapshots: [] });
+    await sim.addGuest("100", {
+      replicas: ["pve2"],
+      config: "ide2: local-zfs:vm-100-cloudinit,media=cdrom\n",
+    });
+    const [result] = (await sim.run("pve2", rehearse()))?.guests ?? [];
+    expect([result?.ok, (result?.startMs ?? Infinity) < 60_000]).toEqual([true, true]);
+    expectOnlyTheGuest(sim);
+  }));
+
+test("a clone that boots does not pass if a setting that it lacks could not be checked", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"], config: "newthing0: 1\n" });
+    expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([
+      { ok: false, words: expect.stringContaining("newthing0") },
+    ]);
+    expectOnlyTheGuest(sim);
+  }));

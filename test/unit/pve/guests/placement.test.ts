@@ -1,5 +1,4 @@
 import { expect, test } from "bun:test";
-import { cloneConfig } from "../../../../src/guests/failover/test-failover.ts";
 import { whyNotLive } from "../../../../src/guests/migrate/live.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { type GuestSetup, setupOf } from "../../../../src/pve/guests/guest.ts";
@@ -97,14 +96,6 @@ test("memory goes to those that start first, unless the risk is accepted", () =>
 test("ZFS's cache counts as free memory, down to its minimum", () => {
   expect(freeMemory("MemFree: 1 kB\nMemAvailable:   2 kB\n", "c_min   4   1000\nsize   4   5000\n")).toBe(
     6048,
-  );
-});
-
-test("a rehearsal's clone has its own disks, and nothing that reaches out of it", () => {
-  const outside =
-    "net0: virtio,bridge=vmbr0\nhostpci0: 01:00\nargs: -x\nhookscript: local:snippets/h\nserial0: /dev/ttyS0";
-  expect(cloneConfig(vm("1", `${outside}\nonboot: 1\nboot: order=net0;scsi0\n\n[old]\ncores: 9`), "99")).toBe(
-    "memory: 1024\nscsi0: zfs:vm-99-rehearsal-0,size=1G\nboot: order=scsi0\nname: rehearsal-of-1\ntags: tailmox-rehearsal\n",
   );
 });
 

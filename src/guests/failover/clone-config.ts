@@ -1,0 +1,103 @@
+/** The configuration of the clone that a test failover starts. */
+
+import { isCloudInit, isImage, nextSettings, type Settings, volumesOf } from "../../pve/guests/config.ts";
+import { withSettings } from "../../pve/guests/edit-config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import type { Planned } from "./place.ts";
+
+const TAG = "tailmox-rehearsal";
+
+export function isClone({ id, settings }: GuestSetup): boolean {
+  const own = volumesOf({ settings }).filter((volume) => !volume.isCdrom && !isImage(volume));
+  return settings.get("tags") === TAG && own.every(({ volid }) => volid.includes(`-${id}-rehearsal-`));
+}
+
+/** The settings with which the real failover would start the guest. */
+export function adjustedSettings({ guest, adjustments, corrections }: Planned): Settings {
+  const settings = new Map(nextSettings(guest));
+  for (const { key, value } of [...corrections.sizes, ...adjustments]) {
+    if (value === undefined) settings.delete(key);
+    else settings.set(key, value);
+  }
+  return settings;
+}
+
+/** The disks that the clone needs its own copy of. */
+export function ownDisks(settings: Settings) {
+  return volumesOf({ settings }).filter(
+    (volume) =>
+      !["unused", "memory"].includes(volume.role) &&
+      !volume.isCdrom &&
+      !isImage(volume) &&
+      volume.storageId !== undefined,
+  );
+}
+
+/** The volume of a clone that stands for one of the guest's disks. */
+export function cloneVolume(
+  { tool }: GuestSetup,
+  id: string,
+  storageId: string | undefined,
+  index: number,
+): string {
+  return `${storageId}:${tool === "qm" ? "vm" : "subvol"}-${id}-rehearsal-${index}`;
+}
+
+function keys(...lists: readonly string[]): RegExp {
+  return new RegExp(`^(?:${lists.join(" ").replaceAll(" ", "|")})\\d*$`);
+}
+
+/** These affect nothing but the clone. A key that is not listed might reach outside it. */
+const HARMLESS = keys(
+  "acpi affinity agent allow-ksm amd-sev arch audio autostart balloon bios bootdisk cores cpu cpulimit cpuunits freeze",
+  "hotplug hugepages intel-tdx keyboard kvm localtime machine memory meta migrate_downtime migrate_speed numa ostype",
+  "reboot rng scsihw shares smbios smp sockets spice_enhancements startdate tablet tdf vcpus vga vmgenid watchdog",
+  "cicustom cipassword citype ciupgrade ciuser nameserver searchdomain sshkeys",
+  "cmode console debug entrypoint env features hostname swap timezone tty unprivileged",
+  "lxc\\.(?:idmap|arch|(?:apparmor|cap|init|signal|prlimit)\\..+|environment.*|cgroup2?\\.(?!devices).+)",
+);
+
+/** The network, and what has no part in whether the guest starts. */
+const IRRELEVANT = keys(
+  "net ipconfig lxc\\.net\\..+",
+  "description keephugepages lock name onboot parent protection startup tags unused vmstatestorage",
+);
+
+/**
+ * Returns the text for a clone whose VMID is `id`, and the keys that it cannot have because they reach outside it, such as
+ * devices, host directories, hooks and raw arguments. `volumes` has the clone's volume for each of `ownDisks`, by key.
+ */
+export function cloneConfig(
+  guest: Pick<GuestSetup, "id" | "tool" | "settings">,
+  id: string,
+  volumes: ReadonlyMap<string, string>,
+): { readonly text: string; readonly untried: readonly string[] } {
+  const settings = new Map<string, string>();
+  const untried: string[] = [];
+  const [storageId] = [...volumes.values()].map((volid) => volid.split(":")[0]);
+  for (const [key, value] of guest.settings) {
+    const [volume] = volumesOf({ settings: new Map([[key, value]]) });
+    const own = volumes.get(key);
+    if (volume && own) settings.set(key, value.replace(volume.volid, own));
+    else if (volume && isCloudInit(volume)) settings.set(key, `${storageId}:vm-${id}-cloudinit,media=cdrom`);
+    // With this option, QEMU discards what the clone writes to the image.
+    else if (volume && isImage(volume) && !volume.isCdrom)
+      settings.set(key, `${value.replace(/,snapshot=\w+/, "")},snapshot=1`);
+    else if (HARMLESS.test(key) || key === "boot" || (volume && isImage(volume)) || isVirtual(key, value))
+      settings.set(key, value);
+    else if (!IRRELEVANT.test(key)) untried.push(key);
+  }
+  const order = /order=([^,]+)/.exec(settings.get("boot") ?? "")?.[1];
+  const bootable = order?.split(";").filter((slot) => settings.has(slot));
+  if (bootable?.length) settings.set("boot", `order=${bootable.join(";")}`);
+  else if (bootable) settings.delete("boot");
+  if (guest.tool === "qm") settings.set("name", `rehearsal-of-${guest.id}`);
+  return { text: withSettings("", settings.set("tags", TAG)), untried };
+}
+
+/** An empty drive, a serial socket, or a USB port for SPICE. */
+function isVirtual(key: string, value: string): boolean {
+  return /^(?:(?:ide|sata|scsi)\d+ (?:file=)?none,|serial\d+ socket$|usb\d+ (?:host=)?spice\b)/.test(
+    `${key} ${value}`,
+  );
+}

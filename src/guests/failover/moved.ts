@@ -1,0 +1,91 @@
+/** Finds the guests that have left the failed node before this run, usually because HA has recovered them. */
+
+import { dirname } from "node:path/posix";
+import type { Reader } from "../../host/host.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import type { HaMemory } from "../../pve/ha/memory.ts";
+import { listRunning } from "../../pve/membership.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
+import { readAdjustments } from "../../pve/state/adjustments.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
+import { readDatasets } from "../../pve/zfs/datasets.ts";
+import { lastSyncMs } from "../../pve/zfs/names.ts";
+
+interface Moved {
+  readonly guest: GuestSetup;
+  readonly copiedMs: number;
+}
+
+function datasetsOf({ disks }: GuestSetup): string[] {
+  return disks.flatMap(({ dataset }) => dataset ?? []);
+}
+
+/** Finds the guests that have moved to `host`, and whose job has not yet overwritten their volumes on `node`. */
+export async function findMovedGuests(config: ClusterConfig, host: Reader, node: string): Promise<Moved[]> {
+  const state = (await host.text(REPLICATION_STATE)) ?? "";
+  const untried = untriedJobs(host.name, config.homes, config.jobs, state);
+  const guests = await Promise.all(
+    untried.filter(({ target }) => target === node).map(({ guest }) => readSetup(config, guest)),
+  );
+  const datasets = await readDatasets(host, guests.flatMap(datasetsOf));
+  return guests
+    .map((guest) => ({
+      guest,
+      copiedMs: Math.max(0, ...datasetsOf(guest).map((name) => lastSyncMs(datasets.get(name)))),
+    }))
+    .filter((one) => one.copiedMs > 0);
+}
+
+interface Known {
+  readonly moved: readonly Moved[];
+  /** The unfinished records about the failed node. */
+  readonly earlier: readonly Failover[];
+  readonly ha: HaMemory | undefined;
+}
+
+/**
+ * Finds the guests that HA has recovered from the failed node, but that do not run. HA does not record where a guest came
+ * from, so this goes by its replication jobs, by tailmox's records, or by the user's word. A replicated guest on a node
+ * that has none of its disks can only have been put there by a recovery.
+ */
+export async function findStuckGuests(
+  config: ClusterConfig,
+  remaining: readonly Reader[],
+  named: readonly string[],
+  { moved, earlier, ha }: Known,
+): Promise<{ readonly guest: GuestSetup; readonly hasDisks: boolean }[]> {
+  const adjustments = await readAdjustments(config.here);
+  const recordOf = (id: string) => earlier.find(({ guest }) => guest === id);
+  const cameFromNode = (id: string) => {
+    const record = recordOf(id);
+    // Once its adjustments are recorded, the interrupted run only has to be resumed.
+    if (record?.mustStart)
+      return !adjustments.some(({ guest, atMs }) => guest === id && atMs >= record.takenMs);
+    const isNamed = named.includes(id) && ha?.states.get(id) === "error";
+    return record !== undefined || isNamed || moved.some(({ guest }) => guest.id === id);
+  };
+  const found = remaining.map(async (host) => {
+    const ids = [...config.homes]
+      .filter(([id, home]) => home === host.name && (ha?.states.has(id) || recordOf(id)?.haState))
+      .map(([id]) => id);
+    if (ids.length === 0) return [];
+    const running = await listRunning(host);
+    const guests = await Promise.all(
+      ids.filter((id) => !running.includes(id)).map((id) => readSetup(config, id)),
+    );
+    const datasets = await readDatasets(host, guests.flatMap(datasetsOf));
+    return guests.flatMap((guest) => {
+      const names = datasetsOf(guest);
+      // The disks in a pool that is not imported are invisible, but not gone.
+      const hasDisks =
+        names.length === 0 || names.some((name) => datasets.has(name) || !datasets.has(dirname(name)));
+      const isMeantToRun = guest.ha === "started" || recordOf(guest.id)?.haState !== undefined;
+      const isStuck =
+        isMeantToRun && (cameFromNode(guest.id) || (!hasDisks && jobsOf(config, guest.id).length > 0));
+      return isStuck ? { guest, hasDisks } : [];
+    });
+  });
+  return (await Promise.all(found)).flat();
+}

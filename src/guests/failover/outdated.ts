@@ -1,0 +1,184 @@
+/**
+ * A guest's configuration is always current, because /etc/pve is shared, but its replica is as old as the last sync.
+ * This file finds what the configuration says about data that the replica does not have
+ * (docs/facts/proxmox.md#a-configuration-that-is-newer-than-its-replica).
+ */
+
+import type { Reader } from "../../host/host.ts";
+import type { Section } from "../../pve/files/section-file.ts";
+import {
+  allVolumesOf,
+  type GuestConfig,
+  type GuestVolume,
+  isCloudInit,
+  isImage,
+  nextSettings,
+  snapshotNames,
+  volumesOf,
+  withProperty,
+} from "../../pve/guests/config.ts";
+import { sizeOf } from "../../pve/guests/disk-size.ts";
+import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import type { ClusterTask } from "../../pve/guests/guests.ts";
+import { datasetOf, isShared, storageOf } from "../../pve/guests/storage.ts";
+import type { SettingChange } from "../../pve/state/adjustments.ts";
+import { type Dataset, type Datasets, readDatasets } from "../../pve/zfs/datasets.ts";
+
+/** The ZFS volumes that a node has of some guests. */
+export interface Replicas {
+  readonly storages: readonly Section[];
+  readonly datasets: Datasets;
+}
+
+export async function readReplicas(
+  node: Reader,
+  storages: readonly Section[],
+  guests: readonly GuestConfig[],
+): Promise<Replicas> {
+  const names = guests.flatMap(allVolumesOf).flatMap((volume) => nameOf(storages, volume) ?? []);
+  return { storages, datasets: await readDatasets(node, names) };
+}
+
+function nameOf(storages: readonly Section[], { volid }: GuestVolume): string | undefined {
+  return datasetOf(storageOf(storages, volid), volid);
+}
+
+function replicaOf({ storages, datasets }: Replicas, volume: GuestVolume): Dataset | undefined {
+  return datasets.get(nameOf(storages, volume) ?? "");
+}
+
+function isDisk({ role, isCdrom }: GuestVolume): boolean {
+  return role !== "unused" && role !== "memory" && !isCdrom;
+}
+
+/** What changes for good, because the replica's data is also what a failback takes home. */
+export interface Corrections {
+  /** The snapshots whose data the replica does not have. */
+  readonly snapshots: readonly string[];
+  /** The disks whose size differs from the replica's. `value` is the whole corrected setting. */
+  readonly sizes: readonly { key: string; value: string; was: string; is: string }[];
+}
+
+/** `leftOut` lists the volumes without which the guest starts. A dataset with such a name is not their replica. */
+export function findCorrections(
+  guest: GuestConfig,
+  replicas: Replicas,
+  leftOut: readonly string[] = [],
+): Corrections {
+  const disksIn = (settings: GuestConfig["settings"]) =>
+    volumesOf({ settings }).flatMap((volume) => {
+      const replica = isDisk(volume) && !leftOut.includes(volume.volid) && replicaOf(replicas, volume);
+      return replica ? { volume, replica } : [];
+    });
+  const snapshots = snapshotNames(guest).filter((name) => {
+    const settings = guest.sections.get(name) ?? new Map<string, string>();
+    // An older ZFS snapshot with this name belongs to a snapshot that was deleted and taken again after the last sync.
+    const takenAt = Number(settings.get("snaptime") ?? 0);
+    return disksIn(settings).some(
+      ({ replica }) =>
+        !replica.snapshots.some((one) => one.name === name && (one.created ?? takenAt) >= takenAt),
+    );
+  });
+  const sizes = disksIn(guest.settings).flatMap(({ volume: { slot, role, options }, replica: { size } }) => {
+    const was = options.get("size");
+    if (role === "firmware" || was === undefined || !size) return [];
+    // Proxmox rounds a volume up to whole mebibytes.
+    if (Math.abs(size - sizeOf({ options })) < 2 ** 20) return [];
+    const is = formatSize(size);
+    return { key: slot, was, is, value: withProperty(guest.settings.get(slot) ?? "", "size", is) };
+  });
+  return { snapshots, sizes };
+}
+
+const UNITS = ["", "K", "M", "G", "T"];
+
+/** In the largest unit that gives a whole number, as Proxmox writes it. */
+function formatSize(bytes: number): string {
+  const power = UNITS.findLastIndex((_, index) => bytes % 1024 ** index === 0);
+  return `${bytes / 1024 ** power}${UNITS[power]}`;
+}
+
+export function hasCorrections({ snapshots, sizes }: Corrections): boolean {
+  return snapshots.length + sizes.length > 0;
+}
+
+export function withCorrections(text: string, { snapshots, sizes }: Corrections): string {
+  return withSettings(
+    withoutSnapshots(text, snapshots),
+    new Map(sizes.map(({ key, value }) => [key, value])),
+  );
+}
+
+export function formatCorrections({ snapshots, sizes }: Corrections): string[] {
+  return [
+    ...snapshots.map(
+      (name) => `snapshot ${name} is not on the replica, and will be removed from the configuration`,
+    ),
+    ...sizes.map(
+      ({ key, was, is }) => `${key} was resized to ${was} after the last sync, and will have ${is} again`,
+    ),
+  ];
+}
+
+/**
+ * The volumes that do not prevent the start, but that the node lacks: unused disks, and those of snapshots and of pending
+ * changes. While the configuration names one, Proxmox can neither replicate nor migrate the guest.
+ */
+export function findAbsentVolumes(
+  guest: GuestConfig,
+  replicas: Replicas,
+  leftOut: readonly string[],
+  lostSnapshots: readonly string[],
+): (SettingChange & { readonly why: string })[] {
+  const isAbsent = (volume: GuestVolume) => {
+    const storage = storageOf(replicas.storages, volume.volid);
+    if (leftOut.includes(volume.volid)) return true;
+    if (!storage || isShared(storage) || volume.isCdrom || isImage(volume)) return false;
+    return replicaOf(replicas, volume) === undefined;
+  };
+  const unused = volumesOf(guest).filter(({ role }) => role === "unused");
+  const sections = [...guest.sections].filter(
+    ([name]) => !lostSnapshots.includes(name) && !name.startsWith("special:"),
+  );
+  return [
+    ...unused.map((volume) => ({ volume, section: undefined })),
+    ...sections.flatMap(([section, settings]) =>
+      volumesOf({ settings }).map((volume) => ({ volume, section })),
+    ),
+  ]
+    .filter(({ volume }) => isAbsent(volume))
+    .map(({ volume: { slot, volid }, section }) => ({ key: slot, section, why: `${volid} has no replica` }));
+}
+
+/**
+ * The datasets of the cloud-init drives that the node lacks. Proxmox does not replicate such a drive. It creates a missing
+ * one at the start, but only after it has waited 300 s for its device (docs/facts/proxmox.md#cloud-init-drives).
+ */
+export function absentCloudInitDrives(guest: GuestConfig, { storages, datasets }: Replicas): string[] {
+  return volumesOf({ settings: nextSettings(guest) })
+    .flatMap((volume) => (isCloudInit(volume) && nameOf(storages, volume)) || [])
+    .filter((name) => !datasets.has(name));
+}
+
+/** The size that Proxmox gives a cloud-init drive. */
+export const CLOUD_INIT_BYTES = 4 * 2 ** 20;
+
+/**
+ * Says if the guest was rolled back to a snapshot after its last sync. Only the cluster's list of recent tasks has the time
+ * of a rollback. Where that list does not reach back far enough, a VM's new generation ID shows that there was one.
+ */
+export function formatRollback(guest: GuestSetup, syncedMs: number, tasks: readonly ClusterTask[]): string[] {
+  const { id, home, settings, sections } = guest;
+  const parent = settings.get("parent") ?? "";
+  if (!snapshotNames(guest).includes(parent)) return [];
+  const own = tasks.filter(({ node }) => node === home);
+  const isLater = ({ starttime }: ClusterTask) => starttime * 1000 >= syncedMs;
+  const effect = "starts with the data from before that rollback";
+  if (own.some((task) => task.id === id && task.type.endsWith("rollback") && isLater(task)))
+    return [`it was rolled back to a snapshot after the last sync, and ${effect}`];
+  const hasNewId = settings.get("vmgenid") !== sections.get(parent)?.get("vmgenid");
+  return hasNewId && own.every(isLater)
+    ? [`it was rolled back to snapshot ${parent}; if that happened after the last sync, it ${effect}`]
+    : [];
+}

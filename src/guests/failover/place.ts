@@ -1,0 +1,219 @@
+/** Decides where and with which configuration guests start. A failover and its test both use the result. */
+
+import { UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { assessGuest, type Left, type Placed, placeGuests, withGuest } from "../../pve/guests/assess.ts";
+import {
+  type Assessment,
+  type AssessOptions,
+  formatAdjustments,
+  isRisky,
+  type Obstacle,
+} from "../../pve/guests/assessment.ts";
+import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import { nextSettings, volumesOf } from "../../pve/guests/config.ts";
+import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
+import type { ClusterTask } from "../../pve/guests/guests.ts";
+import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
+import type { SettingChange } from "../../pve/state/adjustments.ts";
+import {
+  type Corrections,
+  findAbsentVolumes,
+  findCorrections,
+  formatCorrections,
+  formatRollback,
+  type Replicas,
+  readReplicas,
+} from "./outdated.ts";
+
+/** What the user allows in order to start a guest. */
+export interface Allowances {
+  readonly acceptRisks: readonly string[];
+  /** With --yes nobody reads the plan, so it cannot offer a risk that has not been accepted. */
+  readonly yes: boolean;
+  readonly changeHardware?: boolean;
+  /** The bridge to use instead of one that a node lacks, by the name of the missing one. */
+  readonly bridgeMap?: ReadonlyMap<string, string>;
+}
+
+/** A guest with its new node, and with everything that changes in its configuration. */
+export interface Planned extends Placed {
+  /** The last sync of the replica that is furthest behind, or undefined if the guest needs no replica. */
+  readonly copiedMs: number | undefined;
+  /** What a failback restores: the adjustments, and the references to volumes that stay behind. */
+  readonly changes: readonly (SettingChange & { readonly why: string })[];
+  readonly corrections: Corrections;
+}
+
+/** What is known about the remaining nodes. */
+export interface Survey {
+  readonly facts: ClusterFacts;
+  readonly nodes: readonly NodeFacts[];
+  /** By node name. */
+  readonly replicas: ReadonlyMap<string, Replicas | undefined>;
+  readonly tasks: readonly ClusterTask[];
+}
+
+export async function readSurvey(
+  cluster: Cluster,
+  remaining: readonly Reader[],
+  guests: readonly GuestSetup[],
+): Promise<Survey> {
+  const facts = await readClusterFacts(cluster.here);
+  const replicasOn = async (host: Reader) =>
+    [host.name, await readReplicas(host, facts.storages, guests).catch(() => undefined)] as const;
+  const [nodes, replicas, tasks] = await Promise.all([
+    Promise.all(remaining.map((host) => readNodeFacts(host, guests))),
+    Promise.all(remaining.map(replicasOn)),
+    // The tasks only serve a remark about snapshots, and `formatRollback` allows for a list that is incomplete.
+    guests.some(({ settings }) => settings.has("parent")) ? cluster.guests.recentTasks().catch(() => []) : [],
+  ]);
+  const known = new Map(replicas);
+  return {
+    facts,
+    // No guest is placed on a node whose replicas cannot be compared with the configuration.
+    nodes: nodes.map((node) => (known.get(node.name) ? node : { ...node, datasets: undefined })),
+    replicas: known,
+    tasks,
+  };
+}
+
+/**
+ * Places guests that tailmox itself is going to start. `fixed` names the node of each guest that HA has already moved
+ * to its replica, and that may have written there.
+ */
+export function planStarts(
+  survey: Survey,
+  guests: readonly GuestSetup[],
+  allowances: Allowances,
+  fixed: ReadonlyMap<string, string> = new Map(),
+): { readonly placed: Planned[]; readonly left: Left[] } {
+  const { acceptRisks, yes, changeHardware = false, bridgeMap = new Map() } = allowances;
+  const options = { overcommit: acceptRisks.includes("memory"), changeHardware, bridgeMap };
+  const { placed, left } = place(
+    { ...survey, facts: asFrozen(survey.facts, guests) },
+    guests,
+    options,
+    fixed,
+  );
+  const refused = yes && !acceptRisks.includes(MISSING_DATA) ? placed.filter(lacksData) : [];
+  if (refused.length === 0)
+    return { placed: placed.map((one) => complete(survey, one)), left: left.map(withAdvice) };
+  // The memory of these guests is free for the others.
+  const others = guests.filter((guest) => !refused.some((one) => one.guest === guest));
+  const rest = planStarts(survey, others, allowances, fixed);
+  return { placed: rest.placed, left: [...rest.left, ...refused.map(leaveForData)] };
+}
+
+function place(
+  { facts, nodes }: Survey,
+  guests: readonly GuestSetup[],
+  options: AssessOptions,
+  fixed: ReadonlyMap<string, string>,
+) {
+  const placed: Placed[] = [];
+  const left: Left[] = [];
+  const afterFixed = nodes.map((node) =>
+    guests
+      .filter(({ id }) => fixed.get(id) === node.name)
+      .reduce((current, guest) => {
+        const assessment = assessGuest(facts, guest, current, options);
+        if (assessment.obstacles.length === 0) placed.push({ ...assessment, guest });
+        else left.push({ guest, why: "", assessment });
+        return assessment.obstacles.length === 0 ? withGuest(current, guest) : current;
+      }, node),
+  );
+  const free = placeGuests(
+    facts,
+    guests.filter(({ id }) => !fixed.has(id)),
+    afterFixed,
+    options,
+  );
+  return {
+    placed: [...placed, ...free.placed].sort((a, b) => byBootOrder(a.guest, b.guest)),
+    left: [...left, ...free.left],
+  };
+}
+
+/** tailmox takes these guests from HA, so neither HA's choice of a node nor its error state is an obstacle. */
+function asFrozen(facts: ClusterFacts, guests: readonly GuestSetup[]): ClusterFacts {
+  const { memory } = facts.ha;
+  if (!memory) return facts;
+  const states = new Map([...memory.states, ...guests.map(({ id }) => [id, "freeze"] as const)]);
+  return { ...facts, ha: { ...facts.ha, memory: { ...memory, states } } };
+}
+
+/** Adds what follows from the age of the replica. */
+export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed): Planned {
+  const { guest, node, source, adjustments } = placed;
+  const replicas = all.get(node) ?? { storages: facts.storages, datasets: new Map() };
+  const leftOut = volumesOf({ settings: nextSettings(guest) })
+    .filter(({ slot, isCdrom }) => !isCdrom && adjustments.some(({ key }) => key === slot))
+    .map(({ volid }) => volid);
+  const corrections = findCorrections(guest, replicas, leftOut);
+  const absent = findAbsentVolumes(guest, replicas, leftOut, corrections.snapshots);
+  // Proxmox applies the pending changes at the start, which would bring an adjusted setting back.
+  const pending = [...guest.sections]
+    .filter(([section]) => /^(?:pve:)?pending$/i.test(section))
+    .flatMap(([section, settings]) =>
+      adjustments.filter(({ key }) => settings.has(key)).map(({ key, why }) => ({ key, section, why })),
+    )
+    .filter(({ key, section }) => !absent.some((one) => one.key === key && one.section === section));
+  const copiedMs = source.kind === "replica" ? source.syncedMs : undefined;
+  const remarks = [
+    ...placed.remarks,
+    ...formatCorrections(corrections),
+    ...(copiedMs === undefined ? [] : formatRollback(guest, copiedMs, tasks)),
+    ...absent
+      .filter(({ key }) => !adjustments.some((one) => one.key === key))
+      .map(
+        ({ key, section, why }) =>
+          `${key}${section ? ` of ${section}` : ""} is left out until the failback: ${why}`,
+      ),
+  ];
+  return { ...placed, remarks, copiedMs, changes: [...adjustments, ...pending, ...absent], corrections };
+}
+
+const MISSING_DATA = "missing-data";
+
+function lacksData({ adjustments }: Assessment): boolean {
+  return adjustments.some(isRisky);
+}
+
+function leaveForData({ guest, ...assessment }: Placed): Left {
+  const risky = assessment.adjustments.filter(isRisky);
+  const reasons = [...new Set(risky.map(({ why }) => why))].join("; ");
+  const why = `${reasons} (to start it ${formatAdjustments(risky)}, add --accept-risk ${MISSING_DATA})`;
+  return { guest, why, assessment };
+}
+
+/** The risk that the user has yet to accept for these guests, if there is one. */
+export function dataRisks(placed: readonly Placed[], { acceptRisks }: Allowances): UserError[] {
+  const ids = placed.filter(lacksData).map(({ guest }) => guest.id);
+  if (ids.length === 0 || acceptRisks.includes(MISSING_DATA)) return [];
+  return [
+    new UserError("E_RISK", `A disk, a directory or a script is missing for ${formatGuests(ids)}`, {
+      likely:
+        "services may take an empty mount point for their data and write to it, or run without what a script prepares",
+      fix: `add --accept-risk ${MISSING_DATA}, or add --yes to start only the other guests`,
+    }),
+  ];
+}
+
+const OVERRIDES: Readonly<Record<NonNullable<Obstacle["override"]>, string>> = {
+  overcommit: "to start it anyway, add --accept-risk memory",
+  changeHardware: "to start it with what the node has, add --change-hardware",
+  bridgeMap: "to use another bridge, add --map-bridge OLD=NEW; to leave the card out, add --change-hardware",
+};
+
+/** An obstacle's own fix is of use only if it works without the guest's node and without a new sync. */
+function withAdvice(left: Left): Left {
+  const { guest, assessment } = left;
+  const reasons = assessment?.obstacles.map(({ why, fix, override }) => {
+    if (override) return `${why} (${OVERRIDES[override]})`;
+    return fix.includes(`on ${guest.home}`) || assessment.source.kind === "none" ? why : `${why} (${fix})`;
+  });
+  return { ...left, why: reasons ? [...new Set(reasons)].join("; ") : left.why };
+}

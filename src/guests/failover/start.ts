@@ -1,0 +1,174 @@
+/** The steps of a failover that follow the reassignment. A guest for which one of them fails does not stop the others. */
+
+import { reasonOf, UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { hasBreakableLock } from "../../pve/guests/checks/state.ts";
+import { parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
+import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning } from "../../pve/membership.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { applyAdjustments } from "../../pve/state/adjustments.ts";
+import { restoreHa } from "./frozen.ts";
+import {
+  absentCloudInitDrives,
+  CLOUD_INIT_BYTES,
+  findCorrections,
+  hasCorrections,
+  readReplicas,
+  withCorrections,
+} from "./outdated.ts";
+import { pin, pinGuests } from "./pins.ts";
+import { readFailovers, UNDO, updateFailovers } from "./records.ts";
+
+/** Why each guest has failed so far, by VMID. */
+type Failures = Map<string, string>;
+
+export function startSteps(
+  cluster: Cluster,
+  toAdjust: readonly string[],
+  toStart: readonly string[],
+): Step[] {
+  const failures: Failures = new Map();
+  return [
+    ...(toAdjust.length > 0 ? [adjustGuests(cluster, toAdjust, toStart, failures)] : []),
+    ...(toStart.length > 0 ? [startGuests(cluster, toStart, failures)] : []),
+  ];
+}
+
+function adjustGuests(
+  cluster: Cluster,
+  ids: readonly string[],
+  toStart: readonly string[],
+  failures: Failures,
+): Step {
+  return {
+    name: "adjust",
+    title: `adjust the configuration of ${formatGuests(ids)}`,
+    why: "the failback restores the settings that are left out or changed",
+    usually: "usually 2 s",
+    do: async () => {
+      const config = await cluster.config();
+      for (const id of ids) {
+        try {
+          const guest = await readSetup(config, id);
+          const node = await cluster.node(guest.home);
+          if (toStart.includes(id)) await applyAdjustments(node, guest);
+          await correct(node, config, guest);
+        } catch (error) {
+          failures.set(id, reasonOf(error));
+        }
+      }
+      if (toStart.length === 0) assertNoFailures(failures, "could not be adjusted");
+      return `${ids.length - failures.size} adjusted`;
+    },
+  };
+}
+
+/** The replica is read again, because a replication run may have arrived since the plan. None can arrive any more. */
+async function correct(node: PveNode, { storages }: ClusterConfig, guest: GuestSetup): Promise<void> {
+  const path = configPath(guest, node.name);
+  const current = parseGuestConfig((await node.text(path)) ?? "");
+  const corrections = findCorrections(current, await readReplicas(node, storages, [current]));
+  if (!hasCorrections(corrections)) return;
+  await node.change(
+    { what: `match the configuration of guest ${guest.id} to its replica`, undo: UNDO },
+    (writer) => updatePveFile(writer, path, (text) => text && withCorrections(text, corrections)),
+  );
+}
+
+/** Each start runs a large Perl program, so only a few run at once. */
+const AT_ONCE = 3;
+
+function startGuests(cluster: Cluster, ids: readonly string[], failures: Failures): Step {
+  return {
+    name: "start",
+    title: `start ${formatGuests(ids)}${ids.length > 1 ? ", in boot order" : ""}`,
+    usually: "usually 5 s each",
+    do: async (here, onProgress) => {
+      const config = await cluster.config();
+      const guests = await Promise.all(
+        ids.filter((id) => !failures.has(id)).map((id) => readSetup(config, id)),
+      );
+      const prepared = [...Map.groupBy(guests, ({ home }) => home)].map(([name, own]) =>
+        prepare(cluster, config, name, own, failures),
+      );
+      const ready = (await Promise.all(prepared)).flat().sort((a, b) => byBootOrder(a.guest, b.guest));
+      for (const waiting of Map.groupBy(ready, ({ guest }) => startupOf(guest).order).values()) {
+        const work = async () => {
+          for (let next = waiting.shift(); next; next = waiting.shift()) {
+            onProgress(next.guest.title);
+            try {
+              await start(cluster, next.node, next.guest);
+              if (next !== ready.at(-1)) await clock.sleep(startupOf(next.guest).upMs);
+            } catch (error) {
+              failures.set(next.guest.id, reasonOf(error));
+            }
+          }
+        };
+        const hasDelays = waiting.some(({ guest }) => startupOf(guest).upMs > 0);
+        await Promise.all(Array.from({ length: hasDelays ? 1 : AT_ONCE }, work));
+      }
+      const started = (await readFailovers(here)).filter(
+        ({ guest, mustStart }) => mustStart && ids.includes(guest) && !failures.has(guest),
+      );
+      // HA would shut a guest down again whose state was "stopped".
+      await restoreHa(cluster, started, "started");
+      await updateFailovers(cluster, started, { mustStart: false, haState: undefined });
+      assertNoFailures(failures, `did not start${started.length > 0 ? "; the others are running" : ""}`);
+      return `${ids.length} running`;
+    },
+  };
+}
+
+function assertNoFailures(failures: Failures, what: string): void {
+  if (failures.size === 0) return;
+  throw new UserError("E_GUEST_FAILED", `${formatGuests([...failures.keys()])} ${what}`, {
+    likely: [...new Set(failures.values())].join("\n"),
+    fix: "correct the cause, then run the same command again",
+  });
+}
+
+/** Prepares the volumes of one node's guests, and returns the guests that can start. */
+async function prepare(
+  cluster: Cluster,
+  { storages }: ClusterConfig,
+  name: string,
+  guests: readonly GuestSetup[],
+  failures: Failures,
+) {
+  const failFor = (id: string) => (error: unknown) => void failures.set(id, reasonOf(error));
+  try {
+    const node = await cluster.node(name);
+    const [records, replicas] = await Promise.all([
+      readFailovers(node),
+      readReplicas(node, storages, guests),
+    ]);
+    for (const guest of guests)
+      for (const dataset of absentCloudInitDrives(guest, replicas))
+        await node.zfs.createVolume(dataset, CLOUD_INIT_BYTES).catch(failFor(guest.id));
+    // A node that is only unreachable may still send a replication run, which would roll the running guest back.
+    const away = records.filter(
+      ({ guest, stage }) => stage === "away" && guests.some(({ id }) => id === guest),
+    );
+    await pinGuests(node, away).catch(async () => {
+      for (const record of away) await pin(node, record).catch(failFor(record.guest));
+    });
+    return guests.filter(({ id }) => !failures.has(id)).map((guest) => ({ guest, node }));
+  } catch (error) {
+    for (const { id } of guests) failFor(id)(error);
+    return [];
+  }
+}
+
+async function start(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void> {
+  if (hasBreakableLock(guest)) await cluster.guests.unlock(node, guest);
+  const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);
+  // Asking Proxmox costs another start of Perl, so it only decides the doubtful cases.
+  if (failure === undefined && (await listRunning(node)).includes(guest.id)) return;
+  if (await cluster.guests.isRunning(node, guest)) return;
+  throw failure ?? new Error(`${guest.title} stopped right after its start`);
+}
