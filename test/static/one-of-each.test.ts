@@ -7,7 +7,7 @@ import { projectDir } from "../../lab/paths.ts";
 /** Something that tailmox does in one place, so that the simulator and the safety checks there cover every use. */
 interface Rule {
   readonly what: string;
-  readonly pattern: RegExp;
+  readonly pattern: Pick<RegExp, "test">;
   /** The files and directories below src/ that implement it. */
   readonly home: readonly string[];
   /** Other files that may match, each with the reason. */
@@ -25,6 +25,12 @@ const RULES: readonly Rule[] = [
       "testbed/": "It creates and controls VMs of its own, which no other feature does.",
     },
   },
+  {
+    what: "changing /etc/pve",
+    pattern: { test: changesPve },
+    home: ["pve/files/"],
+    except: { "testbed/identity.ts": "It cleans up inside a cloned VM, through the guest agent." },
+  },
   { what: "systemd-run", pattern: /"systemd-run"/, home: ["host/transient.ts"] },
   { what: "daemon-reload", pattern: /"daemon-reload"/, home: ["host/unit.ts"] },
   {
@@ -40,6 +46,45 @@ const sources = [...new Glob("**/*.{ts,tsx}").scanSync(join(projectDir, "src"))]
   file,
   code: readFileSync(join(projectDir, "src", file), "utf8").replace(/^\s*(\/\/|\/?\*).*/gm, ""),
 }));
+
+/** Matches a path in /etc/pve, and these names for one. */
+function pvePath(names: readonly string[]): string {
+  return ['[`"=]/etc/pve', ...names.map((name) => `\\b${name}\\b`)].join("|");
+}
+
+/** Adds the constants, and the functions that do nothing but return, whose value is made of such a path. */
+function pathNames(code: string, known: readonly string[], prefix = ""): string[] {
+  const definition = `${prefix}(?:const (\\w+|\\[[\\w, ]+\\]) =|function (\\w+)\\([^;]*?\\): string \\{\\s+return) (?!await|\\{)(.*)`;
+  const names = [...known];
+  for (const [, constant, name = constant ?? "", value = ""] of code.matchAll(new RegExp(definition, "g")))
+    if (new RegExp(pvePath(names)).test(value)) names.push(...(name.match(/\w+/g) ?? []));
+  return names;
+}
+
+const exportedPaths = sources.flatMap(({ code }) => pathNames(code, [], "export "));
+
+/** Whether such a path is written or removed directly, or is the target of a program that changes files. */
+function changesPve(code: string): boolean {
+  const path = `(?:${pvePath(pathNames(code, exportedPaths))})`;
+  const changes = [
+    `\\.(?:write|remove)\\(\\s*[^,;]*${path}`,
+    `\\[\\s*"(?:rm|rmdir|mv|mkdir|touch|ln|dd|tee|sed|flock|truncate|chmod)",[^\\]]*${path}`,
+    `\\[\\s*"(?:cp|install)",[^\\]]*${path}[^,\\]]*,?\\s*\\]`,
+  ];
+  return new RegExp(changes.join("|")).test(code);
+}
+
+test.each([
+  ['writer.write("/etc/pve/user.cfg", text, 0o640)', true],
+  ["writer.remove(MASTER_CONF)", true],
+  ['const [from, to] = [configPath(a, b), c];\nrun(["mv", "-T", from, to])', true],
+  ['const probe = "/etc/pve/a";\nwriter.run(["mkdir", "-p", probe])', true],
+  ['run(["cp", saved, "/etc/pve/user.cfg"])', true],
+  ['run(["cp", "/etc/pve/user.cfg", saved])', false],
+  ["const text = await host.text(MASTER_CONF);\nwriter.write(LOCAL_CONF, text, 0o644)", false],
+])("whether %s changes /etc/pve is recognized", (code, expected) => {
+  expect(changesPve(code)).toBe(expected);
+});
 
 test.each(RULES.map((rule) => [rule.what, rule] as const))("there is one place for %s", (_, rule) => {
   const allowed = [...rule.home, ...Object.keys(rule.except ?? {})];

@@ -1,6 +1,7 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { tryWrite } from "../../pve/files/probes.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
@@ -59,12 +60,9 @@ export async function updateFailovers(
  * in all files a second later.
  */
 export async function hasCurrentFiles({ here }: Cluster): Promise<boolean> {
-  const { exitCode } = await here.change(
-    { what: "write the time of a directory", undo: "nothing" },
-    (writer) => writer.run(["touch", "-c", `/etc/pve/nodes/${here.name}`], { timeoutMs: 60_000 }),
-  );
+  const isWritten = await here.change({ what: "write the time of a directory", undo: "nothing" }, tryWrite);
   await clock.sleep(1_500);
-  return exitCode === 0;
+  return isWritten;
 }
 
 /** The datasets of all ZFS storages except `pools`. A disk that was removed from the guest may be on any of them. */

@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { timeWrite } from "../../pve/files/time-write.ts";
+import { timeWrite } from "../../pve/files/probes.ts";
 import { readUplinks } from "../../pve/state/bandwidth.ts";
 import { onlyOf, type Uplinks } from "../../pve/uplinks.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";

@@ -145,7 +145,7 @@ async function renumber(writer: Writer, node: string, from: number, to: number):
   if (!isMoved) await moveDisks(writer, config, from, to);
   await updatePveFile(writer, "/etc/pve/jobs.cfg", (text) => text && renumberJobs(text, from, to));
   await updatePveFile(writer, "/etc/pve/user.cfg", (text) => text && renumberUsers(text, from, to));
-  await writer.remove(configFile(node, from));
+  await updatePveFile(writer, configFile(node, from), () => undefined);
   await syncDisk(writer);
 }
 

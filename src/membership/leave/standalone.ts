@@ -5,6 +5,7 @@ import type { Failure } from "../../host/run.ts";
 import { runOrThrow, waitFor } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
+import { removePveFiles } from "../../pve/files/write.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
@@ -71,7 +72,8 @@ export async function makeKeys(host: Host, node: string): Promise<void> {
     // A pveproxy that has waited for quorum since boot creates these files right now, and Proxmox would accept a
     // partly written key (docs/facts/proxmox.md#leaving-a-cluster).
     await writer.run(["pidwait", "--full", "/pvecm updatecerts"], { timeoutMs: PROXMOX_MS });
-    await runOrThrow(writer, ["rm", "-f", "--", ...keysOf(node).map((path) => `/etc/pve/${path}`)], failure);
+    const keys = keysOf(node).map((path) => `/etc/pve/${path}`);
+    await removePveFiles(writer, keys, failure);
     await renewCertificate(writer, failure);
     // Proxmox restarts the same two after a join. Its other daemons notice the new /etc/pve themselves (Cluster.pm).
     await Promise.all([

@@ -6,7 +6,7 @@ import { fingerprint } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
-import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
+import { removePveDirectory, updatePveFile, writeFailed } from "../../pve/files/write.ts";
 import { readBlock } from "../../pve/hosts-file.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
@@ -152,7 +152,7 @@ async function removeDirectory(writer: Writer, directory: string, saved: string)
   await runOrThrow(writer, ["install", "-d", "-m", "0700", dirname(saved)], writeFailed);
   await runOrThrow(writer, ["cp", "-r", "-T", "--", directory, saved], writeFailed);
   await runOrThrow(writer, ["sync", "--file-system", dirname(saved)], writeFailed);
-  await runOrThrow(writer, ["rm", "-r", "--", directory], writeFailed);
+  await removePveDirectory(writer, directory);
 }
 
 /** Removes the node from tailmox's block in /etc/hosts. Other lines are left alone. */

@@ -1,9 +1,8 @@
 import type { Reader } from "../../host/host.ts";
-import { runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import { listOf, parseSections, setting } from "../../pve/files/section-file.ts";
-import { updatePveFile, writeFailed } from "../../pve/files/write.ts";
+import { removePveFiles, updatePveFile } from "../../pve/files/write.ts";
 import { parseUserConfig, rightOf, withoutGone } from "../import/user-config.ts";
 import type { Parting } from "./references.ts";
 
@@ -60,8 +59,7 @@ export async function forgetRights(reader: Reader, { node, gone }: Parting): Pro
           await updatePveFile(writer, USERS, (text) => text && without(text));
           const { files } = await find(writer);
           // These files are deleted without being read, because they contain secrets.
-          for (const path of files)
-            await runOrThrow(writer, ["rm", "-f", "--", `/etc/pve/${path}`], writeFailed);
+          for (const path of files) await removePveFiles(writer, [`/etc/pve/${path}`]);
         });
         return "removed";
       },

@@ -5,6 +5,8 @@ import { poll, waitFor } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/transient.ts";
 import { digestPve, SYNC } from "../../pve/backups.ts";
 import { isQuorate } from "../../pve/corosync/runtime.ts";
+import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import { writeState } from "../../pve/state/access.ts";
 import {
@@ -76,8 +78,6 @@ async function report(
   return text;
 }
 
-const CLUSTER_KEYS = "/etc/pve/priv/authorized_keys";
-
 /**
  * How long pvecm may run after it has reached quorum. It only writes certificates and keys then, which takes 5 s, or
  * longer if the nodes are far apart.
@@ -129,14 +129,16 @@ export async function finishJoin(writer: Writer, armed: Armed): Promise<number> 
   let lastError = "";
   // This is retried, because a file that another node has just replaced is stale for a second, and /etc/pve stays
   // read-only for about 5 s after quorum returns (docs/facts/proxmox.md#delays-and-stale-names).
+  const withMissing = (text: string | undefined) => {
+    const now = text ?? "";
+    const missing = missingKeys(before, now);
+    if (missing.length === 0) return text;
+    added = missing.length;
+    return `${now === "" || now.endsWith("\n") ? now : `${now}\n`}${missing.join("\n")}\n`;
+  };
   const areAdded = await poll(15_000, 1_000, async () => {
     try {
-      const now = (await writer.text(CLUSTER_KEYS)) ?? "";
-      const missing = missingKeys(before, now);
-      if (missing.length === 0) return true;
-      added = missing.length;
-      const text = now === "" || now.endsWith("\n") ? now : `${now}\n`;
-      await writer.write(CLUSTER_KEYS, `${text}${missing.join("\n")}\n`, 0o600);
+      if (!(await updatePveFile(writer, CLUSTER_KEYS, withMissing, 0))) return true;
     } catch (error) {
       lastError = messageOf(error);
     }

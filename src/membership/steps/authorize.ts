@@ -1,13 +1,11 @@
 import { randomBytes } from "node:crypto";
-import { messageOf, UserError } from "../../errors.ts";
-import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { UserError } from "../../errors.ts";
+import type { Host, Reader, Writer } from "../../host/host.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
+import { CLUSTER_KEYS, editKeys, sedCommand } from "../../pve/files/root-keys.ts";
 import { type GoingRoot, keysOfNode } from "../root-keys.ts";
 
-/** On every node, /root/.ssh/authorized_keys is a link to this file (docs/facts/proxmox.md#cluster-file-system). */
-const CLUSTER_KEYS = "/etc/pve/priv/authorized_keys";
 const ROOT_KEYS = "/root/.ssh/authorized_keys";
 
 /**
@@ -23,7 +21,7 @@ export async function acceptKey(
   const now = new Date(Number(stdout) * 1000);
   const grant = { ...who, id: randomBytes(4).toString("hex"), until: new Date(now.getTime() + forMs) };
   await startRevokeTimer(writer, grant.id, forMs);
-  const lastError = await edit(writer, 20_000, (text) => [
+  const lastError = await editKeys(writer, 20_000, (text) => [
     ...(text.includes(mark(grant.id)) ? [] : [appendLine(grantLine(grant))]),
     ...expiredGrants(text, now).map(deleteGrant),
   ]);
@@ -51,7 +49,7 @@ export async function withdrawKey(
   { id, key }: Grant,
   { joined }: { joined: false | { readonly node: string } },
 ): Promise<void> {
-  const lastError = await edit(writer, WRITABLE_MS, (text) => [
+  const lastError = await editKeys(writer, WRITABLE_MS, (text) => [
     ...(joined && !hasOwnLine(text, key) ? [appendLine(`${key} root@${joined.node}`)] : []),
     ...(text.includes(mark(id)) ? [deleteGrant(id)] : []),
   ]);
@@ -75,7 +73,7 @@ export async function withdrawRootKey(
 ): Promise<void> {
   const own = await readRootKey(writer);
   const others = (await writer.list("/etc/pve/nodes")).filter((name) => name !== node);
-  const lastError = await edit(writer, WRITABLE_MS, (text) => {
+  const lastError = await editKeys(writer, WRITABLE_MS, (text) => {
     const owners = ownersOf(text, key);
     const isNeeded = own === key || owners.some((owner) => others.includes(owner));
     return owners.length === 0 || isNeeded ? [] : [`\\|^${key} root@[^ ]*$|d`];
@@ -96,7 +94,7 @@ export async function readClusterKeys(reader: Pick<Reader, "text">): Promise<str
 
 /** Removes every line that authorizes root of a node that has left. Throws E_ADMIT_KEY. */
 export async function forgetRootKey(writer: Writer, going: GoingRoot): Promise<void> {
-  const lastError = await edit(writer, WRITABLE_MS, (text) =>
+  const lastError = await editKeys(writer, WRITABLE_MS, (text) =>
     keysOfNode(text, going).flatMap((key) => [`\\,${key} ,d`, `\\,${key}$,d`]),
   );
   if (lastError !== undefined) throw keyNotRemoved(going.node, lastError);
@@ -156,38 +154,6 @@ export async function isKeyPermanent(reader: Pick<Reader, "text">, key: string):
 }
 
 const WRITABLE_MS = 60_000;
-
-/**
- * Applies the sed expressions from `leftToDo` until there are none left, for at most `ms`. Returns the last error if
- * that fails. sed runs on the node itself, because pvecm and other joins also edit the file, and their lines could be
- * lost between a read and a write over SSH.
- */
-async function edit(
-  writer: Writer,
-  ms: number,
-  pendingEdits: (text: string) => readonly string[],
-): Promise<string | undefined> {
-  let lastError = "the change does not persist";
-  const readPending = async () => pendingEdits((await writer.text(CLUSTER_KEYS)) ?? "");
-  const done = await poll(ms, 1_000, async () => {
-    try {
-      const expressions = (await readPending()).flatMap((one) => ["-e", one]);
-      if (expressions.length === 0) return true;
-      const { exitCode, stderr } = await writer.run(sedCommand(expressions), { timeoutMs: 20_000 });
-      if (exitCode !== 0) lastError = stderr.trim() || "sed gave no reason";
-      return (await readPending()).length === 0 ? true : undefined;
-    } catch (error) {
-      lastError = messageOf(error);
-      return undefined;
-    }
-  });
-  return done ? undefined : lastError;
-}
-
-/** The lock serializes edits on this node. Otherwise one sed could write back lines that another has just removed. */
-function sedCommand(expressions: readonly string[]): Argv {
-  return ["flock", "/run/lock/tailmox-keys", "sed", "-i", ...expressions, CLUSTER_KEYS];
-}
 
 /**
  * Returns a sed expression that appends a line. It must come before any deletion, because sed skips the remaining

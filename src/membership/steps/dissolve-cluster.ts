@@ -7,6 +7,7 @@ import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { digestPve, makeBackups } from "../../pve/backups.ts";
 import { MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
+import { removePveFiles } from "../../pve/files/write.ts";
 import { withClusterLock } from "../../pve/lock.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
@@ -143,7 +144,7 @@ async function removeClusterFiles(writer: Writer): Promise<void> {
     failure: commandFailed,
   });
   await untilMembersFile(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
-  await writer.remove(MASTER_CONF);
+  await removePveFiles(writer, [MASTER_CONF], commandFailed);
   await runOrThrow(
     writer,
     ["rm", "-rf", "--", ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`)],

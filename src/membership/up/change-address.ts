@@ -1,12 +1,13 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
-import { poll, runOrThrow, waitFor } from "../../host/run.ts";
+import { runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { nodeSection, parseCorosyncConf, withNode, withoutNode } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
 import { readLoadedVersion } from "../../pve/corosync/runtime.ts";
+import { untilWritable } from "../../pve/files/probes.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { withClusterLock } from "../../pve/lock.ts";
 import { readMembership } from "../../pve/membership.ts";
@@ -147,13 +148,7 @@ async function lowerExpectedVotes(lockNode: Host): Promise<void> {
   const change = { what: "pvecm expected 1", undo: "pvecm expected 2" };
   await lockNode.change(change, async (writer) => {
     await expectVotes(writer, 1, commandFailed);
-    // pmxcfs takes a few seconds to notice that there is quorum.
-    const probe = "/etc/pve/tailmox-quorum";
-    await poll(20_000, 500, async () => {
-      const { exitCode } = await writer.run(["mkdir", "-p", probe], { timeoutMs: 20_000 });
-      return exitCode === 0 ? true : undefined;
-    });
-    await writer.run(["rmdir", probe], { timeoutMs: 20_000 });
+    await untilWritable(writer);
   });
 }
 

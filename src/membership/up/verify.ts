@@ -1,8 +1,8 @@
-import { randomUUID } from "node:crypto";
 import { messageOf, UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { pollUntil } from "../../host/run.ts";
+import { concurrently, pollUntil } from "../../host/run.ts";
 import type { Phase, Progress } from "../../host/ui.ts";
+import { withTestFile } from "../../pve/files/probes.ts";
 import { countRunning } from "../../pve/membership.ts";
 import { missingVotes, withoutAway } from "../../pve/planned-absence.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
@@ -153,16 +153,9 @@ export async function writtenEverywhere(
   readers: readonly Reader[],
   waitMs = 20_000,
 ): Promise<WrittenEverywhere> {
-  // The name is new each time, because a name that a node has failed to find may stay invisible there for a second
-  // (docs/facts/proxmox.md#delays-and-stale-names).
-  const text = randomUUID();
-  const path = `/etc/pve/tailmox-verify-${node}-${text.slice(0, 8)}`;
-  const change = { what: "write a test file to /etc/pve", undo: `rm ${path}` };
-  await host.change(change, (writer) => writer.write(path, `${text}\n`, 0o640));
-  const seen = await Promise.all(
-    readers.map(async (reader) => [reader.name, await isRead(reader, path, `${text}\n`, waitMs)] as const),
+  const seen = await withTestFile(host, node, (path, text) =>
+    concurrently(readers, async (reader) => [reader.name, await isRead(reader, path, text, waitMs)] as const),
   );
-  await host.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));
   const named = (wanted: boolean | undefined) =>
     seen.filter(([, read]) => read === wanted).map(([name]) => name);
   return { readOn: named(true), missingOn: named(false), unknown: named(undefined) };

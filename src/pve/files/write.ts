@@ -1,6 +1,8 @@
 /**
- * The one way to write /etc/pve. Every change is a compare-and-swap by change-pve.pl, which takes the file's pmxcfs lock
+ * The one way to write /etc/pve. Every change of a text is a compare-and-swap by change-pve.pl, which takes the file's pmxcfs lock
  * and releases it again within a single command, so that a run that is killed or loses its connection leaves no lock.
+ * Renames and unconditional deletions take no lock. probes.ts has the writes that only test it, and root-keys.ts the edits of
+ * root's authorized keys.
  * Sources: docs/facts/proxmox.md#cluster-file-system and docs/facts/proxmox.md#corosync-conf.
  */
 
@@ -66,6 +68,20 @@ export async function swapPveFile(
 /** Renames a file. Moving a guest's configuration to another node's directory gives it to that node. Throws E_PVE_WRITE. */
 export async function movePveFile(writer: Writer, from: string, to: string): Promise<void> {
   await runOrThrow(writer, ["mv", "-T", "--", from, to], writeFailed);
+}
+
+/** Deletes files without reading or locking them. A missing one is no error. Throws E_PVE_WRITE by default. */
+export async function removePveFiles(
+  writer: Writer,
+  paths: readonly string[],
+  failure: Failure = writeFailed,
+): Promise<void> {
+  await runOrThrow(writer, ["rm", "-f", "--", ...paths], failure);
+}
+
+/** Deletes a directory with all its files. Throws E_PVE_WRITE. */
+export async function removePveDirectory(writer: Writer, path: string): Promise<void> {
+  await runOrThrow(writer, ["rm", "-r", "--", path], writeFailed);
 }
 
 /** Waits until a file's lock is free or has expired, and returns false if another program keeps it. Throws E_PVE_WRITE. */

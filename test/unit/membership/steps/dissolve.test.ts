@@ -48,6 +48,7 @@ function lone(more: Record<string, string> = {}, broken = false): FakeHost {
     "pvesh get": "{}",
   };
   return fakeHost(files, answers, (line, held) => {
+    if (line === "rm -f -- /etc/pve/corosync.conf") held.delete("/etc/pve/corosync.conf");
     const off = line.startsWith("systemctl stop") && /pve-cluster|tailmox-pmxcfs/.test(line);
     if (off) held.delete("/etc/pve/.members");
     if (line.includes("-- pmxcfs -l")) held.set("/etc/pve/.members", '{"nodename": "pve1", "version": 1}');
@@ -82,7 +83,7 @@ describe("dissolving a single-node cluster", () => {
       / tailmox .*config\.db .*\/backups\//,
       /systemctl stop .*pve-cluster corosync/,
       /-- pmxcfs -l/,
-      /remove \/etc\/pve\/corosync\.conf/,
+      /rm -f -- \/etc\/pve\/corosync\.conf/,
       /rm -rf -- \/etc\/corosync\/authkey/,
       /systemctl stop tailmox-pmxcfs\.service$/,
       /systemctl start pve-cluster/,
