@@ -93,7 +93,7 @@ test("of two hosts that create a cluster at the same time, the second is told ho
     expect(await runUp(sim, "pve2", { join: "pve1" })).toMatchObject({ outcome: "joined" });
     expectInOrder(sim.log, [
       /copy .*backups\/dissolve-/,
-      /^pve2: remove \/etc\/pve\/corosync.conf/,
+      /^pve2: rm -f -- \/etc\/pve\/corosync.conf/,
       /pvecm add/,
     ]);
     expectCluster(sim, "pve1", "pve2");
