@@ -7,9 +7,17 @@ import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal
 import { UserError } from "../errors.ts";
 import { formatGuests, longTime, wrap } from "../format.ts";
 import { type FailoverOptions, type FailoverResult, failOver } from "../guests/failover/failover.ts";
+import { forgetAdjustments } from "../guests/failover/forget.ts";
 import { compareHolds } from "../guests/failover/holds.ts";
 import { readRecords } from "../guests/failover/records.ts";
-import { formatFailovers, formatMounted, formatWholeDisks } from "../guests/failover/report.ts";
+import type { FailoverOverview } from "../guests/failover/report.ts";
+import {
+  failbackCommands,
+  formatFailovers,
+  formatMounted,
+  formatWholeDisks,
+  readFailoverOverview,
+} from "../guests/failover/report.ts";
 import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
 import { serveFailovers } from "../guests/failover/service.ts";
 import { testFailover } from "../guests/failover/test-failover.ts";
@@ -20,6 +28,7 @@ import { noJournal, plain } from "../host/log.ts";
 import { serviceJournal } from "../host/service.ts";
 import type { Ui } from "../host/ui.ts";
 import { type Cluster, openCluster } from "../pve/cluster.ts";
+import { listLeftOut } from "../pve/guests/left-out.ts";
 import { formatTestFailover, nameOf } from "../pve/state/failovers.ts";
 import { readHolds } from "../pve/state/holds.ts";
 
@@ -74,6 +83,11 @@ const failoverFlags = {
     z.string().min(1).optional(),
   ],
   delete: ["--delete", "with --unreplicated: delete the changes permanently"],
+  forget: [
+    "--forget <VMID>",
+    "keep a guest as it is now, instead of restoring what its failover left out",
+    z.string().min(1).optional(),
+  ],
   service: ["--service", ""],
   compare: ["--compare", ""],
   ...changeFlags,
@@ -96,7 +110,8 @@ overwrite them. To fail back, use tailmox migrate.
 A guest starts without what the new node lacks, such as a USB device. The plan
 names each such change, and the failback restores the original settings.
 
-Without arguments, it lists failovers in progress, saved changes and ZFS holds.
+Without arguments, it lists failovers in progress, saved changes, settings that
+are still left out, and ZFS holds.
 More: tailmox help failover, tailmox help failback
 
 Examples:
@@ -114,7 +129,7 @@ Examples:
     if (flags.service || flags.compare) {
       const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
       await (flags.service ? serveFailovers(cluster) : compareHolds(cluster));
-    } else if (args.length === 0 && flags.kept === undefined) await list(flags);
+    } else if (args.length === 0 && flags.kept === undefined && flags.forget === undefined) await list(flags);
     else return changeHere("tailmox failover", flags, (context) => act(flags, args, context));
     return 0;
   },
@@ -138,6 +153,10 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
           flags.acceptRisks.some((risk) => risk !== "whole-disk")),
       "name the failed node",
     ],
+    [
+      flags.forget && (args.length > 0 || flags.kept),
+      "--forget takes one VMID, and cannot be combined with a node or --unreplicated",
+    ],
     [flags.all && args.length > 1, "give VMIDs or --all, not both"],
   ] as const;
   const broken = rules.find(([isBroken]) => isBroken);
@@ -150,8 +169,8 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
 
 async function list(flags: FailoverFlags): Promise<void> {
   const here = await ownHost(closedGate, readOnlyJournal({ ...flags, logFile: undefined }));
-  const [config, { takeovers, rehearsals }] = await Promise.all([
-    openCluster(here).config(),
+  const [overview, { takeovers, rehearsals }] = await Promise.all([
+    readFailoverOverview(openCluster(here)),
     readRecords(here),
   ]);
   const holds = await readHolds(here);
@@ -162,11 +181,15 @@ async function list(flags: FailoverFlags): Promise<void> {
       "  ",
     ),
   );
-  const result = { takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })), rehearsals, holds };
+  const leftOut = listLeftOut(overview.adjustments, overview.guests);
+  const result = {
+    takeovers: takeovers.map((one) => ({ name: nameOf(one), ...one })),
+    rehearsals,
+    holds,
+    leftOut,
+  };
   console.log(
-    flags.json
-      ? envelope({ ok: true, result })
-      : [...formatFailovers(takeovers, config, holds), ...tests].join("\n"),
+    flags.json ? envelope({ ok: true, result }) : [...formatFailovers(overview, holds), ...tests].join("\n"),
   );
 }
 
@@ -184,6 +207,10 @@ async function act(
   const ui = { ...context, progress: context.screen };
   const cluster = openCluster(await ownHost(context.gate, context.journal));
   const options = { ...flags, node, guests: parseVmids(named), command: typedCommand() };
+  if (flags.forget !== undefined) {
+    const isForgotten = await forgetAdjustments(cluster, { ...options, id: flags.forget }, ui);
+    return isForgotten ? { outcome: "forgotten", result: { outcome: "forgotten" }, lines: [] } : DRY_RUN;
+  }
   if (flags.kept !== undefined)
     return (flags.delete ? runDelete : runShow)(cluster, { ...options, id: flags.kept }, ui);
   if (flags.rehearse)
@@ -196,26 +223,22 @@ async function act(
   return {
     outcome: result.outcome,
     result,
-    lines: ["", ...closing(result)],
+    lines: ["", ...closing(result, await readFailoverOverview(cluster))],
     failure: notRunning(result.left, fix),
   };
 }
 
-function closing({ outcome, node, alone, guests }: FailoverResult): string[] {
+function closing({ outcome, node, alone, guests }: FailoverResult, overview: FailoverOverview): string[] {
   if (outcome === "nothing to do") return ["No guest was failed over."];
   return [
     `When ${node} returns, tailmox saves the guests' unreplicated changes. ` +
       "Until then, do not enable or delete their replication jobs.",
     ...(alone ? ["If this node reboots, it loses quorum. In that case, run this command again."] : []),
     "To see the state of the failover: tailmox failover",
-    ...(guests.length > 0
-      ? [
-          `To fail back later: tailmox migrate ${guests
-            .map(({ guest }) => guest)
-            .sort()
-            .join(" ")} ${node}`,
-        ]
-      : []),
+    ...failbackCommands(
+      overview,
+      guests.map(({ guest }) => guest),
+    ).map((command) => `To fail back later: ${command}`),
   ].flatMap((line) => wrap(line, "", ""));
 }
 

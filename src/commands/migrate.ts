@@ -37,6 +37,10 @@ memory can be sent within 5 min. Other guests are shut down and restarted on
 NODE. A guest without a replica on NODE gets an initial sync first, and a guest
 that does not start there is migrated back.
 
+If a guest has failed over from NODE, the settings and disks that the failover
+left out are restored, which needs a restart. This also works for a guest that
+is on NODE already.
+
 After an interruption, run the same command again. More: tailmox help migrate
 
 Examples:
@@ -60,6 +64,7 @@ Examples:
       ...flags,
       guests,
       target: args.at(-1) ?? "",
+      restore: true,
       overcommit: flags.acceptRisk.includes("memory"),
     } as const;
     return changeHere("tailmox migrate", flags, (context) => migrate(request, context));

@@ -65,7 +65,7 @@ export async function takeFromHa(cluster: Cluster, guests: readonly HaGuest[]): 
 /** Returns the guests of these records to HA, in `state` or else in the state that they had before. */
 export async function restoreHa(
   cluster: Cluster,
-  failovers: readonly Failover[],
+  failovers: readonly Pick<Failover, "guest" | "haState">[],
   state?: string,
 ): Promise<void> {
   const states = new Map(

@@ -140,3 +140,18 @@ export async function setOriginHolds(
     }
   }
 }
+
+/**
+ * A third node gets an origin snapshot only with a later replication run, and so without the hold. This adds the holds
+ * before that node's own jobs can delete the snapshot.
+ */
+export async function holdOrigins(
+  node: PveNode,
+  failovers: readonly Failover[],
+  guest: string,
+): Promise<void> {
+  for (const failover of failovers.filter(
+    (one) => one.guest === guest && one.kept.some(({ origin }) => origin),
+  ))
+    await setOriginHolds(node, failover, "hold");
+}

@@ -11,6 +11,7 @@ import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../pve/state/plann
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../pve/zfs/datasets.ts";
 import { lastSyncMs, runTime } from "../../pve/zfs/names.ts";
+import { protectLeftDisks, withoutLeftDisks } from "./left-disks.ts";
 import { deletePins, isPin, pin, readVolumes, type Scope, stopStray } from "./pins.ts";
 import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
 import { lastSignOfLife, readAttached } from "./save.ts";
@@ -119,8 +120,9 @@ async function compare(
     return waiting("the guest is migrating");
   const ranTwice = home !== undefined && !isMigrating && (await stopStray(node, guest));
   await pin(node, scope);
+  await protectLeftDisks(config, guest, node);
 
-  const volumes = await readVolumes(node, scope);
+  const volumes = await withoutLeftDisks(config, guest, node.name, await readVolumes(node, scope));
   const live: Datasets = home ? await readVolumes(home, scope) : new Map();
   // HA may recover a guest on a node without a replica. These volumes are then the only ones from which it can start.
   const disks = setup?.disks.flatMap(({ dataset }) => dataset ?? []) ?? [];

@@ -1,56 +1,115 @@
 import { dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { describeLeftOut, listLeftOut, originOf, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
+import { readAdjustments } from "../../pve/state/adjustments.ts";
 import {
   type Failover,
   formatSavedData,
   isOpen,
   isWholeDisk,
   nameOf,
+  oldDisksOf,
   shortName,
 } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
+import { readFailovers } from "./records.ts";
 import type { MountedVolume } from "./saved-data.ts";
 
+/** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
+export interface FailoverOverview {
+  readonly failovers: readonly Failover[];
+  readonly adjustments: readonly AdjustmentRecord[];
+  readonly guests: readonly GuestSetup[];
+}
+
+export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOverview> {
+  const { here } = cluster;
+  const [config, failovers, adjustments] = await Promise.all([
+    cluster.config(),
+    readFailovers(here),
+    readAdjustments(here),
+  ]);
+  return { failovers, adjustments, guests: await readRecordedGuests(config, [...failovers, ...adjustments]) };
+}
+
 /** Formats what `tailmox failover` prints without arguments. */
-export function formatFailovers(
-  failovers: readonly Failover[],
-  { homes }: Pick<ClusterConfig, "homes">,
-  held: readonly HeldGuest[],
-): string[] {
+export function formatFailovers(overview: FailoverOverview, held: readonly HeldGuest[]): string[] {
+  const { failovers, adjustments, guests } = overview;
   const holds = held
     .filter(({ state }) => state !== "saving")
     .flatMap(({ guest, reason }) =>
       wrap(`guest ${guest} has a ZFS hold on this node: ${reason}`, "  ", "    "),
     );
+  const leftOut = listLeftOut(adjustments, guests).flatMap((one) => {
+    const { message, fix } = describeLeftOut(one);
+    const isAway = failovers.some(
+      (other) => other.guest === one.guest && other.lost === one.node && isOpen(other),
+    );
+    const advice = isAway ? `Once the changes on ${one.node} are saved` : "Fix";
+    return [...wrap(message, "  ", "    "), ...wrap(`${advice}: ${fix}`, "    ", "      ")];
+  });
   if (failovers.length + holds.length === 0)
-    return ["No failover is in progress, and no unreplicated changes are saved."];
-  const stateOf = (one: Failover) => {
-    if (one.trouble) return `stalled: ${one.trouble}`;
-    if (isOpen(one))
-      return one.stage === "away"
-        ? `waiting for ${one.lost} to return`
-        : `saving unreplicated changes from ${one.lost}`;
-    return `saved: ${formatSavedData(one)} (${size(one.kept.reduce((sum, { bytes }) => sum + bytes, 0))})`;
-  };
+    return ["No failover is in progress, and no unreplicated changes are saved.", ...leftOut];
   const done = failovers.filter((one) => !isOpen(one));
-  const awaitingFailback = Map.groupBy(
-    done.filter(({ guest, lost, detected }) => !detected && (homes.get(guest) ?? lost) !== lost),
-    ({ lost }) => lost,
-  );
   return [
     ...failovers.map((one) => `  ${nameOf(one)}  ${stateOf(one)}`),
     ...holds,
+    ...leftOut,
     ...done
       .slice(0, 1)
       .flatMap((one) => [
         "",
         `To inspect the changes: tailmox failover --unreplicated ${shortName(one, done)}`,
       ]),
-    ...[...awaitingFailback].map(
-      ([lost, own]) =>
-        `To fail back: tailmox migrate ${[...new Set(own.map(({ guest }) => guest))].join(" ")} ${lost}`,
-    ),
+    ...failbackCommands(
+      overview,
+      done
+        .map(({ guest }) => guest)
+        .filter((id) => !failovers.some((one) => one.guest === id && isOpen(one))),
+    ).map((command) => `To fail back: ${command}`),
+  ];
+}
+
+function stateOf(one: Failover): string {
+  if (one.trouble) return `stalled: ${one.trouble}`;
+  if (isOpen(one))
+    return one.stage === "away"
+      ? `waiting for ${one.lost} to return`
+      : `saving unreplicated changes from ${one.lost}`;
+  // The size of a disk that is not on ZFS is not recorded.
+  const bytes = one.kept.reduce((sum, kept) => sum + kept.bytes, 0);
+  return `saved: ${formatSavedData(one)}${oldDisksOf(one).length > 0 ? ` on ${one.lost}` : ` (${size(bytes)})`}`;
+}
+
+/** The commands that return these guests to the nodes from which they first failed over. */
+export function failbackCommands(
+  { failovers, adjustments, guests }: FailoverOverview,
+  ids: readonly string[],
+): string[] {
+  const away = guests
+    .filter(({ id }) => ids.includes(id))
+    .flatMap((guest) => {
+      // A guest that HA or an earlier release has moved has no record of its settings.
+      const own = failovers.filter((one) => one.guest === guest.id && !one.detected && !one.failedBack);
+      const first = own.toSorted((one, other) => one.takenMs - other.takenMs)[0];
+      const origin = originOf(adjustments, guest) ?? first?.lost;
+      return origin === undefined || origin === guest.home ? [] : [{ ...guest, origin }];
+    })
+    .sort((one, other) => Number(one.id) - Number(other.id));
+  const mustCopy = away.filter(({ disks }) => disks.some(({ isShared, dataset }) => !isShared && !dataset));
+  const byOrigin = Map.groupBy(
+    away.filter((one) => !mustCopy.includes(one)),
+    ({ origin }) => origin,
+  );
+  return [
+    ...[...byOrigin].map(([origin, own]) => `tailmox migrate ${own.map(({ id }) => id).join(" ")} ${origin}`),
+    ...mustCopy.map(({ id, tool, home, origin }) => {
+      const flags = tool === "qm" ? "--online --with-local-disks" : "--restart";
+      return `on ${home}: ${tool} migrate ${id} ${origin} ${flags}`;
+    }),
   ];
 }
 
@@ -80,8 +139,19 @@ export function formatMounted(volumes: readonly MountedVolume[]): string[] {
 /**
  * Explains how to attach the whole disks to a guest again, which includes reverting what mount-saved.sh did to them.
  */
-export function formatWholeDisks({ guest, kept }: Failover, volumes: readonly MountedVolume[]): string[] {
-  return kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
+export function formatWholeDisks(failover: Failover, volumes: readonly MountedVolume[]): string[] {
+  const { guest, kept, lost } = failover;
+  const old = oldDisksOf(failover).flatMap((volid) => [
+    "",
+    ...wrap(
+      `${volid} on ${lost} is a whole disk from before the restore. It is not mounted. This prints its path there:`,
+      "",
+      "",
+    ),
+    `  pvesm path ${volid}`,
+    ...wrap(`With guest ${guest} on ${lost}, qm rescan or pct rescan adds it as an unused disk.`, "", ""),
+  ]);
+  const renamed = kept.filter(isWholeDisk).flatMap(({ node, dataset }) => {
     const isContainer = dataset.includes("-subvol-");
     const name = `${dirname(dataset)}/${isContainer ? "subvol" : "vm"}-${guest}-disk-N`;
     const folders = volumes.find((one) => one.node === node && one.dataset === dataset)?.folders ?? [];
@@ -99,4 +169,5 @@ export function formatWholeDisks({ guest, kept }: Failover, volumes: readonly Mo
       `  ${isContainer ? "pct" : "qm"} rescan --vmid ${guest}`,
     ];
   });
+  return [...renamed, ...old];
 }

@@ -16,8 +16,9 @@ import {
 import type { Dataset, Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
 import { jobPrefix, runTime } from "../../pve/zfs/names.ts";
 import { paced } from "../../pve/zfs/pipe.ts";
+import { withoutLeftDisks } from "./left-disks.ts";
 import { isPin, isPinned, readFlushed, readSaved, readVolumes, type Scope } from "./pins.ts";
-import { isCloudInit, isOfJob, mustSetAside } from "./unreplicated.ts";
+import { isCloudInitName, isOfJob, mustSetAside } from "./unreplicated.ts";
 
 /**
  * Estimates when a node failed from the last entry in the journal of its previous boot. The fallback is the time of the
@@ -63,7 +64,7 @@ export async function saveMore(
   failover: Failover,
 ): Promise<boolean> {
   const [old, live, saved] = await Promise.all([
-    readVolumes(failed, failover),
+    readVolumes(failed, failover).then((all) => withoutLeftDisks(config, failover.guest, failed.name, all)),
     home && readVolumes(home, failover),
     home && readSaved(home, failover),
   ]);
@@ -160,12 +161,13 @@ export async function listSaved(
  * volume that has been written to since.
  */
 export async function isAllSaved(
+  config: ClusterConfig,
   failed: PveNode,
   home: PveNode | undefined,
   failover: Failover,
 ): Promise<boolean> {
   const [old, live, saved] = await Promise.all([
-    readFlushed(failed, failover),
+    readFlushed(failed, failover).then((all) => withoutLeftDisks(config, failover.guest, failed.name, all)),
     home && readVolumes(home, failover),
     home && readSaved(home, failover),
   ]);
@@ -183,6 +185,7 @@ export async function isAllSaved(
  * the job's newest snapshot that all of them share with the guest's current node, or 0 if there is none.
  */
 export async function turnIntoReplicas(
+  config: ClusterConfig,
   failed: PveNode,
   home: PveNode,
   failover: Failover,
@@ -190,9 +193,9 @@ export async function turnIntoReplicas(
 ): Promise<number> {
   const [old, live] = await Promise.all([readVolumes(failed, failover), readVolumes(home, failover)]);
   const runs: number[][] = [];
-  for (const volume of old.values()) {
+  for (const volume of (await withoutLeftDisks(config, failover.guest, failed.name, old)).values()) {
     const running = live.get(volume.name);
-    if (running && isCloudInit(volume)) await failed.zfs.destroy(volume.name);
+    if (running && isCloudInitName(volume.name)) await failed.zfs.destroy(volume.name);
     const base = commonSnapshot(volume, running);
     if (!base) continue;
     const later = extraSnapshots(running, volume);

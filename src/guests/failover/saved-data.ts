@@ -4,10 +4,18 @@ import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { type Failover, formatSavedData, isOpen, isWholeDisk, nameOf } from "../../pve/state/failovers.ts";
+import {
+  type Failover,
+  formatSavedData,
+  isOpen,
+  isWholeDisk,
+  nameOf,
+  oldDisksOf,
+} from "../../pve/state/failovers.ts";
 import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
 import { applyFailover, type FailoverOptions } from "./failover.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
+import { freeVolume, readOldDisks } from "./old-disks.ts";
 import { setOriginHolds } from "./pins.ts";
 import { nodesWithVolumes, readFailovers, updateFailovers } from "./records.ts";
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
@@ -21,7 +29,7 @@ export interface SavedDataOptions
 /** Mounts a guest's saved data read-only. The record that it returns lists only the datasets that still exist. */
 export async function showSavedData(cluster: Cluster, options: SavedDataOptions, ui: Ui) {
   const record = findSaved(await readFailovers(cluster.here), options.id);
-  const failover = { ...record, kept: await existingDatasets(cluster, record) };
+  const failover = await withExistingData(cluster, record);
   const volumes: MountedVolume[] = [];
   const isApplied = await applyIfAgreed(cluster, planShow(cluster, failover, volumes), options, ui);
   return isApplied ? { failover, volumes } : undefined;
@@ -30,7 +38,7 @@ export async function showSavedData(cluster: Cluster, options: SavedDataOptions,
 /** Destroys a guest's saved data. Like `showSavedData`, it returns undefined for a dry run. */
 export async function deleteSavedData(cluster: Cluster, options: SavedDataOptions, ui: Ui) {
   const failover = findSaved(await readFailovers(cluster.here), options.id);
-  const existing = await existingDatasets(cluster, failover);
+  const existing = await withExistingData(cluster, failover);
   const plan = planDelete(cluster, failover, existing, options.acceptRisks.includes("whole-disk"));
   return (await applyIfAgreed(cluster, plan, options, ui)) ? failover : undefined;
 }
@@ -88,9 +96,11 @@ export interface MountedVolume {
 function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]): Plan {
   const step: Step = {
     name: "mount",
-    title: `mount read-only and list the changed files: ${formatDatasets(failover)}`,
+    title:
+      failover.kept.length === 0 && oldDisksOf(failover).length > 0
+        ? `show how to read ${formatDatasets(failover)}`
+        : `mount read-only and list the changed files: ${formatDatasets({ ...failover, disks: [] })}`,
     usually: "usually under 1 min",
-    check: async () => false,
     do: async () => {
       for (const { node, dataset } of failover.kept) {
         const host = await cluster.node(node);
@@ -116,36 +126,39 @@ function planShow(cluster: Cluster, failover: Failover, mounted: MountedVolume[]
   const losses = [
     "The node's kernel will read the guest's file systems, so do this only for a guest that you trust.",
   ];
-  return { title: `Plan: show ${formatSavedData(failover)}`, steps: [step], losses };
+  return {
+    title: `Plan: show ${formatSavedData(failover)}`,
+    steps: [step],
+    losses: failover.kept.length > 0 ? losses : [],
+  };
 }
 
-/** Returns a record's datasets, except those that have been renamed or destroyed, and those on removed nodes. */
-async function existingDatasets(cluster: Cluster, failover: Failover): Promise<Failover["kept"]> {
-  const { members } = await cluster.config();
+/** Leaves out the data that has been renamed, attached to a guest or destroyed, and the data on removed nodes. */
+async function withExistingData(cluster: Cluster, failover: Failover): Promise<Failover> {
+  const config = await cluster.config();
+  const { members } = config;
   const found = failover.kept.map(async (one) => {
     if (!members.has(one.node)) return [];
     return (await (await cluster.node(one.node)).zfs.datasets([one.dataset])).has(one.dataset) ? [one] : [];
   });
-  return (await Promise.all(found)).flat();
+  const kept = (await Promise.all(found)).flat();
+  if (oldDisksOf(failover).length === 0) return { ...failover, kept };
+  const failed = members.has(failover.lost) ? await cluster.node(failover.lost) : undefined;
+  return { ...failover, kept, disks: failed ? await readOldDisks(config, failed, failover) : [] };
 }
 
 /**
  * A whole disk may be the only copy of its data, so it is deleted only if `withDisks` is set. Throws E_RISK if nothing
  * else is left to delete.
  */
-function planDelete(
-  cluster: Cluster,
-  failover: Failover,
-  existing: Failover["kept"],
-  withDisks: boolean,
-): Plan {
-  const disks = existing.filter(isWholeDisk);
-  const staying = withDisks ? [] : disks;
-  const deleted = { ...failover, kept: existing.filter((one) => !staying.includes(one)) };
-  const changes = { ...failover, kept: existing.filter((one) => !isWholeDisk(one)) };
-  const diskList = formatDatasets({ ...failover, kept: disks });
+function planDelete(cluster: Cluster, failover: Failover, existing: Failover, withDisks: boolean): Plan {
+  const disks = { ...existing, kept: existing.kept.filter(isWholeDisk) };
+  const changes = { ...existing, kept: existing.kept.filter((one) => !isWholeDisk(one)), disks: [] };
+  const deleted = withDisks ? existing : changes;
+  const diskList = formatDatasets(disks);
+  const isKeepingDisks = diskList !== "" && !withDisks;
   const riskHint = `To destroy that disk permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete --accept-risk whole-disk`;
-  if (staying.length > 0 && deleted.kept.length === 0) {
+  if (isKeepingDisks && deleted.kept.length === 0) {
     throw new UserError("E_RISK", `this would destroy a whole disk, not only recent changes: ${diskList}`, {
       likely: `the running guest ${failover.guest} does not have that disk, so this may be its only copy`,
       fix: `tailmox failover --unreplicated ${nameOf(failover)} shows how to reattach it. ${riskHint}`,
@@ -154,11 +167,10 @@ function planDelete(
   const step: Step = {
     name: "delete",
     title:
-      deleted.kept.length > 0
+      formatDatasets(deleted) !== ""
         ? `delete ${formatDatasets(deleted)}`
         : "remove the entry; its datasets no longer exist",
     usually: "usually 3 s",
-    check: async () => false,
     do: async (here) => {
       const nodes = await Promise.all(
         nodesWithVolumes(await cluster.config(), failover).map((name) => cluster.node(name)),
@@ -173,13 +185,16 @@ function planDelete(
         );
         await host.zfs.destroy(dataset);
       }
+      // The question may have been open for long, and a guest may have got one of these names in the meantime.
+      for (const volid of oldDisksOf(await withExistingData(cluster, { ...deleted, kept: [] })))
+        await freeVolume(await cluster.node(failover.lost), volid);
       // Two sets of saved data may have the same origin snapshot.
       const others = (await readFailovers(here)).filter((one) => nameOf(one) !== nameOf(failover));
       const isNeeded = (guid: string | undefined) =>
         others.some(({ kept }) => kept.some(({ origin }) => origin === guid));
       const freed = { ...failover, kept: failover.kept.filter(({ origin }) => !isNeeded(origin)) };
       for (const host of nodes) await setOriginHolds(host, freed, "release");
-      await updateFailovers(cluster, [failover], staying.length > 0 ? { kept: staying } : undefined);
+      await updateFailovers(cluster, [failover], isKeepingDisks ? { kept: disks.kept } : undefined);
       return "deleted";
     },
   };
@@ -189,7 +204,7 @@ function planDelete(
           `!! This permanently destroys unreplicated data: ${formatSavedData(changes)}. The guest itself is not affected.`,
         ]
       : []),
-    ...(disks.length === 0
+    ...(diskList === ""
       ? []
       : withDisks
         ? [`!! This permanently destroys a WHOLE DISK, which may be its only copy: ${diskList}.`]
@@ -198,6 +213,9 @@ function planDelete(
   return { title: `Plan: delete ${nameOf(failover)}`, steps: [step], losses };
 }
 
-function formatDatasets({ kept }: Failover): string {
-  return kept.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`).join(", ");
+function formatDatasets(failover: Failover): string {
+  return [
+    ...failover.kept.map(({ node, dataset, bytes }) => `${dataset} on ${node} (${size(bytes)})`),
+    ...oldDisksOf(failover).map((volid) => `${volid} on ${failover.lost}`),
+  ].join(", ");
 }

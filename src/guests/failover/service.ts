@@ -10,11 +10,14 @@ import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { findJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { FAILOVER_UNIT, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { FAILOVER_UNIT, type Failover, isOpen, nameOf, oldDisksOf } from "../../pve/state/failovers.ts";
 import { isUnchangedReplica } from "../../pve/zfs/compare.ts";
 import { restoreHa } from "./frozen.ts";
+import { forgetSavedDisks, protectLeftDisks } from "./left-disks.ts";
+import { keepOldDisks } from "./old-disks.ts";
 import {
   deletePins,
+  holdOrigins,
   isHeldPin,
   pin,
   readFlushed,
@@ -147,6 +150,7 @@ async function advance(
   const update = (changes: Partial<Failover>) => updateFailovers(cluster, [failover], changes);
   const config = await cluster.config();
   const owner = config.homes.get(guest);
+  await protectLeftDisks(config, guest, failed);
   if (owner === failed.name) return closeIfGuestStays(cluster, failover);
   if (wasRunning) return update({ ranTwice: true, endedMs: clock.now() });
   if (stage === "away")
@@ -156,8 +160,15 @@ async function advance(
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
   if (stage === "saved") return restoreReplication(cluster, config, failover, failed, home);
+  // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
+  const disks = failover.disks && { disks: await keepOldDisks(config, failed, failover) };
   if (await saveMore(config, failed, home, failover)) return;
-  await update({ stage: "saved", kept: await listSaved(home ? [home, failed] : [failed], failover) });
+  await forgetSavedDisks(cluster, config, guest, failed);
+  await update({
+    stage: "saved",
+    kept: await listSaved(home ? [home, failed] : [failed], failover),
+    ...disks,
+  });
 }
 
 /** For a minute, the command that wrote a record may still be about to reassign or start the guest. */
@@ -191,8 +202,8 @@ async function restoreReplication(
     for (const node of await onlineNodesOf(cluster, config, failover))
       await setOriginHolds(node, failover, "hold");
   // The pins then stay, and `close` opens a new record for what has not been saved.
-  if (!(await isAllSaved(failed, home, failover))) return close(cluster, failover);
-  const lastSync = home ? await turnIntoReplicas(failed, home, failover, job?.id) : 0;
+  if (!(await isAllSaved(config, failed, home, failover))) return close(cluster, failover);
+  const lastSync = home ? await turnIntoReplicas(config, failed, home, failover, job?.id) : 0;
   await unpin(failed, failover);
   if (home && job && !job.isEnabled) await cluster.replication.reverse(home, job, lastSync);
   // Only the record knows that the guest has yet to be started.
@@ -219,10 +230,12 @@ async function close(cluster: Cluster, failover: Failover): Promise<void> {
   }
   const others = await readOthers();
   if (home && !others.some((one) => one.guest === guest && isOpen(one))) await deletePins(home, failover);
+  if (home) await holdOrigins(home, others, guest);
   await restoreHa(cluster, [failover]);
   const jobs = resumableJobs(await cluster.config(), failover, others).map(({ id }) => id);
   await cluster.replication.setEnabled(jobs, true);
-  await updateFailovers(cluster, [failover], failover.kept.length > 0 ? { stage: "kept" } : undefined);
+  const hasData = failover.kept.length + oldDisksOf(failover).length > 0;
+  await updateFailovers(cluster, [failover], hasData ? { stage: "kept" } : undefined);
 }
 
 async function hasHeldPin(node: PveNode, failover: Failover): Promise<boolean> {
@@ -266,8 +279,10 @@ async function resumeOtherJobs(cluster: Cluster, config: ClusterConfig, failover
       const replicas = [...volumes.values()].filter(
         ({ name, snapshots }) => live.has(name) && snapshots.length > 0,
       );
-      if (replicas.every((replica) => isUnchangedReplica(live.get(replica.name), replica, () => false)))
-        await cluster.replication.setEnabled([id], true);
+      if (!replicas.every((replica) => isUnchangedReplica(live.get(replica.name), replica, () => false)))
+        continue;
+      await holdOrigins(await cluster.node(source ?? ""), await readFailovers(cluster.here), failover.guest);
+      await cluster.replication.setEnabled([id], true);
     } catch (error) {
       console.error(`job ${id}: ${reasonOf(error)}`);
     }

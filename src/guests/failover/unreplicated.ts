@@ -46,7 +46,7 @@ export function mustSetAside(
   attached: ReadonlySet<string>,
 ): boolean {
   if (volume.snapshots.some(isOfJob)) return true;
-  return !isCloudInit(volume) && (live !== undefined || !attached.has(volume.name));
+  return !isCloudInitName(volume.name) && (live !== undefined || !attached.has(volume.name));
 }
 
 /**
@@ -102,6 +102,6 @@ export function isOfJob({ name }: Snapshot): boolean {
 }
 
 /** Proxmox generates a cloud-init drive at each start, and refuses to migrate a guest to a node that has an old one. */
-export function isCloudInit({ name }: Dataset): boolean {
-  return /\/vm-\d+-cloudinit$/.test(name);
+export function isCloudInitName(datasetOrVolume: string): boolean {
+  return /[:/]vm-\d+-cloudinit(?:\.\w+)?$/.test(datasetOrVolume);
 }

@@ -6,7 +6,9 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
+import { changeSettings } from "../../pve/state/adjustments.ts";
 import { readReplica } from "../replication/facts.ts";
+import { needsRestart, restoreSettings } from "./failback.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration } from "./plan.ts";
 import { outlastShutdown, shutDown } from "./shutdown.ts";
@@ -16,6 +18,8 @@ export interface Outcome {
   readonly node: string;
   readonly state: "running" | "off" | "unknown";
   readonly failures: readonly unknown[];
+  /** The guest was started without the settings that the failback was to restore. */
+  readonly isUnrestored?: true;
 }
 
 /**
@@ -31,6 +35,7 @@ export async function migrateDirectly(
   const { guests } = cluster;
   const { guest, source, target, way } = migration;
   const failures: unknown[] = [];
+  const restoreAndStart = () => startOnTarget(cluster, migration, failures, onProgress);
   const migrateAndStart = async (leg: Migration, migrate: () => Promise<void>) => {
     onProgress(`migrating to ${leg.target.name}`);
     await migrate().catch(async (error: unknown) => {
@@ -38,12 +43,14 @@ export async function migrateDirectly(
       await untilUnlocked(cluster, leg, onProgress);
     });
     const home = (await guests.hasArrived(guest.id, leg.target.name)) ? leg.target : leg.source;
-    return start(cluster, home, guest, failures, onProgress);
+    return home === target ? restoreAndStart() : start(cluster, home, guest, failures, onProgress);
   };
   let outcome: Outcome;
   if (guest.home === target.name) {
-    await outlastShutdown(cluster, migration, onProgress);
-    outcome = await start(cluster, target, guest, failures, onProgress);
+    if (needsRestart(migration.failback) && (await guests.isRunning(target, guest)))
+      await shutDown(cluster, { ...migration, source: target }, onProgress);
+    else await outlastShutdown(cluster, migration, onProgress);
+    outcome = await restoreAndStart();
   } else if (way === "live") {
     outcome = await migrateAndStart(migration, () =>
       guests.migrateLive(source, guest, target.name, limitMbit),
@@ -56,6 +63,28 @@ export async function migrateDirectly(
   if (outcome.state !== "off" || outcome.node === source.name) return outcome;
   const back = { ...migration, guest: { ...guest, home: target.name }, source: target, target: source };
   return migrateAndStart(back, () => migrateOffline(cluster, back));
+}
+
+/** If the guest does not start with its restored settings, it is started as it ran before. Adds to `failures`. */
+async function startOnTarget(
+  cluster: Cluster,
+  migration: Migration,
+  failures: unknown[],
+  onProgress: (message: string) => void,
+): Promise<Outcome> {
+  const { guest, target, failback } = migration;
+  const startIt = () => start(cluster, target, guest, failures, onProgress);
+  if (!needsRestart(failback)) return startIt();
+  onProgress("restoring its settings");
+  try {
+    const reverting = await restoreSettings(cluster, migration);
+    const outcome = await startIt();
+    if (outcome.state !== "off") return outcome;
+    await changeSettings(target, guest, `adjust the configuration of guest ${guest.id}`, () => reverting);
+  } catch (error) {
+    failures.push(error);
+  }
+  return { ...(await startIt()), isUnrestored: true };
 }
 
 /** The guest's status decides, because `qm start` can time out although the VM starts. Adds to `failures`. */

@@ -7,7 +7,8 @@
  * 3. It is migrated live, or shut down (shutdown.ts) and migrated offline. If HA manages it, HA does this and the next
  *    step (through-ha.ts).
  * 4. It is started on whichever node has it now. If that is the target and the guest is known to be off after its
- *    start, it is migrated back and started on its old node (direct.ts).
+ *    start, it is migrated back and started on its old node (direct.ts). A failback restores its settings before this
+ *    start (failback.ts). HA would start it too early for that, so HA ignores such a guest from step 3 until now.
  * 5. The record is deleted, but only when the guest has been seen running.
  *
  * A run that finds a record therefore knows that the guest must run, even if it is off or on the target already, and
@@ -21,12 +22,21 @@ import { assertNotStopped } from "../../host/interrupt.ts";
 import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { isCloudInit, volumesOf } from "../../pve/guests/config.ts";
+import { datasetOf, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
+import { planSnippets } from "../../pve/replication/snippets.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
 import { migrationState, removeMigrationRecord, writeMigrationRecord } from "../../pve/state/migration.ts";
+import { restoreHa, takeFromHa } from "../failover/frozen.ts";
+import { freeVolume } from "../failover/old-disks.ts";
+import { holdOrigins } from "../failover/pins.ts";
+import { readFailovers } from "../failover/records.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
 import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
+import { endFailback, formatFailback, hasVolume, needsRestart, restoreSettings } from "./failback.ts";
+import { isLinkedClone } from "./live.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
 import { migrateThroughHa } from "./through-ha.ts";
 
@@ -48,63 +58,134 @@ export async function planMigrations(
     planned.reduce((sum, { sync }) => sum + sendingMs(sync.leftBytes, sync.mbit), 0) > LONGEST_WAIT_MS;
   const later = migrations.filter(({ initialSyncs }) => isLong && initialSyncs?.length);
   const now = migrations.filter((migration) => !later.includes(migration));
+  const moving = now.filter(({ guest }) => guest.home !== request.target);
+  const targets = moving.map(({ guest }) => ({ guest, target: request.target }));
+  const snippets = await planSnippets(cluster, await cluster.config(), targets, { keepCurrent: false });
   return {
     title: `Plan: migrate to ${request.target}`,
-    steps: [...syncs.steps, ...now.map((migration) => migrationStep(cluster, migration, request))],
+    steps: [
+      ...syncs.steps,
+      ...snippets.steps,
+      ...now.map((migration) => migrationStep(cluster, migration, request)),
+    ],
     losses: [
       ...later.map(
         ({ guest }) =>
           `${guest.title} is not migrated yet: this run only starts its initial sync. When that is complete, run this command again.`,
       ),
+      ...snippets.warnings,
+      ...now.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
+      ...now
+        .filter(isTakenFromHa)
+        .map(({ guest }) => `HA ignores ${guest.title} until it runs again with its original settings.`),
       ...now
         .filter(mayBeForcedOff)
         .map(({ guest }) => `HA powers ${guest.title} off if its shutdown takes longer than 60 s.`),
       ...(now.some(({ initialSyncs }) => initialSyncs)
         ? ["The old disks become replicas, which replication keeps up to date."]
         : []),
-      "Guests keep their network settings, which may not work at another site.",
+      ...(now.every(({ failback }) => failback) && later.length === 0
+        ? []
+        : ["Guests keep their network settings, which may not work at another site."]),
     ],
     later,
   };
 }
 
 /** HA gives a VM only 60 s to shut down (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
-function mayBeForcedOff({ guest, target, way }: Migration): boolean {
-  return guest.ha !== undefined && guest.tool === "qm" && way === "restart" && guest.home !== target.name;
+function mayBeForcedOff(migration: Migration): boolean {
+  const { guest, target, way } = migration;
+  const isRelocated = guest.ha !== undefined && way === "restart" && !isTakenFromHa(migration);
+  return isRelocated && guest.tool === "qm" && guest.home !== target.name;
+}
+
+function isTakenFromHa({ guest, way, failback }: Migration): boolean {
+  return guest.ha !== undefined && way === "restart" && needsRestart(failback);
 }
 
 function migrationStep(cluster: Cluster, migration: Migration, { limitMbit }: MigrationRequest): Step {
-  const { guest, source, target, way, initialSyncs, unfinished } = migration;
+  const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
   return {
     name: `guest ${guest.id}`,
     title: `${guest.title} on ${guest.home}: ${migration.summary}`,
     usually: "usually 1 min",
-    check: async () => false,
     do: async (_, onProgress) => {
       for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
-      if (way === "off") return migrateStopped(cluster, migration, onProgress);
       const isOnTarget = guest.home === target.name;
+      if (!isOnTarget) {
+        await holdOrigins(target, await readFailovers(cluster.here), guest.id);
+        await removeOldCloudInit(cluster, migration);
+      }
+      if (way === "off") {
+        if (!isOnTarget) await migrateStopped(cluster, migration, onProgress);
+        await restoreSettings(cluster, migration);
+        await endFailback(cluster, migration);
+        return isOnTarget
+          ? formatFailback(failback)
+            ? "its settings are restored"
+            : "nothing to restore"
+          : `migrated to ${target.name}`;
+      }
       // For a guest that is off already, a separate sync would only prolong the downtime.
       if (!isOnTarget && (!unfinished || (await cluster.guests.isRunning(source, guest)))) {
         onProgress("sending the latest changes");
         await catchUp(cluster, migration);
       }
       assertNotStopped();
-      if (!isOnTarget) {
-        const record = { from: source.name, to: target.name, way, startedMs: clock.now() };
+      const haState = isTakenFromHa(migration) ? guest.ha : unfinished?.haState;
+      if (!isOnTarget || needsRestart(failback)) {
+        const record = { from: source.name, to: target.name, way, startedMs: clock.now(), haState };
         await writeMigrationRecord(cluster.here, guest.id, { schemaVersion: 1, ...record });
       }
       const beganMs = clock.monotonic();
-      const outcome = await (guest.ha === undefined
-        ? migrateDirectly(cluster, migration, limitMbit, onProgress)
-        : migrateThroughHa(cluster, migration, onProgress));
+      const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
       const tookMs = clock.monotonic() - beganMs;
+      if (outcome.state === "running" && outcome.node === target.name) {
+        if (!needsRestart(failback)) await restoreSettings(cluster, migration);
+        await endFailback(cluster, migration);
+      }
       if (outcome.state === "running") await removeMigrationRecord(cluster.here, guest.id);
       if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
         throw notMigrated(migration, outcome);
       return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
     },
   };
+}
+
+/** `haState` is the state in which the guest is given back to HA afterwards, whatever has happened. */
+async function migrateRunning(
+  cluster: Cluster,
+  migration: Migration,
+  haState: string | undefined,
+  limitMbit: number | undefined,
+  onProgress: (message: string) => void,
+): Promise<Outcome> {
+  const { guest } = migration;
+  if (guest.ha !== undefined && !isTakenFromHa(migration))
+    return migrateThroughHa(cluster, migration, onProgress);
+  if (haState === undefined) return migrateDirectly(cluster, migration, limitMbit, onProgress);
+  try {
+    onProgress("waiting for HA to ignore it");
+    await takeFromHa(cluster, [{ id: guest.id, ha: haState }]);
+    return await migrateDirectly(cluster, migration, limitMbit, onProgress);
+  } finally {
+    await restoreHa(cluster, [{ guest: guest.id, haState }]);
+  }
+}
+
+/**
+ * Proxmox sends a cloud-init drive under its own name, and fails if the target still has one from before a failover. The
+ * drive is generated at each start, so it has no data.
+ */
+async function removeOldCloudInit(cluster: Cluster, { guest, target }: Migration): Promise<void> {
+  const { volid } = volumesOf(guest).find(isCloudInit) ?? {};
+  if (volid === undefined || isLinkedClone(guest)) return;
+  const config = await cluster.config();
+  const storage = storageOf(config.storages, volid);
+  if (!storage || isShared(storage) || config.homes.get(guest.id) === target.name) return;
+  if (!volumeName(volid).startsWith(`vm-${guest.id}-`) || !(await hasVolume(config, target, volid))) return;
+  const dataset = datasetOf(storage, volid);
+  await (dataset === undefined ? freeVolume(target, volid) : target.zfs.destroy(dataset));
 }
 
 async function untilSynced(
@@ -130,7 +211,7 @@ async function migrateStopped(
   cluster: Cluster,
   migration: Migration,
   onProgress: (message: string) => void,
-): Promise<string> {
+): Promise<void> {
   const { guest, target } = migration;
   assertNotStopped();
   onProgress("migrating");
@@ -139,17 +220,24 @@ async function migrateStopped(
     const outcome = await migrateThroughHa(cluster, migration, onProgress);
     if (outcome.node !== target.name) throw notMigrated(migration, outcome);
   }
-  return `migrated to ${target.name}`;
 }
 
 /** Says first where the guest is and whether it runs, because that is what the reader needs to know. */
-function notMigrated({ guest, target, way }: Migration, { node, state, failures }: Outcome): UserError {
+function notMigrated(
+  { guest, target, way }: Migration,
+  { node, state, failures, isUnrestored }: Outcome,
+): UserError {
   const { id, title } = guest;
   const likely = failures.map(reasonOf).join("\n") || "the guest's task history says why";
   const error = (what: string, fix: string) => new UserError("E_GUEST_FAILED", what, { likely, fix });
   const retry = `correct the cause, then run: tailmox migrate ${id} ${target.name}`;
   if (way === "off") return error(`${title} was not migrated to ${target.name}`, retry);
   if (state === "running") {
+    if (isUnrestored)
+      return error(
+        `${title} is running on ${node}, but without its original settings`,
+        `${retry}. To give those settings up: tailmox failover --forget ${id}`,
+      );
     return node === target.name
       ? error(
           `${title} is running on ${node}, but its migration reported an error`,

@@ -3,16 +3,22 @@ import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { type Capacity, type Left, obstacle, readCapacity } from "../../pve/guests/placement.ts";
+import { leftOutOn } from "../../pve/guests/left-out.ts";
+import type { Left } from "../../pve/guests/placement.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
+import { readAdjustments } from "../../pve/state/adjustments.ts";
 import { readUplinks } from "../../pve/state/bandwidth.ts";
 import { sendingMs } from "../../pve/state/initial-syncs.ts";
 import { type MigrationRecord, readMigrationRecords } from "../../pve/state/migration.ts";
 import { between } from "../../pve/uplinks.ts";
 import { commonSnapshot, writtenSince } from "../../pve/zfs/compare.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
+import type { Destination } from "./assess.ts";
+import { readDestination } from "./assess.ts";
+import type { Failback } from "./failback.ts";
+import { formatFailback, needsRestart } from "./failback.ts";
 import { readMachine, whyNotLive } from "./live.ts";
-import { assertHasOrigins, assertMayMigrate, refusal } from "./refusals.ts";
+import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal } from "./refusals.ts";
 
 export interface MigrationRequest {
   readonly guests: readonly string[] | "all";
@@ -22,6 +28,8 @@ export interface MigrationRequest {
   readonly limitMbit: number | undefined;
   readonly restart: boolean;
   readonly overcommit: boolean;
+  /** Restore what failovers have changed, if the target is a node from which the guest failed over. */
+  readonly restore?: boolean;
 }
 
 export interface Migration {
@@ -37,11 +45,14 @@ export interface Migration {
   readonly initialSyncs: readonly PlannedSync[] | undefined;
   /** The record of an earlier run that did not see the guest running again. It must run in the end, even if it is off now. */
   readonly unfinished?: MigrationRecord | undefined;
+  readonly failback?: Failback | undefined;
+  /** What else the plan has to say about the guest. */
+  readonly remarks?: readonly string[];
 }
 
 /**
  * Decides how each guest migrates, and changes nothing. A guest that is on the target already is included if its
- * migration is unfinished. Throws E_MOVE or one of the E_COPY_ errors; with "all", such guests are returned as `left`.
+ * migration is unfinished, or if it has settings to restore there. Throws E_MOVE or one of the E_COPY_ errors; with "all", such guests are returned as `left`.
  */
 export async function findMigrations(
   cluster: Cluster,
@@ -57,25 +68,29 @@ export async function findMigrations(
     cluster.here,
     named.map(({ id }) => id),
   );
+  const adjustments = request.restore ? await readAdjustments(cluster.here) : [];
   const wanted = named
-    .filter(({ id, home }) => {
-      const origin = home === request.target ? records.get(id)?.from : home;
-      return origin !== undefined && origin === (from ?? origin);
+    .filter((guest) => {
+      const origin = guest.home === request.target ? records.get(guest.id)?.from : guest.home;
+      return origin === undefined ? leftOutOn(adjustments, guest, guest.home) : origin === (from ?? origin);
     })
     .filter((guest) => guests !== "all" || !isSet(guest, "template"))
     .sort(byBootOrder);
   const target = await cluster.node(request.target);
-  const capacity = { ...(await readCapacity(target, wanted)) };
+  const destination = await readDestination(cluster, config, target, wanted, adjustments);
   const migrations: Migration[] = [];
   const left: Left[] = [];
   for (const guest of wanted) {
     const unfinished = records.get(guest.id);
     try {
       const migration =
-        unfinished && guest.home === target.name
-          ? await findRestart(cluster, config, guest, target, unfinished)
-          : await findMigration(cluster, config, guest, target, capacity, request, unfinished);
-      if (migration.way !== "off") capacity.freeBytes -= guest.memoryBytes;
+        guest.home !== target.name
+          ? await findMigration(cluster, config, guest, destination, request, unfinished)
+          : unfinished
+            ? await findRestart(cluster, config, guest, destination, unfinished)
+            : await findRestoration(cluster, guest, destination, guests === "all");
+      if (!migration) continue;
+      if (migration.way !== "off" && (unfinished || guest.home !== target.name)) destination.reserve(guest);
       migrations.push(migration);
     } catch (cause) {
       const error = unfinished && cause instanceof UserError ? mayBeOff(guest, cause) : cause;
@@ -92,43 +107,72 @@ function mayBeOff({ id, home }: GuestSetup, { code, message, likely, fix }: User
   return new UserError(code, message, { likely: `${likely}. ${off}`, fix });
 }
 
+/** For a guest that is back on its node without its original settings. Only a guest that was named is restarted for this. */
+async function findRestoration(
+  cluster: Cluster,
+  guest: GuestSetup,
+  destination: Destination,
+  isUnnamed: boolean,
+): Promise<Migration | undefined> {
+  const { node } = destination;
+  const [failback, runs] = await Promise.all([
+    destination.failbackOf(guest),
+    cluster.guests.isRunning(node, guest),
+  ]);
+  const mustRestart = runs && needsRestart(failback);
+  if (isUnnamed && (mustRestart || !formatFailback(failback))) return undefined;
+  const lock = guest.settings.get("lock");
+  if (lock !== undefined)
+    throw refusal(
+      guest,
+      `it is locked (${lock})`,
+      "wait for the task that holds the lock, or resume the guest if it is hibernated",
+    );
+  const restore = formatFailback(failback) ?? "end its failover; there is no setting to restore";
+  const summary = mustRestart
+    ? `shut it down, ${restore}, and start it again. Downtime: its shutdown and boot`
+    : restore;
+  const way = mustRestart ? "restart" : runs ? "live" : "off";
+  return { guest, source: node, target: node, way, summary, initialSyncs: undefined, failback };
+}
+
 /** Time has passed since the guest left its old node, so the way back must pass the same checks as any migration. */
 async function findRestart(
   cluster: Cluster,
   config: ClusterConfig,
   guest: GuestSetup,
-  target: PveNode,
+  destination: Destination,
   unfinished: MigrationRecord,
 ): Promise<Migration> {
+  const target = destination.node;
   const findWayBack = async () => {
     const old = await cluster.node(unfinished.from);
     const options = { limitMbit: undefined, restart: true, overcommit: true };
-    const back = await findMigration(
-      cluster,
-      config,
-      guest,
-      old,
-      await readCapacity(old, [guest]),
-      options,
-      unfinished,
-    );
+    const there = await readDestination(cluster, config, old, [guest], []);
+    const back = await findMigration(cluster, config, guest, there, options, unfinished);
     return back.initialSyncs?.length ? target : old;
   };
   const source = unfinished.from === target.name ? target : await findWayBack().catch(() => target);
   const back = source === target ? "" : `; if it does not start, migrate it back to ${source.name}`;
-  const summary = `start it if it is stopped, because it was running before an unfinished migration${back}`;
-  return { guest, source, target, way: "restart", summary, initialSyncs: undefined, unfinished };
+  const failback = await destination.failbackOf(guest);
+  const restore = formatFailback(failback);
+  const first =
+    restore === undefined
+      ? ""
+      : `${needsRestart(failback) ? "shut it down if it runs, " : ""}${restore}, then `;
+  const summary = `${first}start it if it is stopped, because it was running before an unfinished migration${back}`;
+  return { guest, source, target, way: "restart", summary, initialSyncs: undefined, unfinished, failback };
 }
 
 async function findMigration(
   cluster: Cluster,
   config: ClusterConfig,
   guest: GuestSetup,
-  target: PveNode,
-  capacity: Capacity,
+  destination: Destination,
   { limitMbit, restart, overcommit }: Pick<MigrationRequest, "limitMbit" | "restart" | "overcommit">,
   unfinished: MigrationRecord | undefined,
 ): Promise<Migration> {
+  const target = destination.node;
   await assertMayMigrate(cluster, config, guest, target.name);
   const source = await cluster.node(guest.home);
   const [runs, uplinks, from, to] = await Promise.all([
@@ -138,9 +182,11 @@ async function findMigration(
     readMachine(target),
   ]);
   const staysOff = !runs && !unfinished;
-  const why = obstacle(guest, capacity, overcommit || staysOff);
-  if (why !== undefined)
-    throw refusal(guest, why, `correct that on ${target.name}, or change the guest's configuration`);
+  const failback = await destination.failbackOf(guest);
+  // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
+  const assessed = unfinished ? { ...guest, ha: undefined } : guest;
+  const remarks = await destination.check(assessed, failback, { staysOff, overcommit });
+  await assertHasUnusedDisks(config, guest, source);
   const needsReplica = guest.disks.some(({ isShared }) => !isShared);
   const found = needsReplica
     ? await findSyncs(cluster, config, { guests: [guest.id], target: target.name, limitMbit })
@@ -164,7 +210,7 @@ async function findMigration(
       `only if the guest has not run on ${target.name} since the last sync: pvesr enable ${facts.job.id}. The next run overwrites the disks there, including any unreplicated changes`,
     );
 
-  await assertHasOrigins(cluster, guest, capacity);
+  await assertHasOrigins(cluster, guest, target);
 
   const rates = [limitMbit ?? [], between(source.name, target.name, uplinks) ?? []].flat();
   const mbit = rates.length > 0 ? Math.min(...rates) : undefined;
@@ -174,21 +220,29 @@ async function findMigration(
   }, 0);
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
-  const migration = { guest, source, target, initialSyncs: found?.planned, unfinished };
-  if (staysOff) return { ...migration, way: "off", summary: `${first}migrate it; it stays stopped` };
+  const migration = { guest, source, target, initialSyncs: found?.planned, unfinished, failback, remarks };
+  const restore = formatFailback(failback);
+  const also = restore === undefined ? "" : ` and ${restore}`;
+  if (staysOff) return { ...migration, way: "off", summary: `${first}migrate it${also}; it stays stopped` };
   if (!runs)
     return {
       ...migration,
       way: "restart",
-      summary: `${first}migrate and start it, because it was running before an unfinished migration`,
+      summary: `${first}${also ? `migrate it${also}, and` : "migrate and"} start it, because it was running before an unfinished migration`,
     };
   const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
-  const notLive = restart ? "you gave --restart" : (pending ?? whyNotLive(guest, mbit, from, to));
+  const restoring = needsRestart(failback) ? "that cannot be done while it runs" : undefined;
+  const notLive =
+    restoring ?? (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, mbit, from, to)));
   if (notLive === undefined)
-    return { ...migration, way: "live", summary: `${first}migrate it live, with a few seconds of downtime` };
+    return {
+      ...migration,
+      way: "live",
+      summary: `${first}migrate it live${also}, with a few seconds of downtime`,
+    };
   return {
     ...migration,
     way: "restart",
-    summary: `${first}migrate it with a restart, because ${notLive}. Downtime: about 1 min, plus its shutdown and boot`,
+    summary: `${first}migrate it${also}${also && ","} with a restart, because ${notLive}. Downtime: about 1 min, plus its shutdown and boot`,
   };
 }

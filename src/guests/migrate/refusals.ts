@@ -1,12 +1,14 @@
+import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { isoImagesOf } from "../../pve/guests/config.ts";
+import { volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import type { Capacity } from "../../pve/guests/placement.ts";
-import { isShared, storageOf } from "../../pve/guests/storage.ts";
-import type { ClusterConfig } from "../../pve/nodes.ts";
+import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { FAILOVERS_STATE, type Failover, isOpen, nameOf } from "../../pve/state/failovers.ts";
+import { readVolumes } from "../failover/pins.ts";
+import { otherPoolsOf } from "../failover/records.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */
@@ -16,7 +18,7 @@ export async function assertMayMigrate(
   guest: GuestSetup,
   target: string,
 ): Promise<void> {
-  const { id, tool, settings, home, ha } = guest;
+  const { id, home, ha } = guest;
   const open = (await readFailovers(cluster, id)).find(isOpen);
   if (open && (open.lost === target || open.stage !== "away"))
     throw refusal(
@@ -30,25 +32,32 @@ export async function assertMayMigrate(
       `it has only just arrived on ${home}, and its replication job has not been reversed yet`,
       `if the guest left ${target} because that node failed: tailmox failover ${target}. Otherwise wait a minute and try again`,
     );
-  if (settings.has("lock"))
-    throw refusal(
-      guest,
-      `it is locked (${settings.get("lock")})`,
-      `wait for the task that holds the lock. If there is none, on ${home}: ${tool} unlock ${id}`,
-    );
   if (ha !== undefined && isLinkedClone(guest))
     throw refusal(
       guest,
       "HA cannot migrate a linked clone",
       `take it out of HA during the migration: ha-manager set ${id} --state ignored`,
     );
-  for (const { slot, volid } of isoImagesOf(guest)) {
-    const storage = storageOf(config.storages, volid);
-    if (storage && !isShared(storage))
+}
+
+/**
+ * An unused disk that only the guest's old node has makes every replication run fail, and so the migration. That happens
+ * after HA or the owner has moved the guest. Throws E_MOVE.
+ */
+export async function assertHasUnusedDisks(
+  config: ClusterConfig,
+  guest: GuestSetup,
+  source: PveNode,
+): Promise<void> {
+  for (const { slot, volid } of volumesOf(guest).filter(({ role }) => role === "unused")) {
+    const dataset = datasetOf(storageOf(config.storages, volid), volid);
+    if (dataset === undefined) continue;
+    const found = await source.zfs.datasets([dataset]);
+    if (found.has(dirname(dataset)) && !found.has(dataset))
       throw refusal(
         guest,
-        `the ISO image in ${slot} is on local storage of ${home}`,
-        `eject it on ${home}: qm set ${id} --${slot} none,media=cdrom`,
+        `its unused disk ${volid} does not exist on ${source.name}, because it was never replicated there`,
+        `remove the entry on ${source.name}, which does not touch the disk on any other node: ${guest.tool} set ${guest.id} --delete ${slot}`,
       );
   }
 }
@@ -57,19 +66,22 @@ export async function assertMayMigrate(
  * Saved unreplicated changes are clones of a snapshot. If the target lacks that snapshot, its replication to the node
  * with the clones would fail. Throws E_MOVE.
  */
-export async function assertHasOrigins(
-  cluster: Cluster,
-  guest: GuestSetup,
-  capacity: Capacity,
-): Promise<void> {
-  const guids = [...capacity.datasets.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
-  const dependent = (await readFailovers(cluster, guest.id)).find(({ kept }) =>
+export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, target: PveNode): Promise<void> {
+  const failovers = (await readFailovers(cluster, guest.id)).filter(({ kept }) =>
+    kept.some(({ origin }) => origin),
+  );
+  if (failovers.length === 0) return;
+  // Unused disks and those of snapshots are replicated too.
+  const otherPools = otherPoolsOf(await cluster.config(), []);
+  const volumes = await readVolumes(target, { guest: guest.id, pools: [], otherPools });
+  const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
+  const dependent = failovers.find(({ kept }) =>
     kept.some(({ origin }) => origin && !guids.includes(origin)),
   );
   if (!dependent) return;
   throw refusal(
     guest,
-    `its saved unreplicated changes depend on a snapshot that ${capacity.name} does not have`,
+    `its saved unreplicated changes depend on a snapshot that ${target.name} does not have`,
     `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(dependent)} --delete`,
   );
 }

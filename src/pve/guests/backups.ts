@@ -14,8 +14,9 @@ import {
   savedDisks,
   type TargetOptions,
 } from "./backup-target.ts";
-import { disksOf, type GuestConfig, macsOf, parseGuestConfig } from "./config.ts";
+import { disksOf, type GuestConfig, parseGuestConfig } from "./config.ts";
 import type { GuestSetup } from "./guest.ts";
+import { isSameGuest } from "./identity.ts";
 import { isAvailableOn, isShared } from "./storage.ts";
 
 export interface Backup {
@@ -161,24 +162,6 @@ function readConfig(node: Reader, { volid }: Pick<Backup, "volid">): Promise<Gue
     parseGuestConfig,
     (error: unknown) => `could not be read: ${lastLines(reasonOf(error))}`,
   );
-}
-
-/**
- * Backups outlive their guest, and Proxmox gives its VMID to the next one. Two clusters may also share a storage. The
- * strongest mark that both configurations have decides: the SMBIOS UUID of a VM, then the MAC addresses, then the name.
- */
-function isSameGuest(guest: Guest, saved: GuestConfig): boolean {
-  const marksOf = (config: Pick<GuestConfig, "name" | "settings">) => [
-    /uuid=[\w-]+/.exec(config.settings.get("smbios1")?.toLowerCase() ?? "") ?? [],
-    macsOf(guest.id, config).map(([mac]) => mac),
-    [config.name ?? ""],
-  ];
-  const savedMarks = marksOf(saved);
-  for (const [index, marks] of marksOf(guest).entries()) {
-    const others = new Set(savedMarks[index]);
-    if (marks.length > 0 && others.size > 0) return marks.some((mark) => others.has(mark));
-  }
-  return false;
 }
 
 /**

@@ -11,9 +11,11 @@ import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { readPveFile } from "../files/pve-files.ts";
 import { updatePveFile } from "../files/write.ts";
-import { networkCardsOf } from "../guests/config.ts";
+import type { GuestConfig } from "../guests/config.ts";
+import { parseGuestConfig } from "../guests/config.ts";
 import { settingsIn, withSettings } from "../guests/edit-config.ts";
 import { configPath, type GuestId } from "../guests/guest.ts";
+import { isSameGuest } from "../guests/identity.ts";
 import { nodeName } from "../membership.ts";
 import { openState } from "./access.ts";
 
@@ -27,6 +29,8 @@ const recordJson = z.object({
   /** The node that the guest left. */
   node: nodeName,
   atMs: z.number(),
+  /** The guest has since failed back to the node of an earlier failover, so this node is not where it belongs. */
+  isStopover: z.boolean().optional(),
   /**
    * The guest's settings on that node. They also tell it from a later guest with its VMID, and say whether a setting that
    * only a second failover changed belongs to this node.
@@ -141,7 +145,7 @@ export async function applyAdjustments(node: Host, guest: GuestId): Promise<void
   const record = (await readAdjustments(node)).findLast((one) => one.guest === guest.id);
   if (!record || record.node === node.name || record.adjustments.length === 0) return;
   await changeSettings(node, guest, `adjust the configuration of guest ${guest.id}`, (text) =>
-    isSameGuest(record, guest.tool, text)
+    isRecordOf(record, { ...guest, ...parseGuestConfig(text) })
       ? record.adjustments.filter(({ key, section, was }) => settingsIn(text, section)?.[key] === was)
       : [],
   );
@@ -170,17 +174,11 @@ export function withChanges(text: string, changes: readonly SettingChange[]): st
   );
 }
 
-/**
- * Whether a record is about this guest, and not about an earlier one with its VMID. Proxmox gives each new VM a UUID, and
- * each new network card a MAC address.
- */
-export function isSameGuest(record: AdjustmentRecord, tool: GuestId["tool"], text: string): boolean {
-  const marksOf = (all: Readonly<Record<string, string>>) => [
-    /uuid=[\w-]+/.exec(all.smbios1 ?? "")?.slice() ?? [],
-    networkCardsOf({ settings: new Map(Object.entries(all)) }).flatMap(({ mac }) => mac ?? []),
-    [all.name ?? all.hostname ?? ""],
-  ];
-  const [before, now] = [marksOf(record.original), marksOf(settingsIn(text) ?? {})];
-  const best = before.findIndex((marks, index) => marks.length > 0 && now[index]?.length !== 0);
-  return record.tool === tool && before[best]?.some((mark) => now[best]?.includes(mark)) === true;
+/** Whether a record is about this guest, and not about an earlier one with its VMID. */
+export function isRecordOf(
+  record: AdjustmentRecord,
+  guest: GuestId & Pick<GuestConfig, "settings">,
+): boolean {
+  const settings = new Map(Object.entries(record.original));
+  return record.guest === guest.id && record.tool === guest.tool && isSameGuest({ settings }, guest);
 }

@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { longTime } from "../../format.ts";
+import { counted, longTime } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile, stateError } from "../../host/state-file.ts";
@@ -135,17 +135,26 @@ export function shortName(failover: Failover, all: readonly Failover[]): string 
   return all.filter(({ guest }) => guest === failover.guest).length > 1 ? nameOf(failover) : failover.guest;
 }
 
-/** A saved dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. */
-export function isWholeDisk({ origin }: Failover["kept"][number]): boolean {
-  return origin === undefined;
+/**
+ * A saved dataset that shares no snapshot with the guest, so that it may be the only copy of everything in it. The RAM
+ * state of a snapshot that was never replicated counts among the changes, because it cannot be attached as a disk.
+ */
+export function isWholeDisk({ origin, dataset }: Failover["kept"][number]): boolean {
+  return origin === undefined && !/-vm-\d+-state-[^/]+$/.test(dataset);
+}
+
+/** The whole disks that are kept on the failed node under their own names. */
+export function oldDisksOf({ stage, disks = [] }: Failover): readonly string[] {
+  return stage === "away" || stage === "saving" ? [] : disks;
 }
 
 /** For example "12 min of changes from guest 104", or "1 whole disk from guest 104". */
-export function formatSavedData({ guest, copiedMs, takenMs, endedMs = takenMs, kept }: Failover): string {
-  const disks = kept.filter(isWholeDisk).length;
+export function formatSavedData(failover: Failover): string {
+  const { guest, copiedMs, takenMs, endedMs = takenMs, kept } = failover;
+  const disks = kept.filter(isWholeDisk).length + oldDisksOf(failover).length;
   const parts = [
-    ...(disks === 0 || disks < kept.length ? [`${longTime(endedMs - copiedMs)} of changes`] : []),
-    ...(disks > 0 ? [`${disks} whole disk${disks > 1 ? "s" : ""}`] : []),
+    ...(disks === 0 || !kept.every(isWholeDisk) ? [`${longTime(endedMs - copiedMs)} of changes`] : []),
+    ...(disks > 0 ? [counted(disks, "whole disk")] : []),
   ];
   return `${parts.join(" and ")} from guest ${guest}`;
 }

@@ -17,6 +17,8 @@ const recordJson = z.object({
   to: nodeName,
   way: z.enum(["live", "restart"]),
   startedMs: z.number(),
+  /** HA ignores the guest while a failback restores its settings. This is the state to restore. */
+  haState: z.string().regex(/^\w+$/).optional(),
 });
 
 export type MigrationRecord = z.output<typeof recordJson>;

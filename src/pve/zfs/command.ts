@@ -31,9 +31,9 @@ export function storageFailure(
 ): UserError {
   const likely = lastLines(result.stderr, 3) || "it gave no reason";
   // Proxmox's programs fail with the same exit status as ssh.
-  if (result.exitCode === 255 && argv[0] !== "pvesr") return unreached(node, likely);
+  if (result.exitCode === 255 && !argv[0].startsWith("pve")) return unreached(node, likely);
   return new UserError("E_COPY_FAILED", `${argv.slice(0, 2).join(" ")} failed on ${node}`, {
     likely,
-    fix: `on ${node}: ${argv[0] === "pvesr" ? "pvesr status" : "zpool status; zfs list -t all"}`,
+    fix: `on ${node}: ${argv[0].startsWith("pve") ? `${argv[0]} status` : "zpool status; zfs list -t all"}`,
   });
 }

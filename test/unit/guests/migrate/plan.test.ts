@@ -16,7 +16,7 @@ const REFUSALS: readonly (readonly [string, (sim: Simulator) => void, GuestSpec?
   ["hostpci0 is a local device of pve1", add("hostpci0: 01:00")],
   ["of memory, but pve2 has only", add("memory: 99999")],
   ["local-zfs:vm-100-disk-1 is not replicated", add("scsi1: local-zfs:vm-100-disk-1,replicate=0")],
-  ["the ISO image in ide2 is on local storage of pve1", add("ide2: local-zfs:iso/debian.iso,media=cdrom")],
+  ["the ISO image in ide2 is on local storage of pve1", add("ide2: local:iso/debian.iso,media=cdrom")],
   ["HA cannot migrate a linked clone", add("scsi0: local-zfs:base-9-disk-0/vm-100-disk-0"), { ha: true }],
   [
     "replication job 100-0 is disabled",

@@ -23,9 +23,9 @@ export function scenario(title: string, spec: GuestSpec, body: (sim: Simulator) 
   test(title, () => simulate({}, (sim) => prepare(sim, spec).then(() => body(sim))), 30_000);
 }
 
-/** Removes the guest's hook script from these nodes, and puts it on all others. */
+/** Makes the guest's hookscript fail on these nodes, and succeed on all others. */
 export function cannotStartOn(sim: Simulator, ...names: readonly string[]): void {
-  for (const node of sim.nodes) node.write(HOOK, names.includes(node.name) ? undefined : "");
+  for (const node of sim.nodes) node.write(HOOK, names.includes(node.name) ? "exit 1" : "");
 }
 
 /** The guest powers off this long after the first request, and Proxmox's task gives up before. */
@@ -44,17 +44,22 @@ export function shutsDownSlowly(sim: Simulator, ms: number): void {
   });
 }
 
-/** What `tailmox migrate 100 pve2` does. It returns the result of each step. */
-export async function migration(cluster: Cluster, given: Partial<MigrationRequest> = {}): Promise<string[]> {
-  const request = {
+export function requestOf(given: Partial<MigrationRequest>): MigrationRequest {
+  return {
     guests: ["100"],
     target: "pve2",
     from: undefined,
     limitMbit: undefined,
     restart: false,
     overcommit: false,
+    restore: true,
     ...given,
   };
+}
+
+/** What `tailmox migrate 100 pve2` does. It returns the result of each step. */
+export async function migration(cluster: Cluster, given: Partial<MigrationRequest> = {}): Promise<string[]> {
+  const request = requestOf(given);
   const { migrations } = await findMigrations(cluster, request);
   const results: string[] = [];
   for (const step of (await planMigrations(cluster, migrations, request)).steps)

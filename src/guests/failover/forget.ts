@@ -1,0 +1,68 @@
+import { UserError } from "../../errors.ts";
+import { plain } from "../../host/log.ts";
+import type { Step } from "../../host/step.ts";
+import { agreed, type Ui } from "../../host/ui.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { isCurrent, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
+import { isOpen } from "../../pve/state/failovers.ts";
+import { applyFailover } from "./failover.ts";
+import { readFailovers } from "./records.ts";
+import type { SavedDataOptions } from "./saved-data.ts";
+
+/** Gives up the settings that a failback would restore. It changes no guest and no disk. Returns false for a dry run. */
+export async function forgetAdjustments(
+  cluster: Cluster,
+  options: SavedDataOptions,
+  ui: Ui,
+): Promise<boolean> {
+  const { here } = cluster;
+  const { id } = options;
+  const records = (await readAdjustments(here)).filter(({ guest }) => guest === id);
+  if (records.length === 0) {
+    throw new UserError("E_NOT_KEPT", `no original settings are recorded for guest ${plain(id)}`, {
+      likely: "it was never failed over, or has failed back",
+      fix: "tailmox failover lists what is still left out",
+    });
+  }
+  // Without the record, the guest would be started with the settings that its new node cannot provide.
+  const unstarted = (await readFailovers(here)).find(
+    (one) => one.guest === id && one.mustStart && isOpen(one),
+  );
+  if (unstarted) {
+    throw new UserError("E_TAKEOVER", `the failover of guest ${id} is not finished`, {
+      likely: "it was interrupted, or the guest did not start",
+      fix: `tailmox failover ${unstarted.lost}`,
+    });
+  }
+  const guests = await readRecordedGuests(await cluster.config(), records);
+  const losses = listLeftOut(records, guests).flatMap(({ node, changes, volumes }) => [
+    ...changes
+      .filter(isCurrent)
+      .map(
+        ({ key, value = "not set" }) =>
+          `This setting will not be restored on ${node}: ${key}: ${plain(value)}`,
+      ),
+    ...volumes.map((volid) => `${volid} stays on ${node}, and no guest refers to it.`),
+  ]);
+  const step: Step = {
+    name: "forget",
+    title: `delete the record of what guest ${id} had before its failover`,
+    usually: "usually 1 s",
+    do: async () => {
+      await editAdjustments(here, `forget the original settings of guest ${id}`, (all) =>
+        all.filter(({ guest }) => guest !== id),
+      );
+      return "deleted";
+    },
+  };
+  const plan = {
+    command: options.command,
+    title: `Plan: keep guest ${id} as it is now`,
+    steps: [step],
+    losses,
+  };
+  if (!(await agreed(plan, options, ui))) return false;
+  await applyFailover(here, [step], ui.progress);
+  return true;
+}

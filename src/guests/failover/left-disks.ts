@@ -1,0 +1,80 @@
+import type { Cluster } from "../../pve/cluster.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
+import { leftOutOn, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
+import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
+import type { Datasets } from "../../pve/zfs/datasets.ts";
+import { isOfJob } from "./unreplicated.ts";
+
+/*
+ * A left disk is one without which a guest was failed over. It waits on the returning node under its own name until the
+ * failback attaches it again, so it is not saved like other data that the guest's current node lacks.
+ */
+
+/** The volumes that a guest left on a node. A deleted guest has none, so its disks are saved like any others. */
+export async function readLeftVolumes(
+  config: ClusterConfig,
+  guest: string,
+  node: string,
+): Promise<readonly string[]> {
+  const records = await readAdjustments(config.here);
+  if (!config.homes.has(guest) || !records.some((one) => one.guest === guest)) return [];
+  return leftOutOn(records, await readSetup(config, guest), node)?.volumes ?? [];
+}
+
+async function readLeftDatasets(config: ClusterConfig, guest: string, node: string): Promise<string[]> {
+  const volumes = await readLeftVolumes(config, guest, node);
+  return volumes.flatMap((volid) => datasetOf(storageOf(config.storages, volid), volid) ?? []);
+}
+
+/**
+ * A job deletes a volume on its target that has one of its snapshots and is not in the guest's configuration
+ * (docs/facts/zfs.md#a-lost-host). This deletes those snapshots instead, which leaves the disk's content as it is.
+ */
+export async function protectLeftDisks(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
+  const names = await readLeftDatasets(config, guest, node.name);
+  for (const { name, snapshots } of (await node.zfs.datasets(names)).values()) {
+    const ofJobs = snapshots.filter((one) => names.includes(name) && isOfJob(one) && !one.isHeld);
+    await node.zfs.destroySnapshots(
+      name,
+      ofJobs.map((one) => one.name),
+    );
+  }
+}
+
+/** A left disk that still has a job's snapshot stays among the volumes, because saving it is then its only protection. */
+export async function withoutLeftDisks(
+  config: ClusterConfig,
+  guest: string,
+  node: string,
+  volumes: Datasets,
+): Promise<Datasets> {
+  const names = await readLeftDatasets(config, guest, node);
+  return new Map(
+    [...volumes].filter(([name, { snapshots }]) => !names.includes(name) || snapshots.some(isOfJob)),
+  );
+}
+
+/** Ends the records of a deleted guest once none of its left disks is on the node under its own name any more. */
+export async function forgetSavedDisks(
+  { here }: Cluster,
+  config: ClusterConfig,
+  guest: string,
+  node: PveNode,
+): Promise<void> {
+  const isOurs = (one: AdjustmentRecord) => one.guest === guest && one.node === node.name;
+  const records = (await readAdjustments(here)).filter(isOurs);
+  const left = listLeftOut(records, await readRecordedGuests(config, records));
+  if (left.length === 0 || left.some(({ home }) => home !== undefined)) return;
+  // A disk that is not on ZFS has not been renamed, and only its record says that it is there.
+  const names = left
+    .flatMap(({ volumes }) => volumes)
+    .map((volid) => datasetOf(storageOf(config.storages, volid), volid));
+  const found = await node.zfs.datasets(names.filter((name) => name !== undefined));
+  if (names.some((name) => name === undefined || found.has(name))) return;
+  await editAdjustments(here, `end the adjustments of guest ${guest}`, (all) =>
+    all.filter((one) => !isOurs(one)),
+  );
+}

@@ -1,0 +1,69 @@
+/**
+ * The disks that a guest had on the failed node before it was restored from a backup elsewhere. Those on ZFS are renamed
+ * like any whole disk. The others keep their names, and only `Failover.disks` says that they are saved data.
+ */
+
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import { allVolumesOf, parseGuestConfig } from "../../pve/guests/config.ts";
+import { readConfigFiles } from "../../pve/guests/guest.ts";
+import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { Failover } from "../../pve/state/failovers.ts";
+import { changeStorage, storageFailure } from "../../pve/zfs/command.ts";
+import { readLeftVolumes } from "./left-disks.ts";
+import { isCloudInitName } from "./unreplicated.ts";
+
+/**
+ * Returns the record's disks that are not on ZFS, still exist, and that no guest uses or waits for. Throws E_TAKEOVER if
+ * a storage cannot be listed, including one on ZFS whose pool is not imported yet.
+ */
+export async function readOldDisks(
+  config: ClusterConfig,
+  node: Reader,
+  { guest, disks = [] }: Failover,
+): Promise<string[]> {
+  if (disks.length === 0) return [];
+  const [files, left] = await Promise.all([
+    readConfigFiles(config.here, node.name),
+    readLeftVolumes(config, guest, node.name),
+  ]);
+  const inUse = files.flatMap(({ text }) => allVolumesOf(parseGuestConfig(text))).map(({ volid }) => volid);
+  const found = [...Map.groupBy(disks, (volid) => storageOf(config.storages, volid))].map(
+    async ([storage, own]) => {
+      if (!storage || isShared(storage) || !isConfiguredFor(storage, node.name)) return [];
+      const listed = await listVolumes(node, node.name, storage.id);
+      if (typeof listed === "string") {
+        throw new UserError("E_TAKEOVER", `the storage "${storage.id}" on ${node.name} cannot be read`, {
+          likely: listed,
+          fix: `on ${node.name}: pvesm status`,
+        });
+      }
+      return zfsPoolOf(storage) ? [] : own.filter((volid) => listed.has(volid));
+    },
+  );
+  return (await Promise.all(found)).flat().filter((volid) => !inUse.includes(volid) && !left.includes(volid));
+}
+
+/** Returns the disks to keep. An old cloud-init drive is deleted, because it would make Proxmox refuse the failback. */
+export async function keepOldDisks(
+  config: ClusterConfig,
+  node: PveNode,
+  failover: Failover,
+): Promise<string[]> {
+  const disks = await readOldDisks(config, node, failover);
+  for (const volid of disks.filter(isCloudInitName)) await freeVolume(node, volid);
+  return disks.filter((volid) => !isCloudInitName(volid));
+}
+
+/** Destroys a volume on any kind of storage. Throws E_COPY_FAILED. */
+export async function freeVolume(node: PveNode, volid: string): Promise<void> {
+  const argv = ["pvesm", "free", volid] as const;
+  await changeStorage(node, argv);
+  // The command exits with 0 even if it could not delete the volume.
+  const listed = await listVolumes(node, node.name, volid.split(":")[0] ?? "");
+  if (typeof listed === "string" || listed.has(volid)) {
+    const stderr = typeof listed === "string" ? listed : `${volid} still exists; it may be open or mounted`;
+    throw storageFailure(node.name, argv, { exitCode: 1, stderr });
+  }
+}

@@ -1,0 +1,157 @@
+/**
+ * A migration to a node from which the guest has failed over also restores the settings that the failovers changed
+ * (src/pve/state/adjustments.ts). They are restored on the target, after the migration and before the start, because
+ * Proxmox cannot migrate a guest with a local device, or with a disk that only the target has. The records end last, so
+ * that an interrupted run finds the guest on the target with settings still to restore, and continues there.
+ */
+
+import { UserError } from "../../errors.ts";
+import { plain } from "../../host/log.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { volumeRole } from "../../pve/guests/config.ts";
+import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import {
+  afterFailback,
+  diskOf,
+  formatKeys,
+  isCurrent,
+  leftOutOn,
+  originOf,
+  presentValue,
+} from "../../pve/guests/left-out.ts";
+import { datasetOf, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import {
+  type AdjustmentRecord,
+  changeSettings,
+  editAdjustments,
+  readAdjustments,
+  type SettingChange,
+} from "../../pve/state/adjustments.ts";
+import { editRecords } from "../failover/records.ts";
+
+export interface Failback {
+  /** The changes that restore the guest's settings. */
+  readonly changes: readonly SettingChange[];
+  /** One sentence for each setting that is not restored. */
+  readonly warnings: readonly string[];
+}
+
+/** The part of a migration that matters once the guest is on its target. */
+interface Arrival {
+  readonly guest: GuestSetup;
+  readonly target: PveNode;
+  readonly failback?: Failback | undefined;
+}
+
+/**
+ * Returns undefined if the guest has not failed over from the target. `obstaclesWith` says, by key, why the guest could
+ * not start there with these changes.
+ */
+export async function findFailback(
+  config: ClusterConfig,
+  records: readonly AdjustmentRecord[],
+  guest: GuestSetup,
+  target: PveNode,
+  obstaclesWith: (changes: readonly SettingChange[]) => ReadonlyMap<string, string>,
+): Promise<Failback | undefined> {
+  const left = leftOutOn(records, guest, target.name);
+  if (!left) return undefined;
+  const present = await withPresentDisks(config, target, left.changes);
+  const obstacles = obstaclesWith(present);
+  const whyNot = (change: SettingChange) =>
+    present.includes(change)
+      ? obstacles.get(change.key)
+      : `${diskOf(change)} no longer exists on ${target.name}`;
+  const blocked = left.changes.filter((one) => whyNot(one) !== undefined);
+  const warnings = [
+    ...blocked.map(
+      (one) =>
+        `!! ${guest.title} stays without its original ${one.key}: ${whyNot(one)}. ` +
+        `Correct that and run this command again, or give the setting up: tailmox failover --forget ${guest.id}`,
+    ),
+    ...left.overridden.map((one) => {
+      const disk = diskOf(one) ?? "";
+      const stays = left.volumes.includes(disk) ? ` The disk stays on ${target.name}.` : "";
+      return `!! ${one.key} of ${guest.title} is not restored, because the guest's configuration has changed since the failover. It was "${plain(one.value ?? "not set")}".${stays}`;
+    }),
+  ];
+  return { changes: left.changes.filter((one) => !blocked.includes(one)), warnings: [...new Set(warnings)] };
+}
+
+/** A running guest would not notice a restored setting, unless that is only an unused disk or part of a snapshot. */
+export function needsRestart(failback: Failback | undefined): boolean {
+  return failback?.changes.some((one) => isCurrent(one) && volumeRole(one.key) !== "unused") === true;
+}
+
+/** Such as "restore its original scsi1 and usb0", or undefined if there is nothing to restore. */
+export function formatFailback(failback: Failback | undefined): string | undefined {
+  return failback?.changes.length ? `restore its original ${formatKeys(failback.changes)}` : undefined;
+}
+
+/**
+ * Makes the planned changes that still apply, once the guest is on the target. Returns the changes that revert them.
+ * Throws E_PVE_WRITE.
+ */
+export async function restoreSettings(
+  cluster: Cluster,
+  { guest: { id }, target, failback }: Arrival,
+): Promise<SettingChange[]> {
+  if (!failback?.changes.length) return [];
+  const config = await cluster.config();
+  const guest = await readOn(target, config, id);
+  const open = leftOutOn(await readAdjustments(cluster.here), guest, target.name)?.changes ?? [];
+  const planned = open.filter((one) => failback.changes.some((other) => Bun.deepEquals(one, other)));
+  const changes = await withPresentDisks(config, target, planned);
+  await changeSettings(target, guest, `restore the configuration of guest ${id}`, () => changes);
+  return changes.map((one) => ({ ...one, value: presentValue(guest, one) }));
+}
+
+/** Ends the records of a guest that is on the target, except for what it still lacks. */
+export async function endFailback(
+  cluster: Cluster,
+  { guest: { id }, target, failback }: Arrival,
+): Promise<void> {
+  if (!failback) return;
+  const config = await cluster.config();
+  const guest = await readOn(target, config, id);
+  if (originOf(await readAdjustments(cluster.here), guest) === target.name) {
+    await editRecords(cluster, `record the failback of guest ${id}`, ({ takeovers }) => ({
+      takeovers: takeovers.map((one) =>
+        one.guest === id && one.lost !== target.name ? { ...one, failedBack: true } : one,
+      ),
+    }));
+  }
+  await editAdjustments(cluster.here, `end the adjustments of guest ${id}`, (records) =>
+    afterFailback(records, guest),
+  );
+}
+
+/** The list of guests may lag behind the migration, so the configuration is read where it must be by now. */
+function readOn(node: PveNode, config: ClusterConfig, id: string): Promise<GuestSetup> {
+  return readSetup({ ...config, here: node, homes: new Map([[id, node.name]]) }, id);
+}
+
+async function withPresentDisks(
+  config: ClusterConfig,
+  node: PveNode,
+  changes: readonly SettingChange[],
+): Promise<SettingChange[]> {
+  const volids = [...new Set(changes.flatMap((one) => diskOf(one) ?? []))];
+  const present = await Promise.all(volids.map((volid) => hasVolume(config, node, volid)));
+  return changes.filter((one) => present[volids.indexOf(diskOf(one) ?? "")] ?? true);
+}
+
+/** Throws E_MOVE if the storage cannot be read. */
+export async function hasVolume({ storages }: ClusterConfig, node: PveNode, volid: string): Promise<boolean> {
+  const storage = storageOf(storages, volid);
+  if (!storage || !isAvailableOn(storage, node.name)) return false;
+  const dataset = datasetOf(storage, volid);
+  if (dataset !== undefined) return (await node.zfs.datasets([dataset])).has(dataset);
+  const listed = await listVolumes(node, node.name, storage.id);
+  if (typeof listed !== "string") return listed.has(volid);
+  throw new UserError("E_MOVE", `the storage "${storage.id}" on ${node.name} cannot be read`, {
+    likely: listed,
+    fix: `on ${node.name}: pvesm status`,
+  });
+}
