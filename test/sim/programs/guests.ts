@@ -71,6 +71,8 @@ export function startGuest(node: SimNode, id: string): void {
   const hook = /^hookscript: local:(.*)/m.exec(configOn(node, id).text)?.[1];
   if (hook && node.read(`/var/lib/vz/${hook}`) === undefined)
     throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
+  if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
+    throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
   node.running.set(id, disksOn(node, id));
   recordTask(node, "qmstart", id, node.world.seconds);
 }

@@ -152,7 +152,10 @@ async function replicate(
     prune(target, volume, last);
     if (isStale) destroyVolume(target, name);
   }
-  const bases = datasets.map((name) => baseOf(volumeOn(source, name), target.volumes.get(name), last, name));
+  const config = source.read(source.db.guests.get(guest)?.path ?? "") ?? "";
+  const bases = datasets.map((name) =>
+    baseOf(volumeOn(source, name), target.volumes.get(name), last, name, config),
+  );
   const taken = datasets.map(
     (name) => [volumeOn(source, name), takeSnapshot(source, `${name}@${next}`)] as const,
   );
@@ -182,11 +185,12 @@ function baseOf(
   replica: Volume | undefined,
   last: string,
   dataset: string,
+  config: string,
 ): string | undefined {
   if (!replica) return undefined;
   const common = volume.snapshots.filter(
     ({ name, guid }) =>
-      name.startsWith("__replicate_") &&
+      (name.startsWith("__replicate_") || config.includes(`\n[${name}]`)) &&
       replica.snapshots.some((one) => one.name === name && one.guid === guid),
   );
   const base = common.find(({ name }) => name === last) ?? common.at(-1);
