@@ -34,7 +34,8 @@ describe("saving, replication and the failback work", () => {
     const state = `${POOL}/vm-100-state-before`;
     takeSnapshot(sim.node("pve1"), `${DISK}@before`);
     sim.node("pve1").volumes.set(state, { data: ["memory"], snapshots: [] });
-    //SNAP
+    const section = "scsi0: local-zfs:vm-100-disk-0,size=1G\nvmstate: local-zfs:vm-100-state-before\n";
+    editConfig(sim, (text) => `${text}parent: before\n\n[before]\n${section}`);
     await thereAndBack(sim);
     expect([sim.whereIs(write), sim.whereIs("memory")]).toEqual([
       SAVED,

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
-import { POOL } from "../../../sim/programs/zfs.ts";
+import { POOL, takeSnapshot } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { errorOf, expectRefusal, OPTIONS, records } from "../failover/on-simulator.ts";
 import {
@@ -70,6 +70,27 @@ describe("the failback", () => {
     await awayFromHome(sim, CONTAINER);
     await failBack(sim);
     await expectRestored(sim, CONTAINER);
+  });
+
+  it("restores an unreplicated disk in the snapshots too", async (sim) => {
+    const text = `${VM}\n[before]\n${VM.match(/^scsi.*\n/gm)?.join("")}`;
+    await addEquipped(sim, text);
+    takeSnapshot(sim.node("pve1"), `${POOL}/vm-100-disk-0@before`);
+    await sim.runJob("100-0");
+    await failOverFrom(sim);
+    expect(configOf(sim)).toMatch(/\[before\]\nscsi0.*\n$/);
+    await bringBack(sim);
+    await failBack(sim);
+    await expectRestored(sim, text);
+  });
+
+  it("never restores the memory of a VM that was hibernated", async (sim) => {
+    await addEquipped(sim, `${VM}lock: suspended\nvmstate: local-zfs:vm-100-state-suspend\n`);
+    sim.node("pve1").volumes.set(`${POOL}/vm-100-state-suspend`, { data: ["memory"], snapshots: [] });
+    await failOverFrom(sim);
+    await bringBack(sim);
+    await failBack(sim);
+    await expectRestored(sim);
   });
 
   it("leaves a stopped guest stopped", async (sim) => {
@@ -160,10 +181,7 @@ describe("the failback", () => {
   });
 
   it("deletes the cloud-init drive that the target still has", async (sim) => {
-    await addEquipped(
-      sim,
-      "ide0: local-zfs:vm-100-cloudinit,media=cdrom,replicate=0\nscsi0: local-zfs:vm-100-disk-0\n",
-    );
+    await addEquipped(sim, "ide0: local-zfs:vm-100-cloudinit,media=cdrom\nscsi0: local-zfs:vm-100-disk-0\n");
     for (const node of sim.nodes) node.volumes.set(`${POOL}/vm-100-cloudinit`, { data: [], snapshots: [] });
     await errorOf(migrate(sim));
     expect(sim.logged(/destroy.*cloudinit|qm shutdown/).slice(0, 2)).toEqual([

@@ -1,7 +1,7 @@
 import { formatFailovers, readFailoverOverview } from "../../../../src/guests/failover/report.ts";
 import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
 import { findMigrations } from "../../../../src/guests/migrate/plan.ts";
-import { ADJUSTMENTS_FILE, recordAdjustments, withChanges } from "../../../../src/pve/state/adjustments.ts";
+import { ADJUSTMENTS_FILE } from "../../../../src/pve/state/adjustments.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { GuestSpec, Simulator } from "../../../sim/simulator.ts";
 import { failover } from "../failover/on-simulator.ts";
@@ -66,24 +66,12 @@ export function hasRecords(sim: Simulator): boolean {
 /** Cuts the power of a node, and fails its guests over with every adjustment allowed. */
 export async function failOverFrom(sim: Simulator, node = "pve1", on = "pve3"): Promise<void> {
   await sim.crash(node);
-  //TEMP
-  const text = configOf(sim) ?? "";
-  const adjustments = [
-    { key: "cores", value: "8" },
-    { key: "ide2", value: "none,media=cdrom" },
-    { key: "net0", value: "virtio=BC:24:11:00:00:01,bridge=vmbr0" },
-    { key: "scsi1" },
-    { key: "usb0" },
-    { key: "usb1" },
-    { key: "mp0" },
-    { key: "lxc.mount.entry", value: "/dev/net/tun dev/net/tun none bind,create=file" },
-  ]
-    .filter(({ key }) => text.includes(`${key}:`) && (key !== "net0" || text.includes("vmbr1")))
-    .map((one) => ({ ...one, why: "" }));
-  const guest = { id: "100", tool: text.includes("rootfs") ? "pct" : "qm", home: node } as const;
-  await sim.run(on, ({ here }) => recordAdjustments(here, [{ guest, adjustments }]));
-  sim.node(on).write(sim.node(on).db.guests.get("100")?.path ?? "", withChanges(text, adjustments));
-  await sim.run(on, failover({ node }));
+  const allowed = {
+    acceptRisks: ["missing-data"],
+    changeHardware: true,
+    bridgeMap: new Map([["vmbr1", "vmbr0"]]),
+  };
+  await sim.run(on, failover({ node, ...allowed }));
 }
 
 /** Boots a node, and waits until its unreplicated data has been saved and replication has resumed. */
