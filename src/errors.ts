@@ -169,6 +169,7 @@ export const ERROR_CODES = {
   E_COPY_DISK: 4,
   E_COPY_FAILED: 5,
   E_TAKEOVER: 5,
+  E_RESTORE: 5,
   E_NOT_KEPT: 4,
   E_MOVE: 4,
   E_GUEST_FAILED: 5,

@@ -50,6 +50,11 @@ const failoverFlags = {
     "--change-hardware",
     "start guests with fewer CPUs, another CPU type or machine version, or without a network card, if the node requires it",
   ],
+  restoreTo: [
+    "--restore-to <STORAGE>",
+    "the storage for guests that are restored from a backup (default: one that the guest uses)",
+    z.string().regex(/^\w[\w.-]*$/, "expected the ID of a storage, such as local-lvm").optional(),
+  ],
   acceptRisks: riskFlag({
     alone: {
       name: "node-is-off",
@@ -57,11 +62,13 @@ const failoverFlags = {
     },
     alive: "fail over although NODE still responds or appears online in the tailnet",
     memory: "start guests although the target node has too little free memory",
+    "disk-space":
+      "restore a backup although its disks would not fit if they were full. A storage that runs full can damage every guest on it",
     "missing-data":
       "start guests without a disk, bind mount, hookscript or snippet that the new node lacks. Their services may then write to an empty mount point",
     "whole-disk": "let --delete also destroy whole disks, which may exist nowhere else",
   }),
-  rehearse: ["--test", "test failover: boot isolated clones of the replicas, then delete them"],
+  rehearse: ["--test", "test failover: boot isolated clones of the replicas or backups, then delete them"],
   bootTimeout: [
     "--boot-timeout <TIME>",
     "with --test: how long a guest may take to boot (default: 3m)",
@@ -96,7 +103,7 @@ type FailoverFlags = Given<typeof failoverFlags>;
 
 export const failoverCommand = defineCommand({
   name: "failover",
-  summary: "Start the guests of a failed node from their replicas.",
+  summary: "Start the guests of a failed node from their replicas or backups.",
   args: "[NODE] [VMID...]",
   flags: failoverFlags,
   help: `Run this on one of the remaining nodes; NODE is the failed node. It starts the
@@ -107,12 +114,14 @@ The guests start without the changes made since their last sync. When NODE
 returns, tailmox saves those unreplicated changes before replication can
 overwrite them. To fail back, use tailmox migrate.
 
+A guest without a replica is restored from its newest backup.
+
 A guest starts without what the new node lacks, such as a USB device. The plan
 names each such change, and the failback restores the original settings.
 
 Without arguments, it lists failovers in progress, saved changes, settings that
 are still left out, and ZFS holds.
-More: tailmox help failover, tailmox help failback
+More: tailmox help failover, tailmox help failback, tailmox help backups
 
 Examples:
   tailmox failover pve1 --test
@@ -149,6 +158,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
         (flags.all ||
           flags.rehearse ||
           flags.changeHardware ||
+          flags.restoreTo !== undefined ||
           flags.bridgeMap.size > 0 ||
           flags.acceptRisks.some((risk) => risk !== "whole-disk")),
       "name the failed node",

@@ -6,7 +6,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   "how-it-works":
     "overview, introduction, architecture, concepts, site, sites, multi site, stretch cluster, corosync, quorum, votes, lan fallback",
   requirements:
-    "requirement, prerequisites, limitations, limits, supported, versions, tested, ceph, wan, lvm, lvm thin, storage, lxc, container, containers, cost, price, licence, license, subscription, vlan, nodes, backup, backups, pbs, vzdump",
+    "requirement, prerequisites, limitations, limits, supported, versions, tested, ceph, wan, storage, lxc, container, containers, cost, price, licence, license, subscription, vlan, nodes",
   install: "installation, download, package, deb, workstation",
   "quick-start": "quickstart, start, getting started, tutorial",
   tailnet:
@@ -17,6 +17,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   web: "gui, ui, web interface, certificate, certificates, https, tls, ssl",
   replication:
     "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr",
+  backups: "backup, pbs, proxmox backup server, vzdump, live restore, lvm, lvm thin",
   failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal, drill, recovery time",
   failback: "unreplicated, unreplicated changes, unreplicated data",
   failures:

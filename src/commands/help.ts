@@ -1,3 +1,4 @@
+import backups from "../../docs/backups.md" with { type: "text" };
 import cluster from "../../docs/cluster.md" with { type: "text" };
 import commands from "../../docs/commands.md" with { type: "text" };
 import errors from "../../docs/errors.md" with { type: "text" };
@@ -41,7 +42,7 @@ type Pages = Readonly<Record<string, string>>;
 const GROUPS: Readonly<Record<string, Pages>> = {
   "Start here": { "how-it-works": howItWorks, requirements, install, "quick-start": quickStart },
   "Set up": { tailnet, cluster, "existing-guests": existingGuests, qdevice, web },
-  "Replication and disaster recovery": { replication, failover, failback, failures },
+  "Replication and disaster recovery": { replication, backups, failover, failback, failures },
   Operate: { monitoring, latency, migrate, upgrade, remove },
   Troubleshoot: { troubleshooting, recovery },
   Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },

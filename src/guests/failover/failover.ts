@@ -11,6 +11,8 @@
  *   kept    The service is done, and the saved data waits for the user (saved-data.ts).
  *   shown   The user has mounted the data. Deleting the data deletes the record.
  *
+ * A guest without a replica is first restored from its backup (restore.ts), and its old disks count as whole disks.
+ *
  * Failback is then an ordinary `tailmox migrate`. A node can also find unreplicated data by itself, for example after
  * HA has moved a guest. It then opens a record in the stage "saving" (holds.ts).
  *
@@ -18,7 +20,7 @@
  * datasets, and `trouble` is the service's last error.
  */
 
-import { afterChanges, UserError } from "../../errors.ts";
+import { afterChanges, reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
@@ -40,6 +42,7 @@ import { type Partition, readPartitions } from "../../pve/partitions.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection } from "./find.ts";
 import { dataRisks } from "./place.ts";
+import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
 import { failoverSteps } from "./steps.ts";
 
 export interface FailoverOptions extends Selection {
@@ -58,6 +61,8 @@ export interface FailoverResult {
     readonly guest: string;
     readonly on: string;
     readonly copied: number | null;
+    /** The backup from which it is restored, if it has no replica. `copied` is then the time of that backup. */
+    readonly backup: string | null;
     /** The settings that are left out or changed until the failback. */
     readonly adjustments: readonly { readonly key: string; readonly why: string }[];
     readonly remarks: readonly string[];
@@ -78,17 +83,20 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   const phase = ui.progress.phase("Guests", "checking their replicas");
   const candidates = await findGuests(cluster, remaining, options, isBack);
   const { placed, left, byHa, earlier } = candidates;
-  const hasWork = placed.length + byHa.length + earlier.length > 0;
+  const leftovers = await leftoverSteps(cluster, remaining, node, placed);
+  const restores = await restoreSteps(cluster, remaining, node, candidates);
+  const hasWork = [placed, byHa, earlier, leftovers, restores].some(({ length }) => length > 0);
   if (isBack && !hasWork) throw hasNotFailed(node, here.name);
   phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
   ui.progress.note(...formatCandidates(candidates, node));
   const result = {
     node,
     alone: hasWork && !partition.quorate,
-    guests: placed.map(({ guest, node: on, copiedMs, adjustments, remarks, unknowns }) => ({
+    guests: placed.map(({ guest, node: on, copiedMs, restore, adjustments, remarks, unknowns }) => ({
       guest: guest.id,
       on,
       copied: copiedMs ? copiedMs / 1000 : null,
+      backup: restore?.backup.volid ?? null,
       adjustments: adjustments.map(({ key, why }) => ({ key, why })),
       remarks: [...remarks, ...unknowns],
     })),
@@ -101,13 +109,14 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
     await assertNodeIsOff(here, inspection, partition, candidates, options, ui);
   const steps = [
     ...(partition.quorate ? [] : [forceQuorum(partition)]),
+    ...leftovers,
     ...(await failoverSteps(cluster, remaining, node, candidates)),
   ];
   const losses =
     placed.length === 0
       ? []
       : [
-          "The guests start without the changes made since their last sync. " +
+          `The guests start without the changes made since their last ${restores.length > 0 ? "sync or backup" : "sync"}. ` +
             `Those changes stay on ${node}, and tailmox saves them when it returns.`,
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
@@ -119,10 +128,25 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
           ),
         ];
   const title = `Plan: fail over the guests of ${node}`;
-  const plan = { command: options.command, title, steps, losses, risks: dataRisks(placed, options) };
+  const all = [...steps, ...restores];
+  const plan = { command: options.command, title, steps: all, losses, risks: dataRisks(placed, options) };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
-  await applyFailover(here, steps, ui.progress);
-  return { outcome: "taken over", ...result };
+  let notStarted: UserError | undefined;
+  await applyFailover(here, steps, ui.progress, all).catch((error: unknown) => {
+    // A guest that does not start from its replica must not keep the others from being restored.
+    if (!(error instanceof UserError && error.code === "E_GUEST_FAILED")) throw error;
+    notStarted = error;
+  });
+  const failed = await applyFailover(here, restores, ui.progress, all);
+  if (notStarted) throw notStarted;
+  const interruption = [...failed.values()].find(({ code }) => code === "E_INTERRUPTED");
+  if (interruption) throw interruption;
+  return {
+    outcome: "taken over",
+    ...result,
+    guests: result.guests.filter(({ guest }) => !failed.has(guest)),
+    left: [...result.left, ...[...failed].map(([guest, error]) => ({ guest, why: reasonOf(error) }))],
+  };
 }
 
 /**
@@ -145,9 +169,10 @@ export async function applyFailover(
   here: Host,
   steps: readonly Step[],
   progress: Pick<Progress, "step" | "note">,
-): Promise<void> {
+  all = steps,
+): Promise<ReadonlyMap<string, UserError>> {
   try {
-    await applySteps(here, steps, progress);
+    return await applySteps(here, steps, progress, all);
   } catch (error) {
     throw afterChanges(error, "E_TAKEOVER");
   }

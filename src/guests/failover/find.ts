@@ -20,6 +20,7 @@ import {
 } from "./outdated.ts";
 import { type Allowances, complete, type Planned, planStarts, readSurvey, type Survey } from "./place.ts";
 import { readFailovers } from "./records.ts";
+import { formatBackup } from "./restore-plan.ts";
 
 /** The guests that the user wants to fail over from `node`. */
 export interface Selection extends Allowances {
@@ -132,7 +133,7 @@ export async function findGuests(
     return why === undefined ? [] : [{ guest, why }];
   });
   const startable = wanted.filter((guest) => !blocked.some((one) => one.guest === guest));
-  const { placed, left } = planStarts(survey, startable, selection, fixed);
+  const { placed, left } = await planStarts(cluster, remaining, survey, startable, selection, fixed);
   const isPlaced = ({ id }: GuestSetup) => placed.some(({ guest }) => guest.id === id);
   const movedByHa = moved.map((one) => {
     const replicas = survey.replicas.get(one.guest.home);
@@ -180,9 +181,10 @@ export function formatCandidates(
   const age = (ms: number) => `a replica that is ${longTime(clock.now() - ms)} old`;
   const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
     lines.map((line) => `!! ${title}: ${line}`);
+  const from = (ms: number | undefined) => (ms === undefined ? "and needs no replica" : `from ${age(ms)}`);
   return [
-    ...placed.flatMap(({ guest, node: target, copiedMs: ms, adjustments, remarks, unknowns }) => [
-      `${guest.title}: starts on ${target}${ms === undefined ? " and needs no replica" : ` from ${age(ms)}`}` +
+    ...placed.flatMap(({ guest, node: target, copiedMs: ms, restore, adjustments, remarks, unknowns }) => [
+      `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : from(ms)}` +
         (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
       ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
       ...warn(guest, [...remarks, ...unknowns]),

@@ -4,7 +4,10 @@ import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import { assessGuest, type Left, type Placed, placeGuests, withGuest } from "../../pve/guests/assess.ts";
+import type { TargetOptions } from "../../pve/guests/backup-target.ts";
+import type { NodeBackups } from "../../pve/guests/backups.ts";
+import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
+import { assessGuest, assessOnNodes, type Left, type Placed, placeGuests, withGuest } from "../../pve/guests/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
@@ -13,7 +16,7 @@ import {
   type Obstacle,
 } from "../../pve/guests/assessment.ts";
 import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
-import { nextSettings, volumesOf } from "../../pve/guests/config.ts";
+import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
@@ -36,15 +39,19 @@ export interface Allowances {
   readonly changeHardware?: boolean;
   /** The bridge to use instead of one that a node lacks, by the name of the missing one. */
   readonly bridgeMap?: ReadonlyMap<string, string>;
+  /** The storage onto which backups are restored. */
+  readonly restoreTo?: string | undefined;
 }
 
 /** A guest with its new node, and with everything that changes in its configuration. */
 export interface Planned extends Placed {
-  /** The last sync of the replica that is furthest behind, or undefined if the guest needs no replica. */
+  /** The time of the backup or of the replica that is furthest behind, or undefined if the guest needs neither. */
   readonly copiedMs: number | undefined;
   /** What a failback restores: the adjustments, and the references to volumes that stay behind. */
   readonly changes: readonly (SettingChange & { readonly why: string })[];
   readonly corrections: Corrections;
+  /** The restore that has to precede its start. */
+  readonly restore?: Restore | undefined;
 }
 
 /** What is known about the remaining nodes. */
@@ -82,16 +89,44 @@ export async function readSurvey(
 
 /**
  * Places guests that tailmox itself is going to start. `fixed` names the node of each guest that HA has already moved
- * to its replica, and that may have written there.
+ * to its replica, and that may have written there. Only a guest without any replica falls back to a backup.
  */
-export function planStarts(
+export async function planStarts(
+  cluster: Cluster,
+  remaining: readonly Reader[],
   survey: Survey,
   guests: readonly GuestSetup[],
   allowances: Allowances,
   fixed: ReadonlyMap<string, string> = new Map(),
+): Promise<{ readonly placed: Planned[]; readonly left: Left[] }> {
+  const { restoreTo, acceptRisks } = allowances;
+  const target: TargetOptions = { restoreTo, mayNotFit: acceptRisks.includes("disk-space") };
+  const unreplicated = guests.filter((guest) =>
+    assessOnNodes(survey.facts, guest, survey.nodes).every(({ source }) => source.kind === "none"),
+  );
+  const backups = await readRestorable(cluster, remaining, unreplicated, target);
+  const { placed, left } = placeAllowed(survey, guests, allowances, fixed, backups);
+  const { restores, left: tooLarge } = await planRestores(cluster, placed, target);
+  return {
+    placed: placed
+      .filter((one) => !tooLarge.some(({ guest }) => guest === one.guest))
+      .map((one) => {
+        const restore = restores.find(({ guest }) => guest === one.guest);
+        return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
+      }),
+    left: [...left, ...tooLarge],
+  };
+}
+
+function placeAllowed(
+  survey: Survey,
+  guests: readonly GuestSetup[],
+  allowances: Allowances,
+  fixed: ReadonlyMap<string, string>,
+  backups: ReadonlyMap<string, NodeBackups>,
 ): { readonly placed: Planned[]; readonly left: Left[] } {
   const { acceptRisks, yes, changeHardware = false, bridgeMap = new Map() } = allowances;
-  const options = { overcommit: acceptRisks.includes("memory"), changeHardware, bridgeMap };
+  const options = { overcommit: acceptRisks.includes("memory"), changeHardware, bridgeMap, backups };
   const { placed, left } = place(
     { ...survey, facts: asFrozen(survey.facts, guests) },
     guests,
@@ -103,7 +138,7 @@ export function planStarts(
     return { placed: placed.map((one) => complete(survey, one)), left: left.map(withAdvice) };
   // The memory of these guests is free for the others.
   const others = guests.filter((guest) => !refused.some((one) => one.guest === guest));
-  const rest = planStarts(survey, others, allowances, fixed);
+  const rest = placeAllowed(survey, others, allowances, fixed, backups);
   return { placed: rest.placed, left: [...rest.left, ...refused.map(leaveForData)] };
 }
 
@@ -152,8 +187,11 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
   const leftOut = volumesOf({ settings: nextSettings(guest) })
     .filter(({ slot, isCdrom }) => !isCdrom && adjustments.some(({ key }) => key === slot))
     .map(({ volid }) => volid);
-  const corrections = findCorrections(guest, replicas, leftOut);
-  const absent = findAbsentVolumes(guest, replicas, leftOut, corrections.snapshots);
+  // A restore replaces the disks, and removes all snapshots itself.
+  const backup = source.kind === "backup" ? source.backup : undefined;
+  const corrections = backup ? { snapshots: [], sizes: [] } : findCorrections(guest, replicas, leftOut);
+  const lostSnapshots = backup ? snapshotNames(guest) : corrections.snapshots;
+  const absent = findAbsentVolumes(guest, replicas, leftOut, lostSnapshots);
   // Proxmox applies the pending changes at the start, which would bring an adjusted setting back.
   const pending = [...guest.sections]
     .filter(([section]) => /^(?:pve:)?pending$/i.test(section))
@@ -173,7 +211,8 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
           `${key}${section ? ` of ${section}` : ""} is left out until the failback: ${why}`,
       ),
   ];
-  return { ...placed, remarks, copiedMs, changes: [...adjustments, ...pending, ...absent], corrections };
+  const changes = [...adjustments, ...pending, ...absent];
+  return { ...placed, remarks, copiedMs: backup?.timeMs ?? copiedMs, changes, corrections };
 }
 
 const MISSING_DATA = "missing-data";

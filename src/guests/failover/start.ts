@@ -22,6 +22,7 @@ import {
   withCorrections,
 } from "./outdated.ts";
 import { pin, pinGuests } from "./pins.ts";
+import { finishRestore } from "./restore-finish.ts";
 import { readFailovers, UNDO, updateFailovers } from "./records.ts";
 
 /** Why each guest has failed so far, by VMID. */
@@ -50,13 +51,16 @@ function adjustGuests(
     title: `adjust the configuration of ${formatGuests(ids)}`,
     why: "the failback restores the settings that are left out or changed",
     usually: "usually 2 s",
-    do: async () => {
+    do: async (_, onProgress) => {
       const config = await cluster.config();
       for (const id of ids) {
         try {
           const guest = await readSetup(config, id);
           const node = await cluster.node(guest.home);
-          if (toStart.includes(id)) await applyAdjustments(node, guest);
+          if (toStart.includes(id)) {
+            await applyAdjustments(node, guest);
+            await finishRestore(cluster, guest, onProgress);
+          }
           await correct(node, config, guest);
         } catch (error) {
           failures.set(id, reasonOf(error));

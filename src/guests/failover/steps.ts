@@ -13,6 +13,9 @@ import { jobsOf } from "../../pve/replication/jobs.ts";
 import { recordAdjustments } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
+import { isShared, storageOf } from "../../pve/guests/storage.ts";
+import type { Planned } from "./place.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
 import { hasCorrections } from "./outdated.ts";
@@ -22,7 +25,8 @@ import { startSteps } from "./start.ts";
 
 /**
  * In this order, nothing is lost wherever the run is interrupted: no guest is reassigned before its jobs are disabled
- * and the service is waiting for the failed node, and a configuration changes only after it has left that node.
+ * and the service is waiting for the failed node, and a configuration changes only after it has left that node. A
+ * guest that has yet to be restored only gets its record here (restore-steps.ts).
  */
 export async function failoverSteps(
   cluster: Cluster,
@@ -30,9 +34,10 @@ export async function failoverSteps(
   node: string,
   candidates: Candidates,
 ): Promise<Step[]> {
-  const { placed, left, byHa, earlier } = candidates;
+  const { left, byHa, earlier } = candidates;
+  const placed = candidates.placed.filter(({ restore }) => !restore);
   const { homes } = await cluster.config();
-  const decided = [...placed, ...left].map(({ guest }) => guest.id);
+  const decided = [...candidates.placed, ...left].map(({ guest }) => guest.id);
   const unstarted = earlier
     .filter(
       ({ guest, mustStart }) => mustStart && (homes.get(guest) ?? node) !== node && !decided.includes(guest),
@@ -41,7 +46,7 @@ export async function failoverSteps(
   const toStart = [...unstarted, ...placed.map(({ guest }) => guest.id)];
   const toAdjust = [
     ...unstarted,
-    ...placed.filter(({ changes }) => changes.length > 0).map(({ guest }) => guest.id),
+    ...placed.filter(({ changes, source }) => changes.length > 0 || source.kind === "backup").map(({ guest }) => guest.id),
     ...[...placed, ...byHa].flatMap(({ guest, corrections }) =>
       corrections && hasCorrections(corrections) ? guest.id : [],
     ),
@@ -49,7 +54,7 @@ export async function failoverSteps(
   return [
     ...(await programSteps(cluster.here)),
     pauseReplication(cluster, remaining, node, candidates),
-    ...(placed.length > 0 ? [reassignGuests(cluster, node, candidates)] : []),
+    ...(placed.length > 0 ? [reassignGuests(cluster, node, { ...candidates, placed })] : []),
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, node, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
@@ -122,10 +127,22 @@ export function withNewRecords(
         mustStart: placed.some((one) => one.guest === guest),
         stage: "away",
         kept: [],
+        ...backupFields(config, placed.find((one) => one.guest === guest)),
       }),
     );
   const others = known.filter((one) => !(isOurs(one) && fresh.some(({ guest }) => guest === one.guest)));
   return [...others.map((one) => (isOurs(one) ? { ...one, keeper } : one)), ...fresh];
+}
+
+/** A restored guest shares nothing with its old volumes, so all of them count as whole disks. */
+function backupFields(config: Pick<ClusterConfig, "storages">, planned: Planned | undefined): Partial<Failover> {
+  if (planned?.source.kind !== "backup") return {};
+  const disks = allVolumesOf(planned.guest).flatMap((volume) => {
+    const storage = storageOf(config.storages, volume.volid);
+    return storage && !isShared(storage) && !isImage(volume) ? volume.volid : [];
+  });
+  const { volid: backup } = planned.source.backup;
+  return { backup, disks: [...new Set(disks)], pools: [], otherPools: otherPoolsOf(config, []) };
 }
 
 function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Candidates): Step {

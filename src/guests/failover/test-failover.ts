@@ -20,12 +20,15 @@ import { assertSelectable, formatCandidates, guestsOn, isChosen, skippedGuests }
 import { absentCloudInitDrives, CLOUD_INIT_BYTES, readReplicas } from "./outdated.ts";
 import { dataRisks, type Planned, planStarts, readSurvey } from "./place.ts";
 import { editRecords, UNDO } from "./records.ts";
+import { discardRestore, restoreDisks, withRestoredDisks } from "./restore.ts";
+import { formatExpectedTime, type Restore } from "./restore-plan.ts";
+import { leftoverSteps } from "./restore-steps.ts";
 
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */
 type GuestResult = TestFailover["guests"][number];
 
 /**
- * Boots a clone of each replica on the node where a failover would start the guest, one at a time, and deletes it
+ * Boots a clone of each replica or backup on the node where a failover would start the guest, one at a time, and deletes it
  * again. Returns undefined for a dry run.
  */
 export async function testFailover(
@@ -47,10 +50,10 @@ export async function testFailover(
   const others = [...config.members.keys()].filter((name) => name !== node);
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
   const survey = await readSurvey(cluster, remaining, chosen);
-  const { placed, left } = planStarts(survey, chosen, options);
+  const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
   const testable = placed.filter((one) => {
     const disks = ownDisks(adjustedSettings(one));
-    return disks.length > 0 && disks.every(({ volid }) => datasetIn(config, volid));
+    return one.restore || (disks.length > 0 && disks.every(({ volid }) => datasetIn(config, volid)));
   });
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
@@ -75,6 +78,7 @@ export async function testFailover(
     .filter(isClone);
   const steps = [
     ...leftovers.map((clone) => deleteLeftover(cluster, clone)),
+    ...(await leftoverSteps(cluster, remaining, node)),
     ...testable.map((one) => testGuest(cluster, one, options.waitMs, guests)),
   ];
   if (steps.length + guests.length === 0) return report;
@@ -101,49 +105,33 @@ function datasetIn({ storages }: ClusterConfig, volid: string): string | undefin
   return datasetOf(storageOf(storages, volid), volid);
 }
 
+/** Starts a clone whose disks are ready, and waits until it has booted. `untried` is as in `cloneConfig`. */
+type Boot = (host: Host, clone: GuestSetup, untried: readonly string[], dataMs: number) => Promise<void>;
+
 function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: GuestResult[]): Step {
-  const { guest, node: target, unknowns } = planned;
-  const settings = adjustedSettings(planned);
+  const { guest, node: target, unknowns, restore } = planned;
   return {
     name: `guest ${guest.id}`,
-    title: `start a clone of ${guest.title} on ${target}, check that it boots, and delete it`,
-    usually: "usually under 1 min",
+    title: `${restore ? "restore" : "start"} a clone of ${guest.title} on ${target}, check that it boots, and delete it`,
+    usually: restore ? formatExpectedTime(restore) : "usually under 1 min",
     optional: guest.id,
     do: async (_, onProgress) => {
-      const config = await cluster.config();
       const result: GuestResult = { guest: guest.id, on: target, ok: false, words: "", startMs: 0, ageMs: 0 };
       results.push(result);
-      let number = FIRST_VMID;
-      while (config.homes.has(String(number))) number += 1;
-      const clone = { ...guest, settings, id: String(number) };
-      const volumes = new Map(
-        ownDisks(settings).map(({ slot, storageId }, index) => [
-          slot,
-          cloneVolume(guest, clone.id, storageId, index),
-        ]),
-      );
-      const { text, untried } = cloneConfig({ ...guest, settings }, clone.id, volumes);
+      const beganMs = clock.now();
+      const boot: Boot = async (host, clone, untried, dataMs) => {
+        result.ageMs = beganMs - dataMs;
+        await cluster.guests.start(host, clone);
+        onProgress("waiting for it to boot");
+        const sign = await waitForBoot(cluster, host, clone, waitMs);
+        assertChecked(unknowns);
+        result.words = untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
+        Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
+      };
+      const adjusted = { ...guest, settings: adjustedSettings(planned) };
       try {
-        const host = await cluster.node(target);
-        // The configuration is written first, so that the next test finds whatever a killed one has left behind.
-        await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
-        try {
-          const beganMs = clock.now();
-          result.ageMs = beganMs - (await cloneDisks(host, config, clone, volumes));
-          const written = parseGuestConfig(text);
-          const replicas = await readReplicas(host, config.storages, [written]);
-          for (const dataset of absentCloudInitDrives(written, replicas))
-            await host.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
-          await cluster.guests.start(host, clone);
-          onProgress("waiting for it to boot");
-          const sign = await waitForBoot(cluster, host, clone, waitMs);
-          assertChecked(unknowns);
-          result.words =
-            untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
-          Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
-        } finally {
-          await deleteClone(cluster, host, await readSetup(await readClusterConfig(host), clone.id));
-        }
+        if (restore) await bootRestored(cluster, adjusted, restore, boot, onProgress);
+        else await bootReplica(cluster, adjusted, target, boot);
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
         throw error;
@@ -151,6 +139,57 @@ function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: 
       return `${result.words} after ${timeSpan(result.startMs)}`;
     },
   };
+}
+
+async function bootReplica(cluster: Cluster, guest: GuestSetup, target: string, boot: Boot): Promise<void> {
+  const config = await cluster.config();
+  let number = FIRST_VMID;
+  while (config.homes.has(String(number))) number += 1;
+  const clone = { ...guest, id: String(number) };
+  const volumes = new Map(
+    ownDisks(guest.settings).map(({ slot, storageId }, index) => [
+      slot,
+      cloneVolume(guest, clone.id, storageId, index),
+    ]),
+  );
+  const { text, untried } = cloneConfig(guest, clone.id, volumes);
+  const host = await cluster.node(target);
+  // The configuration is written first, so that the next test finds whatever a killed one has left behind.
+  await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
+  try {
+    const syncedMs = await cloneDisks(host, config, clone, volumes);
+    const written = parseGuestConfig(text);
+    const replicas = await readReplicas(host, config.storages, [written]);
+    for (const dataset of absentCloudInitDrives(written, replicas))
+      await host.zfs.createVolume(dataset, CLOUD_INIT_BYTES);
+    await boot(host, clone, untried, syncedMs);
+  } finally {
+    await deleteClone(cluster, host, await readSetup(await readClusterConfig(host), clone.id));
+  }
+}
+
+/** The spare guest of the restore becomes the clone. Its disks on shared storage are among the untried settings. */
+async function bootRestored(
+  cluster: Cluster,
+  guest: GuestSetup,
+  restore: Restore,
+  boot: Boot,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  const record = await restoreDisks(cluster, restore, true, onProgress);
+  try {
+    const host = await cluster.node(record.node);
+    const clone = { ...guest, id: record.vmid };
+    const disks = new Map(
+      Object.entries(record.disks ?? {}).map(([key, { from, size }]) => [key, { volid: from, size }]),
+    );
+    const volumes = new Map([...disks].map(([key, { volid }]) => [key, volid]));
+    const { text, untried } = cloneConfig(guest, clone.id, volumes);
+    await editConfig(host, clone, `isolate guest ${clone.id}`, () => withRestoredDisks(text, disks));
+    await boot(host, clone, untried, restore.backup.timeMs);
+  } finally {
+    await discardRestore(cluster, record);
+  }
 }
 
 /**

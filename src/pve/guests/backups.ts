@@ -184,7 +184,7 @@ export function backedUpDisks(guest: Pick<Guest, "settings">, { config }: Backup
 }
 
 /** Where a backup storage is, as seen from a guest's node. */
-export type BackupSite = "same site" | "offsite" | "unknown";
+type BackupSite = "same site" | "offsite" | "unknown";
 
 /** A LAN answers faster than the first of these, and hardly any internet connection faster than the second. */
 const [LAN_MS, INTERNET_MS] = [1.5, 4];

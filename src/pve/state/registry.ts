@@ -19,6 +19,7 @@ import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { migrationState } from "./migration.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
+import { RESTORES_STATE } from "./restores.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
 
@@ -115,6 +116,13 @@ export const FILES: readonly Installed[] = [
     undo: "delete",
     state: SNIPPETS_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-restores.json"],
+    purpose: "Unfinished restores from backups, and how long each guest's last restore took",
+    createdBy: "`failover`",
+    leave: "delete",
+    state: RESTORES_STATE,
   },
   {
     names: ["/etc/pve/tailmox-moves/VMID.json"],

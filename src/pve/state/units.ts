@@ -134,6 +134,11 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`upgrade`",
   },
   {
+    names: ["tailmox-restore-VMID.service"],
+    purpose: "Runs `qmrestore` or `pct restore`, and keeps its result until tailmox has read it.",
+    createdBy: "`failover`, for a guest that is restored from a backup",
+  },
+  {
     names: ["tailmox-qm-VMID-COMMAND-PID.service"],
     purpose: "Runs a long `qm` command.",
     createdBy: "`testbed`",

@@ -1,0 +1,139 @@
+/**
+ * A live restore boots a VM from a Proxmox Backup Server at once, and copies its disks while it runs. It has to use the
+ * real VMID, and therefore `qmrestore --force`, which deletes the disks that the configuration names. So that option only
+ * ever meets a configuration that names no volume, and the record holds the real one meanwhile.
+ */
+
+import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { movePveFile, type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
+import { liveRestoreCommand } from "../../pve/guests/backup-restore.ts";
+import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { configPath } from "../../pve/guests/guest.ts";
+import { endedWell, listTasks } from "../../pve/guests/qm.ts";
+import { syncDisk } from "../../pve/publish-address.ts";
+import type { RestoreRecord } from "../../pve/state/restores.ts";
+import { readFailovers, UNDO } from "./records.ts";
+import { firewallPath, freeRestored, newRecord, putRecord } from "./restore.ts";
+import type { Restore } from "./restore-plan.ts";
+import { followUnit, readOutput, removeUnit, startUnit } from "./restore-unit.ts";
+
+type LiveRecord = RestoreRecord & { readonly live: NonNullable<RestoreRecord["live"]> };
+
+export function isLive(record: RestoreRecord): record is LiveRecord {
+  return record.live !== undefined;
+}
+
+/** Writes the record, while the guest still belongs to the failed node. */
+export async function prepareLive(cluster: Cluster, restore: Restore): Promise<void> {
+  const { guest } = restore;
+  const host = await cluster.node(restore.node);
+  const [config, firewall] = await Promise.all(
+    [configPath(guest, guest.home), firewallPath(guest.id)].map((path) => readPveFile(host, path)),
+  );
+  if (config === undefined) {
+    throw new UserError("E_RESTORE", `${guest.title} no longer belongs to ${guest.home}`, {
+      likely: "it was moved or deleted after the plan was made",
+      fix: "run the same command again",
+    });
+  }
+  const record = { ...(await newRecord(host, restore, guest.id, false)), live: { config, firewall } };
+  await removeUnit(host, record);
+  await putRecord(cluster, record, record);
+}
+
+const EMPTY = "#tailmox is restoring this VM from a backup.\nmemory: 128\n";
+
+/** Starts the restore unless that has happened, and returns once the VM runs. Throws E_RESTORE. */
+export async function startLive(
+  cluster: Cluster,
+  prepared: LiveRecord,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  const host = await cluster.node(prepared.node);
+  const guest = { id: prepared.guest, tool: prepared.tool };
+  const path = configPath(guest, host.name);
+  let record = prepared;
+  if (record.live.emptiedS === undefined) {
+    // Somebody has brought the guest up by hand since the run that wrote the record.
+    if (await cluster.guests.isRunning(host, guest)) return putRecord(cluster, record, undefined);
+    await edit(host, path, `empty the configuration of guest ${guest.id}`, (text) => text && EMPTY);
+    record = { ...record, live: { ...record.live, emptiedS: Math.floor(clock.now() / 1000) } };
+    await putRecord(cluster, record, record);
+    await host.change({ what: "sync", undo: "nothing" }, syncDisk);
+  }
+  const { state } = await followUnit(host, record, onProgress, async () => true);
+  if (state === "absent" && (await readPveFile(host, path)) === EMPTY) {
+    await startUnit(host, record, liveRestoreCommand(record));
+  }
+  const unit = await followUnit(host, record, onProgress, () => cluster.guests.isRunning(host, guest));
+  if (unit.state === "running") await putBackFirewall(host, record);
+  else await finishLive(cluster, record, onProgress);
+}
+
+/** Waits for the end of the restore. If it has failed, the guest returns to its own node. Throws E_RESTORE. */
+export async function finishLive(
+  cluster: Cluster,
+  record: LiveRecord,
+  onProgress: (message: string) => void,
+): Promise<void> {
+  const host = await cluster.node(record.node);
+  const guest = { id: record.guest, tool: record.tool };
+  const path = configPath(guest, host.name);
+  const { state } = await followUnit(host, record, onProgress);
+  if (state === "done" || (await isInUse(cluster, host, record, state))) {
+    await putBackFirewall(host, record);
+    const notes = record.live.config.match(NOTES)?.[0] ?? "";
+    await edit(host, path, `put back the notes of guest ${guest.id}`, (text) => text?.replace(NOTES, () => notes));
+    await putRecord(cluster, record, undefined);
+    return removeUnit(host, record);
+  }
+  const output = state === "failed" ? await readOutput(host, record, 4) : `${host.name} was restarted`;
+  await freeRestored(host, record);
+  await putBackFirewall(host, record);
+  // Once the failed node has returned, the failover service looks after the guest's disks there.
+  const isAway = (await readFailovers(host)).some((one) => one.guest === guest.id && one.stage === "away");
+  await host.change({ what: `put back the configuration of guest ${guest.id}`, undo: UNDO }, async (writer) => {
+    await updatePveFile(writer, path, (text) => text && record.live.config);
+    if (isAway) await movePveFile(writer, path, configPath(guest, record.from));
+  });
+  await putRecord(cluster, record, undefined);
+  await removeUnit(host, record);
+  throw new UserError("E_RESTORE", `the live restore of guest ${guest.id} failed on ${host.name}`, {
+    likely: output,
+    fix: isAway
+      ? `correct the cause, then run the same command again. The guest belongs to ${record.from} again`
+      : `its disks on ${record.from} are unchanged; tailmox help backups shows how to use them`,
+  });
+}
+
+/** The comments at the top of a configuration. */
+const NOTES = /^(?:#.*\n)*/;
+
+/**
+ * Whether the disks may hold new data although the unit reports no success: the restore ended before a reboot, or somebody
+ * has restored the guest by hand. Without a trace of a failure, they count as in use.
+ */
+async function isInUse(cluster: Cluster, host: Host, record: LiveRecord, state: string): Promise<boolean> {
+  const guest = { id: record.guest, tool: record.tool };
+  if (await cluster.guests.isRunning(host, guest)) return true;
+  // The margin allows for the clocks of two nodes.
+  const since = (record.live.emptiedS ?? 0) - 60;
+  const tasks = await listTasks(host, host.name, "qmrestore", since, ["--vmid", guest.id]);
+  if (tasks.some(({ status = "" }) => endedWell(status))) return true;
+  const { settings } = parseGuestConfig((await readPveFile(host, configPath(guest, host.name))) ?? "");
+  return state === "absent" && tasks.length === 0 && settings.get("lock") !== "create";
+}
+
+/** qmrestore replaces the guest's firewall rules by those in the backup. */
+function putBackFirewall(host: Host, { guest, live }: LiveRecord): Promise<void> {
+  return edit(host, firewallPath(guest), `put back the firewall rules of guest ${guest}`, () => live.firewall);
+}
+
+async function edit(host: Host, path: string, what: string, update: TextUpdate): Promise<void> {
+  const text = await readPveFile(host, path);
+  if (update(text) !== text) await host.change({ what, undo: UNDO }, (writer) => updatePveFile(writer, path, update));
+}

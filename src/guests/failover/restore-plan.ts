@@ -1,0 +1,166 @@
+/** Decides how each backup is restored, and says so before the user agrees. */
+
+import { longTime, size } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { Left, Placed } from "../../pve/guests/assess.ts";
+import type { Adjustment } from "../../pve/guests/assessment.ts";
+import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
+import { type Backup, backedUpDisks, type NodeBackups, readBackups } from "../../pve/guests/backups.ts";
+import { disksOf, type Settings, snapshotNames } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { listVolumes } from "../../pve/guests/storage.ts";
+import { RESTORES_STATE, type RestoreTiming } from "../../pve/state/restores.ts";
+
+/** A guest that starts on `node` from a backup. */
+interface Wanted {
+  readonly guest: GuestSetup;
+  readonly node: string;
+  readonly backup: Backup;
+  readonly adjustments: readonly Adjustment[];
+}
+
+export interface Restore extends Omit<Wanted, "adjustments"> {
+  readonly storageId: string;
+  /** The disks that come from the backup: the key that each has in the backup, by its present key. */
+  readonly disks: ReadonlyMap<string, string>;
+  readonly isLive: boolean;
+  /** The last restore of this guest from that storage to that node. */
+  readonly timing: RestoreTiming | undefined;
+}
+
+/** Like `readBackups`, but a restore that has begun keeps its storage, whose free space it has used up by now. */
+export async function readRestorable(
+  cluster: Cluster,
+  nodes: readonly Reader[],
+  guests: readonly GuestSetup[],
+  options: TargetOptions,
+): Promise<Map<string, NodeBackups>> {
+  if (guests.length === 0) return new Map();
+  const found = await readBackups(nodes, (await cluster.config()).storages, guests, options);
+  const records = (await cluster.state(RESTORES_STATE).read())?.restores ?? [];
+  for (const { guest, node, backup: volid, storage, isTest } of records) {
+    const own = found.get(node);
+    const backup = own?.newest.get(guest);
+    if (isTest || !own || backup?.volid !== volid || storage !== (options.restoreTo ?? storage)) continue;
+    const target = { storageId: storage, needBytes: 0, freeBytes: Number.POSITIVE_INFINITY };
+    found.set(node, { ...own, newest: new Map(own.newest).set(guest, { ...backup, target }) });
+  }
+  return found;
+}
+
+/**
+ * Counts the space over all guests, in their order. A test does so too although it deletes each clone, because it must not
+ * pass where the failover would fail.
+ */
+export async function planRestores(
+  cluster: Cluster,
+  placed: readonly Placed[],
+  { mayNotFit }: TargetOptions,
+): Promise<{ readonly restores: Restore[]; readonly left: Left[] }> {
+  const wanted = placed.flatMap(({ guest, node, source, adjustments }) =>
+    source.kind === "backup" ? { guest, node, backup: source.backup, adjustments } : [],
+  );
+  const timings = wanted.length > 0 ? (await cluster.state(RESTORES_STATE).read())?.timings : [];
+  const taken = new Map<string, number>();
+  const restores: Restore[] = [];
+  const left: Left[] = [];
+  for (const one of wanted) {
+    const { guest, node, backup } = one;
+    if ("why" in backup.target) {
+      left.push({ guest, why: backup.target.why });
+      continue;
+    }
+    const { storageId, needBytes, freeBytes } = backup.target;
+    const takenBytes = taken.get(`${node} ${storageId}`) ?? 0;
+    if (needBytes > freeBytes - takenBytes && !mayNotFit) {
+      left.push({ guest, why: tooLittleSpace(needBytes, freeBytes - takenBytes, storageId, node) });
+      continue;
+    }
+    taken.set(`${node} ${storageId}`, takenBytes + needBytes);
+    const disks = await disksToRestore(await cluster.node(node), one);
+    const timing = timings?.find(
+      (last) => last.guest === guest.id && last.node === node && last.source === backup.storage.id,
+    );
+    restores.push({ guest, node, backup, storageId, disks, isLive: canRestoreLive(one, disks), timing });
+  }
+  return { restores, left };
+}
+
+/** A disk on a shared storage that the node can still reach stays attached, because its data is current. */
+async function disksToRestore(host: Reader, { guest, node, backup, adjustments }: Wanted) {
+  const disks = backedUpDisks(guest, backup);
+  for (const { key, value } of adjustments) if (value === undefined) disks.delete(key);
+  for (const { slot, volid, storage, isShared } of guest.disks) {
+    if (!isShared || !storage || !disks.has(slot)) continue;
+    const volumes = await listVolumes(host, node, storage.id);
+    if (typeof volumes !== "string" && volumes.has(volid)) disks.delete(slot);
+  }
+  return disks;
+}
+
+/** A live restore boots the VM with the configuration inside the backup, so that has to be the one that it should have. */
+function canRestoreLive({ guest, backup, adjustments }: Wanted, disks: Restore["disks"]): boolean {
+  if (!backup.isPbs || guest.tool !== "qm" || guest.sections.has("PENDING")) return false;
+  // If the restore failed, HA would start the VM on its incomplete disks.
+  if (guest.ha !== undefined) return false;
+  const saved = savedDisks(backup.config).map(({ slot }) => slot);
+  const restored = new Map(backup.config.settings);
+  for (const { slot } of disksOf(backup.config)) if (!saved.includes(slot)) restored.delete(slot);
+  const wanted = new Map(guest.settings);
+  for (const { key, value } of adjustments) {
+    if (value === undefined) wanted.delete(key);
+    else wanted.set(key, value);
+  }
+  return disks.size === saved.length && differingKeys(wanted, restored).length === 0;
+}
+
+/** Leaves out the keys that a backup does not contain, or that every restore changes. */
+function differingKeys(one: Settings, other: Settings): string[] {
+  return [...new Set([...one.keys(), ...other.keys()])].filter(
+    (key) => one.get(key) !== other.get(key) && !/^(?:lock|parent|unused\d+|vmgenid)$/.test(key),
+  );
+}
+
+const ASSUMED_MBIT = 100;
+
+/** Says whether the figure was measured or assumed. */
+export function formatExpectedTime({ backup: { bytes }, timing }: Restore): string {
+  const format = (ms: number) => (ms < 60_000 ? "under 1 min" : `about ${longTime(ms)}`);
+  if (timing) return `${format((timing.ms * bytes) / timing.bytes)}, judging by its last restore`;
+  return `${format((bytes * 8) / ASSUMED_MBIT / 1000)} at an assumed ${ASSUMED_MBIT} Mbit/s (not measured)`;
+}
+
+/** Follows "starts on pve2". */
+export function formatBackup({ backup }: Restore): string {
+  return `from a backup on ${backup.storage.id} that is ${longTime(clock.now() - backup.timeMs)} old (${size(backup.bytes)})`;
+}
+
+/** What the user must know about a restore before agreeing. */
+export function restoreRemarks(restore: Restore): string[] {
+  const { guest, node, backup, storageId, disks, isLive } = restore;
+  const changed = differingKeys(guest.settings, backup.config.settings);
+  const snapshots = snapshotNames(guest);
+  const shared = guest.disks.filter(({ isShared }) => isShared);
+  const mayNotFit = "needBytes" in backup.target && backup.target.needBytes > backup.target.freeBytes;
+  return [
+    `the restore takes ${formatExpectedTime(restore)}`,
+      ...(isLive ? ["it runs during the restore, but loses what it writes if the restore fails"] : []),
+      ...(changed.length > 0
+        ? [`it keeps its present configuration, which differs from the backup's in ${changed.join(", ")}`]
+        : []),
+      ...(backup.isPbs && guest.tool === "qm" && !isLive
+        ? [`it is not restored live, because ${guest.ha ? "HA manages it" : "that would boot the backup's configuration"}`]
+        : []),
+      ...(snapshots.length > 0
+        ? [`a backup has no snapshots, so these are removed from its configuration: ${snapshots.join(", ")}`]
+        : []),
+      ...shared.map(({ slot, volid }) =>
+        disks.has(slot)
+          ? `${node} cannot reach ${volid}, so ${slot} is restored too, and that volume is left as it is`
+          : `${slot} is on shared storage and keeps its present data, which is newer than the backup`,
+      ),
+      ...(mayNotFit ? [`its disks may fill ${storageId}, which would stop or damage every guest on it`] : []),
+  ];
+}

@@ -1,0 +1,10 @@
+# Gives volumes to another guest. qm and pct can only do that together with a change of both configurations, and choose
+# the names themselves.
+# Arguments: the new VMID, then the volume ID and the new name of each volume.
+use strict;
+use PVE::Storage;
+my ($vmid, @volumes) = @ARGV;
+my $storages = PVE::Storage::config();
+while (my ($volid, $name) = splice(@volumes, 0, 2)) {
+  PVE::Storage::rename_volume($storages, $volid, $vmid, $name);
+}

@@ -1,0 +1,123 @@
+/** The steps that a failover and its test add for the guests that start from a backup. */
+
+import { UserError } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import type { RestoreRecord } from "../../pve/state/restores.ts";
+import type { Candidates } from "./find.ts";
+import { takeFromHa } from "./frozen.ts";
+import type { Planned } from "./place.ts";
+import { readFailovers } from "./records.ts";
+import { discardRestore, isRecordOf, readRestores, restoreDisks } from "./restore.ts";
+import { finishLive, isLive, prepareLive } from "./restore-live.ts";
+import { formatExpectedTime, type Restore } from "./restore-plan.ts";
+import { failoverSteps } from "./steps.ts";
+
+/**
+ * These follow the other steps of the failover, which have recorded it for these guests too. Each step is optional, with
+ * the guest's VMID as its group, so that a failed restore does not stop the others.
+ */
+export async function restoreSteps(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  node: string,
+  { placed }: Candidates,
+): Promise<Step[]> {
+  const { homes } = await cluster.config();
+  const resumed = (await readRestores(cluster)).filter(
+    (one) => one.from === node && isLive(one) && homes.get(one.guest) === one.node,
+  );
+  const live = [
+    ...resumed.map(({ guest }) => guest),
+    ...placed.flatMap(({ guest, restore }) => (restore?.isLive ? guest.id : [])),
+  ];
+  return [
+    ...placed.flatMap((one) => (one.restore ? restoreGuest(cluster, remaining, one, one.restore) : [])),
+    ...[...new Set(live)].map((id) => waitForLive(cluster, id)),
+  ];
+}
+
+function restoreGuest(cluster: Cluster, remaining: readonly Host[], planned: Planned, restore: Restore): Step {
+  const { guest, node, storageId, isLive } = restore;
+  return {
+    name: `restore ${guest.id}`,
+    title: isLive
+      ? `start ${guest.title} on ${node} from its backup, while that is restored onto ${storageId}`
+      : `restore ${guest.title} onto ${storageId} of ${node}, then reassign and start it`,
+    usually: isLive ? "usually under 1 min" : formatExpectedTime(restore),
+    optional: guest.id,
+    do: async (here, onProgress) => {
+      if (await cluster.isOnline(guest.home)) {
+        throw new UserError("E_NODE_ALIVE", `${guest.home} is back, so ${guest.title} was not restored`, {
+          likely: "its disks there are newer than the backup",
+          fix: `check that it runs on ${guest.home}`,
+        });
+      }
+      // HA would move the guest from node to node meanwhile, and fail to start it on each.
+      await takeFromHa(cluster, [guest]);
+      if (isLive) await prepareLive(cluster, restore);
+      else await restoreDisks(cluster, restore, false, onProgress);
+      const { homes: owners } = await cluster.config();
+      const placed = [{ ...planned, restore: undefined }];
+      const candidates = { placed, left: [], unchosen: [], byHa: [], earlier: [], owners };
+      for (const step of await failoverSteps(cluster, remaining, guest.home, candidates))
+        if (!(await step.check?.(here))) await step.do(here, onProgress);
+      return `running on ${node}`;
+    },
+  };
+}
+
+function waitForLive(cluster: Cluster, id: string): Step {
+  return {
+    name: `live restore ${id}`,
+    title: `wait until the live restore of ${formatGuests([id])} is complete`,
+    usually: "the VM runs meanwhile",
+    optional: id,
+    do: async (_, onProgress) => {
+      const own = (await readRestores(cluster)).filter(isLive).filter(({ guest }) => guest === id);
+      for (const record of own)
+        if (record.live.emptiedS !== undefined) await finishLive(cluster, record, onProgress);
+      return "complete";
+    },
+  };
+}
+
+/**
+ * Deletes what earlier runs have restored for the guests of `node`, and what nothing is going to use. A test passes no
+ * `placed`, and also deletes the clones of earlier tests.
+ */
+export async function leftoverSteps(
+  cluster: Cluster,
+  remaining: readonly Reader[],
+  node: string,
+  placed?: readonly Planned[],
+): Promise<Step[]> {
+  const records = (await readRestores(cluster)).filter((one) => remaining.some(({ name }) => name === one.node));
+  if (records.length === 0) return [];
+  const [{ homes }, failovers, isBack] = await Promise.all([
+    cluster.config(),
+    readFailovers(cluster.here),
+    cluster.isOnline(node),
+  ]);
+  const isLeftover = (record: RestoreRecord) => {
+    if (record.isTest) return placed === undefined;
+    if (record.from !== node) return false;
+    const hasArrived = homes.get(record.guest) === record.node;
+    const mustStart = failovers.some((one) => one.guest === record.guest && one.mustStart);
+    const planned = placed?.find(({ guest }) => guest.id === record.guest);
+    if (planned) return !planned.restore || !isRecordOf(planned.restore, record);
+    return isBack && !(hasArrived && (mustStart || record.live?.emptiedS !== undefined));
+  };
+  return records.filter(isLeftover).map((record) => ({
+    name: "old restore",
+    title: `delete what an earlier run restored for ${formatGuests([record.guest])} on ${record.node}`,
+    usually: "usually 10 s",
+    optional: `old restore ${record.vmid}`,
+    do: async () => {
+      await discardRestore(cluster, record);
+      return "deleted";
+    },
+  }));
+}

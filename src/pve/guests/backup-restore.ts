@@ -1,0 +1,46 @@
+/** Proxmox's commands that restore a backup (docs/facts/proxmox.md#restoring-a-backup). */
+
+import { z } from "zod";
+import type { Argv, Reader } from "../../host/host.ts";
+import { pveshGet } from "../ask.ts";
+import type { RestoreRecord } from "../state/restores.ts";
+import { volumeName } from "./storage.ts";
+
+/**
+ * The command that restores under a spare VMID, and the one that has to follow it. The spare guest has the real one's
+ * addresses, so it must not start at boot. `isUnprivileged` decides who owns a container's files, and so has to match the
+ * configuration that will run them.
+ */
+export function spareRestoreCommands(
+  { tool, vmid, backup, storage }: RestoreRecord,
+  isUnprivileged: boolean,
+): readonly [Argv, Argv?] {
+  const harmless = ["--onboot", "0", "--protection", "0"];
+  if (tool === "qm") {
+    return [
+      ["qmrestore", backup, vmid, "--storage", storage],
+      ["/usr/sbin/qm", "set", vmid, ...harmless],
+    ];
+  }
+  const unprivileged = ["--unprivileged", isUnprivileged ? "1" : "0"];
+  return [["pct", "restore", vmid, backup, "--storage", storage, ...harmless, ...unprivileged]];
+}
+
+/** It deletes the disks that the VM's configuration names. */
+export function liveRestoreCommand({ vmid, backup, storage }: RestoreRecord): Argv {
+  return ["qmrestore", backup, vmid, "--storage", storage, "--force", "1", "--live-restore", "1"];
+}
+
+const volumesJson = z.array(z.object({ volid: z.string(), content: z.string().default("images") }));
+
+/** The disks on a storage that belong to a VMID. Throws if the storage cannot be listed. */
+export async function listOwned(
+  host: Reader,
+  { node, storage, vmid }: Pick<RestoreRecord, "node" | "storage" | "vmid">,
+): Promise<string[]> {
+  const path = `/nodes/${node}/storage/${storage}/content`;
+  return (await pveshGet(host, volumesJson, path, ["--vmid", vmid]))
+    // The same storage may hold the guest's backups.
+    .filter(({ volid, content }) => ["images", "rootdir"].includes(content) && volumeName(volid).includes(`-${vmid}-`))
+    .map(({ volid }) => volid);
+}
