@@ -5,6 +5,7 @@ import { hostOf } from "../transport.ts";
 import { type Call, Database, MASTER_CONF, type Program, type SimNode, type World } from "../world.ts";
 import { bootState } from "./guests.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
+import { POOL } from "./zfs.ts";
 
 /*
  * What `tailmox up` runs on a host that is already in the tailnet: `pvecm create`, `pvecm add`, and the timers of the
@@ -178,6 +179,19 @@ async function systemctl({ node, args, sleep }: Call): Promise<string | undefine
   return "";
 }
 
+/** The outline of src/membership/import/move-disks.pl. renumber-cut-short.test.ts runs the real script. */
+function moveDisks({ node, args: [, to, ...disks], input }: Call): string {
+  const datasets = disks.map((volid) => volid.replace("local-zfs:", `${POOL}/`));
+  for (const [index, name] of datasets.entries()) {
+    const volume = index % 2 === 0 && node.volumes.get(name);
+    if (!volume) continue;
+    node.volumes.delete(name);
+    node.volumes.set(datasets[index + 1] ?? "", volume);
+  }
+  node.write(`/etc/pve/nodes/${node.name}/qemu-server/${to}.conf`, input.split("\0")[3]);
+  return "";
+}
+
 const digestOf = (text: string) => new Bun.CryptoHasher("sha256").update(text).digest("hex");
 
 const PROGRAMS: Record<string, Program> = {
@@ -189,6 +203,7 @@ const PROGRAMS: Record<string, Program> = {
     return "";
   },
   "pvecm-in-unit": pvecmInUnit,
+  "move-disks.pl": moveDisks,
   pmxcfs({ node }) {
     node.stopped.delete("pve-cluster");
     node.isLocalMode = true;

@@ -122,6 +122,18 @@ describe("a join", () => {
       expect(sim.node("pve1").read(GUEST)).toContain("cores: 4");
     }));
 
+  test("with --renumber gives a stopped guest a VMID that neither side uses, and keeps the cluster's guest", () =>
+    withHost(async (sim) => {
+      for (const id of ["100", "101", "102"]) await sim.addGuest(id, { on: "pve1", running: false });
+      await sim.addGuest("100", { on: "pve3", running: false });
+      await runUp(sim, "pve3", { renumber: true });
+      expectJoined(sim);
+      const host = sim.node("pve3");
+      expect(["100", "104"].map((id) => host.db.guests.get(id)?.node)).toEqual(["pve1", "pve3"]);
+      expect(host.read(GUEST.replace("103", "104"))).toContain("vm-104-disk-0");
+      expect([...host.volumes.keys()].join()).not.toContain("vm-100-");
+    }));
+
   test("keeps its rollback armed if the cluster fails the verification", () =>
     withHost(async (sim) => {
       before(sim, /systemctl stop tailmox-join-lock/, () => {
@@ -170,6 +182,21 @@ describe("a join is refused before any change", () => {
   test.each<[string, Obstacle, string]>([
     ["a node is offline", nodeIsOff, "E_CLUSTER_NOT_WHOLE"],
     ["the cluster uses a guest's VMID", vmidIsTaken, "E_GUESTS"],
+    [
+      "the cluster uses the VMID of a stopped guest",
+      (sim) => Promise.all(["pve1", "pve3"].map((on) => sim.addGuest("100", { on, running: false }))),
+      "E_GUESTS",
+    ],
+    [
+      "Tailscale would cut the host off from its provider",
+      (sim) => {
+        const stdout = JSON.stringify([{ gateway: "100.70.0.1" }]);
+        sim.interceptors.push((line) =>
+          line === "pve3: ip -json route show default" ? { stdout } : undefined,
+        );
+      },
+      "E_RISK",
+    ],
     ["a guest is locked", guestIsLocked, "E_GUESTS"],
     ["a backup is running", taskRuns, "E_GUESTS"],
     [
