@@ -18,7 +18,7 @@ const pair: ClusterStatus = {
 const self = { name: "pve3", address: "100.64.0.3" };
 
 let systemd: ReturnType<typeof fakeSystemd>;
-const keeper = () => openHost(systemd.transport, openGate(noJournal), noJournal);
+const lockNode = () => openHost(systemd.transport, openGate(noJournal), noJournal);
 
 beforeEach(() => {
   systemd = fakeSystemd();
@@ -29,7 +29,7 @@ function lockOn(asked: ClusterStatus | undefined) {
   const ask = async () => asked;
   const known = [
     { name: "pve2", address: "100.64.0.2", ask },
-    { name: "pve1", address: "100.64.0.1", shell: keeper(), ask },
+    { name: "pve1", address: "100.64.0.1", shell: lockNode(), ask },
   ];
   return joinLockOn(self, pair, known, { waitMs: 0, settleMs: 0 });
 }
@@ -39,9 +39,9 @@ describe("one join at a time", () => {
     const lock = lockOn(pair);
     await lock.take(still);
     expect(lock.members()).toHaveLength(2);
-    expect(await lockHolder(keeper())).toBe("pve3 (100.64.0.3) is joining");
+    expect(await lockHolder(lockNode())).toBe("pve3 (100.64.0.3) is joining");
     await lock.release();
-    expect(await lockHolder(keeper())).toBeUndefined();
+    expect(await lockHolder(lockNode())).toBeUndefined();
     await lock.release();
   });
 
@@ -63,6 +63,6 @@ describe("one join at a time", () => {
     ["lists this host already", listing("100.64.0.3"), "E_CLUSTER_CHANGED"],
   ])("a cluster that %s is not joined, and the lock is released", async (_, asked, code) => {
     await expect(lockOn(asked).take(still)).rejects.toMatchObject({ code });
-    expect(await lockHolder(keeper())).toBeUndefined();
+    expect(await lockHolder(lockNode())).toBeUndefined();
   });
 });

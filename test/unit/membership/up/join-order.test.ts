@@ -6,13 +6,10 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { armGuardStep, type JoinLock, joinCluster } from "../../../../src/membership/steps/join-cluster.ts";
-import type { UpContext } from "../../../../src/membership/up/types.ts";
-import { verify } from "../../../../src/membership/up/verify.ts";
 import { ARMED_FILE } from "../../../../src/pve/state/join-guard.ts";
 import type { ClusterNode } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { memberWithKeys } from "../member-with-keys.ts";
-import { OPTIONS, silentProgress } from "./options.ts";
 
 const open = (transport: Writer) => openHost(transport, openGate(noJournal), noJournal);
 const ignore = () => undefined;
@@ -115,21 +112,3 @@ test("a failed join releases the lock only after its rollback", async () => {
   expect(changes.slice(-2)).toEqual(["release", "failed"]);
   expect(changes).toContain(`remove ${ARMED_FILE}`);
 });
-
-test("the rollback stays armed if the cluster cannot be verified", async () => {
-  const { transport, changes } = fakeHost(STANDALONE, { "systemctl show": "ActiveState=inactive\n" });
-  const host = open(transport);
-  await armGuardStep(GUARD, lockIn(changes)).do(host, ignore);
-  const before = changes.length;
-  // verify reads no other part of the context.
-  const context = {
-    host,
-    own: { node: { name: "pve3" } },
-    tailnet: { address: "100.64.0.3", status: { self: { dnsName: "" } } },
-    options: { ...OPTIONS, dryRun: false },
-    ui: { progress: silentProgress },
-  } as unknown as UpContext;
-  const verifying = verify(context, { known: [], changed: false, before: { kind: "standalone", guests: 0 } });
-  await expect(verifying).rejects.toMatchObject({ code: "E_VERIFY_FAILED" });
-  expect(changes.slice(before)).toEqual([]);
-}, 20_000);

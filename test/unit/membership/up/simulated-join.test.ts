@@ -355,13 +355,16 @@ describe("a failed join", () => {
       { nodes: 1, standalone: 1 },
     ));
 
-  test("blocks another run while its rollback is pending", () =>
+  test("blocks another run until the rollback after the boot has restored the host and started its guests", () =>
     withHost(async (sim, joins) => {
       joins.isCorosyncBlocked = true;
       before(sim, PVECM_ADD, () => sim.clock.after(10_000, () => sim.node("pve3").crash()));
       await codeOf(runUp(sim, "pve3"));
       await sim.boot("pve3");
       await expectRefusal(sim, "E_GUARD_ARMED", () => runUp(sim, "pve3"));
+      await sim.wait(150_000);
+      expectStandalone(sim);
+      expect(sim.logged(/^pve3: pvesh create .*startall/)).toHaveLength(1);
     }));
 });
 
