@@ -95,10 +95,7 @@ export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJ
     put(withSetting({ ...named, id }, "node", node));
     added++;
   }
-  return {
-    text: putSections(cluster, [...after.values()]),
-    ...{ added, holds, left },
-  };
+  return { text: putSections(cluster, [...after.values()]), added, holds, left };
 }
 
 /**

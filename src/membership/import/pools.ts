@@ -1,5 +1,5 @@
 import { listOf } from "../../pve/files/section-file.ts";
-import type { People } from "./people.ts";
+import type { Joiner, People } from "./people.ts";
 import { freeId } from "./storages.ts";
 import { type Entry, parseUserConfig, rightOf, singleRights } from "./user-config.ts";
 
@@ -8,12 +8,6 @@ export interface PoolNames {
   readonly names: ReadonlyMap<string, string>;
   /** The pools that are merged with the cluster's pool of the same name. */
   readonly same: ReadonlySet<string>;
-}
-
-interface Joiner {
-  readonly node: string;
-  /** The cluster's user.cfg from when this host left it. */
-  readonly before: string | undefined;
 }
 
 /**

@@ -63,7 +63,6 @@ export function finishDissolving(directory: string): Step {
     title: "finish dissolving this host's single-node cluster",
     why: "an earlier run of tailmox up was interrupted",
     usually: "usually 10-20 s",
-    check: async () => false,
     do: (host, onProgress) =>
       host.change(
         { what: "finish dissolving this host's cluster", undo: "tailmox help recovery" },

@@ -242,8 +242,7 @@ export function armGuardStep(spec: GuardSpec, lock: JoinLock): Step {
     title: "back up the configuration, and arm the automatic rollback",
     why: `if the join hangs, ${spec.node} is restored after ${timeSpan(firesAfterMs)}, or ${AFTER_BOOT_S} s after a reboot`,
     usually: "usually 2 s",
-    // The backup is always made again, because an older one would restore an outdated configuration.
-    check: async () => false,
+    // There is no check: the backup is always made again, because an older one would restore an outdated configuration.
     do: async (host, onProgress) => {
       // The lock is taken before the rollback's timer starts, because another host's join may take minutes.
       await lock.take(onProgress);

@@ -47,7 +47,6 @@ export async function planLanFallbacks(members: readonly SiteNode[]): Promise<St
       : { title: `remove the LAN fallback from ${changes.map(({ name }) => name).join(", ")}` }),
     usually: "usually 2 s",
     optional: "house",
-    check: async () => false,
     do: async () => {
       await Promise.all(
         changes.map(({ shell, text }) => (text ? install(shell, text) : removeLanFallback(shell))),

@@ -226,7 +226,6 @@ export interface Applicant {
   /** Its Proxmox node name. */
   readonly node: string;
   readonly pve: string;
-  readonly tailmox: string;
   readonly guests: number | undefined;
   /** Root's public key, with its type. */
   readonly key: string;
@@ -266,9 +265,9 @@ function applicantOf(
   { facts }: BeaconAnswer,
 ): Applicant | undefined {
   if (facts?.rootKey === undefined) return undefined;
-  const { node, pve, tailmox, place: membership, rootKey: key } = facts;
+  const { node, pve, place: membership, rootKey: key } = facts;
   const guests = membership?.kind === "standalone" ? membership.guests : undefined;
-  return { name, address, node, pve, tailmox, guests, key, fingerprint: fingerprint(key) };
+  return { name, address, node, pve, guests, key, fingerprint: fingerprint(key) };
 }
 
 /** The outcome of an authorized join. */

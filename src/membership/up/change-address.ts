@@ -12,15 +12,9 @@ import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { withClusterLock } from "../../pve/lock.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { expectVotes, readPvecmStatus } from "../../pve/pvecm.ts";
-import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
+import { type ClusterNode, sameName } from "../../pve/types.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 import type { Refusal } from "./rules.ts";
-
-interface AddressChange {
-  readonly step: Step;
-  /** The cluster as it will be, with this node at its new address. */
-  readonly cluster: ClusterStatus;
-}
 
 interface AddressChangeSpec {
   readonly node: string;
@@ -34,7 +28,7 @@ interface AddressChangeSpec {
  * E_CLUSTER_NOT_WHOLE if a node would miss the change, or if the others lack quorum. Source:
  * docs/facts/proxmox.md#corosync-conf.
  */
-export async function planAddressChange({ node, refusal, reach }: AddressChangeSpec): Promise<AddressChange> {
+export async function planAddressChange({ node, refusal, reach }: AddressChangeSpec) {
   const { cluster: own, listed, now } = refusal;
   const isOther = ({ name }: ClusterNode) => !sameName(name, node);
   if ((own.links ?? 1) > 1) throw refused(refusal, "the cluster has more than one corosync link");
@@ -60,6 +54,7 @@ export async function planAddressChange({ node, refusal, reach }: AddressChangeS
   if (!before) throw refused(refusal, `${node} is missing from its own corosync.conf`);
   const moved: ClusterNode = { ...before, link0: now, published: listed };
   return {
+    /** The cluster as it will be, with this node at its new address. */
     cluster: { ...seen, members: [...staying, moved] },
     step: addressChangeStep({ node: before.name, old: listed, now, hosts, lockNode }),
   };
@@ -85,7 +80,6 @@ function addressChangeStep(parts: Participants): Step {
     title: `change the cluster address of ${node} from ${old} to ${now}`,
     why: "the node is removed from corosync.conf and added again; the other nodes are not restarted",
     usually: "usually 15 s, with HA 45 s",
-    check: async () => false,
     do: async (here, onProgress) => {
       const holder = { name: node, address: now, work: "is changing its address" };
       await withClusterLock(lockNode, holder, { waitMs: 120_000, onProgress }, () =>

@@ -127,7 +127,6 @@ function revertStep(
   return {
     usually: "usually 1 s",
     ...description,
-    check: async () => false,
     do: async (host) => {
       await revert(host);
       return "done";

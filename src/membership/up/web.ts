@@ -140,7 +140,6 @@ function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): 
 
 /** The facts from which `chooseWeb` decides. */
 export interface WebFacts {
-  readonly dnsName: string;
   /** Whether the tailnet issues a certificate for this host's name. */
   readonly certifiable: boolean;
   readonly port443: Port443;
@@ -202,7 +201,7 @@ async function readWeb(host: Host, node: string, { status, address }: LocalTailn
     hasAcme(host, node),
     renews(host, { node, dnsName }),
   ]);
-  return { dnsName, certifiable, port443, proxyCertificate, acme, renews: renewing };
+  return { certifiable, port443, proxyCertificate, acme, renews: renewing };
 }
 
 async function readPort(host: Host, dnsName: string, address: string): Promise<Port443> {

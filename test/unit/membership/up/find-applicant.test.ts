@@ -15,7 +15,7 @@ const OPTIONS: AdmitOptions = {
 };
 
 const applicant = (name: string, address: string, key = name): Applicant => ({
-  ...{ name, address, node: name, pve: "9.1.2", tailmox: "0.1.0", guests: 0, key: ROOT_KEY },
+  ...{ name, address, node: name, pve: "9.1.2", guests: 0, key: ROOT_KEY },
   fingerprint: `SHA256:${key}`,
 });
 /** Asks first, and again and again, each time with a new key. */

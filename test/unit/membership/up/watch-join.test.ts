@@ -9,7 +9,6 @@ const APPLICANT: Applicant = {
   address: "100.64.0.3",
   node: "pve3",
   pve: "9.1.2",
-  tailmox: "0.1.0",
   guests: 0,
   key: ROOT_KEY,
   fingerprint: "SHA256:x",

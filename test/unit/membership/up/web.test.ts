@@ -2,7 +2,6 @@ import { describe, expect, test } from "bun:test";
 import { chooseWeb, type WebFacts } from "../../../../src/membership/up/web.ts";
 
 const FACTS: WebFacts = {
-  dnsName: "pve1.tail1234.ts.net",
   certifiable: true,
   port443: { kind: "free" },
   proxyCertificate: "own authority",
