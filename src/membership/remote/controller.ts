@@ -1,4 +1,3 @@
-import { tryReadCluster } from "../steps/own-cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
@@ -8,6 +7,7 @@ import { formatMembership } from "../../links/index.ts";
 import { readMembership } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { tryReadCluster } from "../steps/own-cluster.ts";
 import { isSameCluster } from "../up/rules.ts";
 import { formCluster } from "./form-cluster.ts";
 import {

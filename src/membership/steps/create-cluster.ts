@@ -1,4 +1,3 @@
-import { untilQuorate } from "./own-cluster.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock, isoNow } from "../../host/clock.ts";
@@ -19,6 +18,7 @@ import { createCommand } from "../../pve/pvecm.ts";
 import { writeState } from "../../pve/state/access.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
+import { untilQuorate } from "./own-cluster.ts";
 
 const WHY_TIMEOUTS =
   "the default timeouts assume a LAN; over the internet, even slight packet loss makes nodes drop out";

@@ -1,7 +1,6 @@
-import { waitFor } from "../../host/run.ts";
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { poll, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {
   type Codename,
