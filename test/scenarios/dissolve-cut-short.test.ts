@@ -12,7 +12,7 @@ const MOMENTS = {
   "the note of it": '"event":"write".*created\\.json',
   "the end of corosync": '"systemctl","stop".*"corosync"',
   "a pmxcfs of its own": '"pmxcfs","-l"',
-  "the removal of corosync.conf": '"event":"remove".*"/etc/pve/corosync\\.conf"',
+  "the removal of corosync.conf": '"rm",.*"/etc/pve/corosync\\.conf"',
   "the removal of corosync's key": '"rm",.*"/etc/corosync/authkey"',
   "the return of pve-cluster": '"systemctl","start","pve-cluster"',
   "a new certificate": '"pvecm","updatecerts"',
