@@ -1,3 +1,4 @@
+import type { Consent } from "../host/ui.ts";
 import { agreed, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { fencingWarnings } from "../pve/ha/fencing.ts";
@@ -9,12 +10,10 @@ import { type ClusterNode } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
 import { currentVoters, formatVoters, votesOfVoters } from "./votes.ts";
 
-interface PlannedAbsenceOptions {
+interface PlannedAbsenceOptions extends Consent {
   readonly nodes: readonly string[];
   /** Removes their marks instead. */
   readonly undo: boolean;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 /** The `result` of `tailmox away --json`. */

@@ -33,13 +33,13 @@ export function keysOfNode(text: string, { node, key, keys }: GoingRoot): string
  * The lines with an RSA key, as Proxmox creates them, that belong to no known node. They are reported and not removed,
  * because a lost login is worse than a surplus key. There are none if the node's own key was found.
  */
-export function keysOfNobody(text: string, going: GoingRoot): string[] {
-  if (going.key !== undefined || keysOfNode(text, going).length > 0) return [];
+export function keysOfNobody(text: string, departing: GoingRoot): string[] {
+  if (departing.key !== undefined || keysOfNode(text, departing).length > 0) return [];
   return text.split("\n").filter((line) => {
     const key = keyIn(line);
-    const isMembers = going.names.some((name) => line.endsWith(` root@${name}`));
+    const isRemaining = departing.names.some((name) => line.endsWith(` root@${name}`));
     const isGrant = / tailmox admit-\w+$/.test(line);
-    return key?.startsWith("ssh-rsa ") && !going.keys.includes(key) && !isMembers && !isGrant;
+    return key?.startsWith("ssh-rsa ") && !departing.keys.includes(key) && !isRemaining && !isGrant;
   });
 }
 

@@ -11,11 +11,8 @@ import { noCluster } from "./membership.ts";
 import type { Nodes } from "./nodes.ts";
 import { type ClusterNode, sameName } from "./types.ts";
 
-export interface LockOptions {
-  /** How long to wait for another holder. The default is 2 minutes. */
-  readonly waitMs?: number;
-  /** Told who holds the lock, while waiting for it. */
-  readonly onProgress?: (message: string) => void;
+/** By default it waits 2 minutes. */
+export interface LockOptions extends Partial<LockTimeouts> {
   /** A node that cannot hold the lock, because it is leaving, being removed or changing its address. */
   readonly without?: string;
   /** The node list, if the caller has read it already or has to use another node's view of it. */

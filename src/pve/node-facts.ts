@@ -3,6 +3,7 @@ import type { Answer, Gathered } from "../host/gather.ts";
 import type { HomeLan } from "../host/lan-fallback-file.ts";
 import { homeLanOf, lansOf, parseAddresses } from "../host/network.ts";
 import { parseEchoes } from "../host/ping.ts";
+import { usableState } from "../host/state-file.ts";
 import { type Prefs, parsePrefs, parseStatus, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
 import { type KnetStats, knetStats, parseCmap } from "./corosync/cmap.ts";
 import { boundNetworks, describeUnfitMigration } from "./datacenter.ts";
@@ -31,7 +32,7 @@ import { type Protection, protectionOf } from "./state/holds.ts";
 import { initialSyncs, type SyncProgress } from "./state/initial-syncs.ts";
 import { movingTo } from "./state/lan-move.ts";
 import { parsePlannedAbsence } from "./state/planned-absence.ts";
-import { readableCheckpoint, type UpgradeCheckpoint } from "./state/upgrade.ts";
+import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
 
@@ -269,7 +270,7 @@ export function factsOf(
       shaper: text("shaper"),
       router: parseRouter(text("routes") ?? "", text("neighbours") ?? ""),
     },
-    upgrade: readableCheckpoint(text("upgrade")),
+    upgrade: usableState(UPGRADE_STATE, text("upgrade")),
     bootNeeds: parseBootNeeds((probe) => answer(probe)?.stdout ?? "", prefs?.loginServer ?? ""),
     awayAddresses: parsePlannedAbsence(text("spareHosts") ?? "").map(({ link0 }) => link0),
     firewall: {

@@ -5,6 +5,7 @@ import { FIND_LOST_LOG } from "../host/pve-database.ts";
 import type { ConfNode } from "./corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "./corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "./corosync/runtime.ts";
+import { CLUSTER_KEYS } from "./files/root-keys.ts";
 import { bootNeedsProbes } from "./guests/boot-needs.ts";
 import { HA_NOTE } from "./ha/disarm.ts";
 import { HA_MEMORY } from "./ha/memory.ts";
@@ -79,7 +80,7 @@ const PROBES = {
   ...PROTECTION_PROBES,
   copyJobs: file("/etc/pve/replication.cfg"),
   rootKey: file("/root/.ssh/id_rsa.pub"),
-  keysLetIn: file("/etc/pve/priv/authorized_keys"),
+  keysLetIn: file(CLUSTER_KEYS),
   ha: file(HA_RESOURCES),
   haNote: file(HA_NOTE),
   haMemory: file(HA_MEMORY),

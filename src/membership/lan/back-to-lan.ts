@@ -3,6 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { readAddresses, readLans } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import { ensureStep } from "../../host/step.ts";
+import type { Consent } from "../../host/ui.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { openCluster } from "../../pve/cluster.ts";
@@ -34,11 +35,7 @@ export interface ToLanResult {
  * Moves a cluster back to the LAN from which tailmox moved it, even if that move is unfinished. See nodes.ts for the
  * states.
  */
-export async function moveBackToLan(
-  host: Host,
-  options: { readonly yes: boolean; readonly dryRun: boolean },
-  ui: LanUi,
-): Promise<ToLanResult> {
+export async function moveBackToLan(host: Host, options: Consent, ui: LanUi): Promise<ToLanResult> {
   const cluster = openCluster(host);
   const { here } = cluster;
   const node = here.name;

@@ -2,6 +2,7 @@ import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { backupPath } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
+import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { assertSameNodes } from "../../pve/membership.ts";
@@ -15,10 +16,8 @@ import { type Contact, connectAll, findContact, readLeaveFacts } from "./facts.t
 import { planLeaving } from "./plan.ts";
 import { isStandalone } from "./standalone.ts";
 
-interface LeaveOptions {
+interface LeaveOptions extends Consent {
   readonly acceptRisks: readonly ("alone" | "away")[];
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 /** The `result` of `tailmox leave --json`. */

@@ -5,6 +5,7 @@ import type { Host } from "../../host/host.ts";
 import { backupPath } from "../../host/host.ts";
 import { RECEIVE_STREAM } from "../../host/programs.ts";
 import { applySteps, type Step } from "../../host/step.ts";
+import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import { isThere } from "../../pve/backups.ts";
 import type { Cluster } from "../../pve/cluster.ts";
@@ -34,12 +35,7 @@ import {
   untilVoting,
 } from "./steps.ts";
 
-interface QdeviceOptions {
-  readonly yes: boolean;
-  readonly dryRun: boolean;
-}
-
-interface AddOptions extends QdeviceOptions {
+interface AddOptions extends Consent {
   /** The address at which the nodes reach the QDevice host. The default is its tailnet address. */
   readonly address: string | undefined;
   readonly acceptRisks: readonly "guest"[];
@@ -119,11 +115,7 @@ export async function addQdevice(
 }
 
 /** Removes the QDevice, whoever set it up, and whatever a failed attempt has left. */
-export async function removeQdeviceHere(
-  cluster: Cluster,
-  options: QdeviceOptions,
-  ui: Ui,
-): Promise<QdeviceResult> {
+export async function removeQdeviceHere(cluster: Cluster, options: Consent, ui: Ui): Promise<QdeviceResult> {
   const phase = ui.progress.phase("Cluster", "checking all nodes");
   const { status, conf } = await readCluster(cluster);
   const address = qdeviceAddress(conf);

@@ -14,6 +14,7 @@ import { alignColumns, utcTime } from "../../format.ts";
 import { backupPath, type Host } from "../../host/host.ts";
 import type { Plan } from "../../host/step.ts";
 import { applySteps } from "../../host/step.ts";
+import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import {
@@ -35,12 +36,10 @@ import { changesOf, planMerge, type SideChange, wins } from "./compare-sides.ts"
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";
 import { isReconnected, planSplitBrain } from "./split-brain.ts";
 
-interface RecoverOptions {
+interface RecoverOptions extends Consent {
   /** A node of the side to keep after a split brain. */
   readonly keep: string | undefined;
   readonly acceptRisks: readonly ("alone" | "alive")[];
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 /** The `result` of `tailmox recover --json`. */

@@ -5,12 +5,10 @@ import type { Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide, stateError, usableState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
-import { goesThroughTunnel } from "../datacenter.ts";
+import { DATACENTER_CFG, goesThroughTunnel } from "../datacenter.ts";
 import { updatePveFile } from "../files/write.ts";
 import { BANDWIDTH_FILE, BANDWIDTH_STATE } from "./bandwidth.ts";
 import { FILES } from "./registry.ts";
-
-const DATACENTER_FILE = "/etc/pve/datacenter.cfg";
 
 /** The paths that a command deletes. A path with a placeholder in its name is given as its directory. */
 export function pathsDeletedBy(command: "leave" | "undo"): string[] {
@@ -33,7 +31,7 @@ export function planMigrationRevert(datacenter = "", record: string | undefined)
   const [line = "", setting = ""] = /^migration:[ \t]*(\S+)[ \t]*$\n?/m.exec(datacenter) ?? [];
   if (!goesThroughTunnel(setting)) return { kind: "nothing" };
   if (stateError(BANDWIDTH_STATE, record)) {
-    const warning = `The setting "migration: ${setting}" stays in ${DATACENTER_FILE}, because ${BANDWIDTH_FILE} has the previous one and cannot be read. That file stays too.`;
+    const warning = `The setting "migration: ${setting}" stays in ${DATACENTER_CFG}, because ${BANDWIDTH_FILE} has the previous one and cannot be read. That file stays too.`;
     return { kind: "unknown", warning };
   }
   const previous = usableState(BANDWIDTH_STATE, record)?.migration;
@@ -49,7 +47,7 @@ export function planMigrationRevert(datacenter = "", record: string | undefined)
 }
 
 export async function readMigrationRevert(reader: Reader): Promise<MigrationRevert> {
-  const [datacenter, record] = await Promise.all([reader.text(DATACENTER_FILE), reader.text(BANDWIDTH_FILE)]);
+  const [datacenter, record] = await Promise.all([reader.text(DATACENTER_CFG), reader.text(BANDWIDTH_FILE)]);
   return planMigrationRevert(datacenter, record);
 }
 
@@ -77,7 +75,7 @@ export async function planStateUndo(
       await host.change({ what: `remove ${paths.join(", ")}`, undo: "nothing" }, async (writer) => {
         const record = await writer.text(BANDWIDTH_FILE);
         // The setting comes first, so that an interrupted run still finds the record.
-        await updatePveFile(writer, DATACENTER_FILE, (text) => {
+        await updatePveFile(writer, DATACENTER_CFG, (text) => {
           const now = planMigrationRevert(text, record);
           return now.kind === "revert" ? now.datacenter : text;
         });

@@ -1,6 +1,5 @@
 import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";
-import { usableState } from "../../host/state-file.ts";
 import { nodeName } from "../membership.ts";
 
 /** It is in /etc/pve so that any node can resume the upgrade, also after the node that began it has rebooted. */
@@ -32,11 +31,6 @@ export const UPGRADE_STATE: StateFile<UpgradeCheckpoint> = {
     `set it aside (mv ${UPGRADE_RECORD} /root/). tailmox then no longer knows which guests to bring back, so do ` +
     "that yourself; see tailmox help upgrade",
 };
-
-/** For the health checks, which report a record that cannot be read separately (state-files.ts). */
-export function readableCheckpoint(text: string | undefined): UpgradeCheckpoint | undefined {
-  return usableState(UPGRADE_STATE, text);
-}
 
 const TRIAL_FILE = "/var/lib/tailmox/kernel-trial.json";
 

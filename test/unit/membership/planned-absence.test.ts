@@ -42,7 +42,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
   return { set, shown, noted: () => fake.transport.text(PLANNED_ABSENCE_FILE) };
 }
 
-test("spare hosts are noted for all members, added to those before, and taken out again", async () => {
+test("planned absences are recorded for all nodes, added to those before, and taken out again", async () => {
   const { set, noted } = five("100.64.0.9 gone\n100.64.0.4 pve4\n");
   expect(await set(["PVE5"])).toEqual({ outcome: "changed", cluster: "farm", spare: ["pve4", "pve5"] });
   expect(await noted()).toBe("# schemaVersion 1\n100.64.0.4 pve4\n100.64.0.5 pve5\n");
@@ -62,7 +62,7 @@ test("the plan says who may fail with all of them off, and that too many stop th
   ]);
 });
 
-test("that a host catches up at boot is noted where it was seen, and kept where nobody can look", async () => {
+test("that a host catches up at boot is noted where it was seen, and kept where it cannot be checked", async () => {
   const before = "100.64.0.1 pve1\n100.64.0.5 pve5 catches-up\n";
   const { set, noted } = five(before, Object.fromEntries(DROP_IN_FILES));
   expect(await set(["pve1", "pve5"])).toMatchObject({ outcome: "changed" });
@@ -72,6 +72,6 @@ test("that a host catches up at boot is noted where it was seen, and kept where 
   expect(await without.noted()).toBe("# schemaVersion 1\n100.64.0.1 pve1\n");
 });
 
-test("a name that no member has is refused", async () => {
+test("a name that no node has is refused", async () => {
   expect(five().set(["pve9"])).rejects.toMatchObject({ code: "E_NO_SUCH_NODE" });
 });

@@ -22,7 +22,7 @@ test("a key is found by what it is: behind options, and whatever its name", () =
   ]);
 });
 
-test("a node's own key goes, though it has another name, and a member's stays, though it has the node's", () => {
+test("a node's own key goes, though it has another name, and a node's stays, though it has the node's", () => {
   expect(keysOfNode(KEYS, { ...staying, node: "pve3", key: "ssh-rsa AAAA3=" })).toEqual(["ssh-rsa AAAA3="]);
   expect(keysOfNode(KEYS, { ...staying, node: "pve3" })).toEqual([]);
   expect(keysOfNode(KEYS, { ...staying, keys: ["ssh-rsa AAAA1="], node: "pve3" })).toEqual([

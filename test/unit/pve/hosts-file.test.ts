@@ -27,7 +27,7 @@ describe("hosts file", () => {
     expect(edited).toStartWith("192.168.1.20\tpve3.lan nas www.pve3   # by hand\n");
   });
 
-  test("lines of an earlier network go, for this host and a member, and other names on them stay", () => {
+  test("lines of an earlier network go, for this host and a node, and other names on them stay", () => {
     const text =
       "127.0.1.1 pve3.example.org pve3\n192.168.1.20 pve3.example.org pve3 pvelocalhost\n" +
       "192.168.2.20 pve1.example.org pve1\n10.20.1.1 pve3\n10.20.1.1 pve1\n2001:db8::2 pve3.example.org pve3\n";

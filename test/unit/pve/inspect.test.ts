@@ -69,7 +69,7 @@ totem {
   ]);
 });
 
-test("HA is told by this member, by another where this one takes no changes, and by none while /etc/pve hangs", () => {
+test("HA is told by this node, by another where this one takes no changes, and by none while /etc/pve hangs", () => {
   const shell = (name: string) => openHost({ ...fakeHost({}, {}).transport, name }, closedGate, noJournal);
   const shells = new Map(["pve1", "pve2", "pve3"].map((name) => [name, shell(name)]));
   const keeper = (different: Parameters<typeof clusterOf>[0]) =>

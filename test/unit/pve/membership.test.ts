@@ -25,7 +25,7 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     expect(await place("standalone-guests")).toEqual({ kind: "standalone", guests: 3, running: 1 });
   });
 
-  test("a member, alone and with others", async () => {
+  test("a node, alone and with others", async () => {
     const cluster = { name: "tailmox", quorate: true, qdevice: false, links: 1, provisional: false };
     const votes = (count: number) => ({ expectedVotes: count, presentVotes: count });
     expect(await place("one-member")).toEqual({
@@ -42,7 +42,7 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     });
   });
 
-  test("a third vote counts, and is no member", async () => {
+  test("a QDevice counts, and is no node", async () => {
     expect(await place("third-vote")).toMatchObject({
       cluster: { qdevice: true, expectedVotes: 3, presentVotes: 3, members: [pve(1), pve(2)] },
     });
@@ -53,14 +53,14 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     expect(["NA,NV,NMW", "NR"].map(other)).toEqual(["NA,NV,NMW", "NR"]);
   });
 
-  test("without quorum it is a member, and the other one is away", async () => {
+  test("without quorum it is a node, and the other one is away", async () => {
     expect(await place("no-quorum")).toMatchObject({
       kind: "member",
       cluster: { quorate: false, expectedVotes: 2, presentVotes: 1, members: [pve(1, away), pve(2)] },
     });
   });
 
-  test("a member that may be off is off on purpose only while its sshd does not answer", async () => {
+  test("a node that may be off is off on purpose only while its sshd does not answer", async () => {
     const host = recordedHost(`${release}/three-members`);
     const awayWith = async (port: string) => {
       const status = recorded(`${release}/three-members`, "pvecm status");
@@ -80,7 +80,7 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     expect([await awayWith("silent"), await awayWith("open")]).toEqual([["pve3"], []]);
   });
 
-  test("while corosync is down it is still a member, with no votes present", async () => {
+  test("while corosync is down it is still a node, with no votes present", async () => {
     const status = recorded(`${release}/no-quorum`, "pvecm status ~corosync-down").stdout;
     expect(parsePvecmStatus(status)).toBeUndefined();
     const conf = await recordedHost(`${release}/three-members`).text("/etc/pve/corosync.conf");
@@ -97,7 +97,7 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     expect(place("not-mounted")).rejects.toMatchObject({ code: "E_PVE_DOWN" });
   });
 
-  test("a member whose corosync.conf is missing for a moment is not taken for a standalone host", () => {
+  test("a node whose corosync.conf is missing for a moment is not taken for a standalone host", () => {
     const restarting = { ...recordedHost(`${release}/three-members`), list: async () => [".members"] };
     const { text } = restarting;
     const early = {

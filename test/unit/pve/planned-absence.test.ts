@@ -31,13 +31,13 @@ function joining(of: ClusterStatus) {
 
 const seen = { catchesUp: true };
 
-describe("with a member that is off on purpose", () => {
-  test("a host joins, and its plan counts that member, too", () => {
+describe("with a node that is off on purpose", () => {
+  test("a host joins, and its plan counts that node, too", () => {
     const four = farm(4, { 4: seen });
     expect(joining(four)).toMatchObject({ kind: "join", cluster: four });
   });
 
-  test("no host joins while another member is missed", () => {
+  test("no host joins while another node is missed", () => {
     expect(joining(farm(7, { 6: undefined, 7: seen }))).toMatchObject({
       refusal: { why: "cluster not whole" },
     });

@@ -85,7 +85,7 @@ describe.each(RELEASES)("a member with %s", (release) => {
     expect(facts.packages.get("corosync")).toStartWith("3.1.");
   });
 
-  test("with a firewall, HA, and a copy that fails", async () => {
+  test("with a firewall, HA, and a replication job that fails", async () => {
     const facts = await factsIn(`${release}/in-use`);
     expect(facts.firewall.cluster).toMatchObject({ enabled: false, policyIn: "DROP" });
     expect(facts.firewall.cluster.management).toHaveLength(1);
@@ -139,7 +139,7 @@ test("a second address in the network that migrations are bound to is found, whe
   expect(find("replication: network=10.9.0.0/24\n", "100.64.0.1")).toHaveLength(1);
 });
 
-test("copies that replication made are late by the schedule of their job", async () => {
+test("replicas are late by the schedule of their job", async () => {
   const host = recordedHost("pve9/replicated");
   const state = (await host.text("/var/lib/pve-manager/pve-replication-state.json")) ?? "";
   const jobs = (await host.text("/etc/pve/replication.cfg")) ?? "";

@@ -19,13 +19,13 @@ function member(pvecmStatus: string) {
 }
 
 describe("removing a host from the node list", () => {
-  test("on a quorate member is one command", async () => {
+  test("on a quorate node is one command", async () => {
     const { fake, host } = member(status("Yes", 2, 3));
     await removeNode(host, pve3);
     expect(fake.changes).toEqual(["run pvecm delnode pve3"]);
   });
 
-  test("on a member with 1 of 2 votes lowers the expected votes first", async () => {
+  test("on a node with 1 of 2 votes lowers the expected votes first", async () => {
     const { fake, host } = member(status("No", 1, 2));
     await removeNode(host, pve2);
     expect(fake.changes).toEqual(["run pvecm expected 1", "run pvecm delnode pve2"]);
@@ -38,7 +38,7 @@ describe("removing a host from the node list", () => {
     expect(fake.changes).toEqual([]);
   });
 
-  test("leaves a healthy member of the same name alone, and one that is gone already", async () => {
+  test("leaves a healthy node of the same name alone, and one that is gone already", async () => {
     const { fake, host } = member(status("Yes", 3, 3));
     await expect(removeNode(host, { ...pve3, address: "100.64.0.9" })).rejects.toMatchObject({
       code: "E_DELNODE",

@@ -17,7 +17,7 @@ import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 const VERSIONS = { pve8: "8.4.21", pve9: "9.2.11" } as const;
 
 describe.each(RELEASES)("%s says", (release) => {
-  test("which version it is, here and on another member", async () => {
+  test("which version it is, here and on another node", async () => {
     const text = recorded(`${release}/standalone`, "pveversion").stdout;
     expect(parsePveVersion(text)).toEqual({ version: VERSIONS[release], major: Number(release.at(-1)) });
     // Without /etc/pve, too.

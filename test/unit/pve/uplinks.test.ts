@@ -34,7 +34,7 @@ test("a line that is known is measured with little data, any other with no more 
   expect(limitsFor("home", "new", measured).megabytes).toBe(200);
 });
 
-describe("what the members measured", () => {
+describe("what the nodes measured", () => {
   test("makes of each host the fastest that was seen of it", () => {
     expect(measured.lines.home).toMatchObject({ up: 40, down: 200, router: "02:00:00:00:00:01" });
     expect(measured.lines.vps).toMatchObject({ up: 900, down: 850, how: "measured", router: null });
@@ -79,7 +79,7 @@ test("a host of which nothing is known has no shape", () => {
   expect(shapeOf("new", measured)).toBeUndefined();
 });
 
-test("hosts that are no members any more are forgotten", () => {
+test("hosts that are no nodes any more are forgotten", () => {
   const left: Uplinks = onlyOf(["home", "vps"], measured);
   expect(Object.keys(left.lines)).toEqual(["home", "vps"]);
   expect(left.ways).toHaveLength(2);

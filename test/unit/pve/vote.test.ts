@@ -8,7 +8,7 @@ const confIn = async (state: string) =>
 const TWO = await confIn("removed");
 const VOTED = await confIn("third-vote");
 
-test("a third vote stands in corosync.conf as Proxmox writes it, byte for byte", () => {
+test("a QDevice stands in corosync.conf as Proxmox writes it, byte for byte", () => {
   expect(qdeviceAddress(TWO)).toBeUndefined();
   expect(qdeviceAddress(VOTED)).toBe("192.168.1.14");
   const version = (text: string) => /config_version: (\d+)/.exec(text)?.[0] ?? "";

@@ -2,7 +2,8 @@ import { expect, spyOn, test } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
 import * as interrupt from "../../../src/host/interrupt.ts";
 import type { RunResult } from "../../../src/host/run.ts";
-import { readableCheckpoint, UPGRADE_RECORD } from "../../../src/pve/state/upgrade.ts";
+import { usableState } from "../../../src/host/state-file.ts";
+import { UPGRADE_RECORD, UPGRADE_STATE } from "../../../src/pve/state/upgrade.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { LOADER, offerKernel } from "../../sim/programs/upgrade.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
@@ -88,7 +89,7 @@ export function reboots(sim: Simulator): string[] {
 }
 
 export function checkpoint(sim: Simulator) {
-  return readableCheckpoint(sim.node("pve1").read(UPGRADE_RECORD));
+  return usableState(UPGRADE_STATE, sim.node("pve1").read(UPGRADE_RECORD));
 }
 
 /** No node has rebooted, every guest runs where it belongs, and pve2's HA and boot loader are as before. */

@@ -84,7 +84,7 @@ test("of changes that did not arrive whole none is made", async () => {
   expect(await isThere(change.path)).toBe(false);
 });
 
-test("a member keeps the folder of its last guest, which Proxmox would not make again", async () => {
+test("a node keeps the folder of its last guest, which Proxmox would not make again", async () => {
   await put("nodes/pve1/pve-ssl.pem", "");
   const last = [
     { path: "nodes/pve1/qemu-server/100.conf", was: "name: web\n", is: undefined },
