@@ -6,7 +6,7 @@ import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
 import { catchUpFix, STAYS_BEHIND } from "../pve/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../pve/state/planned-absence.ts";
-import { type ClusterNode } from "../pve/types.ts";
+import type { ClusterNode } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
 import { currentVoters, formatVoters, votesOfVoters } from "./votes.ts";
 

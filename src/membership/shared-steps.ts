@@ -1,4 +1,4 @@
-import { type Host } from "../host/host.ts";
+import type { Host } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
 import type { Progress } from "../host/ui.ts";
 import { makeBackups } from "../pve/backups.ts";

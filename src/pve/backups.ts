@@ -88,8 +88,8 @@ export async function readyDatabase(writer: Writer, directory: string): Promise<
 export async function digestPve(writer: Writer): Promise<string> {
   // This leaves out the files that pmxcfs generates, and those that the HA services rewrite every few seconds.
   const excluded = [".*", "lrm_status*", "manager_status*"].flatMap((name) => ["!", "-name", name]);
-  const argv: Argv = ["find", "/etc/pve", "-xdev", "-type", "f", ...excluded, "-exec", "sha256sum", "{}", "+"];
-  const { stdout } = await writer.run(argv, { timeoutMs: 60_000 });
+  const find: Argv = ["find", "/etc/pve", "-xdev", "-type", "f", ...excluded];
+  const { stdout } = await writer.run([...find, "-exec", "sha256sum", "{}", "+"], { timeoutMs: 60_000 });
   const lines = stdout.split("\n").filter(Boolean);
   return `${lines.sort((a, b) => a.slice(64).localeCompare(b.slice(64))).join("\n")}\n`;
 }

@@ -7,7 +7,7 @@ import { TRY_PORTS } from "../host/programs.ts";
 import { parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
 import { readPvecmStatus } from "./pvecm.ts";
-import { type PvecmStatus } from "./quorum.ts";
+import type { PvecmStatus } from "./quorum.ts";
 import { isYoung } from "./state/created.ts";
 import { LAN_RECORD, movingTo } from "./state/lan-move.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "./state/planned-absence.ts";

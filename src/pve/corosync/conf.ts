@@ -183,7 +183,8 @@ export function withNode(text: string, section: string, address: string): string
 function findNode(lines: readonly ConfLine[], name: string): ConfSection | undefined {
   return lines
     .filter((line) => line.kind === "pair")
-    .find(({ section, key, value }) => section.name === "node" && key === "name" && value.text === name)?.section;
+    .find(({ section, key, value }) => section.name === "node" && key === "name" && value.text === name)
+    ?.section;
 }
 
 function withoutSection(lines: readonly ConfLine[], section: ConfSection | undefined): ConfLine[] {
@@ -322,7 +323,10 @@ function newPair(lines: readonly ConfLine[], section: ConfSection, key: string, 
   const indent = neighbour ? indentOf(neighbour) : `${indentOf(opening)}  `;
   const head = `${indent}${key}: `;
   const empty = { start: head.length, end: head.length, text: "" };
-  return withValue({ kind: "pair", section, key, text: head + lineEnd(neighbour ?? opening), value: empty }, value);
+  return withValue(
+    { kind: "pair", section, key, text: head + lineEnd(neighbour ?? opening), value: empty },
+    value,
+  );
 }
 
 /** Appends an interface section for link 0 to a totem section that has none. */

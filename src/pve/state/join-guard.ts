@@ -59,7 +59,9 @@ async function withAllBackups(reader: Reader, armed: Armed): Promise<Armed> {
 /** When an armed rollback starts. After a reboot, the boot timer applies. */
 export function whenItFires({ firesAt }: Armed): string {
   const time = new Date(firesAt);
-  return time.getTime() > clock.now() ? `at ${time.toTimeString().slice(0, 8)}` : `${AFTER_BOOT_S} s after boot`;
+  return time.getTime() > clock.now()
+    ? `at ${time.toTimeString().slice(0, 8)}`
+    : `${AFTER_BOOT_S} s after boot`;
 }
 
 /** Tells the user about an armed rollback and what to do. Returns undefined if there is none. */
