@@ -16,6 +16,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   monitor: async () => (await import("./monitor.ts")).benchMonitor,
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
   copy: async () => (await import("./copy.ts")).benchCopy,
+  failover: async () => (await import("./failover.ts")).benchFailover,
 };
 
 const asked = process.argv.slice(2);
