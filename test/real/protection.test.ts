@@ -42,7 +42,11 @@ const FAILOVER = "failover pve1 --accept-risk node-is-off alive missing-data";
 
 const listed = z.object({
   guests: z.array(
-    z.object({ guest: z.string(), name: z.string().nullable(), failover: z.object({ verdict: z.string() }) }),
+    z.object({
+      guest: z.string(),
+      name: z.string().nullable(),
+      protection: z.object({ verdict: z.string() }),
+    }),
   ),
 });
 const tested = z.object({ guests: z.array(z.object({ guest: z.string(), ok: z.boolean() })) });
@@ -60,9 +64,9 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     return z.object({ result: schema }).parse(JSON.parse(output)).result;
   }
   const verdictsOn = async (host: string) =>
-    (await resultOf(host, "replicate", listed)).guests.map(({ guest, failover }) => [
+    (await resultOf(host, "replicate", listed)).guests.map(({ guest, protection }) => [
       guest,
-      failover.verdict,
+      protection.verdict,
     ]);
   const configOf = (host: string, id: string) => lab.sh(host, `cat /etc/pve/nodes/${host}/*/${id}.conf`);
   const hasContainer = (host: string) => lab.holds(host, "lxc-info -sHn 120 | grep RUNNING");
@@ -104,7 +108,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     for (const id of ALL) originals.set(id, await configOf("pve1", id));
     await lab.tailmox("pve1", "replicate");
     expect(await verdictsOn("pve1")).toEqual(Object.entries(GUESTS).map(([id, [verdict]]) => [id, verdict]));
-    expect(await findingsOn(lab, "pve1")).toContain("guest-not-protected");
+    expect(await findingsOn(lab, "pve1")).toContain("guest-cannot-start");
   });
 
   test("the test failover passes for exactly the guests that were predicted to start", async () => {
@@ -123,7 +127,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
     await lab.tailmox("pve2", "replicate");
     const { guests } = await resultOf("pve2", "replicate", listed);
-    expect(guests.map(({ name, failover }) => [name, failover.verdict])).toEqual(
+    expect(guests.map(({ name, protection }) => [name, protection.verdict])).toEqual(
       Object.entries(GUESTS).map(([id, [verdict]]) => [`guest${id}`, verdict]),
     );
   });
