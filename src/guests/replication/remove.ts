@@ -60,10 +60,12 @@ export async function planRemoval(cluster: Cluster, { guests, target, keep }: Re
     );
     const isOurs = ({ name }: Snapshot) => name.startsWith(initialSyncPrefix(target));
     const hasSnapshots = removal.datasets.some((name) => onSource.get(name)?.snapshots.some(isOurs));
-    if (replicas.length === 0 && !hasSnapshots && !running.includes(removal)) continue;
+    const isGone = replicas.length === 0 && !running.includes(removal);
+    const orphans = isGone ? await orphanPrefixes(cluster, config, removal, onSource) : [];
+    if (isGone && !hasSnapshots && orphans.length === 0) continue;
     const names = replicas.map(({ name, used }) => `${name} (${size(used)})`).join(", ");
     const step = stopStep(cluster, removal, `, and delete its replica there${names && `: ${names}`}`, () =>
-      deleteReplicas(cluster, removal, targetNode),
+      deleteReplicas(cluster, removal, targetNode, orphans),
     );
     // Clones are deleted before their templates.
     if (replicas.some(({ origin }) => origin !== undefined)) steps.unshift(step);
@@ -134,6 +136,31 @@ async function classify(
   };
 }
 
+/**
+ * Finds the snapshots of deleted jobs that no other node has, as a removal leaves them if it is interrupted after it has
+ * destroyed the replica. A replica that was left with --keep still needs its snapshot, so every node has to answer.
+ */
+async function orphanPrefixes(
+  cluster: Cluster,
+  config: ClusterConfig,
+  { source, datasets }: Removal,
+  onSource: Datasets,
+): Promise<string[]> {
+  const jobsIn = (all: Datasets) =>
+    datasets
+      .flatMap((name) => all.get(name)?.snapshots ?? [])
+      .flatMap(({ name }) => parseJobSnapshot(name)?.job ?? []);
+  const deleted = jobsIn(onSource).filter((job) => !jobsOf(config).some(({ id }) => id === job));
+  if (deleted.length === 0) return [];
+  const needed = new Set<string>();
+  const others = await cluster.tryNodes([...config.members.keys()].filter((name) => name !== source.name));
+  for (const reached of others.values()) {
+    if (reached.kind !== "host") return [];
+    for (const job of jobsIn(await reached.host.zfs.datasets(datasets))) needed.add(job);
+  }
+  return deleted.filter((job) => !needed.has(job)).map(jobPrefix);
+}
+
 function assertNoClones(
   { guest, target }: ReplicaId,
   replicas: readonly Dataset[],
@@ -197,12 +224,21 @@ async function releaseAll({ source, target, datasets }: Removal): Promise<string
   return `stopped; the replica stays on ${target}`;
 }
 
-async function deleteReplicas(cluster: Cluster, removal: Removal, target: PveNode): Promise<string> {
+async function deleteReplicas(
+  cluster: Cluster,
+  removal: Removal,
+  target: PveNode,
+  orphans: readonly string[],
+): Promise<string> {
   const { source, datasets } = removal;
   for (const dataset of datasets) await target.zfs.endReceiver(dataset);
   const config = await cluster.config();
   const { replicas, others, onSource } = await classify(config, removal, target);
-  const prefixes = [initialSyncPrefix(target.name), ...(removal.job ? [jobPrefix(removal.job)] : [])];
+  const prefixes = [
+    initialSyncPrefix(target.name),
+    ...orphans,
+    ...(removal.job ? [jobPrefix(removal.job)] : []),
+  ];
   for (const dataset of replicas) {
     // After an earlier --keep, only the common snapshot's name still says which job there was.
     const volume = onSource.get(dataset.name);

@@ -161,12 +161,23 @@ test("all guests means the jobs and initial syncs to that node, and named guests
     expect(await titles(["101", "102"])).toEqual(["stop replicating guest 101 to pve2"]);
   }));
 
+test("removing one replica again leaves the snapshot that another one, which was kept, still needs", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve3"] });
+    await sim.run("pve1", remove({ target: "pve3", keep: true }));
+    expect(await sim.run("pve1", remove())).toMatchObject({ outcome: "nothing to do" });
+    await sim.crash("pve3");
+    expect(await sim.run("pve1", remove())).toMatchObject({ outcome: "nothing to do" });
+    expect(snapshotsOn(sim, "pve1")).toHaveLength(1);
+  }));
+
 test("a second run completes a removal that was killed, and the guest can be replicated again", async () => {
   const kills = await killAtEachChange({}, async (sim, interrupted) => {
     await sim.addGuest("100", { replicas: ["pve2"] });
     await interrupted("pve3", remove());
     await sim.run("pve3", remove());
     expect([hasDisk(sim, "pve1"), hasDisk(sim, "pve2"), jobsText(sim)]).toEqual([true, false, ""]);
+    expect(snapshotsOn(sim, "pve1")).toEqual([]);
     await sim.run("pve3", replicate());
     await untilSynced(sim);
     expect(diskOn(sim, "pve2").data).toEqual(diskOn(sim, "pve1").data);
