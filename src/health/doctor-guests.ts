@@ -1,14 +1,21 @@
-/** The part of `tailmox doctor` that checks whether the replicated guests would start. */
+/** The part of `tailmox doctor` that checks whether the replicated guests would start, and what failovers left out. */
 
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
+import { parseState } from "../host/state-file.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import { describeLeftOut, listLeftOut, readRecordedGuests } from "../pve/guests/left-out.ts";
 import { NODE_PROBES, parseNodeFacts } from "../pve/guests/node-facts.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
 import type { Inspection } from "../pve/inspect.ts";
+import type { ClusterFacts } from "../pve/node-facts.ts";
+import { unreadable } from "../pve/probed-state.ts";
 import { planSnippets } from "../pve/replication/snippets.ts";
+import { ADJUSTMENTS_STATE } from "../pve/state/adjustments.ts";
+import { isOpen } from "../pve/state/failovers.ts";
 import { guestFindings } from "./checks/guests.ts";
+import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 import type { GuestConfigs } from "./guest-configs.ts";
 import { assessProtection } from "./guest-protection.ts";
@@ -17,10 +24,10 @@ import { assessProtection } from "./guest-protection.ts";
 export async function readGuestFindings(
   cluster: Cluster,
   { facts, shells }: Inspection,
-  configs: GuestConfigs | undefined,
+  configs: GuestConfigs,
   withinMs: number,
 ): Promise<Finding[]> {
-  if (!configs?.cluster.jobs.length) return [];
+  if (configs.cluster.jobs.length === 0) return [];
   const nodes = await Promise.all(
     facts.members.map(async ({ name }) => {
       const shell = shells.get(name);
@@ -40,6 +47,31 @@ export async function readGuestFindings(
   });
   const late = nodes.flatMap(({ name, hardware }) => (shells.has(name) && !hardware ? name : []));
   return [...(await Promise.all(findings)), ...(late.length > 0 ? [unchecked(late)] : [])];
+}
+
+/** The records may contain secrets, so the monitor does not read them. Call this only if /etc/pve responds. */
+export async function readLeftOutFindings(cluster: Cluster, { members }: ClusterFacts): Promise<Finding[]> {
+  const text = await cluster.here.text(ADJUSTMENTS_STATE.path);
+  const damaged = unreadable(ADJUSTMENTS_STATE, text);
+  if (text === undefined || damaged.length > 0) return damaged.map((file) => findingOf(file, []));
+  const records = parseState(ADJUSTMENTS_STATE, text)?.records ?? [];
+  const guests = await readRecordedGuests(await cluster.config(), records);
+  const failovers = members.find(({ here }) => here)?.failovers?.takeovers.filter(isOpen) ?? [];
+  return listLeftOut(records, guests).flatMap((one): Finding[] => {
+    const { guest, node, home, changes } = one;
+    const canFailBack =
+      members.some(({ name, isRead }) => name === node && isRead) &&
+      !failovers.some(({ lost }) => lost === node);
+    const isAway = changes.length > 0 && home !== node;
+    if (isAway && !canFailBack) return [];
+    const { message: what, fix } = describeLeftOut(one);
+    const why =
+      changes.length > 0
+        ? "A failover changed that, so that the guest could start. The failback restores it, and restarts the guest."
+        : "No guest refers to that disk, so it is neither replicated nor backed up.";
+    const level = isAway || home === undefined ? "advice" : "danger";
+    return [{ id: "left-out", level, guest, members: [node], what, why, fix }];
+  });
 }
 
 function unchecked(members: readonly string[]): Finding {

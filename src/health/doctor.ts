@@ -10,7 +10,7 @@ import type { ClusterFacts } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
-import { readGuestFindings } from "./doctor-guests.ts";
+import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
 import { CONFIG_PROBES, parseGuestConfigs } from "./guest-configs.ts";
 import { doctorLines, standaloneLines } from "./report.ts";
@@ -28,7 +28,7 @@ export interface Diagnosis {
 
 /** Inspects every node, waiting at most `withinMs` for each of two questions, and finds what is wrong. It changes nothing. */
 export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promise<Diagnosis> {
-  const [inspection, local, configs] = await Promise.all([
+  const [inspection, local, gathered] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
     readLocalStateFindings(cluster.here),
     gather(cluster.here, CONFIG_PROBES, withinMs),
@@ -39,8 +39,14 @@ export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promi
     return { findings, lines: standaloneLines(findings), result, inspection };
   }
   const { facts } = inspection;
-  const guests = await readGuestFindings(cluster, inspection, parseGuestConfigs(configs?.answers), withinMs);
-  const findings = diagnose(facts, [...CHECKS, () => local, () => guests]);
+  const configs = parseGuestConfigs(gathered?.answers);
+  const guests = configs
+    ? await Promise.all([
+        readGuestFindings(cluster, inspection, configs, withinMs),
+        readLeftOutFindings(cluster, facts),
+      ])
+    : [];
+  const findings = diagnose(facts, [...CHECKS, () => local, () => guests.flat()]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 

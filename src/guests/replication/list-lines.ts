@@ -60,9 +60,12 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
   return [
     ...syncs.map(({ target, words }) => `${target}: initial sync, ${words}`),
     ...new Set(reasons.map(({ why }) => why)),
-    ...replicas.flatMap(({ place, job, enabled, failed }) => [
+    ...replicas.flatMap(({ place, job, enabled, failed, paused }) => [
       ...(failed ? [`!! the last run of job ${job} to ${place} failed`] : []),
-      ...(enabled || syncs.some(({ target }) => target === place) ? [] : [`!! job ${job} is disabled`]),
+      ...(paused ? [`job ${job} is paused until the unreplicated changes on ${place} are saved`] : []),
+      ...(enabled || paused || syncs.some(({ target }) => target === place)
+        ? []
+        : [`!! job ${job} is disabled`]),
     ]),
     ...(backup?.failed ? [`!! the last backup${where} failed`] : []),
     ...(backup?.time && protection?.source !== "backup"
@@ -88,10 +91,11 @@ function summary(rows: readonly GuestRow[]): string[] {
 
 /** Guests with the same fix share a line. The fixes of an unreachable node's guests would have to be run on that node. */
 function fixes(rows: readonly GuestRow[]): string[] {
-  const all = rows.flatMap(({ guest, answered, protection, firstCopies: syncs }) => {
+  const all = rows.flatMap(({ guest, answered, protection, replicas, firstCopies: syncs }) => {
+    const isPaused = replicas.some(({ place, paused }) => paused && place === protection?.node);
     const isWaiting = protection?.source === "none" && (syncs.length > 0 || protection.verdict === "unknown");
     const problems =
-      protection && answered && !isWaiting
+      protection && answered && !isWaiting && !isPaused
         ? [...protection.obstacles, ...protection.adjustments.filter(({ risky }) => risky)]
         : [];
     const texts = new Set([...syncs, ...problems].flatMap(({ fix }) => fix ?? []));

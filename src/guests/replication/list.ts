@@ -21,6 +21,7 @@ import { isShared } from "../../pve/guests/storage.ts";
 import { file } from "../../pve/node-probes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { FAILOVERS_FILE, isOpen, parseFailovers } from "../../pve/state/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../pve/state/initial-syncs.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */
@@ -44,6 +45,8 @@ interface Replica extends RecoveryPoint {
   readonly enabled: boolean;
   /** This is present if only the replica's node could tell its age, and that node does not answer. */
   readonly answered?: false;
+  /** This is present while the job must stay disabled, because a failover has yet to save the changes on that node. */
+  readonly paused?: true;
 }
 
 interface RecoveryPoint {
@@ -57,9 +60,12 @@ interface RecoveryPoint {
 
 export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
   const config = await cluster.config();
-  const [facts, guests, reached] = await Promise.all([
+  const [facts, guests, failovers, reached] = await Promise.all([
     readClusterFacts(cluster.here),
     Promise.all([...config.homes.keys()].map((id) => readSetup(config, id))),
+    cluster.here
+      .text(FAILOVERS_FILE)
+      .then((text) => parseFailovers(text ?? "")?.takeovers.filter(isOpen) ?? []),
     cluster.tryNodes([...new Set([cluster.here.name, ...config.members.keys()])]),
   ]);
   const hosts = new Map<string, Reader>(
@@ -97,7 +103,15 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
     const replicas = jobsOf(config, id).map(({ id: job, target, isEnabled: enabled }): Replica => {
       const { time = null, ok = true } =
         own.find((one) => one.kind === "replica" && one.place === target) ?? {};
-      const replica = { place: target, time, failed: !ok, job, enabled };
+      const isPaused = failovers.some((one) => one.guest === id && one.lost === target);
+      const replica = {
+        place: target,
+        time,
+        failed: !ok,
+        job,
+        enabled,
+        ...(isPaused && { paused: true as const }),
+      };
       const { datasets } = nodes.find(({ name }) => name === target) ?? {};
       if (guest && datasets) return { ...replica, time: lastSync(guest, datasets) };
       return time === null ? { ...replica, answered: false } : replica;

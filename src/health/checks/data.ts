@@ -55,7 +55,7 @@ function lostLog(name: string): Finding {
 }
 
 /** A replication run overwrites its target. That is harmless only where the target protects its unreplicated data. */
-function runAdvice(members: ClusterFacts["members"], target: string, advice: string): string {
+export function runAdvice(members: ClusterFacts["members"], target: string, advice: string): string {
   if (members.find(({ name }) => name === target)?.protection?.isRunning) return advice;
   return (
     `${advice}. That run erases any changes that exist only on ${target}. ` +

@@ -1,10 +1,16 @@
+import { utcTime } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
 import type { ClusterFacts as GuestFacts } from "../../pve/guests/cluster-facts.ts";
 import type { NodeFacts } from "../../pve/guests/node-facts.ts";
 import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { isOpen } from "../../pve/state/failovers.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
+import { runAdvice } from "./data.ts";
+
+const DAY_MS = 86_400_000;
 
 /**
  * Finds the guests that a failover would not start as they are. A replication job shows that somebody means to protect
@@ -17,6 +23,7 @@ export function guestFindings(
   nodes: readonly NodeFacts[],
   protections: readonly GuestProtection[],
 ): Finding[] {
+  const failovers = members.find(({ here }) => here)?.failovers?.takeovers.filter(isOpen) ?? [];
   return protections.flatMap(({ guest, assessment }): Finding[] => {
     const { id, home, title } = guest;
     const { node, source, obstacles, adjustments, unknowns } = assessment;
@@ -31,6 +38,8 @@ export function guestFindings(
     if (targets.length === 0 || !there?.hardware) return [];
     // A guest whose first replica is still on its way has not lost anything.
     if (source.kind === "none" && (isSyncing || isUntried)) return [];
+    // Its job must stay paused until the unreplicated changes on that node are saved, which is a finding of its own.
+    if (failovers.some((one) => one.guest === id && one.lost === node)) return [];
 
     const about = { guest: id, members: [home, ...targets], fix: fixesOf(assessment).join(". Also: ") };
     const problems = source.kind === "none" && !there.datasets ? [] : problemsOf(assessment);
@@ -54,6 +63,20 @@ export function guestFindings(
           why: "It has a replication job, but a failover would not start it.",
         },
       ];
+    const job = jobs.find(({ target }) => target === node);
+    if (source.kind === "replica" && job && !isSyncing && !jobs.some(({ isEnabled }) => isEnabled)) {
+      return [
+        {
+          ...about,
+          id: "replication-disabled",
+          // A short pause is usually deliberate.
+          level: clock.now() - source.syncedMs > DAY_MS ? "danger" : "advice",
+          what: `replication job ${job.id} of ${title} is disabled, and its replica is from ${utcTime(source.syncedMs)} UTC`,
+          why: `If ${home} fails, all changes since then are lost.`,
+          fix: runAdvice(members, node, `on ${home}: pvesr enable ${job.id}`),
+        },
+      ];
+    }
     if (reasons !== "") {
       // The owner may have excluded a disk on purpose, and a new one arrives with the next run.
       const level = adjustments.some(({ kind }) => kind === "script") ? "danger" : "advice";

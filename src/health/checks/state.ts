@@ -28,7 +28,7 @@ export async function readLocalStateFindings(here: Reader): Promise<Finding[]> {
   return found.flat().map((file) => findingOf(file, []));
 }
 
-function findingOf({ message, likely, fix }: UnreadableFile, members: readonly string[]): Finding {
+export function findingOf({ message, likely, fix }: UnreadableFile, members: readonly string[]): Finding {
   const why = `${likely.charAt(0).toUpperCase()}${likely.slice(1)}. Commands that need it will fail.`;
   return { id: "state-file", level: "danger", members, what: message, why, fix };
 }

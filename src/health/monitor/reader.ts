@@ -31,6 +31,9 @@ export const ROUND_S = 60;
 const PARTS = ["now", "often", "seldom"] as const;
 type Part = (typeof PARTS)[number];
 
+/** No probe may take longer, because the reader notices no change of the membership while it waits. */
+const LONGEST_S = 15;
+
 const NOW = ["quorum", "stats", "units", "uptime", "init"];
 const OFTEN = [
   "moves",
@@ -66,7 +69,11 @@ export function readerProgram({
   const gather = gatherArgv({}, "").slice(0, -1);
   const argsOf = (part: Part) => {
     const chosen = probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
-    return gatherArgv(Object.fromEntries(chosen), "")
+    const limited = chosen.map(([name, { argv, seconds }]) => [
+      name,
+      { argv, seconds: Math.min(seconds, LONGEST_S) },
+    ]);
+    return gatherArgv(Object.fromEntries(limited), "")
       .slice(gather.length + 1)
       .map(quote)
       .join(" ");

@@ -1,13 +1,18 @@
 import { expect, test } from "bun:test";
+import { listReplicas } from "../../../src/guests/replication/list.ts";
+import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
+import { ADJUSTMENTS_STATE } from "../../../src/pve/state/adjustments.ts";
+import { isOpen } from "../../../src/pve/state/failovers.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { failing, failover, records } from "../guests/failover/on-simulator.ts";
 
 const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 
-async function findings(sim: Simulator) {
+async function findings(sim: Simulator, ids = /^guest/) {
   const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
-  return findings.filter(({ id }) => id.startsWith("guest"));
+  return findings.filter(({ id }) => ids.test(id));
 }
 
 function append(sim: Simulator, path: string, text: string): void {
@@ -81,4 +86,47 @@ test("--fix copies a missing hookscript, and leaves HA armed", () =>
     expect(sim.node("pve2").read("/var/lib/vz/snippets/hook.sh")).toBe("#!/bin/sh\n");
     expect(await findings(sim)).toEqual([]);
     expect(sim.logged(/disarm-ha/)).toEqual([]);
+  }));
+
+test("a disabled job is advice on the first day, and a danger afterwards", () =>
+  withReplica(async (sim) => {
+    sim
+      .node("pve1")
+      .write(JOBS, sim.node("pve1").read(JOBS)?.replace("target pve2", "target pve2\n\tdisable"));
+    const disabled = { id: "replication-disabled", fix: "on pve1: pvesr enable 100-0" };
+    expect(await findings(sim, /disabled/)).toMatchObject([{ ...disabled, level: "advice" }]);
+    for (const snapshot of sim.node("pve2").volumes.get("rpool/data/vm-100-disk-0")?.snapshots ?? [])
+      Object.assign(snapshot, { name: `__replicate_100-0_${sim.seconds - 25 * 3_600}__` });
+    expect(await findings(sim, /disabled/)).toMatchObject([{ ...disabled, level: "danger" }]);
+  }));
+
+test("nobody is told to enable the job that a failover has paused", () =>
+  withReplica(async (sim) => {
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    failing(sim, /zfs (?:snapshot|hold|clone|send)/);
+    await sim.boot("pve1");
+    expect(records(sim).filter(isOpen)).toHaveLength(1);
+    expect(await findings(sim, /^guest|disabled/)).toEqual([]);
+    sim.node("pve1").volumes.clear();
+    expect(await findings(sim, /^guest|disabled/)).toEqual([]);
+    const list = listLines(await sim.run("pve3", listReplicas), sim.clock.now()).join("\n");
+    expect(list).toContain("job 100-0 is paused until the unreplicated changes on pve1 are saved");
+    expect(list).not.toContain("Fix");
+  }));
+
+test("what a failover has left out is reported once the guest can fail back, and so is a damaged record", () =>
+  withReplica(async (sim) => {
+    append(sim, CONFIG, "usb0: host=1a86:7523\n");
+    await sim.wait(2_000);
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    expect(await findings(sim, /left-out/)).toEqual([]);
+    await sim.boot("pve1");
+    await sim.wait(180_000);
+    expect(await findings(sim, /left-out/)).toMatchObject([
+      { level: "advice", what: expect.stringContaining("usb0"), fix: "tailmox migrate 100 pve1" },
+    ]);
+    append(sim, ADJUSTMENTS_STATE.path, "}");
+    expect(await findings(sim, /left-out|state-file/)).toMatchObject([{ id: "state-file" }]);
   }));
