@@ -2,7 +2,7 @@ import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
 import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { agreed, type Ui } from "../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { withHaDisarmed } from "../pve/ha/disarm.ts";
 import { type Inspection, inspectHost } from "../pve/inspect.ts";
@@ -50,11 +50,9 @@ export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promi
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 
-interface RepairOptions {
+interface RepairOptions extends Consent {
   /** How long each inspection waits for the nodes. */
   readonly withinMs: number;
-  readonly dryRun: boolean;
-  readonly yes: boolean;
   /** Receives the first diagnosis, before the plan is shown. */
   readonly onDiagnosis?: (diagnosis: Diagnosis) => void;
 }
@@ -78,7 +76,9 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
   const steps = repairs.map((repair): Step => {
     const work = () => repair.do((name) => (inspection ? shellOf(name, inspection) : cluster.here));
     return {
-      ...{ name: repair.title, title: repair.title, usually: repair.usually, check: async () => false },
+      name: repair.title,
+      title: repair.title,
+      usually: repair.usually,
       do: (_, onProgress) =>
         haNode && !repair.keepsHaArmed ? withHaDisarmed(haNode, onProgress, work) : work(),
     };

@@ -173,7 +173,6 @@ function queueStep(source: Host, own: readonly PlannedSync[], { target, window }
     name: "initial sync",
     title: `send ${size(bytes)} from ${source.name} to ${target} at ${formatRate(mbit)}: ${time}`,
     usually: "usually 2 s",
-    check: async () => false,
     do: async () => {
       await enqueue(source, syncs);
       return `queued on ${source.name}`;
@@ -186,7 +185,6 @@ function settingsStep(cluster: Cluster, source: Host, job: string, settings: Job
     name: `job ${job}`,
     title: `pvesr update ${job} ${updateArgs(settings).join(" ")}`,
     usually: "usually 3 s",
-    check: async () => false,
     do: async () => {
       await cluster.replication.update(source, job, settings);
       return "updated";

@@ -201,7 +201,6 @@ function stopStep(
     name: `guest ${guest}`,
     title: `stop replicating guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${titleSuffix}`,
     usually: "usually 10 s",
-    check: async () => false,
     do: async () => {
       if (!queued) return end();
       let result = "";

@@ -3,7 +3,7 @@ import type { GuestProtection } from "../../health/index.ts";
 import { fixesOf, formatVerdict, protectionReport } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
-import { agreed, type Ui } from "../../host/ui.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
 import { planOutcome } from "./outcome.ts";
@@ -11,11 +11,9 @@ import { describeFindings, findSyncs, planSyncs, type SyncRequest } from "./plan
 import { planRemoval, type RemoveRequest } from "./remove.ts";
 import { planSeedFrom, planSeedTo } from "./seed.ts";
 
-interface Consent {
+interface Confirmation extends Consent {
   /** The command line without "tailmox", for the advice on how to confirm the plan. */
   readonly command: string;
-  readonly yes: boolean;
-  readonly dryRun: boolean;
 }
 
 export interface Applied {
@@ -34,7 +32,7 @@ export interface Applied {
  */
 export async function replicateGuests(
   cluster: Cluster,
-  options: SyncRequest & Consent & { readonly seedTo?: string | undefined },
+  options: SyncRequest & Confirmation & { readonly seedTo?: string | undefined },
   ui: Ui,
 ): Promise<Applied> {
   const { seedTo, target } = options;
@@ -96,7 +94,7 @@ function describeOutcome({ guest, assessment }: GuestProtection): string[] {
 /** Imports the seed disk that is mounted at `seedFrom` on the target node, and queues the rest of its syncs. */
 export async function importSeed(
   cluster: Cluster,
-  options: Consent & { readonly seedFrom: string },
+  options: Confirmation & { readonly seedFrom: string },
   ui: Ui,
 ): Promise<Applied> {
   return apply(cluster, await planSeedFrom(cluster, options.seedFrom), "queued", options, ui);
@@ -104,7 +102,7 @@ export async function importSeed(
 
 export async function removeReplicas(
   cluster: Cluster,
-  options: RemoveRequest & Consent,
+  options: RemoveRequest & Confirmation,
   ui: Ui,
 ): Promise<Applied> {
   return apply(cluster, await planRemoval(cluster, options), "stopped", options, ui);
@@ -114,7 +112,7 @@ async function apply(
   cluster: Cluster,
   plan: Plan,
   outcome: Applied["outcome"],
-  consent: Consent,
+  consent: Confirmation,
   ui: Ui,
 ): Promise<Applied> {
   const warnings = plan.losses;

@@ -87,7 +87,6 @@ function writeStep(
     name: `guest ${sync.guest}`,
     title: `write ${before.guest.title} (${size(sync.totalBytes)}) to ${folderOf(mountPoint, sync)}, and verify it`,
     usually: "depends on the disk",
-    check: async () => false,
     do: async (_, onProgress) => {
       await enqueue(here, [{ ...sync, stage: "by disk" }]);
       await pauseJob(cluster, before);
@@ -181,7 +180,6 @@ async function importStep(here: PveNode, { facts, sync }: PlannedSync, mountPoin
     name: `guest ${sync.guest}`,
     title: `import ${size(bytes)} of ${facts.guest.title}, which leaves ${size(rest)} to send over the network`,
     usually: "depends on the disk",
-    check: async () => false,
     do: async (_, onProgress) => {
       // A partly received stream is discarded, because only `zfs send` can start in the middle of one.
       for (const dataset of new Set(streams.map((one) => one.dataset))) {

@@ -121,7 +121,7 @@ export function toNotify(
 }
 
 /** Puts all alerts into one message. The title states the first one, and the text continues from there. */
-export function messageOf(
+export function alertMessage(
   { came, went }: Pick<Watch, "came" | "went">,
   cluster: string,
   page: string,

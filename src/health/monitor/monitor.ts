@@ -1,7 +1,7 @@
 import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
-import { messageOf as messageOfError } from "../../errors.ts";
+import { messageOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
@@ -11,7 +11,7 @@ import type { ClusterFacts } from "../../pve/node-facts.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, canSeeEnd, openAges } from "../age.ts";
 import { CHECKS, diagnose } from "../diagnose.ts";
-import { messageOf, toNotify, type Watched, watchedList, watchFindings } from "./alerts.ts";
+import { alertMessage, toNotify, type Watched, watchedList, watchFindings } from "./alerts.ts";
 import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
 import { openListeners } from "./listeners.ts";
@@ -74,7 +74,7 @@ export async function runMonitor(environment: NodeJS.ProcessEnv): Promise<never>
     const seenMs = writtenMs(factsDir);
     await monitor
       .round()
-      .catch((error: unknown) => console.error(`a monitoring cycle failed: ${messageOfError(error)}`));
+      .catch((error: unknown) => console.error(`a monitoring cycle failed: ${messageOf(error)}`));
     // The next round starts when the reader has written. After a change it starts sooner, to fetch the other nodes'
     // view.
     const dueMs = clock.monotonic() + 1_000 * (monitor.isChanging ? CHANGING_S : ROUND_S + 5);
@@ -172,7 +172,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
     }
     watched = alerts.watched;
     if (alerts.came.length + alerts.went.length > 0) {
-      outbox.add(messageOf(alerts, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
+      outbox.add(alertMessage(alerts, view.cluster, `http://${ownAddress}:${MONITOR_PORT}/`));
     }
     const isBeating = (name: string) => (name === here ? heartbeat : reports.get(name))?.isBeating === true;
     const sent = await Promise.all([

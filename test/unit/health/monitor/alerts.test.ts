@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { canSeeEnd } from "../../../../src/health/age.ts";
 import type { Finding } from "../../../../src/health/finding.ts";
 import {
+  alertMessage,
   isNotifier,
-  messageOf,
   toNotify,
   type Watched,
   watchFindings,
@@ -122,15 +122,15 @@ describe("its message", () => {
   const page = "http://100.64.0.1:8016/";
 
   test("says each sentence once", () => {
-    expect(messageOf({ came: both.slice(0, 1), went: [] }, "home", page)).toEqual({
+    expect(alertMessage({ came: both.slice(0, 1), went: [] }, "home", page)).toEqual({
       title: "home: pve3 is off",
       text: `Its vote is missing.\nFix: switch it on\n\n${page}`,
       level: "broken",
     });
-    const { title, text } = messageOf({ came: both, went: [] }, "home", page);
+    const { title, text } = alertMessage({ came: both, went: [] }, "home", page);
     expect(title).toBe("home: pve3 is off (and 1 more)");
     expect(text.match(/is off/g)).toHaveLength(1);
-    expect(messageOf({ came: [], went: both }, "home", page)).toEqual({
+    expect(alertMessage({ came: [], went: both }, "home", page)).toEqual({
       title: "home: resolved: pve3 is off (and 1 more)",
       text: `Resolved: pve2 is off.\n\n${page}`,
       level: "good",
@@ -139,7 +139,7 @@ describe("its message", () => {
 
   test("has the whole sentence where the title is too short for it", () => {
     const long = both.slice(0, 1).map((one) => ({ ...one, what: `${"pve3 ".repeat(60)}is off` }));
-    const { title, text } = messageOf({ came: long, went: [] }, "home", page);
+    const { title, text } = alertMessage({ came: long, went: [] }, "home", page);
     expect(title).toHaveLength(250);
     expect(text).toContain("pve3 is off.\n");
   });
