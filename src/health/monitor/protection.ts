@@ -7,6 +7,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { type NodeFacts, parseNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
 import type { ClusterFacts } from "../../pve/node-facts.ts";
+import { isOpen } from "../../pve/state/failovers.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { type GuestConfigs, parseGuestConfigs } from "../guest-configs.ts";
@@ -61,6 +62,7 @@ export function watchProtection(): (facts: ClusterFacts, reports: Reports, nowMs
         .filter(({ name, here }) => times.has(name) && (here || one.members.includes(name)))
         .every(({ name }) => seen.get(keyOf(one))?.get(name) !== times.get(name)),
     );
+    const failovers = facts.members.find(({ here }) => here)?.failovers?.takeovers ?? [];
     const guests = assessed.withBackups.map(({ guest, assessment }) => ({
       guest: guest.id,
       name: guest.name ?? null,
@@ -68,7 +70,8 @@ export function watchProtection(): (facts: ClusterFacts, reports: Reports, nowMs
       verdict: verdictOf(assessment),
       source: assessment.source.kind,
       text: formatVerdict(assessment, nowMs),
-      fixes: fixesOf(assessment),
+      // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
+      fixes: failovers.some((one) => one.guest === guest.id && isOpen(one)) ? [] : fixesOf(assessment),
     }));
     return { findings, protection: { asOf: Math.floor(assessed.readMs / 1000), guests } };
   };

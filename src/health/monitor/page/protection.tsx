@@ -6,7 +6,7 @@ type Verdicts = NonNullable<ClusterView["protection"]>;
 function levelOf({ verdict, fixes }: Verdicts["guests"][number]): Level {
   if (verdict === "blocked") return "danger";
   if (verdict === "unknown") return "unknown";
-  return fixes.length > 0 ? "advice" : "good";
+  return verdict === "unprotected" || fixes.length > 0 ? "advice" : "good";
 }
 
 const ORDER: readonly Level[] = ["danger", "advice", "unknown", "good"];
