@@ -53,7 +53,10 @@ const failoverFlags = {
   restoreTo: [
     "--restore-to <STORAGE>",
     "the storage for guests that are restored from a backup (default: one that the guest uses)",
-    z.string().regex(/^\w[\w.-]*$/, "expected the ID of a storage, such as local-lvm").optional(),
+    z
+      .string()
+      .regex(/^\w[\w.-]*$/, "expected the ID of a storage, such as local-lvm")
+      .optional(),
   ],
   acceptRisks: riskFlag({
     alone: {

@@ -128,12 +128,7 @@ export async function findGuests(
     !stuck.some((one) => one.guest.id === guest.id && !one.hasDisks) &&
     startsAsItIs(survey, guest, fixed.get(guest.id));
   const wanted = stranded.filter((guest) => isChosen(selection, guest) && !isLeftToHa(guest));
-  const blocked = wanted.flatMap((guest) => {
-    const why = haObstacle(guest, ha);
-    return why === undefined ? [] : [{ guest, why }];
-  });
-  const startable = wanted.filter((guest) => !blocked.some((one) => one.guest === guest));
-  const { placed, left } = await planStarts(cluster, remaining, survey, startable, selection, fixed);
+  const { placed, left } = await planStarts(cluster, remaining, survey, wanted, selection, fixed);
   const isPlaced = ({ id }: GuestSetup) => placed.some(({ guest }) => guest.id === id);
   const movedByHa = moved.map((one) => {
     const replicas = survey.replicas.get(one.guest.home);
@@ -145,7 +140,7 @@ export async function findGuests(
     .map((guest) => ({ guest, copiedMs: newestReplicaMs(survey, guest) }));
   return {
     placed: placed.map((one) => ({ ...one, remarks: [...formatTakeover(one.guest, ha), ...one.remarks] })),
-    left: [...left, ...blocked],
+    left,
     unchosen: skippedGuests(
       selection,
       stranded.filter((guest) => !ofHa.includes(guest)),

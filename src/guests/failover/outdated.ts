@@ -6,6 +6,7 @@
 
 import type { Reader } from "../../host/host.ts";
 import type { Section } from "../../pve/files/section-file.ts";
+import type { Adjustment } from "../../pve/guests/assessment.ts";
 import {
   allVolumesOf,
   type GuestConfig,
@@ -149,6 +150,31 @@ export function findAbsentVolumes(
   ]
     .filter(({ volume }) => isAbsent(volume))
     .map(({ volume: { slot, volid }, section }) => ({ key: slot, section, why: `${volid} has no replica` }));
+}
+
+/**
+ * Repeats the adjustments in the other sections. Proxmox applies the pending changes at the start, and a rollback would
+ * bring back a snapshot's setting, such as a PCI address that means another device on this node.
+ */
+export function adjustSections(
+  guest: GuestConfig,
+  adjustments: readonly Adjustment[],
+  lostSnapshots: readonly string[],
+): (SettingChange & { readonly why: string })[] {
+  const snapshots = snapshotNames(guest);
+  const original = nextSettings(guest);
+  return [...guest.sections].flatMap(([section, settings]) =>
+    adjustments.flatMap(({ key, value, why }) => {
+      if (!settings.has(key)) return [];
+      if (/^(?:pve:)?pending$/i.test(section)) return { key, section, why };
+      const isKept = snapshots.includes(section) && !lostSnapshots.includes(section);
+      // A memory state loads only into the hardware that saved it.
+      const mayChange = !settings.has("vmstate");
+      return isKept && mayChange && settings.get(key) === original.get(key)
+        ? { key, section, value, why }
+        : [];
+    }),
+  );
 }
 
 /**

@@ -4,10 +4,14 @@ import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import type { TargetOptions } from "../../pve/guests/backup-target.ts";
-import type { NodeBackups } from "../../pve/guests/backups.ts";
-import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
-import { assessGuest, assessOnNodes, type Left, type Placed, placeGuests, withGuest } from "../../pve/guests/assess.ts";
+import {
+  assessGuest,
+  assessOnNodes,
+  type Left,
+  type Placed,
+  placeGuests,
+  withGuest,
+} from "../../pve/guests/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
@@ -15,13 +19,17 @@ import {
   isRisky,
   type Obstacle,
 } from "../../pve/guests/assessment.ts";
+import type { TargetOptions } from "../../pve/guests/backup-target.ts";
+import type { NodeBackups } from "../../pve/guests/backups.ts";
 import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
 import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import type { SettingChange } from "../../pve/state/adjustments.ts";
+import { haObstacle } from "./frozen.ts";
 import {
+  adjustSections,
   type Corrections,
   findAbsentVolumes,
   findCorrections,
@@ -30,6 +38,7 @@ import {
   type Replicas,
   readReplicas,
 } from "./outdated.ts";
+import { planRestores, type Restore, readRestorable, restoreRemarks } from "./restore-plan.ts";
 
 /** What the user allows in order to start a guest. */
 export interface Allowances {
@@ -95,10 +104,15 @@ export async function planStarts(
   cluster: Cluster,
   remaining: readonly Reader[],
   survey: Survey,
-  guests: readonly GuestSetup[],
+  wanted: readonly GuestSetup[],
   allowances: Allowances,
   fixed: ReadonlyMap<string, string> = new Map(),
 ): Promise<{ readonly placed: Planned[]; readonly left: Left[] }> {
+  const blocked = wanted.flatMap((guest) => {
+    const why = haObstacle(guest, survey.facts.ha.memory);
+    return why === undefined ? [] : [{ guest, why }];
+  });
+  const guests = wanted.filter((guest) => !blocked.some((one) => one.guest === guest));
   const { restoreTo, acceptRisks } = allowances;
   const target: TargetOptions = { restoreTo, mayNotFit: acceptRisks.includes("disk-space") };
   const unreplicated = guests.filter((guest) =>
@@ -114,7 +128,7 @@ export async function planStarts(
         const restore = restores.find(({ guest }) => guest === one.guest);
         return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
       }),
-    left: [...left, ...tooLarge],
+    left: [...left, ...tooLarge, ...blocked],
   };
 }
 
@@ -143,25 +157,27 @@ function placeAllowed(
 }
 
 function place(
-  { facts, nodes }: Survey,
+  { facts: cluster, nodes }: Survey,
   guests: readonly GuestSetup[],
   options: AssessOptions,
   fixed: ReadonlyMap<string, string>,
 ) {
   const placed: Placed[] = [];
   const left: Left[] = [];
-  const afterFixed = nodes.map((node) =>
-    guests
-      .filter(({ id }) => fixed.get(id) === node.name)
-      .reduce((current, guest) => {
-        const assessment = assessGuest(facts, guest, current, options);
-        if (assessment.obstacles.length === 0) placed.push({ ...assessment, guest });
-        else left.push({ guest, why: "", assessment });
-        return assessment.obstacles.length === 0 ? withGuest(current, guest) : current;
-      }, node),
-  );
+  const afterFixed = nodes.map((facts) => {
+    let node = facts;
+    for (const guest of guests.filter(({ id }) => fixed.get(id) === facts.name)) {
+      const assessment = assessGuest(cluster, guest, node, options);
+      if (assessment.obstacles.length > 0) left.push({ guest, why: "", assessment });
+      else {
+        placed.push({ ...assessment, guest });
+        node = withGuest(node, guest);
+      }
+    }
+    return node;
+  });
   const free = placeGuests(
-    facts,
+    cluster,
     guests.filter(({ id }) => !fixed.has(id)),
     afterFixed,
     options,
@@ -185,20 +201,16 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
   const { guest, node, source, adjustments } = placed;
   const replicas = all.get(node) ?? { storages: facts.storages, datasets: new Map() };
   const leftOut = volumesOf({ settings: nextSettings(guest) })
-    .filter(({ slot, isCdrom }) => !isCdrom && adjustments.some(({ key }) => key === slot))
+    .filter(({ slot }) => adjustments.some(({ key, value }) => key === slot && value === undefined))
     .map(({ volid }) => volid);
   // A restore replaces the disks, and removes all snapshots itself.
   const backup = source.kind === "backup" ? source.backup : undefined;
   const corrections = backup ? { snapshots: [], sizes: [] } : findCorrections(guest, replicas, leftOut);
   const lostSnapshots = backup ? snapshotNames(guest) : corrections.snapshots;
   const absent = findAbsentVolumes(guest, replicas, leftOut, lostSnapshots);
-  // Proxmox applies the pending changes at the start, which would bring an adjusted setting back.
-  const pending = [...guest.sections]
-    .filter(([section]) => /^(?:pve:)?pending$/i.test(section))
-    .flatMap(([section, settings]) =>
-      adjustments.filter(({ key }) => settings.has(key)).map(({ key, why }) => ({ key, section, why })),
-    )
-    .filter(({ key, section }) => !absent.some((one) => one.key === key && one.section === section));
+  const inSections = adjustSections(guest, adjustments, lostSnapshots).filter(
+    ({ key, section }) => !absent.some((one) => one.key === key && one.section === section),
+  );
   const copiedMs = source.kind === "replica" ? source.syncedMs : undefined;
   const remarks = [
     ...placed.remarks,
@@ -211,7 +223,7 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
           `${key}${section ? ` of ${section}` : ""} is left out until the failback: ${why}`,
       ),
   ];
-  const changes = [...adjustments, ...pending, ...absent];
+  const changes = [...adjustments, ...inSections, ...absent];
   return { ...placed, remarks, copiedMs: backup?.timeMs ?? copiedMs, changes, corrections };
 }
 

@@ -22,8 +22,8 @@ import {
   withCorrections,
 } from "./outdated.ts";
 import { pin, pinGuests } from "./pins.ts";
-import { finishRestore } from "./restore-finish.ts";
 import { readFailovers, UNDO, updateFailovers } from "./records.ts";
+import { finishRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */
 type Failures = Map<string, string>;

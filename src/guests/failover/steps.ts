@@ -7,18 +7,18 @@ import { startService, stopService } from "../../host/service.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
+import { isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { recordAdjustments } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
-import { allVolumesOf, isImage } from "../../pve/guests/config.ts";
-import { isShared, storageOf } from "../../pve/guests/storage.ts";
-import type { Planned } from "./place.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
 import { hasCorrections } from "./outdated.ts";
+import type { Planned } from "./place.ts";
 import { editRecords, otherPoolsOf, readFailovers } from "./records.ts";
 import { SERVICE } from "./service.ts";
 import { startSteps } from "./start.ts";
@@ -46,7 +46,9 @@ export async function failoverSteps(
   const toStart = [...unstarted, ...placed.map(({ guest }) => guest.id)];
   const toAdjust = [
     ...unstarted,
-    ...placed.filter(({ changes, source }) => changes.length > 0 || source.kind === "backup").map(({ guest }) => guest.id),
+    ...placed
+      .filter(({ changes, source }) => changes.length > 0 || source.kind === "backup")
+      .map(({ guest }) => guest.id),
     ...[...placed, ...byHa].flatMap(({ guest, corrections }) =>
       corrections && hasCorrections(corrections) ? guest.id : [],
     ),
@@ -127,7 +129,10 @@ export function withNewRecords(
         mustStart: placed.some((one) => one.guest === guest),
         stage: "away",
         kept: [],
-        ...backupFields(config, placed.find((one) => one.guest === guest)),
+        ...backupFields(
+          config,
+          placed.find((one) => one.guest === guest),
+        ),
       }),
     );
   const others = known.filter((one) => !(isOurs(one) && fresh.some(({ guest }) => guest === one.guest)));
@@ -135,7 +140,10 @@ export function withNewRecords(
 }
 
 /** A restored guest shares nothing with its old volumes, so all of them count as whole disks. */
-function backupFields(config: Pick<ClusterConfig, "storages">, planned: Planned | undefined): Partial<Failover> {
+function backupFields(
+  config: Pick<ClusterConfig, "storages">,
+  planned: Planned | undefined,
+): Partial<Failover> {
   if (planned?.source.kind !== "backup") return {};
   const disks = allVolumesOf(planned.guest).flatMap((volume) => {
     const storage = storageOf(config.storages, volume.volid);

@@ -125,7 +125,8 @@ function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: 
         onProgress("waiting for it to boot");
         const sign = await waitForBoot(cluster, host, clone, waitMs);
         assertChecked(unknowns);
-        result.words = untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
+        result.words =
+          untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
         Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
       };
       const adjusted = { ...guest, settings: adjustedSettings(planned) };

@@ -163,6 +163,26 @@ test("a guest whose configuration cannot be adjusted does not start, but the oth
     expect([sim.runningOn("100"), settings(sim).hostpci0]).toEqual([["pve2"], undefined]);
   }));
 
+test("a rollback on the new node does not bring a device of the failed node back", () =>
+  simulate({}, async (sim) => {
+    await addGuest(sim, "hostpci0: 0000:01:00.0");
+    snapshot(sim, "early");
+    await sim.runJob("100-0");
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    expect(configText(sim)).toContain("[early]");
+    expect(configText(sim)).not.toContain("hostpci0");
+  }));
+
+test("a guest that is disabled in HA fails the test, because the failover would leave it", () =>
+  simulate({}, async (sim) => {
+    await addGuest(sim, "", { running: false });
+    sim.node("pve1").write(HA_RESOURCES, "vm: 100\n\tstate disabled\n");
+    expect((await rehearse(sim, { guests: ["100"] }))?.guests).toMatchObject([{ ok: false }]);
+    await sim.crash("pve1");
+    expect((await sim.run("pve2", failover({ guests: ["100"] }))).left).toHaveLength(1);
+  }));
+
 test("a pending change does not bring an adjusted setting back", () =>
   simulate({}, async (sim) => {
     await addGuest(sim, "\n[PENDING]\ncores: 2\nhostpci0: 0000:01:00.0");
