@@ -50,6 +50,10 @@ for my $group (values %groups) {
     # Any error other than ENOENT and ENOTDIR leaves the question open.
     next if !$exists && $! != 2 && $! != 20;
     my $kind = !$exists ? "absent" : -d _ ? "directory" : !-f _ ? "device" : -x _ ? "executable" : "file";
+    # A directory is empty if it has no third entry besides "." and "..".
+    if ($kind eq "directory" && opendir my $directory, $path) {
+      $kind = "empty" if !defined((map { scalar readdir $directory } 1 .. 3)[2]);
+    }
     my $digest = "-";
     if ($name =~ m{^[\w.-]+:snippets/} && $kind =~ /file|executable/) {
       require Digest::SHA;

@@ -20,10 +20,10 @@ print "arc", map { $arc =~ /^$_ +\d +(\d+)/m } "size", "c_min";
 
 for my $name (names "/sys/class/net") {
   my $path = "/sys/class/net/$name";
-  next if !-d $path || -e "$path/device" || $name =~ /^(?:tap|veth|fwbr|fwln|fwpr)\d/;
+  next if !-d $path || -e "$path/device" || $name =~ /^(?:lo$|(?:tap|veth|fwbr|fwln|fwpr)\d)/;
   # Only a Linux bridge without VLAN filtering needs a port of its own for a tag.
   my @ports = grep { !/^(?:tap|veth|fwln|fwpr)\d/ } names "$path/brif";
-  my $vlans = text("$path/bridge/vlan_filtering") ne "0" ? "trunks" : @ports ? "tags" : "none";
+  my $vlans = !-d "$path/bridge" || text("$path/bridge/vlan_filtering") ? "trunks" : @ports ? "tags" : "none";
   print "bridge", $name, text("$path/mtu"), $vlans;
 }
 print "usb", $_, ids("/sys/bus/usb/devices/$_", "idVendor", "idProduct") for grep { /^\d+-[\d.]+$/ } names "/sys/bus/usb/devices";
@@ -39,6 +39,8 @@ print "has", "gl" if 2 == grep({ -e "/usr/lib/$arch-linux-gnu/lib$_.so.1" } "EGL
 print "has", "virtiofsd" if -x "/usr/libexec/virtiofsd";
 text("/sys/module/kvm_$_") =~ /^[Y1]/ and print "has", s{.*/}{}r for map({ "amd/parameters/$_" } "sev", "sev_es", "sev_snp"), "intel/parameters/tdx";
 for my $kind ("u", "g") {
+  # Without this helper, LXC writes the mapping itself, and root may use any ID.
+  print "subid", $kind, 0, 2**32 if !-x "/usr/bin/new${kind}idmap";
   /^(?:root|0):(\d+):(\d+)$/ and print "subid", $kind, $1, $2 for split /\n/, text("/etc/sub${kind}id");
 }
 if (-x "/usr/bin/kvm") {

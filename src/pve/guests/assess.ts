@@ -6,9 +6,9 @@
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../ha/rules.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
 import { Context } from "./checks/context.ts";
-import { checkCpuCount, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
+import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkOf } from "./checks/keys.ts";
-import { checkHa } from "./checks/state.ts";
+import { checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { ClusterFacts } from "./cluster-facts.ts";
 import { isSet } from "./config.ts";
@@ -33,7 +33,8 @@ export function assessGuest(
       unknowns: [...context.unknowns],
       remarks: [],
     };
-  if (guest.tool === "qm") for (const check of [checkCpuCount, checkMachine]) check(context);
+  if (guest.tool === "qm")
+    for (const check of [checkDefaultArch, checkCpuCount, checkMachine]) check(context);
   for (const [key, value] of context.settings) {
     const check = checkOf(guest.tool, key);
     if (check) check(context, key, value);
@@ -41,7 +42,8 @@ export function assessGuest(
   }
   if (guest.tool === "qm") checkKvm(context);
   checkMemory(context);
-  checkHa(context);
+  checkProperties(context);
+  checkHa(context, source);
   return {
     node: node.name,
     source,
@@ -87,7 +89,7 @@ export function assessOnNodes(
         .find(Boolean) ?? 0
     );
   };
-  const isLeftToHa = options.purpose !== "migration" && isRecoveredByHa(cluster.ha, guest.id);
+  const isLeftToHa = (options.purpose ?? "failover") === "failover" && isRecoveredByHa(cluster.ha, guest.id);
   const ranked = assessments.sort(byRank);
   return isLeftToHa ? withChoiceOfHa(cluster, guest, ranked) : ranked;
 }
@@ -179,7 +181,7 @@ export function placeGuests(
     const remarks = [
       ...newer.map(
         ({ node, obstacles, adjustments }) =>
-          `${node} has a newer replica, but ${[...obstacles, ...adjustments.filter(isRisky)][0]?.why ?? "HA does not choose it"}`,
+          `${node} has a newer replica, which is not used: ${[...obstacles, ...adjustments.filter(isRisky)][0]?.why ?? "HA does not choose it"}`,
       ),
       ...(best.source.kind === "shared" ? [] : unread).map(
         (name) => `${name} may have a newer replica, but is unreachable`,

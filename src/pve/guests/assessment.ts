@@ -63,9 +63,9 @@ export interface Assessment {
 export interface AssessOptions {
   /**
    * A migration (the default is a failover) sends the guest's own disks itself, and adjusts nothing: whatever a
-   * failover would adjust is an obstacle.
+   * failover would adjust is an obstacle. The same holds for a restart on the guest's own node.
    */
-  readonly purpose?: "failover" | "migration";
+  readonly purpose?: "failover" | "migration" | "restart";
   /** The guest is migrated while it is off and stays off, so only what Proxmox's migration refuses is an obstacle. */
   readonly staysOff?: boolean;
   /** Start it although the node has too little free memory. */

@@ -57,7 +57,7 @@ interface PciDevice {
 }
 
 interface FileFacts {
-  /** "absent", "file", "executable", "directory" or "device". */
+  /** "absent", "file", "executable", "directory", "empty" for an empty directory, or "device". */
   readonly kind: string;
   /** The SHA-256 of a snippet. */
   readonly digest: string | undefined;

@@ -51,7 +51,7 @@ function snippetFolder(storage: Section): string | undefined {
 }
 
 /** What a node has at a snippet's path. "other" is a directory, a broken link, or a file that is too large. */
-export type SnippetFile =
+type SnippetFile =
   | { readonly kind: "missing" | "other" }
   | { readonly kind: "file"; readonly text: string; readonly mode: number };
 

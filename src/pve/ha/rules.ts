@@ -11,7 +11,7 @@ export interface HaConfig {
 }
 
 /** A node affinity rule or a group. */
-export interface NodeAffinity {
+interface NodeAffinity {
   /** Such as "HA rule web". */
   readonly title: string;
   /** The priority of each of its nodes. */

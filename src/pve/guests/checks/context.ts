@@ -15,7 +15,8 @@ export class Context {
   readonly remarks = new Set<string>();
   /** Those with which the guest starts next. */
   readonly settings: Settings;
-  readonly isMigration: boolean;
+  /** The guest's own disks are on the node when it starts, and its configuration stays as it is. */
+  readonly isPlanned: boolean;
   /** The node whose devices and directories the configuration names. */
   readonly origin: string;
 
@@ -30,7 +31,7 @@ export class Context {
     this.node = node;
     this.options = options;
     this.settings = nextSettings(guest);
-    this.isMigration = options.purpose === "migration";
+    this.isPlanned = (options.purpose ?? "failover") !== "failover";
     this.origin = options.origin ?? guest.home;
   }
 
@@ -68,13 +69,13 @@ export class Context {
 
   /** Proxmox refuses to migrate the guest, even while it is off. */
   blockMigration(obstacle: Obstacle): void {
-    if (this.isMigration) this.obstacles.push(obstacle);
+    if (this.options.purpose === "migration") this.obstacles.push(obstacle);
   }
 
   /** The guest starts only with this change. */
   adjust(adjustment: Adjustment): void {
     const { key, why, fix } = adjustment;
-    if (this.isMigration) this.block({ key, why, fix });
+    if (this.isPlanned) this.block({ key, why, fix });
     else this.adjustments.set(key, adjustment);
   }
 
@@ -86,7 +87,7 @@ export class Context {
   /** The guest starts only with other virtual hardware, which the user has to ask for. */
   changeHardware(obstacle: Obstacle, summary: string, changes: Record<string, string | undefined>): void {
     const { why, fix } = obstacle;
-    if (this.isMigration) this.block({ key: obstacle.key, why, fix });
+    if (this.isPlanned) this.block({ key: obstacle.key, why, fix });
     else if (!this.options.changeHardware) this.block({ override: "changeHardware", ...obstacle });
     else
       for (const [key, value] of Object.entries(changes))

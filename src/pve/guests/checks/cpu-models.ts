@@ -75,14 +75,19 @@ export const checkCpuModel: Check = (context, key, value) => {
   const cpu = propertiesOf(value, "cputype");
   const type = cpu.get("cputype") ?? "kvm64";
   if (!hardware) return;
-  const best =
-    [...LEVELS].find(([, flags]) => listed(flags).every((flag) => hardware.flags.has(flag)))?.[0] ?? "kvm64";
+  // The advice must leave the VM able to start on its own node too.
+  const isOnBoth = (flag: string) =>
+    hardware.flags.has(flag) && context.options.home?.hardware?.flags.has(flag) !== false;
+  const best = [...LEVELS].find(([, flags]) => listed(flags).every(isOnBoth))?.[0] ?? "kvm64";
   const refuse = (why: string, cpuType = best) =>
     context.changeHardware({ key, why, fix: context.set("--cpu", cpuType) }, `with CPU type ${cpuType}`, {
       cpu: cpuType,
     });
   const custom = cluster.cpuModels.find(({ id }) => `custom-${id}` === type);
-  if (type.startsWith("custom-") && !custom) return refuse(`its CPU model ${type} is not defined`);
+  if (type.startsWith("custom-") && !custom) {
+    context.remarks.add(`its CPU model ${type} is not defined, so Proxmox uses the default one`);
+    return;
+  }
   const model = custom ? (setting(custom, "reported-model") ?? "kvm64") : type;
   // Proxmox does not enforce "host", and software emulation needs nothing of the CPU.
   if (model === "host" || !usesKvm(context) || hardware.arch !== "x86_64") return;

@@ -65,6 +65,12 @@ export const checkArch: Check = (context, key, arch) => {
   else context.remarks.add(`${why}, so it runs in slow software emulation`);
 };
 
+/** A VM without `arch` has that of its node. */
+export function checkDefaultArch(context: Context): void {
+  const arch = context.options.home?.hardware?.arch;
+  if (arch && !context.settings.has("arch")) checkArch(context, "arch", arch);
+}
+
 /** A pinned machine version must be one that the node's QEMU and qemu-server know. */
 export function checkMachine(context: Context): void {
   const { settings, node } = context;

@@ -9,14 +9,27 @@ import type { Check, Context } from "./context.ts";
  * These paths mean the same on every node that has them. Any other, such as /dev/sdb or /dev/ttyUSB0, may be a different
  * device there, even the node's own disk.
  */
-const SAME_EVERYWHERE =
-  /^\/(?:dev\/(?:net(?:\/tun)?|fuse|kvm|kmsg|null|zero|full|u?random|ppp|uinput|vhost-\w+|loop-control|dri|kfd|nvidia[\w-]*|serial\/by-id)|(?:usr\/)?lib\/modules|sys|proc)(?:\/|$)/;
+const SAME_EVERYWHERE = [
+  /^\/dev\/(?:net|fuse|kvm|kmsg|null|zero|full|u?random|ppp|uinput|vhost-\w+|loop(?:-control|\d+))(?:\/|$)/,
+  // Containers share a GPU or an accelerator with their node, and a serial ID names one device.
+  /^\/dev\/(?:dri|kfd|nvidia[\w-]*|accel|apex_\d+|serial\/by-id)(?:\/|$)/,
+  /^\/(?:(?:usr\/)?lib\/modules|etc\/(?:localtime|timezone)|run\/udev|sys|proc)(?:\/|$)/,
+];
 
 /** Why the guest cannot have this path of its own node on the other one. It is undefined if it can. */
 export function whyNotPath(context: Context, path: string, isMarkedShared = false): string | undefined {
-  if (!isMarkedShared && !context.isOrigin && !SAME_EVERYWHERE.test(path))
+  const { node, options } = context;
+  if (!isMarkedShared && !context.isOrigin && !SAME_EVERYWHERE.some((pattern) => pattern.test(path)))
     return `${path} belongs to ${context.origin}`;
-  return context.fileKind(path) === "absent" ? `${context.node.name} has no ${path}` : undefined;
+  const kind = context.fileKind(path);
+  if (
+    kind === "empty" &&
+    isMarkedShared &&
+    !context.isOrigin &&
+    options.home?.files.get(path)?.kind !== "empty"
+  )
+    context.unknowns.add(`${path} is empty on ${node.name}, so its file system may not be mounted there`);
+  return kind === "absent" ? `${node.name} has no ${path}` : undefined;
 }
 
 export const checkContainerDevice: Check = (context, key, value) => {
@@ -28,7 +41,7 @@ export const checkContainerDevice: Check = (context, key, value) => {
 function omitLocalDevice(context: Context, key: string, remedy = ""): void {
   const why = `${key} is a local device of ${context.origin}`;
   const fix = `${remedy}if it can do without ${key}, ${context.set("--delete", key)}`;
-  if (context.isMigration) context.blockMigration({ key, why, fix });
+  if (context.isPlanned) context.blockMigration({ key, why, fix });
   else context.omit("device", key, why, fix);
 }
 
@@ -121,13 +134,13 @@ function checkMapping(
       `the mapping ${id} has no entry for ${name}`,
       `add ${name} to the mapping ${id} (${page})`,
     ];
-    return context.isMigration && !context.isOrigin
-      ? context.blockMigration({ key, why, fix })
-      : context.omit(kind, key, why, fix);
+    if (context.isPlanned && !context.isOrigin) context.blockMigration({ key, why, fix });
+    else context.omit(kind, key, why, fix);
+    return;
   }
   const why = entries.map(whyNot).find(Boolean);
   if (why) context.omit(kind, key, why, `provide it on ${name}, or correct the mapping ${id} (${page})`);
-  else if (type === "pci" && mapping && !isOn(mapping, "mdev"))
+  else if (type === "pci" && mapping && !isOn(mapping, "mdev") && !context.isOrigin)
     context.remarks.add(`${key} needs a device of the mapping ${id} that no other VM on ${name} is using`);
 }
 

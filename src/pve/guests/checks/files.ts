@@ -1,14 +1,19 @@
 /** The checks of settings that name files of the node: scripts, snippets, and raw options of QEMU and LXC. */
 
-import { propertiesOf, withProperty } from "../config.ts";
+import { isCloudInit, volumesOf } from "../config.ts";
+import type { Snippet } from "../snippets.ts";
+import { snippetsOf } from "../snippets.ts";
+import { isAvailableOn, isShared } from "../storage.ts";
 import type { Check, Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
+import { replicaNodes } from "./volumes.ts";
 
 export const checkHookscript: Check = (context, key, volid) => {
   const { name } = context.node;
-  const kind = snippetKind(context, volid);
-  if (kind === "absent")
-    context.omit("script", key, `${name} does not have its hookscript ${volid}`, copySnippets(context));
+  const [missing] = missingSnippets(context, key);
+  const kind = context.node.files.get(volid)?.kind;
+  if (missing)
+    context.omit("script", key, `${name} does not have its hookscript ${volid}`, provide(context, missing));
   else if (kind !== undefined && kind !== "executable")
     context.omit(
       "script",
@@ -20,29 +25,48 @@ export const checkHookscript: Check = (context, key, volid) => {
 
 /** Proxmox reads the snippets only if the VM has a cloud-init drive. */
 export const checkCloudInitSnippets: Check = (context, key, value) => {
-  if (![...context.settings.values()].some((one) => /[:/]vm-\d+-cloudinit/.test(one))) return;
-  const missing = [...propertiesOf(value)].filter(([, volid]) => snippetKind(context, volid) === "absent");
-  if (missing.length === 0) return;
+  const missing = volumesOf(context).some(isCloudInit) ? missingSnippets(context, key) : [];
+  const [first] = missing;
+  if (!first) return;
+  const volids = missing.map(({ volid }) => volid);
   context.adjust({
     kind: "script",
     key,
-    value: missing.reduce((rest, [part]) => withProperty(rest, part, undefined), value) || undefined,
+    value:
+      value
+        .split(",")
+        .filter((part) => !volids.some((volid) => part.endsWith(`=${volid}`)))
+        .join() || undefined,
     summary: `without ${key}`,
-    why: `${context.node.name} does not have its cloud-init snippet ${missing.map(([, volid]) => volid).join(", ")}`,
-    fix: copySnippets(context),
+    why: `${context.node.name} does not have its cloud-init snippet ${volids.join(", ")}`,
+    fix: provide(context, first),
   });
 };
 
-function snippetKind(context: Context, volid: string): string | undefined {
-  const { node, options } = context;
-  const [own, there] = [options.home?.files.get(volid)?.digest, node.files.get(volid)?.digest];
-  if (own && there && own !== there)
-    context.unknowns.add(`${volid} on ${node.name} differs from the file on ${context.guest.home}`);
-  return context.fileKind(volid);
+/** It also reports those that differ from the guest's own. */
+function missingSnippets(context: Context, key: string): Snippet[] {
+  const { node, options, cluster, guest } = context;
+  const snippets = snippetsOf(context, cluster.storages).filter((snippet) => snippet.key === key);
+  return snippets.filter(({ volid, storage }) => {
+    // Proxmox activates the storage of a cloud-init snippet, but only looks up the path of a hookscript.
+    if (key === "cicustom" && storage && !isAvailableOn(storage, node.name)) return true;
+    const [own, there] = [options.home?.files.get(volid)?.digest, node.files.get(volid)?.digest];
+    if (own && there && own !== there)
+      context.unknowns.add(`${volid} on ${node.name} differs from the file on ${guest.home}`);
+    return context.fileKind(volid) === "absent";
+  });
 }
 
-function copySnippets({ guest, node }: Context): string {
-  return `tailmox replicate ${guest.id} ${node.name}`;
+function provide(
+  { guest, node, cluster, isOrigin }: Context,
+  { volid, storage, path = volid }: Snippet,
+): string {
+  if (storage && (isShared(storage) || !isAvailableOn(storage, node.name)))
+    return `make the storage ${storage.id} available on ${node.name}, with the file ${path}`;
+  if (isOrigin) return `restore ${path} on ${node.name}`;
+  return replicaNodes(cluster, guest).includes(node.name)
+    ? `tailmox replicate ${guest.id} ${node.name}`
+    : `copy ${path} from ${guest.home} to ${node.name}`;
 }
 
 /** tailmox cannot interpret QEMU's own options, but it can see whether the files that they name exist. */
@@ -56,7 +80,11 @@ export const checkArgs: Check = (context, key, value) => {
   if (why) context.omitHardware(key, `${why}, which its args name`, `provide it on ${name}`);
   else if (/vfio-pci|usb-host/.test(value) && !context.isOrigin)
     context.omitHardware(key, `its args pass through a device of ${context.origin}`);
-  else if (!context.isOrigin) context.unknowns.add(`tailmox cannot check whether its args work on ${name}`);
+  else if (!context.isOrigin) {
+    // Most options mean the same on every node, but a CPU model may ask for features that this one lacks.
+    const findings = /-cpu\s+["']?(?!host\b|max\b)\w/.test(value) ? context.unknowns : context.remarks;
+    findings.add(`tailmox cannot check whether its args work on ${name}`);
+  }
 };
 
 /** LXC's hooks and included files. A hook may be a whole command line, of which only the program is checked. */
@@ -64,6 +92,14 @@ export const checkRawFile: Check = (context, key, value) => {
   const whyNot = (line: string) =>
     line.startsWith("/") && whyNotPath(context, line.split(/\s/)[0] ?? "", true);
   omitLines(context, key, value, whyNot, () => "script", `copy that file to ${context.node.name}`);
+};
+
+/** Any other profile has to be installed and loaded on the node. */
+export const checkAppArmorProfile: Check = (context, _, profile) => {
+  if (!context.isOrigin && !/^(?:unconfined|unchanged|generated|lxc-container-default[\w-]*)$/.test(profile))
+    context.unknowns.add(
+      `tailmox cannot check whether ${context.node.name} has the AppArmor profile ${profile}`,
+    );
 };
 
 /** Each line is "SOURCE TARGET TYPE OPTIONS". LXC passes over an `optional` one whose source is missing. */

@@ -25,6 +25,7 @@ import {
   checkVirtiofs,
 } from "./devices.ts";
 import {
+  checkAppArmorProfile,
   checkArgs,
   checkCloudInitSnippets,
   checkHookscript,
@@ -84,7 +85,10 @@ const CONTAINER: readonly Row[] = [
   ["hostname cmode console cores debug features swap timezone tty unprivileged", portable],
   ["rootfs mpN", combined],
   ["devN", checkContainerDevice],
-  ["entrypoint env lxc.environment.runtime lxc.environment.hooks", needsRelease(9)],
+  [
+    "entrypoint env lxc.environment.* lxc.init.cwd lxc.init.uid lxc.init.gid lxc.init.groups",
+    needsRelease(9),
+  ],
   ["lxc.mount.entry", checkMountEntries],
   ["lxc.idmap", checkIdMap],
   [
@@ -95,6 +99,7 @@ const CONTAINER: readonly Row[] = [
   ["lxc.hook.start lxc.hook.version lxc.hook.clone lxc.hook.destroy", portable],
   ["lxc.hook.* lxc.include lxc.mount.fstab lxc.seccomp.profile", checkRawFile],
   ["lxc.net.*", checkRawNetwork],
+  ["lxc.apparmor.profile", checkAppArmorProfile],
   ["lxc.apparmor.* lxc.selinux.context lxc.seccomp.notify.* lxc.cap.* lxc.arch lxc.uts.name", portable],
   [
     "lxc.signal.* lxc.init.* lxc.pty.max lxc.tty.max lxc.devtty.dir lxc.console.* lxc.autodev lxc.kmsg",

@@ -1,7 +1,9 @@
 /** The checks of what a guest is and what is being done to it. */
 
+import { HA_MEMORY } from "../../ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../ha/rules.ts";
-import { type GuestConfig, isSet } from "../config.ts";
+import type { Source } from "../assessment.ts";
+import { type GuestConfig, isSet, propertiesOf, withProperty } from "../config.ts";
 import type { Check, Context } from "./context.ts";
 
 /** The task that holds one of these locks dies with its node, and leaves whole disks. HA breaks the same locks. */
@@ -18,7 +20,7 @@ export const checkLock: Check = (context, key, lock) => {
   const { home, tool, id } = context.guest;
   const fix = `wait for the task that holds the lock. If there is none, on ${home}: ${tool} unlock ${id}`;
   const obstacle = { key, why: `it is locked (${lock})`, fix };
-  if (context.isMigration)
+  if (context.isPlanned)
     context.blockMigration(
       lock === "suspended" ? { ...obstacle, fix: `resume it, on ${home}: qm start ${id}` } : obstacle,
     );
@@ -26,7 +28,7 @@ export const checkLock: Check = (context, key, lock) => {
 };
 
 export const checkTemplate: Check = (context, key) => {
-  if (isSet(context, key) && !context.isMigration)
+  if (isSet(context, key) && !context.isPlanned)
     context.block({ key, why: "it is a template", fix: "clone it, and replicate the clone" });
 };
 
@@ -44,10 +46,41 @@ export function needsRelease(major: number): Check {
   };
 }
 
+/** The parts of values that Proxmox VE 8 does not know. It drops such a setting from a VM, and starts no such container. */
+const PROPERTIES_OF_9 = [
+  "aw-bits",
+  "freeze-fs",
+  "guest-fsfreeze",
+  "guest-phys-bits",
+  "host-managed",
+  "host-tunnel",
+  "idmap",
+  "keepattrs",
+  "level",
+];
+
+export function checkProperties(context: Context): void {
+  const { name, release = 9 } = context.node;
+  for (const [key, own] of release < 9 ? context.settings : []) {
+    const value = context.adjustments.has(key) ? context.adjustments.get(key)?.value : own;
+    const newer = PROPERTIES_OF_9.filter((property) => propertiesOf(value).has(property));
+    if (
+      value === undefined ||
+      newer.length === 0 ||
+      !/^(?:agent|cpu|machine|rootfs|(?:net|mp)\d+)$/.test(key)
+    )
+      continue;
+    const why = `${newer.join(", ")} in ${key} needs Proxmox VE 9, but ${name} runs ${release}`;
+    const older = newer.reduce((rest, property) => withProperty(rest, property, undefined), value);
+    const fix = `upgrade ${name}, or ${context.set(`--${key}`, older)}`;
+    context.changeHardware({ key, why, fix }, `without ${newer.join(", ")} in ${key}`, { [key]: older });
+  }
+}
+
 /** HA keeps a guest off the nodes that its rules forbid, and moves it away from those that they do not prefer. */
-export function checkHa(context: Context): void {
+export function checkHa(context: Context, source: Source): void {
   const { guest, node, cluster } = context;
-  if (guest.ha === undefined) return;
+  if (guest.ha === undefined || context.options.purpose === "restart") return;
   const refuse = (why: string, fix: string) => context.obstacles.push({ key: "ha", why, fix });
   const affinity = nodeAffinityOf(cluster.ha, guest.id);
   if (affinity) {
@@ -55,7 +88,7 @@ export function checkHa(context: Context): void {
     const fix = affinity.setNodes(new Map(priorities).set(node.name, priorities.get(guest.home) ?? 0));
     const isPreferred = preferredNodes(affinity, [guest.home, node.name]).includes(node.name);
     if (affinity.isStrict && !priorities.has(node.name)) refuse(`${title} does not allow ${node.name}`, fix);
-    else if (context.isMigration && affinity.failsBack && !isPreferred)
+    else if (context.isPlanned && affinity.failsBack && !isPreferred)
       refuse(`${title} prefers ${guest.home}, so HA would move it back at once`, fix);
   }
   for (const { guest: other, rule } of partnersOf(cluster.ha, guest.id, "negative"))
@@ -71,16 +104,40 @@ export function checkHa(context: Context): void {
       "it is in HA's error state",
       `correct the cause, then: ha-manager set ${guest.id} --state disabled; ha-manager set ${guest.id} --state started`,
     );
-  if (!context.isMigration && isRecoveredByHa(cluster.ha, guest.id)) checkRecovery(context);
+  if (context.isPlanned) return;
+  if (guest.ha === "disabled")
+    refuse("it is disabled in HA", `to let tailmox start it: ha-manager set ${guest.id} --state ignored`);
+  if (isRecoveredByHa(cluster.ha, guest.id)) checkRecovery(context, source);
 }
 
-/** HA starts a guest with its configuration as it is, so what a failover would adjust stops it. */
-function checkRecovery(context: Context): void {
-  const leave = `or take it out of HA, so that tailmox failover can start it: ha-manager remove ${context.guest.id}`;
+/** HA starts a guest with its configuration as it is, so whatever a failover would adjust or restore stops it. */
+function checkRecovery(context: Context, source: Source): void {
+  const { guest, cluster, obstacles } = context;
+  const leave = `run tailmox failover ${guest.home} when its node fails`;
+  // No option of a failover reaches HA.
+  obstacles.splice(
+    0,
+    Infinity,
+    ...obstacles.map((one) => (one.key === "memory" ? one : { key: one.key, why: one.why, fix: one.fix })),
+  );
   for (const { key, why, fix } of context.adjustments.values()) {
     // QEMU starts without a USB device that is named directly, and waits for it to be plugged in.
     if (/^usb\d/.test(key) && !context.settings.get(key)?.includes("mapping=")) continue;
     context.adjustments.delete(key);
-    context.obstacles.push({ key, why: `${why}, and HA does not adjust a guest`, fix: `${fix}; ${leave}` });
+    obstacles.push({
+      key,
+      why: `${why}, and HA does not adjust a guest`,
+      fix: `${fix}; or ${leave}, which adjusts it`,
+    });
   }
+  if (source.kind === "backup")
+    obstacles.push({ key: "ha", why: "HA does not restore backups", fix: `${leave}, which restores it` });
+  if (cluster.ha.memory?.isDisarmed)
+    obstacles.push({
+      key: "ha",
+      why: "HA is disarmed and recovers no guests",
+      fix: "ha-manager crm-command arm-ha",
+    });
+  if (!cluster.ha.memory)
+    context.unknowns.add(`${HA_MEMORY} cannot be read, so it is unknown whether HA will recover it`);
 }

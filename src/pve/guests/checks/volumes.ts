@@ -7,6 +7,7 @@ import type { Source } from "../assessment.ts";
 import { backedUpDisks } from "../backups.ts";
 import type { ClusterFacts } from "../cluster-facts.ts";
 import {
+  disksOf,
   type GuestVolume,
   isCloudInit,
   isImage,
@@ -17,8 +18,9 @@ import {
   withProperty,
 } from "../config.ts";
 import type { GuestSetup } from "../guest.ts";
+import type { NodeFacts } from "../node-facts.ts";
 import { datasetOf, isConfiguredFor, isShared, storageOf, zfsPoolOf } from "../storage.ts";
-import type { Context } from "./context.ts";
+import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 
 /** The nodes on which a job keeps a replica of the guest. A job that is being removed keeps none. */
@@ -44,21 +46,32 @@ type Presence = number | "present" | Missing;
 export function checkVolumes(context: Context): Source {
   const system = systemDiskOf(context);
   const volumes = volumesOf(context).filter(({ role }) => role !== "unused");
-  for (const volume of volumes.filter(({ isCdrom }) => isCdrom)) checkCd(context, volume, system);
+  for (const volume of volumes.filter(({ isCdrom }) => isCdrom)) {
+    if (isCloudInit(volume)) checkCloudInitDrive(context, volume, system);
+    else checkCd(context, volume, system);
+  }
   const disks = volumes
     .filter(({ isCdrom }) => !isCdrom)
     .map((disk) => ({ disk, presence: locate(context, disk) }));
   const lacking = disks.find(({ disk }) => disk.slot === system?.slot)?.presence;
-  if (system && typeof lacking === "object" && !context.isMigration)
+  if (system && typeof lacking === "object" && !context.isPlanned)
     return checkBackup(context, system, lacking, disks);
   for (const { disk, presence } of disks)
     if (typeof presence === "object") reportMissing(context, disk, presence, disk.slot === system?.slot);
+  for (const { disk } of disks.filter(({ presence }) => typeof presence !== "object"))
+    checkPresentDisk(context, disk);
   const times = disks.flatMap(({ presence }) => (typeof presence === "number" ? presence : []));
   if (new Set(times).size > 1)
     context.remarks.add(
       "its last replication run was interrupted, so its disks are from different points in time",
     );
   return times.length > 0 ? { kind: "replica", syncedMs: Math.min(...times) } : { kind: "shared" };
+}
+
+/** The ids of the guest's disks that a node does not have. */
+export function absentVolumes(cluster: ClusterFacts, guest: GuestSetup, node: NodeFacts): string[] {
+  const context = new Context(cluster, guest, node, {});
+  return disksOf(guest).flatMap((disk) => (typeof locate(context, disk) === "object" ? disk.volid : []));
 }
 
 /** The node lacks the system disk. A restore supplies the disks of the backup, and uses no replica. */
@@ -101,11 +114,30 @@ function checkBackup(
   return { kind: "backup", backup };
 }
 
+function checkPresentDisk(context: Context, { slot: key, volid, role, options }: GuestVolume): void {
+  const { node, settings } = context;
+  if (role === "memory")
+    context.remarks.add(`it resumes from hibernation, which fails if ${node.name} has a different CPU`);
+  if (isImage({ volid }) && !options.has("media")) {
+    const value = `${settings.get(key)},media=disk`;
+    const why = `current releases of Proxmox VE refuse the image in ${key} without media=disk`;
+    context.adjust({
+      kind: "cd",
+      key,
+      value,
+      summary: `with media=disk for ${key}`,
+      why,
+      fix: importImage(context, key, volid),
+    });
+  }
+}
+
 function reportMissing(context: Context, disk: GuestVolume, missing: Missing, isSystem: boolean): void {
   const { slot: key, role } = disk;
   const { why, fix } = missing;
   if (missing.isUnknown) context.unknowns.add(why);
-  if (context.isMigration && missing.stopsMigration) context.blockMigration({ key, why, fix });
+  if (context.options.purpose === "migration" && missing.stopsMigration)
+    context.blockMigration({ key, why, fix });
   else if (role === "memory") discardMemory(context, why);
   // An image that is attached as a disk is usually the boot loader.
   else if (isSystem || isImage(disk))
@@ -149,7 +181,7 @@ function locate(context: Context, volume: GuestVolume): Presence {
   if (unusable) return unusable;
   if (storage && isShared(storage)) return locateShared(context, volume, storageId);
   if (volume.isCdrom || isImage(volume)) return locateImage(context, volume);
-  if (context.isMigration) return "present";
+  if (context.isPlanned) return "present";
 
   const replicate = `tailmox replicate ${guest.id} ${node.name}`;
   const dataset = datasetOf(storage, volid);
@@ -179,7 +211,8 @@ function locate(context: Context, volume: GuestVolume): Presence {
   return locateReplica(context, volume, dataset);
 }
 
-function locateReplica({ node, cluster, guest }: Context, { volid }: GuestVolume, dataset: string): Presence {
+function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
+  const { node, cluster, guest } = context;
   const { name, datasets } = node;
   const pool = dirname(dataset);
   if (!datasets)
@@ -200,18 +233,18 @@ function locateReplica({ node, cluster, guest }: Context, { volid }: GuestVolume
     const job = jobsOf({ jobs: cluster.jobs, homes: new Map([[guest.id, guest.home]]) }, guest.id).find(
       ({ target }) => target === name,
     );
-    const enable = job?.isEnabled ? "" : `pvesr enable ${job?.id}; `;
-    return {
-      why: `${volid} has not been replicated to ${name} yet`,
-      fix: `on ${guest.home}: ${enable}pvesr schedule-now ${job?.id}`,
-    };
+    // `replicate` enables a job only if that overwrites no unreplicated changes.
+    const fix = job?.isEnabled
+      ? `on ${guest.home}: pvesr schedule-now ${job.id}`
+      : `tailmox replicate ${guest.id} ${name}`;
+    return { why: `${volid} has not been replicated to ${name} yet`, fix };
   }
   if (replica.isLocked)
-    return {
+    context.block({
+      key: slot,
       why: `the encryption key of ${dataset} is not loaded on ${name}`,
       fix: `on ${name}: zfs load-key -a`,
-      isUnknown: true,
-    };
+    });
   return replica.syncedMs;
 }
 
@@ -249,10 +282,10 @@ function locateShared({ node }: Context, { volid }: GuestVolume, storageId: stri
 /** Proxmox replicates no image, and migrates no guest that has a local one. */
 function locateImage(context: Context, { slot, volid, isCdrom }: GuestVolume): Presence {
   const { node, guest } = context;
-  if (context.isMigration && !context.isOrigin) {
+  if (context.isPlanned && !context.isOrigin) {
     const fix = isCdrom
-      ? `eject it ${context.set(`--${slot}`, "none,media=cdrom")}`
-      : `put the image on shared storage, or import it as a disk, on ${guest.home}: qm set ${guest.id} --${slot} STORAGE:0,import-from="$(pvesm path ${volid})"`;
+      ? `eject it ${context.set(`--${slot}`, EMPTY_DRIVE)}`
+      : `put the image on shared storage, or ${importImage(context, slot, volid)}`;
     return {
       why: `the ${isCdrom ? "ISO " : ""}image in ${slot} is on local storage of ${guest.home}`,
       fix,
@@ -266,37 +299,54 @@ function locateImage(context: Context, { slot, volid, isCdrom }: GuestVolume): P
   return kind === "absent" ? { why: `${node.name} does not have the image ${volid}`, fix } : "present";
 }
 
+/** `qm set` accepts an image only as a CD, so the lasting fix is a disk of the guest's own. */
+function importImage(context: Context, slot: string, volid: string): string {
+  const storage = systemDiskOf(context)?.storageId ?? "STORAGE";
+  return `import it as a disk, ${context.set(`--${slot}`, `${storage}:0`)},import-from="$(pvesm path ${volid})"`;
+}
+
 /** A bind mount, or a disk of the node. Even if the other node has the same path, only `shared=1` says that it is the same. */
 function locatePath(context: Context, { slot, volid, options }: GuestVolume): Presence {
   const { node, guest, isOrigin } = context;
   const isMarked = isSet({ settings: options }, "shared");
   const why =
-    context.isMigration && !isMarked && !isOrigin
+    context.isPlanned && !isMarked && !isOrigin
       ? `${volid} belongs to ${context.origin}`
       : whyNotPath(context, volid, isMarked);
   if (why === undefined) return "present";
   if (isMarked || isOrigin) return { why, fix: `provide ${volid} on ${node.name}` };
-  const marked = `${withProperty(context.settings.get(slot) ?? "", "shared", undefined)},shared=1`;
+  // A replication job fails on a path that is not excluded from it.
+  const unmarked = ["shared", "replicate"].reduce(
+    (rest, key) => withProperty(rest, key, undefined),
+    context.settings.get(slot) ?? "",
+  );
+  const marked = `${unmarked},replicate=0,shared=1`;
   const fix = `if ${volid} has the same content on ${guest.home} and ${node.name}, ${context.set(`--${slot}`, marked)}`;
   return { why, fix, stopsMigration: true };
 }
 
+const EMPTY_DRIVE = "none,media=cdrom";
+
 function checkCd(context: Context, volume: GuestVolume, system: GuestVolume | undefined): void {
-  if (isCloudInit(volume)) return checkCloudInitDrive(context, volume, system);
   const { slot: key, volid } = volume;
-  const eject = `eject it ${context.set(`--${key}`, "none,media=cdrom")}`;
+  const eject = `eject it ${context.set(`--${key}`, EMPTY_DRIVE)}`;
   const physical = { why: `${key} is the CD drive of ${context.origin}`, fix: eject, stopsMigration: true };
   const presence = volid !== "cdrom" ? locate(context, volume) : context.isOrigin ? "present" : physical;
   if (typeof presence !== "object") return;
   const { why, fix, stopsMigration } = presence;
-  if (context.isMigration && stopsMigration) context.blockMigration({ key, why, fix: eject });
-  else if (system === undefined) context.block({ key, why: `${why}, and it has no disk to boot from`, fix });
+  const summary = `without the CD in ${key}`;
+  if (context.options.purpose === "migration" && stopsMigration)
+    context.blockMigration({ key, why, fix: eject });
+  else if (system === undefined)
+    context.changeHardware({ key, why: `${why}, and it has no disk to boot from`, fix }, summary, {
+      [key]: EMPTY_DRIVE,
+    });
   else
     context.adjust({
       kind: "cd",
       key,
-      value: "none,media=cdrom",
-      summary: `without the CD in ${key}`,
+      value: EMPTY_DRIVE,
+      summary,
       why,
       fix: eject,
     });
@@ -310,7 +360,8 @@ function checkCloudInitDrive(context: Context, volume: GuestVolume, system: Gues
   const missing = storage && whyNotStorage(context, storage, volume);
   if (!missing) return;
   const other = system && storageOf(cluster.storages, system.volid);
-  if (context.isMigration) context.blockMigration({ key, why: missing.why, fix: missing.fix });
+  if (context.options.purpose === "migration")
+    context.blockMigration({ key, why: missing.why, fix: missing.fix });
   else if (!other || !zfsPoolOf(other)) context.omit("script", key, missing.why, missing.fix);
   else {
     const value = `${other.id}:vm-${guest.id}-cloudinit,media=cdrom`;

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
+import { cpus, machine } from "node:os";
 import { placeGuests } from "../../../../src/pve/guests/assess.ts";
 import { formatAdjustments } from "../../../../src/pve/guests/assessment.ts";
 import { readClusterFacts } from "../../../../src/pve/guests/cluster-facts.ts";
-import { readNodeFacts } from "../../../../src/pve/guests/node-facts.ts";
+import { NODE_PROBES, parseNodeFacts, readNodeFacts } from "../../../../src/pve/guests/node-facts.ts";
 import { simulate } from "../../../sim/simulator.ts";
 
 test("the facts of simulated nodes are enough to place their guests", () =>
@@ -23,3 +24,14 @@ test("the facts of simulated nodes are enough to place their guests", () =>
     ]);
     expect(left.map(({ why }) => why)).toEqual(["pve2 has no replica of local-zfs:vm-102-disk-0"]);
   }));
+
+test("the hardware probe describes this machine", () => {
+  const { stdout, exitCode } = Bun.spawnSync([...NODE_PROBES.nodeHardware.argv]);
+  const { hardware } = parseNodeFacts(
+    "here",
+    new Map([["nodeHardware", { exitCode, stdout: String(stdout) }]]),
+  );
+  expect(hardware).toMatchObject({ cpus: cpus().length, arch: machine() });
+  expect(hardware?.freeBytes).toBeGreaterThan(0);
+  expect(hardware?.bridges.has("lo")).toBe(false);
+});
