@@ -165,7 +165,6 @@ export function forgetName(
     name: "hosts file",
     title: `remove ${node} from /etc/hosts on ${knownBy.map((one) => one.node.name).join(", ")}`,
     usually: "usually 2-5 s",
-    check: async () => false,
     do: async (host) => {
       const change = {
         what: `remove ${node} from /etc/hosts`,

@@ -111,10 +111,20 @@ export function planRemoval(
           ]
         : []),
       ...moving.filter(({ copied }) => copied).map(lossOfReplica),
+      ...moving
+        .filter(({ obstacles }) => obstacles.length > 0)
+        .map(
+          (guest) =>
+            `${guestName(guest)} needs changes before you start it on ${guest.home}: ${guest.obstacles.join("; ")}.` +
+            (listed ? ` To let tailmox adjust it, first run tailmox failover ${node} ${guest.id}.` : ""),
+        ),
       ...lost.map(
         (guest) =>
           `${guestName(guest)} is lost with ${node}: no remaining node has its disk ${guest.missing.join(", ")}. ` +
-          "Its configuration is kept in the backup.",
+          "Its configuration is kept in the backup." +
+          (listed
+            ? ` If you have a backup of the guest, first run tailmox failover ${node} ${guest.id} to restore it.`
+            : ""),
       ),
       ...facts.diskless.map(
         (guest) => `${guest}: HA moved the guest, and the disk may exist only on ${node}.`,
@@ -167,7 +177,6 @@ function moveGuests(node: string, guests: readonly StrandedGuest[]): Step {
     name: "guests",
     title: `move ${moves}; no guest is started`,
     usually: "usually 1 s",
-    check: async () => false,
     do: async (host) => {
       const change = {
         what: `move the guests of ${node}`,

@@ -1,12 +1,13 @@
-import { dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../errors.ts";
+import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseSections } from "../files/section-file.ts";
-import type { ClusterConfig } from "../nodes.ts";
-import { readDatasets } from "../zfs/datasets.ts";
+import { assessOnNodes } from "./assess.ts";
+import type { Assessment } from "./assessment.ts";
+import { absentVolumes, replicaNodes } from "./checks/volumes.ts";
+import { type ClusterFacts, readClusterFacts } from "./cluster-facts.ts";
 import { disksOf, parseGuestConfig } from "./config.ts";
 import { type GuestSetup, readConfigFiles, setupOf } from "./guest.ts";
-import { type Inventory, rankNodes, replicaNodes } from "./placement.ts";
+import { type NodeFacts, parseNodeFacts, readNodeFacts } from "./node-facts.ts";
 import { isAvailableOn, listVolumes, storageOf } from "./storage.ts";
 
 /** A guest of a node that is being removed. `tailmox remove --json` prints these fields. */
@@ -15,7 +16,7 @@ export interface StrandedGuest {
   readonly kind: "qemu-server" | "lxc";
   /** It is "" for a guest without a name. */
   readonly name: string;
-  /** A remaining node that has all of its disks, if there is one. */
+  /** A remaining node that has its system disk, if there is one. */
   readonly home: string | undefined;
   /** Some of the disks on that node are replicas. */
   readonly copied: boolean;
@@ -23,8 +24,10 @@ export interface StrandedGuest {
   readonly copiedAt: number | undefined;
   /** The nodes that may have a newer replica, but did not answer. */
   readonly uncompared: readonly string[];
-  /** The disks that no remaining node has. */
+  /** The disks that this node does not have, or that no remaining node has. */
   readonly missing: readonly string[];
+  /** Why it would not start on that node with its configuration as it is. */
+  readonly obstacles: readonly string[];
 }
 
 /** The remaining nodes by name, each with a connection or the reason why there is none. */
@@ -39,89 +42,68 @@ export async function strandedGuests(
   node: string,
   remaining: Remaining,
 ): Promise<StrandedGuest[]> {
-  const [storages = "", jobs = "", files] = await Promise.all([
-    here.text("/etc/pve/storage.cfg"),
-    here.text("/etc/pve/replication.cfg"),
-    readConfigFiles(here, node),
-  ]);
-  const cluster = { jobs: parseSections(jobs) };
+  const [facts, files] = await Promise.all([readClusterFacts(here), readConfigFiles(here, node)]);
+  if (files.length === 0) return [];
+  // The removal takes these guests out of HA.
+  const cluster = { ...facts, ha: { ...facts.ha, resources: [] } };
   const guests = files.map(({ id, tool, text }) =>
-    setupOf({ id, tool, home: node, ha: undefined }, text, parseSections(storages)),
+    setupOf({ id, tool, home: node, ha: undefined }, text, cluster.storages),
   );
-  const answers: Answer[] = [];
-  for (const [name, host] of remaining) {
-    // Listing a storage is slow, so the search for a guest ends with the first node that has the disks themselves.
-    const open = guests.filter((guest) => {
-      const [best] = rankNodes(cluster, guest, answers);
-      return best?.missing.length !== 0 || best.syncedMs !== undefined;
-    });
-    answers.push(await askNode(cluster, name, host, open));
-  }
-  return guests.map((guest) => decide(cluster, guest, answers));
-}
-
-interface Answer extends Inventory {
-  /** Why it is unknown whether the node has a disk, by the disk's id. */
-  readonly unknown: ReadonlyMap<string, string>;
-}
-
-async function askNode(
-  cluster: Pick<ClusterConfig, "jobs">,
-  name: string,
-  host: Reader | string,
-  guests: readonly GuestSetup[],
-): Promise<Answer> {
-  const disks = guests.flatMap((guest) =>
-    guest.disks.flatMap(({ storage, ...disk }) => {
-      const mayBeThere = disk.isShared || (disk.dataset && replicaNodes(cluster, guest).includes(name));
-      return mayBeThere && storage && isAvailableOn(storage, name) ? { ...disk, storageId: storage.id } : [];
+  const nodes = await Promise.all(
+    [...remaining].map(([name, host]) => {
+      if (typeof host !== "string") return readNodeFacts(host, guests);
+      return {
+        ...parseNodeFacts(name, new Map()),
+        volumes: new Map(cluster.storages.map(({ id }) => [id, host])),
+      };
     }),
   );
-  const names = disks.flatMap(({ dataset }) => dataset ?? []);
-  const shared = disks.flatMap(({ isShared, storageId }) => (isShared ? storageId : []));
-  const [datasets, listed] = await Promise.all([
-    typeof host === "string" ? host : readDatasets(host, names).catch(reasonOf),
-    listStorages(host, name, shared),
-  ]);
-  // The replicas in a pool that is not imported are invisible, but not gone.
-  const poolOf = (pool: string) =>
-    typeof datasets === "string" || datasets.has(pool) ? datasets : `its dataset ${pool} is not imported`;
-  const unknown = disks.flatMap(({ volid, dataset, storageId }) => {
-    const answer = dataset ? poolOf(dirname(dataset)) : listed.get(storageId);
-    return typeof answer === "string" ? [[volid, `${name}, storage ${storageId}: ${answer}`] as const] : [];
-  });
-  return {
-    name,
-    datasets: typeof datasets === "string" ? new Map() : datasets,
-    volumes: new Set([...listed.values()].flatMap((some) => (typeof some === "string" ? [] : [...some]))),
-    unknown: new Map(unknown),
-  };
+  return guests.map((guest) => decide(cluster, guest, nodes));
 }
 
-async function listStorages(host: Reader | string, node: string, storageIds: readonly string[]) {
-  const listed = [...new Set(storageIds)].map(
-    async (id) => [id, typeof host === "string" ? host : await listVolumes(host, node, id)] as const,
-  );
-  return new Map(await Promise.all(listed));
-}
-
-function decide(cluster: Pick<ClusterConfig, "jobs">, guest: GuestSetup, answers: Answer[]): StrandedGuest {
-  const { id, tool, name = "", disks } = guest;
+/** The removal is permanent and starts nothing, so the guest goes where most of its data is, even if it cannot start there. */
+function decide(cluster: ClusterFacts, guest: GuestSetup, nodes: readonly NodeFacts[]): StrandedGuest {
+  const { id, tool, name = "" } = guest;
   const known = { id, kind: tool === "qm" ? "qemu-server" : "lxc", name } as const;
-  const reasonsOf = ({ unknown }: Answer) => disks.flatMap(({ volid }) => unknown.get(volid) ?? []);
-  const [best] = rankNodes(cluster, guest, answers);
-  if (best?.missing.length === 0) {
-    const copiedAt = best.syncedMs && best.syncedMs / 1000;
-    const copied = copiedAt !== undefined;
-    const uncompared = answers
-      .filter((one) => copied && replicaNodes(cluster, guest).includes(one.name) && reasonsOf(one).length > 0)
-      .map((one) => one.name);
-    return { ...known, home: best.node.name, copied, copiedAt, uncompared, missing: [] };
+  const absent = new Map(nodes.map((node) => [node.name, absentVolumes(cluster, guest, node)]));
+  const count = ({ node }: Assessment) => absent.get(node)?.length ?? 0;
+  const syncedMs = ({ source }: Assessment) => (source.kind === "replica" ? source.syncedMs : 0);
+  const assessments = assessOnNodes(cluster, guest, nodes, { overcommit: true });
+  const [best] = assessments
+    .filter(({ source }) => source.kind !== "none")
+    .sort((a, b) => count(a) - count(b) || syncedMs(b) - syncedMs(a));
+  const unsure = assessments.filter(({ source, unknowns }) => source.kind === "none" && unknowns.length > 0);
+  if (!best) {
+    if (unsure.length > 0)
+      throw unknownDisks(
+        id,
+        unsure.flatMap(({ unknowns }) => unknowns),
+      );
+    const [missing = disksOf(guest).map(({ volid }) => volid)] = [...absent.values()].sort(
+      (a, b) => a.length - b.length,
+    );
+    return {
+      ...known,
+      home: undefined,
+      copied: false,
+      copiedAt: undefined,
+      uncompared: [],
+      missing,
+      obstacles: [],
+    };
   }
-  const reasons = new Set(answers.flatMap(reasonsOf));
-  if (reasons.size > 0) throw unknownDisks(id, [...reasons]);
-  const missing = best?.missing ?? disks.map(({ volid }) => volid);
-  return { ...known, home: undefined, copied: false, copiedAt: undefined, uncompared: [], missing };
+  const copied = best.source.kind === "replica";
+  return {
+    ...known,
+    home: best.node,
+    copied,
+    copiedAt: copied ? syncedMs(best) / 1000 : undefined,
+    uncompared: unsure.flatMap(({ node }) =>
+      copied && replicaNodes(cluster, guest).includes(node) ? node : [],
+    ),
+    missing: absent.get(best.node) ?? [],
+    obstacles: [...new Set([...best.obstacles, ...best.adjustments].map(({ why }) => why))],
+  };
 }
 
 function unknownDisks(id: string, reasons: readonly string[]): UserError {
@@ -143,7 +125,8 @@ export async function absentDisks(host: Reader, node: string, config: string): P
     return storageId ? { volid, storageId, isAvailable: !storage || isAvailableOn(storage, node) } : [];
   });
   const available = disks.flatMap(({ isAvailable, storageId }) => (isAvailable ? storageId : []));
-  const listed = await listStorages(host, node, available);
+  const listing = [...new Set(available)].map(async (id) => [id, await listVolumes(host, node, id)] as const);
+  const listed = new Map(await Promise.all(listing));
   return disks.flatMap(({ volid, storageId }) => {
     const volumes = listed.get(storageId);
     return typeof volumes === "string" || volumes?.has(volid) ? [] : volid;

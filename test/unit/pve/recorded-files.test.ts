@@ -57,6 +57,7 @@ describe.each(RELEASES)("files of %s", (release) => {
       uncompared: [],
       ...{ id: "100", kind: "qemu-server", name: "web", home: undefined, copied: false },
       missing: ["local:100/vm-100-disk-0.qcow2"],
+      obstacles: [],
     });
   });
 

@@ -109,6 +109,7 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
         "Quorate:          No\nExpected votes:   2\nTotal votes:      1\n0x00000001          1 100.64.0.1 (local)\n",
       ping: "",
       "ssh-keyscan": "",
+      "perl -e": "",
       ...answers,
     },
   );

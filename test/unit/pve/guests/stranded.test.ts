@@ -1,10 +1,12 @@
-import { expect, spyOn, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { reasonOf } from "../../../../src/errors.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { placeGuests } from "../../../../src/pve/guests/assess.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
-import { placeGuests, readCapacity } from "../../../../src/pve/guests/placement.ts";
+import { readNodeFacts } from "../../../../src/pve/guests/node-facts.ts";
 import { absentDisks, strandedGuests } from "../../../../src/pve/guests/stranded.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
+import { clusterOf } from "./assessed.ts";
 
 const STORAGES = `nfs: nas
 	server 10.0.0.1
@@ -23,23 +25,38 @@ dir: other
 	nodes pve3
 `;
 const NAS = ["nas:300/vm-300-disk-0.qcow2", "nas:312/vm-312-disk-0.raw", "nas:320/vm-320-disk-0.raw"];
-const LIST_DATASETS = "zfs list -Hp -d1 -s createtxg -t filesystem,volume";
 
 /** A node whose pool has these volumes, each with the time of its last replication run; 0 is half an initial sync. */
-function node(name: string, volumes: Readonly<Record<string, number>> = {}, answers: Answers = {}) {
+function node(
+  name: string,
+  volumes: Readonly<Record<string, number>> = {},
+  answers: Answers = {},
+  probes: Readonly<Record<string, string | undefined>> = {},
+) {
   const all = Object.entries(volumes);
-  const files = { "/etc/pve/storage.cfg": STORAGES, "/proc/meminfo": "MemAvailable: 8000000 kB\n" };
+  const outputs = {
+    nodeHardware: "cpus 4\nbridge vmbr0 1500 tags\n",
+    nodeFiles: "directory - /mnt/media\ndevice - /dev/disk/by-id/san\n",
+    nodeDatasets: ["tank", ...all.map(([volume]) => `tank/${volume}`)].map((one) => `${one}\t-\n`).join(""),
+    nodeSnapshots: all
+      .map(([volume, time]) => `tank/${volume}@${time ? `__replicate_1-0_${time}__` : "daily"}\n`)
+      .join(""),
+    ...probes,
+  };
   const usual = {
     [`pvesh get /nodes/${name}/storage/nas`]: JSON.stringify(NAS.map((volid) => ({ volid }))),
     "pvesh get": "[]",
-    [LIST_DATASETS]: ["tank", ...all.map(([volume]) => `tank/${volume}`)]
-      .map((one) => `${one}\t0\n`)
-      .join(""),
-    "zfs list -Hp -d1 -s createtxg -t snapshot": all
-      .map(([volume, time]) => `tank/${volume}@${time ? `__replicate_1-0_${time}__` : "daily"}\t1\t0\t0\t0\n`)
-      .join(""),
   };
-  return { ...fakeHost(files, { ...answers, ...usual, ...answers }).transport, name };
+  const { transport } = fakeHost({ "/etc/pve/storage.cfg": STORAGES }, { ...answers, ...usual, ...answers });
+  const run: typeof transport.run = async (argv, options) => {
+    if (argv[0] !== "perl") return transport.run(argv, options);
+    const parts = Object.entries(outputs).map(([probe, text]) =>
+      text === undefined ? `${probe} late\n` : `${probe} 0\n${text}\n`,
+    );
+    const stdout = ["0\n", ...parts].map((part) => `${argv[4]} ${part}`).join("");
+    return { argv, exitCode: 0, stdout, stderr: "", timedOut: false, durationMs: 1 };
+  };
+  return { ...transport, run, name };
 }
 
 type Node = ReturnType<typeof node>;
@@ -81,7 +98,14 @@ test("a guest goes to a node that sees its shared disks, or that has its replica
     { id: "300", name: "shared", home: "pve1", copied: false },
     { id: "301", name: "copied", home: "pve2", copied: true, copiedAt: 100 },
     { id: "303", name: "", home: "pve1", missing: [] },
-    { id: "302", kind: "lxc", name: "box", home: undefined, missing: ["/srv"] },
+    {
+      id: "302",
+      kind: "lxc",
+      name: "box",
+      home: "pve2",
+      missing: ["/srv"],
+      obstacles: ["/srv belongs to pve3"],
+    },
   ]);
 });
 
@@ -101,8 +125,10 @@ test.each([
     config,
     parseSections(STORAGES),
   );
-  const capacities = await Promise.all(nodes.map((one) => readCapacity(one, [guest])));
-  const [byFailover] = placeGuests({ jobs: parseSections(jobs) }, [guest], capacities, false).placed;
+  const facts = await Promise.all(nodes.map((one) => readNodeFacts(one, [guest])));
+  const [byFailover] = placeGuests(clusterOf({ jobs, storages: STORAGES }), [guest], facts, {
+    overcommit: true,
+  }).placed;
   const [byRemove] = await stranded({ "qemu-server/301.conf": config }, jobs, ...nodes);
   expect([byFailover?.node, byRemove?.home]).toEqual([home, home]);
 });
@@ -111,7 +137,7 @@ test("a guest is not lost because the node with its replica could not start it n
   const config = "memory: 999999\nnet0: virtio,bridge=vmbr9\nhostpci0: 01:00\nscsi0: tank:vm-301-disk-0\n";
   const pve1 = node("pve1", { "vm-301-disk-0": 100 });
   expect(await stranded({ "qemu-server/301.conf": config }, job("301-0", "pve1"), pve1)).toMatchObject([
-    { home: "pve1" },
+    { home: "pve1", obstacles: ["pve1 has no bridge vmbr9", "hostpci0 is a local device of pve3"] },
   ]);
 });
 
@@ -133,28 +159,36 @@ test("a path or a disk on a local storage is missing, unless it is marked as sha
 const LATE = { exitCode: null, stderr: "it had not ended after 2 min", timedOut: true };
 
 test.each([
-  ["cannot list a shared storage", "san", node("pve2", {}, { "pvesh get": LATE }), "pvesh get"],
-  ["cannot list its datasets", "tank", node("pve2", {}, { [LIST_DATASETS]: LATE }), "zfs list failed"],
+  [
+    "cannot list a shared storage",
+    "san",
+    node("pve2", {}, { "pvesh get": LATE }),
+    "pve2 cannot list the storage san: pvesh get",
+  ],
+  [
+    "cannot list its datasets",
+    "tank",
+    node("pve2", {}, {}, { nodeDatasets: undefined }),
+    "the ZFS datasets of pve2 could not be read",
+  ],
   [
     "has not imported its pool",
     "tank",
-    node("pve2", {}, { [LIST_DATASETS]: "" }),
-    "its dataset tank is not imported",
+    node("pve2", {}, {}, { nodeDatasets: "" }),
+    "the dataset tank is not imported on pve2",
   ],
-  ["is unreachable", "tank", "ssh timed out", "ssh timed out"],
+  ["with its replica is unreachable", "tank", "ssh timed out", "the ZFS datasets of pve2 could not be read"],
+  [
+    "with its storage is unreachable",
+    "san",
+    "ssh timed out",
+    "pve2 cannot list the storage san: ssh timed out",
+  ],
 ])("a guest is not reported as lost while a node %s", async (_, storage, pve2, reason) => {
   const configs = { "qemu-server/330.conf": `scsi0: ${storage}:vm-330-disk-0\n` };
   const error = await stranded(configs, job("330-0", "pve2"), node("pve1"), pve2).catch(reasonOf);
   expect(error).toContain("cannot determine whether a remaining node has the disks of guest 330");
-  expect(error).toContain(`pve2, storage ${storage}: ${reason}`);
-});
-
-test("a shared storage is listed only until one node has the disks", async () => {
-  const pve2 = node("pve2");
-  const run = spyOn(pve2, "run");
-  const configs = { "qemu-server/300.conf": "scsi0: nas:300/vm-300-disk-0.qcow2\n" };
-  expect(await stranded(configs, "", node("pve1"), pve2)).toMatchObject([{ home: "pve1" }]);
-  expect(run).not.toHaveBeenCalled();
+  expect(error).toContain(reason);
 });
 
 test.each([
