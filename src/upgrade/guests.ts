@@ -4,8 +4,11 @@ import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
+import { assessGuest } from "../pve/guests/assess.ts";
+import { readClusterFacts } from "../pve/guests/cluster-facts.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import { readNodeFacts } from "../pve/guests/node-facts.ts";
 import type { Work } from "./context.ts";
 import { haFailed } from "./ha.ts";
 
@@ -61,4 +64,18 @@ export async function start({ cluster, onProgress }: Work, host: Host, guest: Gu
     likely: "its task history says why",
     fix: "ha-manager status",
   });
+}
+
+/**
+ * Warns of the running guests that would not start again on their own node, because a file or a device has gone since
+ * their start, or because of their pending changes.
+ */
+export async function restartWarnings(host: Host, guests: readonly GuestSetup[]): Promise<string[]> {
+  if (guests.length === 0) return [];
+  const [cluster, node] = await Promise.all([readClusterFacts(host), readNodeFacts(host, [])]);
+  return guests.flatMap((guest) =>
+    assessGuest(cluster, guest, node, { purpose: "restart", overcommit: true }).obstacles.map(
+      ({ why, fix }) => `!! ${guest.title} will not start again after the reboot: ${why}. Fix: ${fix}`,
+    ),
+  );
 }

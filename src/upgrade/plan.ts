@@ -6,6 +6,7 @@ import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { cephObjection } from "./ceph.ts";
 import type { RiskName } from "./context.ts";
+import { restartWarnings } from "./guests.ts";
 import { assertHaResponds } from "./ha.ts";
 import { quorumRisk } from "./health.ts";
 import { planEvacuation } from "./migrations.ts";
@@ -43,11 +44,12 @@ export async function planNode(
   if (reboots) await Promise.all([assertNoPendingNetwork(host), assertHaResponds(cluster, host)]);
   const running = await cluster.guests.listRunning(host);
   const staying = running.filter(({ id }) => !move.includes(id));
-  const [migrations, needed, control, ceph] = await Promise.all([
+  const [migrations, needed, control, ceph, warnings] = await Promise.all([
     planEvacuation(cluster, host, facts, move),
     reboots ? findNeededGuests(host, facts, staying) : [],
     reboots || restartsTailscale(updates) ? controlServerRisk(host, facts) : undefined,
     reboots ? cephObjection(host) : undefined,
+    reboots ? restartWarnings(host, staying) : [],
   ]);
   const risks = [
     ["no-quorum", quorumRisk(facts, name)],
@@ -70,6 +72,7 @@ export async function planNode(
     notes: [
       ...(ceph === undefined ? [] : [`${name} waits until Ceph allows it to stop (${ceph}).`]),
       ...kernelNotes(name, updates),
+      ...warnings,
     ],
   };
 }

@@ -169,7 +169,6 @@ function nodeStep(
     name,
     title: `${name}: ${title}`,
     usually: "usually 2-10 min",
-    check: async () => false,
     do: (_, onProgress) => work(onProgress),
   };
 }

@@ -48,6 +48,24 @@ describe("guests", () => {
     expect(sim.logged(/./)).toEqual([]);
   });
 
+  scenario(
+    "the plan names one that would not start again, and ignores what only a migration refuses",
+    async (sim) => {
+      const pve2 = sim.node("pve2");
+      pve2.write("/var/lib/vz/snippets/hook.sh", "#!/bin/sh\n");
+      await addGuest(sim, "202", {
+        config: "hookscript: local:snippets/hook.sh\nusb0: host=1-2\nivshmem: size=1\n",
+      });
+      await upgrade(sim, { dryRun: true });
+      expect(sim.output.join()).not.toContain("will not start");
+      pve2.write("/var/lib/vz/snippets/hook.sh", undefined);
+      await upgrade(sim, { dryRun: true });
+      expect(sim.output.join()).toContain(
+        "!! guest 202 will not start again after the reboot: pve2 does not have its hookscript",
+      );
+    },
+  );
+
   scenario("one that does not start keeps no other one off, and does not block the next run", async (sim) => {
     offerKernel(sim.node("pve3"));
     on(sim, /qm start 200/, { exitCode: 255, stderr: "no such USB device" });
@@ -149,6 +167,27 @@ describe("--move", () => {
     await upgrade(sim, { move: ["200"] });
     expect([atReboot, running(sim)]).toEqual([["200 pve3"], BOTH_GUESTS]);
   });
+
+  for (const [reason, path, text, config] of [
+    [
+      "an HA rule forbids",
+      "/etc/pve/ha/rules.cfg",
+      "node-affinity: r\n\tnodes pve2,pve3\n\tresources vm:202\n\tstrict 1\n",
+      "",
+    ],
+    ["has too few CPUs", "/proc/cpuinfo", "processor\t: 0\nmodel name\t: Simulated CPU\n", "cores: 2\n"],
+  ] as const)
+    scenario(`passes over a node that ${reason}`, async (sim) => {
+      await addGuest(sim, "202", { replicas: ["pve1", "pve3"], ha: config === "", config });
+      const planned = async () => {
+        sim.output.length = 0;
+        await upgrade(sim, { move: ["202"], dryRun: true });
+        return /guest 202 migrates to (\w+)/.exec(sim.output.join())?.[1];
+      };
+      expect(await planned()).toBe("pve1");
+      sim.node("pve1").write(path, text);
+      expect(await planned()).toBe("pve3");
+    });
 
   scenario("is refused for a guest without a replica", async (sim) => {
     expect((await failure(sim, { move: ["201"] })).message).toBe("no other node is ready to run guest 201");
