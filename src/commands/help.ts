@@ -14,6 +14,7 @@ import latency from "../../docs/latency.md" with { type: "text" };
 import migrate from "../../docs/migrate.md" with { type: "text" };
 import monitoring from "../../docs/monitoring.md" with { type: "text" };
 import ports from "../../docs/ports.md" with { type: "text" };
+import protection from "../../docs/protection.md" with { type: "text" };
 import qdevice from "../../docs/qdevice.md" with { type: "text" };
 import quickStart from "../../docs/quick-start.md" with { type: "text" };
 import recovery from "../../docs/recovery.md" with { type: "text" };
@@ -42,7 +43,7 @@ type Pages = Readonly<Record<string, string>>;
 const GROUPS: Readonly<Record<string, Pages>> = {
   "Start here": { "how-it-works": howItWorks, requirements, install, "quick-start": quickStart },
   "Set up": { tailnet, cluster, "existing-guests": existingGuests, qdevice, web },
-  "Replication and disaster recovery": { replication, backups, failover, failback, failures },
+  "Replication and disaster recovery": { replication, protection, backups, failover, failback, failures },
   Operate: { monitoring, latency, migrate, upgrade, remove },
   Troubleshoot: { troubleshooting, recovery },
   Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },
