@@ -1,10 +1,10 @@
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import type { Left } from "../../pve/guests/assess.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { leftOutOn } from "../../pve/guests/left-out.ts";
-import type { Left } from "../../pve/guests/placement.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
 import { readUplinks } from "../../pve/state/bandwidth.ts";

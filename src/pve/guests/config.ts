@@ -205,11 +205,6 @@ export function systemDiskOf({ settings }: Pick<GuestConfig, "settings">): Guest
   return first ?? disks[0];
 }
 
-/** The ISO images in a VM's CD drives. */
-export function isoImagesOf(config: Pick<GuestConfig, "settings">): GuestVolume[] {
-  return volumesOf(config).filter((volume) => volume.isCdrom && isImage(volume));
-}
-
 /** Replaces the id of each volume, in all sections of a configuration's text. Every other byte stays. */
 export function replaceVolumes(text: string, replace: (volid: string) => string): string {
   return text.replace(/^([a-z]+\d*)(:[ \t]*)(.*)$/gm, (line, key: string, gap: string, value: string) => {

@@ -3,7 +3,6 @@ import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import {
   allVolumesOf,
   disksOf,
-  isoImagesOf,
   macsOf,
   parseGuestConfig,
   replaceVolumes,
@@ -49,7 +48,6 @@ test("the name and the network cards are the current ones, and only snapshots co
 
 test("a guest needs its current disks to start, but no CD, cloud-init drive or unused volume", () => {
   expect(disksOf(CONFIG).map(({ volid }) => volid)).toEqual(["tank:vm-1-disk-1", "tank:vm-1-disk-0"]);
-  expect(isoImagesOf(CONFIG).map(({ slot }) => slot)).toEqual(["cdrom"]);
 });
 
 test("a container's volume may follow its options", () => {
