@@ -2,7 +2,7 @@ import { UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { poll } from "../host/run.ts";
+import { concurrently, poll, waitFor } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { assessGuest } from "../pve/guests/assess.ts";
 import { readClusterFacts } from "../pve/guests/cluster-facts.ts";
@@ -28,8 +28,7 @@ export async function shutDown(work: Work, host: Host, guests: readonly GuestSet
       const batch = group.slice(first, first + AT_ONCE);
       work.onProgress(`shutting down ${formatGuests(batch.map(({ id }) => id))}`);
       // All of them must have ended before a failure makes the caller start the guests again.
-      const results = await Promise.allSettled(batch.map((guest) => shutDownOne(work.cluster, host, guest)));
-      for (const result of results) if (result.status === "rejected") throw result.reason;
+      await concurrently(batch, (guest) => shutDownOne(work.cluster, host, guest));
     }
   }
 }
@@ -38,7 +37,7 @@ async function shutDownOne({ guests }: Cluster, host: Host, guest: GuestSetup): 
   const timeoutS = startupOf(guest).downS;
   await guests.shutdown(host, guest, { timeoutS, force: true });
   const waitMs = guest.ha === undefined ? 10_000 : timeoutS * 1_000 + HA_MS;
-  if (await poll(waitMs, 2_000, async () => !(await guests.isRunning(host, guest)) || undefined)) return;
+  if (await waitFor(waitMs, 2_000, async () => !(await guests.isRunning(host, guest)))) return;
   throw new UserError("E_GUEST_FAILED", `${guest.title} did not shut down`, {
     likely: `the task history of ${host.name} says why`,
     fix: "shut it down manually, then run tailmox upgrade again",

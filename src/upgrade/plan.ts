@@ -1,5 +1,5 @@
 import type { UserError } from "../errors.ts";
-import { formatGuests } from "../format.ts";
+import { counted, formatGuests } from "../format.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { ClusterFacts } from "../pve/node-facts.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
@@ -101,13 +101,12 @@ export function remainingUpdates({ heldBack, packages, kernels }: Updates): stri
 export function formatUpdates({ packages, unfinished, oldTailmox, reboots }: Updates): string {
   const named = packages.filter(({ name, to }) => to !== null && NAMED.includes(name));
   const removed = packages.filter(({ to }) => to === null).map(({ name }) => name);
-  const count = ({ length }: readonly unknown[]) => `${length} ${length === 1 ? "package" : "packages"}`;
   const parts = [
-    ...(packages.length > 0 ? [count(packages)] : []),
+    ...(packages.length > 0 ? [counted(packages.length, "package")] : []),
     ...named.map(({ name, from, to }) => `${name} ${from === null ? "" : `${from} to `}${to}`),
     ...(packages.some(isKernel) ? ["a new kernel"] : []),
     ...(removed.length > 0 ? [`removes ${removed.join(", ")}`] : []),
-    ...(unfinished.length > 0 ? [`finishes installing ${count(unfinished)}`] : []),
+    ...(unfinished.length > 0 ? [`finishes installing ${counted(unfinished.length, "package")}`] : []),
     ...(oldTailmox === undefined ? [] : [`tailmox ${oldTailmox} to ${VERSION}`]),
   ];
   const otherwise = reboots

@@ -1,8 +1,9 @@
 import type { Reader } from "../../host/host.ts";
-import { poll } from "../../host/run.ts";
+import { pollUntil, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { absentDisks } from "../../pve/guests/stranded.ts";
+import { vmidOf } from "../../pve/ha/memory.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
 import { leftToHa, readHaStatus, untilHaIsLed } from "../../pve/ha/status.ts";
 import { forgetEntries } from "./forget-node.ts";
@@ -33,13 +34,9 @@ export function forgetHa(parting: Parting, entries: readonly string[], failedNod
 }
 
 async function untilForgotten(reader: Reader, { outOfHa }: Parting): Promise<string[]> {
-  let left: string[] = [];
-  await poll(60_000, 3_000, async () => {
-    const sids = (await readHaStatus(reader)).services.map(({ sid }) => sid);
-    left = sids.filter((sid) => outOfHa.has(sid.replace(/^\w+:/, "")));
-    return left.length === 0 ? true : undefined;
-  });
-  return left;
+  const readLeft = async () =>
+    (await readHaStatus(reader)).services.flatMap(({ sid }) => (outOfHa.has(vmidOf(sid)) ? sid : []));
+  return pollUntil(60_000, 3_000, readLeft, (left) => left.length === 0);
 }
 
 /**
@@ -54,10 +51,10 @@ export async function letHaFinish(
   if (!(await usesHa(reader))) return;
   onProgress(`waiting up to 2 min for an HA master other than ${node}`);
   await untilHaIsLed(reader, node);
-  await poll(DONE_MS, 3_000, async () => {
+  await waitFor(DONE_MS, 3_000, async () => {
     const left = leftToHa(await readHaStatus(reader), node).map(({ sid }) => sid);
     onProgress(`waiting up to 4 min for HA to recover ${left.join(", ")}`);
-    return left.length === 0 ? true : undefined;
+    return left.length === 0;
   });
 }
 

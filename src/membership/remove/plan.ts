@@ -1,4 +1,4 @@
-import { counted } from "../../format.ts";
+import { counted, utcTime } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
@@ -141,7 +141,7 @@ export function planRemoval(
 
 function lossOfReplica(guest: StrandedGuest): string {
   const { copiedAt, uncompared } = guest;
-  const time = copiedAt && new Date(copiedAt * 1_000).toISOString().slice(0, 16).replace("T", " ");
+  const time = copiedAt && utcTime(copiedAt * 1_000);
   const loss = `${guestName(guest)} loses all changes since its last replication${time ? `, ${time} UTC` : ""}.`;
   if (uncompared.length === 0) return loss;
   return `${loss} The replica on ${uncompared.join(", ")} could not be read. It may be newer, and the next replication run overwrites it.`;
