@@ -179,14 +179,11 @@ describe("--move", () => {
   ] as const)
     scenario(`passes over a node that ${reason}`, async (sim) => {
       await addGuest(sim, "202", { replicas: ["pve1", "pve3"], ha: config === "", config });
-      const planned = async () => {
-        sim.output.length = 0;
-        await upgrade(sim, { move: ["202"], dryRun: true });
-        return /guest 202 migrates to (\w+)/.exec(sim.output.join())?.[1];
-      };
-      expect(await planned()).toBe("pve1");
       sim.node("pve1").write(path, text);
-      expect(await planned()).toBe("pve3");
+      await upgrade(sim, { move: ["202"] });
+      expect(
+        sim.logged(/(?:qm migrate |ha-manager \w+ vm:)202/).map((line) => line.split(" ").at(-1)),
+      ).toEqual(["pve3", "pve2"]);
     });
 
   scenario("is refused for a guest without a replica", async (sim) => {
