@@ -13,6 +13,7 @@ import {
   parseGuestConfig,
   volumesOf,
 } from "./config.ts";
+import { sizeOf } from "./disk-size.ts";
 import { readConfigFiles } from "./guest.ts";
 
 export interface VmRow {
@@ -129,13 +130,10 @@ const snapshotJson = z.object({
 });
 
 /** A device of the node that is passed through is on no storage, and is left out. */
-function toDisk({ slot, storageId, options }: GuestVolume): Disk[] {
-  if (storageId === undefined) return [];
-  const [, number = "0", unit = ""] = /^(\d+)([KMGT]?)$/.exec(options.get("size") ?? "") ?? [];
-  return [{ slot, storage: storageId, gib: (Number(number) * (UNITS[unit] ?? 1)) / 2 ** 30 }];
+function toDisk(volume: GuestVolume): Disk[] {
+  const { slot, storageId } = volume;
+  return storageId === undefined ? [] : [{ slot, storage: storageId, gib: sizeOf(volume) / 2 ** 30 }];
 }
-
-const UNITS: Readonly<Record<string, number>> = { "": 1, K: 2 ** 10, M: 2 ** 20, G: 2 ** 30, T: 2 ** 40 };
 
 /** The MAC addresses of a node's guests in lower case, each with its guest's title. */
 export async function readGuestMacs(reader: Reader, node: string): Promise<Map<string, string>> {
