@@ -16,10 +16,10 @@ import { configPath } from "../../pve/guests/guest.ts";
 import { endedWell, listTasks } from "../../pve/guests/qm.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
-import { readFailovers, UNDO } from "./records.ts";
+import { UNDO } from "./records.ts";
 import { firewallPath, freeRestored, newRecord, putRecord } from "./restore.ts";
 import type { Restore } from "./restore-plan.ts";
-import { followUnit, readOutput, removeUnit, startUnit } from "./restore-unit.ts";
+import { followUnit, readOutput, readUnit, removeUnit, startUnit } from "./restore-unit.ts";
 
 type LiveRecord = RestoreRecord & { readonly live: NonNullable<RestoreRecord["live"]> };
 
@@ -65,7 +65,7 @@ export async function startLive(
     await putRecord(cluster, record, record);
     await host.change({ what: "sync", undo: "nothing" }, syncDisk);
   }
-  const { state } = await followUnit(host, record, onProgress, async () => true);
+  const { state } = await readUnit(host, record);
   if (state === "absent" && (await readPveFile(host, path)) === EMPTY) {
     await startUnit(host, record, liveRestoreCommand(record));
   }
@@ -87,26 +87,29 @@ export async function finishLive(
   if (state === "done" || (await isInUse(cluster, host, record, state))) {
     await putBackFirewall(host, record);
     const notes = record.live.config.match(NOTES)?.[0] ?? "";
-    await edit(host, path, `put back the notes of guest ${guest.id}`, (text) => text?.replace(NOTES, () => notes));
+    await edit(host, path, `put back the notes of guest ${guest.id}`, (text) =>
+      text?.replace(NOTES, () => notes),
+    );
     await putRecord(cluster, record, undefined);
     return removeUnit(host, record);
   }
   const output = state === "failed" ? await readOutput(host, record, 4) : `${host.name} was restarted`;
   await freeRestored(host, record);
   await putBackFirewall(host, record);
-  // Once the failed node has returned, the failover service looks after the guest's disks there.
-  const isAway = (await readFailovers(host)).some((one) => one.guest === guest.id && one.stage === "away");
-  await host.change({ what: `put back the configuration of guest ${guest.id}`, undo: UNDO }, async (writer) => {
-    await updatePveFile(writer, path, (text) => text && record.live.config);
-    if (isAway) await movePveFile(writer, path, configPath(guest, record.from));
-  });
+  await host.change(
+    { what: `put back the configuration of guest ${guest.id}`, undo: UNDO },
+    async (writer) => {
+      await updatePveFile(writer, path, (text) => text && record.live.config);
+      await movePveFile(writer, path, configPath(guest, record.from));
+    },
+  );
   await putRecord(cluster, record, undefined);
   await removeUnit(host, record);
   throw new UserError("E_RESTORE", `the live restore of guest ${guest.id} failed on ${host.name}`, {
     likely: output,
-    fix: isAway
-      ? `correct the cause, then run the same command again. The guest belongs to ${record.from} again`
-      : `its disks on ${record.from} are unchanged; tailmox help backups shows how to use them`,
+    fix:
+      `the guest belongs to ${record.from} again. If that node is still down, correct the cause and run the same command again. ` +
+      "If it is back, tailmox failover shows the state of the guest's disks there",
   });
 }
 
@@ -130,10 +133,16 @@ async function isInUse(cluster: Cluster, host: Host, record: LiveRecord, state: 
 
 /** qmrestore replaces the guest's firewall rules by those in the backup. */
 function putBackFirewall(host: Host, { guest, live }: LiveRecord): Promise<void> {
-  return edit(host, firewallPath(guest), `put back the firewall rules of guest ${guest}`, () => live.firewall);
+  return edit(
+    host,
+    firewallPath(guest),
+    `put back the firewall rules of guest ${guest}`,
+    () => live.firewall,
+  );
 }
 
 async function edit(host: Host, path: string, what: string, update: TextUpdate): Promise<void> {
   const text = await readPveFile(host, path);
-  if (update(text) !== text) await host.change({ what, undo: UNDO }, (writer) => updatePveFile(writer, path, update));
+  if (update(text) !== text)
+    await host.change({ what, undo: UNDO }, (writer) => updatePveFile(writer, path, update));
 }

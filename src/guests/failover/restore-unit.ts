@@ -100,6 +100,16 @@ export async function followUnit(
   }
 }
 
+/** Waits only for the node to answer. Throws as `followUnit` does. */
+export function readUnit(host: Reader, record: Pick<RestoreRecord, "vmid" | "guest">): Promise<UnitState> {
+  return followUnit(
+    host,
+    record,
+    () => undefined,
+    async () => true,
+  );
+}
+
 /** The last lines that the restore has printed. */
 export async function readOutput(
   host: Reader,

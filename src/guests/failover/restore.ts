@@ -13,12 +13,10 @@ import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
-import { listOwned, spareRestoreCommands } from "../../pve/guests/backup-restore.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import { freeVolume } from "./old-disks.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
+import { listOwned, spareRestoreCommands } from "../../pve/guests/backup-restore.ts";
 import {
   allVolumesOf,
   type GuestVolume,
@@ -32,12 +30,14 @@ import {
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { volumeName } from "../../pve/guests/storage.ts";
+import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { RESTORES_STATE, type RestoreRecord, type Restores } from "../../pve/state/restores.ts";
+import { freeVolume } from "./old-disks.ts";
 import { UNDO } from "./records.ts";
 import type { Restore } from "./restore-plan.ts";
 import RENAME from "./restore-rename.pl" with { type: "text" };
-import { followUnit, readOutput, removeUnit, startUnit } from "./restore-unit.ts";
+import { followUnit, readOutput, readUnit, removeUnit, startUnit } from "./restore-unit.ts";
 
 export async function readRestores(cluster: Cluster): Promise<RestoreRecord[]> {
   return (await cluster.state(RESTORES_STATE).read())?.restores ?? [];
@@ -75,7 +75,10 @@ export async function newRecord(
   return { guest: id, tool, from: home, node, vmid, isTest, backup: backup.volid, storage, foreign };
 }
 
-export function isRecordOf({ guest, node, backup, storageId, isLive }: Restore, record: RestoreRecord): boolean {
+export function isRecordOf(
+  { guest, node, backup, storageId, isLive }: Restore,
+  record: RestoreRecord,
+): boolean {
   const isSamePlace = record.node === node && record.storage === storageId;
   const isSameKind = !record.isTest && isLive === (record.live !== undefined);
   return record.guest === guest.id && record.backup === backup.volid && isSamePlace && isSameKind;
@@ -94,12 +97,11 @@ export async function restoreDisks(
   const { guest, node, backup } = restore;
   const host = await cluster.node(node);
   let record = isTest ? undefined : (await readRestores(cluster)).find((one) => isRecordOf(restore, one));
-  if (record?.disks) return record;
-  // After a reboot nothing tells how much of the data had reached the disk.
-  if (record && ["absent", "failed"].includes((await followUnit(host, record, onProgress, async () => true)).state)) {
+  if (record && !(await canResume(host, record))) {
     await discardRestore(cluster, record);
     record = undefined;
   }
+  if (record?.disks) return record;
   record ??= await begin(cluster, host, restore, isTest);
   const isBack = async () => !isTest && (await cluster.isOnline(guest.home));
   const { state, tookMs } = await followUnit(host, record, onProgress, isBack);
@@ -113,10 +115,14 @@ export async function restoreDisks(
   const output = state === "absent" ? `${node} was restarted` : await readOutput(host, record, 4);
   await discardRestore(cluster, record);
   if (state === "running") {
-    throw new UserError("E_NODE_ALIVE", `${guest.home} is back, so the restore of ${guest.title} was cancelled`, {
-      likely: "the guest's disks there are newer than the backup",
-      fix: `nothing to do: it starts on ${guest.home} as after any boot`,
-    });
+    throw new UserError(
+      "E_NODE_ALIVE",
+      `${guest.home} is back, so the restore of ${guest.title} was cancelled`,
+      {
+        likely: "the guest's disks there are newer than the backup",
+        fix: `nothing to do: it starts on ${guest.home} as after any boot`,
+      },
+    );
   }
   throw new UserError("E_RESTORE", `${backup.volid} could not be restored on ${node}`, {
     likely: output || `it failed after ${timeSpan(tookMs)} without a message`,
@@ -124,7 +130,22 @@ export async function restoreDisks(
   });
 }
 
-async function begin(cluster: Cluster, host: Host, restore: Restore, isTest: boolean): Promise<RestoreRecord> {
+async function canResume(host: Reader, record: RestoreRecord): Promise<boolean> {
+  if (record.disks) {
+    const own = await listOwned(host, record);
+    return Object.values(record.disks).every(({ from }) => own.includes(from));
+  }
+  // After a reboot the unit is absent, and nothing tells how much of the data had reached the disk.
+  const { state } = await readUnit(host, record);
+  return state === "running" || state === "done";
+}
+
+async function begin(
+  cluster: Cluster,
+  host: Host,
+  restore: Restore,
+  isTest: boolean,
+): Promise<RestoreRecord> {
   const [{ homes }, records] = await Promise.all([cluster.config(), readRestores(cluster)]);
   let number = FIRST_SPARE_VMID;
   while (homes.has(String(number)) || records.some(({ vmid }) => vmid === String(number))) number += 1;
@@ -175,7 +196,10 @@ export async function attachDisks(cluster: Cluster, record: RestoreRecord): Prom
   const path = configPath({ id, tool }, node);
   const named = volumesOf(parseGuestConfig((await readPveFile(host, path)) ?? "")).map(({ volid }) => volid);
   if (Object.values(disks).some(({ to }) => to.includes("-disk-") && named.includes(to))) return;
-  const [own, existing] = await Promise.all([listOwned(host, record), listOwned(host, { ...record, vmid: id })]);
+  const [own, existing] = await Promise.all([
+    listOwned(host, record),
+    listOwned(host, { ...record, vmid: id }),
+  ]);
   // A cloud-init drive has a fixed name, and one that exists is as good as the restored one.
   const waiting = Object.values(disks).filter(({ to }) => !existing.includes(to));
   const isTaken = Object.values(disks).some(
@@ -190,7 +214,8 @@ export async function attachDisks(cluster: Cluster, record: RestoreRecord): Prom
   }
   await host.change({ what: `attach the restored disks to guest ${id}`, undo: UNDO }, async (writer) => {
     const names = waiting.flatMap(({ from, to }) => [from, volumeName(to)]);
-    if (names.length > 0) await runOrThrow(writer, ["perl", "-e", RENAME, "--", id, ...names], commandFailed(host));
+    if (names.length > 0)
+      await runOrThrow(writer, ["perl", "-e", RENAME, "--", id, ...names], commandFailed(host));
     await syncDisk(writer);
     await updatePveFile(writer, path, (text) => {
       if (text === undefined) return text;
@@ -231,6 +256,7 @@ export async function discardRestore(cluster: Cluster, record: RestoreRecord): P
     const spare = { id: record.vmid, tool: record.tool };
     const exists = (await readPveFile(host, sparePath(record))) !== undefined;
     if (exists && (await cluster.guests.isRunning(host, spare))) await cluster.guests.stop(host, spare);
+    if (record.tool === "pct") await releaseContainer(cluster, host, record);
     await freeRestored(host, record);
     // qm destroy would also release the IP addresses of the guest's MAC addresses in Proxmox's IPAM.
     await host.change({ what: `delete guest ${record.vmid}`, undo: "nothing" }, async (writer) => {
@@ -239,6 +265,20 @@ export async function discardRestore(cluster: Cluster, record: RestoreRecord): P
     });
   }
   await putRecord(cluster, record, undefined);
+}
+
+/**
+ * An interrupted pct restore leaves its volumes mounted, and deletes the configuration. Without one, a storage that holds
+ * only containers does not list them.
+ */
+async function releaseContainer(cluster: Cluster, host: Host, record: RestoreRecord): Promise<void> {
+  const { homes } = await cluster.config();
+  await host.change({ what: `unmount container ${record.vmid}`, undo: "nothing" }, async (writer) => {
+    // It fails if nothing is mounted. A volume that stays mounted is reported when it cannot be deleted.
+    await writer.run(["umount", "--recursive", `/var/lib/lxc/${record.vmid}/rootfs`], { timeoutMs: 300_000 });
+    if ((homes.get(record.vmid) ?? record.node) === record.node)
+      await updatePveFile(writer, sparePath(record), (text) => text ?? "lock: create\n");
+  });
 }
 
 /** Deletes the volumes that this restore has created and that still have its VMID. */

@@ -51,7 +51,7 @@ const failoverJson = z.object({
    * The volumes that such a guest had on the failed node. From the stage "saved" on, these are only the ones that are kept
    * there under their own names, because they are not on ZFS.
    */
-  disks: z.array(z.string().regex(/^\w[\w.-]*:[\w./-]+$/)).optional(),
+  disks: z.array(z.string().regex(/^\w[\w.-]*:[^\s\p{C}]+$/u)).optional(),
   /** `tailmox migrate` has since returned the guest to the node from which it first failed over. */
   failedBack: z.boolean().optional(),
   /** The last error. */

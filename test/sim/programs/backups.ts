@@ -61,7 +61,12 @@ export function backUp(sim: Simulator, id: string): void {
     return isSaved ? [[key, volumes[index]?.data ?? []] as const] : [];
   });
   vaults.get(sim)?.backups.push({
-    ...{ volid: `vault:backup/${id}/${sim.seconds}`, id, isVm: !path.includes("/lxc/"), seconds: sim.seconds },
+    ...{
+      volid: `vault:backup/${id}/${sim.seconds}`,
+      id,
+      isVm: !path.includes("/lxc/"),
+      seconds: sim.seconds,
+    },
     ...{ config, firewall: node.read(`/etc/pve/firewall/${id}.fw`), disks: new Map(disks) },
   });
 }
@@ -80,6 +85,8 @@ const pathOf = (volid: string) => volid.replace(/^([\w-]+):/, (_, storage: strin
 const optionOf = (args: readonly string[], name: string) =>
   args.includes(`--${name}`) ? args[args.indexOf(`--${name}`) + 1] : undefined;
 
+const mountedContainers = () => new Set<string>();
+
 async function restore({ world, node, args, sleep }: Call, volid: string, id: string): Promise<string> {
   const vault = vaults.get(world);
   const backup = vault?.backups.find((one) => one.volid === volid);
@@ -95,24 +102,33 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
   node.write(path, "lock: create\n");
   if (backup.firewall !== undefined) node.write(`/etc/pve/firewall/${id}.fw`, backup.firewall);
   const storage = optionOf(args, "storage") ?? "";
-  const config = backup.config.replace(/^(\w+): (?:local-zfs|local-lvm|shared):([\w-]+)(.*)/gm, (line, key, old, rest) => {
-    const isCloudInit = old.endsWith("cloudinit");
-    if (backup.isVm && !backup.disks.has(key) && !isCloudInit) return `#${line}`;
-    let number = 0;
-    const prefix = `${storage}:${!backup.isVm && storage === "local-zfs" ? "subvol" : "vm"}-${id}-`;
-    while (node.volumes.has(pathOf(`${prefix}disk-${number}`))) number += 1;
-    const made = prefix + (isCloudInit ? "cloudinit" : `disk-${number}`);
-    node.volumes.set(pathOf(made), { data: backup.disks.get(key) ?? ["empty"], snapshots: [] });
-    return `${key}: ${made}${rest}`;
-  });
+  const config = backup.config.replace(
+    /^(\w+): (?:local-zfs|local-lvm|shared):([\w-]+)(.*)/gm,
+    (line, key, old, rest) => {
+      const isCloudInit = old.endsWith("cloudinit");
+      if (backup.isVm && !backup.disks.has(key) && !isCloudInit) return `#${line}`;
+      let number = 0;
+      const prefix = `${storage}:${!backup.isVm && storage === "local-zfs" ? "subvol" : "vm"}-${id}-`;
+      while (node.volumes.has(pathOf(`${prefix}disk-${number}`))) number += 1;
+      const made = prefix + (isCloudInit ? "cloudinit" : `disk-${number}`);
+      node.volumes.set(pathOf(made), { data: backup.disks.get(key) ?? ["empty"], snapshots: [] });
+      return `${key}: ${made}${rest}`;
+    },
+  );
   if (optionOf(args, "live-restore")) {
     node.write(path, `lock: create\n${config}`);
     node.running.set(id, disksOn(node, id));
   }
+  // An interrupted pct restore leaves its volumes mounted.
+  if (!backup.isVm) node.remember(mountedContainers).add(id);
   await sleep(RESTORE_MS);
+  node.remember(mountedContainers).delete(id);
   const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
   const upid = `UPID:${node.name}:1:1:${hex(started)}:${backup.isVm ? "qm" : "vz"}restore:${id}:root@pam:`;
-  node.write(TASKS, `${node.read(TASKS) ?? ""}${upid} ${hex(world.seconds)} ${vault?.isCorrupt ? "failed" : "OK"}\n`);
+  node.write(
+    TASKS,
+    `${node.read(TASKS) ?? ""}${upid} ${hex(world.seconds)} ${vault?.isCorrupt ? "failed" : "OK"}\n`,
+  );
   if (vault?.isCorrupt) {
     node.running.delete(id);
     node.write(path, backup.isVm ? config : undefined);
@@ -149,8 +165,16 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
   if (path === "tasks" && optionOf(args, "typefilter") === "qmrestore") {
     const tasks = (node.read(TASKS) ?? "").matchAll(/^(\S+:(\w{8}):(qmrestore):(\d+):\S+) \w+ (.*)/gm);
     return [...tasks]
-      .map(([, upid, start = "", type, id, status]) => ({ upid, type, id, status, starttime: Number.parseInt(start, 16) }))
-      .filter(({ id, starttime }) => id === optionOf(args, "vmid") && starttime >= Number(optionOf(args, "since")));
+      .map(([, upid, start = "", type, id, status]) => ({
+        upid,
+        type,
+        id,
+        status,
+        starttime: Number.parseInt(start, 16),
+      }))
+      .filter(
+        ({ id, starttime }) => id === optionOf(args, "vmid") && starttime >= Number(optionOf(args, "since")),
+      );
   }
   const storage = /^storage\/(local-\w+)\/content$/.exec(path)?.[1];
   if (storage === undefined) return undefined;
@@ -160,7 +184,8 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
 
 export const overrides: Record<string, Program> = {
   qmrestore: (call) => restore(call, call.args[0] ?? "", call.args[1] ?? ""),
-  pct: (call) => (call.args[0] === "restore" ? restore(call, call.args[2] ?? "", call.args[1] ?? "") : undefined),
+  pct: (call) =>
+    call.args[0] === "restore" ? restore(call, call.args[2] ?? "", call.args[1] ?? "") : undefined,
   pvesh({ world, args }) {
     const vault = vaults.get(world);
     const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
@@ -169,11 +194,18 @@ export const overrides: Record<string, Program> = {
   },
   pvesm({ world, node, args: [verb, volid = ""] }) {
     if (verb !== "free" || !vaults.has(world)) return undefined;
+    if ([...node.remember(mountedContainers)].some((id) => volid.includes(`-${id}-`))) return "";
     const volume = node.volumes.get(pathOf(volid));
     // It exits with 0 although it cannot delete a volume that is in use.
-    if (![...node.running.values()].flat().some((open) => open === volume)) node.volumes.delete(pathOf(volid));
+    if (![...node.running.values()].flat().some((open) => open === volume))
+      node.volumes.delete(pathOf(volid));
     world.shared.delete(volid);
     return "";
+  },
+  umount({ node, args }) {
+    const id = /^\/var\/lib\/lxc\/(\d+)\/rootfs$/.exec(args.at(-1) ?? "")?.[1];
+    if (id !== undefined && !node.remember(mountedContainers).delete(id)) throw new Exit("not mounted", 32);
+    return id && "";
   },
   "restore-rename.pl"({ node, args: [, ...names] }) {
     for (let [volid, name] = names.splice(0, 2); volid && name; [volid, name] = names.splice(0, 2)) {
@@ -210,7 +242,9 @@ export const overrides: Record<string, Program> = {
     const unit = units.get(name);
     if (args[0] === "show") {
       const times = `ExecMainStartTimestampMonotonic=0\nExecMainExitTimestampMonotonic=${RESTORE_MS * 1000}\n`;
-      return unit ? `LoadState=loaded\nActiveState=${unit.state}\n${times}` : "LoadState=not-found\nActiveState=inactive\n";
+      return unit
+        ? `LoadState=loaded\nActiveState=${unit.state}\n${times}`
+        : "LoadState=not-found\nActiveState=inactive\n";
     }
     if (unit && args[0] === "stop") unit.process.isAlive = false;
     if (args[0] === "reset-failed" || unit?.state !== "failed") units.delete(name);

@@ -36,13 +36,19 @@ function editConfig(sim: Simulator, edit: (text: string) => string): void {
 }
 
 const volumesOn = (sim: Simulator, name: string) => [...sim.node(name).volumes.keys()].sort();
-const openDisks = (sim: Simulator) => sim.node("pve2").running.get("100")?.map(({ data }) => data.at(-1));
+const openDisks = (sim: Simulator) =>
+  sim
+    .node("pve2")
+    .running.get("100")
+    ?.map(({ data }) => data.at(-1));
 const said = (sim: Simulator) => sim.output.join("\n");
 
 /** No spare guest, no volume or firewall file of one, and no unfinished record. */
 function expectNoLeftovers(sim: Simulator): void {
   const node = sim.node("pve2");
-  expect([...node.find("/etc/pve"), ...node.volumes.keys()].filter((name) => /999998/.test(name))).toEqual([]);
+  expect([...node.find("/etc/pve"), ...node.volumes.keys()].filter((name) => /999998/.test(name))).toEqual(
+    [],
+  );
   expect(node.read("/etc/pve/tailmox-restores.json") ?? "").not.toContain('"vmid"');
 }
 
@@ -52,23 +58,27 @@ const rehearse =
     testFailover(cluster, { ...OPTIONS, ...options, waitMs: 60_000 }, ui);
 
 describe("a failover from a backup", () => {
-  test.each(KINDS)("restores %s, wherever it is killed", async (_, kind, type) => {
-    const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
-      const { saved, unsaved } = await backedUp(sim, kind, type);
-      await sim.crash("pve1");
-      await interrupted("pve2", failover());
-      expect((await sim.run("pve2", failover())).left).toEqual([]);
-      expect(openDisks(sim)).toEqual([saved]);
-      expect(volumesOn(sim, "pve2")).toEqual([`pve/vm-100-disk-${type === "pbs" ? 0 : 1}`]);
-      expect(configOf(sim).text).toContain("onboot: 1");
-      expect(configOf(sim).text).not.toContain("lock");
-      expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
-      expect(sim.logged(/systemd-run.* (?:qmrestore|pct restore) /)).toHaveLength(1);
-      expect(sim.whereIs(unsaved)).toHaveLength(1);
-      expectNoLeftovers(sim);
-    });
-    expect(kills).toBeGreaterThan(10);
-  }, 120_000);
+  test.each(KINDS)(
+    "restores %s, wherever it is killed",
+    async (_, kind, type) => {
+      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+        const { saved, unsaved } = await backedUp(sim, kind, type);
+        await sim.crash("pve1");
+        await interrupted("pve2", failover());
+        expect((await sim.run("pve2", failover())).left).toEqual([]);
+        expect(openDisks(sim)).toEqual([saved]);
+        expect(volumesOn(sim, "pve2")).toEqual([`pve/vm-100-disk-${type === "pbs" ? 0 : 1}`]);
+        expect(configOf(sim).text).toContain("onboot: 1");
+        expect(configOf(sim).text).not.toContain("lock");
+        expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
+        expect(sim.logged(/systemd-run.* (?:qmrestore|pct restore) /)).toHaveLength(1);
+        expect(sim.whereIs(unsaved)).toHaveLength(1);
+        expectNoLeftovers(sim);
+      });
+      expect(kills).toBeGreaterThan(10);
+    },
+    120_000,
+  );
 
   test("gives the backup's age, and calls a time measured only after a test", () =>
     simulate(LAYOUT, async (sim) => {
@@ -86,7 +96,10 @@ describe("a failover from a backup", () => {
     simulate(LAYOUT, async (sim) => {
       await backedUp(sim, "vm", "pbs", "ide2: local-lvm:vm-100-cloudinit,media=cdrom\n");
       const snapshot = "parent: one\n\n[one]\nscsi0: local-lvm:vm-100-disk-0,size=1G\n";
-      editConfig(sim, (text) => `#Notes\n${text.replace("512", "768").replace("1G", "4G,format=raw,ssd=1")}${snapshot}`);
+      editConfig(
+        sim,
+        (text) => `#Notes\n${text.replace("512", "768").replace("1G", "4G,format=raw,ssd=1")}${snapshot}`,
+      );
       await sim.crash("pve1");
       await sim.run("pve2", failover());
       expect(said(sim)).toContain("differs from the backup's in memory, scsi0");
@@ -112,15 +125,17 @@ describe("a failover from a backup", () => {
   test.each([
     ["vm", "scsi1: local-lvm:vm-100-disk-1,backup=0,size=1G\n"],
     ["ct", "mp0: local-lvm:vm-100-disk-1,mp=/data,size=1G\n"],
-  ] as const)("starts a %s without a disk that is not backed up only if the user accepts that", (kind, disk) =>
-    simulate(LAYOUT, async (sim) => {
-      const { saved } = await backedUp(sim, kind, "nfs", disk);
-      await sim.crash("pve1");
-      expect((await sim.run("pve2", failover())).left[0]?.why).toContain("is not in its backup");
-      await sim.run("pve2", failover({ acceptRisks: ["missing-data"] }));
-      expect(openDisks(sim)).toEqual([saved]);
-      expect(volumesOn(sim, "pve2")).toEqual(["pve/vm-100-disk-2"]);
-    }),
+  ] as const)(
+    "starts a %s without a disk that is not backed up only if the user accepts that",
+    (kind, disk) =>
+      simulate(LAYOUT, async (sim) => {
+        const { saved } = await backedUp(sim, kind, "nfs", disk);
+        await sim.crash("pve1");
+        expect((await sim.run("pve2", failover())).left[0]?.why).toContain("is not in its backup");
+        await sim.run("pve2", failover({ acceptRisks: ["missing-data"] }));
+        expect(openDisks(sim)).toEqual([saved]);
+        expect(volumesOn(sim, "pve2")).toEqual(["pve/vm-100-disk-2"]);
+      }),
   );
 
   test("does not restore the backup of an earlier guest with the same VMID", () =>
@@ -160,24 +175,26 @@ describe("a failover from a backup", () => {
       expect(sim.logged(/systemd-run.* qmrestore /)).toHaveLength(1);
     }));
 
-  test.each(KINDS)("leaves %s with its node if the restore fails, and deletes nothing else", (_, kind, type) =>
-    simulate(LAYOUT, async (sim) => {
-      const { vault, saved } = await backedUp(sim, kind, type);
-      const original = configOf(sim);
-      const foreign = ["pve/vm-100-disk-0", "pve/vm-999998000-disk-0"];
-      for (const name of foreign) sim.node("pve2").volumes.set(name, { data: ["foreign"], snapshots: [] });
-      vault.isCorrupt = true;
-      await sim.crash("pve1");
-      const { guests, left } = await sim.run("pve2", failover());
-      expect([guests, left[0]?.why]).toEqual([[], expect.stringContaining("wrong checksum")]);
-      expect(configOf(sim)).toEqual(original);
-      expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
-      expect(volumesOn(sim, "pve2")).toEqual(foreign);
-      vault.isCorrupt = false;
-      await sim.run("pve2", failover());
-      expect(openDisks(sim)).toEqual([saved]);
-      expect(sim.whereIs("foreign")).toHaveLength(2);
-    }),
+  test.each(KINDS)(
+    "leaves %s with its node if the restore fails, and deletes nothing else",
+    (_, kind, type) =>
+      simulate(LAYOUT, async (sim) => {
+        const { vault, saved } = await backedUp(sim, kind, type);
+        const original = configOf(sim);
+        const foreign = ["pve/vm-100-disk-0", "pve/vm-999998000-disk-0"];
+        for (const name of foreign) sim.node("pve2").volumes.set(name, { data: ["foreign"], snapshots: [] });
+        vault.isCorrupt = true;
+        await sim.crash("pve1");
+        const { guests, left } = await sim.run("pve2", failover());
+        expect([guests, left[0]?.why]).toEqual([[], expect.stringContaining("wrong checksum")]);
+        expect(configOf(sim)).toEqual(original);
+        expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
+        expect(volumesOn(sim, "pve2")).toEqual(foreign);
+        vault.isCorrupt = false;
+        await sim.run("pve2", failover());
+        expect(openDisks(sim)).toEqual([saved]);
+        expect(sim.whereIs("foreign")).toHaveLength(2);
+      }),
   );
 
   test("starts the replicas first, and restores even if one of them does not start", () =>
@@ -195,15 +212,44 @@ describe("a failover from a backup", () => {
       expect([runningMeanwhile, sim.runningOn("100")]).toEqual([["pve2"], ["pve2"]]);
     }));
 
-  test("is cancelled if the node returns meanwhile, and the guest runs there with all its data", () =>
+  test.each(["vm", "ct"] as const)(
+    "of a %s is cancelled if its node returns, where it runs with all its data",
+    (kind) =>
+      simulate(LAYOUT, async (sim) => {
+        const { unsaved } = await backedUp(sim, kind);
+        await sim.crash("pve1");
+        before(sim, /qmrestore|pct restore/, () => sim.node("pve1").boot());
+        expect((await sim.run("pve2", failover())).left[0]?.why).toContain("cancelled");
+        await sim.wait(RESTORE_MS);
+        expect(sim.node("pve1").running.get("100")?.[0]?.data.at(-1)).toBe(unsaved);
+        expect(records(sim)).toEqual([]);
+        expectNoLeftovers(sim);
+      }),
+  );
+
+  test("restores again if the finished disks are gone before the guest has got them", () =>
     simulate(LAYOUT, async (sim) => {
-      const { unsaved } = await backedUp(sim);
+      const { saved } = await backedUp(sim);
       await sim.crash("pve1");
-      before(sim, /qmrestore/, () => sim.node("pve1").boot());
-      expect((await sim.run("pve2", failover())).left[0]?.why).toContain("cancelled");
+      const repair = failing(sim, /mv -T/);
+      await sim.run("pve2", failover());
+      repair();
+      expect(sim.node("pve2").volumes.delete("pve/vm-999998000-disk-0")).toBe(true);
+      await sim.run("pve2", failover());
+      expect(openDisks(sim)).toEqual([saved]);
+    }));
+
+  test("deletes a restore that was left running once the node is back", () =>
+    simulate(LAYOUT, async (sim) => {
+      await backedUp(sim, "ct");
+      await sim.crash("pve1");
+      const repair = failing(sim, /systemctl show tailmox-restore/, 255);
+      await sim.run("pve2", failover());
+      repair();
+      await sim.boot("pve1");
       await sim.wait(RESTORE_MS);
-      expect(sim.node("pve1").running.get("100")?.[0]?.data.at(-1)).toBe(unsaved);
-      expect(records(sim)).toEqual([]);
+      await sim.run("pve2", failover());
+      expect(sim.runningOn("100")).toEqual(["pve1"]);
       expectNoLeftovers(sim);
     }));
 
@@ -211,7 +257,9 @@ describe("a failover from a backup", () => {
     simulate(LAYOUT, async (sim) => {
       const { saved } = await backedUp(sim, kind, type);
       await sim.crash("pve1");
-      before(sim, /qmrestore|pct restore/, () => sim.clock.after(RESTORE_MS / 2, () => sim.node("pve2").crash()));
+      before(sim, /qmrestore|pct restore/, () =>
+        sim.clock.after(RESTORE_MS / 2, () => sim.node("pve2").crash()),
+      );
       await sim.run("pve2", failover()).catch(() => undefined);
       await sim.boot("pve2");
       // The first run gives a VM whose live restore broke off back to its node.
@@ -222,12 +270,37 @@ describe("a failover from a backup", () => {
     }),
   );
 
+  test("gives a VM back to its node if that has returned before the live restore fails", () =>
+    simulate(LAYOUT, async (sim) => {
+      const { vault, unsaved } = await backedUp(sim, "vm", "pbs");
+      vault.isCorrupt = true;
+      await sim.crash("pve1");
+      before(sim, /pve2: qm start 100/, () => sim.node("pve1").boot());
+      await sim.run("pve2", failover());
+      await sim.wait(120_000);
+      await sim.run("pve1", ({ guests, here }) => guests.start(here, { id: "100", tool: "qm" }));
+      expect(sim.node("pve1").running.get("100")?.[0]?.data.at(-1)).toBe(unsaved);
+    }));
+
+  test("records an old disk whose file has an unusual name", () =>
+    simulate(LAYOUT, async (sim) => {
+      await backedUp(sim);
+      editConfig(sim, (text) => `${text}unused0: local-lvm:100/copy(1)+über.raw\n`);
+      await sim.crash("pve1");
+      await sim.run("pve2", failover());
+      expect(records(sim)[0]?.disks).toContain("local-lvm:100/copy(1)+über.raw");
+    }));
+
   test("keeps a live restore that ended unobserved before a reboot", () =>
     simulate(LAYOUT, async (sim) => {
       await backedUp(sim, "vm", "pbs");
       await sim.crash("pve1");
       const repair = { run: () => {} };
-      before(sim, /pve2: qm start 100/, () => void (repair.run = failing(sim, /systemctl show tailmox-restore/, 255)));
+      before(
+        sim,
+        /pve2: qm start 100/,
+        () => void (repair.run = failing(sim, /systemctl show tailmox-restore/, 255)),
+      );
       await sim.run("pve2", failover());
       repair.run();
       const [written] = sim.write("100");
@@ -274,30 +347,45 @@ describe("a failover from a backup", () => {
       await sim.boot("pve1");
       await sim.wait(120_000);
       expect(sim.whereIs(unsaved)).toEqual([expect.stringMatching(/^pve1:kept-100-/)]);
-      await sim.run("pve2", ({ guests, here }) => guests.migrateLive(here, { id: "100", tool: "qm" }, "pve1", 10));
+      await sim.run("pve2", ({ guests, here }) =>
+        guests.migrateLive(here, { id: "100", tool: "qm" }, "pve1", 10),
+      );
       expect(sim.node("pve1").running.get("100")?.[0]?.data.at(-1)).toBe(saved);
     }),
   );
 });
 
 describe("a test failover from a backup", () => {
-  test.each(KINDS)("of %s leaves nothing behind, wherever it is killed", async (_, kind, type) => {
-    const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
-      await backedUp(sim, kind, type);
-      const original = configOf(sim);
-      await interrupted("pve2", rehearse());
-      expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([{ guest: "100", ok: true }]);
-      expect([configOf(sim), sim.runningOn("100"), volumesOn(sim, "pve2")]).toEqual([original, ["pve1"], []]);
-      expect(sim.logged(/--force|--live-restore/)).toEqual([]);
-      expectNoLeftovers(sim);
-    });
-    expect(kills).toBeGreaterThan(5);
-  }, 120_000);
+  test.each(KINDS)(
+    "of %s leaves nothing behind, wherever it is killed",
+    async (_, kind, type) => {
+      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+        await backedUp(sim, kind, type);
+        const original = configOf(sim);
+        await interrupted("pve2", rehearse());
+        expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([{ guest: "100", ok: true }]);
+        expect([configOf(sim), sim.runningOn("100"), volumesOn(sim, "pve2")]).toEqual([
+          original,
+          ["pve1"],
+          [],
+        ]);
+        expect(sim.logged(/--force|--live-restore/)).toEqual([]);
+        expectNoLeftovers(sim);
+      });
+      expect(kills).toBeGreaterThan(5);
+    },
+    120_000,
+  );
 
   test("starts the clone without a network and without the guest's disk on shared storage", () =>
     simulate(LAYOUT, async (sim) => {
       sim.shared.set("shared:vm-100-disk-7", { data: ["empty"], snapshots: [] });
-      await backedUp(sim, "vm", "nfs", "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\nscsi1: shared:vm-100-disk-7\n");
+      await backedUp(
+        sim,
+        "vm",
+        "nfs",
+        "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\nscsi1: shared:vm-100-disk-7\n",
+      );
       let clone = "";
       before(sim, /qm start 999998000/, () => void (clone = configOf(sim, "999998000").text));
       await sim.run("pve2", rehearse());
