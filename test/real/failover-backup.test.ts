@@ -10,6 +10,7 @@ import { containerRoot, succeeds, untilSaved } from "../scenarios/takeovers.ts";
 
 const IMAGES = "/var/lib/vz/images/120";
 const OLD_ROOT = `${IMAGES}/subvol-120-disk-0.subvol`;
+const FAILOVER = "failover pve1 --accept-risk node-is-off alive";
 const CONFIG = `arch: amd64
 hostname: files
 memory: 32
@@ -66,6 +67,14 @@ describeLab("a container without a replica fails over from its backup", () => {
 
   test("the list and the test failover say that it starts, and the test leaves nothing", async () => {
     expect((await lab.tailmox("pve1", "replicate")).text).toMatch(/120.*backup/);
+    // A first test is killed while its restore is slowly extracting, so the second has to stop and delete that.
+    await lab.sh(
+      "pve2",
+      `pvesh set /cluster/options --bwlimit restore=1
+      tailmox failover pve1 --test --yes >/root/killed.log 2>&1 &
+      until journalctl -q -t tailmox-restore-999998000 | grep extracting; do kill -0 $! || exit; sleep 1; done
+      kill -9 $!; pvesh set /cluster/options --delete bwlimit`,
+    );
     const text = (await succeeds(lab, "pve1", "failover pve1 --test")).replace(/\s+/g, " ");
     expect(text).toContain("not measured");
     expect(text).toContain("1 of 1 guest started");
@@ -79,9 +88,7 @@ describeLab("a container without a replica fails over from its backup", () => {
     await crashHost(lab.plan, lab.host("pve1"));
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
     await lab.sh("pve2", "cd /var/lib/vz/dump; cp *.zst /root/; truncate -s -100K *.zst");
-    const { exitCode, text } = await lab.tailmox(
-      ...["pve2", "failover", "pve1", "--yes", "--accept-risk", "node-is-off", "alive"] as const,
-    );
+    const { exitCode, text } = await lab.tailmox("pve2", ...FAILOVER.split(" "), "--yes");
     expect([exitCode, text]).toEqual([5, expect.stringContaining("could not be restored")]);
     expect(await lab.sh("pve2", "cat /etc/pve/nodes/pve1/lxc/120.conf")).toContain("subvol-120-disk-0");
     expect(await leftovers()).toBe("");
@@ -91,17 +98,17 @@ describeLab("a container without a replica fails over from its backup", () => {
   test("a failover that is killed during the restore resumes, and keeps the present settings", async () => {
     await lab.sh(
       "pve2",
-      `tailmox failover pve1 --yes --accept-risk node-is-off alive >/root/killed.log 2>&1 &
+      `tailmox ${FAILOVER} --yes >/root/killed.log 2>&1 &
       until systemctl is-active tailmox-restore-999998000 | grep -x 'activ.*'; do kill -0 $! || exit; sleep 0.2; done
       kill -9 $!`,
     );
-    const text = await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
+    const text = await succeeds(lab, "pve2", FAILOVER);
     expect(text.replace(/\s+/g, " ")).toContain("judging by its last restore");
     expect(await inside("pve2", "echo new >/data/new; cd /data; echo *")).toBe("file new\n");
     expect(await lab.sh("pve2", "cat /etc/pve/lxc/120.conf")).toMatch(/memory: 48\n.*protection: 1/s);
     expect(await lab.sh("pve2", "cat /etc/pve/firewall/120.fw")).toContain("DROP");
-    // The test failover, the damaged backup and this failover.
-    expect(await lab.sh("pve2", "grep -c :vzrestore: /var/log/pve/tasks/index")).toBe("3\n");
+    // The two test failovers, the damaged backup and this failover.
+    expect(await lab.sh("pve2", "find /var/log/pve/tasks -name '*:vzrestore:*' | wc -l")).toBe("4\n");
     expect(await leftovers()).toBe("");
   });
 

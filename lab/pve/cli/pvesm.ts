@@ -1,11 +1,11 @@
 import { z } from "zod";
 import { execute, mustFindMethod } from "../api/execute.ts";
 import { findMethod } from "../api/schema.ts";
+import { textOf } from "../errors.ts";
 import { openNode } from "../node/pve-node.ts";
 import type { ParamSchemas } from "../params/schema.ts";
 import type { Params } from "../params/verify.ts";
 import { addStorage } from "../storage/storages.ts";
-import { textOf } from "../errors.ts";
 import { freeVolume } from "../storage/volumes.ts";
 import { openUp } from "./open-up.ts";
 import { type Command, runCommand } from "./program.ts";

@@ -18,9 +18,11 @@ export async function finishRestore(
   );
   if (!record || !(record.disks ?? record.live)) return;
   const failovers = await readFailovers(cluster.here);
-  if (!failovers.some((one) => one.guest === guest.id && one.mustStart && one.backup === record.backup)) return;
+  if (!failovers.some((one) => one.guest === guest.id && one.mustStart && one.backup === record.backup))
+    return;
   if (isLive(record)) return startLive(cluster, record, onProgress);
   // A guest that runs has its disks, even if somebody has restored them by hand.
-  if (!(await cluster.guests.isRunning(await cluster.node(guest.home), guest))) await attachDisks(cluster, record);
+  if (!(await cluster.guests.isRunning(await cluster.node(guest.home), guest)))
+    await attachDisks(cluster, record);
   await discardRestore(cluster, record);
 }

@@ -146,21 +146,23 @@ export function restoreRemarks(restore: Restore): string[] {
   const mayNotFit = "needBytes" in backup.target && backup.target.needBytes > backup.target.freeBytes;
   return [
     `the restore takes ${formatExpectedTime(restore)}`,
-      ...(isLive ? ["it runs during the restore, but loses what it writes if the restore fails"] : []),
-      ...(changed.length > 0
-        ? [`it keeps its present configuration, which differs from the backup's in ${changed.join(", ")}`]
-        : []),
-      ...(backup.isPbs && guest.tool === "qm" && !isLive
-        ? [`it is not restored live, because ${guest.ha ? "HA manages it" : "that would boot the backup's configuration"}`]
-        : []),
-      ...(snapshots.length > 0
-        ? [`a backup has no snapshots, so these are removed from its configuration: ${snapshots.join(", ")}`]
-        : []),
-      ...shared.map(({ slot, volid }) =>
-        disks.has(slot)
-          ? `${node} cannot reach ${volid}, so ${slot} is restored too, and that volume is left as it is`
-          : `${slot} is on shared storage and keeps its present data, which is newer than the backup`,
-      ),
-      ...(mayNotFit ? [`its disks may fill ${storageId}, which would stop or damage every guest on it`] : []),
+    ...(isLive ? ["it runs during the restore, but loses what it writes if the restore fails"] : []),
+    ...(changed.length > 0
+      ? [`it keeps its present configuration, which differs from the backup's in ${changed.join(", ")}`]
+      : []),
+    ...(backup.isPbs && guest.tool === "qm" && !isLive
+      ? [
+          `it is not restored live, because ${guest.ha ? "HA manages it" : "that would boot the backup's configuration"}`,
+        ]
+      : []),
+    ...(snapshots.length > 0
+      ? [`a backup has no snapshots, so these are removed from its configuration: ${snapshots.join(", ")}`]
+      : []),
+    ...shared.map(({ slot, volid }) =>
+      disks.has(slot)
+        ? `${node} cannot reach ${volid}, so ${slot} is restored too, and that volume is left as it is`
+        : `${slot} is on shared storage and keeps its present data, which is newer than the backup`,
+    ),
+    ...(mayNotFit ? [`its disks may fill ${storageId}, which would stop or damage every guest on it`] : []),
   ];
 }

@@ -39,7 +39,12 @@ export async function restoreSteps(
   ];
 }
 
-function restoreGuest(cluster: Cluster, remaining: readonly Host[], planned: Planned, restore: Restore): Step {
+function restoreGuest(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  planned: Planned,
+  restore: Restore,
+): Step {
   const { guest, node, storageId, isLive } = restore;
   return {
     name: `restore ${guest.id}`,
@@ -94,7 +99,9 @@ export async function leftoverSteps(
   node: string,
   placed?: readonly Planned[],
 ): Promise<Step[]> {
-  const records = (await readRestores(cluster)).filter((one) => remaining.some(({ name }) => name === one.node));
+  const records = (await readRestores(cluster)).filter((one) =>
+    remaining.some(({ name }) => name === one.node),
+  );
   if (records.length === 0) return [];
   const [{ homes }, failovers, isBack] = await Promise.all([
     cluster.config(),

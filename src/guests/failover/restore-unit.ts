@@ -49,7 +49,10 @@ interface UnitState {
 }
 
 /** Returns undefined if the node does not answer. */
-async function tryReadUnit(host: Reader, record: Pick<RestoreRecord, "vmid">): Promise<UnitState | undefined> {
+async function tryReadUnit(
+  host: Reader,
+  record: Pick<RestoreRecord, "vmid">,
+): Promise<UnitState | undefined> {
   const names = "LoadState,ActiveState,ExecMainStartTimestampMonotonic,ExecMainExitTimestampMonotonic";
   const { stdout } = await host.run(["systemctl", "show", unitOf(record), `--property=${names}`], {
     timeoutMs: 30_000,

@@ -39,8 +39,13 @@ export async function listOwned(
   { node, storage, vmid }: Pick<RestoreRecord, "node" | "storage" | "vmid">,
 ): Promise<string[]> {
   const path = `/nodes/${node}/storage/${storage}/content`;
-  return (await pveshGet(host, volumesJson, path, ["--vmid", vmid]))
-    // The same storage may hold the guest's backups.
-    .filter(({ volid, content }) => ["images", "rootdir"].includes(content) && volumeName(volid).includes(`-${vmid}-`))
-    .map(({ volid }) => volid);
+  return (
+    (await pveshGet(host, volumesJson, path, ["--vmid", vmid]))
+      // The same storage may hold the guest's backups.
+      .filter(
+        ({ volid, content }) =>
+          ["images", "rootdir"].includes(content) && volumeName(volid).includes(`-${vmid}-`),
+      )
+      .map(({ volid }) => volid)
+  );
 }

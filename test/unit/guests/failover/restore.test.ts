@@ -205,7 +205,9 @@ describe("a failover from a backup", () => {
       await sim.crash("pve1");
       failing(sim, /qm start 102/);
       let runningMeanwhile: string[] = [];
-      before(sim, /qmrestore/, () => void (runningMeanwhile = sim.runningOn("101")));
+      before(sim, /qmrestore/, () => {
+        runningMeanwhile = sim.runningOn("101");
+      });
       expect(await sim.run("pve2", failover()).catch((error: unknown) => error)).toMatchObject({
         code: "E_GUEST_FAILED",
       });
@@ -295,14 +297,12 @@ describe("a failover from a backup", () => {
     simulate(LAYOUT, async (sim) => {
       await backedUp(sim, "vm", "pbs");
       await sim.crash("pve1");
-      const repair = { run: () => {} };
-      before(
-        sim,
-        /pve2: qm start 100/,
-        () => void (repair.run = failing(sim, /systemctl show tailmox-restore/, 255)),
-      );
+      let repair: (() => void) | undefined;
+      before(sim, /pve2: qm start 100/, () => {
+        repair = failing(sim, /systemctl show tailmox-restore/, 255);
+      });
       await sim.run("pve2", failover());
-      repair.run();
+      repair?.();
       const [written] = sim.write("100");
       await sim.crash("pve2");
       await sim.boot("pve2");
@@ -387,7 +387,9 @@ describe("a test failover from a backup", () => {
         "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0\nscsi1: shared:vm-100-disk-7\n",
       );
       let clone = "";
-      before(sim, /qm start 999998000/, () => void (clone = configOf(sim, "999998000").text));
+      before(sim, /qm start 999998000/, () => {
+        clone = configOf(sim, "999998000").text;
+      });
       await sim.run("pve2", rehearse());
       expect(clone).toContain("scsi0: local-lvm:vm-999998000-disk-0");
       expect(clone).not.toMatch(/net0|onboot|shared/);
