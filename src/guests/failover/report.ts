@@ -3,6 +3,7 @@ import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { describeLeftOut, listLeftOut, originOf, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
 import {
@@ -15,6 +16,7 @@ import {
   shortName,
 } from "../../pve/state/failovers.ts";
 import type { HeldGuest } from "../../pve/state/holds.ts";
+import { copyCommand, mustBeCopied } from "../migrate/live.ts";
 import { readFailovers } from "./records.ts";
 import type { MountedVolume } from "./saved-data.ts";
 
@@ -23,6 +25,7 @@ export interface FailoverOverview {
   readonly failovers: readonly Failover[];
   readonly adjustments: readonly AdjustmentRecord[];
   readonly guests: readonly GuestSetup[];
+  readonly members: ClusterConfig["members"];
 }
 
 export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOverview> {
@@ -32,7 +35,12 @@ export async function readFailoverOverview(cluster: Cluster): Promise<FailoverOv
     readFailovers(here),
     readAdjustments(here),
   ]);
-  return { failovers, adjustments, guests: await readRecordedGuests(config, [...failovers, ...adjustments]) };
+  return {
+    failovers,
+    adjustments,
+    members: config.members,
+    guests: await readRecordedGuests(config, [...failovers, ...adjustments]),
+  };
 }
 
 /** Formats what `tailmox failover` prints without arguments. */
@@ -45,6 +53,12 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
     );
   const leftOut = listLeftOut(adjustments, guests).flatMap((one) => {
     const { message, fix } = describeLeftOut(one);
+    if (!overview.members.has(one.node))
+      return wrap(
+        `${message}, but ${one.node} has left the cluster. Fix: tailmox failover --forget ${one.guest}`,
+        "  ",
+        "    ",
+      );
     const isAway = failovers.some(
       (other) => other.guest === one.guest && other.lost === one.node && isOpen(other),
     );
@@ -55,7 +69,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
     return ["No failover is in progress, and no unreplicated changes are saved.", ...leftOut];
   const done = failovers.filter((one) => !isOpen(one));
   return [
-    ...failovers.map((one) => `  ${nameOf(one)}  ${stateOf(one)}`),
+    ...failovers.flatMap((one) => [`  ${nameOf(one)}  ${stateOf(one)}`, ...snapshotWarnings(one)]),
     ...holds,
     ...leftOut,
     ...done
@@ -73,6 +87,17 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
   ];
 }
 
+/** Proxmox fails to delete a snapshot that has a clone, and leaves the guest locked. */
+function snapshotWarnings({ kept }: Failover): string[] {
+  return [...new Set(kept.flatMap(({ snapshot }) => snapshot ?? []))].flatMap((name) =>
+    wrap(
+      `Delete these changes before you delete the guest's snapshot ${name}, on which they depend.`,
+      "    ",
+      "    ",
+    ),
+  );
+}
+
 function stateOf(one: Failover): string {
   if (one.trouble) return `stalled: ${one.trouble}`;
   if (isOpen(one))
@@ -86,7 +111,7 @@ function stateOf(one: Failover): string {
 
 /** The commands that return these guests to the nodes from which they first failed over. */
 export function failbackCommands(
-  { failovers, adjustments, guests }: FailoverOverview,
+  { failovers, adjustments, guests, members }: FailoverOverview,
   ids: readonly string[],
 ): string[] {
   const away = guests
@@ -96,20 +121,19 @@ export function failbackCommands(
       const own = failovers.filter((one) => one.guest === guest.id && !one.detected && !one.failedBack);
       const first = own.toSorted((one, other) => one.takenMs - other.takenMs)[0];
       const origin = originOf(adjustments, guest) ?? first?.lost;
-      return origin === undefined || origin === guest.home ? [] : [{ ...guest, origin }];
+      return origin === undefined || origin === guest.home || !members.has(origin)
+        ? []
+        : [{ ...guest, origin }];
     })
     .sort((one, other) => Number(one.id) - Number(other.id));
-  const mustCopy = away.filter(({ disks }) => disks.some(({ isShared, dataset }) => !isShared && !dataset));
+  const mustCopy = away.filter(mustBeCopied);
   const byOrigin = Map.groupBy(
     away.filter((one) => !mustCopy.includes(one)),
     ({ origin }) => origin,
   );
   return [
     ...[...byOrigin].map(([origin, own]) => `tailmox migrate ${own.map(({ id }) => id).join(" ")} ${origin}`),
-    ...mustCopy.map(({ id, tool, home, origin }) => {
-      const flags = tool === "qm" ? "--online --with-local-disks" : "--restart";
-      return `on ${home}: ${tool} migrate ${id} ${origin} ${flags}`;
-    }),
+    ...mustCopy.map((guest) => copyCommand(guest, guest.origin)),
   ];
 }
 

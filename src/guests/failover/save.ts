@@ -150,7 +150,8 @@ export async function listSaved(
     return [...saved.values()].map(({ name, used, origin = "" }) => {
       const [volume = "", snapshot] = origin.split("@");
       const guid = volumes.get(volume)?.snapshots.find((one) => one.name === snapshot)?.guid;
-      return { node: node.name, dataset: name, bytes: used, origin: guid };
+      const isOwners = snapshot !== undefined && /^(?!tailmox-lost-|recv-)[a-z]/i.test(snapshot);
+      return { node: node.name, dataset: name, bytes: used, origin: guid, ...(isOwners && { snapshot }) };
     });
   });
   return (await Promise.all(found)).flat();

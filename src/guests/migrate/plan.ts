@@ -17,7 +17,7 @@ import type { Destination } from "./assess.ts";
 import { readDestination } from "./assess.ts";
 import type { Failback } from "./failback.ts";
 import { formatFailback, needsRestart } from "./failback.ts";
-import { readMachine, whyNotLive } from "./live.ts";
+import { copyCommand, mustBeCopied, readMachine, whyNotLive } from "./live.ts";
 import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal } from "./refusals.ts";
 
 export interface MigrationRequest {
@@ -186,6 +186,12 @@ async function findMigration(
   // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
   const assessed = unfinished ? { ...guest, ha: undefined } : guest;
   const remarks = await destination.check(assessed, failback, { staysOff, overcommit });
+  if (failback && mustBeCopied(guest))
+    throw refusal(
+      guest,
+      "it has a local disk that is not on ZFS, which tailmox cannot send",
+      `copy it in full ${copyCommand(guest, target.name)}. Then, to restore its settings: tailmox migrate ${guest.id} ${target.name}`,
+    );
   await assertHasUnusedDisks(config, guest, source);
   const needsReplica = guest.disks.some(({ isShared }) => !isShared);
   const found = needsReplica

@@ -9,7 +9,7 @@ type Guest = Pick<GuestSetup, "id" | "tool" | "home" | "settings" | "sections">;
 type Adjustment = AdjustmentRecord["adjustments"][number];
 
 /** What a guest had on one node before its failovers, and does not have now. */
-export interface LeftOut {
+interface LeftOut {
   readonly guest: string;
   readonly node: string;
   /** The node that has the guest. It is undefined if the guest was deleted, even if another one has its VMID now. */

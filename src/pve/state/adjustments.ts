@@ -167,7 +167,7 @@ export async function changeSettings(
   );
 }
 
-export function withChanges(text: string, changes: readonly SettingChange[]): string {
+function withChanges(text: string, changes: readonly SettingChange[]): string {
   return changes.reduce(
     (all, { key, section, value }) => withSettings(all, new Map([[key, value]]), section),
     text,

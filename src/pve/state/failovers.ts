@@ -43,6 +43,8 @@ const failoverJson = z.object({
       bytes: z.number(),
       /** The guid of the guest's snapshot that it is a clone of. A whole disk has none. */
       origin: line.optional(),
+      /** The name of that snapshot, if it is one of the owner's. That happens after a rollback. */
+      snapshot: line.optional(),
     }),
   ),
   /** The archive from which the guest was restored, if it had no replica. `copiedMs` is then the time of that backup. */

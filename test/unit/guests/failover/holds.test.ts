@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { comparePass } from "../../../../src/guests/failover/holds.ts";
 import { TASKS } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
-import { type Simulator } from "../../../sim/simulator.ts";
+import type { Simulator } from "../../../sim/simulator.ts";
 import {
   addVolume,
   answer,

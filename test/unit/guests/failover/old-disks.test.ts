@@ -5,13 +5,14 @@ import { SERVICE } from "../../../../src/guests/failover/service.ts";
 import { startService } from "../../../../src/host/service.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { recordAdjustments } from "../../../../src/pve/state/adjustments.ts";
 import { FAILOVERS_FILE } from "../../../../src/pve/state/failovers.ts";
 import { addBackupStorage, addThinGuest } from "../../../sim/programs/backups.ts";
 import { moveConfig, startGuest, THIN_POOL } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { listed } from "../migrate/failed-over.ts";
-import { editConfig, failoverFrom } from "../migrate/simulated.ts";
+import { editConfig, failoverFrom, migrate } from "../migrate/simulated.ts";
 import { errorOf, expectRefusal, failing, OPTIONS, records } from "./on-simulator.ts";
 
 const OLD = `${THIN_POOL}/vm-100-disk-0`;
@@ -67,6 +68,15 @@ describe("when the node of a restored guest returns", () => {
     expect(shown && formatWholeDisks(shown.failover, shown.volumes)).toContain(
       "  pvesm path local-lvm:vm-100-disk-0",
     );
+  });
+
+  it("migrate names the command that copies a disk that is not on ZFS", async (sim) => {
+    await reconnect(sim);
+    const guest = { id: "100", tool: "qm", home: "pve1" } as const;
+    await sim.run("pve3", ({ here }) => recordAdjustments(here, [{ guest, owner: "pve2", adjustments: [] }]));
+    expect(await errorOf(migrate(sim, { target: "pve1" }))).toMatchObject({
+      fix: expect.stringContaining("on pve2: qm migrate 100 pve1 --online --with-local-disks. Then"),
+    });
   });
 
   it("a storage that cannot be read is not taken for an empty one", async (sim) => {

@@ -24,6 +24,7 @@ import {
   LAYOUT,
   PIN,
   prepare,
+  type Setup,
   synced,
   UNCHANGED,
 } from "./held-volumes.ts";

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
-import { POOL, takeSnapshot } from "../../../sim/programs/zfs.ts";
+import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { errorOf, expectRefusal, OPTIONS, records } from "../failover/on-simulator.ts";
 import {
@@ -303,6 +303,14 @@ describe("the disk that was left out", () => {
   const added = VM.replace("replicate=0,", "");
 
   for (const [title, text, arrange] of [
+    [
+      "was added after the last sync",
+      added,
+      (sim: Simulator) => {
+        sim.node("pve2").volumes.delete(LEFT_DISK);
+        volumeOn(sim.node("pve1"), LEFT_DISK).snapshots = [];
+      },
+    ],
     ["was once replicated", VM, () => undefined],
     [
       "has the snapshot of a run that the failure interrupted",
