@@ -13,16 +13,18 @@ import { removeFromCluster } from "../../src/membership/remove/remove.ts";
 import { isOn } from "../../src/pve/files/section-file.ts";
 import { upgradeCluster } from "../../src/upgrade/upgrade.ts";
 import { Invariants } from "./invariants.ts";
+import { addBackupStorage, addThinGuest, backUp } from "./programs/backups.ts";
 import { migrateGuest, moveConfig, startGuest } from "./programs/guests.ts";
 import { datasetsOf, ignoreExit, jobsOf } from "./programs/replication.ts";
 import { offerKernel } from "./programs/upgrade.ts";
+import { POOL } from "./programs/zfs.ts";
 import { type Simulator, simulate, type Work } from "./simulator.ts";
 import type { SimNode } from "./world.ts";
 
 /* Random histories of a cluster: failures, Proxmox's own actions and an operator's commands, in any order. */
 
 const FAILURES = ["crash", "boot", "partition", "heal", "toggle the QDevice"] as const;
-const PROXMOX = ["wait", "run jobs", "migrate by hand", "move by hand"] as const;
+const PROXMOX = ["wait", "run jobs", "migrate by hand", "move by hand", "add a disk"] as const;
 const COMMANDS = [
   "failover",
   "failover --test",
@@ -38,6 +40,7 @@ const COMMANDS = [
   "follow doctor",
 ] as const;
 type Command = (typeof COMMANDS)[number];
+const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 interface Event {
@@ -55,7 +58,7 @@ export interface History {
   readonly nodes: number;
   readonly qdevice: boolean;
   readonly guests: readonly {
-    readonly kind: "vm" | "ct" | "two disks" | "ha" | "shared";
+    readonly kind: (typeof GUESTS)[number];
     readonly replicas: number;
   }[];
   readonly events: readonly (readonly Event[])[];
@@ -82,6 +85,7 @@ const outage = [
 /** Independent events would seldom get as far as a failover and its aftermath, so some come in that order. */
 const episode = fc.oneof(
   { arbitrary: fc.tuple(anyEvent), weight: 4 },
+  fc.tuple(eventOf("add a disk")),
   fc.tuple(...outage),
   fc.tuple(
     ...outage,
@@ -97,7 +101,7 @@ export const history: fc.Arbitrary<History> = fc.record(
     guests: fc.array(
       fc.record(
         {
-          kind: fc.constantFrom("vm", "ct", "two disks", "ha", "shared"),
+          kind: fc.constantFrom(...GUESTS),
           replicas: fc.constantFrom(1, 1, 2, 0),
         },
         { noNullPrototype: true },
@@ -118,17 +122,8 @@ const SETTLE_MS = 10 * 60_000;
 export function play({ nodes, qdevice, guests, events }: History): Promise<readonly string[]> {
   return simulate({ nodes, qdevice: qdevice && nodes % 2 === 0 }, async (sim) => {
     const ids = guests.map((_, index) => String(100 + index));
-    for (const [index, { kind, replicas }] of guests.entries()) {
-      const others = sim.nodes.slice(1).map(({ name }) => name);
-      await sim.addGuest(String(100 + index), {
-        kind: kind === "ct" ? "ct" : "vm",
-        disks:
-          kind === "shared" ? ["shared"] : kind === "two disks" ? ["local-zfs", "local-zfs"] : ["local-zfs"],
-        ha: kind === "ha",
-        replicas: kind === "shared" ? [] : others.slice(0, kind === "ha" ? Math.max(1, replicas) : replicas),
-        schedule: "*/5",
-      });
-    }
+    if (guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
+    for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
     const player = new Player(sim, ids);
     try {
       for (const one of events.flat()) await player.play(one);
@@ -141,6 +136,42 @@ export function play({ nodes, qdevice, guests, events }: History): Promise<reado
     }
     return player.completed;
   });
+}
+
+async function addGuest(sim: Simulator, id: string, { kind, replicas }: History["guests"][number]) {
+  if (kind === "backup only") {
+    await addThinGuest(sim, id);
+    return backUp(sim, id);
+  }
+  const others = sim.nodes.slice(1).map(({ name }) => name);
+  const isPartial = kind === "unreplicated disk";
+  if (isPartial) sim.node("pve1").volumes.set(`${POOL}/vm-${id}-disk-1`, { data: ["empty"], snapshots: [] });
+  await sim.addGuest(id, {
+    kind: kind === "ct" ? "ct" : "vm",
+    disks: kind === "shared" ? ["shared"] : kind === "two disks" ? ["local-zfs", "local-zfs"] : ["local-zfs"],
+    ha: kind === "ha",
+    replicas: kind === "shared" ? [] : others.slice(0, kind === "ha" ? Math.max(1, replicas) : replicas),
+    schedule: "*/5",
+    config: isPartial ? `scsi1: local-zfs:vm-${id}-disk-1,replicate=0,size=1G\n` : "",
+  });
+}
+
+/** Plugs a new disk into a running VM. Like Proxmox, it takes the first slot and the first name that are free. */
+function addDisk(sim: Simulator, id: string): void {
+  const node = sim.nodes.find((one) => one.canWrite && one.running.has(id));
+  const { path = "", node: owner } = node?.db.guests.get(id) ?? {};
+  const config = node?.read(path) ?? "";
+  const slot = [1, 2, 3].find((index) => !config.includes(`scsi${index}:`));
+  const name = [0, 1, 2, 3]
+    .map((index) => `vm-${id}-disk-${index}`)
+    .find((one) => !node?.volumes.has(`${POOL}/${one}`));
+  if (!node || owner !== node.name || !config.includes("scsi0: local-zfs:") || !slot || !name) return;
+  sim.log.push(`-- add a disk: ${name} as scsi${slot} on ${node.name}`);
+  const disk = { data: ["empty"], snapshots: [] };
+  node.volumes.set(`${POOL}/${name}`, disk);
+  node.running.set(id, [...(node.running.get(id) ?? []), disk]);
+  node.write(path, `${config}scsi${slot}: local-zfs:${name},size=1G\n`);
+  for (const one of node.ring) one.sync();
 }
 
 class Player {
@@ -226,6 +257,7 @@ class Player {
       sim.qdeviceIsland = sim.qdeviceIsland === undefined ? 0 : undefined;
       note(sim.qdeviceIsland === undefined ? "off" : "on");
     } else if (kind === "run jobs") await this.runJobs();
+    else if (kind === "add a disk") addDisk(sim, id);
     else if (kind === "migrate by hand" || kind === "move by hand") {
       const target = pick(
         on.filter((one) => one.canWrite && one.db.guests.get(id)?.node !== one.name),
@@ -292,7 +324,13 @@ class Player {
     const consent = { command, yes: true, dryRun: false };
     // The operator confirms that the missing nodes are off only if that is true.
     const acceptRisks = sim.nodes.every((one) => here.reaches(one) || !one.isOn) ? (["alone"] as const) : [];
-    const selection = { ...consent, node, guests: [], all: true, acceptRisks };
+    const selection = {
+      ...consent,
+      node,
+      guests: [],
+      all: true,
+      acceptRisks: [...acceptRisks, "missing-data"],
+    };
     const saved = { ...consent, id: guest, acceptRisks: [] };
     return async (cluster, given) => {
       const ui = invariants.watchPlans(given, guest);
@@ -315,6 +353,7 @@ class Player {
             limitMbit: undefined,
             restart: false,
             overcommit: false,
+            restore: true,
           };
           const { migrations } = await findMigrations(cluster, request);
           await applySteps(

@@ -1,13 +1,17 @@
+import { basename } from "node:path";
+import { parseState } from "../../src/host/state-file.ts";
 import type { Ui } from "../../src/host/ui.ts";
-import { datasetsOf } from "./programs/replication.ts";
+import { ADJUSTMENTS_STATE } from "../../src/pve/state/adjustments.ts";
+import { FAILOVERS_FILE, failoversIn } from "../../src/pve/state/failovers.ts";
+import { THIN_POOL } from "./programs/guests.ts";
 import type { Simulator } from "./simulator.ts";
-import type { Volume } from "./world.ts";
+import type { Database, Volume } from "./world.ts";
 
 /**
  * What must hold in every history:
  *
- * 1. Each acknowledged write is on the guest's current disk, in saved unreplicated data, or on a node that is off, unless
- *    an accepted plan named its loss.
+ * 1. Each acknowledged write is on the guest's current disk, in saved unreplicated data, on a disk that tailmox lists
+ *    as left behind, or on a node that is off, unless an accepted plan named its loss.
  * 2. No guest runs twice, unless an accepted plan named that risk.
  * 3. No command costs the quorum.
  */
@@ -95,8 +99,9 @@ export class Invariants {
       [...node.volumes].flatMap(([name, volume]) => {
         if (!db || !node.isOn || !db.nodeNames.includes(node.name) || name.includes("/kept-"))
           return contentOf(volume);
-        const isCurrent = this.guests.some(
-          (id) => db.guests.get(id)?.node === node.name && datasetsOf(db, id).includes(name),
+        const volid = `${name.startsWith(THIN_POOL) ? "local-lvm" : "local-zfs"}:${basename(name)}`;
+        const isCurrent = [...db.guests.values()].some(
+          (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
         );
         // HA may move a guest to a node without a replica. It cannot start there, and its only disk stays behind.
         const isOnlyDisk = nodes.every(
@@ -104,7 +109,7 @@ export class Invariants {
         );
         const isLeftBehind =
           isOnlyDisk && this.sim.runningOn(/-(\d+)-disk/.exec(name)?.[1] ?? "").length === 0;
-        return isCurrent || isLeftBehind ? volume.data : [];
+        return isCurrent || isLeftBehind || isRecorded(db, node.name, volid) ? volume.data : [];
       }),
     );
     const found = new Set([...safe, ...[...shared.values()].flatMap(({ data }) => data)]);
@@ -118,6 +123,17 @@ export class Invariants {
         `${write} is neither in the guest nor saved; it is in: ${this.sim.whereIs(write).join(", ")}`,
       );
   }
+}
+
+/** Whether tailmox lists a volume as a disk that a failover left out, or as the old disk of a restored guest. */
+function isRecorded({ files }: Database, node: string, volid: string): boolean {
+  const { records = [] } = parseState(ADJUSTMENTS_STATE, files.get(ADJUSTMENTS_STATE.path)) ?? {};
+  return (
+    records.some((one) => one.node === node && one.adjustments.some(({ was }) => was?.includes(volid))) ||
+    failoversIn(files.get(FAILOVERS_FILE)).takeovers.some(
+      (one) => one.lost === node && one.disks?.includes(volid),
+    )
+  );
 }
 
 function contentOf({ data, snapshots }: Volume): string[] {
