@@ -68,7 +68,9 @@ describeLab("the prediction, the test failover and the failover agree", () => {
       guest,
       protection.verdict,
     ]);
-  const configOf = (host: string, id: string) => lab.sh(host, `cat /etc/pve/nodes/${host}/*/${id}.conf`);
+  /** Proxmox's migration adds the size to a cloud-init drive. */
+  const configOf = (host: string, id: string) =>
+    lab.sh(host, `sed '/cloudinit/s/,size=4M//' /etc/pve/nodes/${host}/*/${id}.conf`);
   const hasContainer = (host: string) => lab.holds(host, "lxc-info -sHn 120 | grep RUNNING");
 
   beforeAll(async () => {
@@ -108,7 +110,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     for (const id of ALL) originals.set(id, await configOf("pve1", id));
     await lab.tailmox("pve1", "replicate");
     expect(await verdictsOn("pve1")).toEqual(Object.entries(GUESTS).map(([id, [verdict]]) => [id, verdict]));
-    expect(await findingsOn(lab, "pve1")).toContain("guest-cannot-start");
+    expect(await findingsOn(lab, "pve1")).toContain("guest-cannot-start pve1 pve2");
   });
 
   test("the test failover passes for exactly the guests that were predicted to start", async () => {

@@ -103,12 +103,15 @@ export class Invariants {
         const isCurrent = [...db.guests.values()].some(
           (guest) => guest.node === node.name && db.files.get(guest.path)?.includes(volid),
         );
-        // HA may move a guest to a node without a replica. It cannot start there, and its only disk stays behind.
+        // HA may move a guest to a node without a replica. It cannot start there, and its disk stays behind, either
+        // as the only one or under a hold.
         const isOnlyDisk = nodes.every(
           (other) => other === node || !other.volumes.get(name)?.snapshots.length,
         );
-        const isLeftBehind =
-          isOnlyDisk && this.sim.runningOn(/-(\d+)-disk/.exec(name)?.[1] ?? "").length === 0;
+        const id = /-(\d+)-disk/.exec(name)?.[1] ?? "";
+        const owner = nodes.find((one) => one.name === db.guests.get(id)?.node);
+        const isHeld = !owner?.volumes.has(name) && volume.snapshots.some(({ holds }) => holds.size > 0);
+        const isLeftBehind = (isOnlyDisk || isHeld) && this.sim.runningOn(id).length === 0;
         return isCurrent || isLeftBehind || isRecorded(db, node.name, volid) ? volume.data : [];
       }),
     );
