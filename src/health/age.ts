@@ -1,4 +1,4 @@
-import type { ClusterFacts, NodeFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../pve/node-facts.ts";
 import type { Finding } from "./finding.ts";
 
 /**
@@ -7,7 +7,7 @@ import type { Finding } from "./finding.ts";
  * can suggest a fault that never existed. A finding therefore counts only once it is found again in answers that were
  * all read after it first appeared.
  */
-export function openAges(): (facts: ClusterFacts, nowMs: number) => IsSure {
+export function openAges(): (facts: InspectedCluster, nowMs: number) => IsSure {
   /** When each finding first appeared. It is undefined until the first round. */
   let before: ReadonlyMap<string, number> | undefined;
   return (facts, nowMs) => {
@@ -32,7 +32,7 @@ export type IsSure = (finding: Pick<Finding, "id" | "members">) => boolean;
 const NEED_NO_CONFIRMATION: readonly string[] = ["member-away", "no-quorum", "lossy"];
 
 /** Whether the facts can show that a finding is over. They cannot while a node that it concerns does not answer. */
-export function canSeeEnd({ members }: ClusterFacts, id: string, names: readonly string[]): boolean {
+export function canSeeEnd({ members }: InspectedCluster, id: string, names: readonly string[]): boolean {
   const own = NEED_NO_CONFIRMATION.includes(id) || names.length === 0;
   // A node that has been marked as away in the meantime is still offline.
   const present = members.find(({ here }) => here)?.quorum?.presentIds ?? [];
@@ -45,7 +45,7 @@ export function canSeeEnd({ members }: ClusterFacts, id: string, names: readonly
 
 /** Returns the age of the facts behind the worst finding or, if there is none, behind the verdict that all is well. */
 export function ageOfVerdict(
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   worst: Pick<Finding, "id" | "members"> | undefined,
 ): number {
   if (worst && NEED_NO_CONFIRMATION.includes(worst.id)) return 0;
@@ -53,7 +53,7 @@ export function ageOfVerdict(
 }
 
 /** Returns the nodes whose answers bear on the named nodes, or on the whole cluster if none are named. */
-function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly NodeFacts[] {
+function restsOn({ members }: InspectedCluster, names: readonly string[]): readonly InspectedNode[] {
   return members.filter(
     ({ name, here, silent }) =>
       here || (silent === undefined && (names.length === 0 || names.includes(name))),
@@ -61,7 +61,7 @@ function restsOn({ members }: ClusterFacts, names: readonly string[]): readonly 
 }
 
 /** Whether the node has only just booted, so that a service that is not running yet is no fault. */
-export function isStarting({ upMs }: Pick<NodeFacts, "upMs">): boolean {
+export function isStarting({ upMs }: Pick<InspectedNode, "upMs">): boolean {
   return upMs !== undefined && upMs < BOOT_MS;
 }
 

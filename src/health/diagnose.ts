@@ -1,4 +1,4 @@
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { IsSure } from "./age.ts";
 import { bandwidthChecks } from "./checks/bandwidth.ts";
 import { configurationChecks, givenUp } from "./checks/configuration.ts";
@@ -112,7 +112,7 @@ const LEVELS = ["broken", "danger", "advice"] as const;
 
 /** Returns the findings with the worst first, and without those that are only consequences of another. */
 export function diagnose(
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   checks: readonly Check[] = CHECKS,
   isSure: IsSure = () => true,
 ): Finding[] {

@@ -9,7 +9,7 @@ import { describeLeftOut, listLeftOut, readRecordedGuests } from "../pve/guests/
 import { NODE_PROBES, parseNodeFacts } from "../pve/guests/node-facts.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
 import type { Inspection } from "../pve/inspect.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import { unreadable } from "../pve/probed-state.ts";
 import { planSnippets } from "../pve/replication/snippets.ts";
 import { ADJUSTMENTS_STATE } from "../pve/state/adjustments.ts";
@@ -50,7 +50,10 @@ export async function readGuestFindings(
 }
 
 /** The records may contain secrets, so the monitor does not read them. Call this only if /etc/pve responds. */
-export async function readLeftOutFindings(cluster: Cluster, { members }: ClusterFacts): Promise<Finding[]> {
+export async function readLeftOutFindings(
+  cluster: Cluster,
+  { members }: InspectedCluster,
+): Promise<Finding[]> {
   const text = await cluster.here.text(ADJUSTMENTS_STATE.path);
   const damaged = unreadable(ADJUSTMENTS_STATE, text);
   if (text === undefined || damaged.length > 0) return damaged.map((file) => findingOf(file, []));

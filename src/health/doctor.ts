@@ -6,7 +6,7 @@ import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { withHaDisarmed } from "../pve/ha/disarm.ts";
 import { type Inspection, inspectHost } from "../pve/inspect.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
@@ -111,7 +111,7 @@ function shellOf(name: string, { shells }: Inspection): Host {
   });
 }
 
-function resultOf(facts: ClusterFacts, findings: readonly Finding[]) {
+function resultOf(facts: InspectedCluster, findings: readonly Finding[]) {
   const votes = votesOf(facts);
   return {
     cluster: facts.name,

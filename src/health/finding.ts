@@ -1,5 +1,5 @@
 import type { Host } from "../host/host.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 
 /** A present or impending problem. */
 export interface Finding {
@@ -31,7 +31,7 @@ export interface Repair {
 }
 
 /** A check is a pure function of the facts. */
-export type Check = (facts: ClusterFacts) => readonly Finding[];
+export type Check = (facts: InspectedCluster) => readonly Finding[];
 
 /** A finding as --json shows it. */
 export interface FindingReport extends Omit<Finding, "repair"> {

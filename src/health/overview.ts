@@ -4,7 +4,7 @@ import { inTailnetRange } from "../ip.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { readMembership } from "../pve/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
-import type { ClusterFacts, NodeFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../pve/node-facts.ts";
 import { formatGuard } from "../pve/state/join-guard.ts";
 import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "../pve/votes.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
@@ -121,7 +121,7 @@ async function inspectStatus(cluster: Cluster, withinMs: number): Promise<Status
 }
 
 /** This is true only if dpkg answered. */
-function lacksTailscale({ packages }: NodeFacts): boolean {
+function lacksTailscale({ packages }: InspectedNode): boolean {
   return packages.size > 0 && !packages.has("tailscale");
 }
 
@@ -150,8 +150,8 @@ function tailnetOf(status: TailnetStatus | undefined, fallbackState: string): St
 }
 
 function clusterStatus(
-  facts: ClusterFacts,
-  own: NodeFacts,
+  facts: InspectedCluster,
+  own: InspectedNode,
   local: readonly Finding[],
 ): StatusReport["cluster"] {
   const votes = votesOf(facts);
@@ -176,7 +176,7 @@ function clusterStatus(
 }
 
 /** Combines this node's view of another node with what that node reports about itself. */
-function nodeStatus(member: NodeFacts, own: NodeFacts): Omit<NodeStatus, "online" | "offOnPurpose"> {
+function nodeStatus(member: InspectedNode, own: InspectedNode): Omit<NodeStatus, "online" | "offOnPurpose"> {
   const { id, name, here, address, packages, tailnet } = member;
   const echoes = own.echoes.get(id);
   const link = own.links?.get(id);

@@ -1,12 +1,12 @@
 import { counted, wrap } from "../format.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import { formatMayFail } from "../pve/quorum.ts";
 import { votesOf, whoMayFail } from "../pve/votes.ts";
 import { formatPlannedAbsence } from "./checks/votes.ts";
 import type { Finding } from "./finding.ts";
 
 /** The report of `tailmox doctor`: the verdict, and then each finding with its explanation and its fix. */
-export function doctorLines(facts: ClusterFacts, findings: readonly Finding[]): string[] {
+export function doctorLines(facts: InspectedCluster, findings: readonly Finding[]): string[] {
   const votes = votesOf(facts);
   const count = votes ? `${votes.totalVotes} of ${votes.expectedVotes} votes` : "votes unknown";
   const more = votes?.quorate

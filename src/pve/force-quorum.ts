@@ -15,7 +15,7 @@ import type { Step } from "../host/step.ts";
 import type { Ui } from "../host/ui.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { readQuorum } from "./corosync/runtime.ts";
-import type { ClusterFacts, NodeFacts } from "./node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "./node-facts.ts";
 import type { Partition } from "./partitions.ts";
 import { expectVotes } from "./pvecm.ts";
 
@@ -31,7 +31,7 @@ export interface Absence {
 /** Probes each node outside the partition at all its known addresses, and asks the tailnet about it. */
 export function probeMissingNodes(
   here: Reader,
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   partition: Partition,
 ): Promise<Absence[]> {
   const [{ facts: own }] = partition.members;
@@ -39,7 +39,11 @@ export function probeMissingNodes(
   return Promise.all(missing.map((node) => probeNode(here, node, own)));
 }
 
-async function probeNode(here: Reader, { name, address }: NodeFacts, own: NodeFacts): Promise<Absence> {
+async function probeNode(
+  here: Reader,
+  { name, address }: InspectedNode,
+  own: InspectedNode,
+): Promise<Absence> {
   const links = parseCorosyncConf(own.conf ?? "")?.nodes.find((node) => node.name === name)?.links;
   const known = [address, ...(links?.values() ?? []), own.published?.get(name) ?? ""];
   const addresses = [...new Set(known)].filter((one) => one !== "");

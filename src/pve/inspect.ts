@@ -6,14 +6,14 @@ import { parseStatus } from "../tailnet/cli/tailnet.ts";
 import { parseCorosyncConf } from "./corosync/conf.ts";
 import { LOCAL_CONF } from "./corosync/files.ts";
 import { readNodeName } from "./node.ts";
-import { type ClusterFacts, factsOf, type NodeFacts, type OtherHost } from "./node-facts.ts";
+import { factsOf, type InspectedCluster, type InspectedNode, type OtherHost } from "./node-facts.ts";
 import { file, probesFor } from "./node-probes.ts";
 import { connect, knownHostsFile, parseKnownHost } from "./ssh.ts";
 import { sameName } from "./types.ts";
 
 /** The facts of an inspection, and the connection to each node that answered. */
 export interface Inspection {
-  readonly facts: ClusterFacts;
+  readonly facts: InspectedCluster;
   readonly shells: ReadonlyMap<string, Host>;
 }
 
@@ -63,7 +63,7 @@ export async function inspectCluster(here: Host, options: InspectOptions): Promi
       const isBusy = member.here && first?.answers.get("conf") === undefined;
       const answers = (isBusy ? await ask(BUSY_MS) : undefined) ?? first;
       const why = isShutOut ? "shut out" : leftMs() > MIN_TIMEOUT_MS ? "refused" : "late";
-      const silent: NodeFacts["silent"] = answers ? undefined : why;
+      const silent: InspectedNode["silent"] = answers ? undefined : why;
       return { shell: answers && shell, facts: { ...factsOf(member, answers), silent } };
     }),
   );
@@ -86,7 +86,7 @@ export async function inspectCluster(here: Host, options: InspectOptions): Promi
 }
 
 /** Inspects a standalone host, and identifies it by its tailnet address. */
-export async function inspectHost(here: Host, withinMs: number): Promise<ClusterFacts> {
+export async function inspectHost(here: Host, withinMs: number): Promise<InspectedCluster> {
   const name = await readNodeName(here);
   const gathered = await gather(here, scaleTimeouts(probesFor(name, [], false), withinMs), withinMs);
   const facts = factsOf({ name, id: 0, address: "", here: true }, gathered);

@@ -37,7 +37,7 @@ import { parseRouter } from "./uplinks.ts";
 import { daysLeft } from "./web-certificate.ts";
 
 /** What one node reported. A field that is undefined is unknown, because the node did not answer in time. */
-export interface NodeFacts {
+export interface InspectedNode {
   readonly name: string;
   readonly id: number;
   /** The node's address on link 0. */
@@ -164,9 +164,9 @@ interface Unrest {
 type PortAnswer = "open" | "refused" | "silent";
 
 /** Everything that the health checks evaluate. */
-export interface ClusterFacts {
+export interface InspectedCluster {
   readonly name: string;
-  readonly members: readonly NodeFacts[];
+  readonly members: readonly InspectedNode[];
   /** The hosts that share a tag with this node, are not in the cluster, and accept root's key. */
   readonly others?: readonly OtherHost[];
 }
@@ -180,9 +180,9 @@ export interface OtherHost {
 
 /** Parses a node's answers to its probes. Without answers, every fact is unknown. */
 export function factsOf(
-  node: Pick<NodeFacts, "name" | "id" | "address" | "here">,
+  node: Pick<InspectedNode, "name" | "id" | "address" | "here">,
   gathered: Gathered | undefined,
-): Omit<NodeFacts, "silent"> {
+): Omit<InspectedNode, "silent"> {
   const answer = (name: ProbeName) => gathered?.answers.get(name);
   const text = (name: ProbeName) => okText(answer(name));
   const members = parseMembers(text("members") ?? "");

@@ -4,7 +4,7 @@ import { poll } from "../host/run.ts";
 import { QUORUM_QUERY } from "./corosync/runtime.ts";
 import type { Inspection } from "./inspect.ts";
 import { listRunning } from "./membership.ts";
-import type { NodeFacts } from "./node-facts.ts";
+import type { InspectedNode } from "./node-facts.ts";
 import { type PvecmStatus, parsePvecmStatus } from "./quorum.ts";
 
 /** A group of nodes whose corosync daemons are in contact. A healthy cluster has exactly one. */
@@ -19,7 +19,7 @@ export interface Partition {
 }
 
 export interface PartitionNode {
-  readonly facts: NodeFacts;
+  readonly facts: InspectedNode;
   readonly shell: Host;
   /** Undefined if corosync is known not to be running. */
   readonly quorum: PvecmStatus | undefined;
@@ -48,7 +48,7 @@ export async function readPartitions({ facts, shells }: Inspection): Promise<Par
   });
 }
 
-async function readPartitionNode(facts: NodeFacts, shell: Host): Promise<PartitionNode> {
+async function readPartitionNode(facts: InspectedNode, shell: Host): Promise<PartitionNode> {
   const [quorum, running] = await Promise.all([readQuorumPatiently(shell), listRunning(shell)]);
   return { facts, shell, quorum, running };
 }

@@ -1,6 +1,6 @@
 import { UserError } from "../errors.ts";
 import { parseCorosyncConf, qdeviceAddress } from "./corosync/conf.ts";
-import type { ClusterFacts, NodeFacts } from "./node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "./node-facts.ts";
 import { type PvecmStatus, type Spare, spareOf } from "./quorum.ts";
 
 // These functions combine what the nodes reported in an inspection into one view of the cluster's votes.
@@ -9,7 +9,7 @@ import { type PvecmStatus, type Spare, spareOf } from "./quorum.ts";
  * Returns the votes as the quorate partition counts them, or undefined if no corosync answered. Some nodes notice a
  * membership change later than others, so the newest ring decides.
  */
-export function votesOf(facts: ClusterFacts): PvecmStatus | undefined {
+export function votesOf(facts: InspectedCluster): PvecmStatus | undefined {
   const known = facts.members.flatMap(({ quorum }) => quorum ?? []);
   const [newest] = known.sort(
     (a, b) =>
@@ -26,7 +26,7 @@ export function votesOf(facts: ClusterFacts): PvecmStatus | undefined {
  * corosync counts a failed node until the token and consensus timeouts have passed, which takes 22 s with the settings
  * of `tailmox up` (docs/facts/corosync.md#outages). Its links already show the failure after 8 s.
  */
-function withoutDisconnected(votes: PvecmStatus, { members }: ClusterFacts): PvecmStatus {
+function withoutDisconnected(votes: PvecmStatus, { members }: InspectedCluster): PvecmStatus {
   const present = members.filter(({ id }) => votes.presentIds.includes(id));
   const disconnected = present.filter(({ id, silent }) => {
     const others = present.filter((other) => other.id !== id);
@@ -61,7 +61,7 @@ export function spareVotes({ quorate, totalVotes, neededVotes }: PvecmStatus): n
 }
 
 /** Returns which nodes may fail without costing the quorum. */
-export function whoMayFail(facts: ClusterFacts, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
+export function whoMayFail(facts: InspectedCluster, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
   const names = new Map(facts.members.map(({ id, name }) => [id, name]));
   const qdevice = qdeviceHost(facts) ?? "the QDevice";
   const present = [...presentIds, ...(votes.get(0) ? [0] : [])];
@@ -72,23 +72,23 @@ export function whoMayFail(facts: ClusterFacts, { presentIds, votes, neededVotes
 }
 
 /** Returns the nodes that are offline on purpose (`tailmox away`). There are none while the others lack quorum. */
-export function plannedOffline(facts: ClusterFacts): NodeFacts[] {
+export function plannedOffline(facts: InspectedCluster): InspectedNode[] {
   const votes = votesOf(facts);
   if (!votes?.quorate) return [];
-  const isOnline = ({ id }: NodeFacts) => votes.presentIds.includes(id);
+  const isOnline = ({ id }: InspectedNode) => votes.presentIds.includes(id);
   const excused = new Set(facts.members.filter(isOnline).flatMap(({ awayAddresses }) => awayAddresses));
   // A node whose SSH server answers is not powered off. `readMembership` applies the same rule.
-  const isOff = ({ silent }: NodeFacts) => silent !== undefined && silent !== "shut out";
+  const isOff = ({ silent }: InspectedNode) => silent !== undefined && silent !== "shut out";
   return facts.members.filter((member) => !isOnline(member) && isOff(member) && excused.has(member.address));
 }
 
 /** Returns the address of the QDevice host, or undefined if the cluster has no QDevice. */
-export function qdeviceHost(facts: ClusterFacts): string | undefined {
+export function qdeviceHost(facts: InspectedCluster): string | undefined {
   return qdeviceAddress(newestConf(facts) ?? "");
 }
 
 /** Returns the corosync.conf of the quorate nodes or, without quorum, the highest version that any node has. */
-export function newestConf({ members }: ClusterFacts): string | undefined {
+export function newestConf({ members }: InspectedCluster): string | undefined {
   const quorate = members.filter(({ quorum }) => quorum?.quorate);
   const sources = quorate.length > 0 ? quorate : members;
   // The file in /etc/pve is authoritative wherever it could be read.
@@ -107,7 +107,7 @@ export function configVersionOf(text: string | undefined): number {
  * Describes this node as removed if it has no contact with any other node, and one that is running rejects its root key.
  * That is the state after `tailmox remove`. It is not certain, because nodes without /etc/pve reject the key as well.
  */
-export function describeShutOut({ members }: ClusterFacts) {
+export function describeShutOut({ members }: InspectedCluster) {
   const own = members.find(({ here }) => here);
   const others = members.filter(({ here }) => !here);
   const rejecting = others.filter(({ silent }) => silent === "shut out").map(({ name }) => name);
@@ -126,7 +126,7 @@ export function describeShutOut({ members }: ClusterFacts) {
 }
 
 /** Throws E_NODE_ALIVE on a node that the others seem to have removed, because it must not be given quorum. */
-export function assertNotShutOut(facts: ClusterFacts): void {
+export function assertNotShutOut(facts: InspectedCluster): void {
   const shutOut = describeShutOut(facts);
   if (!shutOut) return;
   const likely = "it was removed while it was offline, and its guests may now be running on other nodes";

@@ -4,7 +4,7 @@ import { diagnose } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import { plannedOffline, votesOf } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 
@@ -21,7 +21,7 @@ const TOLERATED = [
 ];
 
 /** The findings of `tailmox doctor` that prevent an upgrade, except those that concern only the node `besides`. */
-export function blockingFindings(facts: ClusterFacts, besides?: string): Finding[] {
+export function blockingFindings(facts: InspectedCluster, besides?: string): Finding[] {
   // Replication to a node that is off on purpose is expected to fail.
   const away = plannedOffline(facts).map(({ name }) => name);
   const members = facts.members.map((member) => ({
@@ -41,11 +41,11 @@ export async function untilHealthy(
   { cluster, onProgress }: Pick<Work, "cluster" | "onProgress">,
   waitMs: number,
   besides?: string,
-): Promise<ClusterFacts> {
+): Promise<InspectedCluster> {
   let worst: Finding | undefined;
   const healthy = await poll(waitMs, 3_000, async () => {
     if (worst) assertNotStopped();
-    const facts = await readClusterFacts(cluster);
+    const facts = await inspectNodes(cluster);
     [worst] = blockingFindings(facts, besides);
     if (worst) onProgress(`waiting: ${worst.what}`);
     return worst ? undefined : facts;
@@ -58,7 +58,7 @@ export async function untilHealthy(
 }
 
 /** Asks all nodes what `tailmox doctor` asks. Throws E_NO_CLUSTER. */
-export async function readClusterFacts({ here, inspect }: Cluster): Promise<ClusterFacts> {
+export async function inspectNodes({ here, inspect }: Cluster): Promise<InspectedCluster> {
   const inspection = await inspect({ withinMs: 45_000 });
   if (inspection) return inspection.facts;
   throw new UserError("E_NO_CLUSTER", `${here.name} is not in a cluster`, {
@@ -71,7 +71,7 @@ export async function readClusterFacts({ here, inspect }: Cluster): Promise<Clus
  * Returns the risk of restarting a node if the others have no quorum without it. Throws E_UPGRADE_REFUSED if HA would
  * fence them for that.
  */
-export function quorumRisk(facts: ClusterFacts, name: string): UserError | undefined {
+export function quorumRisk(facts: InspectedCluster, name: string): UserError | undefined {
   const votes = votesOf(facts);
   const own = votes?.votes.get(facts.members.find((member) => member.name === name)?.id ?? -1) ?? 1;
   if (!votes || votes.presentIds.length === 1 || votes.totalVotes - own >= votes.neededVotes)
@@ -96,7 +96,7 @@ export async function untilSafe(
   node: string,
   waitMs: number,
   besides?: string,
-): Promise<ClusterFacts> {
+): Promise<InspectedCluster> {
   const facts = await untilHealthy(work, waitMs, besides);
   const risk = quorumRisk(facts, node);
   if (risk && !work.accepted.includes("no-quorum")) throw risk;

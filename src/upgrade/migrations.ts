@@ -2,7 +2,7 @@ import { reasonOf, UserError } from "../errors.ts";
 import { findMigrations, type Migration, type MigrationRequest, planMigrations } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import type { Work } from "./context.ts";
 import { findNeededGuests, nodesOnSameLan } from "./network.ts";
@@ -11,7 +11,7 @@ import { findNeededGuests, nodesOnSameLan } from "./network.ts";
 export async function planEvacuation(
   cluster: Cluster,
   host: Host,
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   ids: readonly string[],
 ): Promise<Migration[]> {
   if (ids.length === 0) return [];
@@ -76,7 +76,7 @@ function requestFor(id: string, target: string): MigrationRequest {
 export async function evacuate(
   work: Work,
   host: Host,
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   ids: readonly string[],
 ): Promise<void> {
   if (ids.length === 0) return;

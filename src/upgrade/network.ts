@@ -13,7 +13,7 @@ import {
 } from "../pve/guests/boot-needs.ts";
 import { isSet, macsOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";
@@ -33,7 +33,7 @@ export async function assertNoPendingNetwork(host: Reader): Promise<void> {
 /** Those of the running guests that this node needs to reach the cluster, or that another node uses as its gateway. */
 export async function findNeededGuests(
   host: Reader,
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   running: readonly GuestSetup[],
 ): Promise<NeededGuest[]> {
   if (running.length === 0 || !needsTailnet(facts, host.name)) return [];
@@ -99,7 +99,10 @@ export function routerRisk(
 }
 
 /** The risk of restarting tailscaled on a node that cannot reach the control server right now. */
-export async function controlServerRisk(host: Reader, facts: ClusterFacts): Promise<UserError | undefined> {
+export async function controlServerRisk(
+  host: Reader,
+  facts: InspectedCluster,
+): Promise<UserError | undefined> {
   const likely = needsTailnet(facts, host.name) ? await whyNoControlServer(host) : undefined;
   if (likely === undefined) return undefined;
   const what = `${host.name} cannot reach Tailscale's control server, which it needs to rejoin the tailnet`;
@@ -123,12 +126,12 @@ async function whyNoControlServer(host: Reader): Promise<string | undefined> {
   return exitCode === 0 ? undefined : `a new connection to ${url.host} failed: ${lastLines(stderr, 1)}`;
 }
 
-function needsTailnet(facts: ClusterFacts, node: string): boolean {
+function needsTailnet(facts: InspectedCluster, node: string): boolean {
   return facts.members.some((member) => member.name === node && needsTailnetForQuorum(facts, member));
 }
 
 /** The other nodes behind the same router. Only there can a router or a DNS server go on serving its site. */
-export function nodesOnSameLan({ members }: ClusterFacts, node: string): string[] {
+export function nodesOnSameLan({ members }: InspectedCluster, node: string): string[] {
   const router = members.find(({ name }) => name === node)?.uplink.router;
   return members
     .filter(({ name, uplink }) => name !== node && router && uplink.router === router)

@@ -15,7 +15,7 @@ import { VERSION } from "../version.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
 import { start } from "./guests.ts";
-import { readClusterFacts, SETTLE_MS, untilSafe } from "./health.ts";
+import { inspectNodes, SETTLE_MS, untilSafe } from "./health.ts";
 import { installUpdates, isInstalling } from "./install.ts";
 import { endTrial, readKernels } from "./kernel.ts";
 import { evacuate, migrateBack } from "./migrations.ts";
@@ -119,7 +119,7 @@ async function finish(work: Work, { host, bootId }: Booted, checkpoint: UpgradeC
     const failed = await endTrial(host, bootId);
     if (failed) throw failed;
   });
-  const facts = await readClusterFacts(cluster);
+  const facts = await inspectNodes(cluster);
   const present = votesOf(facts)?.presentIds ?? [];
   const offline = facts.members.filter(({ id }) => !present.includes(id)).map(({ name }) => name);
   // A job that failed while the node was down would otherwise pause for up to 30 min.

@@ -1,7 +1,7 @@
 import type { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
 import type { Cluster } from "../pve/cluster.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { cephObjection } from "./ceph.ts";
@@ -27,7 +27,7 @@ export interface NodePlan extends Updates {
 /** Changes nothing. Throws E_UPGRADE_REFUSED for whatever is known now to make the node's upgrade unsafe. */
 export async function planNode(
   cluster: Cluster,
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   name: string,
   move: readonly string[],
 ): Promise<NodePlan> {

@@ -12,7 +12,7 @@ import { poll } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
 import type { NeededGuest } from "../pve/guests/boot-needs.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import type { ClusterFacts } from "../pve/node-facts.ts";
+import type { InspectedCluster } from "../pve/node-facts.ts";
 import type { UpgradeCheckpoint } from "../pve/state/upgrade.ts";
 import { plannedOffline } from "../pve/votes.ts";
 import { untilCephAgrees } from "./ceph.ts";
@@ -83,7 +83,7 @@ export async function rebootNode(
 async function assertWillReturn(
   work: Work,
   host: Host,
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   cephWaitMs: number,
 ): Promise<void> {
   await assertNoPendingNetwork(host);
@@ -92,7 +92,7 @@ async function assertWillReturn(
 }
 
 /** Throws E_RISK. It asks several times, because tailscaled may just have been restarted by its own update. */
-export async function assertControlServer(work: Work, host: Host, facts: ClusterFacts): Promise<void> {
+export async function assertControlServer(work: Work, host: Host, facts: InspectedCluster): Promise<void> {
   if (work.accepted.includes("no-control-server")) return;
   let risk: UserError | undefined;
   await poll(30_000, 5_000, async () => {
@@ -102,7 +102,7 @@ export async function assertControlServer(work: Work, host: Host, facts: Cluster
   if (risk) throw risk;
 }
 
-async function replicateGuests(work: Work, host: Host, facts: ClusterFacts): Promise<void> {
+async function replicateGuests(work: Work, host: Host, facts: InspectedCluster): Promise<void> {
   const away = plannedOffline(facts).map(({ name }) => name);
   for (const job of jobsOfNode(await work.cluster.config(), host.name, away)) {
     assertNotStopped();

@@ -2,7 +2,7 @@ import { reasonOf } from "../../errors.ts";
 import { milliseconds } from "../../format.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { isShaped } from "../../links/index.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { parseUplinks } from "../../pve/state/bandwidth.ts";
 import { NO_UPLINKS, type Uplinks } from "../../pve/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -14,7 +14,7 @@ export const bandwidthChecks: readonly Check[] = [saturatedLinks, changedRouters
 const QUEUE_MS = 200;
 
 /** Finds links that are saturated right now. Relayed paths are skipped, because their latency is not comparable. */
-function saturatedLinks(facts: ClusterFacts): Finding[] {
+function saturatedLinks(facts: InspectedCluster): Finding[] {
   const own = facts.members.find(({ here }) => here);
   const isUsed = knownUplinks(facts) !== NO_UPLINKS;
   return facts.members.flatMap(({ id, name, address }) => {
@@ -35,7 +35,7 @@ function saturatedLinks(facts: ClusterFacts): Finding[] {
 /**
  * A new router suggests another site or another contract. A new public address does not, because those change often.
  */
-function changedRouters(facts: ClusterFacts): Finding[] {
+function changedRouters(facts: InspectedCluster): Finding[] {
   const lines = knownUplinks(facts);
   if (typeof lines === "string") return [];
   return facts.members.flatMap(({ name, uplink: { router } }) => {
@@ -48,7 +48,7 @@ function changedRouters(facts: ClusterFacts): Finding[] {
 }
 
 /** If some nodes shape their traffic, all should, because each can only limit what it sends itself. */
-function unshaped(facts: ClusterFacts): Finding[] {
+function unshaped(facts: InspectedCluster): Finding[] {
   const lines = knownUplinks(facts);
   const asked = facts.members.flatMap(({ name, uplink: { shaping, shaper } }) =>
     shaping === undefined ? [] : [{ name, line: { shaping, shaper } }],
@@ -68,7 +68,7 @@ function unshaped(facts: ClusterFacts): Finding[] {
 }
 
 /** Returns the recorded uplinks, or the error message if their file is damaged. */
-function knownUplinks({ members }: ClusterFacts): Uplinks | string {
+function knownUplinks({ members }: InspectedCluster): Uplinks | string {
   try {
     return parseUplinks(members.map(({ uplink }) => uplink.known).find((text) => text !== undefined));
   } catch (error) {

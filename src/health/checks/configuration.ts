@@ -4,7 +4,7 @@ import { parseSettingsFile, type TotemSettings } from "../../links/index.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, requestReload, restartCorosync } from "../../pve/corosync/runtime.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { describeGivenUp } from "../../pve/pmxcfs.ts";
 import { configVersionOf, newestConf } from "../../pve/votes.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
@@ -27,7 +27,7 @@ export const configurationChecks: readonly Check[] = [
  * pmxcfs can wait forever for a node that corosync has already dropped. Nobody can write to /etc/pve then, although
  * every node reports quorum (docs/facts/proxmox.md#after-a-split).
  */
-function frozen(facts: ClusterFacts): Finding[] {
+function frozen(facts: InspectedCluster): Finding[] {
   const waiting = facts.members.filter(({ waitsForMs }) => waitsForMs !== undefined);
   const present = new Set(facts.members.flatMap(({ quorum }) => quorum?.presentIds ?? []));
   const departed = facts.members.filter(
@@ -70,7 +70,7 @@ function frozen(facts: ClusterFacts): Finding[] {
 }
 
 /** /etc/pve hangs on a single node, and the others are not waiting for it yet. */
-function hangs({ members }: ClusterFacts): Finding[] {
+function hangs({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ pveHangs }) => pveHangs)
     .map((node) => ({
@@ -85,7 +85,7 @@ function hangs({ members }: ClusterFacts): Finding[] {
 }
 
 /** Quorum and reads are not affected by this failure, so no other check shows it. */
-export function givenUp({ members }: ClusterFacts): Finding[] {
+export function givenUp({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ hasGivenUp }) => hasGivenUp)
     .map(({ name }) => ({ id: "pve-gave-up", level: "broken", members: [name], ...describeGivenUp(name) }));
@@ -94,19 +94,19 @@ export function givenUp({ members }: ClusterFacts): Finding[] {
 /** The longest synchronization that was observed took a few seconds. */
 const LONGEST_SYNC_MS = 60_000;
 
-function removedHosts(facts: ClusterFacts): Finding[] {
+function removedHosts(facts: InspectedCluster): Finding[] {
   return facts.members
     .filter((node) => isOlder(node, facts) && !isListed(node, facts))
     .map(({ name }) => removed(name));
 }
 
-function isListed({ name, id }: NodeFacts, facts: ClusterFacts): boolean {
+function isListed({ name, id }: InspectedNode, facts: InspectedCluster): boolean {
   const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes ?? [];
   return nodes.some((node) => node.id === id && node.name === name);
 }
 
 /** The node was offline while corosync.conf changed. */
-function oldConf(facts: ClusterFacts): Finding[] {
+function oldConf(facts: InspectedCluster): Finding[] {
   const newest = newestConf(facts);
   return facts.members
     .filter((node) => isOlder(node, facts) && isListed(node, facts))
@@ -127,7 +127,7 @@ function oldConf(facts: ClusterFacts): Finding[] {
 }
 
 /** The node's file differs but has the same or a higher version, so pmxcfs will never replace it. */
-function otherConf(facts: ClusterFacts): Finding[] {
+function otherConf(facts: InspectedCluster): Finding[] {
   const newest = newestConf(facts);
   const [running, ...differing] = new Set(facts.members.map(({ conf }) => conf));
   if (newest !== undefined && differing.length === 0 && configVersionOf(running) > configVersionOf(newest)) {
@@ -166,7 +166,7 @@ function otherConf(facts: ClusterFacts): Finding[] {
 }
 
 /** A running corosync keeps using the key that it read last. */
-function otherKey(facts: ClusterFacts): Finding[] {
+function otherKey(facts: InspectedCluster): Finding[] {
   const known = facts.members.filter(({ keyDigest }) => keyDigest !== undefined);
   const count = (digest: string | undefined) => known.filter(({ keyDigest }) => keyDigest === digest).length;
   const most = Math.max(0, ...known.map(({ keyDigest }) => count(keyDigest)));
@@ -200,7 +200,7 @@ function otherKey(facts: ClusterFacts): Finding[] {
 /**
  * Returns the timeouts of the cluster's corosync.conf, or undefined if tailmox does not understand its links or keys.
  */
-export function settingsOf(members: ClusterFacts["members"]): TotemSettings | undefined {
+export function settingsOf(members: InspectedCluster["members"]): TotemSettings | undefined {
   const conf = members.map(({ masterConf }) => masterConf).find((text) => text !== undefined);
   if (conf === undefined) return undefined;
   try {
@@ -210,12 +210,12 @@ export function settingsOf(members: ClusterFacts["members"]): TotemSettings | un
   }
 }
 
-function isOlder({ conf }: NodeFacts, facts: ClusterFacts): boolean {
+function isOlder({ conf }: InspectedNode, facts: InspectedCluster): boolean {
   return conf !== undefined && configVersionOf(conf) < configVersionOf(newestConf(facts));
 }
 
 /** Whether another node's corosync lists this one as online. */
-function isInRing({ name, id }: NodeFacts, { members }: ClusterFacts): boolean {
+function isInRing({ name, id }: InspectedNode, { members }: InspectedCluster): boolean {
   return members.some((other) => other.name !== name && other.quorum?.presentIds.includes(id));
 }
 
@@ -223,7 +223,7 @@ function isInRing({ name, id }: NodeFacts, { members }: ClusterFacts): boolean {
  * Installs the cluster's corosync.conf on a node. There is no repair for a node that is quorate on its own, because
  * both sides may have made changes, and a person has to choose between them.
  */
-function confRepair(node: NodeFacts, facts: ClusterFacts): Repair | undefined {
+function confRepair(node: InspectedNode, facts: InspectedCluster): Repair | undefined {
   const newest = newestConf(facts);
   const isOnline = isInRing(node, facts);
   const source = facts.members.find(({ name, conf }) => name !== node.name && conf === newest);
@@ -271,7 +271,7 @@ async function untilQuorate(host: Host): Promise<string> {
 }
 
 /** A restart loses nothing: the database is on disk, and the other nodes supply what this one has missed. */
-export function restartPmxcfs({ name }: Pick<NodeFacts, "name">): Repair {
+export function restartPmxcfs({ name }: Pick<InspectedNode, "name">): Repair {
   return {
     title: `${name}: restart pve-cluster`,
     usually: "usually 15 s",
@@ -290,7 +290,7 @@ export function restartPmxcfs({ name }: Pick<NodeFacts, "name">): Repair {
   };
 }
 
-export function corosyncRepair(node: NodeFacts): Repair {
+export function corosyncRepair(node: InspectedNode): Repair {
   return {
     title: `${node.name}: start corosync`,
     usually: "usually 10 s",

@@ -5,7 +5,7 @@ import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts"
 import { archivePve } from "../../pve/backups.ts";
 import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 
@@ -21,7 +21,7 @@ export const dataChecks: readonly Check[] = [
 ];
 
 /** This can also happen on a standalone host (docs/facts/proxmox.md#the-database). */
-export function lostLogs({ members }: ClusterFacts): Finding[] {
+export function lostLogs({ members }: InspectedCluster): Finding[] {
   return members.filter(({ hasLostLog }) => hasLostLog).map(({ name }) => lostLog(name));
 }
 
@@ -55,7 +55,7 @@ function lostLog(name: string): Finding {
 }
 
 /** A replication run overwrites its target. That is harmless only where the target protects its unreplicated data. */
-export function runAdvice(members: ClusterFacts["members"], target: string, advice: string): string {
+export function runAdvice(members: InspectedCluster["members"], target: string, advice: string): string {
   if (members.find(({ name }) => name === target)?.protection?.isRunning) return advice;
   return (
     `${advice}. That run erases any changes that exist only on ${target}. ` +
@@ -63,7 +63,7 @@ export function runAdvice(members: ClusterFacts["members"], target: string, advi
   );
 }
 
-function failedReplications({ members }: ClusterFacts): Finding[] {
+function failedReplications({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
     failed.map(({ guest, target, times, error, lastMs }) => ({
       id: "replication",
@@ -85,7 +85,7 @@ function failedReplications({ members }: ClusterFacts): Finding[] {
 }
 
 /** The job is enabled and has not failed, but it did not run on schedule. */
-function lateReplications({ members }: ClusterFacts): Finding[] {
+function lateReplications({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, lateCopies: late = [] }) =>
     late.map(({ guest, target, job, schedule, lastMs, repeats }) => ({
       id: "replication-late",
@@ -106,7 +106,7 @@ function lateReplications({ members }: ClusterFacts): Finding[] {
   );
 }
 
-function stalledSyncs({ members }: ClusterFacts): Finding[] {
+function stalledSyncs({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, initialSyncs = [] }) =>
     initialSyncs.flatMap(({ guest, target, words, fix }): Finding[] => {
       if (fix === null) return [];
@@ -120,7 +120,7 @@ function stalledSyncs({ members }: ClusterFacts): Finding[] {
  * Finds corosync timeouts that can block writes for longer than HA's watchdog waits. They were set with --accept-risk
  * no-ha, or HA resources were added later.
  */
-function haRisk({ members }: ClusterFacts): Finding[] {
+function haRisk({ members }: InspectedCluster): Finding[] {
   const settings = settingsOf(members);
   if (!settings || !members.some(({ usesHa }) => usesHa)) return [];
   const { tokenMs, consensusMs } = totemTimers(settings, members.length);
@@ -150,7 +150,7 @@ function haRisk({ members }: ClusterFacts): Finding[] {
 }
 
 /** A command that is changing corosync right now looks the same. */
-function haDisarmed({ members }: ClusterFacts): Finding[] {
+function haDisarmed({ members }: InspectedCluster): Finding[] {
   const able = members.find(({ hasHaNote, quorum, silent }) => hasHaNote && quorum?.quorate && !silent);
   if (!able) return [];
   return [
@@ -174,7 +174,7 @@ function haDisarmed({ members }: ClusterFacts): Finding[] {
 }
 
 /** tailmox 0.2 and earlier left HA in this state when it removed the node that was the HA master. */
-function haStuck({ members }: ClusterFacts): Finding[] {
+function haStuck({ members }: InspectedCluster): Finding[] {
   const able = members.find(({ haStuck: stuck, quorum }) => stuck?.length && quorum?.quorate);
   const stuck = able?.haStuck?.join(", ");
   if (!able || stuck === undefined) return [];

@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { describeSavedData, type Failover, isOpen, shortName } from "../../pve/state/failovers.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -8,7 +8,7 @@ import type { Check, Finding } from "../finding.ts";
 export const failoverChecks: readonly Check[] = [rollbackAhead, openFailovers, ranTwice, savedData];
 
 /** A job that has never run from the guest's current node will roll its target back, unless the target has a hold. */
-function rollbackAhead({ members }: ClusterFacts): Finding[] {
+function rollbackAhead({ members }: InspectedCluster): Finding[] {
   const untried = members.flatMap(({ untriedJobs = [] }) => untriedJobs);
   return members.flatMap(({ name, protection }): Finding[] => {
     const guests = untried.filter(({ target }) => target === name);
@@ -31,7 +31,7 @@ function rollbackAhead({ members }: ClusterFacts): Finding[] {
   });
 }
 
-function ranTwice({ members }: ClusterFacts): Finding[] {
+function ranTwice({ members }: InspectedCluster): Finding[] {
   const twice = failoversOf(members).filter((one) => one.ranTwice && one.stage !== "shown");
   return [...Map.groupBy(twice, ({ lost }) => lost)].map(([lost, own]) => ({
     id: "ran-twice",
@@ -45,7 +45,7 @@ function ranTwice({ members }: ClusterFacts): Finding[] {
   }));
 }
 
-function openFailovers({ members }: ClusterFacts): Finding[] {
+function openFailovers({ members }: InspectedCluster): Finding[] {
   const byHost = Map.groupBy(failoversOf(members).filter(isOpen), ({ lost }) => lost);
   return [...byHost].map(([lost, open]) => {
     const about = {
@@ -87,7 +87,7 @@ function openFailovers({ members }: ClusterFacts): Finding[] {
   });
 }
 
-function savedData({ members }: ClusterFacts): Finding[] {
+function savedData({ members }: InspectedCluster): Finding[] {
   const byStage = Map.groupBy(
     failoversOf(members).filter((one) => !isOpen(one)),
     ({ stage }) => stage,
@@ -105,15 +105,15 @@ function savedData({ members }: ClusterFacts): Finding[] {
   }));
 }
 
-function firstName([first]: readonly Failover[], members: readonly NodeFacts[]): string {
+function firstName([first]: readonly Failover[], members: readonly InspectedNode[]): string {
   return first ? shortName(first, failoversOf(members)) : "";
 }
 
-function failoversOf(members: readonly NodeFacts[]): Failover[] {
+function failoversOf(members: readonly InspectedNode[]): Failover[] {
   return members.find(({ here }) => here)?.failovers?.takeovers ?? [];
 }
 
-function isOfflineNode(members: readonly NodeFacts[], name: string): boolean {
+function isOfflineNode(members: readonly InspectedNode[], name: string): boolean {
   const present = members.find(({ here }) => here)?.quorum?.presentIds;
   return members.some((member) => member.name === name && present?.includes(member.id) === false);
 }

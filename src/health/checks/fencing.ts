@@ -1,10 +1,10 @@
 import { FENCING_REASON, fencingDanger, fencingFix } from "../../pve/ha/fencing.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { plannedOffline, qdeviceHost, votesOf } from "../../pve/votes.ts";
 import type { Finding } from "../finding.ts";
 
 /** HA is in use, and the cluster has no vote to spare. While a node has failed, that failure is the finding instead. */
-export function haWithoutSpareVote(facts: ClusterFacts): Finding[] {
+export function haWithoutSpareVote(facts: InspectedCluster): Finding[] {
   const votes = votesOf(facts);
   if (!votes?.quorate || !facts.members.some(({ usesHa }) => usesHa)) return [];
   const excused = plannedOffline(facts);

@@ -1,9 +1,9 @@
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { verdictOf } from "../../pve/guests/assessment.ts";
-import type { ClusterFacts as GuestFacts } from "../../pve/guests/cluster-facts.ts";
+import type { ClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import type { NodeFacts } from "../../pve/guests/node-facts.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
 import type { Finding } from "../finding.ts";
@@ -18,8 +18,8 @@ const DAY_MS = 86_400_000;
  * such.
  */
 export function guestFindings(
-  { members }: ClusterFacts,
-  cluster: GuestFacts,
+  { members }: InspectedCluster,
+  cluster: ClusterFacts,
   nodes: readonly NodeFacts[],
   protections: readonly GuestProtection[],
 ): Finding[] {

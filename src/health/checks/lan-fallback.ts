@@ -1,6 +1,6 @@
 import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /**
@@ -9,7 +9,7 @@ import type { Check, Finding } from "../finding.ts";
  */
 export const lanFallbackChecks: readonly Check[] = [halfMoved, onLan, unknownLanAddresses];
 
-function halfMoved({ members }: ClusterFacts): Finding[] {
+function halfMoved({ members }: InspectedCluster): Finding[] {
   const to = members.find(({ here }) => here)?.movingTo;
   if (to === undefined || to === "unknown") return [];
   return [
@@ -24,7 +24,7 @@ function halfMoved({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-function onLan({ members }: ClusterFacts): Finding[] {
+function onLan({ members }: InspectedCluster): Finding[] {
   const names = members.filter(({ conf }) => conf?.startsWith(ON_LAN_MARK)).map(({ name }) => name);
   if (names.length === 0) return [];
   return [
@@ -44,7 +44,7 @@ function onLan({ members }: ClusterFacts): Finding[] {
 }
 
 /** The nodes joined with an older tailmox, or their LAN addresses have changed since. */
-function unknownLanAddresses({ members }: ClusterFacts): Finding[] {
+function unknownLanAddresses({ members }: InspectedCluster): Finding[] {
   if (!members.every(({ address }) => inTailnetRange(address))) return [];
   const sites = members.map(({ name, address, lanFallback }): LanFallback & { readonly noted: string } => {
     return { name, address, lan: lanFallback ? lanFallback.lan : "unknown", noted: lanFallback?.noted ?? "" };

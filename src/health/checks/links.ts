@@ -10,7 +10,7 @@ import {
   type TotemSettings,
 } from "../../links/index.ts";
 import { FELT_LOSS } from "../../pve/corosync/felt-loss.ts";
-import type { ClusterFacts, NodeFacts, PingCount } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode, PingCount } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";
 
@@ -27,7 +27,7 @@ export const linkChecks: readonly Check[] = [
 ];
 
 /** Pings arrive and corosync runs on both nodes, but its link is down, so something drops its port. */
-function blockedUdp(facts: ClusterFacts): Finding[] {
+function blockedUdp(facts: InspectedCluster): Finding[] {
   const bad = pairsOf(facts).filter(
     ([from, to]) =>
       runsCorosync(from) &&
@@ -38,12 +38,12 @@ function blockedUdp(facts: ClusterFacts): Finding[] {
   return blocked(bad, "UDP 5405", "corosync needs this port to form a cluster.");
 }
 
-function runsCorosync({ units }: NodeFacts): boolean {
+function runsCorosync({ units }: InspectedNode): boolean {
   return units.get("corosync") === "active";
 }
 
 /** Only a silent port indicates a firewall. A refused connection means that the service is not running. */
-function blockedTcp(facts: ClusterFacts): Finding[] {
+function blockedTcp(facts: InspectedCluster): Finding[] {
   const isSilent = (port: number) =>
     pairsOf(facts).filter(
       ([from, to]) => from.ports.get(to.id)?.get(port) === "silent" && arePingsFine(from, to),
@@ -54,7 +54,7 @@ function blockedTcp(facts: ClusterFacts): Finding[] {
   ];
 }
 
-function arePingsFine(from: NodeFacts, to: NodeFacts): boolean {
+function arePingsFine(from: InspectedNode, to: InspectedNode): boolean {
   const { sent, rttMs } = from.echoes.get(to.id) ?? { sent: 0, rttMs: [] };
   return rttMs.length > sent / 2;
 }
@@ -80,7 +80,7 @@ function blocked(pairs: readonly Pair[], port: string, why: string): Finding[] {
 }
 
 /** Both nodes are running, but neither corosync nor pings get from one to the other. */
-function linkDown(facts: ClusterFacts): Finding[] {
+function linkDown(facts: InspectedCluster): Finding[] {
   return pairsOf(facts)
     .filter(
       ([from, to]) =>
@@ -99,7 +99,7 @@ function linkDown(facts: ClusterFacts): Finding[] {
     }));
 }
 
-function isOnline({ quorum, id }: NodeFacts): boolean {
+function isOnline({ quorum, id }: InspectedNode): boolean {
   return quorum?.presentIds.includes(id) ?? false;
 }
 
@@ -107,7 +107,7 @@ function isOnline({ quorum, id }: NodeFacts): boolean {
  * On a path that silently drops large packets, quorum and links look healthy, but /etc/pve hangs
  * (docs/facts/corosync.md#mtu).
  */
-function bigPackets(facts: ClusterFacts): Finding[] {
+function bigPackets(facts: InspectedCluster): Finding[] {
   const bad = pairsOf(facts).filter(([from, to]) => {
     const echoes = from.echoes.get(to.id);
     return echoes !== undefined && echoes.big === 0 && echoes.rttMs.length > echoes.sent / 2;
@@ -126,7 +126,7 @@ function bigPackets(facts: ClusterFacts): Finding[] {
 }
 
 /** Finds links with packet loss, and uses the forecast to say how much it matters (docs/latency.md). */
-function lossy(facts: ClusterFacts): Finding[] {
+function lossy(facts: InspectedCluster): Finding[] {
   const online = facts.members.filter(isOnline);
   // Both ends measure the same link. The worse result counts, as on the monitoring dashboard.
   const share = ([a, b]: Pair) => Math.max(...endsOf(a, b).map(({ sent, lost }) => lost / sent));
@@ -180,7 +180,7 @@ function lossAdvice([a, b]: Pair): string {
 }
 
 /** Returns each end's count: corosync's pings if a monitor has counted them, or else the pings of this inspection. */
-function endsOf(a: NodeFacts, b: NodeFacts): PingCount[] {
+function endsOf(a: InspectedNode, b: InspectedNode): PingCount[] {
   return [[a, b] as const, [b, a] as const].flatMap(([from, to]) => {
     const { sent = 0, rttMs = [] } = from.echoes.get(to.id) ?? {};
     const seen = from.pings.get(to.id) ?? { sent, lost: sent - rttMs.length };
@@ -188,7 +188,7 @@ function endsOf(a: NodeFacts, b: NodeFacts): PingCount[] {
   });
 }
 
-function lossBetween(a: NodeFacts, b: NodeFacts): { sent: number; lost: number; loss: number } {
+function lossBetween(a: InspectedNode, b: InspectedNode): { sent: number; lost: number; loss: number } {
   const ends = endsOf(a, b);
   const sent = ends.reduce((sum, end) => sum + end.sent, 0);
   const lost = ends.reduce((sum, end) => sum + end.lost, 0);
@@ -196,7 +196,7 @@ function lossBetween(a: NodeFacts, b: NodeFacts): { sent: number; lost: number; 
 }
 
 /** Returns undefined if the round-trip time of any pair is unknown. */
-function meshOf(members: readonly NodeFacts[]): Mesh | undefined {
+function meshOf(members: readonly InspectedNode[]): Mesh | undefined {
   const links = members.map((from) =>
     members.map((to): Link | undefined => {
       const rttMs = rttFigures(
@@ -216,7 +216,7 @@ function meshOf(members: readonly NodeFacts[]): Mesh | undefined {
  * Finds repeated link failures and token timeouts within the last hour. A reboot causes one of each. Those of a node
  * that is marked as away do not count.
  */
-function restless({ members }: ClusterFacts): Finding[] {
+function restless({ members }: InspectedCluster): Finding[] {
   const bad = members.flatMap(({ name, lastHour, awayAddresses }) => {
     if (!lastHour) return [];
     const downOf = (isSpare: boolean) =>
@@ -249,7 +249,7 @@ function restless({ members }: ClusterFacts): Finding[] {
 const MANY = 4;
 
 /** Finds nodes that had to retransmit many messages (docs/facts/corosync.md#cmap). */
-function repeated({ members }: ClusterFacts): Finding[] {
+function repeated({ members }: InspectedCluster): Finding[] {
   const bad = members.flatMap(({ name, messages }) =>
     messages !== undefined && messages.sent >= 1_000 && messages.repeated / messages.sent > 0.05
       ? [{ name, share: Math.round((100 * messages.repeated) / messages.sent) }]
@@ -269,7 +269,7 @@ function repeated({ members }: ClusterFacts): Finding[] {
 }
 
 /** Both ends must report the relay, because one of them may just be switching to a direct path. */
-function relayed(facts: ClusterFacts): Finding[] {
+function relayed(facts: InspectedCluster): Finding[] {
   const bad = pairsOf(facts).filter(
     ([from, to]) => isOnline(from) && isOnline(to) && isByRelay(from, to) && isByRelay(to, from),
   );
@@ -286,14 +286,14 @@ function relayed(facts: ClusterFacts): Finding[] {
   ];
 }
 
-function isByRelay({ tailnet }: NodeFacts, { address }: NodeFacts): boolean {
+function isByRelay({ tailnet }: InspectedNode, { address }: InspectedNode): boolean {
   return tailnet?.peers.find((peer) => peer.address === address)?.path.kind === "DERP";
 }
 
-type Pair = readonly [NodeFacts, NodeFacts];
+type Pair = readonly [InspectedNode, InspectedNode];
 
 /** Returns every ordered pair, because the two ends of a link may see it differently. */
-function pairsOf({ members }: ClusterFacts): Pair[] {
+function pairsOf({ members }: InspectedCluster): Pair[] {
   return members.flatMap((from) => members.filter((to) => to !== from).map((to): Pair => [from, to]));
 }
 

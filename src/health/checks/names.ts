@@ -1,6 +1,6 @@
 import { inTailnetRange } from "../../ip.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { ownNameBack } from "../../pve/own-name.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -8,7 +8,7 @@ import type { Check, Finding } from "../finding.ts";
 export const nameChecks: readonly Check[] = [ownName, lanName, otherClusters, keyNotLetIn];
 
 /** Something has rewritten /etc/hosts. pmxcfs resolves its own name only at its start, so it may still be running. */
-export function ownName({ members }: ClusterFacts): Finding[] {
+export function ownName({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, address, ownAddresses, units, tailnet }): Finding[] => {
     const state = units.get("pve-cluster");
     if (ownAddresses?.length !== 0 || state === undefined || state === "not-found") return [];
@@ -42,7 +42,7 @@ export function ownName({ members }: ClusterFacts): Finding[] {
 }
 
 /** corosync runs over the tailnet, but all other traffic still goes to a LAN address. */
-function lanName({ members }: ClusterFacts): Finding[] {
+function lanName({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, address }) => {
     const published = members.map((other) => other.published?.get(name)).find((ip) => ip !== undefined);
     if (published === undefined || published === address) return [];
@@ -63,7 +63,7 @@ function lanName({ members }: ClusterFacts): Finding[] {
 }
 
 /** Finds hosts outside the cluster that believe they are in it, or that are in another cluster of the same name. */
-function otherClusters({ name, members, others = [] }: ClusterFacts): Finding[] {
+function otherClusters({ name, members, others = [] }: InspectedCluster): Finding[] {
   return others.flatMap((other): Finding[] => {
     const conf = parseCorosyncConf(other.conf ?? "");
     if (conf?.clusterName !== name) return [];
@@ -95,7 +95,7 @@ export function removed(name: string): Finding {
 }
 
 /** The other nodes can log in to this one, but they do not accept its own root key. */
-function keyNotLetIn({ members }: ClusterFacts): Finding[] {
+function keyNotLetIn({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ isLetIn }) => isLetIn === false)
     .map(({ name }) => ({

@@ -1,5 +1,5 @@
 import { formatGuests } from "../../format.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/zfs/protection.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -7,7 +7,7 @@ import type { Check, Finding } from "../finding.ts";
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */
 export const protectionChecks: readonly Check[] = [unprotected, failedHolds, remainingHolds];
 
-function unprotected({ members }: ClusterFacts): Finding[] {
+function unprotected({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ protection }) => protection?.isNeeded && !protection.isRunning)
     .map(({ name }) => ({
@@ -27,7 +27,7 @@ function unprotected({ members }: ClusterFacts): Finding[] {
     }));
 }
 
-function failedHolds({ members }: ClusterFacts): Finding[] {
+function failedHolds({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, protection }): Finding[] => {
     if (!protection?.holdErrors) return [];
     return [
@@ -43,7 +43,7 @@ function failedHolds({ members }: ClusterFacts): Finding[] {
   });
 }
 
-function remainingHolds({ members }: ClusterFacts): Finding[] {
+function remainingHolds({ members }: InspectedCluster): Finding[] {
   return members.flatMap((member): Finding[] => {
     const { name, protection } = member;
     if (!protection) return [];

@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { neededGuests } from "../../pve/guests/boot-needs.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -9,7 +9,7 @@ import type { Check, Finding } from "../finding.ts";
 /** Checks that each node would come back from a reboot, and that `tailmox upgrade` has left none unfinished. */
 export const rebootChecks: readonly Check[] = [unfinishedUpgrade, routerGuests, controlServer];
 
-function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
+function unfinishedUpgrade({ members }: InspectedCluster): Finding[] {
   // A node without quorum may still have a record that the others have deleted.
   const current = members.filter(({ quorum }) => quorum?.quorate);
   const checkpoint = (current.length > 0 ? current : members).find(({ upgrade }) => upgrade)?.upgrade;
@@ -35,7 +35,7 @@ function unfinishedUpgrade({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-function routerGuests(facts: ClusterFacts): Finding[] {
+function routerGuests(facts: InspectedCluster): Finding[] {
   return facts.members.flatMap((node): Finding[] => {
     const { name, bootNeeds, lanFallback } = node;
     const needed = bootNeeds && needsTailnetForQuorum(facts, node) ? neededGuests(bootNeeds) : [];
@@ -57,7 +57,7 @@ function routerGuests(facts: ClusterFacts): Finding[] {
   });
 }
 
-function controlServer(facts: ClusterFacts): Finding[] {
+function controlServer(facts: InspectedCluster): Finding[] {
   const names = facts.members
     .filter((node) => needsTailnetForQuorum(facts, node) && !isStarting(node))
     .filter(({ tailnet }) => tailnet?.state === "Running" && !tailnet.self.online)
@@ -76,7 +76,7 @@ function controlServer(facts: ClusterFacts): Finding[] {
 }
 
 /** This is false for a cluster that runs over a LAN, and for a node whose own votes are a quorum. */
-export function needsTailnetForQuorum(facts: ClusterFacts, { id, address }: NodeFacts): boolean {
+export function needsTailnetForQuorum(facts: InspectedCluster, { id, address }: InspectedNode): boolean {
   const votes = votesOf(facts);
   return inTailnetRange(address) && (!votes || (votes.votes.get(id) ?? 1) < votes.neededVotes);
 }

@@ -1,6 +1,6 @@
 import type { Reader } from "../../host/host.ts";
 import { isClusterWide } from "../../host/state-file.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { type UnreadableFile, unreadable } from "../../pve/probed-state.ts";
 import { CREATED_STATE } from "../../pve/state/created.ts";
 import { importStates } from "../../pve/state/imports.ts";
@@ -11,7 +11,7 @@ import { migrationState } from "../../pve/state/migration.ts";
 import type { Finding } from "../finding.ts";
 
 /** A file in /etc/pve is the same on all nodes, and is reported once. */
-export function unreadableFiles({ members }: ClusterFacts): Finding[] {
+export function unreadableFiles({ members }: InspectedCluster): Finding[] {
   const findings = members.flatMap(({ name, unreadableFiles = [] }) =>
     unreadableFiles.map((file) => findingOf(file, isClusterWide(file) ? [] : [name])),
   );
@@ -34,7 +34,7 @@ export function findingOf({ message, likely, fix }: UnreadableFile, members: rea
 }
 
 /** A migration that is still running looks the same, so this is only advice during the first hour. */
-export function unfinishedMigrations({ members }: ClusterFacts): Finding[] {
+export function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
   const moves = members.find(({ here }) => here)?.unfinishedMigrations ?? [];
   return moves.map(({ guest, node, target, ageMs }) => ({
     id: "move-unfinished",

@@ -1,6 +1,6 @@
 import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
 import { isStarting } from "../age.ts";
@@ -20,11 +20,11 @@ export const tailnetChecks: readonly Check[] = [
   outdated,
 ];
 
-function membersOnTailnet({ members }: ClusterFacts): NodeFacts[] {
+function membersOnTailnet({ members }: InspectedCluster): InspectedNode[] {
   return members.filter(({ address }) => inTailnetRange(address));
 }
 
-function stopped(facts: ClusterFacts): Finding[] {
+function stopped(facts: InspectedCluster): Finding[] {
   return membersOnTailnet(facts).flatMap(({ name, tailnet, upMs }) =>
     tailnet === undefined || tailnet.state === "Running" || isStarting({ upMs })
       ? []
@@ -42,7 +42,7 @@ function stopped(facts: ClusterFacts): Finding[] {
 }
 
 /** A node that is merely powered off is still listed as a peer. This one is no longer in this node's network map. */
-function unseen(facts: ClusterFacts): Finding[] {
+function unseen(facts: InspectedCluster): Finding[] {
   const own = facts.members.find(({ here }) => here)?.tailnet;
   if (own?.state !== "Running") return [];
   const heard = votesOf(facts)?.presentIds ?? [];
@@ -65,7 +65,7 @@ function unseen(facts: ClusterFacts): Finding[] {
 }
 
 /** The node was deleted from the tailnet and has logged in again. */
-function movedAddress(facts: ClusterFacts): Finding[] {
+function movedAddress(facts: InspectedCluster): Finding[] {
   return membersOnTailnet(facts).flatMap(({ name, address, tailnet }) => {
     const now = tailnet?.self.address;
     if (now === undefined || now === address) return [];
@@ -82,7 +82,7 @@ function movedAddress(facts: ClusterFacts): Finding[] {
   });
 }
 
-function expiringKey(facts: ClusterFacts): Finding[] {
+function expiringKey(facts: InspectedCluster): Finding[] {
   return membersOnTailnet(facts).flatMap(({ name, tailnet }) => {
     const expiry = tailnet?.self.keyExpiry;
     if (expiry === undefined) return [];
@@ -100,7 +100,7 @@ function expiringKey(facts: ClusterFacts): Finding[] {
 }
 
 /** The node lacks a tag that most others have, so the tailnet policy no longer matches it. */
-function lostTag(facts: ClusterFacts): Finding[] {
+function lostTag(facts: InspectedCluster): Finding[] {
   const known = membersOnTailnet(facts).flatMap(({ name, tailnet }) =>
     tailnet ? [{ name, tags: tailnet.self.tags }] : [],
   );
@@ -125,7 +125,7 @@ function lostTag(facts: ClusterFacts): Finding[] {
 }
 
 /** A provider's NAT or a virtual IP can add a second address in the migration network at any time. */
-function unfitForGuests({ members }: ClusterFacts): Finding[] {
+function unfitForGuests({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, unfitForGuests: [reason] }) =>
     reason === undefined
       ? []
@@ -145,7 +145,7 @@ function unfitForGuests({ members }: ClusterFacts): Finding[] {
 }
 
 /** With --accept-routes, an advertised subnet takes precedence over the node's own network. */
-function coveredLan({ members }: ClusterFacts): Finding[] {
+function coveredLan({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, tailnet, prefs, lans }) => {
     if (!prefs?.acceptRoutes) return [];
     const found = (tailnet?.peers ?? []).flatMap((peer) =>
@@ -171,7 +171,7 @@ function coveredLan({ members }: ClusterFacts): Finding[] {
 /**
  * Once a node has a tailnet address, the Proxmox firewall no longer allows its LAN (docs/facts/proxmox.md#firewall).
  */
-function lockout(facts: ClusterFacts): Finding[] {
+function lockout(facts: InspectedCluster): Finding[] {
   const closed = membersOnTailnet(facts).filter(({ lans, firewall, prefs }) => {
     const sessions = lans.map((from) => ({ who: "its LAN", from }));
     const out = lockedOut({ ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true }, sessions);
@@ -201,7 +201,7 @@ function overlaps(a: string, b: string): boolean {
 }
 
 /** Reports only the settings that can cut a node off. `tailmox up` asks about the others. */
-function hurtful(facts: ClusterFacts): Finding[] {
+function hurtful(facts: InspectedCluster): Finding[] {
   return membersOnTailnet(facts).flatMap(({ name, prefs }) =>
     (prefs ? hurtfulSettings(prefs) : [])
       .filter((setting) => ["shields-up", "ssh", "auto-update"].includes(setting.name))
@@ -217,7 +217,7 @@ function hurtful(facts: ClusterFacts): Finding[] {
 }
 
 /** There is one finding for all nodes, because they are upgraded in one session. */
-function outdated({ members }: ClusterFacts): Finding[] {
+function outdated({ members }: InspectedCluster): Finding[] {
   const old = members.flatMap(({ name, tailnet }) =>
     tailnet?.newer ? [{ name, version: tailnet.version.split("-")[0], newer: tailnet.newer }] : [],
   );

@@ -1,5 +1,5 @@
 import { counted } from "../../format.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the nodes' versions, clocks and certificates. */
@@ -9,7 +9,7 @@ export const versionChecks: readonly Check[] = [clocks, certificates, oldCorosyn
 const MAX_SKEW_MS = 5_000;
 
 /** The reference is the median clock, because this node's own may be the wrong one. */
-function clocks({ members }: ClusterFacts): Finding[] {
+function clocks({ members }: InspectedCluster): Finding[] {
   const known = members.flatMap(({ name, here, clock }) =>
     here ? [{ name, aheadMs: 0, accuracyMs: 0 }] : clock ? [{ name, ...clock }] : [],
   );
@@ -28,7 +28,7 @@ function clocks({ members }: ClusterFacts): Finding[] {
 }
 
 /** Proxmox renews a certificate two weeks before it expires, so with less than a week left the renewal has failed. */
-function certificates({ members }: ClusterFacts): Finding[] {
+function certificates({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ certificateDays }) => certificateDays !== undefined && certificateDays < 7)
     .map(({ name, certificateDays = 0 }) => ({
@@ -58,7 +58,7 @@ const COROSYNC = [
   },
 ] as const;
 
-function oldCorosync({ members }: ClusterFacts): Finding[] {
+function oldCorosync({ members }: InspectedCluster): Finding[] {
   return COROSYNC.flatMap(({ release, newest, why }) => {
     const old = members
       .filter(({ packages }) => packages.get("pve-manager")?.split(".")[0] === release)
@@ -89,7 +89,7 @@ function isOlder(version: string, than: string): boolean {
 }
 
 /** Proxmox supports different major versions only during an upgrade. */
-function apart({ members }: ClusterFacts): Finding[] {
+function apart({ members }: InspectedCluster): Finding[] {
   const known = members.flatMap(({ name, packages }) => {
     const version = packages.get("pve-manager");
     return version === undefined ? [] : [{ name, version }];
@@ -108,7 +108,7 @@ function apart({ members }: ClusterFacts): Finding[] {
 }
 
 /** Only the major and minor versions are compared, because patch versions differ during every upgrade. */
-function tailscaleApart({ members }: ClusterFacts): Finding[] {
+function tailscaleApart({ members }: InspectedCluster): Finding[] {
   const known = members.flatMap(({ name, tailnet }) => {
     const version = tailnet?.version.split("-")[0];
     return version === undefined ? [] : [{ name, version }];

@@ -1,5 +1,5 @@
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts, NodeFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import {
   assertNotShutOut,
@@ -28,7 +28,7 @@ export const voteChecks: readonly Check[] = [
 ];
 
 /** Two quorate nodes that do not see each other mean that quorum was forced on one side. */
-function split({ members }: ClusterFacts): Finding[] {
+function split({ members }: InspectedCluster): Finding[] {
   const writing = members.flatMap(({ id, name, quorum }) =>
     quorum?.quorate ? [{ id, name, sees: quorum.presentIds }] : [],
   );
@@ -57,7 +57,7 @@ function split({ members }: ClusterFacts): Finding[] {
   ];
 }
 
-function noQuorum(facts: ClusterFacts): Finding[] {
+function noQuorum(facts: InspectedCluster): Finding[] {
   const votes = votesOf(facts);
   if (votes === undefined || votes.quorate) return [];
   return [
@@ -75,7 +75,7 @@ function noQuorum(facts: ClusterFacts): Finding[] {
 }
 
 /** The node answers over SSH, but its corosync is not running. */
-function corosyncDown({ members }: ClusterFacts): Finding[] {
+function corosyncDown({ members }: InspectedCluster): Finding[] {
   return members.filter(isWithoutCorosync).map((node) => {
     const finding = {
       id: "corosync-down",
@@ -96,13 +96,13 @@ function corosyncDown({ members }: ClusterFacts): Finding[] {
   });
 }
 
-function isWithoutCorosync(node: NodeFacts): boolean {
+function isWithoutCorosync(node: InspectedNode): boolean {
   const state = node.units.get("corosync") ?? "";
   const isDown = ["failed", "masked"].includes(state) || (state === "inactive" && !isStarting(node));
   return node.conf !== undefined && isDown;
 }
 
-export function serviceDown({ members }: ClusterFacts): Finding[] {
+export function serviceDown({ members }: InspectedCluster): Finding[] {
   // If pve-cluster cannot start because the node's name does not resolve, names.ts reports that with its repair.
   const able = members.filter(
     ({ ownAddresses, units }) => ownAddresses?.length !== 0 || units.get("pve-cluster") === "active",
@@ -133,7 +133,7 @@ const SERVICES = {
   pvescheduler: "No scheduled backups or replication runs start on that node.",
 };
 
-function shutOut(facts: ClusterFacts): Finding[] {
+function shutOut(facts: InspectedCluster): Finding[] {
   const found = describeShutOut(facts);
   if (!found) return [];
   const { name, what, fix } = found;
@@ -141,7 +141,7 @@ function shutOut(facts: ClusterFacts): Finding[] {
   return [{ id: "shut-out", level: "broken", members: [name], what, why, fix }];
 }
 
-function away(facts: ClusterFacts): Finding[] {
+function away(facts: InspectedCluster): Finding[] {
   const votes = votesOf(facts);
   if (votes === undefined) return [];
   const others = spareSentence(whoMayFail(facts, votes));
@@ -159,14 +159,14 @@ function away(facts: ClusterFacts): Finding[] {
 }
 
 /** Returns the phrase that follows the vote count, or "" if no node is offline on purpose. */
-export function formatPlannedAbsence(facts: ClusterFacts): string {
+export function formatPlannedAbsence(facts: InspectedCluster): string {
   const names = plannedOffline(facts).map(({ name }) => name);
   return names.length === 0
     ? ""
     : `; ${names.join(" and ")} ${names.length === 1 ? "is" : "are"} offline on purpose`;
 }
 
-function describeOffline(node: NodeFacts, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
+function describeOffline(node: InspectedNode, isQuorate: boolean): Pick<Finding, "what" | "fix"> {
   const { name, silent } = node;
   if (silent !== undefined) {
     return {
@@ -197,7 +197,7 @@ const SILENT = {
 };
 
 /** The node is in the cluster, but nothing else could be read from it. */
-function noShell({ members }: ClusterFacts): Finding[] {
+function noShell({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ silent }) => silent === "refused" || silent === "shut out")
     .map(({ name, address }) => ({
@@ -214,7 +214,7 @@ function noShell({ members }: ClusterFacts): Finding[] {
 }
 
 /** A failed QDevice host goes unnoticed until a node fails as well. */
-function qdevice(facts: ClusterFacts): Finding[] {
+function qdevice(facts: InspectedCluster): Finding[] {
   const host = qdeviceHost(facts);
   if (host === undefined) return [];
   const votes = votesOf(facts);

@@ -1,5 +1,5 @@
 import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import { newestConf } from "../../pve/votes.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -8,7 +8,7 @@ import type { Check, Finding } from "../finding.ts";
 export const writtenConfChecks: readonly Check[] = [sameIds, tieKeys, strayKeys];
 
 /** A running corosync refuses such a file, and keeps the configuration that it loaded last. */
-function sameIds(facts: ClusterFacts): Finding[] {
+function sameIds(facts: InspectedCluster): Finding[] {
   const nodes = parseCorosyncConf(newestConf(facts) ?? "")?.nodes ?? [];
   const shared = sharedIds(nodes);
   if (shared === undefined) return [];
@@ -35,7 +35,7 @@ function sameIds(facts: ClusterFacts): Finding[] {
  * `expected_votes` does the same for a node that boots, although running nodes never lower theirs
  * (docs/facts/corosync.md#votes).
  */
-function tieKeys(facts: ClusterFacts): Finding[] {
+function tieKeys(facts: InspectedCluster): Finding[] {
   const text = newestConf(facts) ?? "";
   const keys = parseSections(text)?.sections.find(({ name }) => name === "quorum")?.keys;
   const votes = (parseCorosyncConf(text)?.nodes ?? []).reduce((sum, node) => sum + node.votes, 0);
@@ -66,7 +66,7 @@ function tieKeys(facts: ClusterFacts): Finding[] {
 const INSTEAD = "To survive the failure of one node, add a QDevice: tailmox qdevice add HOST";
 
 /** corosync reads a key only in its proper section, and silently ignores it elsewhere. */
-function strayKeys(facts: ClusterFacts): Finding[] {
+function strayKeys(facts: InspectedCluster): Finding[] {
   const sections = parseSections(newestConf(facts) ?? "")?.sections ?? [];
   const all = [...sections, ...sections.flatMap((section) => section.sections)];
   return Object.entries(SECTION_KEYS).flatMap(([rightSection, keys]): Finding[] => {

@@ -1,4 +1,4 @@
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { spareVotes, votesOf } from "../checks/votes.ts";
 import { survives } from "../guest-protection.ts";
 import type { ClusterView } from "./view.ts";
@@ -9,7 +9,7 @@ type Sample = readonly [labels: Readonly<Record<string, string>>, value: number 
  * The text of /metrics (prometheus.io/docs/instrumenting/exposition_formats). Metrics that start with ha_cluster have
  * the names and labels of ClusterLabs' ha_cluster_exporter, so that its dashboards work. Unknown values are left out.
  */
-export function metricsOf(facts: ClusterFacts, view: ClusterView): string {
+export function metricsOf(facts: InspectedCluster, view: ClusterView): string {
   const own = facts.members.find(({ here }) => here);
   const votes = own?.quorum;
   const wholeVotes = votesOf(facts);

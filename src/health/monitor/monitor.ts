@@ -7,7 +7,7 @@ import { undefinedIfMissing } from "../../host/local.ts";
 import { plain } from "../../host/log.ts";
 import { knetStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import type { ConfNode } from "../../pve/corosync/conf.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { sameName } from "../../pve/types.ts";
 import { ageOfVerdict, canSeeEnd, openAges } from "../age.ts";
 import { CHECKS, diagnose } from "../diagnose.ts";
@@ -243,7 +243,7 @@ async function askAll(nodes: readonly ConfNode[], own: OwnAnswers): Promise<Map<
 }
 
 /** A fingerprint of the links and the membership, for detecting changes. */
-function stateOf({ members }: ClusterFacts): string {
+function stateOf({ members }: InspectedCluster): string {
   const heard = members.map(({ links }) => [...(links ?? [])].map(([id, { connected }]) => [id, connected]));
   return JSON.stringify([heard, members.map(({ quorum, silent }) => [quorum?.ringId, silent])]);
 }

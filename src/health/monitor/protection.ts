@@ -6,7 +6,7 @@ import { type Backup, holdsBackups, type NodeBackups } from "../../pve/guests/ba
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { type NodeFacts, parseNodeFacts } from "../../pve/guests/node-facts.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
-import type { ClusterFacts } from "../../pve/node-facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
@@ -33,7 +33,7 @@ interface Verdicts {
 }
 
 /** Returns the function to call in each round. `reports` are by node name. */
-export function watchProtection(): (facts: ClusterFacts, reports: Reports, nowMs: number) => Verdicts {
+export function watchProtection(): (facts: InspectedCluster, reports: Reports, nowMs: number) => Verdicts {
   let last: { readonly key: string; readonly assessed: Assessed | undefined } | undefined;
   /** For each finding, the times of the facts in which it first appeared. */
   let firstSeen: ReadonlyMap<string, ReadonlyMap<string, number | undefined>> | undefined;
@@ -77,7 +77,7 @@ export function watchProtection(): (facts: ClusterFacts, reports: Reports, nowMs
   };
 }
 
-function assess({ members }: ClusterFacts, reports: Reports, nowMs: number): Assessed | undefined {
+function assess({ members }: InspectedCluster, reports: Reports, nowMs: number): Assessed | undefined {
   const configs = parseGuestConfigs(reports.get(members.find(({ here }) => here)?.name ?? "")?.answers);
   if (!configs) return undefined;
   const { cluster, guests } = configs;

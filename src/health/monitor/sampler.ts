@@ -3,7 +3,7 @@ import { workedRotationMs } from "../../links/index.ts";
 import { parseCmap } from "../../pve/corosync/cmap.ts";
 import type { ConfNode } from "../../pve/corosync/conf.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { type ClusterFacts, factsOf, type NodeFacts, type PingCount } from "../../pve/node-facts.ts";
+import { factsOf, type InspectedCluster, type InspectedNode, type PingCount } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import { formatTestFailover } from "../../pve/state/failovers.ts";
 import { sameName } from "../../pve/types.ts";
@@ -31,8 +31,8 @@ export function readNodes(conf: string): Pick<Heard, "cluster" | "nodes"> | unde
 }
 
 /** Builds the input of doctor's checks from each node's own report. */
-export function factsOfAll({ cluster, nodes, here, answers }: Heard, loss: LossMeter): ClusterFacts {
-  const members = nodes.map(({ name, id, links }): NodeFacts => {
+export function factsOfAll({ cluster, nodes, here, answers }: Heard, loss: LossMeter): InspectedCluster {
+  const members = nodes.map(({ name, id, links }): InspectedNode => {
     const member = { name, id, address: links.get(0) ?? "", here: sameName(name, here) };
     const answered = answers.get(name);
     if (!answered) return { ...factsOf(member, undefined), silent: "no monitor" };
@@ -106,7 +106,7 @@ const MOST_ON_THE_WAY = 3;
 
 /** The part of the dashboard that follows from the current facts. */
 export function viewOf(
-  facts: ClusterFacts,
+  facts: InspectedCluster,
   findings: readonly Finding[],
   answers: Heard["answers"],
 ): Omit<ClusterView, "time" | "heartbeat" | "events" | "protection" | "verdict"> & {
@@ -168,12 +168,12 @@ export function viewOf(
 }
 
 /** Capitalizes the text, unless it starts with a node's name. */
-function sentence(text: string, { members }: ClusterFacts): string {
+function sentence(text: string, { members }: InspectedCluster): string {
   if (members.some(({ name }) => text.startsWith(name))) return `${text}.`;
   return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
-function linksOf({ members }: ClusterFacts): Link[] {
+function linksOf({ members }: InspectedCluster): Link[] {
   return members.flatMap((from) =>
     members
       .filter((to) => to !== from)

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { ageOfVerdict, openAges } from "../../../src/health/age.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import type { NodeFacts } from "../../../src/pve/node-facts.ts";
+import type { InspectedNode } from "../../../src/pve/node-facts.ts";
 import { votesOf } from "../../../src/pve/votes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
@@ -16,7 +16,7 @@ function rounds(...each: readonly Parameters<typeof clusterOf>[0][]): string[][]
 }
 
 const newer = { conf: confOf(6), masterConf: confOf(6) };
-const old = (ageMs: number): Partial<NodeFacts> => ({ ageMs });
+const old = (ageMs: number): Partial<InspectedNode> => ({ ageMs });
 
 describe("a verdict is no newer than its oldest fact", () => {
   test("a member whose answer is older than a change of corosync.conf has no older corosync.conf", () => {
@@ -46,7 +46,7 @@ describe("a verdict is no newer than its oldest fact", () => {
 
 describe("a host that has just booted", () => {
   const starting = parseStatus(JSON.stringify({ Version: "1", BackendState: "Starting", Self: {} }));
-  const booting = (upMs: number): Partial<NodeFacts> => ({
+  const booting = (upMs: number): Partial<InspectedNode> => ({
     upMs,
     tailnet: starting,
     quorum: undefined,
@@ -57,7 +57,7 @@ describe("a host that has just booted", () => {
     ]),
   });
   const without3 = { quorum: votes([1, 2]), group: [1, 2] };
-  const find = (member: Partial<NodeFacts>) =>
+  const find = (member: Partial<InspectedNode>) =>
     diagnose(clusterOf({ pve1: without3, pve2: without3, pve3: member }));
 
   test("is not told that its services are broken", () => {

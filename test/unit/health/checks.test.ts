@@ -5,7 +5,7 @@ import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../sr
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { stuckServices } from "../../../src/pve/ha/stuck.ts";
-import { type ClusterFacts, countUnrest, type NodeFacts } from "../../../src/pve/node-facts.ts";
+import { countUnrest, type InspectedCluster, type InspectedNode } from "../../../src/pve/node-facts.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
 import { parsePrefs, parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
@@ -19,7 +19,9 @@ function tailnet(id: number, self: object = {}, more: object = {}): TailnetStatu
   return parseStatus(JSON.stringify({ Version: "1.90.1-t1", BackendState: "Running", Self, ...more }));
 }
 
-function echoes(...pairs: [id: number, rttMs: number, answered: number, big: number][]): NodeFacts["echoes"] {
+function echoes(
+  ...pairs: [id: number, rttMs: number, answered: number, big: number][]
+): InspectedNode["echoes"] {
   return new Map(
     pairs.map(([id, ms, answered, big]) => [id, { sent: 10, rttMs: Array(answered).fill(ms), big }]),
   );
@@ -297,7 +299,7 @@ test("a line that loses packets is named with what it does to the cluster, and w
 });
 
 test("a monitor's count of corosync's own pings goes before a few echoes; an outage is no loss", () => {
-  const counted = (lost: number): Partial<NodeFacts> => ({
+  const counted = (lost: number): Partial<InspectedNode> => ({
     echoes: echoes([2, 30, 10, 3], [3, 30, 10, 3]),
     pings: new Map([[2, { sent: 600, lost }]]),
   });
@@ -356,14 +358,14 @@ test("the turns of the new ring count, too; where the round trips do not decide 
   expect(find(withHa(14_000, far))[0]?.what).toContain("for 39 s to 44 s");
 });
 
-function withHa(token: number, seen: NodeFacts["echoes"]): Parameters<typeof clusterOf>[0] {
+function withHa(token: number, seen: InspectedNode["echoes"]): Parameters<typeof clusterOf>[0] {
   const same = { conf: withToken(token), masterConf: withToken(token) };
   return { pve1: { ...same, usesHa: true, echoes: seen }, pve2: same, pve3: same };
 }
 
 test("a third vote that does not arrive is a danger, on all members or on one", () => {
   const conf = confOf(5).concat("quorum {\n  device {\n    net {\n      host: 100.64.0.9\n    }\n  }\n}\n");
-  const member = (id: number, device: string): Partial<NodeFacts> => {
+  const member = (id: number, device: string): Partial<InspectedNode> => {
     const quorum = clusterOf().members[id - 1]?.quorum;
     return { conf, masterConf: conf, quorum: quorum && { ...quorum, devices: new Map([[id, device]]) } };
   };
@@ -407,7 +409,7 @@ Quorum:           2
 0x00000000          ${local === 1 ? "1            Qdevice" : "0            Qdevice (votes 1)"}
 `);
   const own = { conf, masterConf: conf };
-  const pair = (second: Partial<NodeFacts>): ClusterFacts => {
+  const pair = (second: Partial<InspectedNode>): InspectedCluster => {
     const { name, members } = clusterOf({ pve1: { ...own, quorum: seenBy(1) }, pve2: second });
     return { name, members: members.slice(0, 2) };
   };

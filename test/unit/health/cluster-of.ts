@@ -1,5 +1,5 @@
 import { parseFirewall } from "../../../src/pve/firewall.ts";
-import type { ClusterFacts, NodeFacts } from "../../../src/pve/node-facts.ts";
+import type { InspectedCluster, InspectedNode } from "../../../src/pve/node-facts.ts";
 
 /** The corosync.conf of three members. */
 export function confOf(version: number, name = "tailmox"): string {
@@ -10,15 +10,17 @@ export function confOf(version: number, name = "tailmox"): string {
 }
 
 /** Three healthy members, and what is different about some of them. */
-export function clusterOf(different: Readonly<Record<string, Partial<NodeFacts>>> = {}): ClusterFacts {
-  const members = [1, 2, 3].map((id): NodeFacts => {
+export function clusterOf(
+  different: Readonly<Record<string, Partial<InspectedNode>>> = {},
+): InspectedCluster {
+  const members = [1, 2, 3].map((id): InspectedNode => {
     const name = `pve${id}`;
     return { ...healthy(name, id), ...different[name] };
   });
   return { name: "tailmox", members };
 }
 
-function healthy(name: string, id: number): NodeFacts {
+function healthy(name: string, id: number): InspectedNode {
   return {
     name,
     id,
@@ -67,7 +69,7 @@ function healthy(name: string, id: number): NodeFacts {
 }
 
 /** What corosync says on a member that sees these. */
-export function votes(presentIds: readonly number[], ringId = "1.5"): NodeFacts["quorum"] {
+export function votes(presentIds: readonly number[], ringId = "1.5"): InspectedNode["quorum"] {
   return {
     clusterName: "",
     quorate: presentIds.length >= 2,
@@ -83,7 +85,7 @@ export function votes(presentIds: readonly number[], ringId = "1.5"): NodeFacts[
 }
 
 /** A member that does not answer by ssh. */
-export const OFF: Partial<NodeFacts> = {
+export const OFF: Partial<InspectedNode> = {
   silent: "refused",
   conf: undefined,
   masterConf: undefined,

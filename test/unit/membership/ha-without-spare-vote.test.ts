@@ -13,7 +13,7 @@ import { joinFencingWarnings } from "../../../src/membership/up/warnings.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { HA_RESOURCES } from "../../../src/pve/ha/resources.ts";
 import { readMembership } from "../../../src/pve/membership.ts";
-import type { NodeFacts } from "../../../src/pve/node-facts.ts";
+import type { InspectedNode } from "../../../src/pve/node-facts.ts";
 import type { Partition } from "../../../src/pve/partitions.ts";
 import { fakeHost } from "../fake-host.ts";
 import { clusterOf, confOf, OFF, votes } from "../health/cluster-of.ts";
@@ -167,7 +167,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
 describe("doctor and status", () => {
   const idsOf = (facts: Parameters<typeof diagnose>[0]) => diagnose(facts).map(({ id }) => id);
 
-  function pair(quorum: Partial<NonNullable<NodeFacts["quorum"]>>, more: Partial<NodeFacts> = {}) {
+  function pair(quorum: Partial<NonNullable<InspectedNode["quorum"]>>, more: Partial<InspectedNode> = {}) {
     const usual = votes([1, 2]);
     const each = { usesHa: true, quorum: usual && { ...usual, expectedVotes: 2, ...quorum }, ...more };
     const { name, members } = clusterOf({ pve1: each, pve2: each });

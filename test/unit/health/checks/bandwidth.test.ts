@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { bandwidthChecks } from "../../../../src/health/checks/bandwidth.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { wantedShaper } from "../../../../src/links/bandwidth/shaper.ts";
-import type { NodeFacts } from "../../../../src/pve/node-facts.ts";
+import type { InspectedNode } from "../../../../src/pve/node-facts.ts";
 import { NO_UPLINKS, parseRouter, withMeasured } from "../../../../src/pve/uplinks.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
@@ -17,7 +17,7 @@ const ways = [
 const when = { time: "2026-12-17T12:00:00.000Z", routers: new Map([["pve1", ROUTER]]) };
 const lines = withMeasured(NO_UPLINKS, ways, when);
 
-type Line = NodeFacts["uplink"];
+type Line = InspectedNode["uplink"];
 
 /** Three members that share their lines, and what is different about some. */
 function shared(different: Readonly<Record<string, Partial<Line>>>, known = lines) {

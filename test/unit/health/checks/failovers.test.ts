@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { NodeFacts } from "../../../../src/pve/node-facts.ts";
+import type { InspectedNode } from "../../../../src/pve/node-facts.ts";
 import type { Failover } from "../../../../src/pve/state/failovers.ts";
 import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
@@ -10,7 +10,7 @@ const FAILOVER: Failover = {
 };
 
 /** On pve1, while pve3 is off. */
-function said(more: Partial<Failover> | undefined, keeper: Partial<NodeFacts> = {}): string[] {
+function said(more: Partial<Failover> | undefined, keeper: Partial<InspectedNode> = {}): string[] {
   const rest = { quorum: votes([1, 2]), group: [1, 2] };
   const takeovers = {
     schemaVersion: 1 as const,

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { factsOf, type NodeFacts } from "../../../../src/pve/node-facts.ts";
+import { factsOf, type InspectedNode } from "../../../../src/pve/node-facts.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 
 /** The findings when pve2 gives these answers to its probes. */
-function findingsWith(answers: Record<string, string>, more: Partial<NodeFacts> = {}) {
+function findingsWith(answers: Record<string, string>, more: Partial<InspectedNode> = {}) {
   const { upgrade, bootNeeds } = factsOf(
     { name: "pve2", id: 2, address: "100.64.0.2", here: false },
     {
