@@ -26,7 +26,7 @@ import { SNIPPETS_STATE } from "../state/snippets.ts";
 import { jobsOf } from "./jobs.ts";
 
 /** A guest, and a node on which it should be able to start. */
-export interface SnippetTarget {
+interface SnippetTarget {
   readonly guest: Pick<GuestSetup, "settings" | "home" | "title">;
   readonly target: string;
 }

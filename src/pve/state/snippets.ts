@@ -14,7 +14,7 @@ const snippetCopy = z.object({
   /** The SHA-256 of what tailmox wrote. The previous one is listed too, because the record is written before the file. */
   digests: z.array(z.string().regex(/^[0-9a-f]{64}$/)),
 });
-export type SnippetCopy = z.output<typeof snippetCopy>;
+type SnippetCopy = z.output<typeof snippetCopy>;
 
 export const SNIPPETS_STATE: StateFile<{ copies: SnippetCopy[] }> = {
   path: SNIPPETS_FILE,
