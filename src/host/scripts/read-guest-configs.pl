@@ -13,7 +13,8 @@ for my $path (@ARGV, @guests) {
     next if $isSnapshot || /^#/;
     s/^(cipassword|description|entrypoint|env|lxc\.environment[\w.]*|sshkeys)\s*[:=].*/$1: hidden/;
     s/^(\s+\S*(?:key|pass|secret|token)\S*)\s.*/$1 hidden/;
-    s/\b(data|osk|password|secret)=[^\s,]*/$1=hidden/g if /^args:/;
+    s/\b(data|osk|password|secret|string|value)=[^\s,]*/$1=hidden/g if /^args:/;
+    s/^(lxc\.hook[\w.-]*\s*[:=]\s*\S+).*/$1/;
     print ">$_\n";
   }
 }

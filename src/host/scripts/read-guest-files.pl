@@ -28,10 +28,14 @@ for my $directory (map { ("/etc/pve/nodes/$_/qemu-server", "/etc/pve/nodes/$_/lx
 }
 my %groups;
 for (@lines) {
+  # Command lines may hold secrets, and the names that are printed reach the other nodes' monitors.
+  my $isCommand = /^(?:args|lxc\.)/;
+  s/^(lxc\.hook[\w.-]*\s*[:=]\s*\S+).*/$1/;
+  s/\b(?:data|osk|password|secret|string|value)=[^\s,]*//g if /^args:/;
   s/^(?:(?:ide|sata|scsi|virtio|efidisk|tpmstate|mp|dev|serial|parallel|hostpci)\d+|cdrom|rootfs|vmstate|hookscript|cicustom|args|lxc\.(?:mount|hook|include|seccomp)[\w.-]*|\s+map)\s*[:= ]\s*// or next;
   s/\bmp=[^,]*//;
   s{\bromfile=}{/usr/share/kvm/};
-  for my $name (split(/[,=]/), split(/[\s,="']/)) {
+  for my $name (split($isCommand ? qr/\s/ : qr/[,=]/), split(/[\s,="']/)) {
     my ($root, $path) = $name =~ m{^(/[^/]*(?:/[^/]+)?)} ? ($1, $name) : path_of($name) or next;
     $groups{$root}{$name} = $path;
   }

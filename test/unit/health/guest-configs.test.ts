@@ -3,18 +3,20 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { CONFIG_PROBES, parseGuestConfigs } from "../../../src/health/guest-configs.ts";
+import { NODE_PROBES } from "../../../src/pve/guests/node-facts.ts";
 
 /** Runs the real probe on a directory that plays /etc/pve. */
-async function probe(files: Readonly<Record<string, string>>) {
+async function probe(
+  files: Readonly<Record<string, string>>,
+  argv: readonly string[] = CONFIG_PROBES.guestConfigs.argv,
+) {
   const root = await mkdtemp(join(tmpdir(), "tailmox-configs-"));
   try {
     for (const [path, text] of Object.entries(files)) {
       await mkdir(dirname(join(root, path)), { recursive: true });
       await writeFile(join(root, path), text);
     }
-    const result = Bun.spawnSync(
-      CONFIG_PROBES.guestConfigs.argv.map((arg) => arg.replaceAll("/etc/pve", root)),
-    );
+    const result = Bun.spawnSync(argv.map((arg) => arg.replaceAll("/etc/pve", root)));
     const stdout = result.stdout.toString().replaceAll(root, "/etc/pve");
     return {
       stdout,
@@ -33,7 +35,8 @@ test("the probe reads the guests of all nodes with their pending changes, and no
     "nodes/pve1/qemu-server/100.conf":
       "#root password hunter2\nname: web\ncipassword: hunter2\nargs: -object secret,data=hunter2 -bios /srv/b\n" +
       "/not/a/path\nscsi0: tank:vm-100-disk-0\n\n[old]\ncores: 2\n\n[PENDING]\ncores: 4\n",
-    "nodes/pve2/lxc/101.conf": "hostname: db\nenv: TOKEN=hunter2\nlxc.environment = A=hunter2",
+    "nodes/pve2/lxc/101.conf":
+      "hostname: db\nenv: TOKEN=hunter2\nlxc.environment = A=hunter2\nlxc.hook.mount: /bin/login hunter2",
   });
   expect(stdout).not.toContain("hunter2");
   expect(stdout).toContain("-bios /srv/b");
@@ -46,6 +49,19 @@ test("the probe reads the guests of all nodes with their pending changes, and no
   });
   expect(vm?.sections).toEqual(new Map([["PENDING", new Map([["cores", "4"]])]]));
   expect(container).toMatchObject({ id: "101", home: "pve2", tool: "pct", ha: "started" });
+});
+
+test("the probe of files, which other monitors receive, prints paths but no command lines", async () => {
+  const files = {
+    ".vmlist": "{}",
+    "nodes/pve1/qemu-server/100.conf":
+      "args: -drive file=/nonexistent/d -k hunter2 -object secret,data=/hunter2",
+    "nodes/pve1/lxc/101.conf":
+      "lxc.hook.mount: /nonexistent/up -u me:hunter2 /hunter2\nmp0: /nonexistent/my films,mp=/x",
+  };
+  const { stdout } = await probe(files, NODE_PROBES.nodeFiles.argv);
+  expect(stdout).not.toContain("hunter2");
+  for (const name of ["d", "up", "my films"]) expect(stdout).toContain(`absent - /nonexistent/${name}\n`);
 });
 
 test("an unmounted /etc/pve is not taken for a cluster without guests", async () => {
