@@ -121,7 +121,7 @@ describeLab("a first copy arrives whole", () => {
     await begin(205);
     await lab.sh("pve1", "rm /etc/pve/qemu-server/205.conf");
     await untilQueue(lab, ([first]) => first?.trouble);
-    expect(await copy(lab, "")).toContain("Fix: tailmox replicate --remove 205 pve2");
+    expect(await copy(lab, "")).toContain("Fix 205: tailmox replicate --remove 205 pve2");
     await copy(lab, "--stop 205 pve2");
     expect(await lab.sh("pve2", "zfs list")).not.toContain("vm-205");
     expect(await lab.sh("pve1", "zfs list -Ho name -t all | grep vm-205")).toBe(`${DATA}/vm-205-disk-0\n`);
