@@ -171,7 +171,7 @@ async function change(
           context,
         ));
   const { outcome, details, unprotected = [] } = applied;
-  const warning = `!! As things are, ${formatGuests(unprotected)} cannot start on ${target}. See the fixes above.`;
+  const warning = `!! Until you apply the fixes above, ${formatGuests(unprotected)} cannot start on ${target}.`;
   const lines = [
     ...closingLines(applied, target, seedTo),
     ...(unprotected.length > 0 ? wrap(warning, "", "   ") : []),

@@ -83,9 +83,9 @@ function summary(rows: readonly GuestRow[]): string[] {
   const unknown = all.filter(({ verdict }) => verdict === "unknown").length;
   const verb = all.length === 1 ? "survives the loss of its node" : "survive the loss of their node";
   return [
-    `${safe.length} of ${counted(all.length, "guest")} ${verb}` +
-      (partial > 0 ? `, but ${partial} without some data or a script.` : ".") +
+    `${safe.length} of ${counted(all.length, "guest")} ${verb}.` +
       (unknown > 0 ? ` For ${unknown}, that is not known.` : ""),
+    ...(partial > 0 ? [`Of these, ${partial} would start without a disk, a directory or a script.`] : []),
   ];
 }
 

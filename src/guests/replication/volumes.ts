@@ -4,7 +4,7 @@ import type { Section } from "../../pve/files/section-file.ts";
 import type { GuestVolume } from "../../pve/guests/config.ts";
 import { allVolumesOf, disksOf, isSet, snapshotNames, systemDiskOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, isAvailableOn, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
+import { datasetOf, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
 
 /** What Proxmox replicates of a guest. */
 export interface ReplicatedGuest {
@@ -42,7 +42,7 @@ export function replicatedGuest(
     const { volid, options } = volume;
     const storage = storageOf(storages, volid);
     const dataset = datasetOf(storage, volid);
-    const owner = /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volumeName(volid))?.[1] ?? id;
+    const owner = ownerOfVolume(volid) ?? id;
     if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
     else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
     else if (storage && UNOWNED.test(volid))

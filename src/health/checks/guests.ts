@@ -48,8 +48,17 @@ export function guestFindings(
     const cannotStart = {
       ...about,
       id: "guest-cannot-start",
-      what: `${title} cannot start on ${node} if ${home} fails: ${reasons}`,
+      // HA's obstacles do not depend on the node that could start the guest.
+      what: `${title} ${blockers.every(({ key }) => key === "ha") ? "may stay off" : `cannot start on ${node}`} if ${home} fails: ${reasons}`,
     };
+    if (guest.ha === "disabled" && blockers.length > 0)
+      return [
+        {
+          ...cannotStart,
+          level: "advice",
+          why: "It is switched off on purpose, and a failover leaves it off.",
+        },
+      ];
     // Free memory changes all the time, and a failover can be told to overcommit it.
     if (blockers.length > 0 && blockers.every(({ override }) => override === "overcommit")) {
       const why = `The guests of ${home} do not all fit. A failover starts this one only with --accept-risk memory.`;

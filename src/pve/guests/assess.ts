@@ -3,17 +3,19 @@
  * or vouches for a guest asks here. It is pure: the facts come from cluster-facts.ts and node-facts.ts.
  */
 
+import { dirname } from "node:path/posix";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../ha/rules.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
 import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
+import { checkBootDevice } from "./checks/devices.ts";
 import { checkOf } from "./checks/keys.ts";
 import { checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { ClusterFacts } from "./cluster-facts.ts";
-import { isSet } from "./config.ts";
-import { byBootOrder, type GuestSetup } from "./guest.ts";
+import { byBootOrder, type GuestSetup, isMeantToRun } from "./guest.ts";
 import type { NodeFacts } from "./node-facts.ts";
+import { isAvailableOn } from "./storage.ts";
 
 export function assessGuest(
   cluster: ClusterFacts,
@@ -40,7 +42,7 @@ export function assessGuest(
     if (check) check(context, key, value);
     else context.unknowns.add(`tailmox does not know the setting ${key}, and cannot check it`);
   }
-  if (guest.tool === "qm") checkKvm(context);
+  if (guest.tool === "qm") for (const check of [checkKvm, checkBootDevice]) check(context);
   checkMemory(context);
   checkProperties(context);
   checkHa(context, source);
@@ -75,6 +77,13 @@ export function assessOnNodes(
     one.source.kind === "none" ? -one.unknowns.length : 0,
     // The node to which the guest is meant to be replicated explains best what is missing.
     Number(one.source.kind === "none" && !replicaNodes(cluster, guest).includes(one.node)),
+    Number(
+      one.source.kind === "none" &&
+        !couldHoldReplica(
+          guest,
+          nodes.find(({ name }) => name === one.node),
+        ),
+    ),
     one.adjustments.filter(isRisky).length,
     -dataTime(one),
     one.obstacles.length,
@@ -92,6 +101,16 @@ export function assessOnNodes(
   const isLeftToHa = (options.purpose ?? "failover") === "failover" && isRecoveredByHa(cluster.ha, guest.id);
   const ranked = assessments.sort(byRank);
   return isLeftToHa ? withChoiceOfHa(cluster, guest, ranked) : ranked;
+}
+
+/** Whether the node has the storage and the pool of each of the guest's ZFS disks. */
+function couldHoldReplica({ disks }: GuestSetup, node: NodeFacts | undefined): boolean {
+  return disks.every(
+    ({ storage, dataset }) =>
+      !storage ||
+      !dataset ||
+      (node && isAvailableOn(storage, node.name) && node.datasets?.has(dirname(dataset))),
+  );
 }
 
 /** HA chooses a node by its rules alone. If the guest cannot start there, it ends in HA's error state. */
@@ -114,14 +133,18 @@ function withChoiceOfHa(
         !(source.kind === "none" && unknowns.length > 0),
     )
     .flatMap(({ node, obstacles }) =>
-      obstacles.filter(({ key }) => key !== "memory").map(({ why }) => ({ node, why })),
+      obstacles.filter(({ key }) => key !== "memory").map(({ why, fix }) => ({ node, why, fix })),
     )[0];
   const able = ranked.filter(({ obstacles }) => obstacles.length === 0);
   if (!failure) return [...new Set([...able.filter(({ node }) => choices.includes(node)), ...ranked])];
   const names = [home, ...able.map(({ node }) => node)];
-  const fix =
-    affinity?.setNodes(new Map(names.map((name) => [name, affinity.priorities.get(name) ?? 0]))) ??
-    `keep it on the nodes that can start it: ha-manager rules add node-affinity guest-${id} --resources ${tool === "qm" ? "vm" : "ct"}:${id} --nodes ${names.join()} --strict 1 (in Proxmox VE 8, use a restricted HA group)`;
+  const ownRule = `ha-manager rules add node-affinity guest-${id} --resources ${tool === "qm" ? "vm" : "ct"}:${id} --nodes ${names.join()} --strict 1 (in Proxmox VE 8, use a restricted HA group)`;
+  // Taking a node out of a rule that other guests share could take away the only node that can start them.
+  const restrict = affinity?.isShared
+    ? `take it out of ${affinity.title}, then: ${ownRule}`
+    : (affinity?.setNodes(new Map(names.map((name) => [name, affinity.priorities.get(name) ?? 0]))) ??
+      ownRule);
+  const fix = `${failure.fix}; or keep it off ${failure.node}: ${restrict}`;
   const obstacle = {
     key: "ha",
     why: `HA may recover it on ${failure.node}, where it cannot start: ${failure.why}`,
@@ -149,7 +172,7 @@ export interface Left {
 
 /**
  * Gives each guest the best node that can start it; among equals, the one with the most free memory. The guests that
- * start at boot choose first, in their boot order.
+ * are meant to run choose first, in their boot order.
  */
 export function placeGuests(
   cluster: ClusterFacts,
@@ -160,7 +183,7 @@ export function placeGuests(
   let nodes = facts;
   const placed: Placed[] = [];
   const left: Left[] = [];
-  const first = (guest: GuestSetup) => Number(isSet(guest, "onboot"));
+  const first = (guest: GuestSetup) => Number(isMeantToRun(guest));
   const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
     const [best, ...others] = assessOnNodes(

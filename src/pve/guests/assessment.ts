@@ -98,7 +98,9 @@ export function verdictOf({ source, obstacles, adjustments, unknowns }: Assessme
 
 /** Such as "without usb0 and mp0, with net0 on vmbr1", or "" if there are none. */
 export function formatAdjustments(adjustments: readonly Adjustment[]): string {
-  const summaries = [...new Set(adjustments.map(({ summary }) => summary))];
+  // "Without the CD in ide2 and usb0" would seem to name two drives.
+  const ordered = adjustments.toSorted((a, b) => Number(a.kind === "cd") - Number(b.kind === "cd"));
+  const summaries = [...new Set(ordered.map(({ summary }) => summary))];
   return ["without ", "with "]
     .flatMap((prefix) => {
       const parts = summaries.filter((one) => one.startsWith(prefix)).map((one) => one.slice(prefix.length));

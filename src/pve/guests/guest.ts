@@ -7,6 +7,7 @@ import {
   disksOf,
   type GuestConfig,
   guestTitle,
+  isSet,
   memoryBytesOf,
   parseGuestConfig,
   startupOf,
@@ -97,6 +98,11 @@ export async function readConfigFiles(reader: Reader, node: string): Promise<(Gu
     );
   });
   return (await Promise.all(found)).flat();
+}
+
+/** Whether a guest starts at boot, or HA keeps it running. */
+export function isMeantToRun(guest: GuestSetup): boolean {
+  return guest.ha === undefined ? isSet(guest, "onboot") : !["stopped", "disabled"].includes(guest.ha);
 }
 
 export function byBootOrder(one: GuestSetup, other: GuestSetup): number {

@@ -46,6 +46,11 @@ export function volumeName(volid: string): string {
   return volid.split(/[:/]/).at(-1) ?? "";
 }
 
+/** The VMID in the name of a volume. Only that guest's jobs replicate it. */
+export function ownerOfVolume(volid: string): string | undefined {
+  return /^(?:vm|base|subvol|basevol)-(\d+)-/.exec(volumeName(volid))?.[1];
+}
+
 /** The ids of all volumes that a node sees on a storage, or the reason why it could not list them. */
 export async function listVolumes(
   host: Reader,

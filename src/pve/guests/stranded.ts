@@ -5,7 +5,7 @@ import { assessOnNodes } from "./assess.ts";
 import type { Assessment } from "./assessment.ts";
 import { absentVolumes, replicaNodes } from "./checks/volumes.ts";
 import { type ClusterFacts, readClusterFacts } from "./cluster-facts.ts";
-import { disksOf, parseGuestConfig } from "./config.ts";
+import { disksOf, isSet, parseGuestConfig } from "./config.ts";
 import { type GuestSetup, readConfigFiles, setupOf } from "./guest.ts";
 import { type NodeFacts, parseNodeFacts, readNodeFacts } from "./node-facts.ts";
 import { isAvailableOn, listVolumes, storageOf } from "./storage.ts";
@@ -102,7 +102,10 @@ function decide(cluster: ClusterFacts, guest: GuestSetup, nodes: readonly NodeFa
       copied && replicaNodes(cluster, guest).includes(node) ? node : [],
     ),
     missing: absent.get(best.node) ?? [],
-    obstacles: [...new Set([...best.obstacles, ...best.adjustments].map(({ why }) => why))],
+    // A template is never started.
+    obstacles: isSet(guest, "template")
+      ? []
+      : [...new Set([...best.obstacles, ...best.adjustments].map(({ why }) => why))],
   };
 }
 

@@ -20,6 +20,8 @@ interface NodeAffinity {
   readonly isStrict: boolean;
   /** HA moves the guest to a node of higher priority as soon as there is one. */
   readonly failsBack: boolean;
+  /** It applies to other guests as well. */
+  readonly isShared: boolean;
   /** The command that gives it another list of nodes. */
   setNodes(priorities: ReadonlyMap<string, number>): string;
 }
@@ -35,6 +37,9 @@ export function nodeAffinityOf(ha: HaConfig, id: string): NodeAffinity | undefin
     priorities: new Map(nodes.map(([node = "", priority = 0]) => [node, Number(priority)])),
     isStrict: isOn(section, rule ? "strict" : "restricted"),
     failsBack: rule ? setting(resource, "failback") !== "0" : !isOn(section, "nofailback"),
+    isShared: rule
+      ? guestsOf(rule).length > 1
+      : ha.resources.some((one) => one !== resource && setting(one, "group") === section.id),
     setNodes(priorities) {
       const list = [...priorities].map(([node, priority]) => (priority ? `${node}:${priority}` : node));
       return `ha-manager ${rule ? "rules set node-affinity" : "groupset"} ${section.id} --nodes ${list.join()}`;

@@ -33,7 +33,7 @@ test.each([
   ["scsi0: local-zfs:vm-100-disk-0,replicate=0", "guest-cannot-start", "danger", "Skip replication"],
   ["scsi1: local-zfs:vm-100-disk-1,replicate=0", "guest-incomplete", "advice", "scsi1"],
   ["hookscript: local:snippets/hook.sh", "guest-incomplete", "danger", "hook.sh"],
-  ["args: -no-hpet", "guest-unconfirmed", "advice", "args"],
+  ["args: -cpu Haswell", "guest-unconfirmed", "advice", "args"],
 ])("a replicated guest that gets %j raises %s", (line, id, level, reason) =>
   withReplica(async (sim) => {
     append(sim, CONFIG, `${line}\n`);
@@ -72,6 +72,16 @@ test("a device, a guest without a job, a new job, a template and a target that i
     await sim.crash("pve2");
     expect(await findings(sim)).toEqual([]);
   }));
+
+test.each([
+  ["started", "danger", "guest 100 may stay off if pve1 fails: HA may recover it on pve3"],
+  ["disabled", "advice", "it is disabled in HA"],
+])("a guest that is %s in HA, and has a replica on only one of two nodes, is a %s", (state, level, what) =>
+  withReplica(async (sim) => {
+    append(sim, "/etc/pve/ha/resources.cfg", `vm: 100\n\tstate ${state}\n`);
+    expect(await findings(sim)).toMatchObject([{ level, what: expect.stringContaining(what) }]);
+  }),
+);
 
 test("--fix copies a missing hookscript, and leaves HA armed", () =>
   withReplica(async (sim) => {

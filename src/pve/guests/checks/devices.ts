@@ -1,7 +1,7 @@
 /** The checks of devices that are passed through from the node. */
 
 import { isOn } from "../../files/section-file.ts";
-import { propertiesOf, type Settings } from "../config.ts";
+import { propertiesOf, type Settings, systemDiskOf } from "../config.ts";
 import type { Hardware } from "../node-facts.ts";
 import type { Check, Context } from "./context.ts";
 
@@ -12,7 +12,7 @@ import type { Check, Context } from "./context.ts";
 const SAME_EVERYWHERE = [
   /^\/dev\/(?:net|fuse|kvm|kmsg|null|zero|full|u?random|ppp|uinput|vhost-\w+|loop(?:-control|\d+))(?:\/|$)/,
   // Containers share a GPU or an accelerator with their node, and a serial ID names one device.
-  /^\/dev\/(?:dri|kfd|nvidia[\w-]*|accel|apex_\d+|serial\/by-id)(?:\/|$)/,
+  /^\/dev\/(?:dri|fb\d+|kfd|nvidia[\w-]*|accel|apex_\d+|serial\/by-id)(?:\/|$)/,
   /^\/(?:(?:usr\/)?lib\/modules|etc\/(?:localtime|timezone)|run\/udev|sys|proc)(?:\/|$)/,
 ];
 
@@ -142,6 +142,28 @@ function checkMapping(
   if (why) context.omit(kind, key, why, `provide it on ${name}, or correct the mapping ${id} (${page})`);
   else if (type === "pci" && mapping && !isOn(mapping, "mdev") && !context.isOrigin)
     context.remarks.add(`${key} needs a device of the mapping ${id} that no other VM on ${name} is using`);
+}
+
+/** A VM may have its system on a USB stick or a PCI disk controller. Call this after the checks of its devices. */
+export function checkBootDevice(context: Context): void {
+  const order = propertiesOf(context.settings.get("boot")).get("order")?.split(";") ?? [];
+  const key = order.find((one) => /^(?:usb|hostpci)\d/.test(one) && context.adjustments.has(one));
+  const omitted = context.adjustments.get(key ?? "");
+  if (key === undefined || !omitted) return;
+  const disk = order.indexOf(systemDiskOf(context)?.slot ?? "");
+  if (disk > order.indexOf(key))
+    context.remarks.add(`${key} is first in its boot order, so it may not boot without that device`);
+  if (disk >= 0) return;
+  context.adjustments.delete(key);
+  context.changeHardware(
+    {
+      key,
+      why: `it boots from ${key}, and ${omitted.why}`,
+      fix: "put its operating system on a virtual disk, and add that disk to its boot order",
+    },
+    omitted.summary,
+    { [key]: undefined },
+  );
 }
 
 export const checkRng: Check = (context, key, value) => {

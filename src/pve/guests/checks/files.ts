@@ -74,6 +74,8 @@ export const checkArgs: Check = (context, key, value) => {
   const { name } = context.node;
   // QEMU creates sockets and logs itself.
   const paths = value
+    // These values are data, even if they look like a path, and the probes leave them out.
+    .replace(/\b(?:data|osk|password|secret|string|value)=[^\s,]*/g, "")
     .split(/[\s,="']/)
     .filter((word) => /^\/(?!(?:var\/)?(?:run|tmp|log)\/|dev\/shm\/)/.test(word));
   const why = paths.map((path) => whyNotPath(context, path, !path.startsWith("/dev/"))).find(Boolean);
@@ -111,7 +113,9 @@ export const checkMountEntries: Check = (context, key, value) => {
     const isSkipped =
       isOptional && source.startsWith("/dev/") && context.node.files.get(source)?.kind === "absent";
     if (!isSkipped) return whyNotPath(context, source);
-    context.remarks.add(`it starts without ${source}, which ${context.node.name} does not have`);
+    // Installation scripts add such lines for devices that the guest's own node does not have either.
+    if ((context.options.home?.files.get(source)?.kind ?? "absent") !== "absent")
+      context.remarks.add(`it starts without ${source}, which ${context.node.name} does not have`);
     return undefined;
   };
   const kindOf = (lines: readonly string[]) =>

@@ -2,7 +2,7 @@
 
 import { HA_MEMORY } from "../../ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../ha/rules.ts";
-import type { Source } from "../assessment.ts";
+import type { Adjustment, Source } from "../assessment.ts";
 import { type GuestConfig, isSet, propertiesOf, withProperty } from "../config.ts";
 import type { Check, Context } from "./context.ts";
 
@@ -106,8 +106,17 @@ export function checkHa(context: Context, source: Source): void {
     );
   if (context.isPlanned) return;
   if (guest.ha === "disabled")
-    refuse("it is disabled in HA", `to let tailmox start it: ha-manager set ${guest.id} --state ignored`);
+    refuse("it is disabled in HA", `if it is meant to run: ha-manager set ${guest.id} --state started`);
   if (isRecoveredByHa(cluster.ha, guest.id)) checkRecovery(context, source);
+}
+
+/** QEMU waits for a USB device that is named directly to be plugged in, and LXC needs no `optional` device. */
+function startsAnyway({ settings }: Context, { key, kind, value }: Adjustment): boolean {
+  const own = settings.get(key) ?? "";
+  if (/^usb\d/.test(key)) return !own.includes("mapping=");
+  const isKeptOrOptional = (line: string) =>
+    value?.split("\n").includes(line) || /[\s,]optional\b/.test(line);
+  return key === "lxc.mount.entry" && kind === "device" && own.split("\n").every(isKeptOrOptional);
 }
 
 /** HA starts a guest with its configuration as it is, so whatever a failover would adjust or restore stops it. */
@@ -120,9 +129,9 @@ function checkRecovery(context: Context, source: Source): void {
     Infinity,
     ...obstacles.map((one) => (one.key === "memory" ? one : { key: one.key, why: one.why, fix: one.fix })),
   );
-  for (const { key, why, fix } of context.adjustments.values()) {
-    // QEMU starts without a USB device that is named directly, and waits for it to be plugged in.
-    if (/^usb\d/.test(key) && !context.settings.get(key)?.includes("mapping=")) continue;
+  for (const adjustment of context.adjustments.values()) {
+    const { key, why, fix } = adjustment;
+    if (startsAnyway(context, adjustment)) continue;
     context.adjustments.delete(key);
     obstacles.push({
       key,

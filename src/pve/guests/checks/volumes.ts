@@ -19,7 +19,15 @@ import {
 } from "../config.ts";
 import type { GuestSetup } from "../guest.ts";
 import type { NodeFacts } from "../node-facts.ts";
-import { datasetOf, isConfiguredFor, isShared, storageOf, zfsPoolOf } from "../storage.ts";
+import {
+  datasetOf,
+  isAvailableOn,
+  isConfiguredFor,
+  isShared,
+  ownerOfVolume,
+  storageOf,
+  zfsPoolOf,
+} from "../storage.ts";
 import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 
@@ -177,24 +185,18 @@ function locate(context: Context, volume: GuestVolume): Presence {
       fix: context.set("--delete", slot),
       stopsMigration: true,
     };
+  const dataset = datasetOf(storage, volid);
+  const isFile = volume.isCdrom || isImage(volume);
+  // Setting up such a storage on the other node would not bring the disk there.
+  if (!context.isPlanned && !isFile && dataset === undefined && !(storage && isShared(storage)))
+    return notOnZfs(context, volume);
   const unusable = storage && whyNotStorage(context, storage, volume);
   if (unusable) return unusable;
-  if (storage && isShared(storage)) return locateShared(context, volume, storageId);
-  if (volume.isCdrom || isImage(volume)) return locateImage(context, volume);
-  if (context.isPlanned) return "present";
+  if (storage && isShared(storage)) return locateShared(context, volume, storage);
+  if (isFile) return locateImage(context, volume);
+  if (context.isPlanned || dataset === undefined) return "present";
 
   const replicate = `tailmox replicate ${guest.id} ${node.name}`;
-  const dataset = datasetOf(storage, volid);
-  if (dataset === undefined) {
-    const zfs = cluster.storages.find(
-      (one) => zfsPoolOf(one) && [guest.home, node.name].every((name) => isConfiguredFor(one, name)),
-    );
-    const move = `${guest.tool === "qm" ? "qm disk move" : "pct move-volume"} ${guest.id} ${slot} ${zfs?.id} --delete 1`;
-    const fix = zfs
-      ? `on ${guest.home}: ${move}; then ${replicate}`
-      : `back it up to a storage that ${node.name} can reach (tailmox help backups)`;
-    return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix };
-  }
   const hasJob = replicaNodes(cluster, guest).includes(node.name);
   if (!isReplicated(volume)) {
     const included = context.set(
@@ -209,6 +211,20 @@ function locate(context: Context, volume: GuestVolume): Presence {
   // Without a job, a dataset of the same name may be a leftover of another guest.
   if (!hasJob) return { why: `${node.name} has no replica of ${volid}`, fix: replicate };
   return locateReplica(context, volume, dataset);
+}
+
+function notOnZfs({ cluster, guest, node }: Context, { slot, storageId }: GuestVolume): Missing {
+  const zfs = cluster.storages.find(
+    (one) =>
+      zfsPoolOf(one) &&
+      allows(one, contentOf(guest)) &&
+      [guest.home, node.name].every((name) => isAvailableOn(one, name)),
+  );
+  const move = `${guest.tool === "qm" ? "qm disk move" : "pct move-volume"} ${guest.id} ${slot} ${zfs?.id} --delete 1`;
+  const fix = zfs
+    ? `on ${guest.home}: ${move}; then tailmox replicate ${guest.id} ${node.name}`
+    : `back it up to a storage that ${node.name} can reach (tailmox help backups)`;
+  return { why: `${slot} is on ${storageId}, which Proxmox cannot replicate`, fix };
 }
 
 function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
@@ -230,6 +246,12 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
   const replica = datasets.get(dataset);
   // A dataset without a replication snapshot is half of an initial sync.
   if (!replica?.syncedMs) {
+    const owner = ownerOfVolume(volid) ?? guest.id;
+    if (owner !== guest.id)
+      return {
+        why: `${volid} belongs to guest ${owner}, so the job of guest ${guest.id} does not replicate it`,
+        fix: `give it a disk of its own, or replicate guest ${owner} to ${name}`,
+      };
     const job = jobsOf({ jobs: cluster.jobs, homes: new Map([[guest.id, guest.home]]) }, guest.id).find(
       ({ target }) => target === name,
     );
@@ -263,19 +285,37 @@ function whyNotStorage({ node, guest }: Context, storage: Section, volume: Guest
     );
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
-  const content = listOf(setting(storage, "content"));
-  const needed = isImage(volume) ? "iso" : guest.tool === "qm" ? "images" : "rootdir";
-  if (content.length === 0 || content.includes(needed)) return undefined;
-  return refuse(`does not allow the content type ${needed}`, `--content ${[...content, needed].join()}`);
+  const needed = isImage(volume) ? "iso" : contentOf(guest);
+  if (allows(storage, needed)) return undefined;
+  return refuse(
+    `does not allow the content type ${needed}`,
+    `--content ${setting(storage, "content")},${needed}`,
+  );
 }
 
+function contentOf({ tool }: GuestSetup): string {
+  return tool === "qm" ? "images" : "rootdir";
+}
+
+function allows(storage: Section, content: string): boolean {
+  const listed = listOf(setting(storage, "content"));
+  return listed.length === 0 || listed.includes(content);
+}
+
+/** The types of storage on which the probe of files looks for volumes. */
+const FILE_STORAGES = ["cephfs", "cifs", "dir", "glusterfs", "nfs"];
+
 /** A block storage that nobody has listed is taken at its word, as Proxmox takes it. */
-function locateShared({ node }: Context, { volid }: GuestVolume, storageId: string): Presence {
-  const listed = node.volumes.get(storageId);
-  const fix = `on ${node.name}, check: pvesm list ${storageId}`;
+function locateShared({ node }: Context, { volid }: GuestVolume, { id, type = "" }: Section): Presence {
+  const listed = node.volumes.get(id);
+  const kind = node.files.get(volid)?.kind;
+  const fix = `on ${node.name}, check: pvesm list ${id}`;
   if (typeof listed === "string")
-    return { why: `${node.name} cannot list the storage ${storageId}: ${listed}`, fix, isUnknown: true };
-  const isThere = listed ? listed.has(volid) : node.files.get(volid)?.kind !== "absent";
+    return { why: `${node.name} cannot list the storage ${id}: ${listed}`, fix, isUnknown: true };
+  // A share hangs when its server fails together with the guest's site.
+  if (!listed && kind === undefined && FILE_STORAGES.includes(type))
+    return { why: `${volid} could not be checked on ${node.name}`, fix, isUnknown: true };
+  const isThere = listed ? listed.has(volid) : kind !== "absent";
   return isThere ? "present" : { why: `${node.name} does not see ${volid}`, fix };
 }
 

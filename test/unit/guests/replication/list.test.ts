@@ -37,8 +37,8 @@ test("each guest has a verdict, and the summary is followed by the fixes", () =>
       106        pve1  -        -          starts on pve2
       900        pve1  -        -          -
 
-      4 of 7 guests survive the loss of their node, but 1 without some data or a
-        script.
+      4 of 7 guests survive the loss of their node.
+      Of these, 1 would start without a disk, a directory or a script.
       Fix 101: on pve1: qm set 101 --cores 8
       Fix 103: if /srv/films has the same content on pve1 and pve2, on pve1: pct set
         103 --mp0 /srv/films,mp=/films,replicate=0,shared=1

@@ -52,6 +52,11 @@ cases("disks", [
   ],
   ["boot: cdn\nbootdisk: sata0\nsata0: /dev/sdb", "no data: /dev/sdb belongs to a"],
   ["scsi0: only-a:vm-1-disk-0", "no data: the storage only-a of scsi0 is not available on b"],
+  ["scsi0: lvm-a:vm-1-disk-0", "no data: scsi0 is on lvm-a, which Proxmox cannot replicate"],
+  [
+    "scsi0: nas:1/d.raw",
+    "no data: nas:1/d.raw could not be checked on b; unknown: nas:1/d.raw could not be checked on b",
+  ],
   ["scsi0: off:vm-1-disk-0", "no data: the storage off of scsi0 is disabled"],
   ["scsi0: gone:vm-1-disk-0", "no data: the storage gone of scsi0 is not defined"],
   ["scsi0: roots:vm-1-disk-0", "no data: the storage roots of scsi0 does not allow the content type images"],
@@ -81,7 +86,9 @@ const ISO = "local:iso/a.iso";
 cases("images and cloud-init drives", [
   [`ide2: ${ISO},media=cdrom`, "starts", { files: { [ISO]: "file" } }],
   [`ide2: ${ISO},media=cdrom`, "starts without the CD in ide2", { files: { [ISO]: "absent" } }],
-  ["ide2: cdrom,media=cdrom", "starts without the CD in ide2"],
+  ["ide2: cdrom,media=cdrom\nusb0: host=1-2", "starts without usb0 and the CD in ide2"],
+  ["ide2: nas:iso/a.iso,media=cdrom", "starts", { files: { "nas:iso/a.iso": "file" } }],
+  ["ide2: nas:iso/hangs.iso,media=cdrom", "starts without the CD in ide2"],
   [
     `scsi0: ${ISO},media=cdrom`,
     `blocked: b does not have the image ${ISO}, and it has no disk to boot from`,
@@ -118,6 +125,7 @@ cases("containers", [
     THERE,
   ],
   [`${CT}${ENTRY}: /dev/dri dev/dri none bind,optional`, "starts", THERE],
+  [`${CT}${ENTRY}: /dev/fb0 dev/fb0 none bind,optional`, "starts", { files: { "/dev/fb0": "device" } }],
   [`${CT}${ENTRY}: /dev/dri dev/dri none bind`, "starts without /dev/dri", THERE],
   [
     `${CT}lxc.hook.pre-start: /root/up.sh now`,
@@ -243,6 +251,12 @@ cases("devices", [
     "starts without usb0, hostpci0, serial0 and parallel0",
     mapped(`${GPU} 7\nusb 1-2 10c4:ea60`),
   ],
+  ["boot: order=usb0;net0\nusb0: host=1-2", "blocked: it boots from usb0, and usb0 is a local device of a"],
+  [
+    "boot: order=hostpci0\nhostpci0: 01:00",
+    "blocked: it boots from hostpci0, and hostpci0 is a local device of a",
+  ],
+  ["boot: order=scsi0;hostpci0\nhostpci0: 01:00", "starts without hostpci0"],
   ["usb0: mapping=stick", "starts", mapped("usb 1-2 10c4:ea60")],
   ["usb0: mapping=stick", "starts without usb0", mapped("usb 1-2 1a86:7523")],
   ["usb0: mapping=only-a", "starts without usb0", mapped("usb 1-2 1a86:7523")],
@@ -270,6 +284,7 @@ cases("scripts and raw options", [
   [CLOUD, "starts without cicustom", { files: { "local:snippets/u": "absent", "local:snippets/m": "file" } }],
   ["cicustom: user=local:snippets/u", "starts", { files: { "local:snippets/u": "absent" } }],
   ["args: -cpu host,+invtsc -chardev socket,path=/run/x.sock", "starts"],
+  ["args: -object secret,data=/c2VjcmV0", "starts"],
   ["args: -cpu Haswell", "starts; unknown: tailmox cannot check whether its args work on b"],
   [
     "args: -acpitable file=/root/a.dat",
@@ -328,6 +343,17 @@ test.each<[string, Case, string]>([
   ],
   ["scsi0: lvm:vm-1-disk-0", {}, "on a: qm disk move 1 scsi0 zfs --delete 1; then tailmox replicate 1 b"],
   [
+    "scsi0: lvm:vm-1-disk-0",
+    {
+      cluster: {
+        storages:
+          "lvmthin: lvm\n\nzfspool: roots\n\tpool p\n\tcontent rootdir\n\nzfspool: off\n\tpool o\n\tdisable\n",
+      },
+    },
+    "back it up to a storage that b can reach (tailmox help backups)",
+  ],
+  ["scsi1: zfs:vm-7-disk-0", {}, "give it a disk of its own, or replicate guest 7 to b"],
+  [
     `${CT}mp0: /mnt/my films,mp=/x`,
     {},
     "if /mnt/my films has the same content on a and b, on a: pct set 1 --mp0 '/mnt/my films,mp=/x,replicate=0,shared=1'",
@@ -345,6 +371,16 @@ test.each<[string, Case, string]>([
 ])("the advice for %j", (config, given, fix) => {
   const { obstacles, adjustments } = assess(config, given);
   expect([...obstacles, ...adjustments].map((one) => one.fix)).toEqual([fix]);
+});
+
+test("an optional device is missed only if the guest's own node has it", () => {
+  const remarks = (kind: string) =>
+    assess(`${CT}${ENTRY}: /dev/dri dev/dri none bind,optional`, {
+      ...THERE,
+      home: nodeOf("a", { files: { "/dev/dri": kind } }),
+    }).remarks;
+  expect(remarks("absent")).toEqual([]);
+  expect(remarks("directory")).toEqual(["it starts without /dev/dri, which b does not have"]);
 });
 
 test("starting without data or a script is a risk, and starting without a device or a CD is not", () => {

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { assessOnNodes, placeGuests } from "../../../../src/pve/guests/assess.ts";
 import type { AssessOptions } from "../../../../src/pve/guests/assessment.ts";
-import { assess, clusterOf, type Files, guestOf, type NodeSpec, nodeOf, outcome } from "./assessed.ts";
+import { assess, CT, clusterOf, type Files, guestOf, type NodeSpec, nodeOf, outcome } from "./assessed.ts";
 
 function place(
   configs: readonly string[],
@@ -43,6 +43,20 @@ test("a guest without a replica gets the reason of the node that should have one
     "1: zfs:vm-1-disk-0 has not been replicated to b yet",
   ]);
   expect(place([""], {})).toEqual(["1: no other node is reachable"]);
+});
+
+test("a guest without a job is advised to replicate to a node that has its pool", () => {
+  const nodes = [{ ...nodeOf("b"), datasets: new Map() }, nodeOf("c")];
+  expect(assessOnNodes(clusterOf({ jobs: "" }), guestOf(), nodes)[0]?.obstacles[0]?.fix).toBe(
+    "tailmox replicate 1 c",
+  );
+});
+
+test("a guest that HA keeps running gets memory before one that is off", () => {
+  const files = { haResources: "vm: 2\n" };
+  const node = nodeOf("b", { synced: { "vm-1-disk-0": 9, "vm-2-disk-0": 9 }, hardware: "available 1500000" });
+  const guests = ["1", "2"].map((id) => guestOf("", files, id));
+  expect(placeGuests(clusterOf(files), guests, [node]).placed.map(({ guest }) => guest.id)).toEqual(["2"]);
 });
 
 test("memory goes to those that start first, unless the risk is accepted", () => {
@@ -88,6 +102,12 @@ describe("HA", () => {
     ["hostpci0: 01:00", {}, "blocked: hostpci0 is a local device of a, and HA does not adjust a guest"],
     ["hostpci0: 01:00", { haMemory: memory("freeze") }, "starts without hostpci0"],
     ["usb0: host=1-2", {}, "starts without usb0"],
+    [`${CT}lxc.mount.entry: /dev/ttyS0 dev/ttyS0 none bind,optional`, {}, "starts without /dev/ttyS0"],
+    [
+      `${CT}lxc.mount.entry: /dev/ttyS0 dev/ttyS0 none bind`,
+      {},
+      "blocked: /dev/ttyS0 belongs to a, and HA does not adjust a guest",
+    ],
     ["", { haRules: rule("a:2,b:1") }, "starts"],
     ["", { haResources: "vm: 1\n\tstate disabled\n" }, "blocked: it is disabled in HA"],
     ["", { haMemory: memory("started", { disarm: {} }) }, "blocked: HA is disarmed and recovers no guests"],
@@ -110,8 +130,15 @@ describe("HA", () => {
       },
     ]);
     expect(best({ haRules: rule("a:2,d:1") })?.obstacles[0]?.fix).toBe(
-      "ha-manager rules set node-affinity r --nodes a:2,c,b",
+      "tailmox replicate 1 d; or keep it off d: ha-manager rules set node-affinity r --nodes a:2,c,b",
     );
+    for (const shared of [
+      { haRules: "node-affinity: r\n\tresources vm:1,vm:2\n\tnodes a,d\n" },
+      { haGroups: "group: g\n\tnodes a,d\n", haResources: "vm: 1\n\tgroup g\n\nvm: 2\n\tgroup g\n" },
+    ])
+      expect(best(shared)?.obstacles[0]?.fix).toMatch(
+        /take it out of HA (?:rule r|group g), then: ha-manager rules add/,
+      );
     expect(best({ haRules: rule("a,b") })).toMatchObject({ node: "b", obstacles: [] });
   });
 });

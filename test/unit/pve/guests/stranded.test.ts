@@ -109,6 +109,13 @@ test("a guest goes to a node that sees its shared disks, or that has its replica
   ]);
 });
 
+test("a template needs no changes, because nobody starts it", async () => {
+  const guests = await stranded({
+    "qemu-server/300.conf": "template: 1\nscsi0: nas:300/vm-300-disk-0.qcow2\n",
+  });
+  expect(guests).toMatchObject([{ home: "pve1", obstacles: [] }]);
+});
+
 test.each([
   ["a job that points to its replica", job("301-0", "pve2", "\tsource pve3\n"), 100, "pve2"],
   ["a job that has not been reversed since it arrived", job("301-0", "pve3", "\tsource pve2\n"), 100, "pve2"],
