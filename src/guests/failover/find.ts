@@ -6,7 +6,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { assessOnNodes, type Left, placeGuests } from "../../pve/guests/assess.ts";
 import { formatAdjustments } from "../../pve/guests/assessment.ts";
 import { isSet } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
@@ -52,9 +52,7 @@ export async function guestsOn(config: ClusterConfig, node: string): Promise<Gue
 
 export function isChosen({ guests, all }: Selection, guest: GuestSetup): boolean {
   if (guests.length > 0) return guests.includes(guest.id);
-  return (
-    all || (guest.ha === undefined ? isSet(guest, "onboot") : !["stopped", "disabled"].includes(guest.ha))
-  );
+  return all || isMeantToRun(guest);
 }
 
 /** Returns the guests to mention as skipped. A user who names guests knows that the others stay. */
