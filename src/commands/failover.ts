@@ -6,7 +6,7 @@ import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, longTime, wrap } from "../format.ts";
-import { type FailoverOptions, type FailoverResult, failOver } from "../guests/failover/failover.ts";
+import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
 import { forgetAdjustments } from "../guests/failover/forget.ts";
 import { compareHolds } from "../guests/failover/holds.ts";
 import { readRecords } from "../guests/failover/records.ts";
@@ -20,7 +20,7 @@ import {
 } from "../guests/failover/report.ts";
 import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/failover/saved-data.ts";
 import { serveFailovers } from "../guests/failover/service.ts";
-import { testFailover } from "../guests/failover/test-failover.ts";
+import { type TestOptions, testFailover } from "../guests/failover/test-failover.ts";
 import { clock } from "../host/clock.ts";
 import { closedGate, openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
@@ -77,6 +77,7 @@ const failoverFlags = {
     "with --test: how long a guest may take to boot (default: 3m)",
     bootTime.optional(),
   ],
+  skipHookscripts: ["--skip-hookscripts", "with --test: start the clones without their hookscripts"],
   // The old name of --boot-timeout, where a number without a unit means seconds.
   wait: [
     "--wait <SECONDS>",
@@ -152,6 +153,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
     [flags.delete && !flags.kept, "--delete needs --unreplicated"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [(flags.bootTimeout ?? flags.wait) && !flags.rehearse, "--boot-timeout needs --test"],
+    [flags.skipHookscripts && !flags.rehearse, "--skip-hookscripts needs --test"],
     [
       flags.kept && (args.length > 0 || flags.all || flags.rehearse),
       "--unreplicated takes one ID, and cannot be combined with a node, --all or --test",
@@ -263,11 +265,7 @@ function notRunning(left: FailoverResult["left"], fix: string): UserError | unde
   });
 }
 
-async function runTest(
-  cluster: Cluster,
-  options: FailoverOptions & { waitMs: number },
-  ui: Ui,
-): Promise<Done> {
+async function runTest(cluster: Cluster, options: TestOptions, ui: Ui): Promise<Done> {
   const report = await testFailover(cluster, options, ui);
   if (!report) return DRY_RUN;
   const failed = report.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));

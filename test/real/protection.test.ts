@@ -121,6 +121,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     );
     expect(guests.map(({ guest }) => guest).sort()).toEqual(ALL);
     expect(guests.flatMap(({ guest, ok }) => (ok ? guest : [])).sort()).toEqual(STARTING);
+    expect(await lab.sh("pve2", "cat /root/hook.log")).toContain("999999000 pre-start");
   });
 
   test("the surviving node still knows the names and the verdicts", async () => {

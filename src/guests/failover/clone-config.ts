@@ -65,12 +65,14 @@ const IRRELEVANT = keys(
 
 /**
  * Returns the text for a clone whose VMID is `id`, and the keys that it cannot have because they reach outside it, such as
- * devices, host directories, hooks and raw arguments. `volumes` has the clone's volume for each of `ownDisks`, by key.
+ * devices, host directories and raw arguments. `volumes` has the clone's volume for each of `ownDisks`, by key. The
+ * hookscript may reach outside as well, but only running it shows whether it lets the guest start.
  */
 export function cloneConfig(
   guest: Pick<GuestSetup, "id" | "tool" | "settings">,
   id: string,
   volumes: ReadonlyMap<string, string>,
+  skipHookscripts = false,
 ): { readonly text: string; readonly untried: readonly string[] } {
   const settings = new Map<string, string>();
   const untried: string[] = [];
@@ -85,6 +87,7 @@ export function cloneConfig(
       settings.set(key, `${value.replace(/,snapshot=\w+/, "")},snapshot=1`);
     else if (HARMLESS.test(key) || key === "boot" || (volume && isImage(volume)) || isVirtual(key, value))
       settings.set(key, value);
+    else if (key === "hookscript" && !skipHookscripts) settings.set(key, value);
     else if (!IRRELEVANT.test(key)) untried.push(key);
   }
   const order = /order=([^,]+)/.exec(settings.get("boot") ?? "")?.[1];

@@ -1,5 +1,5 @@
 import { reasonOf, UserError } from "../../errors.ts";
-import { timeSpan } from "../../format.ts";
+import { formatGuests, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
@@ -27,13 +27,18 @@ import { leftoverSteps } from "./restore-steps.ts";
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */
 type GuestResult = TestFailover["guests"][number];
 
+export interface TestOptions extends FailoverOptions {
+  readonly waitMs: number;
+  readonly skipHookscripts?: boolean;
+}
+
 /**
  * Boots a clone of each replica or backup on the node where a failover would start the guest, one at a time, and deletes it
  * again. Returns undefined for a dry run.
  */
 export async function testFailover(
   cluster: Cluster,
-  options: FailoverOptions & { readonly waitMs: number },
+  options: TestOptions,
   ui: Ui,
 ): Promise<TestFailover | undefined> {
   const { node } = options;
@@ -79,12 +84,13 @@ export async function testFailover(
   const steps = [
     ...leftovers.map((clone) => deleteLeftover(cluster, clone)),
     ...(await leftoverSteps(cluster, remaining, node)),
-    ...testable.map((one) => testGuest(cluster, one, options.waitMs, guests)),
+    ...testable.map((one) => testGuest(cluster, one, options, guests)),
   ];
   if (steps.length + guests.length === 0) return report;
   const losses = [
-    "The clones have no network, no passed-through devices, no host directories and no hookscript. " +
+    "The clones have no network, no passed-through devices and no host directories. " +
       "The guests and their replicas are not affected.",
+    ...formatHookscripts(testable, options),
   ];
   // The test asks for the same consent as the failover, so that it does not pass for a guest that would be left.
   const risks = dataRisks(testable, options);
@@ -98,6 +104,17 @@ export async function testFailover(
   return report;
 }
 
+function formatHookscripts(testable: readonly Planned[], { skipHookscripts }: TestOptions): string[] {
+  const ids = testable.filter((one) => adjustedSettings(one).has("hookscript")).map(({ guest }) => guest.id);
+  if (ids.length === 0) return [];
+  return [
+    skipHookscripts
+      ? `No hookscript is run, so the test does not show whether ${formatGuests(ids)} would fail at one.`
+      : `!! Proxmox runs the hookscript of ${formatGuests(ids)} as root when the clone starts and stops, with the ` +
+        "clone's VMID. Whatever the script does can affect the node and the real guests. To prevent that, add --skip-hookscripts.",
+  ];
+}
+
 /** Clones get VMIDs far above those that people choose. */
 const FIRST_VMID = 999_999_000;
 
@@ -108,7 +125,7 @@ function datasetIn({ storages }: ClusterConfig, volid: string): string | undefin
 /** Starts a clone whose disks are ready, and waits until it has booted. `untried` is as in `cloneConfig`. */
 type Boot = (host: Host, clone: GuestSetup, untried: readonly string[], dataMs: number) => Promise<void>;
 
-function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: GuestResult[]): Step {
+function testGuest(cluster: Cluster, planned: Planned, options: TestOptions, results: GuestResult[]): Step {
   const { guest, node: target, unknowns, restore } = planned;
   return {
     name: `guest ${guest.id}`,
@@ -121,9 +138,9 @@ function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: 
       const beganMs = clock.now();
       const boot: Boot = async (host, clone, untried, dataMs) => {
         result.ageMs = beganMs - dataMs;
-        await cluster.guests.start(host, clone);
+        await cluster.guests.start(host, clone).catch(blameHookscript);
         onProgress("waiting for it to boot");
-        const sign = await waitForBoot(cluster, host, clone, waitMs);
+        const sign = await waitForBoot(cluster, host, clone, options.waitMs);
         assertChecked(unknowns);
         result.words =
           untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
@@ -131,8 +148,8 @@ function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: 
       };
       const adjusted = { ...guest, settings: adjustedSettings(planned) };
       try {
-        if (restore) await bootRestored(cluster, adjusted, restore, boot, onProgress);
-        else await bootReplica(cluster, adjusted, target, boot);
+        if (restore) await bootRestored(cluster, adjusted, restore, options, boot, onProgress);
+        else await bootReplica(cluster, adjusted, target, options, boot);
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
         throw error;
@@ -142,7 +159,22 @@ function testGuest(cluster: Cluster, planned: Planned, waitMs: number, results: 
   };
 }
 
-async function bootReplica(cluster: Cluster, guest: GuestSetup, target: string, boot: Boot): Promise<void> {
+/** A script that is right for the guest may fail for a clone, so the user has to judge. */
+function blameHookscript(error: unknown): never {
+  if (!(error instanceof UserError && error.likely.includes("hookscript error"))) throw error;
+  throw new UserError("E_GUEST_FAILED", "its hookscript refused the start", {
+    likely: `${error.likely} (if the script only fails because of the clone's VMID or missing devices, add --skip-hookscripts)`,
+    fix: "correct the script, then repeat the test",
+  });
+}
+
+async function bootReplica(
+  cluster: Cluster,
+  guest: GuestSetup,
+  target: string,
+  { skipHookscripts }: TestOptions,
+  boot: Boot,
+): Promise<void> {
   const config = await cluster.config();
   let number = FIRST_VMID;
   while (config.homes.has(String(number))) number += 1;
@@ -153,7 +185,7 @@ async function bootReplica(cluster: Cluster, guest: GuestSetup, target: string, 
       cloneVolume(guest, clone.id, storageId, index),
     ]),
   );
-  const { text, untried } = cloneConfig(guest, clone.id, volumes);
+  const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
   const host = await cluster.node(target);
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.
   await editConfig(host, clone, `make guest ${clone.id}`, (old) => old ?? text);
@@ -174,6 +206,7 @@ async function bootRestored(
   cluster: Cluster,
   guest: GuestSetup,
   restore: Restore,
+  { skipHookscripts }: TestOptions,
   boot: Boot,
   onProgress: (message: string) => void,
 ): Promise<void> {
@@ -185,9 +218,11 @@ async function bootRestored(
       Object.entries(record.disks ?? {}).map(([key, { from, size }]) => [key, { volid: from, size }]),
     );
     const volumes = new Map([...disks].map(([key, { volid }]) => [key, volid]));
-    const { text, untried } = cloneConfig(guest, clone.id, volumes);
+    const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
     await editConfig(host, clone, `isolate guest ${clone.id}`, () => withRestoredDisks(text, disks));
-    await boot(host, clone, untried, restore.backup.timeMs);
+    await boot(host, clone, untried, restore.backup.timeMs).finally(() =>
+      stopClone(cluster, host, { ...clone, ...parseGuestConfig(text) }),
+    );
   } finally {
     await discardRestore(cluster, record);
   }
@@ -251,6 +286,9 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
   return {
     name: "old clone",
     title: `delete ${clone.title} on ${clone.home}, left over from an earlier test`,
+    ...(clone.settings.has("hookscript") && {
+      why: "if it is still running, Proxmox calls its hookscript for the stop",
+    }),
     usually: "usually 10 s",
     do: async () => {
       await deleteClone(cluster, await cluster.node(clone.home), clone);
@@ -259,9 +297,27 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
   };
 }
 
+/**
+ * Older versions of qemu-server run the phase post-stop after `qm stop` has returned, and only if the configuration still
+ * exists (docs/facts/proxmox.md#hookscripts).
+ */
+const POST_STOP_MS = 10_000;
+
+async function stopClone({ guests }: Cluster, host: Host, clone: GuestSetup): Promise<void> {
+  if (!(await guests.isRunning(host, clone))) return;
+  await guests.stop(host, clone);
+  if (clone.tool === "qm" && clone.settings.has("hookscript")) await clock.sleep(POST_STOP_MS);
+}
+
 async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): Promise<void> {
-  if (!isClone(clone)) return;
-  if (await cluster.guests.isRunning(host, clone)) await cluster.guests.stop(host, clone);
+  await stopClone(cluster, host, clone);
+  // A hookscript may have attached a disk that is not the clone's own, or replaced the tag.
+  if (!isClone(clone)) {
+    throw new UserError("E_GUEST_FAILED", "the clone was changed during the test, and was only stopped", {
+      likely: `its disks or tags are not those that tailmox gave it (on ${host.name}, check them, then run: ${clone.tool} destroy ${clone.id})`,
+      fix: "if its hookscript did that, repeat the test with --skip-hookscripts",
+    });
+  }
   const config = await cluster.config();
   const own = allVolumesOf(clone).filter(({ volid }) =>
     new RegExp(`-${clone.id}-(?:rehearsal-|cloudinit$)`).test(volid),

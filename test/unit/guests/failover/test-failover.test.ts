@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { cloneConfig } from "../../../../src/guests/failover/clone-config.ts";
 import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
@@ -88,6 +88,7 @@ scsi1: /dev/disk/by-id/x,shared=1
     text: `boot: order=scsi0
 cicustom: user=local:snippets/user.yaml
 cores: 4
+hookscript: local:snippets/h
 ide0: local:iso/loader.iso,size=150M,snapshot=1
 ide1: local:iso/setup.iso,media=cdrom
 ide2: zfs:vm-99-cloudinit,media=cdrom
@@ -97,7 +98,7 @@ serial1: socket
 tags: tailmox-rehearsal
 vcpus: 2
 `,
-    untried: ["hostpci0", "args", "hookscript", "serial0", "scsi1"],
+    untried: ["hostpci0", "args", "serial0", "scsi1"],
   });
 });
 
@@ -121,3 +122,63 @@ test("a clone that boots does not pass if a setting that it lacks could not be c
     ]);
     expectOnlyTheGuest(sim);
   }));
+
+describe("a hookscript", () => {
+  const CLONE = "/etc/pve/nodes/pve2/qemu-server/999999000.conf";
+
+  async function addHooked(sim: Simulator, scriptOnTarget = "exit 0"): Promise<void> {
+    sim.node("pve1").write("/var/lib/vz/snippets/hook", "exit 0");
+    sim.node("pve2").write("/var/lib/vz/snippets/hook", scriptOnTarget);
+    await sim.addGuest("100", { replicas: ["pve2"], config: "hookscript: local:snippets/hook\n" });
+  }
+
+  test("is announced before the question", () =>
+    simulate({}, async (sim) => {
+      await addHooked(sim);
+      await expectRefusal(sim, "E_NOT_AGREED", "pve2", rehearse({ yes: false }));
+      expect(sim.output.join(" ").replace(/\s+/g, " ")).toMatch(
+        /hookscript of guest 100.*--skip-hookscripts/,
+      );
+    }));
+
+  test("that fails on the target fails the test, unless it is skipped", () =>
+    simulate({}, async (sim) => {
+      await addHooked(sim, "exit 1");
+      expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([
+        { ok: false, words: expect.stringMatching(/999999000 on pre-start.*--skip-hookscripts/) },
+      ]);
+      expectOnlyTheGuest(sim);
+      expect((await sim.run("pve2", rehearse({ skipHookscripts: true })))?.guests).toMatchObject([
+        { ok: true, words: expect.stringContaining("checked, but not tried: hookscript") },
+      ]);
+    }));
+
+  test("still has the clone's configuration for its last phase, also after a kill at any change", async () => {
+    await killAtEachChange({}, async (sim, interrupted) => {
+      await addHooked(sim);
+      await interrupted("pve2", rehearse());
+      let config: string | undefined;
+      before(sim, /qm stop/, () =>
+        sim.clock.after(3_000, () => {
+          config = sim.node("pve2").read(CLONE);
+        }),
+      );
+      await sim.run("pve2", rehearse());
+      expect(config).toContain("hookscript");
+      expectOnlyTheGuest(sim);
+    });
+  });
+
+  test("that attaches another disk leaves a stopped clone, which is reported", () =>
+    simulate({}, async (sim) => {
+      await addHooked(sim);
+      const node = sim.node("pve2");
+      before(sim, /status.current/, () =>
+        node.write(CLONE, `${node.read(CLONE)}scsi1: local-zfs:vm-100-disk-0\n`),
+      );
+      expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([
+        { ok: false, words: expect.stringContaining("qm destroy 999999000") },
+      ]);
+      expect([node.running.size, node.volumes.has("rpool/data/vm-100-disk-0")]).toEqual([0, true]);
+    }));
+});
