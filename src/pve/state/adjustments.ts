@@ -179,6 +179,11 @@ export function isRecordOf(
   record: AdjustmentRecord,
   guest: GuestId & Pick<GuestConfig, "settings">,
 ): boolean {
-  const settings = new Map(Object.entries(record.original));
-  return record.guest === guest.id && record.tool === guest.tool && isSameGuest({ settings }, guest);
+  if (record.guest !== guest.id || record.tool !== guest.tool) return false;
+  const original = new Map(Object.entries(record.original));
+  // A container that was started without its network card gets a new MAC address when the owner adds one.
+  const started = new Map(original);
+  for (const { key, section, value } of record.adjustments)
+    if (section === undefined && value === undefined) started.delete(key);
+  return [original, started].some((settings) => isSameGuest({ settings }, guest));
 }

@@ -72,6 +72,13 @@ describe("the failback", () => {
     await expectRestored(sim, CONTAINER);
   });
 
+  it("knows a container that was given a new network card for the one that was left out", async (sim) => {
+    await awayFromHome(sim, `hostname: media\n${CONTAINER.replace("vmbr0", "vmbr2")}`);
+    editConfig(sim, (text) => `net0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:07\n${text}`);
+    await failBack(sim);
+    expect(configOf(sim)).toMatch(/mp0: .tank.media.*00:07/s);
+  });
+
   it("restores an unreplicated disk in the snapshots too", async (sim) => {
     const text = `${VM}\n[before]\n${VM.match(/^scsi.*\n/gm)?.join("")}`;
     await addEquipped(sim, text);
