@@ -12,7 +12,7 @@ import { isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { recordAdjustments } from "../../pve/state/adjustments.ts";
+import { recordAdjustments, withChanges } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
 import type { Candidates } from "./find.ts";
@@ -25,7 +25,7 @@ import { startSteps } from "./start.ts";
 
 /**
  * In this order, nothing is lost wherever the run is interrupted: no guest is reassigned before its jobs are disabled
- * and the service is waiting for the failed node, and a configuration changes only after it has left that node. A
+ * and the service is waiting for the failed node, and a configuration changes only as it leaves that node. A
  * guest that has yet to be restored only gets its record here (restore-steps.ts).
  */
 export async function failoverSteps(
@@ -171,7 +171,7 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
         placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
       );
       const targets = await cluster.nodes(byTarget.map(([name]) => name));
-      for (const { guest, node: name } of placed) {
+      for (const { guest, node: name, changes } of placed) {
         const [owner = node, target] = [owners.get(guest.id), targets.get(name)];
         if (!target || owner === name) continue;
         if (await cluster.isOnline(node)) {
@@ -184,7 +184,10 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
             },
           );
         }
-        await cluster.guests.reassign(target, { ...guest, home: owner });
+        // If the new node rebooted before a later step, it would start the guest with the failed node's PCI addresses.
+        await cluster.guests.reassign(target, { ...guest, home: owner }, (text) =>
+          withChanges(text, changes),
+        );
       }
       await Promise.all(placed.map((one) => cluster.guests.hasArrived(one.guest.id, one.node)));
       return `${placed.length} reassigned`;

@@ -2,7 +2,8 @@
 # Arguments: the root directory, and "1" to continue after a group with a failure.
 # Input: a line with the number of bytes that follow, because sshd also ends the input when the sender loses power. Then
 # one line "PATH LOCK OLD NEW" for each file, with an empty line between groups. A text is "x" and hexadecimal digits.
-# "-" stands for no file or no lock. Output: one line "PATH: REASON" for each failure.
+# "-" stands for no file or no lock. A fifth field is the path, as a text, from which the file is moved to PATH.
+# Output: one line "PATH: REASON" for each failure.
 use strict;
 use Errno;
 use Fcntl;
@@ -58,8 +59,8 @@ sub publish {
 }
 
 sub change {
-  my ($path, $was, $is) = @_;
-  my $now = text("$root/$path");
+  my ($path, $was, $is, $from) = @_;
+  my $now = text("$root/" . ($from // $path));
   return if same($now, $is);
   # An earlier run was interrupted after it had created the file, and before it had filled it.
   $now = undef if !defined $was && defined $now && $now eq "" && unlink "$root/$path";
@@ -85,6 +86,8 @@ sub change {
   open(my $file, ">", $new) or die "$!\n";
   eval {
     fill($file, $is);
+    # pmxcfs refuses a second configuration with the same VMID, so the old one has to arrive before it is replaced.
+    if (defined $from) { rename "$root/$from", "$root/$path" or die "$!\n" }
     if ($path eq "corosync.conf") { publish($new, $is) } else { rename $new, "$root/$path" or die "$!\n" }
     1;
   } or do { my $why = $@; unlink $new; die $why };

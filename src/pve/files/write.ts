@@ -57,17 +57,37 @@ export async function swapPveFile(
   was: string | undefined,
   is: string | undefined,
 ): Promise<SwapOutcome> {
-  const bytes = (text: string | undefined) => text && Buffer.from(bytesOf(text)).toString("latin1");
-  const change = { path: belowRoot(path), was: bytes(was), is: bytes(is) };
+  const change = { path: belowRoot(path), was: rawText(was), is: rawText(is) };
   const [reason] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
   if (reason === undefined) return { kind: "done" };
   if (reason.endsWith("it was changed meanwhile")) return { kind: "changed", reason };
   return { kind: reason.endsWith("another program is changing it") ? "locked" : "failed", reason };
 }
 
-/** Renames a file. Moving a guest's configuration to another node's directory gives it to that node. Throws E_PVE_WRITE. */
-export async function movePveFile(writer: Writer, from: string, to: string): Promise<void> {
-  await runOrThrow(writer, ["mv", "-T", "--", from, to], writeFailed);
+function rawText(text: string | undefined): string | undefined {
+  return text && Buffer.from(bytesOf(text)).toString("latin1");
+}
+
+/**
+ * Renames a file. Moving a guest's configuration to another node's directory gives it to that node. With `edit`, one
+ * process prepares the new text, moves the file and replaces it, so the old text is at `to` only between two renames.
+ * Throws E_PVE_WRITE.
+ */
+export async function movePveFile(
+  writer: Writer,
+  from: string,
+  to: string,
+  edit?: (text: string) => string,
+): Promise<void> {
+  const was = edit && (await readPveFile(writer, from));
+  const is = was && edit?.(was);
+  if (is === was) {
+    await runOrThrow(writer, ["mv", "-T", "--", from, to], writeFailed);
+    return;
+  }
+  const change = { path: belowRoot(to), from: belowRoot(from), was: rawText(was), is: rawText(is) };
+  const [reason] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
+  if (reason !== undefined) throw writeFailed(`moving ${from}`, reason);
 }
 
 /** Deletes files without reading or locking them. A missing one is no error. Throws E_PVE_WRITE by default. */
@@ -115,6 +135,8 @@ export interface PveChange {
   readonly path: string;
   readonly was: string | undefined;
   readonly is: string | undefined;
+  /** The path that has the file now, if it is also to be moved. Both texts must then exist, and differ. */
+  readonly from?: string;
 }
 
 /**
@@ -128,8 +150,8 @@ export async function changePve(
 ): Promise<string[]> {
   const hex = (text: string | undefined) =>
     text === undefined ? "-" : `x${Buffer.from(text, "latin1").toString("hex")}`;
-  const line = ({ path, was, is }: PveChange) =>
-    `${path.replace(/[\s%]/g, encodeURIComponent)} ${lockOf(path)} ${hex(was)} ${hex(is)}\n`;
+  const line = ({ path, was, is, from }: PveChange) =>
+    `${path.replace(/[\s%]/g, encodeURIComponent)} ${lockOf(path)} ${hex(was)} ${hex(is)}${from ? ` ${hex(from)}` : ""}\n`;
   const lines = groups.map((group) => group.map(line).join("")).join("\n");
   const { exitCode, stdout, stderr } = await writer.run(["perl", "-e", script, root, goesOn ? "1" : ""], {
     input: `${Buffer.byteLength(lines)}\n${lines}`,

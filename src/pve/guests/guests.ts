@@ -38,8 +38,8 @@ export interface Guests {
   migrateLive(node: Host, guest: GuestId, target: string, limitMbit: number | undefined): Promise<void>;
   /** Whether the configuration has the lock of a migration, in the directory of any of these nodes. */
   isMigrating(guest: GuestId, nodes: readonly string[]): Promise<boolean>;
-  /** Makes `node` the guest's owner by moving its configuration, and nothing else. Throws E_PVE_WRITE. */
-  reassign(node: Host, guest: GuestSetup): Promise<void>;
+  /** Makes `node` the guest's owner by moving its configuration, which `edit` may change on the way. Throws E_PVE_WRITE. */
+  reassign(node: Host, guest: GuestSetup, edit?: (text: string) => string): Promise<void>;
   /** Whether a guest now belongs to this node. It waits briefly, because the list of guests lags by up to a second. */
   hasArrived(id: string, node: string): Promise<boolean>;
   /** Whether a container runs a command, or a VM's guest agent answers. It never throws. */
@@ -132,11 +132,11 @@ export async function order(node: Host, argv: Argv, timeoutMs = 600_000): Promis
   );
 }
 
-async function reassign(node: Host, guest: GuestSetup): Promise<void> {
+async function reassign(node: Host, guest: GuestSetup, edit?: (text: string) => string): Promise<void> {
   const [from, to] = [configPath(guest, guest.home), configPath(guest, node.name)];
   await node.change(
     { what: `mv ${from} ${to}`, undo: `tailmox migrate ${guest.id} ${guest.home}` },
-    (writer) => movePveFile(writer, from, to),
+    (writer) => movePveFile(writer, from, to, edit),
   );
 }
 

@@ -167,7 +167,7 @@ export async function changeSettings(
   );
 }
 
-function withChanges(text: string, changes: readonly SettingChange[]): string {
+export function withChanges(text: string, changes: readonly SettingChange[]): string {
   return changes.reduce(
     (all, { key, section, value }) => withSettings(all, new Map([[key, value]]), section),
     text,

@@ -18,8 +18,8 @@ import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { migrationState } from "./migration.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
-import { SNIPPETS_STATE } from "./snippets.ts";
 import { RESTORES_STATE } from "./restores.ts";
+import { SNIPPETS_STATE } from "./snippets.ts";
 import { TUNE_STATE } from "./tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "./upgrade.ts";
 

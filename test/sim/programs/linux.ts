@@ -84,16 +84,21 @@ function changePve({ node, input, args: [root, goesOn] }: Call): string {
   const decode = (hex = "") => (hex === "-" ? undefined : textOf(Buffer.from(hex.slice(1), "hex")));
   let failures = "";
   for (const group of input.slice(input.indexOf("\n") + 1).split("\n\n")) {
-    for (const [name = "", , before, after] of group
+    for (const [name = "", , before, after, moved] of group
       .split("\n")
       .filter(Boolean)
       .map((line) => line.split(" "))) {
       const path = decodeURIComponent(name);
-      const current = node.read(`${root}/${path}`);
+      const from = moved && `${root}/${decode(moved)}`;
+      const current = node.read(from ?? `${root}/${path}`);
       if (current === decode(after)) continue;
       if (current !== decode(before)) failures += `${path}: it was changed meanwhile\n`;
       else if (!node.canWrite) failures += `${path}: Permission denied\n`;
       else {
+        if (from) {
+          node.world.log.push(`${node.name}: move ${from}`);
+          node.write(from, undefined);
+        }
         node.world.log.push(`${node.name}: ${after === "-" ? "remove" : "write"} ${root}/${path}`);
         node.write(`${root}/${path}`, decode(after));
       }

@@ -150,6 +150,7 @@ test("a node that returns before the reassignment gets its guest back unchanged"
 test("a guest whose configuration cannot be adjusted does not start, but the others do", () =>
   simulate({}, async (sim) => {
     await addGuest(sim, "hostpci0: 0000:01:00.0");
+    snapshot(sim, "late");
     await sim.addGuest("101", { replicas: ["pve2"] });
     await sim.crash("pve1");
     let repair = () => {};
@@ -162,6 +163,22 @@ test("a guest whose configuration cannot be adjusted does not start, but the oth
     await sim.run("pve2", failover());
     expect([sim.runningOn("100"), settings(sim).hostpci0]).toEqual([["pve2"], undefined]);
   }));
+
+test("a new node that reboots after any change never starts the guest with the failed node's device", async () => {
+  const kills = await killAtEachChange({}, async (sim, interrupted) => {
+    await addGuest(sim, "hostpci0: 0000:01:00.0");
+    await sim.crash("pve1");
+    await interrupted("pve2", failover());
+    sim.node("pve2").sync();
+    await sim.crash("pve2");
+    await sim.boot("pve2");
+    await sim.wait(30_000);
+    if (sim.runningOn("100").length > 0) expect(settings(sim).hostpci0).toBeUndefined();
+    await sim.run("pve2", failover());
+    expect([sim.runningOn("100"), settings(sim).hostpci0]).toEqual([["pve2"], undefined]);
+  });
+  expect(kills).toBeGreaterThan(5);
+}, 60_000);
 
 test("a rollback on the new node does not bring a device of the failed node back", () =>
   simulate({}, async (sim) => {
@@ -385,7 +402,13 @@ test("on two nodes without quorum, a second run finishes the adjustments after a
     expect(JSON.parse(sim.node("pve2").read(ADJUSTMENTS_FILE) ?? "").records).toMatchObject([
       { original: { usb0: "host=1a86:7523" }, adjustments: [{ key: "scsi1" }, { key: "usb0" }] },
     ]);
-    expectOrder(sim, /write .*adjustments.json/, /mv -T/, /write .*pve2.qemu-server.100.conf/, /qm start/);
+    expectOrder(
+      sim,
+      /write .*adjustments.json/,
+      /move .*pve1.qemu/,
+      /write .*pve2.qemu-server.100.conf/,
+      /qm start/,
+    );
   });
   expect(kills).toBeGreaterThan(10);
 }, 300_000);

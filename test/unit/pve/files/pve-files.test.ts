@@ -67,6 +67,15 @@ test("what somebody changed meanwhile stays, and nothing follows it", async () =
   expect(await text("jobs.cfg")).toBe("vzdump: x\n");
 });
 
+test("a file is moved with its new text, or not at all", async () => {
+  const [from, path] = ["nodes/pve1/qemu-server/100.conf", "nodes/pve2/qemu-server/100.conf"];
+  const move = (was: string) => changePve(host, [[{ from, path, was, is: "name: new\n" }]], { root });
+  expect(await move("name: outdated\n")).toEqual([`${path}: it was changed meanwhile`]);
+  expect([await text(from), await isThere(path)]).toEqual(["name: web\n", false]);
+  expect(await move("name: web\n")).toEqual([]);
+  expect([await isThere(from), await text(path)]).toEqual([false, "name: new\n"]);
+});
+
 test("a file that another run made and did not fill is filled", async () => {
   await put("nodes/pve3/lxc/301.conf", "");
   const change = { path: "nodes/pve3/lxc/301.conf", was: undefined, is: "hostname: x\n" };
