@@ -77,6 +77,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     lab = await twoHouses("proof-protection", "pve9");
     // The files of a subvolume exist only in the lab's kernel, so LXC gets a directory of that name.
     for (const host of BOTH) await lab.sh(host, containerRoot(`/${SUBVOL}`));
+    await lab.sh("pve2", containerRoot(`/${DATA}/subvol-999999000-rehearsal-0`));
     await lab.sh(
       "pve1",
       `set -e; ip link add vmbr0 up type bridge; ip link add vmbr1 up type bridge
@@ -149,7 +150,6 @@ describeLab("the prediction, the test failover and the failover agree", () => {
 
   test("the failback restores every configuration, and the disks that were left behind", async () => {
     await bootHost(lab.plan, lab.host("pve1"));
-    await lab.sh("pve1", "ip link add vmbr0 up type bridge; ip link add vmbr1 up type bridge");
     await untilQuorate(lab);
     await untilSaved(lab);
     await makeBootable(lab, "pve1");
