@@ -8,6 +8,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import type { RestoreRecord } from "../../pve/state/restores.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
+import { stopStray } from "./pins.ts";
 import type { Planned } from "./place.ts";
 import { readFailovers } from "./records.ts";
 import { discardRestore, isRecordOf, readRestores, restoreDisks } from "./restore.ts";
@@ -65,6 +66,8 @@ function restoreGuest(
       if (isLive) await prepareLive(cluster, restore);
       else await restoreDisks(cluster, restore, false, onProgress);
       const { homes: owners } = await cluster.config();
+      // An instance that has outlived an earlier failover from that node would be taken for the restored guest.
+      if (owners.get(guest.id) !== node) await stopStray(await cluster.node(node), guest.id);
       const placed = [{ ...planned, restore: undefined }];
       const candidates = { placed, left: [], unchosen: [], byHa: [], earlier: [], owners };
       for (const step of await failoverSteps(cluster, remaining, guest.home, candidates))

@@ -151,7 +151,7 @@ async function advance(
   const config = await cluster.config();
   const owner = config.homes.get(guest);
   await protectLeftDisks(config, guest, failed);
-  if (owner === failed.name) return closeIfGuestStays(cluster, failover);
+  if (owner === failed.name) return closeIfGuestStays(cluster, failed, failover);
   if (wasRunning) return update({ ranTwice: true, endedMs: clock.now() });
   if (stage === "away")
     return update({ stage: "saving", endedMs: failover.endedMs ?? (await lastSignOfLife(failed, failover)) });
@@ -177,14 +177,19 @@ function isFresh({ takenMs }: Failover): boolean {
 }
 
 /** Closes the record of a guest that is on the failed node, once nothing is about to move it. */
-async function closeIfGuestStays(cluster: Cluster, failover: Failover): Promise<void> {
+async function closeIfGuestStays(cluster: Cluster, failed: PveNode, failover: Failover): Promise<void> {
   const { guest, lost } = failover;
   if (isFresh(failover) || !(await cluster.isOnline(lost))) return;
   // Once HA has begun to fence a node, it recovers the guests even if that node returns.
   if (await cluster.ha.isFencing(lost)) return;
   // The list of guests lags up to a second behind HA's own file.
   await clock.sleep(1_500);
-  if ((await readGuestNumbers(cluster.here)).get(guest) === lost) await close(cluster, failover);
+  if ((await readGuestNumbers(cluster.here)).get(guest) !== lost) return;
+  if (!failover.disks) return close(cluster, failover);
+  // A second failover may have restored the guest onto this node, beside the disks that it had there before.
+  const disks = await keepOldDisks(await cluster.config(), failed, failover);
+  await updateFailovers(cluster, [failover], { disks });
+  await close(cluster, { ...failover, stage: "saved", disks });
 }
 
 /** Handles the stage "saved". `home` is undefined if the guest has been deleted. */

@@ -403,3 +403,32 @@ describe("a test failover from a backup", () => {
       expectNoLeftovers(sim);
     }));
 });
+
+test("a second failover onto the first node stops the instance that still runs there, and lists its old disk", () =>
+  simulate({}, async (sim) => {
+    const { saved, unsaved } = await backedUp(sim);
+    await sim.partition("pve1");
+    await sim.run("pve2", failover());
+    expect(sim.runningOn("100")).toEqual(["pve1", "pve2"]);
+    sim.node("pve2").sync();
+    sim.node("pve2").crash();
+    sim.node("pve3").island = sim.node("pve1").island;
+    sim.networkChanged();
+    await sim.wait(30_000);
+    await sim.run("pve1", failover({ node: "pve2" }));
+    expect(
+      sim
+        .node("pve1")
+        .running.get("100")
+        ?.map(({ data }) => data.at(-1)),
+    ).toEqual([saved]);
+
+    sim.node("pve2").island = sim.node("pve1").island;
+    await sim.boot("pve2");
+    await sim.wait(150_000);
+    expect(sim.whereIs(unsaved)).toEqual(["pve1:disk-0"]);
+    expect(records(sim).find(({ lost }) => lost === "pve1")).toMatchObject({
+      stage: "kept",
+      disks: ["local-lvm:vm-100-disk-0"],
+    });
+  }));
