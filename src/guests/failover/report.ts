@@ -91,7 +91,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
 function snapshotWarnings({ kept }: Failover): string[] {
   return [...new Set(kept.flatMap(({ snapshot }) => snapshot ?? []))].flatMap((name) =>
     wrap(
-      `Delete these changes before you delete the guest's snapshot ${name}, on which they depend.`,
+      `Delete these changes before you delete the guest's snapshot ${name}, on which they depend. Otherwise Proxmox fails, and leaves the guest locked.`,
       "    ",
       "    ",
     ),

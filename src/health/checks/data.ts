@@ -75,11 +75,15 @@ function failedReplications({ members }: InspectedCluster): Finding[] {
           ? "There is no replica yet"
           : `The last successful sync was on ${utcTime(lastMs)} UTC`) +
         (error === "" ? "." : `. Error: ${error}`),
-      fix: runAdvice(
-        members,
-        target,
-        `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
-      ),
+      // Proxmox advises deleting that volume, but it may be a disk that a failover has left behind.
+      fix: error.includes("No common base snapshot")
+        ? `do not delete that volume on ${target}, because it may be the only copy of another disk. ` +
+          "Set it aside there instead: zfs rename POOL/VOLUME POOL/kept-VOLUME"
+        : runAdvice(
+            members,
+            target,
+            `on ${name}, find the job with pvesr status, then run: pvesr run --id JOB --verbose`,
+          ),
     })),
   );
 }

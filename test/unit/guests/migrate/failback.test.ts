@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { forgetAdjustments } from "../../../../src/guests/failover/forget.ts";
+import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { migrateGuest, startGuest } from "../../../sim/programs/guests.ts";
 import { freezeServices, HA_RESOURCES } from "../../../sim/programs/ha.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";
@@ -198,6 +199,21 @@ describe("the failback", () => {
   });
 });
 
+it("the list names the guest's own snapshot on which saved data depends", async (sim) => {
+  await sim.addGuest("100", { replicas: ["pve2"] });
+  const volume = volumeOn(sim.node("pve1"), `${POOL}/vm-100-disk-0`);
+  const early = takeSnapshot(sim.node("pve1"), `${POOL}/vm-100-disk-0@early`);
+  editConfig(sim, (text) => `${text}\n[early]\n${text}`);
+  sim.write("100");
+  await sim.runJob("100-0");
+  // A rollback deletes the job's newer snapshot.
+  Object.assign(volume, { data: early.data, snapshots: [early] });
+  sim.write("100");
+  await failOverFrom(sim);
+  await bringBack(sim);
+  expect(await listed(sim)).toMatch(/before you delete the guest's snapshot early.* locked/);
+});
+
 describe("a guest that HA manages", () => {
   it("is restored before it starts, and is given back to HA", async (sim) => {
     await awayFromHome(sim, VM, { ha: true });
@@ -355,6 +371,31 @@ describe("the disk that was left out", () => {
     await failBack(sim);
     expect(configOf(sim)).not.toContain("scsi1");
   });
+
+  for (const hasSnapshot of [false, true]) {
+    it(`survives a later disk of its name${hasSnapshot ? " with its snapshot" : ""}, and doctor's advice sets it aside`, async (sim) => {
+      const write = await awayFromHome(sim);
+      const [pve1, pve2] = [sim.node("pve1"), sim.node("pve2")];
+      pve2.volumes.set(LEFT_DISK, { data: ["new"], snapshots: [] });
+      if (hasSnapshot) for (const node of [pve1, pve2]) takeSnapshot(node, `${LEFT_DISK}@before`);
+      editConfig(sim, (text) => `${text}scsi2: local-zfs:vm-100-disk-1,size=8G\n`);
+      expect(String(await errorOf(sim.runJob("100-0")))).toContain("No common base snapshot");
+      await expectRefusal(sim, "E_COPY_IN_THE_WAY", "pve3", (cluster) =>
+        migration(cluster, { target: "pve1", limitMbit: 100 }),
+      );
+      expect(sim.whereIs(write)).toEqual(["pve1:vm-100-disk-1"]);
+
+      const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+      expect(findings.find(({ id }) => id === "replication")?.fix).toMatch(
+        /^do not delete .* on pve1.* zfs rename/,
+      );
+      pve1.volumes.set(`${POOL}/kept-vm-100-disk-1`, volumeOn(pve1, LEFT_DISK));
+      pve1.volumes.delete(LEFT_DISK);
+      await sim.runJob("100-0");
+      await failBack(sim);
+      expect([stateOf(sim), sim.whereIs(write)]).toEqual(["running on pve1", ["pve1:kept-vm-100-disk-1"]]);
+    });
+  }
 
   it("stays listed if another disk has taken its slot", async (sim) => {
     const write = await awayFromHome(sim);
