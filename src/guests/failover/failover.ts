@@ -145,7 +145,10 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
     outcome: "taken over",
     ...result,
     guests: result.guests.filter(({ guest }) => !failed.has(guest)),
-    left: [...result.left, ...[...failed].map(([guest, error]) => ({ guest, why: reasonOf(error) }))],
+    left: [
+      ...result.left,
+      ...[...failed].map(([guest, error]) => ({ guest, why: `${reasonOf(error)} (${error.fix})` })),
+    ],
   };
 }
 

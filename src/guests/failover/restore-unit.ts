@@ -123,7 +123,8 @@ export async function readOutput(
     ["journalctl", "--no-pager", "--quiet", "-t", unitOf(record), "-o", "cat", "-n", String(lines)],
     { timeoutMs: 30_000 },
   );
-  return stdout.trim().split("\n").map(plain).join("\n");
+  // Proxmox quotes the whole command line of a program that has failed.
+  return plain(stdout.trim()).replace(/command '(\S+) .*' failed/g, "$1 failed");
 }
 
 /** Ends the restore if it is running, and forgets its result. */

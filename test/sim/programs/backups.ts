@@ -132,7 +132,7 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
   if (vault?.isCorrupt) {
     node.running.delete(id);
     node.write(path, backup.isVm ? config : undefined);
-    throw new Exit("wrong checksum in chunk 7", 255);
+    throw new Exit("command 'zstd -q -d' failed: wrong checksum", 255);
   }
   node.write(path, optionOf(args, "onboot") === "0" ? config.replace("onboot: 1", "onboot: 0") : config);
   return "";

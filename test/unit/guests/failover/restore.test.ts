@@ -186,7 +186,10 @@ describe("a failover from a backup", () => {
         vault.isCorrupt = true;
         await sim.crash("pve1");
         const { guests, left } = await sim.run("pve2", failover());
-        expect([guests, left[0]?.why]).toEqual([[], expect.stringContaining("wrong checksum")]);
+        expect([guests, left[0]?.why]).toEqual([
+          [],
+          expect.stringMatching(/zstd failed: wrong checksum \(.*again/),
+        ]);
         expect(configOf(sim)).toEqual(original);
         expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
         expect(volumesOn(sim, "pve2")).toEqual(foreign);
