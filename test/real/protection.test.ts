@@ -77,7 +77,9 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     lab = await twoHouses("proof-protection", "pve9");
     // The files of a subvolume exist only in the lab's kernel, so LXC gets a directory of that name.
     for (const host of BOTH) await lab.sh(host, containerRoot(`/${SUBVOL}`));
-    await lab.sh("pve2", containerRoot(`/${DATA}/subvol-999999000-rehearsal-0`));
+    // A clone gets the second VMID if the previous clone is still in the list of guests.
+    for (const id of [999_999_000, 999_999_001])
+      await lab.sh("pve2", containerRoot(`/${DATA}/subvol-${id}-rehearsal-0`));
     await lab.sh(
       "pve1",
       `set -e; ip link add vmbr0 up type bridge; ip link add vmbr1 up type bridge
