@@ -3,10 +3,11 @@ import { formatGuests, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped, stopAsked } from "../../host/interrupt.ts";
-import { poll } from "../../host/run.ts";
+import { poll, waitFor } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { allVolumesOf, isSet, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
@@ -332,6 +333,8 @@ async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): 
       await destroy();
   }
   await editConfig(host, clone, `delete guest ${clone.id}`, () => undefined);
+  // The list of guests lags by up to a second, and the next clone would get another VMID by chance.
+  await waitFor(5_000, 200, async () => !(await readGuestNumbers(cluster.here)).has(clone.id));
 }
 
 async function editConfig(host: Host, clone: GuestSetup, what: string, update: TextUpdate): Promise<void> {

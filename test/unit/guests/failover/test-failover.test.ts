@@ -182,3 +182,19 @@ describe("a hookscript", () => {
       expect([node.running.size, node.volumes.has("rpool/data/vm-100-disk-0")]).toEqual([0, true]);
     }));
 });
+
+test("each clone gets the same VMID, although the list of guests lags behind a deletion", () =>
+  simulate({}, async (sim) => {
+    for (const id of ["100", "101"]) await sim.addGuest(id, { replicas: ["pve2"] });
+    const node = sim.node("pve2");
+    const read = node.read.bind(node);
+    let listed = { text: "", untilMs: 0 };
+    node.read = (path) => {
+      const text = read(path);
+      if (path !== "/etc/pve/.vmlist") return text;
+      if (text?.includes("999999000")) listed = { text, untilMs: sim.clock.now() + 1_000 };
+      return sim.clock.now() < listed.untilMs ? listed.text : text;
+    };
+    await sim.run("pve2", rehearse());
+    expect(sim.logged(/qm start/)).toEqual(Array(2).fill("pve2: qm start 999999000"));
+  }));
