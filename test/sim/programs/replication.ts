@@ -193,7 +193,9 @@ function baseOf(
       (name.startsWith("__replicate_") || config.includes(`\n[${name}]`)) &&
       replica.snapshots.some((one) => one.name === name && one.guid === guid),
   );
-  const base = common.find(({ name }) => name === last) ?? common.at(-1);
+  const parent = /^parent: (.+)$/m.exec(config.split("\n[")[0] ?? "")?.[1];
+  const named = (wanted: string | undefined) => common.find(({ name }) => name === wanted);
+  const base = named(last) ?? named(parent) ?? common.at(-1);
   if (!base) throw new Exit(`No common base snapshot on volume(s) ${dataset}`);
   return base.name;
 }
