@@ -1,11 +1,13 @@
 import type { Cluster } from "../../pve/cluster.ts";
+import { allVolumesOf, type GuestConfig } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { leftOutOn, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
 import { datasetOf, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
 import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
-import type { Datasets } from "../../pve/zfs/datasets.ts";
+import type { Datasets, Snapshot } from "../../pve/zfs/datasets.ts";
+import { isPin } from "./pins.ts";
 import { isOfJob } from "./unreplicated.ts";
 
 /*
@@ -25,22 +27,62 @@ export async function readLeftVolumes(
 }
 
 async function readLeftDatasets(config: ClusterConfig, guest: string, node: string): Promise<string[]> {
-  const volumes = await readLeftVolumes(config, guest, node);
-  return volumes.flatMap((volid) => datasetOf(storageOf(config.storages, volid), volid) ?? []);
+  return datasetsOf(config, await readLeftVolumes(config, guest, node));
+}
+
+function datasetsOf({ storages }: ClusterConfig, volids: readonly string[]): string[] {
+  return volids.flatMap((volid) => datasetOf(storageOf(storages, volid), volid) ?? []);
 }
 
 /**
- * A job deletes a volume on its target that has one of its snapshots and is not in the guest's configuration
- * (docs/facts/zfs.md#a-lost-host). This deletes those snapshots instead, which leaves the disk's content as it is.
+ * Leaves no snapshot on the left disks that a job would recognise (docs/facts/zfs.md#a-lost-host). Their content stays as
+ * it is. Unlike a hold, this needs no record and no release, so it outlasts `--forget` and tailmox itself.
+ *
+ * - A job deletes a volume that has one of its snapshots and is not in the guest's configuration, so those are deleted.
+ * - Once an old replica of the disk is attached on another node, a job would roll the disk back to a snapshot of the
+ *   guest that both have. Those are renamed until the failback.
  */
 export async function protectLeftDisks(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
   const names = await readLeftDatasets(config, guest, node.name);
   for (const { name, snapshots } of (await node.zfs.datasets(names)).values()) {
-    const ofJobs = snapshots.filter((one) => names.includes(name) && isOfJob(one) && !one.isHeld);
+    if (!names.includes(name)) continue;
+    const ofJobs = snapshots.filter((one) => isOfJob(one) && !one.isHeld);
     await node.zfs.destroySnapshots(
       name,
       ofJobs.map((one) => one.name),
     );
+    // No snapshot of a guest can have a colon in its name. The GUID tells apart two that had the same name.
+    for (const one of snapshots.filter(mayBeOfGuest))
+      await node.zfs.rename(`${name}@${one.name}`, `${name}@${RENAMED}${one.guid}:${one.name}`);
+  }
+}
+
+const RENAMED = "tailmox-left-";
+
+/** The name decides, because the configuration may get a snapshot with that name at any time. */
+function mayBeOfGuest(snapshot: Snapshot): boolean {
+  return /^[a-z][\w-]*$/i.test(snapshot.name) && !isPin(snapshot);
+}
+
+/** Gives the snapshots their names back on the disks that a guest on this node has again. It can be repeated. */
+export async function restoreSnapshotNames(
+  config: ClusterConfig,
+  guest: GuestConfig,
+  node: PveNode,
+): Promise<void> {
+  const names = datasetsOf(
+    config,
+    allVolumesOf(guest).map(({ volid }) => volid),
+  );
+  for (const { name, snapshots } of (await node.zfs.datasets(names)).values()) {
+    if (!names.includes(name)) continue;
+    const taken = new Set(snapshots.map((one) => one.name));
+    for (const one of snapshots.toReversed()) {
+      const original = one.name.startsWith(RENAMED) ? one.name.split(":")[1] : undefined;
+      if (original === undefined || taken.has(original)) continue;
+      await node.zfs.rename(`${name}@${one.name}`, `${name}@${original}`);
+      taken.add(original);
+    }
   }
 }
 

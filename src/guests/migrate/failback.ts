@@ -28,6 +28,7 @@ import {
   readAdjustments,
   type SettingChange,
 } from "../../pve/state/adjustments.ts";
+import { restoreSnapshotNames } from "../failover/left-disks.ts";
 import { editRecords } from "../failover/records.ts";
 
 export interface Failback {
@@ -115,6 +116,8 @@ export async function endFailback(
   if (!failback) return;
   const config = await cluster.config();
   const guest = await readOn(target, config, id);
+  // Until now the guest might have gone back without its disks, which would then have been unprotected.
+  await restoreSnapshotNames(config, guest, target);
   if (originOf(await readAdjustments(cluster.here), guest) === target.name) {
     await editRecords(cluster, `record the failback of guest ${id}`, ({ takeovers }) => ({
       takeovers: takeovers.map((one) =>
