@@ -1,8 +1,24 @@
 import type { Cluster } from "../../pve/cluster.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import type { RestoreRecord } from "../../pve/state/restores.ts";
 import { readFailovers } from "./records.ts";
 import { attachDisks, discardRestore, readRestores } from "./restore.ts";
 import { isLive, startLive } from "./restore-live.ts";
+
+/** The restore from which a guest has yet to start on its present node. One of an earlier failover may be on record too. */
+export async function readOwnRestore(
+  cluster: Cluster,
+  { id, home }: GuestSetup,
+): Promise<RestoreRecord | undefined> {
+  const own = (await readRestores(cluster)).filter(
+    (one) => one.guest === id && one.node === home && !one.isTest,
+  );
+  if (own.length === 0) return undefined;
+  const waiting = (await readFailovers(cluster.here)).filter((one) => one.guest === id && one.mustStart);
+  return own.findLast(({ from, backup }) =>
+    waiting.some((one) => one.lost === from && one.backup === backup),
+  );
+}
 
 /**
  * Gives a guest that has been reassigned its restored disks, or begins its live restore. It does nothing for a guest that
@@ -13,13 +29,8 @@ export async function finishRestore(
   guest: GuestSetup,
   onProgress: (message: string) => void,
 ): Promise<void> {
-  const record = (await readRestores(cluster)).find(
-    (one) => one.guest === guest.id && one.node === guest.home && !one.isTest,
-  );
+  const record = await readOwnRestore(cluster, guest);
   if (!record || !(record.disks ?? record.live)) return;
-  const failovers = await readFailovers(cluster.here);
-  if (!failovers.some((one) => one.guest === guest.id && one.mustStart && one.backup === record.backup))
-    return;
   if (isLive(record)) return startLive(cluster, record, onProgress);
   // A guest that runs has its disks, even if somebody has restored them by hand.
   if (!(await cluster.guests.isRunning(await cluster.node(guest.home), guest)))

@@ -11,7 +11,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { movePveFile, type TextUpdate, updatePveFile } from "../../pve/files/write.ts";
 import { liveRestoreCommand } from "../../pve/guests/backup-restore.ts";
-import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { disksOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { endedWell, listTasks } from "../../pve/guests/qm.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
@@ -70,8 +70,9 @@ export async function startLive(
     await startUnit(host, record, liveRestoreCommand(record));
   }
   const unit = await followUnit(host, record, onProgress, () => cluster.guests.isRunning(host, guest));
-  if (unit.state === "running") await putBackFirewall(host, record);
-  else await finishLive(cluster, record, onProgress);
+  if (unit.state !== "running") return finishLive(cluster, record, onProgress);
+  await putBackFirewall(host, record);
+  await putRecord(cluster, record, { ...record, live: { ...record.live, isFirewallBack: true } });
 }
 
 /** Waits for the end of the restore. If it has failed, the guest returns to its own node. Throws E_RESTORE. */
@@ -84,14 +85,27 @@ export async function finishLive(
   const guest = { id: record.guest, tool: record.tool };
   const path = configPath(guest, host.name);
   const { state } = await followUnit(host, record, onProgress);
-  if (state === "done" || (await isInUse(cluster, host, record, state))) {
+  const outcome = state === "done" ? "complete" : await readOutcome(cluster, host, record, state);
+  if (outcome !== "failed") {
     await putBackFirewall(host, record);
     const notes = record.live.config.match(NOTES)?.[0] ?? "";
     await edit(host, path, `put back the notes of guest ${guest.id}`, (text) =>
       text?.replace(NOTES, () => notes),
     );
     await putRecord(cluster, record, undefined);
-    return removeUnit(host, record);
+    await removeUnit(host, record);
+    if (outcome === "complete") return;
+    throw new UserError(
+      "E_RESTORE",
+      `the live restore of guest ${guest.id} failed, but the VM has been used since`,
+      {
+        likely:
+          "somebody or a reboot has started it, possibly on incomplete disks, so tailmox has deleted nothing",
+        fix:
+          `unless you have replaced its disks, save what you need from it, and then on ${host.name}: ` +
+          `qm stop ${guest.id}; qmrestore ${record.backup} ${guest.id} --storage ${record.storage} --force 1`,
+      },
+    );
   }
   const output = state === "failed" ? await readOutput(host, record, 4) : `${host.name} was restarted`;
   await freeRestored(host, record);
@@ -117,28 +131,38 @@ export async function finishLive(
 const NOTES = /^(?:#.*\n)*/;
 
 /**
- * Whether the disks may hold new data although the unit reports no success: the restore ended before a reboot, or somebody
- * has restored the guest by hand. Without a trace of a failure, they count as in use.
+ * Judges a restore whose unit reports no success. It is complete if it ended before a reboot, if somebody has restored the
+ * guest by hand, or if there is no trace of a failure. The disks of one that "failed" may be deleted. They are "used" if
+ * they may hold new data. Throws E_RESTORE during a restore by hand.
  */
-async function isInUse(cluster: Cluster, host: Host, record: LiveRecord, state: string): Promise<boolean> {
+async function readOutcome(cluster: Cluster, host: Host, record: LiveRecord, state: string) {
   const guest = { id: record.guest, tool: record.tool };
-  if (await cluster.guests.isRunning(host, guest)) return true;
+  const { emptiedS = 0 } = record.live;
   // The margin allows for the clocks of two nodes.
-  const since = (record.live.emptiedS ?? 0) - 60;
-  const tasks = await listTasks(host, host.name, "qmrestore", since, ["--vmid", guest.id]);
-  if (tasks.some(({ status = "" }) => endedWell(status))) return true;
-  const { settings } = parseGuestConfig((await readPveFile(host, configPath(guest, host.name))) ?? "");
-  return state === "absent" && tasks.length === 0 && settings.get("lock") !== "create";
+  const tasksOf = (type: string) => listTasks(host, host.name, type, emptiedS - 60, ["--vmid", guest.id]);
+  const isGood = ({ status = "" }: { status?: string | undefined }) => endedWell(status);
+  const restores = await tasksOf("qmrestore");
+  if (restores.some(({ status }) => status === "RUNNING")) {
+    throw new UserError("E_RESTORE", `another restore of guest ${guest.id} is running on ${host.name}`, {
+      likely: "somebody has started it by hand",
+      fix: "wait for it to end, then run the same command again",
+    });
+  }
+  if (restores.some(isGood)) return "complete";
+  const config = parseGuestConfig((await readPveFile(host, configPath(guest, host.name))) ?? "");
+  // The task list keeps only the newest tasks, so after some time it shows neither the restore nor a start.
+  if (restores.length === 0 && config.settings.get("lock") !== "create") {
+    if (state === "absent") return "complete";
+    if (disksOf(config).length > 0) return "used";
+  }
+  const isUsed = (await cluster.guests.isRunning(host, guest)) || (await tasksOf("qmstart")).some(isGood);
+  return isUsed ? "used" : "failed";
 }
 
 /** qmrestore replaces the guest's firewall rules by those in the backup. */
-function putBackFirewall(host: Host, { guest, live }: LiveRecord): Promise<void> {
-  return edit(
-    host,
-    firewallPath(guest),
-    `put back the firewall rules of guest ${guest}`,
-    () => live.firewall,
-  );
+async function putBackFirewall(host: Host, { guest, live }: LiveRecord): Promise<void> {
+  if (live.isFirewallBack) return;
+  await edit(host, firewallPath(guest), `put back the firewall rules of guest ${guest}`, () => live.firewall);
 }
 
 async function edit(host: Host, path: string, what: string, update: TextUpdate): Promise<void> {

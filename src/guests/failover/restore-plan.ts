@@ -8,7 +8,7 @@ import type { Left, Placed } from "../../pve/guests/assess.ts";
 import type { Adjustment } from "../../pve/guests/assessment.ts";
 import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
 import { type Backup, backedUpDisks, type NodeBackups, readBackups } from "../../pve/guests/backups.ts";
-import { disksOf, type Settings, snapshotNames } from "../../pve/guests/config.ts";
+import { disksOf, isCloudInit, type Settings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listVolumes } from "../../pve/guests/storage.ts";
 import { RESTORES_STATE, type RestoreTiming } from "../../pve/state/restores.ts";
@@ -79,11 +79,13 @@ export async function planRestores(
       continue;
     }
     taken.set(`${node} ${storageId}`, takenBytes + needBytes);
-    const disks = await disksToRestore(await cluster.node(node), one);
+    const host = await cluster.node(node);
+    const disks = await disksToRestore(host, one);
     const timing = timings?.find(
       (last) => last.guest === guest.id && last.node === node && last.source === backup.storage.id,
     );
-    restores.push({ guest, node, backup, storageId, disks, isLive: canRestoreLive(one, disks), timing });
+    const isLive = canRestoreLive(one, disks) && !(await hasCloudInitDrive(host, one, storageId));
+    restores.push({ guest, node, backup, storageId, disks, isLive, timing });
   }
   return { restores, left };
 }
@@ -107,13 +109,22 @@ function canRestoreLive({ guest, backup, adjustments }: Wanted, disks: Restore["
   if (guest.ha !== undefined) return false;
   const saved = savedDisks(backup.config).map(({ slot }) => slot);
   const restored = new Map(backup.config.settings);
-  for (const { slot } of disksOf(backup.config)) if (!saved.includes(slot)) restored.delete(slot);
+  // The restore drops only the disks with backup=0. An EFI disk that the backup lacks keeps its old volume.
+  for (const { slot, options } of disksOf(backup.config))
+    if (options.has("backup") && !saved.includes(slot)) restored.delete(slot);
   const wanted = new Map(guest.settings);
   for (const { key, value } of adjustments) {
     if (value === undefined) wanted.delete(key);
     else wanted.set(key, value);
   }
   return disks.size === saved.length && differingKeys(wanted, restored).length === 0;
+}
+
+/** A cloud-init drive has a fixed name, so a live restore fails every time if the storage may have that one already. */
+async function hasCloudInitDrive(host: Reader, { guest, node }: Wanted, storageId: string): Promise<boolean> {
+  if (!volumesOf(guest).some(isCloudInit)) return false;
+  const volumes = await listVolumes(host, node, storageId);
+  return typeof volumes === "string" || [...volumes].some((one) => one.includes(`vm-${guest.id}-cloudinit`));
 }
 
 /** Leaves out the keys that a backup does not contain, or that every restore changes. */
@@ -152,7 +163,7 @@ export function restoreRemarks(restore: Restore): string[] {
       : []),
     ...(backup.isPbs && guest.tool === "qm" && !isLive
       ? [
-          `it is not restored live, because ${guest.ha ? "HA manages it" : "that would boot the backup's configuration"}`,
+          `it is not restored live, because ${guest.ha ? "HA manages it" : "that would not give it the configuration and the disks that it needs"}`,
         ]
       : []),
     ...(snapshots.length > 0

@@ -84,9 +84,12 @@ function waitForLive(cluster: Cluster, id: string): Step {
     usually: "the VM runs meanwhile",
     optional: id,
     do: async (_, onProgress) => {
-      const own = (await readRestores(cluster)).filter(isLive).filter(({ guest }) => guest === id);
-      for (const record of own)
-        if (record.live.emptiedS !== undefined) await finishLive(cluster, record, onProgress);
+      const { homes } = await cluster.config();
+      // A record for another node is left from an earlier failover.
+      const record = (await readRestores(cluster))
+        .filter(isLive)
+        .find(({ guest, node }) => guest === id && node === homes.get(id));
+      if (record?.live.emptiedS !== undefined) await finishLive(cluster, record, onProgress);
       return "complete";
     },
   };

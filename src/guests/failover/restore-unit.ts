@@ -1,4 +1,4 @@
-/** Runs qmrestore or pct restore in a unit of its own, so that hours of work survive tailmox and its SSH session. */
+/** Runs a restore in a unit of its own, so that hours of work survive tailmox and its SSH session. */
 
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
@@ -14,19 +14,12 @@ function unitOf({ vmid }: Pick<RestoreRecord, "vmid">): string {
   return `tailmox-restore-${vmid}`;
 }
 
-/** `afterwards` runs in the unit once the restore has succeeded. */
-export async function startUnit(
-  host: Host,
-  record: RestoreRecord,
-  argv: Argv,
-  afterwards?: Argv,
-): Promise<void> {
+export async function startUnit(host: Host, record: RestoreRecord, argv: Argv): Promise<void> {
   const unit = unitOf(record);
   const properties = [
     // The result has to stay readable for a run that resumes later.
     "RemainAfterExit=yes",
     `SyslogIdentifier=${unit}`,
-    ...(afterwards ? [`ExecStartPost=${afterwards.join(" ")}`] : []),
     // The VM of a live restore must outlive the unit.
     ...(record.live ? ["KillMode=process"] : []),
   ];

@@ -16,7 +16,7 @@ import { commandFailed, runOrThrow } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import { listOwned, spareRestoreCommands } from "../../pve/guests/backup-restore.ts";
+import { listOwned, spareRestoreCommand } from "../../pve/guests/backup-restore.ts";
 import {
   allVolumesOf,
   type GuestVolume,
@@ -101,7 +101,12 @@ export async function restoreDisks(
     await discardRestore(cluster, record);
     record = undefined;
   }
-  if (record?.disks) return record;
+  if (record?.disks) {
+    // The plan may need other disks by now, for example because a shared storage is reachable again.
+    const renamed = { ...record, disks: await nameDisks(cluster, host, restore, record) };
+    await putRecord(cluster, record, renamed);
+    return renamed;
+  }
   record ??= await begin(cluster, host, restore, isTest);
   const isBack = async () => !isTest && (await cluster.isOnline(guest.home));
   const { state, tookMs } = await followUnit(host, record, onProgress, isBack);
@@ -152,7 +157,7 @@ async function begin(
   const record = await newRecord(host, restore, String(number), isTest);
   await removeUnit(host, record);
   await putRecord(cluster, record, record);
-  await startUnit(host, record, ...spareRestoreCommands(record, isSet(restore.guest, "unprivileged")));
+  await startUnit(host, record, spareRestoreCommand(record, isSet(restore.guest, "unprivileged")));
   return record;
 }
 

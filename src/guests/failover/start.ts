@@ -23,7 +23,7 @@ import {
 } from "./outdated.ts";
 import { pin, pinGuests } from "./pins.ts";
 import { readFailovers, UNDO, updateFailovers } from "./records.ts";
-import { finishRestore } from "./restore-finish.ts";
+import { finishRestore, readOwnRestore } from "./restore-finish.ts";
 
 /** Why each guest has failed so far, by VMID. */
 type Failures = Map<string, string>;
@@ -169,6 +169,8 @@ async function prepare(
 }
 
 async function start(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void> {
+  // A live restore starts its VM itself. If it has just failed, a start would boot the incomplete disks.
+  if ((await readOwnRestore(cluster, guest))?.live) return;
   if (hasBreakableLock(guest)) await cluster.guests.unlock(node, guest);
   const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);
   // Asking Proxmox costs another start of Perl, so it only decides the doubtful cases.

@@ -7,23 +7,18 @@ import type { RestoreRecord } from "../state/restores.ts";
 import { volumeName } from "./storage.ts";
 
 /**
- * The command that restores under a spare VMID, and the one that has to follow it. The spare guest has the real one's
- * addresses, so it must not start at boot. `isUnprivileged` decides who owns a container's files, and so has to match the
- * configuration that will run them.
+ * The command that restores under a spare VMID. The spare guest has the real one's addresses, so its configuration must
+ * never say that it starts at boot. `qm create --archive` is qmrestore with settings that override the backup's.
+ * `isUnprivileged` decides who owns a container's files, and so has to match the configuration that will run them.
  */
-export function spareRestoreCommands(
+export function spareRestoreCommand(
   { tool, vmid, backup, storage }: RestoreRecord,
   isUnprivileged: boolean,
-): readonly [Argv, Argv?] {
-  const harmless = ["--onboot", "0", "--protection", "0"];
-  if (tool === "qm") {
-    return [
-      ["qmrestore", backup, vmid, "--storage", storage],
-      ["/usr/sbin/qm", "set", vmid, ...harmless],
-    ];
-  }
-  const unprivileged = ["--unprivileged", isUnprivileged ? "1" : "0"];
-  return [["pct", "restore", vmid, backup, "--storage", storage, ...harmless, ...unprivileged]];
+): Argv {
+  const options = ["--storage", storage, "--onboot", "0", "--protection", "0"];
+  return tool === "qm"
+    ? ["qm", "create", vmid, "--archive", backup, ...options]
+    : ["pct", "restore", vmid, backup, ...options, "--unprivileged", isUnprivileged ? "1" : "0"];
 }
 
 /** It deletes the disks that the VM's configuration names. */

@@ -6,7 +6,7 @@ import { lastLines, size } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
 import { listOf } from "../files/section-file.ts";
-import { disksOf, type GuestConfig, isSet } from "./config.ts";
+import { disksOf, type GuestConfig, isSet, volumesOf } from "./config.ts";
 import { sizeOf } from "./disk-size.ts";
 import type { GuestSetup } from "./guest.ts";
 
@@ -100,9 +100,13 @@ export function tooLittleSpace(
   );
 }
 
-/** The disks that vzdump includes. A VM's disks are included by default, but a container's mount points are not. */
+/**
+ * The disks that vzdump includes. A VM's disks are included by default, even a device that is marked as shared, but a
+ * container's mount points are not.
+ */
 export function savedDisks(config: Pick<GuestConfig, "settings">) {
-  return disksOf(config).filter(({ slot, role, storageId, options }) => {
+  return volumesOf(config).filter(({ slot, role, storageId, options, isCdrom }) => {
+    if (isCdrom || role === "unused" || role === "memory") return false;
     const isMarked = isSet({ settings: options }, "backup");
     if (role === "mount") return slot === "rootfs" || (storageId !== undefined && isMarked);
     if (slot.startsWith("efidisk")) return config.settings.get("bios") === "ovmf";

@@ -33,6 +33,8 @@ const restoreJson = z.object({
       firewall: z.string().optional(),
       /** When the configuration on `node` was emptied for the restore, in seconds since 1970. */
       emptiedS: z.number().optional(),
+      /** The rules have been put back, so whatever the file says now is the owner's. */
+      isFirewallBack: z.boolean().optional(),
     })
     .optional(),
 });

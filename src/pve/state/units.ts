@@ -135,7 +135,7 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
   },
   {
     names: ["tailmox-restore-VMID.service"],
-    purpose: "Runs `qmrestore` or `pct restore`, and keeps its result until tailmox has read it.",
+    purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",
     createdBy: "`failover`, for a guest that is restored from a backup",
   },
   {

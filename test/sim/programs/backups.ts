@@ -9,6 +9,7 @@ import { POOL } from "./zfs.ts";
  */
 
 export const RESTORE_MS = 120_000;
+export const RESCAN_MS = 10_000;
 
 interface SimBackup {
   readonly volid: string;
@@ -58,6 +59,7 @@ export function backUp(sim: Simulator, id: string): void {
   const volumes = disksOn(node, id);
   const disks = lines.flatMap(([line, key = ""], index) => {
     const isSaved = key.startsWith("mp") ? line.includes("backup=1") : !/backup=0|cloudinit/.test(line);
+    if (key === "efidisk0" && !config.includes("bios: ovmf")) return [];
     return isSaved ? [[key, volumes[index]?.data ?? []] as const] : [];
   });
   vaults.get(sim)?.backups.push({
@@ -106,11 +108,13 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
     /^(\w+): (?:local-zfs|local-lvm|shared):([\w-]+)(.*)/gm,
     (line, key, old, rest) => {
       const isCloudInit = old.endsWith("cloudinit");
-      if (backup.isVm && !backup.disks.has(key) && !isCloudInit) return `#${line}`;
+      if (backup.isVm && !backup.disks.has(key) && !isCloudInit)
+        return line.includes("backup=0") ? `#${line}` : line;
       let number = 0;
       const prefix = `${storage}:${!backup.isVm && storage === "local-zfs" ? "subvol" : "vm"}-${id}-`;
       while (node.volumes.has(pathOf(`${prefix}disk-${number}`))) number += 1;
       const made = prefix + (isCloudInit ? "cloudinit" : `disk-${number}`);
+      if (node.volumes.has(pathOf(made))) throw new Exit(`${made} already exists`, 255);
       node.volumes.set(pathOf(made), { data: backup.disks.get(key) ?? ["empty"], snapshots: [] });
       return `${key}: ${made}${rest}`;
     },
@@ -135,6 +139,8 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
     throw new Exit("command 'zstd -q -d' failed: wrong checksum", 255);
   }
   node.write(path, optionOf(args, "onboot") === "0" ? config.replace("onboot: 1", "onboot: 0") : config);
+  // With the configuration written, the restore of a VM still scans every storage for its volumes.
+  if (backup.isVm && !optionOf(args, "live-restore")) await sleep(RESCAN_MS);
   return "";
 }
 
@@ -184,6 +190,10 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
 
 export const overrides: Record<string, Program> = {
   qmrestore: (call) => restore(call, call.args[0] ?? "", call.args[1] ?? ""),
+  qm(call) {
+    const archive = call.args[0] === "create" ? optionOf(call.args, "archive") : undefined;
+    return archive && restore(call, archive, call.args[1] ?? "");
+  },
   pct: (call) =>
     call.args[0] === "restore" ? restore(call, call.args[2] ?? "", call.args[1] ?? "") : undefined,
   pvesh({ world, args }) {
@@ -223,10 +233,8 @@ export const overrides: Record<string, Program> = {
     if (units.has(name)) throw new Exit(`Unit ${name}.service was already loaded`);
     const unit: RestoreUnit = { state: "activating", output: "", process: node.startProcess() };
     units.set(name, unit);
-    const afterwards = args.flatMap((arg) => /ExecStartPost=(.*)/.exec(arg)?.[1]?.split(" ") ?? []);
     const work = async () => {
       await world.exec(node, unit.process, args.slice(args.indexOf("--") + 1));
-      if (afterwards.length > 0) await world.exec(node, unit.process, afterwards);
       unit.state = "active";
     };
     work().catch((error: unknown) => {

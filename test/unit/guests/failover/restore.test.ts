@@ -1,61 +1,21 @@
 import { describe, expect, test } from "bun:test";
-import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
-import { testFailover } from "../../../../src/guests/failover/test-failover.ts";
 import { addBackupStorage, addThinGuest, backUp, RESTORE_MS } from "../../../sim/programs/backups.ts";
-import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
-import { before, failing, failover, OPTIONS, records } from "./on-simulator.ts";
-
-const LAYOUT = { nodes: 2, qdevice: true };
-const FIREWALL = "/etc/pve/firewall/100.fw";
-const KINDS = [
-  ["a VM from a file", "vm", "nfs"],
-  ["a container", "ct", "nfs"],
-  ["a VM live", "vm", "pbs"],
-] as const;
-
-/** Guest 100 writes once before its backup and once after it. Its firewall rules change in between. */
-async function backedUp(sim: Simulator, kind: "vm" | "ct" = "vm", type: "nfs" | "pbs" = "nfs", config = "") {
-  const vault = addBackupStorage(sim, type);
-  await addThinGuest(sim, "100", kind, config);
-  const [saved] = sim.write("100");
-  sim.node("pve1").write(FIREWALL, "old rules\n");
-  backUp(sim, "100");
-  await sim.wait(60_000);
-  sim.node("pve1").write(FIREWALL, "new rules\n");
-  const [unsaved] = sim.write("100");
-  return { vault, saved, unsaved };
-}
-
-function configOf(sim: Simulator, id = "100") {
-  const { node, path = "" } = sim.node("pve2").db.guests.get(id) ?? {};
-  return { node, text: sim.node("pve2").read(path) ?? "" };
-}
-
-function editConfig(sim: Simulator, edit: (text: string) => string): void {
-  sim.node("pve1").write(sim.node("pve1").db.guests.get("100")?.path ?? "", edit(configOf(sim).text));
-}
-
-const volumesOn = (sim: Simulator, name: string) => [...sim.node(name).volumes.keys()].sort();
-const openDisks = (sim: Simulator) =>
-  sim
-    .node("pve2")
-    .running.get("100")
-    ?.map(({ data }) => data.at(-1));
-const said = (sim: Simulator) => sim.output.join("\n");
-
-/** No spare guest, no volume or firewall file of one, and no unfinished record. */
-function expectNoLeftovers(sim: Simulator): void {
-  const node = sim.node("pve2");
-  expect([...node.find("/etc/pve"), ...node.volumes.keys()].filter((name) => /999998/.test(name))).toEqual(
-    [],
-  );
-  expect(node.read("/etc/pve/tailmox-restores.json") ?? "").not.toContain('"vmid"');
-}
-
-const rehearse =
-  (options: Partial<FailoverOptions> = {}): Work<Awaited<ReturnType<typeof testFailover>>> =>
-  (cluster, ui) =>
-    testFailover(cluster, { ...OPTIONS, ...options, waitMs: 60_000 }, ui);
+import { killAtEachChange, simulate } from "../../../sim/simulator.ts";
+import {
+  backedUp,
+  configOf,
+  editConfig,
+  expectNoLeftovers,
+  FIREWALL,
+  KINDS,
+  LAYOUT,
+  openDisks,
+  rehearse,
+  said,
+  volumesOn,
+  whenLiveVmRuns,
+} from "./backed-up.ts";
+import { before, failing, failover, records } from "./on-simulator.ts";
 
 describe("a failover from a backup", () => {
   test.each(KINDS)(
@@ -71,7 +31,7 @@ describe("a failover from a backup", () => {
         expect(configOf(sim).text).toContain("onboot: 1");
         expect(configOf(sim).text).not.toContain("lock");
         expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
-        expect(sim.logged(/systemd-run.* (?:qmrestore|pct restore) /)).toHaveLength(1);
+        expect(sim.logged(/systemd-run.* (?:qmrestore|qm create|pct restore) /)).toHaveLength(1);
         expect(sim.whereIs(unsaved)).toHaveLength(1);
         expectNoLeftovers(sim);
       });
@@ -172,7 +132,7 @@ describe("a failover from a backup", () => {
       vault.freeBytes = 0;
       await sim.run("pve2", failover());
       expect(sim.runningOn("100")).toEqual(["pve2"]);
-      expect(sim.logged(/systemd-run.* qmrestore /)).toHaveLength(1);
+      expect(sim.logged(/systemd-run.* qm create /)).toHaveLength(1);
     }));
 
   test.each(KINDS)(
@@ -208,7 +168,7 @@ describe("a failover from a backup", () => {
       await sim.crash("pve1");
       failing(sim, /qm start 102/);
       let runningMeanwhile: string[] = [];
-      before(sim, /qmrestore/, () => {
+      before(sim, /qm create/, () => {
         runningMeanwhile = sim.runningOn("101");
       });
       expect(await sim.run("pve2", failover()).catch((error: unknown) => error)).toMatchObject({
@@ -223,7 +183,7 @@ describe("a failover from a backup", () => {
       simulate(LAYOUT, async (sim) => {
         const { unsaved } = await backedUp(sim, kind);
         await sim.crash("pve1");
-        before(sim, /qmrestore|pct restore/, () => sim.node("pve1").boot());
+        before(sim, /qmrestore|qm create|pct restore/, () => sim.node("pve1").boot());
         expect((await sim.run("pve2", failover())).left[0]?.why).toContain("cancelled");
         await sim.wait(RESTORE_MS);
         expect(sim.node("pve1").running.get("100")?.[0]?.data.at(-1)).toBe(unsaved);
@@ -262,7 +222,7 @@ describe("a failover from a backup", () => {
     simulate(LAYOUT, async (sim) => {
       const { saved } = await backedUp(sim, kind, type);
       await sim.crash("pve1");
-      before(sim, /qmrestore|pct restore/, () =>
+      before(sim, /qmrestore|qm create|pct restore/, () =>
         sim.clock.after(RESTORE_MS / 2, () => sim.node("pve2").crash()),
       );
       await sim.run("pve2", failover()).catch(() => undefined);
@@ -280,7 +240,7 @@ describe("a failover from a backup", () => {
       const { vault, unsaved } = await backedUp(sim, "vm", "pbs");
       vault.isCorrupt = true;
       await sim.crash("pve1");
-      before(sim, /pve2: qm start 100/, () => sim.node("pve1").boot());
+      whenLiveVmRuns(sim, () => sim.node("pve1").boot());
       await sim.run("pve2", failover());
       await sim.wait(120_000);
       await sim.run("pve1", ({ guests, here }) => guests.start(here, { id: "100", tool: "qm" }));
@@ -301,7 +261,7 @@ describe("a failover from a backup", () => {
       await backedUp(sim, "vm", "pbs");
       await sim.crash("pve1");
       let repair: (() => void) | undefined;
-      before(sim, /pve2: qm start 100/, () => {
+      whenLiveVmRuns(sim, () => {
         repair = failing(sim, /systemctl show tailmox-restore/, 255);
       });
       await sim.run("pve2", failover());
