@@ -6,9 +6,8 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
-import { changeSettings } from "../../pve/state/adjustments.ts";
 import { readReplica } from "../replication/facts.ts";
-import { needsRestart, restoreSettings } from "./failback.ts";
+import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration } from "./plan.ts";
 import { outlastShutdown, shutDown } from "./shutdown.ts";
@@ -80,7 +79,7 @@ async function startOnTarget(
     const reverting = await restoreSettings(cluster, migration);
     const outcome = await startIt();
     if (outcome.state !== "off") return outcome;
-    await changeSettings(target, guest, `adjust the configuration of guest ${guest.id}`, () => reverting);
+    await revertSettings(cluster, migration, reverting);
   } catch (error) {
     failures.push(error);
   }

@@ -28,7 +28,7 @@ import {
   readAdjustments,
   type SettingChange,
 } from "../../pve/state/adjustments.ts";
-import { restoreSnapshotNames } from "../failover/left-disks.ts";
+import { protectLeftDisks, restoreSnapshotNames } from "../failover/left-disks.ts";
 import { editRecords } from "../failover/records.ts";
 
 export interface Failback {
@@ -100,12 +100,24 @@ export async function restoreSettings(
 ): Promise<SettingChange[]> {
   if (!failback?.changes.length) return [];
   const config = await cluster.config();
-  const guest = await readOn(target, config, id);
+  const guest = await readSetup(viewFrom(target, config, id), id);
   const open = leftOutOn(await readAdjustments(cluster.here), guest, target.name)?.changes ?? [];
   const planned = open.filter((one) => failback.changes.some((other) => Bun.deepEquals(one, other)));
   const changes = await withPresentDisks(config, target, planned);
   await changeSettings(target, guest, `restore the configuration of guest ${id}`, () => changes);
   return changes.map((one) => ({ ...one, value: presentValue(guest, one) }));
+}
+
+/** Makes the changes that `restoreSettings` has returned, which leaves the guest's disks behind again. */
+export async function revertSettings(
+  cluster: Cluster,
+  { guest, target }: Arrival,
+  changes: readonly SettingChange[],
+): Promise<void> {
+  await changeSettings(target, guest, `adjust the configuration of guest ${guest.id}`, () => changes);
+  // A replication run that began while the disks were attached has taken a snapshot of them, or is about to.
+  await cluster.replication.isIdle(target, guest.id, 10);
+  await protectLeftDisks(viewFrom(target, await cluster.config(), guest.id), guest.id, target);
 }
 
 /** Ends the records of a guest that is on the target, except for what it still lacks. */
@@ -115,7 +127,7 @@ export async function endFailback(
 ): Promise<void> {
   if (!failback) return;
   const config = await cluster.config();
-  const guest = await readOn(target, config, id);
+  const guest = await readSetup(viewFrom(target, config, id), id);
   // Until now the guest might have gone back without its disks, which would then have been unprotected.
   await restoreSnapshotNames(config, guest, target);
   if (originOf(await readAdjustments(cluster.here), guest) === target.name) {
@@ -131,8 +143,8 @@ export async function endFailback(
 }
 
 /** The list of guests may lag behind the migration, so the configuration is read where it must be by now. */
-function readOn(node: PveNode, config: ClusterConfig, id: string): Promise<GuestSetup> {
-  return readSetup({ ...config, here: node, homes: new Map([[id, node.name]]) }, id);
+function viewFrom(node: PveNode, config: ClusterConfig, id: string): ClusterConfig {
+  return { ...config, here: node, homes: new Map([[id, node.name]]) };
 }
 
 async function withPresentDisks(

@@ -133,3 +133,21 @@ describe("a left disk that shares a snapshot of the guest with its stale replica
     expect(kills).toBeGreaterThan(5);
   }, 60_000);
 });
+
+test("a left disk survives a job that ran while a failback tried in vain to start the guest with it", () =>
+  simulate({}, async (sim) => {
+    const [, write] = await addEquipped(sim, VM.replace("replicate=0,", ""));
+    sim.node("pve2").volumes.delete(LEFT_DISK);
+    await failOverFrom(sim);
+    await bringBack(sim);
+    sim.interceptors.push((line) => {
+      if (!line.startsWith("pve1: qm start")) return undefined;
+      // This is how a run begins.
+      if (configOf(sim)?.includes("scsi1"))
+        takeSnapshot(sim.node("pve1"), `${LEFT_DISK}@__replicate_100-0_${sim.seconds}__`);
+      return { exitCode: 1, stderr: "no stick" };
+    });
+    await errorOf(migrate(sim, { target: "pve1" }));
+    await sim.runJob("100-0");
+    expect([stateOf(sim), sim.whereIs(write)]).toEqual(["running on pve2", ["pve1:vm-100-disk-1"]]);
+  }));
