@@ -47,7 +47,7 @@ describeLab("a container without a replica fails over from its backup", () => {
     await lab.sh("pve2", "tailmox up --yes --password-file /root/passwords");
     await lab.sh(
       "pve1",
-      `${containerRoot(OLD_ROOT)}; cp -L /bin/true bin/
+      `${containerRoot(OLD_ROOT)}
       mkdir ${IMAGES}/subvol-120-disk-1.subvol; echo saved >${IMAGES}/subvol-120-disk-1.subvol/file
       pvesm set local --content backup,rootdir,images
       printf %s '${CONFIG}' >/etc/pve/lxc/120.conf

@@ -96,6 +96,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
         "pve1",
         `qm create ${id} --name guest${id} ${STARTABLE} --onboot 1 --scsi0 ${SMALL_DISK} ${options}`,
       );
+    await lab.sh("pve1", "qm snapshot 103 early");
     for (const id of ALL) await lab.sh("pve1", newJob(`${id}-0`, "pve2"));
     for (const host of BOTH) await makeBootable(lab, host);
   });
@@ -155,17 +156,18 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     await untilQuorate(lab);
     await untilSaved(lab);
     await makeBootable(lab, "pve1");
-    // With its original CPUs, this guest starts on no node.
-    await lab.sh("pve2", "qm stop 106");
-    await succeeds(lab, "pve1", `migrate ${ALL.join(" ")} pve1 --rate 80mbit`);
-    expect((await runningOn(lab, "pve1")).map(String)).toEqual(STARTING.filter((id) => id !== "120"));
+    await succeeds(lab, "pve1", `migrate ${ALL.join(" ")} pve1 --rate 80mbit --restart`);
+    expect((await runningOn(lab, "pve1")).map(String)).toEqual(VMS.map(([id]) => id));
     expect([await runningOn(lab, "pve2"), await hasContainer("pve1")]).toEqual([[], true]);
-    for (const id of ALL.filter((one) => one !== "104"))
+    for (const id of ALL.filter((one) => !["104", "106"].includes(one)))
       expect(await configOf("pve1", id)).toBe(originals.get(id) ?? "");
+    // With its original CPUs, it would start on no node.
+    expect(await configOf("pve1", "106")).not.toContain("cores: 512");
     // The snapshot and the new size belong to data that the replica never had.
     expect(await configOf("pve1", "104")).toContain("scsi1: local-zfs:vm-104-disk-1");
     for (const id of ALL) await lab.sh("pve1", `pvesr run --id ${id}-0`);
     for (const volume of UNREPLICATED)
       expect(await checksumOf(lab, "pve1", volume)).toBe(checksums.get(volume) ?? "");
+    await lab.sh("pve1", "qm delsnapshot 103 early");
   });
 });

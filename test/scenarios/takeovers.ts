@@ -40,10 +40,10 @@ export async function obeyShutdown({ sh }: Fixture, host: string, id: number): P
   await sh(host, `systemd-run --collect sh -c "${asked}; sleep 3; pkill -F /run/qemu-server/${id}.pid"`);
 }
 
-/** A script that fills a folder with the least that a container needs: an init that can be ended. */
+/** A script that fills a folder with the least that a container needs: an init that can be ended, and `true`. */
 export function containerRoot(folder: string): string {
   return `set -e; mkdir -p ${folder}; cd ${folder}; mkdir -p sbin etc dev proc sys
-  cp --parents -L /bin/bash /bin/sleep $(ldd /bin/bash /bin/sleep | grep -o '/[^ ]*lib[^ ]*' | sort -u) .
+  cp --parents -L /bin/bash /bin/sleep /bin/true $(ldd /bin/bash /bin/sleep | grep -o '/[^ ]*lib[^ ]*' | sort -u) .
   printf '#!/bin/bash\\ntrap exit PWR RTMIN+3\\nwhile :; do /bin/sleep 1; done\\n' >sbin/init; chmod +x sbin/init`;
 }
 
