@@ -1,8 +1,8 @@
 /**
- * The one way to write /etc/pve. Every change of a text is a compare-and-swap by change-pve.pl, which takes the file's pmxcfs lock
- * and releases it again within a single command, so that a run that is killed or loses its connection leaves no lock.
- * Renames and unconditional deletions take no lock. probes.ts has the writes that only test it, and root-keys.ts the edits of
- * root's authorized keys.
+ * The one way to write /etc/pve. Every change of a text is a compare-and-swap by change-pve.pl, which takes the file's
+ * pmxcfs lock and releases it again within a single command, so that a run that is killed or loses its connection leaves
+ * no lock. Renames and unconditional deletions take no lock. probes.ts has the writes that only test /etc/pve, and
+ * root-keys.ts has the edits of root's authorized keys.
  * Sources: docs/facts/proxmox.md#cluster-file-system and docs/facts/proxmox.md#corosync-conf.
  */
 
