@@ -95,7 +95,7 @@ const failoverFlags = {
   ],
   delete: ["--delete", "with --unreplicated: delete the changes permanently"],
   forget: [
-    "--forget <VMID>",
+    "--keep-settings <VMID>",
     "keep a guest as it is now, instead of restoring what its failover left out",
     z.string().min(1).optional(),
   ],
@@ -170,7 +170,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
     ],
     [
       flags.forget && (args.length > 0 || flags.kept),
-      "--forget takes one VMID, and cannot be combined with a node or --unreplicated",
+      "--keep-settings takes one VMID, and cannot be combined with a node or --unreplicated",
     ],
     [flags.all && args.length > 1, "give VMIDs or --all, not both"],
   ] as const;

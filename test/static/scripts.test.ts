@@ -71,7 +71,7 @@ const TOKENS =
   /\/\/.*|\/\*[\s\S]*?\*\/|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'|(?<=[(,=:?&|![>]\s*|return )\/(?:\\.|\[(?:\\.|[^\]\\\n])*\]|[^/\\\n[])+\/|`(?:\\[\s\S]|[^`\\])*`/g;
 const AFTER_HELP = /(help:|HELP =|EXAMPLES =)\s*$/;
 const NO_SCRIPT =
-  /^\[(Unit|Install)\]$|^`\s*(with recursive|select|insert|delete from|create table|pragma|device \{)/m;
+  /^\[(Unit|Install)\]$|^`(?:_ )?\s*(with recursive|select|insert|delete from|create table|pragma|device \{)/m;
 
 /** Returns the first line of each template string that has several lines and is of no known kind. */
 function unknownTemplates(source: string): string[] {

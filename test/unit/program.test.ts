@@ -28,7 +28,7 @@ describe("tailmox", () => {
     [["up", "--frob"], "unknown option '--frob'"],
     [["copy", "100"], "followed by the node"],
     [["copy", "100", "pve2", "--keep"], "--keep needs --remove"],
-    [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: expected a schedule such as"],
+    [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: Proxmox does not accept this schedule"],
     [["upp"], "Did you mean up?"],
     [["up", "--login-server", "headscale"], "--login-server: Invalid URL"],
     [["up", "--cluster-name", "much-too-long-a-name"], "--cluster-name: 1 to 15 letters"],

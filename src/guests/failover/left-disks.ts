@@ -36,7 +36,7 @@ function datasetsOf({ storages }: ClusterConfig, volids: readonly string[]): str
 
 /**
  * Leaves no snapshot on the left disks that a job would recognise (docs/facts/zfs.md#a-lost-host). Their content stays as
- * it is. Unlike a hold, this needs no record and no release, so it outlasts `--forget` and tailmox itself.
+ * it is. Unlike a hold, this needs no record and no release, so it outlasts `--keep-settings` and tailmox itself.
  *
  * - A job deletes a volume that has one of its snapshots and is not in the guest's configuration, so those are deleted.
  * - Once an old replica of the disk is attached on another node, a job would roll the disk back to a snapshot of the

@@ -55,7 +55,7 @@ export function formatFailovers(overview: FailoverOverview, held: readonly HeldG
     const { message, fix } = describeLeftOut(one);
     if (!overview.members.has(one.node))
       return wrap(
-        `${message}, but ${one.node} has left the cluster. Fix: tailmox failover --forget ${one.guest}`,
+        `${message}, but ${one.node} has left the cluster. Fix: tailmox failover --keep-settings ${one.guest}`,
         "  ",
         "    ",
       );

@@ -69,7 +69,7 @@ export async function findFailback(
     ...blocked.map(
       (one) =>
         `!! ${guest.title} stays without its original ${one.key}: ${whyNot(one)}. ` +
-        `Correct that and run this command again, or give the setting up: tailmox failover --forget ${guest.id}`,
+        `Correct that and run this command again, or give the setting up: tailmox failover --keep-settings ${guest.id}`,
     ),
     ...left.overridden.map((one) => {
       const disk = diskOf(one) ?? "";

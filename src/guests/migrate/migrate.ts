@@ -236,7 +236,7 @@ function notMigrated(
     if (isUnrestored)
       return error(
         `${title} is running on ${node}, but without its original settings`,
-        `${retry}. To give those settings up: tailmox failover --forget ${id}`,
+        `${retry}. To give those settings up: tailmox failover --keep-settings ${id}`,
       );
     return node === target.name
       ? error(

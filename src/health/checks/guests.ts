@@ -82,7 +82,11 @@ export function guestFindings(
           level: clock.now() - source.syncedMs > DAY_MS ? "danger" : "advice",
           what: `replication job ${job.id} of ${title} is disabled, and its replica is from ${utcTime(source.syncedMs)} UTC`,
           why: `If ${home} fails, all changes since then are lost.`,
-          fix: runAdvice(members, node, `on ${home}: pvesr enable ${job.id}`),
+          fix: runAdvice(
+            members,
+            node,
+            `on ${home}: pvesr enable ${job.id} (its next run overwrites the replica)`,
+          ),
         },
       ];
     }

@@ -140,7 +140,7 @@ export function afterFailback(records: readonly AdjustmentRecord[], guest: Guest
 
 /** Such as "guest 104 is without scsi1 and usb0, which it had on pve1", and the command that ends this. */
 export function describeLeftOut({ guest, node, home, changes, volumes }: LeftOut) {
-  const forget = `tailmox failover --forget ${guest}`;
+  const forget = `tailmox failover --keep-settings ${guest}`;
   if (changes.length > 0) {
     const where = home === node ? `is back on ${node}, but` : `is on ${home} and`;
     return {

@@ -103,7 +103,10 @@ test("a disabled job is advice on the first day, and a danger afterwards", () =>
     sim
       .node("pve1")
       .write(JOBS, sim.node("pve1").read(JOBS)?.replace("target pve2", "target pve2\n\tdisable"));
-    const disabled = { id: "replication-disabled", fix: "on pve1: pvesr enable 100-0" };
+    const disabled = {
+      id: "replication-disabled",
+      fix: "on pve1: pvesr enable 100-0 (its next run overwrites the replica)",
+    };
     expect(await findings(sim, /disabled/)).toMatchObject([{ ...disabled, level: "advice" }]);
     for (const snapshot of sim.node("pve2").volumes.get("rpool/data/vm-100-disk-0")?.snapshots ?? [])
       Object.assign(snapshot, { name: `__replicate_100-0_${sim.seconds - 25 * 3_600}__` });

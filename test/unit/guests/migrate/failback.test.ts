@@ -304,7 +304,7 @@ describe("a guest that was deleted", () => {
     await failBack(sim);
     expect(configOf(sim)).toBe(other);
     expect(await listed(sim)).toMatch(
-      /has been deleted.*local-zfs:vm-100-disk-1 on pve1 Fix: tailmox failover --forget 100/,
+      /has been deleted.*local-zfs:vm-100-disk-1 on pve1 Fix: tailmox failover --keep-settings 100/,
     );
     await forget(sim);
     expect([hasRecords(sim), sim.node("pve1").volumes.has(LEFT_DISK)]).toEqual([false, true]);

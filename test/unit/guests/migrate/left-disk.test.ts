@@ -71,7 +71,7 @@ describe("a left disk that shares a snapshot of the guest with its stale replica
     expect([configOf(sim), sim.whereIs(write)]).toEqual([WITH_SNAPSHOT, ["pve1:vm-100-disk-1"]]);
   });
 
-  it("stays protected after --forget, without a hold that would keep it from being deleted", async (sim, write) => {
+  it("stays protected after --keep-settings, without a hold that would keep it from being deleted", async (sim, write) => {
     await sim.run("pve3", (cluster, ui) => forgetAdjustments(cluster, { ...OPTIONS, id: "100" }, ui));
     rescan(sim);
     await expectRunRefused(sim, write);

@@ -50,11 +50,18 @@ function expectRemoved(sim: Simulator): void {
 
 test("a guest that has lost only a bind mount is kept, and the plan says what stops it", () =>
   simulate({}, async (sim) => {
-    await sim.addGuest("300", { on: "pve3", kind: "ct", replicas: ["pve2"], config: "mp0: /srv,mp=/srv,replicate=0\n" });
+    await sim.addGuest("300", {
+      on: "pve3",
+      kind: "ct",
+      replicas: ["pve2"],
+      config: "mp0: /srv,mp=/srv,replicate=0\n",
+    });
     await sim.crash("pve3");
     await sim.run("pve1", remove("pve3"));
     expect(sim.node("pve1").db.guests.get("300")?.node).toBe("pve2");
-    expect(sim.output.join()).toContain("container 300 needs changes before you start it on pve2: /srv belongs to pve3.");
+    expect(sim.output.join()).toContain(
+      "container 300 needs changes before you start it on pve2: /srv belongs to pve3.",
+    );
   }));
 
 test("a failed node is removed under the lock and after a backup, and its directory goes last", () =>
