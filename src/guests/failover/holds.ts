@@ -3,7 +3,6 @@ import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { startService } from "../../host/service.ts";
-import { isActive } from "../../host/unit.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { parseMembers } from "../../pve/membership.ts";
@@ -168,7 +167,12 @@ async function adoptSaved(cluster: Cluster, pools: readonly string[]): Promise<v
 /** The service removes itself when it finds no work, which may have been just before a record was opened. */
 async function ensureServiceRuns(here: Host): Promise<void> {
   const hasWork = (await readFailovers(here)).some((one) => one.keeper === here.name && isOpen(one));
-  if (hasWork && !(await isActive(here, SERVICE.unit))) await startService(here, SERVICE);
+  if (!hasWork) return;
+  const { exitCode, stdout } = await here.run(["systemctl", "is-active", SERVICE.unit], {
+    timeoutMs: 10_000,
+  });
+  // `tailmox failover` stops the service and starts it again. A start in between would make that stop fail.
+  if (exitCode !== 0 && stdout.trim() !== "deactivating") await startService(here, SERVICE);
 }
 
 async function report(here: Host, guests: readonly HeldGuest[]): Promise<void> {

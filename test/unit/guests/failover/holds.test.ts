@@ -48,6 +48,13 @@ describe("a node that does not own the guest", () => {
     }),
   );
 
+  test("does not cancel the stop of the failover service, for which a running failover waits", () =>
+    booted(CHANGED, {}, async (sim) => {
+      answer(sim, /systemctl is-active tailmox-takeover/, { exitCode: 3, stdout: "deactivating\n" });
+      expect(await outcome(sim)).toStartWith("saving");
+      expect(sim.logged(/systemctl start tailmox-takeover/)).toEqual([]);
+    }));
+
   test("counts writes that were still in the intent log when the pin was taken", () =>
     booted(UNCHANGED, {}, async (sim, volume) => {
       volume.data = [...volume.data, "replayed"];
