@@ -151,7 +151,7 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     expect((await runningOn(lab, "pve2")).map(String)).toEqual(VMS.map(([id]) => id));
   });
 
-  test("the failback restores every configuration, and the disks that were left behind", async () => {
+  test("the failback starts every guest on its own node", async () => {
     await bootHost(lab.plan, lab.host("pve1"));
     await untilQuorate(lab);
     await untilSaved(lab);
@@ -159,12 +159,20 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     await succeeds(lab, "pve1", `migrate ${ALL.join(" ")} pve1 --rate 80mbit --restart`);
     expect((await runningOn(lab, "pve1")).map(String)).toEqual(VMS.map(([id]) => id));
     expect([await runningOn(lab, "pve2"), await hasContainer("pve1")]).toEqual([[], true]);
-    for (const id of ALL.filter((one) => !["104", "106"].includes(one)))
-      expect(await configOf("pve1", id)).toBe(originals.get(id) ?? "");
+  });
+
+  test("the guests have their original configurations", async () => {
+    const ids = ALL.filter((one) => !["104", "106"].includes(one));
+    expect(await Promise.all(ids.map((id) => configOf("pve1", id)))).toEqual(
+      ids.map((id) => originals.get(id) ?? ""),
+    );
     // With its original CPUs, it would start on no node.
     expect(await configOf("pve1", "106")).not.toContain("cores: 512");
     // The snapshot and the new size belong to data that the replica never had.
     expect(await configOf("pve1", "104")).toContain("scsi1: local-zfs:vm-104-disk-1");
+  });
+
+  test("replication continues, and the disks that stayed behind have their data and snapshots", async () => {
     for (const id of ALL) await lab.sh("pve1", `pvesr run --id ${id}-0`);
     for (const volume of UNREPLICATED)
       expect(await checksumOf(lab, "pve1", volume)).toBe(checksums.get(volume) ?? "");
