@@ -51,7 +51,8 @@ export async function strandedGuests(
   );
   const nodes = await Promise.all(
     [...remaining].map(([name, host]) => {
-      if (typeof host !== "string") return readNodeFacts(host, guests);
+      // The local host may be called "this host", but jobs, storages and paths need its node name.
+      if (typeof host !== "string") return readNodeFacts({ ...host, name }, guests);
       return {
         ...parseNodeFacts(name, new Map()),
         volumes: new Map(cluster.storages.map(({ id }) => [id, host])),

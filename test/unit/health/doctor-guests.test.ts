@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { listReplicas } from "../../../src/guests/replication/list.ts";
 import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
+import { openCluster } from "../../../src/pve/cluster.ts";
 import { ADJUSTMENTS_STATE } from "../../../src/pve/state/adjustments.ts";
 import { isOpen } from "../../../src/pve/state/failovers.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
@@ -11,7 +12,9 @@ import { failing, failover, records } from "../guests/failover/on-simulator.ts";
 const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 
 async function findings(sim: Simulator, ids = /^guest/) {
-  const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+  const { findings } = await sim.run("pve3", (cluster) =>
+    diagnoseCluster(openCluster({ ...cluster.here, name: "this host" }), 8_000),
+  );
   return findings.filter(({ id }) => ids.test(id));
 }
 
@@ -91,7 +94,11 @@ test("--fix copies a missing hookscript, and leaves HA armed", () =>
     append(sim, "/var/lib/vz/snippets/hook.sh", "#!/bin/sh\n");
     sim.node("pve2").write("/var/lib/vz/snippets/other", "");
     await sim.run("pve3", (cluster, ui) =>
-      repairCluster(cluster, { withinMs: 8_000, yes: true, dryRun: false }, ui),
+      repairCluster(
+        openCluster({ ...cluster.here, name: "this host" }),
+        { withinMs: 8_000, yes: true, dryRun: false },
+        ui,
+      ),
     );
     expect(sim.node("pve2").read("/var/lib/vz/snippets/hook.sh")).toBe("#!/bin/sh\n");
     expect(await findings(sim)).toEqual([]);

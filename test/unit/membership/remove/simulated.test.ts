@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster } from "../../../../src/pve/cluster.ts";
+import { type Cluster, openCluster } from "../../../../src/pve/cluster.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { MASTER_CONF } from "../../../sim/world.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal, KEYS } from "../simulated.ts";
@@ -10,7 +10,8 @@ const remove =
   (node: string, options: Partial<RemoveOptions> = {}) =>
   (cluster: Cluster, ui: Ui) =>
     removeFromCluster(
-      cluster,
+      // The command does not name its own host after the node.
+      openCluster({ ...cluster.here, name: "this host" }),
       { node, yes: true, dryRun: false, acceptRisks: [], plane: undefined, ...options },
       ui,
     );
