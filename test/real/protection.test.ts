@@ -156,7 +156,9 @@ describeLab("the prediction, the test failover and the failover agree", () => {
     await untilQuorate(lab);
     await untilSaved(lab);
     await makeBootable(lab, "pve1");
-    await succeeds(lab, "pve1", `migrate ${ALL.join(" ")} pve1 --rate 80mbit --restart`);
+    // The lab interrupts a command after 5 minutes, which is not enough for all of them.
+    for (const ids of [ALL.slice(0, 4), ALL.slice(4)])
+      await succeeds(lab, "pve1", `migrate ${ids.join(" ")} pve1 --rate 80mbit --restart`);
     expect((await runningOn(lab, "pve1")).map(String)).toEqual(VMS.map(([id]) => id));
     expect([await runningOn(lab, "pve2"), await hasContainer("pve1")]).toEqual([[], true]);
   });
