@@ -1,0 +1,43 @@
+/** What one node's kernel should look like. The service derives it from the network table, and kernel/ applies it. */
+
+import type { Lan } from "../../pve/state/network.ts";
+
+export interface Layout {
+  /** This node's tailnet address. */
+  readonly self: string;
+  /** The tailnet addresses of all nodes, including this one. Only they may use the tunnels. */
+  readonly nodes: readonly string[];
+  /** The LANs to which this node is not connected. Each has its isolated bridge, and a gateway while it has guests. */
+  readonly remote: readonly RemoteLan[];
+  /** The LANs on which this node answers for offsite guests. One node of each LAN does. */
+  readonly proxied: readonly ProxiedLan[];
+}
+
+export interface OffsiteGuest {
+  readonly address: string;
+  readonly mac: string;
+  /** The tailnet address of the node that has the guest. */
+  readonly node: string;
+}
+
+export interface RemoteLan {
+  readonly lan: Lan;
+  /** All offsite guests of this LAN, on whichever node. One that is about to leave home still has its home node. */
+  readonly guests: readonly OffsiteGuest[];
+  /** The tailnet address of the node that connects them to their home LAN, unless no node there is online. */
+  readonly proxy: string | undefined;
+}
+
+export interface ProxiedLan {
+  readonly lan: Lan;
+  readonly bridge: string;
+  /** The guests that are on nodes of other sites. */
+  readonly guests: readonly OffsiteGuest[];
+}
+
+/** What applying a layout has found. */
+export interface Applied {
+  readonly proxied: readonly { readonly address: string; readonly lan: number }[];
+  /** Another device answers for the address on the home LAN, so this node does not. */
+  readonly conflicts: readonly { readonly address: string; readonly lan: number; readonly mac: string }[];
+}

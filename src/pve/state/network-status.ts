@@ -1,0 +1,41 @@
+/** What the network service of a node last saw. Commands wait for it, and `tailmox network` and `doctor` report it. */
+
+import { z } from "zod";
+import { line } from "../../host/json.ts";
+import type { StateFile } from "../../host/state-file.ts";
+
+export const NETWORK_UNIT = "tailmox-network.service";
+
+const statusJson = z.object({
+  schemaVersion: z.literal(1),
+  /** The node's time at the end of the last round. A round runs at least every 30 s. */
+  atMs: z.number(),
+  /** The LANs whose isolated bridge exists on this node. */
+  bridges: z.array(z.number()),
+  /** The addresses that this node advertises on the tailnet. */
+  routes: z.array(
+    z.object({
+      address: line,
+      lan: z.number(),
+      /** "active" means that this node's tailscaled reports it as routed here. Another node's view may know more. */
+      state: z.enum(["active", "unconfirmed"]),
+      sinceMs: z.number(),
+    }),
+  ),
+  /** The addresses that this node's tailscaled routes to other nodes, with the tailnet address of each such node. */
+  seenRoutes: z.array(z.object({ address: line, via: line })),
+  /** The offsite guests for which this node answers on their home LAN. */
+  proxied: z.array(z.object({ address: line, lan: z.number() })),
+  /** The addresses of offsite guests that another device uses on their home LAN. */
+  conflicts: z.array(z.object({ address: line, lan: z.number(), mac: line })),
+  /** Why the last round failed. */
+  error: line.optional(),
+});
+export type NetworkStatus = z.output<typeof statusJson>;
+
+export const NETWORK_STATUS: StateFile<NetworkStatus> = {
+  path: "/run/tailmox-network/status.json",
+  schema: statusJson,
+  records: "what the network service last saw",
+  fix: `systemctl restart ${NETWORK_UNIT}`,
+};

@@ -1,0 +1,101 @@
+/**
+ * The cluster's network table records the LANs of all sites, and the address of each guest's network card. It exists from
+ * `tailmox network enable` until `disable`. The network service of each node makes that node match it.
+ *
+ * A card is at home while its guest is on a node of its LAN. On any other node it is offsite: it is plugged into an
+ * isolated bridge, behind an imitation of its home gateway. The table does not say where a guest is, because Proxmox's
+ * list of guests does.
+ */
+
+import { isIPv4 } from "node:net";
+import { z } from "zod";
+import type { Reader } from "../../host/host.ts";
+import { line } from "../../host/json.ts";
+import { parseState, type StateFile } from "../../host/state-file.ts";
+import { parsePrefix } from "../../ip.ts";
+import { readPveFile } from "../files/pve-files.ts";
+import { nodeName } from "../membership.ts";
+
+export const NETWORK_FILE = "/etc/pve/tailmox-network.json";
+
+/** The port of the tunnels between the nodes. Proxmox's SDN uses VXLAN's standard port, 4789. */
+export const TUNNEL_PORT = 8473;
+
+// These values become part of firewall rules and command lines, so nothing else may pass.
+const address = z.string().refine((text) => isIPv4(text));
+const mac = z.string().regex(/^[\da-f]{2}(?::[\da-f]{2}){5}$/);
+const bridge = z.string().regex(/^[a-zA-Z][\w.-]{0,14}$/);
+const vlan = z.number().int().min(1).max(4094);
+const lanId = z.number().int().min(1).max(250);
+const subnet = z.string().refine((text) => {
+  const prefix = parsePrefix(text);
+  return prefix?.family === "ipv4" && prefix.bits >= 16 && prefix.bits <= 30;
+});
+
+/** One broadcast domain. Each VLAN is a LAN of its own, and two sites may use the same subnet. */
+const lanJson = z.object({
+  id: lanId,
+  subnet,
+  gateway: address,
+  gatewayMac: mac,
+  /** The tag with which a card reaches it. */
+  vlan: vlan.optional(),
+  /** The nodes that are connected to it, each with the name of its bridge. */
+  bridges: z.record(nodeName, bridge),
+});
+export type Lan = z.output<typeof lanJson>;
+
+const cardJson = z.object({
+  guest: z.string().regex(/^\d{1,9}$/),
+  key: z.string().regex(/^net\d{1,2}$/),
+  /** It also tells the card from that of a later guest with the same VMID. */
+  mac,
+  /** Its home. */
+  lan: lanId,
+  /** It is missing until it has been learned. */
+  address: address.optional(),
+  addressFrom: z.enum(["configuration", "traffic", "user"]).optional(),
+  /** Why it cannot keep its address at another site, such as "it is the router of 192.168.1.0/24". */
+  refusal: line.optional(),
+  isDhcpServer: z.boolean().optional(),
+  /** It is set before the configuration names the isolated bridge, and deleted after the card is back on its LAN. */
+  offsite: z
+    .object({
+      /** The card's setting at home, from which its bridge and its VLAN tag are restored. */
+      original: line,
+      /** When a command last began to move the guest. Until that move ends, the configuration describes its target. */
+      movingMs: z.number().optional(),
+    })
+    .optional(),
+});
+export type Card = z.output<typeof cardJson>;
+
+const networkJson = z.object({
+  schemaVersion: z.literal(1),
+  /** The nodes that run the network service, each with its tailnet address. */
+  nodes: z.record(nodeName, address),
+  lans: z.array(lanJson),
+  cards: z.array(cardJson),
+});
+export type NetworkTable = z.output<typeof networkJson>;
+
+export const NETWORK_STATE: StateFile<NetworkTable> = {
+  path: NETWORK_FILE,
+  schema: networkJson,
+  records: "the LAN of each site, and the addresses that guests keep at other sites",
+  fix: `run mv ${NETWORK_FILE} /root/, and then tailmox network enable`,
+};
+
+/** Returns undefined if the feature is not enabled. Throws E_STATE_FILE for a damaged or newer file. */
+export async function readNetwork(node: Reader): Promise<NetworkTable | undefined> {
+  return parseState(NETWORK_STATE, await readPveFile(node, NETWORK_FILE));
+}
+
+/** The bridge that replaces this LAN on the nodes of other sites. */
+export function isolatedBridge({ id }: Pick<Lan, "id">): string {
+  return `tmx${id}`;
+}
+
+export function isOnLan({ bridges }: Lan, node: string): boolean {
+  return Object.hasOwn(bridges, node);
+}
