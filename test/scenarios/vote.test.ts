@@ -65,10 +65,10 @@ describeLab("tailmox vote", () => {
     await expectVotes();
     await crashHost(fixture.plan, fixture.host("pve1"));
     await waitForVotes(fixture.plan, two ? [two] : [], { quorate: true, votes: 2 });
-    // Two votes are there also while pve1 is still listed, and the third one is held back.
+    // There are also two votes while corosync still lists pve1 and the QDevice withholds its vote.
     await fixture.sh(
       "pve2",
-      `timeout 30 sh -c 'until grep "pve1.*online.: 0" /etc/pve/.members; do sleep 0.2; done'`,
+      `timeout 90 sh -c 'until corosync-quorumtool -s | grep -E "^Nodes: +1$"; do sleep 0.2; done'`,
     );
     expect((await fixture.tailmox("pve2", "vote", "remove", "--yes")).text).toContain("pve1 is offline");
     await bootHost(fixture.plan, fixture.host("pve1"));
