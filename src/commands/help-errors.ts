@@ -274,6 +274,11 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
   E_BANDWIDTH_TAKEN_BACK: ["latency", "Traffic shaping failed its check, and was rolled back."],
   E_BANDWIDTH_LEFT: ["latency", "Traffic shaping could not be removed from a node."],
   E_MOVE: ["migrate", "At least one guest cannot be migrated, or was not migrated. Others may have been."],
+  E_NETWORK_REFUSED: [
+    "guest-network",
+    "The guest network cannot be changed as requested, or a guest would lose its network.",
+  ],
+  E_NETWORK: ["guest-network", "Setting up or removing the guest network failed on a node."],
   E_UPGRADE_REFUSED: [
     "upgrade",
     "Updating is not safe now, because of the cluster's health, the repositories or the free space.",

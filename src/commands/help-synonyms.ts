@@ -18,6 +18,8 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   replication:
     "replica, replicas, rpo, recovery point, offsite, sync, initial sync, seed, seeding, schedule, zfs, pvesr",
   backups: "backup, pbs, proxmox backup server, vzdump, live restore, lvm, lvm thin",
+  "guest-network":
+    "guest address, guest ip, keep ip, dhcp, bridge, isolated bridge, subnet route, routes, vxlan, sdn, stretched lan, home lan",
   failover: "disaster, disaster recovery, dr, rto, test failover, rehearse, rehearsal, drill, recovery time",
   failback: "unreplicated, unreplicated changes, unreplicated data",
   failures:

@@ -7,6 +7,7 @@ import failback from "../../docs/failback.md" with { type: "text" };
 import failover from "../../docs/failover.md" with { type: "text" };
 import failures from "../../docs/failures.md" with { type: "text" };
 import glossary from "../../docs/glossary.md" with { type: "text" };
+import guestNetwork from "../../docs/guest-network.md" with { type: "text" };
 import hostChanges from "../../docs/host-changes.md" with { type: "text" };
 import howItWorks from "../../docs/how-it-works.md" with { type: "text" };
 import install from "../../docs/install.md" with { type: "text" };
@@ -43,7 +44,15 @@ type Pages = Readonly<Record<string, string>>;
 const GROUPS: Readonly<Record<string, Pages>> = {
   "Start here": { "how-it-works": howItWorks, requirements, install, "quick-start": quickStart },
   "Set up": { tailnet, cluster, "existing-guests": existingGuests, qdevice, web },
-  "Replication and disaster recovery": { replication, protection, backups, failover, failback, failures },
+  "Replication and disaster recovery": {
+    replication,
+    protection,
+    backups,
+    "guest-network": guestNetwork,
+    failover,
+    failback,
+    failures,
+  },
   Operate: { monitoring, latency, migrate, upgrade, remove },
   Troubleshoot: { troubleshooting, recovery },
   Reference: { commands, ports, "host-changes": hostChanges, scripting, errors, security, glossary },

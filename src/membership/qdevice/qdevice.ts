@@ -3,6 +3,7 @@ import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { backupPath } from "../../host/host.ts";
+import { packageSteps } from "../../host/packages.ts";
 import { RECEIVE_STREAM } from "../../host/programs.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import type { Consent } from "../../host/ui.ts";
@@ -18,15 +19,15 @@ import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { assertSameNodes, noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { formatMayFail, spareOf } from "../../pve/quorum.ts";
+import { withShownLock } from "../../pve/shown-lock.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
-import { backupStep, withShownLock } from "../shared-steps.ts";
+import { backupStep } from "../shared-steps.ts";
 import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
 import {
   assertPortOpen,
   CONNECT_S,
   enableQdevice,
-  installPackages,
   makeCertificates,
   type QdeviceHost,
   QNETD_PORT,
@@ -88,7 +89,7 @@ export async function addQdevice(
     return { outcome: "nothing to do", ...result };
   }
   checking.update(`testing TCP ${QNETD_PORT} from each node (usually 8 s)`);
-  const missing = await missingPackages(qdevice, nodes);
+  const packages = await planPackages(qdevice, nodes);
   await assertReachable(qdevice, nodes);
   checking.ok(`${there.name}, ${qdevice.address}; every node can reach TCP ${QNETD_PORT}`);
   const copies = backupPath("vote-add");
@@ -97,7 +98,7 @@ export async function addQdevice(
     title: `Plan to add a QDevice to "${status.name}"`,
     steps: [
       backupStep(copies, "/etc/pve and /etc/corosync"),
-      ...(missing.size > 0 ? [installPackages(missing)] : []),
+      ...packages,
       makeCertificates(qdevice, nodes, status.name),
       enableQdevice(cluster, qdevice, nodes),
     ],
@@ -228,18 +229,9 @@ async function guestsWithMac(here: Host): Promise<Map<string, string>> {
   );
 }
 
-async function missingPackages({ host }: QdeviceHost, nodes: readonly Host[]): Promise<Map<Host, string>> {
-  const wanted = [
-    [host, "corosync-qnetd"] as const,
-    ...nodes.map((one) => [one, "corosync-qdevice"] as const),
-  ];
-  const lacking = wanted.map(async ([one, name]): Promise<[Host, string][]> => {
-    // biome-ignore lint/suspicious/noTemplateCurlyInString: dpkg-query's own format, not a template of ours.
-    const format = "--showformat=${db:Status-Status}";
-    const { stdout } = await one.run(["dpkg-query", "-W", format, name], { timeoutMs: 10_000 });
-    return stdout.trim() === "installed" ? [] : [[one, name]];
-  });
-  return new Map((await Promise.all(lacking)).flat());
+function planPackages({ host }: QdeviceHost, nodes: readonly Host[]): Promise<Step[]> {
+  const ofNodes = nodes.map((node) => [node, ["corosync-qdevice"]] as const);
+  return packageSteps(new Map<Host, readonly string[]>([[host, ["corosync-qnetd"]], ...ofNodes]), "E_VOTE");
 }
 
 /** corosync-qnetd may not be installed yet, so a temporary listener accepts the test connections. */

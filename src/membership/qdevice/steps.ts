@@ -43,44 +43,6 @@ function notWhole({ name, presentVotes, expectedVotes }: ClusterStatus, away: re
   });
 }
 
-export function installPackages(missing: ReadonlyMap<Host, string>): Step {
-  const packages = [...missing].map(([host, name]) => `${name} on ${host.name}`);
-  return {
-    name: "packages",
-    title: `install with apt: ${packages.join(", ")}`,
-    usually: "usually 10-40 s",
-    do: async (_, onProgress) => {
-      onProgress(`apt-get on ${[...missing.keys()].map(({ name }) => name).join(", ")}`);
-      await Promise.all([...missing].map(([host, name]) => install(host, name)));
-      return "installed";
-    },
-  };
-}
-
-async function install(host: Host, name: string): Promise<void> {
-  await host.change({ what: `install ${name}`, undo: `apt-get purge ${name}` }, async (writer) => {
-    // The variables are passed as arguments, because SSH does not forward the environment.
-    const quietly = ["env", "DEBIAN_FRONTEND=noninteractive", "LC_ALL=C"] as const;
-    const apt = (...args: readonly string[]) =>
-      writer.run([...quietly, "apt-get", "-o", "DPkg::Lock::Timeout=120", ...args], { timeoutMs: 420_000 });
-    // Proxmox's enterprise repository fails without a subscription, so only the result of the installation counts.
-    await apt("update");
-    const argv = ["install", "-y", "--no-install-recommends", name] as const;
-    let done = await apt(...argv);
-    if (/dpkg --configure -a/.test(`${done.stdout}${done.stderr}`)) {
-      // An earlier run was interrupted while dpkg was working.
-      await writer.run([...quietly, "dpkg", "--configure", "-a"], { timeoutMs: 420_000 });
-      done = await apt(...argv);
-    }
-    const { exitCode, stdout, stderr } = done;
-    if (exitCode === 0) return;
-    const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
-    throw failed(`${name} could not be installed on ${host.name}`, reasons.slice(-3).join("\n") || stderr, {
-      fix: `on ${host.name}, run apt-get install ${name}, then run the same command again`,
-    });
-  });
-}
-
 function startQnetd(host: Host) {
   const change = { what: "start corosync-qnetd", undo: "systemctl disable --now corosync-qnetd" };
   return host.change(change, (writer) => run(writer, ["systemctl", "enable", "--now", "corosync-qnetd"]));

@@ -72,6 +72,11 @@ export type Card = z.output<typeof cardJson>;
 
 const networkJson = z.object({
   schemaVersion: z.literal(1),
+  /**
+   * `tailmox network disable` sets it, and the file stays until all nodes have removed their service. A node that was
+   * offline can thus tell a disabled feature from a file that was deleted by accident.
+   */
+  disabled: z.literal(true).optional(),
   /** The nodes that run the network service, each with its tailnet address. */
   nodes: z.record(nodeName, address),
   lans: z.array(lanJson),
@@ -88,7 +93,15 @@ export const NETWORK_STATE: StateFile<NetworkTable> = {
 
 /** Returns undefined if the feature is not enabled. Throws E_STATE_FILE for a damaged or newer file. */
 export async function readNetwork(node: Reader): Promise<NetworkTable | undefined> {
-  return parseState(NETWORK_STATE, await readPveFile(node, NETWORK_FILE));
+  const table = parseState(NETWORK_STATE, await readPveFile(node, NETWORK_FILE));
+  return table?.disabled ? undefined : table;
+}
+
+/** The table after a node has removed its service. A disabled table ends with its last node. */
+export function withoutService(table: NetworkTable | undefined, node: string): NetworkTable | undefined {
+  if (!table) return undefined;
+  const nodes = Object.entries(table.nodes).filter(([name]) => name !== node);
+  return table.disabled && nodes.length === 0 ? undefined : { ...table, nodes: Object.fromEntries(nodes) };
 }
 
 /** The bridge that replaces this LAN on the nodes of other sites. */

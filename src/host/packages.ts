@@ -1,0 +1,65 @@
+/** Installs Debian packages that a feature needs, as one step of its plan. */
+
+import { type ErrorCode, UserError } from "../errors.ts";
+import { lastLines } from "../format.ts";
+import type { Host, Reader } from "./host.ts";
+import type { Step } from "./step.ts";
+
+/** The names of packages for each host. */
+type Packages = ReadonlyMap<Host, readonly string[]>;
+
+/** Returns a step for the packages that are missing, or none. It throws an error with `code` if apt fails. */
+export async function packageSteps(wanted: Packages, code: ErrorCode): Promise<Step[]> {
+  const found = [...wanted].map(async ([host, names]) => [host, await missingOn(host, names)] as const);
+  const missing = (await Promise.all(found)).filter(([, names]) => names.length > 0);
+  if (missing.length === 0) return [];
+  const groups = [...Map.groupBy(missing, ([, names]) => names.join(" and "))];
+  const listed = groups.map(([names, hosts]) => `${names} on ${hosts.map(([{ name }]) => name).join(", ")}`);
+  const step: Step = {
+    name: "packages",
+    title: `install with apt: ${listed.join("; ")}`,
+    usually: "usually 10-40 s",
+    do: async (_, onProgress) => {
+      onProgress(`apt-get on ${missing.map(([{ name }]) => name).join(", ")}`);
+      await Promise.all(missing.map(([host, names]) => install(host, names, code)));
+      return "installed";
+    },
+  };
+  return [step];
+}
+
+async function missingOn(host: Reader, names: readonly string[]): Promise<string[]> {
+  // biome-ignore lint/suspicious/noTemplateCurlyInString: dpkg-query's own format, not a template of ours.
+  const format = "--showformat=${db:Status-Status}";
+  const lacking = names.map(async (name) => {
+    const { stdout } = await host.run(["dpkg-query", "-W", format, name], { timeoutMs: 10_000 });
+    return stdout.trim() === "installed" ? [] : [name];
+  });
+  return (await Promise.all(lacking)).flat();
+}
+
+async function install(host: Host, names: readonly string[], code: ErrorCode): Promise<void> {
+  const list = names.join(" ");
+  await host.change({ what: `install ${list}`, undo: `apt-get purge ${list}` }, async (writer) => {
+    // The variables are passed as arguments, because SSH does not forward the environment.
+    const quietly = ["env", "DEBIAN_FRONTEND=noninteractive", "LC_ALL=C"] as const;
+    const apt = (...args: readonly string[]) =>
+      writer.run([...quietly, "apt-get", "-o", "DPkg::Lock::Timeout=120", ...args], { timeoutMs: 420_000 });
+    // Proxmox's enterprise repository fails without a subscription, so only the result of the installation counts.
+    await apt("update");
+    const argv = ["install", "-y", "--no-install-recommends", ...names] as const;
+    let done = await apt(...argv);
+    if (/dpkg --configure -a/.test(`${done.stdout}${done.stderr}`)) {
+      // An earlier run was interrupted while dpkg was working.
+      await writer.run([...quietly, "dpkg", "--configure", "-a"], { timeoutMs: 420_000 });
+      done = await apt(...argv);
+    }
+    const { exitCode, stdout, stderr } = done;
+    if (exitCode === 0) return;
+    const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
+    throw new UserError(code, `${names.join(" and ")} could not be installed on ${host.name}`, {
+      likely: lastLines(reasons.join("\n") || stderr, 3) || "no error message was printed",
+      fix: `on ${host.name}, run apt-get install ${list}, then run the same command again`,
+    });
+  });
+}
