@@ -51,6 +51,7 @@ const NO_OTHER_NODE: Assessment = {
   source: { kind: "none" },
   obstacles: [{ key: "node", why: "there is no other node", fix: "run tailmox up on a second host" }],
   adjustments: [],
+  cards: [],
   unknowns: [],
   remarks: [],
 };

@@ -32,6 +32,7 @@ export function assessGuest(
       source,
       obstacles: context.obstacles,
       adjustments: [],
+      cards: [],
       unknowns: [...context.unknowns],
       remarks: [],
     };
@@ -51,6 +52,7 @@ export function assessGuest(
     source,
     obstacles: context.obstacles,
     adjustments: [...context.adjustments.values()],
+    cards: context.cards,
     unknowns: [...context.unknowns],
     remarks: [...context.remarks],
   };
@@ -89,6 +91,7 @@ export function assessOnNodes(
     one.obstacles.length,
     one.unknowns.length,
     one.adjustments.length,
+    one.cards.filter(({ kind }) => kind !== "home").length,
   ];
   const byRank = (a: Assessment, b: Assessment) => {
     const other = rank(b);

@@ -2,6 +2,7 @@
 
 import type { Backup, NodeBackups } from "./backups.ts";
 import type { NodeFacts } from "./node-facts.ts";
+import type { CardReach } from "./reach.ts";
 
 /** The data from which the guest would start. */
 export type Source =
@@ -22,6 +23,8 @@ export interface Obstacle {
   readonly fix: string;
   /** The option that lifts the obstacle, which also works when the guest's own node is down. */
   readonly override?: "overcommit" | "changeHardware" | "bridgeMap";
+  /** The argument of --map-bridge that plugs the card into the LAN of the node's site, such as "vmbr0=vmbr0". */
+  readonly mapping?: string;
 }
 
 /** A change to the guest's configuration with which it starts on the node. */
@@ -54,6 +57,8 @@ export interface Assessment {
   readonly obstacles: readonly Obstacle[];
   /** There is at most one for each key. */
   readonly adjustments: readonly Adjustment[];
+  /** What becomes of each card on a bridge, unless it is left out or is an obstacle. */
+  readonly cards: readonly CardReach[];
   /** What could not be checked. It does not prevent an attempt, but nobody may promise that the guest starts. */
   readonly unknowns: readonly string[];
   /** What else the user must know before agreeing. */
@@ -72,7 +77,7 @@ export interface AssessOptions {
   readonly overcommit?: boolean;
   /** Start it with fewer CPUs, another CPU type or machine version, or without a network card that has no bridge. */
   readonly changeHardware?: boolean;
-  /** The bridge to use instead of one that the node lacks, by the name of the missing one. */
+  /** The bridge to use instead of one that the node lacks or that leads to another LAN there, by the name of that one. */
   readonly bridgeMap?: ReadonlyMap<string, string>;
   /** The node whose devices and directories the configuration names, if that is not the guest's current node. */
   readonly origin?: string;

@@ -1,10 +1,13 @@
 /** What the files in /etc/pve say about where guests can start. They are the same on every node. */
 
+import type { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { stateError, usableState } from "../../host/state-file.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { HA_MEMORY, parseHaMemory } from "../ha/memory.ts";
 import { HA_RESOURCES } from "../ha/resources.ts";
 import type { HaConfig } from "../ha/rules.ts";
+import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../state/network.ts";
 
 export interface ClusterFacts {
   readonly storages: readonly Section[];
@@ -13,6 +16,10 @@ export interface ClusterFacts {
   readonly mappings: Readonly<Record<"usb" | "pci" | "dir", readonly Section[]>>;
   readonly cpuModels: readonly Section[];
   readonly vnets: readonly Section[];
+  /** It is undefined if `tailmox network` is not enabled, or if there is a `networkError`. */
+  readonly network: NetworkTable | undefined;
+  /** Why the network table cannot be used. */
+  readonly networkError: UserError | undefined;
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -28,11 +35,13 @@ export const CLUSTER_FILES = {
   dirMappings: "/etc/pve/mapping/directory.cfg",
   cpuModels: "/etc/pve/virtual-guest/cpu-models.conf",
   vnets: "/etc/pve/sdn/vnets.cfg",
+  networkTable: NETWORK_FILE,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
 export function parseClusterFacts(textOf: (path: string) => string | undefined): ClusterFacts {
   const sections = (file: keyof typeof CLUSTER_FILES) => parseSections(textOf(CLUSTER_FILES[file]) ?? "");
+  const network = usableState(NETWORK_STATE, textOf(NETWORK_FILE));
   return {
     storages: sections("storages"),
     jobs: sections("jobs"),
@@ -45,6 +54,8 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     mappings: { usb: sections("usbMappings"), pci: sections("pciMappings"), dir: sections("dirMappings") },
     cpuModels: sections("cpuModels"),
     vnets: sections("vnets"),
+    network: network?.disabled ? undefined : network,
+    networkError: stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }
 

@@ -3,6 +3,7 @@
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
+import { NETWORK_UNIT } from "../state/network-status.ts";
 import { runTime } from "../zfs/names.ts";
 import type { GuestSetup } from "./guest.ts";
 import { isAvailableOn, listVolumes } from "./storage.ts";
@@ -12,6 +13,8 @@ export interface NodeFacts {
   readonly hardware: Hardware | undefined;
   /** The major version of Proxmox VE. */
   readonly release: number | undefined;
+  /** Whether the service of `tailmox network` is running. */
+  readonly servesNetwork: boolean | undefined;
   /** By path, or by the id of a volume on a directory storage. Nothing is known about a name that is not in it. */
   readonly files: ReadonlyMap<string, FileFacts>;
   /** Every dataset of the imported pools. */
@@ -75,6 +78,7 @@ export const NODE_PROBES = {
   nodeHardware: { argv: READ_HARDWARE, seconds: 20 },
   nodeFiles: { argv: READ_GUEST_FILES, seconds: 20 },
   nodeRelease: { argv: ["dpkg-query", "-W", "pve-manager"], seconds: 20 },
+  nodeNetwork: { argv: ["systemctl", "is-active", NETWORK_UNIT], seconds: 20 },
   nodeDatasets: {
     argv: ["zfs", "list", "-H", "-t", "filesystem,volume", "-o", "name,keystatus"],
     seconds: 60,
@@ -93,10 +97,12 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     ([, kind = "", digest, path = ""]) =>
       [path, { kind, digest: digest === "-" ? undefined : digest }] as const,
   );
+  const unitState = answers.get("nodeNetwork")?.stdout.trim();
   return {
     name,
     hardware: parseHardware(output("nodeHardware") ?? ""),
     release: Number(/\t(\d+)/.exec(output("nodeRelease") ?? "")?.[1]) || undefined,
+    servesNetwork: unitState ? unitState === "active" : undefined,
     files: new Map(files),
     datasets: parseDatasets(output("nodeDatasets"), output("nodeSnapshots")),
     volumes: new Map(),

@@ -58,6 +58,8 @@ const cardJson = z.object({
   /** Why it cannot keep its address at another site, such as "it is the router of 192.168.1.0/24". */
   refusal: line.optional(),
   isDhcpServer: z.boolean().optional(),
+  /** The node of another site into whose LAN the user has had it plugged, with --map-bridge. A move adds its target. */
+  mappedOn: z.array(nodeName).optional(),
   /** It is set before the configuration names the isolated bridge, and deleted after the card is back on its LAN. */
   offsite: z
     .object({

@@ -3,6 +3,7 @@ import type { ClusterFacts } from "../cluster-facts.ts";
 import { nextSettings, type Settings } from "../config.ts";
 import type { GuestSetup } from "../guest.ts";
 import type { Hardware, NodeFacts } from "../node-facts.ts";
+import type { CardReach } from "../reach.ts";
 
 /** Checks one setting of a guest against a node, and reports to the context. */
 export type Check = (context: Context, key: string, value: string) => void;
@@ -11,6 +12,7 @@ export type Check = (context: Context, key: string, value: string) => void;
 export class Context {
   readonly obstacles: Obstacle[] = [];
   readonly adjustments = new Map<string, Adjustment>();
+  readonly cards: CardReach[] = [];
   readonly unknowns = new Set<string>();
   readonly remarks = new Set<string>();
   /** Those with which the guest starts next. */

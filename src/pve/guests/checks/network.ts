@@ -2,25 +2,40 @@
 
 import { setting } from "../../files/section-file.ts";
 import { propertiesOf, withProperty } from "../config.ts";
+import { bridgeOf, isIsolated } from "../wiring.ts";
 import type { Check, Context } from "./context.ts";
+import { choosePlug } from "./plug.ts";
 
 export const checkNetworkCard: Check = (context, key, value) => {
-  const card = propertiesOf(value);
-  const own = card.get("bridge");
+  const own = bridgeOf(value);
   // A VM's card without a bridge uses QEMU's own NAT.
-  const bridges = own === undefined ? undefined : context.hardware()?.bridges;
-  if (own === undefined || !bridges) return;
+  if (own === undefined) return;
+  const bridges = context.hardware()?.bridges;
   const { name } = context.node;
-  const used = bridges.has(own) ? own : (context.options.bridgeMap?.get(own) ?? own);
-  const bridge = bridges.get(used);
   const refuse = (why: string, fix: string, more = {}) =>
     context.changeHardware({ key, why, fix, ...more }, `without ${key}`, { [key]: undefined });
+  const plug = choosePlug(context, key, value, own);
+  if ("obstacle" in plug) {
+    const { why, fix, mapping } = plug.obstacle;
+    // A guest that is migrated while it is off would be plugged into the wrong LAN at its next start.
+    if (context.isPlanned) return context.blockMigration({ key, why, fix, mapping });
+    return refuse(why, fix, { override: "bridgeMap", mapping });
+  }
+  const { reach, value: plugged } = plug;
+  const used = reach.bridge;
+  if (!bridges) return void context.cards.push(reach);
+  const card = propertiesOf(plugged);
+  const bridge = bridges.get(used);
   if (!bridge)
     return refuse(`${name} has no bridge ${used}`, addBridge(context, used), { override: "bridgeMap" });
 
-  const moved = withProperty(value, "bridge", used);
-  if (used !== own) {
-    const [why, fix] = [`${name} has no bridge ${own}`, addBridge(context, own)];
+  // Any other change of the bridge follows from the network table, and is undone from there (wiring.ts).
+  const isMapped = reach.kind === "mapped" && used !== own;
+  const moved = isMapped ? plugged : value;
+  if (isMapped && !context.isPlanned) {
+    const [why, fix] = bridges.has(own)
+      ? [`you gave --map-bridge ${own}=${used}`, "leave out --map-bridge"]
+      : [`${name} has no bridge ${own}`, addBridge(context, own)];
     context.adjust({ kind: "network", key, value: moved, summary: `with ${key} on ${used}`, why, fix });
   }
   const makeAware = `make ${used} on ${name} VLAN aware (System > Network)`;
@@ -31,6 +46,7 @@ export const checkNetworkCard: Check = (context, key, value) => {
       `${key} has a VLAN tag, but ${used} on ${name} has no port and is not VLAN aware`,
       makeAware,
     );
+  context.cards.push(reach);
 
   // Of a VM's cards, only VirtIO has an MTU.
   const hasMtu =
@@ -42,9 +58,9 @@ export const checkNetworkCard: Check = (context, key, value) => {
     kind: "network",
     key,
     value: withProperty(moved, "mtu", String(bridge.mtu)),
-    summary: `with ${key} ${used === own ? "" : `on ${used} `}at MTU ${bridge.mtu}`,
+    summary: `with ${key} ${isMapped ? `on ${used} ` : ""}at MTU ${bridge.mtu}`,
     why: `${key} has MTU ${card.get("mtu")}, but ${used} on ${name} has ${bridge.mtu}`,
-    fix: `raise the MTU of ${used} on ${name}, or ${context.set(`--${key}`, withProperty(value, "mtu", undefined))}`,
+    fix: `${isIsolated(plugged) ? "" : `raise the MTU of ${used} on ${name}, or `}${context.set(`--${key}`, withProperty(value, "mtu", undefined))}`,
   });
 };
 

@@ -1,0 +1,206 @@
+/**
+ * Plugs a guest's cards into the right bridges when it changes its node (docs/facts/guest-network.md#moving-a-guest).
+ *
+ * 1. `recordMoves` notes in the table that the cards move, with their settings at home.
+ * 2. The caller waits until the target has prepared their gateway (wait.ts).
+ * 3. `rewire` or the reassignment changes the configuration file, and the guest is migrated or started.
+ * 4. `settleCards` makes the file and the table fit whichever node has the guest in the end.
+ *
+ * The network service switches the route and the proxy when Proxmox moves the configuration.
+ */
+
+import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host } from "../../host/host.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { parseGuestConfig, propertiesOf } from "../../pve/guests/config.ts";
+import { configPath, type GuestId, readSetup } from "../../pve/guests/guest.ts";
+import type { CardReach } from "../../pve/guests/reach.ts";
+import {
+  bridgeOf,
+  isIsolated,
+  type KnownCard,
+  knownCards,
+  originalOf,
+  valueOn,
+  type WiredGuest,
+  wiringOn,
+} from "../../pve/guests/wiring.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { changeSettings, type SettingChange } from "../../pve/state/adjustments.ts";
+import {
+  type Card,
+  isOnLan,
+  NETWORK_STATE,
+  type NetworkTable,
+  readNetwork,
+} from "../../pve/state/network.ts";
+
+/** A guest on its way from `guest.home` to `node`, with what the assessment has said about its cards there. */
+export interface Move {
+  readonly guest: GuestId & WiredGuest;
+  readonly node: string;
+  readonly cards: readonly CardReach[];
+}
+
+/** The bridges that the user has chosen, by the card's key. */
+function mappedBridges(cards: readonly CardReach[]): Map<string, string> {
+  return new Map(cards.flatMap(({ key, kind, bridge }) => (kind === "mapped" ? [[key, bridge]] : [])));
+}
+
+/** The changes that a move makes in the present text of the guest's configuration. */
+export function changesOf(table: NetworkTable | undefined, { guest, node, cards }: Move, text: string) {
+  return wiringOn(table, { ...guest, ...parseGuestConfig(text) }, node, mappedBridges(cards));
+}
+
+/** Records the moves in one change, and returns the table. Throws E_PVE_WRITE or E_STATE_FILE. */
+export async function recordMoves(
+  cluster: Cluster,
+  moves: readonly Move[],
+): Promise<NetworkTable | undefined> {
+  const movingMs = clock.now();
+  const ids = moves.map(({ guest }) => guest.id).join(", ");
+  await editTable(cluster, `record that the network cards of ${ids} move`, (table) =>
+    moves.reduce((next, { guest, node, cards }) => {
+      const mapped = mappedBridges(cards);
+      const moving = knownCards(table, guest).filter((card) => cards.some(({ key }) => key === card.key));
+      return withEntries(next, guest.id, moving, (card, entry) => {
+        const isStaying = isOnLan(card.lan, node) && valueOn(card, node) === card.value;
+        if (isStaying) return card.entry;
+        const offsite = { original: originalOf(card), movingMs };
+        const mappedOn = [...new Set([...(entry.mappedOn ?? []), node])];
+        return { ...entry, offsite, ...(mapped.has(card.key) && { mappedOn }) };
+      });
+    }, table),
+  );
+  return readNetwork(cluster.here);
+}
+
+/** The table's entries of the cards that need a gateway on the target. */
+export function offsiteEntries(table: NetworkTable | undefined, { guest, cards }: Move): Card[] {
+  const keys = cards.filter(({ kind }) => kind === "offsite").map(({ key }) => key);
+  return (table ? knownCards(table, guest) : []).flatMap(({ key, entry }) =>
+    entry && keys.includes(key) ? entry : [],
+  );
+}
+
+/** Edits the file, because `qm set` would unplug the card of a running guest. Throws E_PVE_WRITE. */
+export function rewire(
+  owner: Host,
+  guest: GuestId,
+  changesFor: (text: string) => readonly SettingChange[],
+): Promise<void> {
+  return changeSettings(owner, guest, `change the bridges of guest ${guest.id}`, changesFor);
+}
+
+/**
+ * Makes the guest's configuration and the table fit `owner`, which has the guest now, and so completes or reverts a move.
+ * It does nothing while the feature is not enabled. Throws E_PVE_WRITE or E_STATE_FILE.
+ */
+export async function settleCards(cluster: Cluster, owner: Host, guest: GuestId): Promise<void> {
+  const table = await readNetwork(cluster.here);
+  const text = table && (await readPveFile(owner, configPath(guest, owner.name)));
+  if (!table || text === undefined) return;
+  const wired = (current: string) => ({ id: guest.id, home: owner.name, ...parseGuestConfig(current) });
+  const cards = knownCards(table, wired(text));
+  const isMapped = (card: KnownCard) => isMappedOn(card, owner.name);
+  const isOffsite = (card: KnownCard) => !isOnLan(card.lan, owner.name) && !isMapped(card);
+  const settled = (card: KnownCard, { offsite: _offsite, mappedOn: _mappedOn, ...entry }: Card) => {
+    if (isOffsite(card)) return { ...entry, offsite: { original: originalOf(card) } };
+    return card.entry && (isMapped(card) ? { ...entry, mappedOn: [owner.name] } : entry);
+  };
+  const what = `record where the network cards of guest ${guest.id} are`;
+  // The original setting is on record before the file loses it, and until the file has it again.
+  const unrecorded = cards.filter((card) => isOffsite(card) && !card.entry?.offsite);
+  await editTable(cluster, what, (current) => withEntries(current, guest.id, unrecorded, settled));
+  const mapped = new Map(cards.filter(isMapped).map(({ key, value }) => [key, bridgeOf(value) ?? ""]));
+  await rewire(owner, guest, (current) => wiringOn(table, wired(current), owner.name, mapped));
+  await editTable(cluster, what, (current) => {
+    const next = withEntries(current, guest.id, knownCards(current, wired(text)), settled);
+    // A card that was removed or left out needs no route.
+    const isGone = (entry: Card) => entry.guest === guest.id && !cards.some(({ mac }) => mac === entry.mac);
+    return { ...next, cards: next.cards.map((one) => (isGone(one) ? { ...one, offsite: undefined } : one)) };
+  });
+}
+
+function isMappedOn({ entry, value }: KnownCard, node: string): boolean {
+  return entry?.mappedOn?.includes(node) === true && !isIsolated(value);
+}
+
+/**
+ * Repairs the cards of a guest after a move that was killed, or after HA, a rollback or a migration by hand has left them
+ * on the wrong bridge. A running guest is replugged. Returns false, without a change, while Proxmox or HA is working
+ * on the guest. Throws E_PVE_WRITE, E_STATE_FILE, E_COMMAND_FAILED or E_NETWORK.
+ */
+export async function repairCards(cluster: Cluster, id: string): Promise<boolean> {
+  const [table, config] = await Promise.all([readNetwork(cluster.here), cluster.config()]);
+  if (!table || !config.homes.has(id)) return false;
+  const guest = await readSetup(config, id);
+  const haState = guest.ha === undefined ? undefined : (await cluster.ha.memory())?.states.get(id);
+  const isBusy = /^(?:migrate|rollback|snapshot|create)$/.test(guest.settings.get("lock") ?? "");
+  if (isBusy || haState === "migrate" || haState === "relocate") return false;
+  const owner = await cluster.node(guest.home);
+  const isRunning = (await listRunning(owner)).includes(id);
+  const plugs = knownCards(table, { ...guest, sections: new Map() }).flatMap((card) => {
+    const wanted = valueOn(card, owner.name);
+    // A guest cannot have started at home with the setting for its target, so such a card has not left its port.
+    const hasStayed = card.entry?.offsite?.movingMs !== undefined && !isIsolated(wanted);
+    const isRight = hasStayed || isMappedOn(card, owner.name) || bridgeOf(wanted) === bridgeOf(card.value);
+    return isRunning && !isRight ? { key: card.key, wanted } : [];
+  });
+  const tagged = plugs.filter(({ wanted }) => propertiesOf(wanted).has("tag"));
+  // This comes first, because afterwards nothing would tell a second run that the card is still on the wrong bridge.
+  for (const plug of plugs) if (!tagged.includes(plug)) await replug(owner, guest, plug.key, plug.wanted);
+  await settleCards(cluster, owner, guest);
+  if (tagged.length === 0) return true;
+  throw new UserError("E_NETWORK", `${guest.title} needs a restart to reach its VLAN`, {
+    likely: "its configuration is right now, but only Proxmox can plug a card into a VLAN",
+    fix: `on ${owner.name}: ${guest.tool} reboot ${id}`,
+  });
+}
+
+/** Moves the port of a running card to another bridge. With Proxmox's firewall, that is the port of its own bridge. */
+async function replug(owner: Host, { id, tool }: GuestId, key: string, value: string): Promise<void> {
+  const number = key.slice("net".length);
+  const bridge = bridgeOf(value) ?? "";
+  const hasFirewall = (await owner.list("/sys/class/net")).includes(`fwpr${id}p${number}`);
+  const port = hasFirewall ? `fwpr${id}p${number}` : `${tool === "qm" ? "tap" : "veth"}${id}i${number}`;
+  await owner.change({ what: `plug ${key} of guest ${id} into ${bridge}`, undo: UNDO }, (writer) =>
+    runOrThrow(writer, ["ip", "link", "set", "dev", port, "master", bridge], commandFailed(owner)),
+  );
+}
+
+const UNDO = "see tailmox help guest-network";
+
+function editTable(
+  cluster: Cluster,
+  what: string,
+  edit: (table: NetworkTable) => NetworkTable,
+): Promise<void> {
+  return cluster
+    .state(NETWORK_STATE)
+    .update({ what, undo: UNDO }, (table) => (table && !table.disabled ? edit(table) : table));
+}
+
+/** `edit` also gets a new entry for a card that has none. If it returns undefined, the table stays as it is. */
+function withEntries(
+  table: NetworkTable,
+  guest: string,
+  cards: readonly KnownCard[],
+  edit: (card: KnownCard, entry: Card) => Card | undefined,
+): NetworkTable {
+  const entries = [...table.cards];
+  for (const card of cards) {
+    const { key, mac, lan } = card;
+    if (mac === undefined) continue;
+    const index = entries.findIndex(
+      (one) => one.guest === guest && one.mac === mac && one.key === (card.entry?.key ?? key),
+    );
+    // The service may have learned an address since `card` was read.
+    const entry = edit(card, (card.entry && entries[index]) ?? { guest, key, mac, lan: lan.id });
+    if (entry) entries[index < 0 ? entries.length : index] = entry;
+  }
+  return { ...table, cards: entries };
+}

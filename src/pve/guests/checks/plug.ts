@@ -1,0 +1,104 @@
+/** Chooses the bridge of a network card on a node, so that it never ends up on another site's LAN unasked. */
+
+import { isOnLan, isolatedBridge, type NetworkTable } from "../../state/network.ts";
+import { NETWORK_UNIT } from "../../state/network-status.ts";
+import { propertiesOf } from "../config.ts";
+import { type CardReach, type ReachKind, routedBy, whyUnreachable } from "../reach.ts";
+import { bridgeOf, findCard, type KnownCard, mappedValue, originalOf, valueOn } from "../wiring.ts";
+import type { Context } from "./context.ts";
+
+interface Refusal {
+  readonly why: string;
+  readonly fix: string;
+}
+
+type Plug =
+  /** `value` is the card's setting on the node. */
+  | { readonly reach: CardReach; readonly value: string }
+  | { readonly obstacle: Refusal & { readonly mapping: string } };
+
+/** `own` is the bridge that the setting names. */
+export function choosePlug(context: Context, key: string, value: string, own: string): Plug {
+  const { cluster, guest, node, options } = context;
+  const { network: table, networkError } = cluster;
+  const plug = (kind: ReachKind, plugged: string, more: Partial<CardReach> = {}): Plug => ({
+    reach: { key, kind, bridge: bridgeOf(plugged) ?? own, isRewired: plugged !== value, ...more },
+    value: plugged,
+  });
+  if (options.purpose === "restart") return plug("unmanaged", value);
+  const card = table && findCard(table, { id: guest.id, home: guest.home }, key, value);
+  if (card && isOnLan(card.lan, node.name))
+    return plug("home", valueOn(card, node.name), { address: card.entry?.address });
+
+  // The user may know an offsite card by the bridge that it has at home.
+  const named = (card && bridgeOf(originalOf(card))) ?? own;
+  const chosen = options.bridgeMap?.get(own) ?? options.bridgeMap?.get(named);
+  const refusal = networkError
+    ? { why: networkError.message, fix: networkError.fix }
+    : table && (card ? whyNotIsolated(context, table, card) : whyNotKept(context, table, key, own));
+  const isMissing = node.hardware?.bridges.has(own) === false;
+  // Only the table lets a migration that was interrupted find the original bridge again.
+  const mayMap = card !== undefined || ((refusal || isMissing) && (!context.isPlanned || chosen === own));
+  if (chosen !== undefined && mayMap) return plug("mapped", mappedValue(value, chosen, card));
+  if (refusal) {
+    const local = table?.lans.find((lan) => isOnLan(lan, node.name))?.bridges[node.name];
+    const bridge = node.hardware?.bridges.has(named) ? named : (local ?? "BRIDGE");
+    return { obstacle: { ...refusal, mapping: `${named}=${bridge}` } };
+  }
+  if (!card) return plug(table ? "unmanaged" : "disabled", value);
+
+  const { entry, lan } = card;
+  if (node.servesNetwork === undefined)
+    context.unknowns.add(`it is not known whether ${NETWORK_UNIT} is running on ${node.name}`);
+  if (entry?.isDhcpServer)
+    context.remarks.add(
+      `it is a DHCP server, and the devices in ${lan.subnet} get no addresses from it while it is offsite`,
+    );
+  const problem = whyUnreachable(guest.id, key, entry);
+  return plug(problem ? "unreachable" : "offsite", valueOn(card, node.name), {
+    address: entry?.address,
+    ...problem,
+  });
+}
+
+function whyNotIsolated({ node, guest }: Context, table: NetworkTable, card: KnownCard): Refusal | undefined {
+  const { key, value, mac, lan, entry } = card;
+  const { name } = node;
+  const routed = routedBy(table.lans, mac, entry);
+  if (routed)
+    return {
+      why: `it is the router of ${routed.subnet}, and ${name} is not on that LAN`,
+      fix: `keep guest ${guest.id} on the nodes of its own site`,
+    };
+  if (propertiesOf(value).has("trunks"))
+    return {
+      why: `${key} has VLAN trunks, which cannot follow it to the site of ${name}`,
+      fix: "give the guest one network card for each VLAN",
+    };
+  if (!Object.hasOwn(table.nodes, name)) return notIncluded(name);
+  const fix = `on ${name}: systemctl restart ${NETWORK_UNIT}`;
+  if (node.servesNetwork === false) return { why: `${NETWORK_UNIT} is not running on ${name}`, fix };
+  return node.hardware?.bridges.has(isolatedBridge(lan)) === false
+    ? { why: `${NETWORK_UNIT} has not created the bridge ${isolatedBridge(lan)} on ${name}`, fix }
+    : undefined;
+}
+
+/** A card on none of the known LANs may keep its bridge only if that cannot lead to another site's LAN. */
+function whyNotKept(context: Context, table: NetworkTable, key: string, own: string): Refusal | undefined {
+  const { cluster, node, guest } = context;
+  const bridge = node.hardware?.bridges.get(own);
+  const isSameSite = table.lans.some((lan) => isOnLan(lan, node.name) && isOnLan(lan, guest.home));
+  const isLocal = bridge?.vlans === "none" && !table.lans.some((lan) => lan.bridges[node.name] === own);
+  const isVnet = cluster.vnets.some(({ id }) => id === own);
+  if (context.isOrigin || isSameSite || isVnet || isLocal || (node.hardware && !bridge)) return undefined;
+  const excluded = [node.name, guest.home].find((name) => !Object.hasOwn(table.nodes, name));
+  if (excluded !== undefined) return notIncluded(excluded);
+  return {
+    why: `the LAN of ${key} is not known, and ${own} on ${node.name} may lead to another one`,
+    fix: `record that LAN while ${guest.home} is online: tailmox network enable`,
+  };
+}
+
+function notIncluded(node: string): Refusal {
+  return { why: `tailmox network is not enabled on ${node}`, fix: "tailmox network enable" };
+}
