@@ -24,6 +24,11 @@ export function covers(outer: Prefix, inner: Prefix): boolean {
   return block.check(inner.address, inner.family);
 }
 
+/** Whether two networks have an address in common. */
+export function overlaps(one: Prefix, other: Prefix): boolean {
+  return covers(one, other) || covers(other, one);
+}
+
 /** The range of tailnet addresses, which providers also use for carrier-grade NAT (RFC 6598). */
 export const TAILNET_RANGE: Prefix = { family: "ipv4", address: "100.64.0.0", bits: 10 };
 

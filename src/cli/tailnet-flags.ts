@@ -1,10 +1,14 @@
 import { z } from "zod";
-import { UserError } from "../errors.ts";
+import { messageOf, UserError } from "../errors.ts";
+import type { Reader } from "../host/host.ts";
 import type { Journal } from "../host/log.ts";
+import { readState } from "../host/state-file.ts";
+import { networkOf, overlaps, parsePrefix, TAILNET_RANGE } from "../ip.ts";
+import { NETWORK_STATE } from "../pve/state/network.ts";
 import { type Credential, parseCredential } from "../tailnet/api/http.ts";
 import { HOSTED_API, openControlPlane } from "../tailnet/api/open.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
-import type { Features } from "../tailnet/policy/needs.ts";
+import type { Features, GuestAccess } from "../tailnet/policy/needs.ts";
 import { parseSelector } from "../tailnet/policy/rules.ts";
 import type { Dialect } from "../tailnet/policy/text.ts";
 import type { changeFlags, Flags, Given } from "./command.ts";
@@ -68,6 +72,33 @@ export const featureFlags = {
         .optional(),
     ),
   ],
+  guestSubnet: [
+    "--guest-subnet <SUBNET...>",
+    "home subnets or addresses of guests that keep their address, or none (default: those of tailmox network)",
+    z
+      .array(
+        z
+          .string()
+          .refine(isGuestSubnet, "an IPv4 subnet outside the tailnet, such as 192.168.1.0/24, or none"),
+      )
+      .refine(isNoneAlone, "none cannot be combined with a subnet")
+      .optional(),
+  ],
+  guestUsers: [
+    "--guest-users <WHO...>",
+    "who may reach guests at other sites, or none (default: autogroup:member)",
+    z
+      .array(
+        z
+          .string()
+          .refine(
+            (term) => term === "none" || isSource(term),
+            "not a user, group, tag, autogroup or address",
+          ),
+      )
+      .refine(isNoneAlone, "none cannot be combined with a user")
+      .optional(),
+  ],
   noService: ["--no-service", "", z.unknown()],
 } as const satisfies Flags;
 
@@ -83,6 +114,36 @@ export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect):
   }
   const name = dialect === "headscale" || service === "none" || !web ? undefined : (service ?? "svc:tailmox");
   return { tag, admins: web ? (admins ?? [usual]) : [], migration, console, qdevice, service: name };
+}
+
+/** Without --guest-subnet, the subnets come from the network table, which only a node can have. */
+export async function guestAccessOf(
+  { guestSubnet, guestUsers }: Pick<Given<typeof featureFlags>, "guestSubnet" | "guestUsers">,
+  here: Pick<Reader, "text">,
+): Promise<GuestAccess | undefined> {
+  const given = guestSubnet ?? (await recordedSubnets(here));
+  const prefixes = given.flatMap((subnet) => parsePrefix(subnet) ?? []);
+  const subnets = [...new Set(prefixes.map(({ address, bits }) => networkOf(address, bits)))];
+  const users = (guestUsers ?? ["autogroup:member"]).filter((user) => user !== "none");
+  if (subnets.length > 0) return { subnets, users };
+  if (guestUsers === undefined) return undefined;
+  throw new UserError("E_USAGE", "--guest-users needs the guests' subnets", {
+    likely: "this host is not a node on which tailmox network is enabled",
+    fix: "add --guest-subnet SUBNET",
+  });
+}
+
+async function recordedSubnets(here: Pick<Reader, "text">): Promise<string[]> {
+  try {
+    const table = await readState(here, NETWORK_STATE);
+    return table && !table.disabled ? table.lans.map(({ subnet }) => subnet) : [];
+  } catch (cause) {
+    throw new UserError("E_STATE_FILE", `the guests' subnets could not be read from ${NETWORK_STATE.path}`, {
+      likely: messageOf(cause),
+      fix: "name them with --guest-subnet SUBNET..., or leave out their rules with --guest-subnet none",
+      cause,
+    });
+  }
 }
 
 /**
@@ -139,6 +200,18 @@ async function credentialFor(file: string | undefined, url: string): Promise<Cre
 /** Whether a value is allowed in `src`. Nothing that could end a string in the policy file is. */
 function isSource(term: string): boolean {
   return !/["\\\s]/.test(term) && !["unknown", "host", "service"].includes(parseSelector(term).kind);
+}
+
+/** A rule for tailnet addresses would open the nodes and everybody's devices. */
+function isGuestSubnet(text: string): boolean {
+  const prefix = parsePrefix(text);
+  return (
+    text === "none" || (prefix?.family === "ipv4" && prefix.bits >= 8 && !overlaps(prefix, TAILNET_RANGE))
+  );
+}
+
+function isNoneAlone(values: readonly string[]): boolean {
+  return values.length === 1 || !values.includes("none");
 }
 
 function isHost(term: string): boolean {

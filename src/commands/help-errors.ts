@@ -102,6 +102,7 @@ const MEANINGS: Readonly<Record<UserCode, readonly [topic: string, meaning: stri
     "tailnet",
     "The tailnet policy is managed elsewhere, so tailmox does not overwrite it.",
   ],
+  E_POLICY_OPENS_LAN: ["tailnet", "The rules for guests would also open a LAN that a subnet router serves."],
   E_POLICY_RACE: ["tailnet", "Someone else kept changing the policy while tailmox tried to write it."],
   E_POLICY_CHANGED: [
     "tailnet",

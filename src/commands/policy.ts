@@ -8,11 +8,19 @@ import {
   type Given,
   readOnlyFlags,
 } from "../cli/command.ts";
+import { riskFlag } from "../cli/flags.ts";
 import { envelope, printResult } from "../cli/report-error.ts";
-import { type CommandContext, readOnlyJournal } from "../cli/run.ts";
-import { apiFlags, changeTailnet, featureFlags, featuresOf, openPlane } from "../cli/tailnet-flags.ts";
+import { type CommandContext, openReadOnlyHost, readOnlyJournal } from "../cli/run.ts";
+import {
+  apiFlags,
+  changeTailnet,
+  featureFlags,
+  featuresOf,
+  guestAccessOf,
+  openPlane,
+} from "../cli/tailnet-flags.ts";
 import { messageOf, UserError } from "../errors.ts";
-import { counted, wrap } from "../format.ts";
+import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
 import { BACKUPS } from "../host/host.ts";
 import { agreed } from "../host/ui.ts";
@@ -25,11 +33,11 @@ import {
 } from "../tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Device } from "../tailnet/policy/access.ts";
-import { type Features, formatNeed } from "../tailnet/policy/needs.ts";
 import { printPolicy } from "../tailnet/policy/print.ts";
 import { readPolicy } from "../tailnet/policy/read-policy.ts";
-import { formatMissing, type NeedReport, type PolicyReport, reportOn } from "../tailnet/policy/report.ts";
-import { type Dialect, type Problem, parsePolicyText } from "../tailnet/policy/text.ts";
+import { reportOn } from "../tailnet/policy/report.ts";
+import { type Dialect, parsePolicyText } from "../tailnet/policy/text.ts";
+import { policyReportLines } from "./policy-report.ts";
 
 const STYLES = ["grants", "acls"] as const;
 const SERVERS = ["hosted", "headscale"] as const;
@@ -58,9 +66,12 @@ const printCommand = defineCommand({
   help: `Examples:
   tailmox tailnet policy print > policy.hujson
   tailmox tailnet policy print --style acls --admins group:ops --service none
-  tailmox tailnet policy print --for headscale --qdevice 100.64.0.9`,
-  run({ style, for: dialect, json, ...features }) {
-    const policy = printPolicy(featuresOf(features, dialect), style, dialect);
+  tailmox tailnet policy print --for headscale --qdevice 100.64.0.9
+  tailmox tailnet policy print --guest-subnet 192.168.1.0/24`,
+  async run(flags) {
+    const { style, for: dialect, json } = flags;
+    const guests = await guestAccessOf(flags, openReadOnlyHost(flags));
+    const policy = printPolicy({ ...featuresOf(flags, dialect), guests }, style, dialect);
     process.stdout.write(json ? `${envelope({ ok: true, result: { policy } })}\n` : policy);
     return 0;
   },
@@ -109,7 +120,8 @@ Examples:
       : { text: await textOf(path ?? "-"), dialect: asked, members: [], name: path ?? "-" };
     const members =
       member.length > 0 ? member.map((address) => deviceAt(address, address, features.tag)) : found.members;
-    const wanted = featuresOf(features, found.dialect);
+    const guests = await guestAccessOf(flags, openReadOnlyHost(flags));
+    const wanted = { ...featuresOf(features, found.dialect), guests };
     const report = reportOn(readPolicy(parsePolicyText(found.text), found.dialect), wanted, members);
     printResult(json, report, policyReportLines(report, wanted, found.name));
     return report.verdict === "broken" || report.verdict === "incomplete" ? 4 : 0;
@@ -127,6 +139,9 @@ const applyCommand = defineCommand({
       z.enum(STYLES, "grants or acls").optional(),
     ],
     tests: ["--no-tests", "do not add policy tests"],
+    acceptRisk: riskFlag({
+      "subnet-router": "let the rules for guests also open a LAN that a subnet router serves",
+    }),
     ...backupFlag,
     ...apiFlags,
     ...changeFlags,
@@ -143,7 +158,8 @@ Examples:
   tailmox tailnet policy apply --api-url https://headscale.example.com --yes`,
   run: (flags) =>
     changeTailnet("tailmox tailnet policy apply", flags, async (plane, context) => {
-      const options = { ...flags, features: featuresOf(flags, plane.kind) };
+      const features = { ...featuresOf(flags, plane.kind), guests: await guestAccessOf(flags, context.host) };
+      const options = { ...flags, features, mayOpenLans: flags.acceptRisk.includes("subnet-router") };
       const result = await applyPolicy(plane, context.host, options, policyDialog("apply", flags, context));
       return { outcome: result.kind, result, lines: applyLines(result) };
     }),
@@ -275,111 +291,4 @@ function whichOne(): UserError {
     likely: "neither or both were given",
     fix: "tailmox tailnet policy check FILE",
   });
-}
-
-/** Formats the verdict, then each need with the line that allows it, then the excess access. */
-function policyReportLines(report: PolicyReport, features: Features, name: string): string[] {
-  const { needs, excess, problems } = report;
-  const { tag, admins, service, qdevice } = features;
-  const problemsOf = (kind: Problem["severity"]) =>
-    problems.flatMap(({ line, words, severity }) => (severity === kind ? [{ line, text: words }] : []));
-  const sides: readonly (readonly [string, NeedReport["need"]["from"], NeedReport["need"]["to"]])[] = [
-    [`Between nodes (${tag} -> ${tag}, both directions)`, "members", "members"],
-    [`From administrators (${admins.join(", ")} -> ${tag})`, "admins", "members"],
-    [`To the Service (${admins.join(", ")} -> ${service ?? ""})`, "admins", "service"],
-    [`To the QDevice (${tag} -> ${qdevice ?? ""})`, "members", "qdevice"],
-  ];
-  return [
-    ...wrap(`${name}: ${formatVerdict(report)}`, "", "  "),
-    ...sides.flatMap(([title, from, to]) => {
-      const of = needs.filter(({ need }) => need.from === from && need.to === to);
-      return of.length === 0 ? [] : ["", `  ${title}`, ...of.flatMap(needLines)];
-    }),
-    ...section("The control server would reject", problemsOf("refused")),
-    ...section("Not recognized by tailmox", problemsOf("note")),
-    ...section(
-      "More access than a cluster needs",
-      excess.filter(({ level }) => level !== "spare").map(excessRow),
-    ),
-    ...section(
-      "More access between nodes than they need",
-      excess.filter(({ level }) => level === "spare").map(excessRow),
-    ),
-    ...(report.serviceApproved === false
-      ? [
-          "",
-          ...wrap(
-            `autoApprovers.services does not cover ${service}, so an administrator must approve each node that advertises it.`,
-            "  ",
-            "  ",
-          ),
-        ]
-      : []),
-    "",
-    ...nextLines(report),
-  ];
-}
-
-/** tailmox never removes a rule, so excess access is left to the user. */
-function nextLines({ verdict, needs }: PolicyReport): string[] {
-  if (verdict === "works") {
-    const lacksMonitor = needs.some(({ need, answer }) => need.optional && answer === "no");
-    return [lacksMonitor ? "To allow the monitor's ports: tailmox tailnet policy apply" : "Nothing to fix."];
-  }
-  if (verdict === "too open")
-    return ["Next: if others should not have access, restrict these rules manually."];
-  return ["Next: tailmox tailnet policy apply, or tailmox tailnet policy print"];
-}
-
-function formatVerdict({ verdict, needs, problems }: PolicyReport): string {
-  const missing = needs.filter(({ need, answer }) => !need.optional && answer !== "yes").length;
-  const refused = problems.filter(({ severity }) => severity === "refused").length;
-  const unmet = `${missing} of ${needs.length} requirements ${missing === 1 ? "is" : "are"} not met`;
-  switch (verdict) {
-    case "works":
-      return "a cluster works with this policy, and nobody else has access.";
-    case "too open":
-      return "a cluster works with this policy, but others have access as well.";
-    case "incomplete":
-      return `a cluster works with this policy, but ${unmet}.`;
-    case "unsure":
-      return `the policy alone does not show whether a cluster works (${missing} of ${needs.length} requirements unconfirmed).`;
-    case "broken":
-      return refused > 0
-        ? `the control server would reject this policy (${counted(refused, "error")}).`
-        : `a cluster cannot work: ${unmet}.`;
-  }
-}
-
-function needLines(report: NeedReport): string[] {
-  const { need, answer, lines, why } = report;
-  const no = need.optional ? "--" : "!!";
-  const head = `      ${formatNeed(need).padEnd(16)}${{ yes: "ok", maybe: "??", no }[answer]}  `;
-  const indent = " ".repeat(head.length);
-  if (answer === "yes")
-    return wrap(
-      lines.length === 0 ? "allowed, because the policy has no rules" : formatLineNumbers(lines),
-      head,
-      indent,
-    );
-  const ports = formatMissing(report);
-  const whose = need.optional ? "only tailmox monitor needs it; " : "";
-  return wrap(`${ports === "" ? "" : `missing ${ports}: `}${whose}${why}`, head, indent);
-}
-
-function formatLineNumbers(lines: readonly number[]): string {
-  const shown = lines.slice(0, 8).join(", ");
-  return `line ${shown}${lines.length > 8 ? `, and ${lines.length - 8} more` : ""}`;
-}
-
-function excessRow({ line, who, to, what, level }: PolicyReport["excess"][number]) {
-  const login = level === "web" ? " (the web interface requires a login)" : "";
-  return { line, text: `"${who}" -> "${to}": ${what}${login}` };
-}
-
-/** Lists the first 20 rows under a title. */
-function section(title: string, rows: readonly { line: number; text: string }[]): string[] {
-  if (rows.length === 0) return [];
-  const lines = rows.slice(0, 20).flatMap(({ line, text }) => wrap(text, `      line ${line}  `, "        "));
-  return ["", `  ${title}`, ...lines, ...(rows.length > 20 ? [`      and ${rows.length - 20} more`] : [])];
 }

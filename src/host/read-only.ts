@@ -79,6 +79,7 @@ const READING: readonly (readonly string[])[] = [
   ["stat", "--dereference"],
   ["systemctl", "is-active"],
   ["systemctl", "show"],
+  ["tailscale", "debug", "netmap"],
   ["tailscale", "debug", "prefs"],
   ["tailscale", "ping"],
   ["tailscale", "serve", "status"],

@@ -21,8 +21,16 @@ describe("docs/ports.md", async () => {
     console: true,
     qdevice: "100.64.0.9",
     service: "svc:tailmox",
+    guests: { subnets: ["192.168.1.0/24"], users: ["autogroup:member"] },
   };
-  const sides = { members: "nodes", admins: "administrators", qdevice: "QDevice host", service: "Service" };
+  const sides = {
+    members: "nodes",
+    admins: "administrators",
+    qdevice: "QDevice host",
+    service: "Service",
+    users: "users",
+    guests: "guests' subnets",
+  };
   const nameOf = (need: Need) => `${formatNeed(need).toUpperCase()}, ${sides[need.from]}, ${sides[need.to]}`;
   const rows = tableRows(page, "Inside the tailnet");
   const listed = (purpose: string) =>

@@ -37,6 +37,8 @@ export type Trouble =
   | { readonly status: "hang up" };
 
 export interface StandInDevice {
+  readonly advertisedRoutes?: readonly string[];
+  readonly enabledRoutes?: readonly string[];
   readonly nodeId: string;
   readonly hostname: string;
   readonly name: string;

@@ -18,8 +18,7 @@ import { nodeName } from "../membership.ts";
 
 export const NETWORK_FILE = "/etc/pve/tailmox-network.json";
 
-/** The port of the tunnels between the nodes. Proxmox's SDN uses VXLAN's standard port, 4789. */
-export const TUNNEL_PORT = 8473;
+export { TUNNEL_PORT } from "../../tailnet/policy/needs.ts";
 
 // These values become part of firewall rules and command lines, so nothing else may pass.
 const address = z.string().refine((text) => isIPv4(text));

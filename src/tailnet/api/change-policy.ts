@@ -1,10 +1,15 @@
 import { createHash } from "node:crypto";
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
+import { wrap } from "../../format.ts";
 import { isoNow } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { parseState, stateError } from "../../host/state-file.ts";
 import { type EditOptions, editPolicy } from "../policy/edit.ts";
+import type { Features } from "../policy/needs.ts";
+import { readPolicy } from "../policy/read-policy.ts";
+import { describeGuestAccess, formatRoutes, newlyOpened } from "../policy/subnet-routers.ts";
+import { parsePolicyText } from "../policy/text.ts";
 import type { ControlPlane, StoredPolicy } from "./server.ts";
 
 /** Shows a change of the policy to the user, and asks for consent. */
@@ -19,6 +24,8 @@ export interface PolicyDialog {
 interface ApplyOptions extends Omit<EditOptions, "dialect"> {
   readonly backupDir: string;
   readonly dryRun: boolean;
+  /** Whether the rules for guests may also open a LAN that a subnet router serves. */
+  readonly mayOpenLans?: boolean;
 }
 
 export type ApplyOutcome =
@@ -43,6 +50,7 @@ export async function applyPolicy(
     if (text === stored.text) return { kind: "nothing to do", added };
     await assertNotManagedElsewhere(plane, stored.text);
     dialog.diff(stored.text, text, added);
+    await explainGuestRules(plane, stored.text, options.features, options.mayOpenLans === true, dialog);
     noteWarnings(await plane.validatePolicy(text), dialog);
     if (options.dryRun) return { kind: "dry run", added };
     await dialog.agree();
@@ -57,6 +65,30 @@ export async function applyPolicy(
     dialog.note("Someone else changed the policy in the meantime. Starting again.");
   }
   throw raced();
+}
+
+/** Throws E_POLICY_OPENS_LAN if the new rules would open more than guests, unless the user has accepted that. */
+async function explainGuestRules(
+  plane: ControlPlane,
+  before: string,
+  features: Features,
+  mayOpenLans: boolean,
+  { note }: PolicyDialog,
+): Promise<void> {
+  if (!features.guests) return;
+  for (const line of ["", ...wrap(describeGuestAccess(features.guests), "", "")]) note(line);
+  const policy = readPolicy(parsePolicyText(before), plane.kind);
+  const opened = newlyOpened(policy, features, await plane.routes());
+  if (opened.length === 0) return;
+  const what = `the new rules would also open ${formatRoutes(opened)}`;
+  if (!mayOpenLans) {
+    throw new UserError("E_POLICY_OPENS_LAN", what, {
+      likely:
+        "a rule for a subnet applies to every route in it, so all devices on that LAN would become reachable",
+      fix: "nothing was written; name only the guests with --guest-subnet ADDRESS..., or add --accept-risk subnet-router",
+    });
+  }
+  for (const line of wrap(`As you have accepted, ${what}.`, "!! ", "   ")) note(line);
 }
 
 function noteWarnings(warnings: readonly string[], { note }: PolicyDialog): void {

@@ -65,6 +65,17 @@ export function headscaleControl(api: Api): ControlPlane {
       const { nodes } = await api.json(nodesJson, { method: "GET", path: "/api/v1/node", scope });
       return nodes.map(deviceOf);
     },
+    async routes() {
+      const { nodes } = await api.json(nodesJson, { method: "GET", path: "/api/v1/node", scope });
+      return nodes.flatMap((node) =>
+        (node.availableRoutes ?? []).map((route) => ({
+          device: deviceOf(node).name,
+          tags: node.tags,
+          route,
+          isApproved: node.approvedRoutes?.includes(route) ?? false,
+        })),
+      );
+    },
     async deleteDevice(id) {
       const path = `/api/v1/node/${encodeURIComponent(id)}`;
       await api.request({ method: "DELETE", path, scope, expect: [404] });
@@ -110,6 +121,8 @@ const nodeJson = z.object({
   lastSeen: z.string().nullish(),
   createdAt: z.string().nullish(),
   expiry: z.string().nullish(),
+  availableRoutes: z.array(line).nullish(),
+  approvedRoutes: z.array(line).nullish(),
 });
 
 const nodesJson = z.object({ nodes: z.array(nodeJson).default([]) });

@@ -1,3 +1,4 @@
+import type { SubnetRoute } from "../policy/subnet-routers.ts";
 import type { Dialect } from "../policy/text.ts";
 
 /** The operations that tailmox needs from a tailnet's control server. An unsupported one throws E_NO_SUCH_FEATURE. */
@@ -17,6 +18,8 @@ export interface ControlPlane {
   createKey(wanted: KeyWanted): Promise<NewKey>;
   revokeKey(id: string): Promise<void>;
   devices(): Promise<readonly Device[]>;
+  /** Returns every route that a device advertises, whether it is approved or not. */
+  routes(): Promise<readonly SubnetRoute[]>;
   /** A device that no longer exists counts as deleted. */
   deleteDevice(id: string): Promise<void>;
   service(name: string): Promise<Service | undefined>;

@@ -71,11 +71,16 @@ export function hostedControl(api: Api): ControlPlane {
         scope: "auth_keys",
       });
     },
-    async devices() {
-      const path = `${TAILNET}/devices?fields=all`;
-      const answer = await api.json(devicesJson, { method: "GET", path, scope: "devices:core:read" });
-      return answer.devices.map(device);
-    },
+    devices: async () => (await readDevices(api)).map(device),
+    routes: async () =>
+      (await readDevices(api)).flatMap((raw) =>
+        (raw.advertisedRoutes ?? []).map((route) => ({
+          device: device(raw).name,
+          tags: raw.tags ?? [],
+          route,
+          isApproved: raw.enabledRoutes?.includes(route) ?? false,
+        })),
+      ),
     async deleteDevice(id) {
       const path = `/api/v2/device/${encodeURIComponent(id)}`;
       await api.request({ method: "DELETE", path, scope: "devices:core", expect: [404] });
@@ -104,6 +109,11 @@ export function hostedControl(api: Api): ControlPlane {
 
 /** "-" stands for the tailnet to which the credential belongs. */
 const TAILNET = "/api/v2/tailnet/-";
+
+async function readDevices(api: Api) {
+  const path = `${TAILNET}/devices?fields=all`;
+  return (await api.json(devicesJson, { method: "GET", path, scope: "devices:core:read" })).devices;
+}
 
 /** Recognises the comment that Tailscale's GitOps guides put at the top of a policy. */
 export function saysManagedElsewhere(text: string): boolean {
@@ -152,6 +162,8 @@ const deviceJson = z.object({
   keyExpiryDisabled: z.boolean().default(false),
   authorized: z.boolean().default(true),
   isExternal: z.boolean().default(false),
+  advertisedRoutes: z.array(line).nullish(),
+  enabledRoutes: z.array(line).nullish(),
 });
 
 const devicesJson = z.object({ devices: z.array(deviceJson) });

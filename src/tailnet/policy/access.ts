@@ -95,6 +95,8 @@ export function targetFits(
   to: Device,
 ): Answer {
   if (to.service !== undefined) return serviceFits(selector, to.service);
+  // A subnet has neither an owner nor tags.
+  if (to.isSubnet && ["user", "group", "autogroup"].includes(selector.kind)) return "no";
   if (selector.kind === "autogroup" && selector.name === "autogroup:self") return sameOwner(from, to);
   return fits(policy, selector, to);
 }
@@ -220,4 +222,6 @@ export interface Device {
   readonly address?: Prefix;
   /** This is set if it is a Service, such as "svc:tailmox", rather than a device. */
   readonly service?: string;
+  /** This is set if it stands for all addresses of a subnet behind a router. */
+  readonly isSubnet?: true;
 }

@@ -3,9 +3,18 @@ import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import { accessOf } from "./access.ts";
 import { type Features, formatNeed, needsOf } from "./needs.ts";
-import { type Entry, entryLines, outsiderOf, partsFor, rulesFor, type Style, testsFor } from "./print.ts";
-import { type Policy, readPolicy } from "./read-policy.ts";
-import { adminDevice, isApproved, reportOn } from "./report.ts";
+import {
+  type Approver,
+  type Entry,
+  entryLines,
+  outsiderOf,
+  partsFor,
+  rulesFor,
+  type Style,
+  testsFor,
+} from "./print.ts";
+import { readPolicy } from "./read-policy.ts";
+import { adminDevice, isApproved, reportOn, unapprovedSubnets } from "./report.ts";
 import {
   type Dialect,
   itemsOf,
@@ -52,19 +61,24 @@ function addRules(text: string, { features, dialect, style: asked }: EditOptions
     .map(({ need }) => need);
   const owners = Object.entries(parts.owners).filter(([tag]) => !policy.tagOwners.has(tag));
   const ownerEntries = owners.map(([, entry]) => entry);
+  const unapproved = unapprovedSubnets(policy, features);
+  const approvers = parts.approvers.filter(({ section, name }) =>
+    section === "services" ? !isApproved(policy, features) : unapproved.includes(name),
+  );
   const additions = [
     inSection(source, "tagOwners", "object", ownerEntries),
     inSection(source, style, "array", rulesFor(unmet, features, style)),
-    ...(parts.approver ? [approve(source, policy, features, parts.approver)] : []),
+    approve(source, approvers, features.tag),
   ];
   return {
     text: applyAdditions(source, additions),
     added: [
       ...owners.map(([tag]) => `owner of ${tag}`),
-      ...unmet.map((need) => `${need.from} -> ${need.to}: ${formatNeed(need)}`),
-      ...(parts.approver && !isApproved(policy, features)
-        ? [`${features.service} approved for ${features.tag}`]
-        : []),
+      ...unmet.map((need) => `${need.from} -> ${need.subnet ?? need.to}: ${formatNeed(need)}`),
+      ...approvers.map(
+        ({ section, name }) =>
+          `${section === "routes" ? "routes in " : ""}${name} approved for ${features.tag}`,
+      ),
     ],
   };
 }
@@ -138,7 +152,11 @@ function intoSection(
   entries: readonly Entry[],
 ): readonly Insertion[] {
   if (section.type === kind) return appendEntries(source, section, entries);
-  throw new UserError(
+  throw wrongForm(source, section, name, kind);
+}
+
+function wrongForm(source: PolicyText, section: Node, name: string, kind: "array" | "object"): UserError {
+  return new UserError(
     "E_POLICY_REFUSED",
     `line ${source.lineOf(section.offset)}: "${name}" is not ${kind === "array" ? "a list" : "an object"}`,
     {
@@ -153,20 +171,25 @@ function newSection(name: string, kind: "array" | "object", entries: readonly En
   return [`"${name}": ${open}`, ...entryLines(entries, "  "), close];
 }
 
-/** Lets the nodes advertise the Service without an administrator's approval. */
-function approve(source: PolicyText, policy: Policy, features: Features, entry: Entry): Addition {
-  if (isApproved(policy, features)) return { insertions: [], newSections: [] };
-  const services = newSection("services", "object", [entry]);
-  const approvers = propertyOf(source.root, "autoapprovers");
-  if (!approvers) return inSection(source, "autoApprovers", "object", [services]);
-  const existing = propertyOf(approvers, "services");
-  const own = propertyOf(existing, features.service ?? "");
-  const insertions = !existing
-    ? intoSection(source, approvers, "autoApprovers", "object", [services])
-    : own?.type === "array"
-      ? [appendString(own, features.tag)]
-      : intoSection(source, existing, "services", "object", [entry]);
-  return { insertions, newSections: [] };
+/** Lets the nodes advertise the Service and the guests' addresses without an administrator's approval. */
+function approve(source: PolicyText, approvers: readonly Approver[], tag: string): Addition {
+  const all = propertyOf(source.root, "autoapprovers");
+  const insertions: Insertion[] = [];
+  const sections: Entry[] = [];
+  for (const [section, wanted] of Map.groupBy(approvers, (one) => one.section)) {
+    const existing = propertyOf(all, section);
+    const entries: Entry[] = [];
+    for (const { name, entry } of wanted) {
+      const own = propertyOf(existing, name);
+      if (!own) entries.push(entry);
+      else if (own.type === "array") insertions.push(appendString(own, tag));
+      else throw wrongForm(source, own, name, "array");
+    }
+    if (existing) insertions.push(...intoSection(source, existing, section, "object", entries));
+    else sections.push(newSection(section, "object", entries));
+  }
+  const around = inSection(source, "autoApprovers", "object", sections);
+  return { ...around, insertions: [...insertions, ...around.insertions] };
 }
 
 function isKnown(entry: Entry, known: ReadonlySet<string>): boolean {

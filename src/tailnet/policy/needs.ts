@@ -15,12 +15,26 @@ export interface Features {
   readonly qdevice: string | undefined;
   /** The Tailscale Service that gives the web interface of all nodes one name, such as "svc:tailmox". */
   readonly service: string | undefined;
+  /** This is set if guests keep their address at other sites (`tailmox network enable`). */
+  readonly guests?: GuestAccess | undefined;
 }
+
+export interface GuestAccess {
+  /** The guests' home subnets, such as "192.168.1.0/24". */
+  readonly subnets: readonly string[];
+  /** Who may reach offsite guests. If it is empty, the user writes that rule. */
+  readonly users: readonly string[];
+}
+
+/** The port of the tunnels between the nodes. Proxmox's SDN uses VXLAN's standard port, 4789. */
+export const TUNNEL_PORT = 8473;
 
 /** Ports that must be open from one side to the other. "members" means the cluster's nodes, and is part of --json. */
 export interface Need {
-  readonly from: "members" | "admins";
-  readonly to: "members" | "qdevice" | "service";
+  readonly from: "members" | "admins" | "users";
+  readonly to: "members" | "qdevice" | "service" | "guests";
+  /** The home subnet, if the destination is "guests". */
+  readonly subnet?: string;
   readonly protocol: Traffic["protocol"];
   readonly ports: PortRange;
   readonly why: string;
@@ -34,7 +48,7 @@ export interface Need {
  * Returns the ports that a cluster with these features needs. Sources: docs/facts/proxmox.md#ports-and-services,
  * docs/facts/tailscale.md#policy-file.
  */
-export function needsOf({ admins, migration, console, qdevice, service }: Features): readonly Need[] {
+export function needsOf({ admins, migration, console, qdevice, service, guests }: Features): readonly Need[] {
   const members = { from: "members", to: "members", essential: true } as const;
   const extra = { ...members, essential: false } as const;
   const toQdevice = { ...extra, to: "qdevice" } as const;
@@ -49,7 +63,13 @@ export function needsOf({ admins, migration, console, qdevice, service }: Featur
     migration && { ...extra, ...tcp(60_000, 60_050), why: "migration with type=insecure" },
     { ...extra, optional: true, ...tcp(8016), why: "tailmox monitor, between nodes" },
     { ...members, protocol: "udp", ports: { first: 5405, last: 5412 }, why: "corosync, links 0 to 7" },
-    { ...members, protocol: "icmp", ports: { first: 0, last: 65_535 }, why: "ping" },
+    guests !== undefined && {
+      ...extra,
+      protocol: "udp",
+      ports: { first: TUNNEL_PORT, last: TUNNEL_PORT },
+      why: "tunnels between offsite guests and their home LAN",
+    },
+    { ...members, ...PING, why: "ping" },
     qdevice !== undefined && {
       ...toQdevice,
       ...tcp(22),
@@ -67,8 +87,22 @@ export function needsOf({ admins, migration, console, qdevice, service }: Featur
         why: "web interface under one name for all nodes",
       },
   ];
-  return needs.filter((need) => need !== false);
+  return [...needs.filter((need) => need !== false), ...(guests ? guestNeeds(guests) : [])];
 }
+
+function guestNeeds({ subnets, users }: GuestAccess): Need[] {
+  return subnets.flatMap((subnet): Need[] => {
+    const to = { to: "guests", subnet, essential: false } as const;
+    const open = { ...to, from: "users", ...tcp(1, 65_535), why: "guests that run at another site" } as const;
+    return [
+      ...(users.length > 0 ? [open, { ...open, protocol: "udp" as const }] : []),
+      // Headscale hides a route from a device that may not reach it (docs/facts/guest-network.md#policy-and-routes).
+      { ...to, from: "members", ...PING, why: "lets the nodes see which routes are active" },
+    ];
+  });
+}
+
+const PING = { protocol: "icmp", ports: { first: 0, last: 65_535 } } as const;
 
 function tcp(first: number, last = first) {
   return { protocol: "tcp", ports: { first, last } } as const;

@@ -5,8 +5,8 @@ import type { Dialect } from "./text.ts";
 
 /** Returns the minimal policy for a cluster with these features, as HuJSON with comments. */
 export function printPolicy(features: Features, style: Style, dialect: Dialect): string {
-  const { owners, rules, approver, tests } = partsFor(features, style, dialect);
-  const { tag, service } = features;
+  const { owners, rules, approvers, tests } = partsFor(features, style, dialect);
+  const { tag } = features;
   return [
     `// The minimal policy for a Proxmox VE cluster whose nodes have ${tag}.`,
     "// Merge it into your policy, or run: tailmox tailnet policy apply",
@@ -19,20 +19,13 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
     "  },",
     "",
     "  // Who may reach whom. Everything else is blocked.",
+    ...(features.guests
+      ? ["  // A rule for the guests' subnet also opens that LAN if a subnet router serves it."]
+      : []),
     `  "${style}": [`,
     ...entryLines(rules),
     "  ],",
-    ...(approver
-      ? [
-          "",
-          `  // Nodes may advertise ${service ?? ""} without an administrator's approval.`,
-          '  "autoApprovers": {',
-          '    "services": {',
-          ...entryLines([approver], "      "),
-          "    },",
-          "  },",
-        ]
-      : []),
+    ...approverLines(approvers, features),
     ...(tests.length > 0
       ? [
           "",
@@ -45,6 +38,34 @@ export function printPolicy(features: Features, style: Style, dialect: Dialect):
     "}",
     "",
   ].join("\n");
+}
+
+function approverLines(approvers: readonly Approver[], { service }: Features): string[] {
+  const sections = [...Map.groupBy(approvers, ({ section }) => section)];
+  if (sections.length === 0) return [];
+  const what = sections.map(([section]) => (section === "services" ? service : "guests' addresses"));
+  return [
+    "",
+    `  // Nodes may advertise ${what.join(" and ")} without an administrator's approval.`,
+    '  "autoApprovers": {',
+    ...sections.flatMap(([section, of]) => [
+      `    "${section}": {`,
+      ...entryLines(
+        of.map(({ entry }) => entry),
+        "      ",
+      ),
+      "    },",
+    ]),
+    "  },",
+  ];
+}
+
+/** A property of `autoApprovers.services` or `autoApprovers.routes`. */
+export interface Approver {
+  readonly section: "services" | "routes";
+  /** The Service or the subnet. */
+  readonly name: string;
+  readonly entry: Entry;
 }
 
 /** The lines of these entries, with a comma after each entry. */
@@ -65,29 +86,28 @@ interface Parts {
   /** The properties of `tagOwners`, by tag. */
   readonly owners: Readonly<Record<string, Entry>>;
   readonly rules: readonly Entry[];
-  /** The property of `autoApprovers.services`. It is undefined without a Service, and for Headscale. */
-  readonly approver: Entry | undefined;
+  readonly approvers: readonly Approver[];
   readonly tests: readonly Entry[];
 }
 
 /** Returns the rules for these needs, grouped by source and destination. */
 export function rulesFor(needs: readonly Need[], features: Features, style: Style): readonly Entry[] {
-  const { tag, admins, qdevice = "", service = "" } = features;
-  const sides = [...Map.groupBy(needs, ({ from, to }) => `${from} ${to}`).values()];
+  const { tag, admins, qdevice = "", service = "", guests } = features;
+  const sides = [...Map.groupBy(needs, ({ from, to, subnet }) => `${from} ${to} ${subnet}`).values()];
   // An ACL entry has only one protocol, so each protocol gets its own entry.
   const groups =
     style === "grants" ? sides : sides.flatMap((of) => [...Map.groupBy(of, (one) => one.protocol).values()]);
   return groups.flatMap((of) => {
     const [first] = of;
     if (!first) return [];
-    const sources = list(first.from === "members" ? [tag] : admins);
-    const target = { members: tag, qdevice, service }[first.to];
+    const sources = list({ members: [tag], admins, users: guests?.users ?? [] }[first.from]);
+    const target = { members: tag, qdevice, service, guests: first.subnet }[first.to];
     const head =
       style === "grants"
         ? `{ "src": ${sources}, "dst": ["${target}"], "ip": [`
         : `{ "action": "accept", "proto": "${first.protocol}", "src": ${sources}, "dst": [`;
     const rows = of.map(({ protocol, ports, why }) => {
-      const range = protocol === "icmp" ? "*" : formatPortRange(ports);
+      const range = ports.first <= 1 && ports.last === 65_535 ? "*" : formatPortRange(ports);
       return [`  "${style === "grants" ? protocol : target}:${range}",`, `// ${why}`];
     });
     return [[head, ...alignColumns(rows, 1), "] }"]];
@@ -129,13 +149,21 @@ export function testsFor(
 
 export function partsFor(features: Features, style: Style, dialect: Dialect): Parts {
   const needs = needsOf(features);
-  const { tag, service, qdevice } = features;
+  const { tag, service, qdevice, guests } = features;
+  const approver = (section: Approver["section"], name: string) => ({
+    section,
+    name,
+    entry: [`"${name}": ["${tag}"]`],
+  });
   const owners = dialect === "headscale" ? "[]" : '["autogroup:admin", "autogroup:owner"]';
   const tags = [tag, ...(qdevice?.startsWith("tag:") ? [qdevice] : [])];
   return {
     owners: Object.fromEntries(tags.map((each) => [each, [`"${each}": ${owners}`]])),
     rules: rulesFor(needs, features, style),
-    approver: service === undefined || dialect === "headscale" ? undefined : [`"${service}": ["${tag}"]`],
+    approvers: [
+      ...(service === undefined || dialect === "headscale" ? [] : [approver("services", service)]),
+      ...(guests?.subnets ?? []).map((subnet) => approver("routes", subnet)),
+    ],
     // Headscale needs a device for every name in a test, so it would reject these tests in an empty tailnet.
     tests: dialect === "headscale" ? [] : testsFor(needs, features, outsiderOf(features)),
   };

@@ -22,6 +22,8 @@ export interface Policy {
   readonly tagOwners: ReadonlyMap<string, readonly string[]>;
   /** Who may advertise a Service without an administrator's approval. */
   readonly serviceApprovers: ReadonlyMap<string, readonly string[]>;
+  /** Who may advertise a subnet, or any part of it, without an administrator's approval. */
+  readonly routeApprovers: ReadonlyMap<string, readonly string[]>;
   readonly rules: readonly Rule[];
   /** This is false if the file has neither `acls` nor `grants`, not even an empty one. */
   readonly hasRules: boolean;
@@ -72,6 +74,7 @@ export function readPolicy(source: PolicyText, dialect: Dialect): Policy {
     ipsets: namedLists(propertyOf(root, "ipsets")),
     tagOwners,
     serviceApprovers: namedLists(services),
+    routeApprovers: namedLists(propertyOf(approvers, "routes")),
     rules,
     hasRules: [acls, grants].some((section) => section !== undefined && section.type !== "null"),
     problems,

@@ -1,4 +1,4 @@
-import { parsePrefix } from "../../ip.ts";
+import { covers, parsePrefix } from "../../ip.ts";
 import {
   type Answer,
   accessBy,
@@ -26,6 +26,8 @@ export interface PolicyReport {
   readonly problems: readonly Problem[];
   /** Whether the nodes may advertise the Service without approval. It is undefined without a Service. */
   readonly serviceApproved: boolean | undefined;
+  /** The guests' subnets in which the nodes' routes need an administrator's approval. It is absent without such subnets. */
+  readonly unapprovedSubnets?: readonly string[];
 }
 
 export interface NeedReport {
@@ -52,13 +54,26 @@ export function reportOn(policy: Policy, features: Features, members: readonly D
     reportNeed(policy, need, pairsOf(need, features, members), matches),
   );
   const excess = excessOf(policy, features, members);
+  const unapproved = unapprovedSubnets(policy, features);
   return {
-    verdict: verdictOf(needs, excess, policy),
+    verdict: verdictOf(needs, excess, policy, unapproved),
     needs,
     excess,
     problems: policy.problems,
     serviceApproved: features.service === undefined ? undefined : isApproved(policy, features),
+    ...(features.guests && { unapprovedSubnets: unapproved }),
   };
+}
+
+/** An approver of a subnet may also advertise any part of it (docs/facts/guest-network.md#policy-and-routes). */
+export function unapprovedSubnets({ routeApprovers }: Policy, { guests, tag }: Features): string[] {
+  const approved = [...routeApprovers].flatMap(
+    ([route, who]) => (who.includes(tag) && parsePrefix(route)) || [],
+  );
+  return (guests?.subnets ?? []).filter((subnet) => {
+    const prefix = parsePrefix(subnet);
+    return !prefix || !approved.some((route) => covers(route, prefix));
+  });
 }
 
 /** Returns whether the nodes may advertise the Service without an administrator's approval. */
@@ -70,32 +85,39 @@ function verdictOf(
   needs: readonly NeedReport[],
   excess: readonly Excess[],
   { problems }: Policy,
+  unapproved: readonly string[],
 ): PolicyReport["verdict"] {
   const core = needs.filter(({ need }) => need.essential);
   const has = (of: readonly NeedReport[], wanted: Answer) => of.some(({ answer }) => answer === wanted);
   if (has(core, "no") || problems.some(({ severity }) => severity === "refused")) return "broken";
   const asked = needs.filter(({ need }) => !need.optional);
-  if (has(asked, "no")) return "incomplete";
+  if (has(asked, "no") || unapproved.length > 0) return "incomplete";
   if (has(core, "maybe")) return "unsure";
   return excess.some(({ level }) => level !== "spare") ? "too open" : "works";
 }
 
 /** Returns the pairs of devices to check for a need. If no nodes are known, two fictitious ones stand in. */
-function pairsOf({ from, to }: Need, features: Features, members: readonly Device[]): [Device, Device][] {
-  const { tag, admins, qdevice = "", service = "" } = features;
+function pairsOf(
+  { from, to, subnet = "" }: Need,
+  features: Features,
+  members: readonly Device[],
+): [Device, Device][] {
+  const { tag, admins, qdevice = "", service = "", guests } = features;
   const [one, other] = [
     { name: "a node", tags: [tag] },
     { name: "another node", tags: [tag] },
   ];
   const hosts = members.length > 0 ? members : [one];
-  const sources = from === "members" ? hosts : admins.map(adminDevice);
-  const address = parsePrefix(qdevice);
+  const sources =
+    from === "members" ? hosts : (from === "admins" ? admins : (guests?.users ?? [])).map(adminDevice);
+  const address = parsePrefix(to === "guests" ? subnet : qdevice);
   const targets = {
     members: from === "members" && members.length === 0 ? [other] : hosts,
     qdevice: [
       { name: qdevice, tags: qdevice.startsWith("tag:") ? [qdevice] : [], ...(address && { address }) },
     ],
     service: [{ name: service, tags: [], service }],
+    guests: [{ name: subnet, tags: [], isSubnet: true as const, ...(address && { address }) }],
   }[to];
   return sources.flatMap((source) =>
     targets.filter((target) => target !== source).map((target): [Device, Device] => [source, target]),
@@ -130,18 +152,26 @@ function reportNeed(
     const matches = matchesBetween(from, to);
     // In a policy with thousands of rules, few can affect a need at all.
     const near = matches.filter(({ grant }) => allowsAny(grant, need.protocol, need.ports));
-    for (let port = first; port <= last; port++) {
-      const access = accessBy(policy, near, { protocol: need.protocol, port });
+    for (const range of splitAtRules({ first, last }, near)) {
+      const access = accessBy(policy, near, { protocol: need.protocol, port: range.first });
       for (const { grant, answer: given } of access.by) if (given === access.answer) lines.add(grant.line);
       if (access.answer === "yes") continue;
-      addPort(missing, port);
+      missing.push(range);
       if (answer === "yes" || (answer === "maybe" && access.answer === "no")) {
         answer = access.answer;
         why = access.answer === "maybe" ? explainMaybe(access.by) : explainDenial(need, from, to, matches);
       }
     }
   }
-  return { need, answer, lines: [...lines].sort((a, b) => a - b), missing, why };
+  return { need, answer, lines: [...lines].sort((a, b) => a - b), missing: joinRanges(missing), why };
+}
+
+/** Splits a range wherever a rule's ports begin or end, so that all ports of a part get the same answer. */
+function splitAtRules({ first, last }: PortRange, matches: readonly Match[]): PortRange[] {
+  const edges = matches.flatMap(({ grant }) => grant.ports.flatMap((one) => [one.first, one.last + 1]));
+  const starts = [...new Set([first, ...edges.filter((port) => port > first && port <= last)])];
+  starts.sort((a, b) => a - b);
+  return starts.map((start, index) => ({ first: start, last: (starts[index + 1] ?? last + 1) - 1 }));
 }
 
 function explainMaybe(by: readonly Match[]): string {
@@ -160,11 +190,14 @@ function explainDenial(need: Need, from: Device, to: Device, matches: readonly M
   return `no rule allows ${formatNeed(need)}; for ${sides}, ${[...near].slice(0, 3).join(", ")}`;
 }
 
-function addPort(ranges: PortRange[], port: number): void {
-  if (ranges.some(({ first, last }) => first <= port && port <= last)) return;
-  const last = ranges.at(-1);
-  if (last && last.last === port - 1) ranges[ranges.length - 1] = { first: last.first, last: port };
-  else ranges.push({ first: port, last: port });
+function joinRanges(ranges: readonly PortRange[]): PortRange[] {
+  const joined: PortRange[] = [];
+  for (const range of ranges.toSorted((a, b) => a.first - b.first)) {
+    const before = joined.at(-1);
+    if (!before || before.last + 1 < range.first) joined.push(range);
+    else joined[joined.length - 1] = { first: before.first, last: Math.max(before.last, range.last) };
+  }
+  return joined;
 }
 
 /** Formats the missing ports, for example "5409-5412". The result is empty if all of them are missing. */

@@ -32,9 +32,12 @@ export function policyCases({ pve1, pve2, laptop, nas }: Addresses): ReadonlyMap
     qdevice: undefined,
     service: undefined,
   };
+  const guests = { subnets: ["192.168.1.0/24", "10.0.20.5/32"], users: ["autogroup:member"] };
   return new Map([
     ["printed, grants", printPolicy(features, "grants", "headscale")],
     ["printed, acls", printPolicy(features, "acls", "headscale")],
+    ["printed with guests, grants", printPolicy({ ...features, guests }, "grants", "headscale")],
+    ["printed with guests, acls", printPolicy({ ...features, guests }, "acls", "headscale")],
     ["printed without web", printPolicy({ ...features, admins: [] }, "grants", "headscale")],
     [
       "printed without console and migration, admins by autogroup",

@@ -2,13 +2,17 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { takeDown } from "../../../lab/down.ts";
 import { setPolicy } from "../../../lab/tailnet/policy.ts";
 import { poll } from "../../../src/host/run.ts";
+import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { accessOf, type Traffic } from "../../../src/tailnet/policy/access.ts";
+import type { GuestAccess } from "../../../src/tailnet/policy/needs.ts";
+import { checkGuestPolicy } from "../../../src/tailnet/policy/on-nodes.ts";
+import { printPolicy } from "../../../src/tailnet/policy/print.ts";
 import { readPolicy } from "../../../src/tailnet/policy/read-policy.ts";
 import { reportOn } from "../../../src/tailnet/policy/report.ts";
 import { parsePolicyText } from "../../../src/tailnet/policy/text.ts";
 import { describeLab } from "../../lab-only.ts";
 import { policyCases, REFUSED } from "./cases.ts";
-import { deviceOf, enforce, type Peer, policyLab, probeFrom, startPolicyLab } from "./tailnet.ts";
+import { deviceOf, enforce, type Peer, policyLab, probeFrom, startPolicyLab, tailscale } from "./tailnet.ts";
 
 /** Ports of a cluster, with both ends and the neighbours of each range. */
 const TRAFFIC: readonly Traffic[] = [
@@ -16,7 +20,7 @@ const TRAFFIC: readonly Traffic[] = [
     protocol: "tcp" as const,
     port,
   })),
-  ...[22, 5404, 5405, 5408, 5409, 5412, 5413].map((port) => ({ protocol: "udp" as const, port })),
+  ...[22, 5404, 5405, 5408, 5409, 5412, 5413, 8473].map((port) => ({ protocol: "udp" as const, port })),
   { protocol: "icmp", port: 0 },
 ];
 
@@ -95,6 +99,46 @@ describeLab("policy check and a real tailnet", () => {
       await expect(setPolicy(plan, text), name).rejects.toMatchObject({ code: "E_COMMAND_FAILED" });
       expect({ name, problems: refusals(text) }).not.toEqual({ name, problems: [] });
     }
+  });
+
+  test("the printed rules for guests approve a route, show it to the other node, and open the tunnel", async () => {
+    const [pve1, pve2] = peers;
+    if (!pve1 || !pve2) throw new Error("two members");
+    const subnets = ["192.168.1.0/24"];
+    const features = {
+      tag: "tag:tailmox",
+      admins: [],
+      migration: false,
+      console: false,
+      qdevice: undefined,
+      service: undefined,
+    };
+    const nodes = [pve1, pve2].map((peer) => ({
+      ...peer,
+      reader: { run: (argv: readonly string[]) => tailscale(plan, peer.plan, argv.slice(1)) },
+    }));
+    const print = (guests?: GuestAccess) =>
+      printPolicy({ ...features, guests }, "grants", "headscale").replace(
+        '"tagOwners": {',
+        '$& "tag:other": [],',
+      );
+    const seenBy2 = async () => {
+      const status = parseStatus((await tailscale(plan, pve2.plan, ["status", "--json"])).stdout);
+      return status?.peers.find(({ address }) => address === pve1.address)?.routes ?? [];
+    };
+    await enforce(plan, peers, print(), "no-guests");
+    expect((await checkGuestPolicy(nodes, subnets)).blocked).toHaveLength(2);
+    await tailscale(plan, pve1.plan, ["set", "--advertise-routes=192.168.1.50/32"]);
+    expect(await poll(2_000, 200, async () => (await seenBy2())[0])).toBeUndefined();
+
+    await enforce(plan, peers, print({ subnets, users: ["autogroup:member"] }), "guests");
+    expect(await checkGuestPolicy(nodes, subnets)).toMatchObject({ blocked: [], warnings: [] });
+    expect(await poll(10_000, 200, async () => (await seenBy2())[0])).toBe("192.168.1.50/32");
+
+    // The route stays approved, but without the nodes' rule for the subnet they no longer see it.
+    await enforce(plan, peers, print(), "no-guests-again");
+    expect(await poll(10_000, 200, async () => (await seenBy2()).length === 0 || undefined)).toBe(true);
+    await tailscale(plan, pve1.plan, ["set", "--advertise-routes="]);
   });
 
   test("a path that a policy closes is silent within seconds, without any restart", async () => {

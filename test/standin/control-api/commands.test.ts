@@ -38,6 +38,46 @@ describe("the commands for the tailnet, as they are typed", () => {
     expect(tailnet.state.policy).toBe(before);
   });
 
+  test("policy apply opens the LAN of a subnet router only if that risk is accepted", async () => {
+    const before = '{ "grants": [] }';
+    tailnet.state.policy = before;
+    const routes = ["192.168.1.0/24"];
+    tailnet.state.devices.push(
+      device({ hostname: "nas", tags: [], advertisedRoutes: routes, enabledRoutes: routes }),
+    );
+    const apply = (...more: string[]) =>
+      tailmox(
+        "tailnet",
+        "policy",
+        "apply",
+        "--yes",
+        ...login(),
+        ...log(),
+        ...backups(),
+        "--guest-subnet",
+        ...more,
+      );
+    const check = (subnet: string) =>
+      tailmox("tailnet", "policy", "check", "--remote", ...login(), "--guest-subnet", subnet);
+
+    const refused = await apply("192.168.1.0/24");
+    expect(refused.exitCode).toBe(4);
+    expect(refused.stderr.replace(/\s+/g, " ")).toContain("192.168.1.0/24 behind the subnet router nas");
+    expect(tailnet.state.policy).toBe(before);
+
+    expect((await apply("192.168.1.50")).exitCode).toBe(0);
+    expect((await check("192.168.1.50")).exitCode).toBe(0);
+    const incomplete = await check("192.168.1.0/24");
+    expect(incomplete.exitCode).toBe(4);
+    expect(incomplete.stdout).toContain("autoApprovers.routes does not cover 192.168.1.0/24");
+
+    const accepted = await apply("192.168.1.0/24", "--accept-risk", "subnet-router");
+    expect(accepted.stdout.replace(/\s+/g, " ")).toContain(
+      "autogroup:member may reach those guests on every port",
+    );
+    expect((await check("192.168.1.0/24")).exitCode).toBe(0);
+  });
+
   test("policy check says 4 when a cluster cannot work, and names the line that is nearest", async () => {
     const file = join(tailnet.root, "policy.hujson");
     await writeFile(
