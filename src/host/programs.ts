@@ -2,6 +2,7 @@
  * The scripts that change nothing, as commands. They are defined below their users, because the list of read-only
  * commands has to name each one. The Perl programs need only perl-base, which every Debian system has.
  */
+import askArp from "./scripts/ask-arp.pl" with { type: "text" };
 import controlAddresses from "./scripts/control-addresses.sh" with { type: "text" };
 import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text" };
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
@@ -96,3 +97,9 @@ export const READ_HARDWARE = ["perl", "-e", readHardware] as const;
  * One that does not answer within 5 s is left out. Arguments: further lines of guest configurations.
  */
 export const READ_GUEST_FILES = ["perl", "-e", readGuestFiles, "--"] as const;
+
+/**
+ * Sends ARP requests from a packet socket, and prints "INDEX sent", "INDEX answer ADDRESS MAC" and "INDEX token MAC".
+ * Arguments: the milliseconds to run, then the questions as src/guests/network/learn/arp.ts writes them.
+ */
+export const ASK_ARP = ["perl", "-e", askArp, "--"] as const;

@@ -1,6 +1,7 @@
 import { UserError } from "../errors.ts";
 import { gatheredCommands } from "./gather.ts";
 import {
+  ASK_ARP,
   CONTROL_ADDRESSES,
   FIND_OTHER_COPIES,
   LIST_REBOOT_REASONS,
@@ -60,11 +61,13 @@ const READING: readonly (readonly string[])[] = [
   ["id", "-u"],
   ["ha-manager", "status"],
   ["ip", "-json", "-6", "route", "show"],
+  ["ip", "-json", "-details", "address", "show"],
   ["ip", "-json", "address", "show"],
   ["ip", "-json", "neigh", "show"],
   ["ip", "-json", "route", "get"],
   ["ip", "-json", "route", "show"],
   ["journalctl", "--no-pager"],
+  ["nft", "-json", "list", "table", "bridge", "tailmox_learn"],
   ["ping", "-n"],
   ["pve8to9"],
   ["pvecm", "nodes"],
@@ -100,7 +103,8 @@ const READING: readonly (readonly string[])[] = [
   [PROGRAM, "--version"],
   [PROGRAM, "attach"],
   [PROGRAM, "up", "--dry-run"],
-  // These scripts do nothing but answer echoes, print files, or load a link for a few seconds.
+  // These scripts do nothing but answer echoes, send ARP requests, print files, or load a link for a few seconds.
+  ASK_ARP,
   ASK_DATABASE,
   CONTROL_ADDRESSES,
   FIND_LOST_LOG,

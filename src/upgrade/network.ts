@@ -6,6 +6,7 @@ import type { Reader } from "../host/host.ts";
 import { pingedNeighbours, readNetwork } from "../host/network.ts";
 import { CONTROL_ADDRESSES, TRY_CONNECT } from "../host/programs.ts";
 import {
+  looksLikeRouter,
   type NeededGuest,
   neededGuests,
   parseControlAddresses,
@@ -58,17 +59,12 @@ export async function findNeededGuests(
     const macs = new Map(macsOf(id, { name, settings }));
     const user = facts.members.find(({ uplink }) => macs.has(uplink.router?.toLowerCase() ?? ""));
     if (user) return [{ id, reason: `guest ${id} is the gateway of ${user.name}`, isRouter: true }];
-    // The MAC address of a passed-through card is in no configuration, so only the guest's name can tell.
-    const hasDevice = [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
-    const isSuspect = hasDevice && ROUTER_NAME.test(name ?? "");
-    return isSuspect
+    return looksLikeRouter({ name, settings })
       ? [{ id, reason: `${title} looks like a router with its own network card`, isRouter: true }]
       : [];
   });
   return [...routers, ...own.filter(({ id }) => !routers.some((router) => router.id === id))];
 }
-
-const ROUTER_NAME = /router|firewall|opnsense|pfsense|openwrt|vyos|ipfire|mikrotik/i;
 
 /**
  * The risk of rebooting a node while these guests are on it. tailmox cannot stop or start them without cutting its own

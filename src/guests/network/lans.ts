@@ -1,41 +1,172 @@
+/** Discovers the LANs of all sites. It only reads and sends ARP requests, so it can run before the plan and in a dry run. */
+
+import { isIPv4 } from "node:net";
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import { concurrently } from "../../host/run.ts";
+import { networkOf } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { parseSections } from "../../pve/files/section-file.ts";
+import { CLUSTER_FILES } from "../../pve/guests/cluster-facts.ts";
+import { addressOf } from "../../pve/nodes.ts";
 import type { Lan, NetworkTable } from "../../pve/state/network.ts";
+import { isSameSegment, readDefaultRoutes, readDevices, type Segment, segmentName } from "./learn/devices.ts";
+import { type Guest, plugsOf } from "./learn/plugs.ts";
+import { recordLans } from "./learn/record.ts";
+import {
+  type Candidate,
+  candidatesOf,
+  type GivenLan,
+  isRecordedIn,
+  lanOption,
+  type Obstacle,
+} from "./learn/segments.ts";
+import { isHostOf } from "./learn/subnet.ts";
+import { survey } from "./learn/survey.ts";
 
-export interface GivenLan {
-  readonly node: string;
-  readonly bridge: string;
-  readonly vlan: number | undefined;
-  readonly subnet: string;
-  readonly gateway: string;
-}
+export type { GivenLan };
 
-export interface Skipped {
+/** A bridge or a VLAN that is in use, and could not be recorded as it is now. */
+export interface Skipped extends Obstacle {
   readonly node: string;
   /** Such as "vmbr0" or "vmbr0.20". */
   readonly name: string;
   readonly guests: readonly string[];
-  readonly why: string;
-  readonly fix: string;
 }
 
 export interface Discovery {
   readonly lans: Lan[];
   readonly skipped: readonly Skipped[];
+  /** These nodes keep the entries that they had. */
   readonly unreached: readonly string[];
 }
 
+/** Parses "pve1:vmbr0.20=192.168.20.1/24", in which the address is the gateway's. Throws E_USAGE. */
 export function parseGivenLan(text: string): GivenLan {
-  return { node: text, bridge: "", vlan: undefined, subnet: "", gateway: "" };
+  const [, node = "", bridge = "", tag, gateway = "", bits] =
+    /^([a-zA-Z\d-]+):([a-zA-Z][\w-]{0,14})(?:\.(\d{1,4}))?=([\d.]+)\/(\d\d)$/.exec(text) ?? [];
+  const vlan = tag === undefined ? undefined : Number(tag);
+  const invalid = (likely: string) =>
+    new UserError("E_USAGE", `"${text}" does not describe a LAN`, {
+      likely,
+      fix: "write NODE:BRIDGE[.VLAN]=GATEWAY/BITS, such as --lan pve1:vmbr0.20=192.168.20.1/24",
+    });
+  if (!isIPv4(gateway)) throw invalid("a part is missing or mistyped");
+  if (vlan !== undefined && (vlan < 1 || vlan > 4094)) throw invalid("a VLAN tag is between 1 and 4094");
+  if (Number(bits) < 16 || Number(bits) > 30) throw invalid("the prefix length must be between 16 and 30");
+  const subnet = networkOf(gateway, Number(bits));
+  if (!isHostOf(subnet, gateway)) throw invalid(`${gateway} is not the address of a router in ${subnet}`);
+  return { node, bridge, vlan, subnet, gateway };
 }
 
+/** Takes about 3 s. Throws E_NO_SUCH_NODE, E_COMMAND_FAILED or E_NETWORK. */
 export async function discoverLans(
-  _cluster: Cluster,
+  cluster: Cluster,
   known: NetworkTable | undefined,
-  _given: readonly GivenLan[],
+  given: readonly GivenLan[],
 ): Promise<Discovery> {
-  return { lans: known?.lans ?? [], skipped: [], unreached: [] };
+  const [config, { members }, vnets = ""] = await Promise.all([
+    cluster.config(),
+    cluster.status(),
+    readPveFile(cluster.here, CLUSTER_FILES.vnets),
+  ]);
+  for (const { node } of given) addressOf(config, node);
+  const reached = await cluster.tryNodes(members.flatMap(({ name, online }) => (online ? name : [])));
+  const nodes = await concurrently(members, async ({ name }) => {
+    const login = reached.get(name);
+    return {
+      name,
+      host: login?.kind === "host" ? login.host : undefined,
+      guests: await cluster.guests.list(name),
+    };
+  });
+  return discoverOn(
+    nodes,
+    known,
+    given,
+    parseSections(vnets).map(({ id }) => id),
+  );
 }
 
-export function withLans(table: NetworkTable, lans: Lan[]): NetworkTable {
-  return { ...table, lans };
+interface ClusterMember {
+  readonly name: string;
+  /** Undefined if it cannot be reached. */
+  readonly host: Reader | undefined;
+  readonly guests: readonly Guest[];
+}
+
+/** `discoverLans` for nodes that have already been reached. */
+export async function discoverOn(
+  members: readonly ClusterMember[],
+  known: NetworkTable | undefined,
+  given: readonly GivenLan[],
+  vnets: readonly string[],
+): Promise<Discovery> {
+  const before = known ?? { lans: [], cards: [] };
+  const reached = members.flatMap(({ host, ...member }) => (host ? { ...member, host } : []));
+  const unreached = members.flatMap(({ name, host }) => (host ? [] : name));
+  const facts = await concurrently(reached, async ({ name, host, guests }) => {
+    const [devices, routes] = await Promise.all([readDevices(host), readDefaultRoutes(host)]);
+    return { name, devices, routes, plugs: guests.flatMap(plugsOf) };
+  });
+  const tagged = [...facts.flatMap(({ plugs }) => plugs), ...given, ...before.lans];
+  const vlans = [...new Set(tagged.flatMap(({ vlan }) => vlan ?? []))].toSorted((one, other) => one - other);
+  const candidates = facts.flatMap((node) => candidatesOf(node, { known: before.lans, given, vnets, vlans }));
+  const groups = await survey(new Map(reached.map(({ name, host }) => [name, host])), candidates);
+
+  const missing = candidates.filter((one) => !groups.flat().some(({ candidate }) => candidate === one));
+  // A router that is off says nothing about its LAN.
+  const isUnknown = (node: string, segment: Segment) =>
+    unreached.includes(node) ||
+    missing.some((one) => one.node.name === node && isSameSegment(one, segment) && !one.obstacle);
+  const { lans, leftOut } = recordLans(groups, before, isUnknown);
+  for (const one of missing) leftOut.set(one, one.obstacle ?? silentGateway(one, lans));
+  const skipped = candidates.flatMap((one) => {
+    const obstacle = one.matters && leftOut.get(one);
+    return obstacle ? { node: one.node.name, name: segmentName(one), guests: one.guests, ...obstacle } : [];
+  });
+  const untried = given
+    .filter(({ node }) => unreached.includes(node))
+    .map((one) => ({
+      node: one.node,
+      name: segmentName(one),
+      guests: [],
+      why: `${one.node} cannot be reached`,
+      fix: "run the same command again when it is online",
+    }));
+  return { lans, skipped: [...skipped, ...untried], unreached };
+}
+
+function silentGateway(candidate: Candidate, lans: readonly Lan[]): Obstacle {
+  const { node, guesses } = candidate;
+  const isKept = lans.some((lan) => isRecordedIn(lan, node.name, candidate));
+  const gateways = [...new Set(guesses.map(({ gateway }) => gateway))].join(" or ");
+  return {
+    why: `no gateway responds at ${gateways}${isKept ? ", so the old entry stays" : ""}`,
+    fix: `start the router and run tailmox network enable again, or name another one: ${lanOption(node.name, candidate)}`,
+  };
+}
+
+/**
+ * The table with the discovered LANs. The cards of a LAN that has merged into another one follow it, and those of a LAN
+ * that has ceased to exist are learned again.
+ */
+export function withLans(table: NetworkTable, discovered: Lan[]): NetworkTable {
+  const gone = table.lans.filter(({ id }) => !discovered.some((lan) => lan.id === id));
+  // A guest may have left its site since the discovery.
+  const needed = gone.filter(({ id }) => table.cards.some(({ lan, offsite }) => lan === id && offsite));
+  const lans = [...discovered, ...needed];
+  const cards = table.cards.flatMap((card) => {
+    if (lans.some(({ id }) => id === card.lan)) return card;
+    const old = gone.find(({ id }) => id === card.lan);
+    const merged = lans.find(
+      (lan) =>
+        lan.subnet === old?.subnet &&
+        lan.vlan === old.vlan &&
+        Object.entries(old.bridges).some(([node, bridge]) => lan.bridges[node] === bridge),
+    );
+    return merged ? { ...card, lan: merged.id } : [];
+  });
+  return { ...table, lans, cards };
 }

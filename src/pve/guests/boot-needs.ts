@@ -2,7 +2,7 @@ import type { Probe } from "../../host/gather.ts";
 import { type Network, parseGateways, parseNeighbours, parseResolvers } from "../../host/network.ts";
 import { CONTROL_ADDRESSES } from "../../host/programs.ts";
 import { guestsOnTheWay } from "../underlay.ts";
-import { macsOf, parseGuestConfig } from "./config.ts";
+import { type GuestConfig, macsOf, parseGuestConfig } from "./config.ts";
 import { configFolders } from "./guest.ts";
 
 /** What a node needs to join the tailnet after a boot, and the guests that might provide it. */
@@ -43,6 +43,12 @@ export function neededGuests(needs: BootNeeds): NeededGuest[] {
     const isControlServer = controlUrl !== "" && /^headscale(?:\.|$)/i.test(name);
     return isControlServer ? [{ id, reason: `guest ${id} is named headscale`, isRouter }] : [];
   });
+}
+
+/** The MAC address of a passed-through card is in no configuration, so only the guest's name can tell. */
+export function looksLikeRouter({ name, settings }: Pick<GuestConfig, "name" | "settings">): boolean {
+  const hasDevice = [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
+  return hasDevice && /router|firewall|opnsense|pfsense|openwrt|vyos|ipfire|mikrotik/i.test(name ?? "");
 }
 
 /** What `status`, `doctor` and the monitor ask a node for this, beyond its routes, neighbours and preferences. */

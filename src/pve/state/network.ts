@@ -41,6 +41,8 @@ const lanJson = z.object({
   vlan: vlan.optional(),
   /** The nodes that are connected to it, each with the name of its bridge. */
   bridges: z.record(nodeName, bridge),
+  /** The addresses that nodes have on it. No guest may claim one, even while its node is offline. */
+  nodeAddresses: z.record(nodeName, z.array(address)).optional(),
 });
 export type Lan = z.output<typeof lanJson>;
 
@@ -56,6 +58,8 @@ const cardJson = z.object({
   addressFrom: z.enum(["configuration", "traffic", "user"]).optional(),
   /** Why it cannot keep its address at another site, such as "it is the router of 192.168.1.0/24". */
   refusal: line.optional(),
+  /** It has answered for several addresses, of which only `address` is kept at another site. */
+  hasMoreAddresses: z.boolean().optional(),
   isDhcpServer: z.boolean().optional(),
   /** The node of another site into whose LAN the user has had it plugged, with --map-bridge. A move adds its target. */
   mappedOn: z.array(nodeName).optional(),
