@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
+import { type NetworkPlan, planNetworks } from "./lan/plan.ts";
 import { labDir, projectDir } from "./paths.ts";
 import type { LinkSettings, Scenario } from "./scenario.ts";
 
@@ -30,6 +31,8 @@ export interface HostPlan {
   readonly dir: string;
   /** The LAN of its site, on lan0; behind NAT also the way out. */
   readonly lan: { readonly address: string; readonly prefix: 24; readonly mac: string };
+  /** The networks for which it has bridges. Only a Proxmox host at a site with `lan` has any, and it has no lan0. */
+  readonly networks?: readonly NetworkPlan[];
   /** Absent behind NAT: then the site's router holds the port. */
   readonly wan?: WanPort;
   /** root's password, for `pvecm add` by API and for people. A lab's only: no secret. */
@@ -44,6 +47,9 @@ export interface SitePlan {
   readonly natPorts: "preserve" | "random";
   /** The router's address on the LAN, default gateway of hosts behind NAT. */
   readonly gateway: string;
+  /** Only a site with `lan` has them. */
+  readonly networks?: readonly NetworkPlan[];
+  readonly forwarded?: readonly { readonly port: number; readonly to: string; readonly toPort: number }[];
   readonly wan?: WanPort;
 }
 
@@ -88,18 +94,21 @@ export function planLab(name: string, scenario: Scenario): LabPlan {
   const internet = port("internet");
   const sites = scenario.sites.map((site, index): SitePlan => {
     const own = namespace(`site-${site.name}`);
+    const networks = site.lan && planNetworks(site.lan, index, namespace);
     const common = {
       name: site.name,
       namespace: own,
       nat: site.nat ?? false,
       natPorts: site.natPorts ?? "preserve",
-      gateway: `192.168.${index + 1}.1`,
+      gateway: networks?.[0]?.gateway ?? `192.168.${index + 1}.1`,
+      ...(networks && { networks }),
+      ...(site.lan?.forwarded && { forwarded: site.lan.forwarded }),
     };
     return common.nat ? { ...common, wan: port(`router-${site.name}`, own) } : common;
   });
   const hosts = scenario.hosts.map((host, index): HostPlan => {
     const siteIndex = scenario.sites.findIndex((site) => site.name === host.site);
-    const nat = sites[siteIndex]?.nat ?? false;
+    const { nat = false, networks } = sites[siteIndex] ?? {};
     return {
       name: host.name,
       site: host.site,
@@ -112,10 +121,11 @@ export function planLab(name: string, scenario: Scenario): LabPlan {
       namespace: namespace(host.name),
       dir: join(dir, "hosts", host.name),
       lan: {
-        address: `192.168.${siteIndex + 1}.${index + 11}`,
+        address: `${networks?.[0]?.prefix ?? `192.168.${siteIndex + 1}`}.${index + 11}`,
         prefix: 24,
         mac: `02:00:00:01:00:${(index + 1).toString(16).padStart(2, "0")}`,
       },
+      ...(networks && !host.plain && { networks }),
       ...(!nat && { wan: port(host.name) }),
       password: `lab-${host.name}`,
     };

@@ -18,12 +18,30 @@ export const linkSettings = z.object({
 });
 export type LinkSettings = z.infer<typeof linkSettings>;
 
+const network = z.object({
+  /** The router has .1, hosts have .11 and up, and DHCP gives out .100 to .199. Two sites may use the same one. */
+  subnet: z.string().regex(/^(\d{1,3}\.){3}0\/24$/, "a /24, such as 192.168.1.0/24"),
+  /** The address of each device, by its name. A device is a network namespace that runs lab/lan/device. */
+  devices: z.record(name, z.ipv4()).optional(),
+});
+
+const lan = network.extend({
+  /** Each is a separate switch, to which hosts connect the bridge that Proxmox would create: vmbr0v20 for tag 20. */
+  vlans: z.array(network.extend({ tag: z.number().int().min(1).max(4094) })).optional(),
+  /** The address that DHCP gives to each MAC. */
+  reserved: z.record(z.string().regex(/^([\da-f]{2}:){5}[\da-f]{2}$/), z.ipv4()).optional(),
+  /** The router forwards these TCP ports of its public address. */
+  forwarded: z.array(z.object({ port: z.number().int(), to: z.ipv4(), toPort: z.number().int() })).optional(),
+});
+
 const site = z.object({
   name,
   /** true: hosts have LAN addresses only and reach the internet through a router that masquerades. */
   nat: z.boolean().optional(),
   /** How that router maps ports: kept while free (default; direct paths work), or random per peer (they do not). */
   natPorts: z.enum(["preserve", "random"]).optional(),
+  /** With `nat`: the router serves DHCP and DNS, Proxmox hosts have vmbr0, and guests have a network (docs/lab.md#lans). */
+  lan: lan.optional(),
 });
 
 const host = z.object({

@@ -10,6 +10,7 @@ import { startHypervisor } from "./hypervisor/start.ts";
 import { installTemplate, offerTemplate } from "./hypervisor/template.ts";
 import type { ImageFile } from "./images/recipe.ts";
 import { givenRoots, onRoots } from "./images/roots.ts";
+import { startLans } from "./lan/start.ts";
 import { bootHost } from "./machines/boot.ts";
 import { assertMachineFits } from "./machines/preflight.ts";
 import { prepareHost } from "./machines/prepare.ts";
@@ -63,6 +64,7 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
     await createFabric(plan);
     await startRelay(plan);
     await startInternet(plan);
+    await startLans(plan);
   });
   await Promise.all([
     step(`starting the tailnet (${plan.scenario.tailnet})`, "usually 2 s", () => startControl(plan)),

@@ -1,4 +1,5 @@
 import { runOk } from "../../scripts/run-ok.ts";
+import { PUBLIC_SERVER } from "../lan/plan.ts";
 import { inNamespace } from "./in-namespace.ts";
 
 /**
@@ -14,7 +15,7 @@ export async function createEdge(namespace: string): Promise<void> {
 const EDGE_RULES = `table ip edge {
   chain prerouting {
     type filter hook prerouting priority filter;
-    iifname "wan0" ip daddr != 10.66.0.0/16 reject with icmp type net-unreachable
+    iifname "wan0" ip daddr != { 10.66.0.0/16, ${PUBLIC_SERVER.address} } reject with icmp type net-unreachable
   }
 }
 `;

@@ -9,13 +9,16 @@ export function relayNamespace(plan: Pick<LabPlan, "id">): string {
   return `${namespacePrefix(plan)}relay`;
 }
 
-/** Every network namespace of a lab: of hosts, sites, `control` and `internet`, and the two of the fabric. */
+/** Every network namespace of a lab: of hosts, sites, devices, `control` and `internet`, and the two of the fabric. */
 export function namespacesOf(plan: LabPlan): string[] {
   return [
     fabricNamespace(plan),
     relayNamespace(plan),
     ...plan.sites.map((site) => site.namespace),
     ...plan.hosts.map((host) => host.namespace),
+    ...plan.sites.flatMap(({ networks = [] }) =>
+      networks.flatMap(({ devices }) => devices.map((device) => device.namespace)),
+    ),
     plan.control.namespace,
     plan.internet.namespace,
   ];

@@ -1,3 +1,4 @@
+import type { NetworkPlan } from "../lan/plan.ts";
 import type { HostPlan, LabPlan, SitePlan, WanPort } from "../plan.ts";
 import { fabricNamespace, relayNamespace } from "./namespaces.ts";
 import { UNDERLAY } from "./underlay.ts";
@@ -68,15 +69,32 @@ function vxlan(port: WanPort): string {
 }
 
 function lan(site: SitePlan, hosts: readonly HostPlan[]): string[] {
+  const [untagged, ...vlans] = site.networks ?? [];
   return [
     `link add name lan0 type bridge stp_state 0 mcast_snooping 0`,
+    ...(untagged ? [`link set lan0 address ${untagged.gatewayMac}`] : []),
     ...hosts.flatMap((host, index) => [
-      `link add name port${index} type veth peer name lan0 address ${host.lan.mac} netns ${host.namespace}`,
+      `link add name port${index} type veth peer name ${host.networks?.[0]?.port ?? "lan0"} address ${host.lan.mac} netns ${host.namespace}`,
       `link set port${index} master lan0`,
       `link set port${index} up`,
     ]),
     ...(site.nat ? [`address add ${site.gateway}/24 dev lan0`] : []),
     "link set lan0 up",
+    ...vlans.flatMap((network) => vlan(network, hosts)),
+  ];
+}
+
+/** A second switch with its own cables, because not every kernel has 802.1Q. */
+function vlan(network: NetworkPlan, hosts: readonly HostPlan[]): string[] {
+  return [
+    `link add name ${network.switch} address ${network.gatewayMac} up type bridge mcast_snooping 0`,
+    `address add ${network.gateway}/24 dev ${network.switch}`,
+    ...hosts
+      .filter(({ networks }) => networks)
+      .flatMap(({ lan: { mac }, namespace }, index) => [
+        `link add name port${index}v${network.vlan} type veth peer name ${network.port} address ${mac} netns ${namespace}`,
+        `link set port${index}v${network.vlan} master ${network.switch} up`,
+      ]),
   ];
 }
 
@@ -95,6 +113,8 @@ function wanAddress(plan: LabPlan, port: WanPort): string[] {
 }
 
 function hostAddresses(plan: LabPlan, host: HostPlan): string[] {
+  // Such a host gets its bridges and addresses at each boot.
+  if (host.networks) return [];
   const site = plan.sites.find(({ name }) => name === host.site);
   return [
     `address add ${host.lan.address}/${host.lan.prefix} dev lan0`,

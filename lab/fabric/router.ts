@@ -8,6 +8,9 @@ import { inNamespace } from "./in-namespace.ts";
  */
 export async function createRouter(site: SitePlan): Promise<void> {
   await runOk(inNamespace(site.namespace, ["sysctl", "-q", "-w", "net.ipv4.ip_forward=1"]));
+  // A switch does not show its frames to the router's connection tracking.
+  if (site.networks)
+    await runOk(inNamespace(site.namespace, ["sysctl", "-q", "-e", "net.bridge.bridge-nf-call-iptables=0"]));
   await runOk(inNamespace(site.namespace, ["nft", "-f", "-"]), { input: routerRules(site) });
 }
 
@@ -17,7 +20,7 @@ export async function createRouter(site: SitePlan): Promise<void> {
  * From lan0 to lan0: where the kernel shows bridged packets to the packet filter (br_netfilter), those
  * between two hosts of the LAN pass `forward` too.
  */
-export function routerRules(site: Pick<SitePlan, "natPorts">): string {
+export function routerRules(site: Pick<SitePlan, "natPorts" | "networks" | "forwarded">): string {
   const masquerade = site.natPorts === "random" ? "masquerade fully-random" : "masquerade";
   return `table ip router {
   chain postrouting {
@@ -37,5 +40,20 @@ export function routerRules(site: Pick<SitePlan, "natPorts">): string {
     icmp type echo-request accept
   }
 }
-`;
+${site.networks ? lanRules(site) : ""}`;
+}
+
+/** The router also connects the VLANs with the LAN, and forwards ports. */
+function lanRules({ forwarded = [] }: Pick<SitePlan, "forwarded">): string {
+  return [
+    'add rule ip router forward iifname "lan0*" accept',
+    "add rule ip router forward ct status dnat accept",
+    'add rule ip router input iifname "lan0*" accept',
+    "add chain ip router prerouting { type nat hook prerouting priority dstnat; }",
+    ...forwarded.map(
+      ({ port, to, toPort }) =>
+        `add rule ip router prerouting iifname "wan0" tcp dport ${port} dnat to ${to}:${toPort}`,
+    ),
+    "",
+  ].join("\n");
 }

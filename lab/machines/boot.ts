@@ -5,6 +5,7 @@ import { z } from "zod";
 import { UserError } from "../../src/errors.ts";
 import { poll, run } from "../../src/host/run.ts";
 import { baysOf, socketDir } from "../hypervisor/bays.ts";
+import { bootArguments } from "../lan/host.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { daemonLog, startDaemon } from "../processes.ts";
 import { HYPERVISOR_DIR } from "../pve/guests/hypervisor-protocol.ts";
@@ -57,12 +58,13 @@ export async function switchOn(
   const { hold } = await machinePrograms();
   await mkdir(host.dir, { recursive: true });
   const lowers = await lowersOf(host);
+  const more = await bootArguments(plan, host);
   await startDaemon(
     plan,
     consoleName(host),
     [
       ...[hold, "-cgroup", cgroup, "-disk", diskImage(host), "-lower", lowers.join(":"), "-at", host.dir],
-      ...["--", ...nspawn(plan, host)],
+      ...[...more.hold, "--", ...nspawn(plan, host, more.nspawn)],
     ] as const satisfies [string, ...string[]],
     {
       // nspawn joins it too late for /sys, which would show this machine's network devices.
@@ -94,14 +96,14 @@ async function spreadProcessIds(plan: LabPlan, host: HostPlan): Promise<void> {
 const AGENT_PORT = "/dev/virtio-ports/org.qemu.guest_agent.0";
 
 /** Why nspawn: docs/decisions.md#lab. */
-function nspawn(plan: LabPlan, host: HostPlan): string[] {
+function nspawn(plan: LabPlan, host: HostPlan, binds: readonly string[]): string[] {
   return [
     ...["systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit", "--settings=no"],
     ...[`--directory=${join(host.dir, "root")}`, `--machine=${host.namespace}`],
     `--network-namespace-path=/run/netns/${host.namespace}`,
     // With "pipe" and no terminal systemd would say nothing.
     ...["--console=read-only", "--link-journal=no", "--resolv-conf=off", "--timezone=off"],
-    ...["--bind=/dev/net/tun", "--bind=/dev/fuse"],
+    ...["--bind=/dev/net/tun", "--bind=/dev/fuse", ...binds],
     ...(baysOf(plan, host).length > 0 ? [`--bind=${socketDir(plan, host)}:${HYPERVISOR_DIR}`] : []),
     ...(host.bayOf === undefined ? [] : [`--bind=/dev/null:${AGENT_PORT}`]),
     // All hosts share this machine's clock and kernel: what changes either stays out.

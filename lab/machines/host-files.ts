@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { runOk } from "../../scripts/run-ok.ts";
 import type { Lowers } from "../images/image.ts";
 import type { ImageFile } from "../images/recipe.ts";
+import { interfacesFiles } from "../lan/host.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { DEBIAN_NAME } from "../tailnet/addresses.ts";
 
@@ -14,18 +15,23 @@ export async function identityFiles(
   lowers: Lowers,
   given: readonly ImageFile[],
 ): Promise<ImageFile[]> {
+  const nameServer = host.networks?.[0]?.gateway ?? plan.internet.address;
   return [
     { path: "/etc/hostname", content: `${host.name}\n` },
     { path: "/etc/hosts", content: hostsFile(host) },
     { path: "/etc/machine-id", content: `${randomUUID().replaceAll("-", "")}\n`, mode: 0o444 },
-    { path: "/etc/resolv.conf", content: `search ${DOMAIN}\nnameserver ${plan.internet.address}\n` },
+    { path: "/etc/resolv.conf", content: `search ${DOMAIN}\nnameserver ${nameServer}\n` },
+    ...interfacesFiles(host),
     {
       path: "/etc/shadow",
       content: await shadowFile(host, await inLowers(lowers, "etc/shadow")),
       mode: 0o640,
     },
-    // Debian's own mirror by its official name, which the lab's internet has; other roots bring their own.
-    ...(host.rootfs === undefined ? [{ path: "/etc/apt/sources.list", content: sourcesList(host) }] : []),
+    // Debian's own mirror by its official name, which the lab's internet has; other roots bring their own,
+    // unless the host has bridges and will need packages for them.
+    ...(host.rootfs === undefined || host.networks
+      ? [{ path: "/etc/apt/sources.list", content: sourcesList(host) }]
+      : []),
     ...(await trustFile(lowers, given)),
   ];
 }

@@ -3,6 +3,7 @@ import { dirname, join } from "node:path";
 import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
 import { baysOf } from "../hypervisor/bays.ts";
+import { unplugHost } from "../lan/host.ts";
 import type { HostPlan, LabPlan } from "../plan.ts";
 import { cgroupIsEmpty, cgroupOf, killCgroup, removeCgroups } from "./cgroup.ts";
 import { loopsAreFree } from "./loops.ts";
@@ -52,16 +53,13 @@ export async function crashHost(plan: LabPlan, host: HostPlan): Promise<void> {
 
 /**
  * Nothing leaves a host without power, while the kernel says farewell (FIN, RST) for processes that are killed:
- * drop that. The next boot flushes the rule.
+ * drop that. The next boot deletes the rule. It is a routing rule, because Debian 12's nft crashes in a namespace in
+ * which Debian 13's has created a named interval set.
  */
 async function silence(host: HostPlan): Promise<void> {
-  await runOk(["nsenter", `--net=/run/netns/${host.namespace}`, "--", "nft", "-f", "-"], {
-    input: `table inet powercut {
-  chain out { type filter hook output priority -400; policy drop; }
-  chain through { type filter hook forward priority -400; policy drop; }
-}
-`,
-  });
+  for (const family of ["-4", "-6"])
+    await runOk(["ip", "-n", host.namespace, family, "rule", "add", "priority", "1", "blackhole"]);
+  await unplugHost(host);
 }
 
 async function confirmOff(host: HostPlan): Promise<void> {

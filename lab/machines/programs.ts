@@ -3,7 +3,9 @@ import { join } from "node:path";
 import { goBuild } from "../go-build.ts";
 import { binDir, projectDir } from "../paths.ts";
 
-const NAMES = ["hold", "powercut"] as const;
+/** The folder of each program under lab/. */
+const SOURCES = { hold: "machines/hold", powercut: "machines/powercut", device: "lan/device" } as const;
+const NAMES = ["hold", "powercut", "device"] as const;
 export type MachineProgram = (typeof NAMES)[number];
 
 /** Paths of the small Go programs that machines need; built (6 s the first time) when older than their source. */
@@ -15,7 +17,7 @@ export async function machinePrograms(): Promise<Readonly<Record<MachineProgram,
       building = undefined;
     });
   }
-  return { hold: join(binDir, "hold"), powercut: join(binDir, "powercut") };
+  return { hold: join(binDir, "hold"), powercut: join(binDir, "powercut"), device: join(binDir, "device") };
 }
 
 let building: Promise<void> | undefined;
@@ -23,7 +25,7 @@ let building: Promise<void> | undefined;
 async function isStale(name: MachineProgram): Promise<boolean> {
   const changed = async (path: string) => (await stat(path).catch(() => undefined))?.mtimeMs;
   const built = await changed(join(binDir, name));
-  const dir = join(projectDir, "lab/machines", name);
+  const dir = join(projectDir, "lab", SOURCES[name]);
   const sources = await Promise.all((await readdir(dir)).map((file) => changed(join(dir, file))));
   return built === undefined || sources.some((source) => source !== undefined && source > built);
 }
@@ -33,7 +35,7 @@ async function build(): Promise<void> {
   // Built aside and renamed: another lab may be running the old one.
   const aside = await mkdtemp(join(binDir, ".machines-"));
   try {
-    await goBuild(["-o", `${aside}/`, ...NAMES.map((name) => `./machines/${name}`)]);
+    await goBuild(["-o", `${aside}/`, ...NAMES.map((name) => `./${SOURCES[name]}`)]);
     for (const name of NAMES) await rename(join(aside, name), join(binDir, name));
   } finally {
     await rm(aside, { recursive: true, force: true });

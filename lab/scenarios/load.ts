@@ -43,6 +43,7 @@ function contradictions({ sites, hosts, links }: Scenario): string[] {
   const problems: string[] = [];
   const repeated = duplicates([...sites.map((site) => site.name), ...hosts.map((host) => host.name)]);
   if (repeated.length > 0) problems.push(`duplicate host or site names: ${repeated.join(", ")}`);
+  for (const { name, nat, lan } of sites) if (lan && !nat) problems.push(`site ${name}: lan needs nat: true`);
   for (const host of hosts) {
     if (!siteNames.has(host.site)) problems.push(`host ${host.name}: unknown site "${host.site}"`);
     const owner = hosts.find(({ name }) => name === host.bayOf);

@@ -1,3 +1,4 @@
+import { hasLans, PUBLIC_SERVER } from "../lan/plan.ts";
 import type { LabPlan } from "../plan.ts";
 
 /** The vendor's name, under which the lab serves its package repository. */
@@ -23,6 +24,7 @@ export function internetNames(plan: LabPlan): Readonly<Record<string, string>> {
     [VENDOR_NAME]: plan.internet.address,
     [DEBIAN_NAME]: plan.internet.address,
     ...(plan.scenario.tailnet === "hosted" && { [ACME_NAME]: plan.internet.address }),
+    ...(hasLans(plan.scenario) && { [PUBLIC_SERVER.name]: PUBLIC_SERVER.address }),
     "control.lab.example": plan.control.address,
   };
 }

@@ -1,7 +1,8 @@
-import { mkdir, readdir, readFile, writeFile } from "node:fs/promises";
+import { mkdir, readdir, readFile, rename, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { runOk } from "../../scripts/run-ok.ts";
 import { debianMirror } from "../images/mirror.ts";
+import { recipeDigest } from "../images/recipe.ts";
 import { cacheDir } from "../paths.ts";
 import { makeOnce } from "./make-once.ts";
 import { indexEntry, packageChecksums, releaseText } from "./repository-texts.ts";
@@ -11,6 +12,9 @@ import { CODENAMES } from "./vendor-repository.ts";
 /** What tailmox installs from Debian; all that these depend on is in the hosts' images. */
 const PACKAGES = ["corosync-qdevice", "corosync-qnetd"] as const;
 
+/** These come with all that they depend on. tailmox installs the first two, and the last has `ifreload`. */
+const WITH_DEPENDENCIES = ["nftables", "dnsmasq-base", "ifupdown2"] as const;
+
 /**
  * A part of Debian's archive, in its layout and signed by the lab's key: gives the directory that the lab serves under
  * Debian's name. Fetched once from this machine's mirror, by apt, which checks Debian's signatures (about 20 s).
@@ -18,9 +22,11 @@ const PACKAGES = ["corosync-qdevice", "corosync-qnetd"] as const;
 export async function ensureDebianRepository(
   progress: (line: string) => void = () => undefined,
 ): Promise<string> {
-  const directory = join(cacheDir, "debian-archive");
+  const directory = join(cacheDir, `debian-archive-${recipeDigest([PACKAGES, WITH_DEPENDENCIES])}`);
   await makeOnce(directory, async (scratch) => {
-    progress(`fetching ${PACKAGES.join(" and ")} from the Debian mirror (usually 20 s)`);
+    progress(
+      `fetching ${[...PACKAGES, ...WITH_DEPENDENCIES].join(", ")} from the Debian mirror (usually 20 s)`,
+    );
     const key = await ensureVendorKey();
     const architecture = (await runOk(["dpkg", "--print-architecture"])).trim();
     const root = join(scratch, "debian");
@@ -75,4 +81,11 @@ async function download(codename: string, pool: string, state: string): Promise<
   ].flatMap((setting) => ["-o", setting]);
   await runOk(["apt-get", "-qq", ...settings, "update"], { timeoutMs: 300_000 });
   await runOk(["apt-get", "-qq", ...settings, "download", ...PACKAGES], { cwd: pool, timeoutMs: 300_000 });
+  const install = ["install", "--download-only", "--no-install-recommends", ...WITH_DEPENDENCIES];
+  await runOk(["apt-get", "-qq", ...settings, "-o", `Dir::Cache::archives=${pool}`, ...install], {
+    timeoutMs: 300_000,
+  });
+  // apt writes an epoch as "%3a", which a URL would decode.
+  for (const name of await readdir(pool))
+    await rename(join(pool, name), join(pool, name.replace(/_\d+%3a/, "_")));
 }

@@ -67,7 +67,7 @@ async function startWeb(plan: LabPlan): Promise<void> {
   const hosted = plan.scenario.tailnet === "hosted";
   const [repository, debian, authority, server] = await Promise.all([
     ensureVendorRepository(),
-    plan.hosts.some(({ plain }) => plain) ? ensureDebianRepository() : undefined,
+    plan.hosts.some(({ plain, networks }) => plain || networks) ? ensureDebianRepository() : undefined,
     ensureAuthority(),
     ensureServerCertificate([VENDOR_NAME, ACME_NAME, DEBIAN_NAME, "127.0.0.1"]),
   ]);

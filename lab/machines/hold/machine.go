@@ -15,13 +15,18 @@ const wantsRestart = 133
 
 // machine runs nspawn until its guest powers off, and again as often as the guest reboots. The machine dies with
 // this process.
-func machine(cgroup, file string, argv []string) (int, error) {
+func machine(cgroup, network, file string, argv []string) (int, error) {
 	for {
 		if err := emptyCgroup(cgroup); err != nil {
 			return 0, err
 		}
 		if err := freshNetwork(); err != nil {
 			return 0, err
+		}
+		if network != "" {
+			if output, err := exec.Command("sh", network).CombinedOutput(); err != nil {
+				return 0, fmt.Errorf("%s: %w: %s", network, err, output)
+			}
 		}
 		status, err := runIn(cgroup, file, argv)
 		if err != nil || status != wantsRestart {

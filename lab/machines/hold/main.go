@@ -4,7 +4,7 @@
 //
 // or holds a machine, as long as COMMAND (systemd-nspawn) wants to be started again:
 //
-//	hold -cgroup DIR -disk IMAGE -lower DIR[:DIR...] -at DIR -- COMMAND ARGS...
+//	hold -cgroup DIR -disk IMAGE -lower DIR[:DIR...] -at DIR [-network SCRIPT] -- COMMAND ARGS...
 //
 // A machine has a mount namespace of its own, in which AT/disk is the image (a loop mount) and AT/root an overlay
 // of the lower directories with what the disk holds. Nobody else sees these mounts, and they hold as long as a
@@ -31,8 +31,9 @@ func main() {
 	disk := flag.String("disk", "", "ext4 image to mount at AT/disk")
 	lower := flag.String("lower", "", "lower directories of the overlay at AT/root")
 	at := flag.String("at", "", "directory of the mount points")
+	network := flag.String("network", "", "shell script that sets up the network before each boot")
 	flag.Parse()
-	status, err := hold(*cgroup, *disk, *lower, *at, flag.Args())
+	status, err := hold(*cgroup, *disk, *lower, *at, *network, flag.Args())
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "hold:", err)
 		status = 125
@@ -40,7 +41,7 @@ func main() {
 	os.Exit(status)
 }
 
-func hold(cgroup, disk, lower, at string, argv []string) (int, error) {
+func hold(cgroup, disk, lower, at, network string, argv []string) (int, error) {
 	if len(argv) == 0 || cgroup == "" {
 		return 0, fmt.Errorf("no command or no cgroup")
 	}
@@ -64,7 +65,7 @@ func hold(cgroup, disk, lower, at string, argv []string) (int, error) {
 	if err := mount(disk, lower, at); err != nil {
 		return 0, err
 	}
-	return machine(cgroup, file, argv)
+	return machine(cgroup, network, file, argv)
 }
 
 // limit: all hosts share this machine's clock and kernel, so no program in a host may change either.

@@ -11,7 +11,7 @@ import { changeVm, loadVm, unlocked } from "../guests/vm-files.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import type { ParamSchemas } from "../params/schema.ts";
 import type { Params } from "../params/verify.ts";
-import { migrate } from "../replication/migrate.ts";
+import { migrate, receiveVm } from "../replication/migrate.ts";
 import { runTask, writeAll } from "../tasks/task.ts";
 import { openUp } from "./open-up.ts";
 import { formatOutput, readOutputFormat } from "./output-format.ts";
@@ -49,9 +49,24 @@ function commands(): Readonly<Record<string, Command>> {
     status: { args: ["vmid"], params: { vmid, verbose: { type: "boolean", optional: true } }, run: status },
     migrate: {
       args: ["vmid", "target"],
-      params: { vmid, target: { type: "string" } },
+      params: {
+        vmid,
+        target: { type: "string" },
+        online: { type: "boolean", optional: true },
+        "with-local-disks": { type: "boolean", optional: true },
+        bwlimit: { type: "integer", minimum: 0, optional: true },
+      },
       run: async (params) => {
-        await migrate(await openUp(), Number(params.vmid), String(params.target));
+        await migrate(await openUp(), Number(params.vmid), String(params.target), Boolean(params.online));
+        return 0;
+      },
+    },
+    // Only the mock has it.
+    incoming: {
+      args: ["vmid", "source", "stage"],
+      params: { vmid, source: { type: "string" }, stage: { type: "string", enum: ["start", "resume"] } },
+      run: async (params) => {
+        await receiveVm(await openUp(), Number(params.vmid), String(params.source), String(params.stage));
         return 0;
       },
     },

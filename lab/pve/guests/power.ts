@@ -1,9 +1,9 @@
 import { PveError } from "../errors.ts";
-import { exists } from "../node/files.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import { assertQuorate } from "../node/quorum.ts";
 import type { Params } from "../params/verify.ts";
 import type { TaskOutput } from "../tasks/task.ts";
+import { assertBridges, createCards, hasGuestNetwork } from "./cards.ts";
 import { bootDrive } from "./drives.ts";
 import { askHypervisor } from "./hypervisor.ts";
 import { killProcess, markPaused, runningVm, startProcess } from "./running.ts";
@@ -21,8 +21,9 @@ export async function startVm(node: PveNode, params: Params, _output: TaskOutput
     if (await runningVm(node, vmid)) throw new PveError(`VM ${vmid} already running`);
     const started = withPending(config);
     if (started !== config) await writeVm(node, vmid, started);
-    await assertBridges(node, started);
-    await startProcess(node, vmid, bootDrive(started.current)?.[1].file);
+    await assertBridges(node, started.current);
+    const pid = await startProcess(node, vmid, bootDrive(started.current)?.[1].file);
+    if (await hasGuestNetwork(node)) await createCards(vmid, pid, started.current);
   });
 }
 
@@ -48,6 +49,7 @@ export async function shutdownVm(node: PveNode, params: Params, output: TaskOutp
     if (!params.skiplock) assertUnlocked(await loadVm(node, vmid));
     // A VM with nothing behind has nobody who hears the button: that is no error of its own.
     await askHypervisor(node, { do: "powerdown", vmid });
+    if (await hasGuestNetwork(node)) await killProcess(node, vmid);
     const deadline = Date.now() + Number(params.timeout ?? 60) * 1_000;
     while ((await runningVm(node, vmid)) && Date.now() < deadline) await Bun.sleep(200);
     if (await runningVm(node, vmid)) {
@@ -98,14 +100,4 @@ function withPending(config: VmConfig): VmConfig {
   if (Object.keys(config.pending).length === 0) return config;
   const current = { ...without(config.current, ...removed.split(",")), ...values };
   return { ...config, current, pending: EMPTY_CONFIG.pending };
-}
-
-/** Throws `bridge 'vmbr0' does not exist` for a network card without one. */
-async function assertBridges(node: PveNode, { current }: VmConfig): Promise<void> {
-  for (const [key, value] of Object.entries(current)) {
-    const bridge = /^net\d+$/.test(key) ? /(?:^|,)bridge=([^,]+)/.exec(value)?.[1] : undefined;
-    if (bridge !== undefined && !(await exists(node, `/sys/class/net/${bridge}`))) {
-      throw new PveError(`bridge '${bridge}' does not exist`);
-    }
-  }
 }

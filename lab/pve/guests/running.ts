@@ -5,6 +5,7 @@ import { PveError } from "../errors.ts";
 import { makeFolder, readText, setContents } from "../node/files.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import { processStart } from "../tasks/task-files.ts";
+import { guestCommand, hasGuestNetwork, removeCards } from "./cards.ts";
 import { hasHypervisor } from "./hypervisor.ts";
 import { HYPERVISOR_SOCKET } from "./hypervisor-protocol.ts";
 
@@ -35,12 +36,20 @@ export async function runningVm(node: PveNode, vmid: number): Promise<RunningVm 
 
 /**
  * Switches a VM on. With the lab's hypervisor the process is its line to the machine, which lives and dies with it;
- * else, and for a VM whose disk holds nothing, nothing is behind it. Throws what the hypervisor complains of.
+ * on a host with bridges it holds the VM's network namespace; else, and for a VM whose disk holds nothing, nothing is
+ * behind it. `source` is the node from which it migrates. Returns the process ID. Throws what the hypervisor complains of.
  */
-export async function startProcess(node: PveNode, vmid: number, volume: string | undefined): Promise<void> {
+export async function startProcess(
+  node: PveNode,
+  vmid: number,
+  volume: string | undefined,
+  source?: string,
+): Promise<number> {
   await makeFolder(node, "/run/qemu-server");
   await rm(at(node, pausedFile(vmid)), { force: true });
-  const line = volume !== undefined && hasHypervisor(node) ? lineTo(node, vmid, volume) : undefined;
+  const machine = volume !== undefined && hasHypervisor(node) ? lineTo(node, vmid, volume) : undefined;
+  const line =
+    machine ?? ((await hasGuestNetwork(node)) ? await guestCommand(node, vmid, source) : undefined);
   const [file, ...args] = line ?? ["sleep", "infinity"];
   const child = spawn(file, args, {
     argv0: KVM,
@@ -57,6 +66,7 @@ export async function startProcess(node: PveNode, vmid: number, volume: string |
   }
   await giveScope(vmid, Number(child.pid));
   await setContents(node, pidFile(vmid), `${child.pid}\n`);
+  return Number(child.pid);
 }
 
 /**
@@ -88,6 +98,7 @@ export async function killProcess(node: PveNode, vmid: number): Promise<void> {
   if (!running) return;
   process.kill(running.pid, "SIGKILL");
   while (await runningVm(node, vmid)) await Bun.sleep(20);
+  if (await hasGuestNetwork(node)) await removeCards(vmid);
 }
 
 /** Notes that a VM stands still, or goes on. */

@@ -4,6 +4,7 @@ import type { Params } from "../params/verify.ts";
 import { findVolume } from "../storage/volume-files.ts";
 import { freeVolume } from "../storage/volumes.ts";
 import type { TaskOutput } from "../tasks/task.ts";
+import { hasGuestNetwork, replugCards } from "./cards.ts";
 import { drivesOf, isDriveName, parseDrive, unusedOf, withUnused } from "./drives.ts";
 import { withNewDisks } from "./new-disks.ts";
 import { runningVm } from "./running.ts";
@@ -35,7 +36,13 @@ export async function setVm(node: PveNode, params: Params, output: TaskOutput): 
     output.print(`update VM ${vmid}: ${words(params)}\n`);
     const made = await withNewDisks(node, vmid, values, output);
     const running = (await runningVm(node, vmid)) !== undefined;
-    return await changed(node, config, made, removed, running);
+    const isHotPlugged = running && (await hasGuestNetwork(node));
+    const cards = Object.fromEntries(
+      Object.entries(made).filter(([key]) => isHotPlugged && /^net\d+$/.test(key) && key in config.current),
+    );
+    if (isHotPlugged) await replugCards(node, vmid, cards);
+    const plugged = { ...config, current: { ...config.current, ...cards } };
+    return await changed(node, plugged, without(made, ...Object.keys(cards)), removed, running);
   });
 }
 
