@@ -17,6 +17,8 @@ const simple = z.object({
   pattern: z.string().optional(),
   requires: z.string().optional(),
   default_key: flag.optional(),
+  /** The key itself is the value of this other property: `virtio=MAC` means `model=virtio`. */
+  keyAlias: z.string().optional(),
 });
 
 /** One parameter, in Proxmox's dialect of JSON schema. */

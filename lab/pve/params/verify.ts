@@ -117,7 +117,9 @@ function checkProperties(text: string, format: Readonly<Record<string, unknown>>
     const result = verifyValue(value, schema, key);
     return isError(result) ? `${name}.${key}: ${result.error}` : [];
   });
+  const implied = Object.keys(given).map((key) => schemas[key]?.keyAlias);
   const missing = known
+    .filter(([key]) => !implied.includes(key))
     .filter(([key, schema]) => !schema.optional && schema.type && given[key] === undefined)
     .map(([key]) => `${name}.${key}: property is missing and it is not optional`);
   return [...wrong, ...missing];
