@@ -3,6 +3,7 @@ import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, openReadOnlyHost } from "../cli/run.ts";
+import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, repairCluster } from "../health/doctor.ts";
 import { openCluster } from "../pve/cluster.ts";
 
@@ -52,9 +53,10 @@ async function fix(
   const onDiagnosis = ({ lines }: Diagnosis) => {
     for (const line of lines) context.screen.say(line);
   };
+  const cluster = openCluster(context.host);
   const { outcome, diagnosis, fixed } = await repairCluster(
-    openCluster(context.host),
-    { withinMs: wait, dryRun, yes, onDiagnosis },
+    cluster,
+    { withinMs: wait, dryRun, yes, onDiagnosis, repairCards: (guest) => repairCards(cluster, guest) },
     context,
   );
   const lines = {

@@ -28,8 +28,17 @@ export function openAges(): (facts: InspectedCluster, nowMs: number) => IsSure {
 /** Whether a finding can be trusted yet. */
 export type IsSure = (finding: Pick<Finding, "id" | "members">) => boolean;
 
-/** These findings need no confirmation, because corosync has agreed on them or they were measured over minutes. */
-const NEED_NO_CONFIRMATION: readonly string[] = ["member-away", "no-quorum", "lossy"];
+/**
+ * These findings need no confirmation, because corosync has agreed on them, they were measured over minutes, or
+ * they follow from files in /etc/pve that were read together.
+ */
+const NEED_NO_CONFIRMATION: readonly string[] = [
+  "member-away",
+  "no-quorum",
+  "lossy",
+  "guest-wrong-lan",
+  "guest-wrong-bridge",
+];
 
 /** Whether the facts can show that a finding is over. They cannot while a node that it concerns does not answer. */
 export function canSeeEnd({ members }: InspectedCluster, id: string, names: readonly string[]): boolean {
@@ -59,11 +68,3 @@ function restsOn({ members }: InspectedCluster, names: readonly string[]): reado
       here || (silent === undefined && (names.length === 0 || names.includes(name))),
   );
 }
-
-/** Whether the node has only just booted, so that a service that is not running yet is no fault. */
-export function isStarting({ upMs }: Pick<InspectedNode, "upMs">): boolean {
-  return upMs !== undefined && upMs < BOOT_MS;
-}
-
-/** On slow disks, Tailscale, corosync and Proxmox need minutes to start and connect. */
-const BOOT_MS = 3 * 60_000;

@@ -103,6 +103,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
     "tailscale-down",
     "moved-address",
   ],
+  "network-service-error": ["no-quorum", "tailscale-down", "frozen"],
   "hold-waiting": ["no-quorum"],
   restless: ["lossy", "blocked-port"],
   repeated: ["big-packets", "lossy", "restless"],

@@ -5,6 +5,7 @@ import { gather } from "../host/gather.ts";
 import { parseState } from "../host/state-file.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import type { GuestConfigs } from "../pve/guests/guest-configs.ts";
 import { describeLeftOut, listLeftOut, readRecordedGuests } from "../pve/guests/left-out.ts";
 import { NODE_PROBES, parseNodeFacts } from "../pve/guests/node-facts.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
@@ -17,7 +18,6 @@ import { isOpen } from "../pve/state/failovers.ts";
 import { guestFindings } from "./checks/guests.ts";
 import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
-import type { GuestConfigs } from "./guest-configs.ts";
 import { assessProtection } from "./guest-protection.ts";
 
 /** Asks the nodes once more, for at most `withinMs`, unless there are no replication jobs. */

@@ -4,15 +4,17 @@ import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../pve/cluster.ts";
+import { CONFIG_PROBES, parseGuestConfigs } from "../pve/guests/guest-configs.ts";
 import { withHaDisarmed } from "../pve/ha/disarm.ts";
 import { type Inspection, inspectHost } from "../pve/inspect.ts";
+import { networkFactsOf } from "../pve/network/facts.ts";
 import type { InspectedCluster } from "../pve/node-facts.ts";
 import { votesOf } from "../pve/votes.ts";
+import { networkFindings, type RepairCards } from "./checks/network.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
 import { type Finding, reportOf } from "./finding.ts";
-import { CONFIG_PROBES, parseGuestConfigs } from "./guest-configs.ts";
 import { doctorLines, standaloneLines } from "./report.ts";
 
 export interface Diagnosis {
@@ -27,7 +29,11 @@ export interface Diagnosis {
 }
 
 /** Inspects every node, waiting at most `withinMs` for each of two questions, and finds what is wrong. It changes nothing. */
-export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promise<Diagnosis> {
+export async function diagnoseCluster(
+  cluster: Cluster,
+  withinMs: number,
+  repairCards?: RepairCards,
+): Promise<Diagnosis> {
   const [inspection, local, gathered] = await Promise.all([
     cluster.inspect({ withinMs, isThorough: true }),
     readLocalStateFindings(cluster.here),
@@ -46,13 +52,15 @@ export async function diagnoseCluster(cluster: Cluster, withinMs: number): Promi
         readLeftOutFindings(cluster, facts),
       ])
     : [];
-  const findings = diagnose(facts, [...CHECKS, () => local, () => guests.flat()]);
+  const network = networkFindings(networkFactsOf(facts, configs), repairCards);
+  const findings = diagnose(facts, [...CHECKS, () => local, () => guests.flat(), () => network]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 
 interface RepairOptions extends Consent {
   /** How long each inspection waits for the nodes. */
   readonly withinMs: number;
+  readonly repairCards?: RepairCards;
   /** Receives the first diagnosis, before the plan is shown. */
   readonly onDiagnosis?: (diagnosis: Diagnosis) => void;
 }
@@ -67,7 +75,7 @@ interface Repaired {
 
 /** `tailmox doctor --fix`: diagnoses, asks for consent, applies the safe repairs, and diagnoses again. */
 export async function repairCluster(cluster: Cluster, options: RepairOptions, ui: Ui): Promise<Repaired> {
-  const before = await diagnoseCluster(cluster, options.withinMs);
+  const before = await diagnoseCluster(cluster, options.withinMs, options.repairCards);
   options.onDiagnosis?.(before);
   const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
   if (repairs.length === 0) return { outcome: "nothing to do", diagnosis: before, fixed: [] };

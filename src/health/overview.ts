@@ -3,11 +3,13 @@ import { rttFigures } from "../host/ping.ts";
 import { inTailnetRange } from "../ip.ts";
 import type { Cluster } from "../pve/cluster.ts";
 import { readMembership } from "../pve/membership.ts";
+import { completeNetworkFacts } from "../pve/network/facts.ts";
 import { readLocalNode } from "../pve/node.ts";
 import type { InspectedCluster, InspectedNode } from "../pve/node-facts.ts";
 import { formatGuard } from "../pve/state/join-guard.ts";
 import { plannedOffline, qdeviceHost, spareVotes, votesOf, whoMayFail } from "../pve/votes.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
+import { networkFindings } from "./checks/network.ts";
 import { readLocalStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
@@ -111,12 +113,13 @@ async function inspectStatus(cluster: Cluster, withinMs: number): Promise<Status
     const standalone = await readStandalone(here, guard !== null || local.length > 0);
     return { ...standalone, guard, findings: local.map(reportOf), cluster: null };
   }
+  const network = networkFindings(await completeNetworkFacts(here, inspection.facts, withinMs));
   return {
     node: own.name,
     pve: own.packages.get("pve-manager") ?? "?",
     tailnet: tailnetOf(own.tailnet, lacksTailscale(own) ? "not installed" : "does not answer"),
     guard,
-    cluster: clusterStatus(inspection.facts, own, local),
+    cluster: clusterStatus(inspection.facts, own, [...local, ...network]),
   };
 }
 

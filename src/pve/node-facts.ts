@@ -31,6 +31,8 @@ import { type FailoverRecords, parseFailovers } from "./state/failovers.ts";
 import { type Protection, protectionOf } from "./state/holds.ts";
 import { initialSyncs, type SyncProgress } from "./state/initial-syncs.ts";
 import { movingTo } from "./state/lan-move.ts";
+import { NETWORK_STATE, type NetworkTable } from "./state/network.ts";
+import { NETWORK_STATUS, type NetworkStatus } from "./state/network-status.ts";
 import { parsePlannedAbsence } from "./state/planned-absence.ts";
 import { UPGRADE_STATE, type UpgradeCheckpoint } from "./state/upgrade.ts";
 import { parseRouter } from "./uplinks.ts";
@@ -118,6 +120,12 @@ export interface InspectedNode {
   readonly protection?: Protection | undefined;
   /** Whether the service of `tailmox failover` is running on the node. */
   readonly hasFailoverService?: boolean | undefined;
+  readonly network?: {
+    /** It is undefined if the file is damaged or could not be read. */
+    readonly table: NetworkTable | "missing" | undefined;
+    /** The status of the network service, if it has a usable one, and the node's time when it was read. */
+    readonly service: { readonly status: NetworkStatus | undefined; readonly nowMs: number } | undefined;
+  };
   readonly usesHa: boolean;
   /** Whether tailmox has disarmed HA and not yet armed it again. */
   readonly hasHaNote: boolean;
@@ -261,6 +269,18 @@ export function factsOf(
     failovers: parseFailovers(text("takeovers") ?? ""),
     protection: protectionOf(node.name, owners ?? new Map(), text),
     hasFailoverService: answer("takeoverUnit") && text("takeoverUnit") !== undefined,
+    network: {
+      // While /etc/pve is not mounted, every file in it seems to be missing.
+      table:
+        members && answer("networkTable")?.exitCode === 1
+          ? "missing"
+          : usableState(NETWORK_STATE, text("networkTable")),
+      service: gathered &&
+        answer("networkStatus") && {
+          status: usableState(NETWORK_STATUS, text("networkStatus")),
+          nowMs: gathered.clockMs,
+        },
+    },
     usesHa: (text("ha") ?? "").trim() !== "",
     hasHaNote: text("haNote") !== undefined,
     haStuck: stuckServices(text("haMemory") ?? "", text("guestList") ?? "", text("masterConf") ?? ""),
@@ -279,6 +299,14 @@ export function factsOf(
     },
   };
 }
+
+/** Whether the node has only just booted, so that a service that is not running yet is no fault. */
+export function isStarting({ upMs }: Pick<InspectedNode, "upMs">): boolean {
+  return upMs !== undefined && upMs < BOOT_MS;
+}
+
+/** On slow disks, Tailscale, corosync and Proxmox need minutes to start and connect. */
+const BOOT_MS = 3 * 60_000;
 
 /**
  * Subtracts the start time of process 1 from the kernel's uptime, which differ in a container. The start time is field

@@ -18,6 +18,8 @@ import { PROTECTION_PROBES } from "./state/holds.ts";
 import { QUEUE_FILE } from "./state/initial-syncs.ts";
 import { LAN_RECORD } from "./state/lan-move.ts";
 import { PRINT_MIGRATION_RECORDS } from "./state/migration.ts";
+import { NETWORK_FILE } from "./state/network.ts";
+import { NETWORK_STATUS, NETWORK_UNIT } from "./state/network-status.ts";
 import { PLANNED_ABSENCE_FILE } from "./state/planned-absence.ts";
 import { TUNE_RECORD } from "./state/tune.ts";
 import { UPGRADE_RECORD } from "./state/upgrade.ts";
@@ -49,6 +51,7 @@ const PROBES = {
       "pve-cluster",
       "pveproxy",
       "pvescheduler",
+      NETWORK_UNIT,
     ],
     seconds: 6,
   },
@@ -89,6 +92,8 @@ const PROBES = {
   lanRecord: file(LAN_RECORD),
   moves: { argv: PRINT_MIGRATION_RECORDS, seconds: 5 },
   tuneRecord: file(TUNE_RECORD),
+  networkTable: file(NETWORK_FILE),
+  networkStatus: file(NETWORK_STATUS.path),
   guestList: file(GUEST_LIST),
   firewall: file("/etc/pve/firewall/cluster.fw"),
   lines: file(BANDWIDTH_FILE),

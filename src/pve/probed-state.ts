@@ -6,6 +6,7 @@ import { HOLDS_STATE } from "./state/holds.ts";
 import { QUEUE_STATE } from "./state/initial-syncs.ts";
 import { LAN_STATE } from "./state/lan-move.ts";
 import { migrationState, splitMigrationRecords } from "./state/migration.ts";
+import { NETWORK_STATE } from "./state/network.ts";
 import { TUNE_STATE } from "./state/tune.ts";
 import { UPGRADE_STATE } from "./state/upgrade.ts";
 
@@ -18,6 +19,7 @@ const PROBED = {
   upgrade: UPGRADE_STATE,
   takeovers: FAILOVERS_STATE,
   holds: HOLDS_STATE,
+  networkTable: NETWORK_STATE,
 };
 
 /** One file that tailmox cannot use. */

@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import { isStarting } from "../../pve/node-facts.ts";
 import { describeSavedData, type Failover, isOpen, shortName } from "../../pve/state/failovers.ts";
-import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks for changes that guests made on a failed node after their last replication. */

@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import type { InspectedCluster } from "../../pve/node-facts.ts";
+import { isStarting } from "../../pve/node-facts.ts";
 import { COMPARE_UNIT, installProtection, PROTECT_UNIT, protectionTitle } from "../../pve/zfs/protection.ts";
-import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */

@@ -2,8 +2,8 @@ import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { neededGuests } from "../../pve/guests/boot-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import { isStarting } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
-import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would come back from a reboot, and that `tailmox upgrade` has left none unfinished. */

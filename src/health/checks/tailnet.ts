@@ -1,9 +1,9 @@
 import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import { isStarting } from "../../pve/node-facts.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
-import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the Tailscale state and settings on which the cluster depends. */

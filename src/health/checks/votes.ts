@@ -1,5 +1,6 @@
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
+import { isStarting } from "../../pve/node-facts.ts";
 import { spareSentence } from "../../pve/quorum.ts";
 import {
   assertNotShutOut,
@@ -11,7 +12,6 @@ import {
   votesOf,
   whoMayFail,
 } from "../../pve/votes.ts";
-import { isStarting } from "../age.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
 

@@ -5,9 +5,9 @@ import { type Answer, type Gathered, gatherArgv, readGathered } from "../../host
 import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
+import { CONFIG_PROBES } from "../../pve/guests/guest-configs.ts";
 import { NODE_PROBES } from "../../pve/guests/node-facts.ts";
 import { probesFor } from "../../pve/node-probes.ts";
-import { CONFIG_PROBES } from "../guest-configs.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 

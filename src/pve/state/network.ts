@@ -18,6 +18,9 @@ import { nodeName } from "../membership.ts";
 
 export const NETWORK_FILE = "/etc/pve/tailmox-network.json";
 
+/** Each node's service keeps the last valid table here. */
+export const NETWORK_COPY = "/var/lib/tailmox/network.json";
+
 export { TUNNEL_PORT } from "../../tailnet/policy/needs.ts";
 
 // These values become part of firewall rules and command lines, so nothing else may pass.

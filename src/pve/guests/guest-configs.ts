@@ -3,11 +3,11 @@
  * monitor, which has no access to it.
  */
 
-import type { Answer, Probe } from "../host/gather.ts";
-import { READ_GUEST_CONFIGS } from "../host/programs.ts";
-import { CLUSTER_FILES, type ClusterFacts, parseClusterFacts } from "../pve/guests/cluster-facts.ts";
-import { type GuestSetup, setupOf } from "../pve/guests/guest.ts";
-import { HA_RESOURCES, requestedState } from "../pve/ha/resources.ts";
+import type { Answer, Probe } from "../../host/gather.ts";
+import { READ_GUEST_CONFIGS } from "../../host/programs.ts";
+import { HA_RESOURCES, requestedState } from "../ha/resources.ts";
+import { CLUSTER_FILES, type ClusterFacts, parseClusterFacts } from "./cluster-facts.ts";
+import { type GuestSetup, setupOf } from "./guest.ts";
 
 export const CONFIG_PROBES = {
   guestConfigs: { argv: [...READ_GUEST_CONFIGS, ...Object.values(CLUSTER_FILES)], seconds: 10 },

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { CONFIG_PROBES, parseGuestConfigs } from "../../../src/health/guest-configs.ts";
-import { NODE_PROBES } from "../../../src/pve/guests/node-facts.ts";
+import { CONFIG_PROBES, parseGuestConfigs } from "../../../../src/pve/guests/guest-configs.ts";
+import { NODE_PROBES } from "../../../../src/pve/guests/node-facts.ts";
 
 /** Runs the real probe on a directory that plays /etc/pve. */
 async function probe(
