@@ -11,6 +11,8 @@ export interface Layout {
   readonly remote: readonly RemoteLan[];
   /** The LANs on which this node answers for offsite guests. One node of each LAN does. */
   readonly proxied: readonly ProxiedLan[];
+  /** The guests at home on this node whose /32 an offline node still holds. The tailnet reaches them through this node. */
+  readonly forwarded?: readonly { readonly address: string; readonly bridge: string }[];
 }
 
 export interface OffsiteGuest {
@@ -40,4 +42,6 @@ export interface Applied {
   readonly proxied: readonly { readonly address: string; readonly lan: number }[];
   /** Another device answers for the address on the home LAN, so this node does not. */
   readonly conflicts: readonly { readonly address: string; readonly lan: number; readonly mac: string }[];
+  /** Why a proxy or a DHCP server could not be set up. Everything else was applied. */
+  readonly error?: string;
 }

@@ -17,6 +17,7 @@ import { LAN_STATE } from "./lan-move.ts";
 import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { migrationState } from "./migration.ts";
+import { KERNEL_STATE } from "./network-kernel.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
@@ -79,6 +80,17 @@ export const FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: BANDWIDTH_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/run/tailmox-network/kernel.json"],
+    purpose:
+      "Whether the network service has turned IPv4 forwarding on, and the addresses for which it answers",
+    createdBy: "The network service",
+    removedBy: "`network disable`, or a reboot",
+    leave: "step",
+    undo: "step",
+    state: KERNEL_STATE,
     isShareable: true,
   },
   {

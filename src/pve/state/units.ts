@@ -124,6 +124,11 @@ export const TEMPORARY_UNITS: readonly Installed[] = [
     createdBy: "`bandwidth apply`",
   },
   {
+    names: ["tailmox-dhcp-LAN.service"],
+    purpose: "Gives offsite guests their addresses by DHCP, on the isolated bridge only.",
+    createdBy: "The network service, while this node has offsite guests",
+  },
+  {
     names: ["tailmox-restart-VMID.service"],
     purpose: "Starts a guest again that powers off within 6 hours after its migration was given up.",
     createdBy: "`migrate`",

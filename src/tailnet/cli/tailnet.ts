@@ -194,6 +194,8 @@ export interface Prefs {
   readonly filtersPackets: boolean;
   /** The Services that this host advertises, such as "svc:tailmox". */
   readonly advertisedServices: readonly string[];
+  /** The subnets that this host advertises, approved or not. An exit node has 0.0.0.0/0 and ::/0 among them. */
+  readonly advertisedRoutes: readonly string[];
 }
 
 /** Reads Tailscale's state on a host. Throws E_TAILSCALE_DOWN for output that it does not understand. */
@@ -229,6 +231,7 @@ export function parsePrefs(text: string): Prefs | undefined {
     loginServer: data.ControlURL,
     filtersPackets: data.NetfilterMode === NETFILTER_ON,
     advertisedServices: data.AdvertiseServices ?? [],
+    advertisedRoutes: data.AdvertiseRoutes ?? [],
   };
 }
 
@@ -247,6 +250,7 @@ const prefsJson = z.object({
   ControlURL: z.string().default(""),
   NetfilterMode: z.number().default(NETFILTER_ON),
   AdvertiseServices: z.array(z.string()).nullish(),
+  AdvertiseRoutes: z.array(z.string()).nullish(),
 });
 
 /** A setting that harms a cluster, named after its flag in `tailscale set`. */

@@ -1,0 +1,3 @@
+use strict;
+require PVE::Network;
+PVE::Network::activate_bridge_vlan($ARGV[0], $ARGV[1]);
