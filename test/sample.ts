@@ -9,6 +9,7 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  */
 const SECONDS: Readonly<Record<string, number>> = {
   "cluster/tune/tune": 430,
+  "lab/lans": 92,
   "lab/machines/zfs": 100,
   "scenarios/admit-cut-short": 256,
   "scenarios/ansible": 150,

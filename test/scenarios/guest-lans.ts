@@ -19,6 +19,7 @@ import { createAuthKey } from "../../lab/tailnet/auth-key.ts";
 import { createHeadscaleApiKey } from "../../lab/tailnet/headscale.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { poll, type RunResult, run } from "../../src/host/run.ts";
+import { allFindingsOn } from "./findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
 
 /** A network namespace, in which this machine's programs are run. */
@@ -233,4 +234,33 @@ export async function openConnection(from: Place, address: string): Promise<{ en
       return Number(stdout.split("\n").at(-1));
     },
   };
+}
+
+export function configOf({ sh }: Fixture, node: string, vmid: number): Promise<string> {
+  return sh(node, `cat /etc/pve/nodes/${node}/qemu-server/${vmid}.conf`);
+}
+
+const listJson = z.object({
+  result: z.object({
+    guests: z.array(
+      z.object({
+        guest: z.string(),
+        address: z.string().nullable(),
+        node: z.string(),
+        reachableFrom: z.array(z.string()),
+      }),
+    ),
+  }),
+});
+
+/** The lines of `tailmox network`, such as "100 192.168.1.50 pve2: home LAN, tailnet". */
+export async function listedOn({ sh }: Fixture, node: string): Promise<string[]> {
+  const { guests } = listJson.parse(JSON.parse(await sh(node, "tailmox network --json || true"))).result;
+  return guests.map((one) => `${one.guest} ${one.address} ${one.node}: ${one.reachableFrom.join(", ")}`);
+}
+
+/** The IDs of what doctor finds about guest networks. */
+export async function networkFindings(lab: Fixture, node: string): Promise<string[]> {
+  const ids = (await allFindingsOn(lab, node)).map(({ id }) => id);
+  return ids.filter((id) => /^(?:network|route|address|guest-wrong|guest-address)-/.test(id));
 }
