@@ -84,6 +84,7 @@ const READING: readonly (readonly string[])[] = [
   ["ssh-keyscan"],
   ["stat", "--dereference"],
   ["systemctl", "is-active"],
+  ["systemctl", "is-system-running"],
   ["systemctl", "show"],
   ["tailscale", "debug", "netmap"],
   ["tailscale", "debug", "prefs"],

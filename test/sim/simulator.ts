@@ -1,20 +1,26 @@
 import { spyOn } from "bun:test";
 import { join } from "node:path";
 import { Glob } from "bun";
+import { installService } from "../../src/guests/network/unit.ts";
+import { untilServing } from "../../src/guests/network/wait.ts";
 import { useClock } from "../../src/host/clock.ts";
 import type { Gate } from "../../src/host/gate.ts";
 import { openGate } from "../../src/host/gate.ts";
 import { noJournal } from "../../src/host/log.ts";
+import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { type Cluster, openCluster } from "../../src/pve/cluster.ts";
+import { NETWORK_FILE, NETWORK_STATE } from "../../src/pve/state/network.ts";
 import { installProtection } from "../../src/pve/zfs/protection.ts";
+import { cardLine, macOf } from "./cards.ts";
 import { VirtualClock } from "./clock.ts";
+import { tableOf } from "./guest-network.ts";
 import { startGuest } from "./programs/guests.ts";
 import { HA_RESOURCES } from "./programs/ha.ts";
 import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
 import { POOL } from "./programs/zfs.ts";
 import { execute, hostOf } from "./transport.ts";
-import { Database, MASTER_CONF, type Module, type SimNode, World } from "./world.ts";
+import { Database, MASTER_CONF, type Module, type SimNode, siteOf, World } from "./world.ts";
 
 /*
  * A Proxmox VE cluster in memory. It plays the programs and files of each node, so tailmox's real `Cluster`, features and
@@ -37,6 +43,10 @@ export interface Layout {
   readonly onLan?: boolean;
   /** Whether tailmox-protect.service is installed, as `tailmox up` leaves it. The default is true. */
   readonly isProtected?: boolean;
+  /** The nodes of each site. The sites have 192.168.1.0/24, 192.168.2.0/24 and so on. The default is one site. */
+  readonly sites?: readonly (readonly string[])[];
+  /** All sites have 192.168.1.0/24. */
+  readonly equalSubnets?: boolean;
 }
 
 export interface GuestSpec {
@@ -52,6 +62,8 @@ export interface GuestSpec {
   readonly ha?: boolean;
   /** The default never becomes due during a test. */
   readonly schedule?: string;
+  /** Gives it the card net0 on vmbr0, with `macOf(id)` and this address. */
+  readonly address?: string;
   /** More lines of its configuration. */
   readonly config?: string;
 }
@@ -98,9 +110,19 @@ export class Simulator extends World {
   /** What commands have shown: phases, notes, plans and the results of steps. */
   readonly output: string[] = [];
 
-  constructor({ nodes = 3, standalone = 0, qdevice = false, onLan = false }: Layout) {
+  constructor({
+    nodes = 3,
+    standalone = 0,
+    qdevice = false,
+    onLan = false,
+    sites = [],
+    equalSubnets,
+  }: Layout) {
     super(new VirtualClock(), modules, execute, nodes + standalone);
     this.isOnLan = onLan;
+    for (const [index, names] of sites.entries())
+      for (const name of names)
+        this.node(name).site = siteOf(index + 1, equalSubnets ? "192.168.1" : undefined);
     const ring = this.nodes.slice(0, nodes);
     const shared = new Database();
     const conf = corosyncConf(ring, onLan, qdevice);
@@ -172,6 +194,10 @@ export class Simulator extends World {
       const slot = kind === "vm" ? `scsi${index}` : index === 0 ? "rootfs" : `mp${index}`;
       return `${slot}: ${storage}:${name},size=1G\n`;
     });
+    if (spec.address) {
+      lines.push(cardLine(id, kind));
+      this.addresses.set(macOf(id), spec.address);
+    }
     const append = (path: string, text: string) => node.write(path, (node.read(path) ?? "") + text);
     append(
       `/etc/pve/nodes/${on}/${kind === "vm" ? "qemu-server" : "lxc"}/${id}.conf`,
@@ -187,6 +213,18 @@ export class Simulator extends World {
     // HA and the protection need a round to see the guest.
     await this.wait(spec.ha ? 12_000 : 2_000);
     for (const one of this.nodes) one.sync();
+  }
+
+  /** Leaves what `tailmox network enable` would, with the sites' LANs and the guests that have an address so far. */
+  async enableNetwork(): Promise<void> {
+    const table = tableOf(this);
+    this.node("pve1").write(NETWORK_FILE, formatState(NETWORK_STATE, table));
+    const install = async ({ here }: Cluster) => {
+      await installService(here);
+      await untilServing(here, table);
+    };
+    await Promise.all(Object.keys(table.nodes).map((name) => this.run(name, install)));
+    for (const node of this.nodes) node.sync();
   }
 
   /** Runs a replication job now, even if it is disabled. Throws if it fails. */

@@ -64,6 +64,25 @@ export interface Volume {
   token?: string | undefined;
 }
 
+/** A LAN behind one router. Its subnet is PREFIX.0/24, and its gateway is PREFIX.1. */
+export interface Site {
+  readonly id: number;
+  readonly prefix: string;
+  readonly gatewayMac: string;
+}
+
+export function siteOf(id: number, prefix = `192.168.${id}`): Site {
+  return { id, prefix, gatewayMac: `02:00:00:00:00:0${id}` };
+}
+
+/** The node's end of a guest's network card. */
+export interface Port {
+  readonly name: string;
+  readonly guest: string;
+  readonly mac: string;
+  bridge: string;
+}
+
 export interface Unit {
   process: Process | undefined;
   /** Only a transient unit has these. */
@@ -140,7 +159,8 @@ export class SimNode {
   readonly name: string;
   /** In the tailnet. */
   readonly address: string;
-  readonly lanAddress: string;
+  /** Its bridge vmbr0 is connected to this LAN. */
+  site = siteOf(1);
   isOn = true;
   bootedMs: number;
   /** Nodes reach each other if they are on the same island. */
@@ -166,6 +186,8 @@ export class SimNode {
   readonly volumes = new Map<string, Volume>();
   /** The guests that run here, with the disks that they have open. */
   readonly running = new Map<string, readonly Volume[]>();
+  /** The ports that each guest got when it last started here. */
+  readonly plugged = new Map<string, readonly Port[]>();
   /** What a module remembers about this node until its next boot. */
   private readonly memory = new Map<unknown, unknown>();
 
@@ -175,8 +197,16 @@ export class SimNode {
   ) {
     this.name = `pve${number}`;
     this.address = `100.64.0.${number}`;
-    this.lanAddress = `192.168.1.${10 + number}`;
     this.bootedMs = world.clock.now() - 86_400_000;
+  }
+
+  get lanAddress(): string {
+    return `${this.site.prefix}.${10 + this.number}`;
+  }
+
+  /** The ports of the guests that run here. */
+  get ports(): Port[] {
+    return [...this.running.keys()].flatMap((id) => this.plugged.get(id) ?? []);
   }
 
   get id(): number {
@@ -298,6 +328,7 @@ export class SimNode {
     const names = [...this.find(directory), ...made].map(
       (path) => path.slice(directory.length + 1).split("/")[0] ?? "",
     );
+    if (directory === "/sys/class/net") names.push(...this.ports.map(({ name }) => name));
     return [...new Set([...names, ...(directory === "/etc/pve" ? [".members", ".vmlist"] : [])])].sort();
   }
 
@@ -317,7 +348,8 @@ export class SimNode {
     this.isOn = false;
     for (const process of this.processes) process.isAlive = false;
     for (const collection of [this.processes, this.units, this.running, this.memory]) collection.clear();
-    for (const path of this.find("/run")) this.files.delete(path);
+    const devices = this.find("/sys/class/net").filter((path) => path.includes("tmx"));
+    for (const path of [...this.find("/run"), ...devices]) this.files.delete(path);
     this.db = this.durable.clone();
     this.ring = [this];
     this.expectedVotes = undefined;
@@ -375,6 +407,8 @@ export class World {
   isOnLan = false;
   /** The disks on the shared storage, by volume ID. */
   readonly shared = new Map<string, Volume>();
+  /** The address that each guest's card uses, by its MAC address. */
+  readonly addresses = new Map<string, string>();
   /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */
   readonly log: string[] = [];
   /** Each sees every command of tailmox as "NODE: ARGV" before it runs. The first result replaces the command. */

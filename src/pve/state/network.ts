@@ -96,7 +96,7 @@ export const NETWORK_STATE: StateFile<NetworkTable> = {
   path: NETWORK_FILE,
   schema: networkJson,
   records: "the LAN of each site, and the addresses that guests keep at other sites",
-  fix: `run mv ${NETWORK_FILE} /root/, and then tailmox network enable`,
+  fix: `restore this node's copy of it: cp ${NETWORK_COPY} ${NETWORK_FILE}`,
 };
 
 /** Returns undefined if the feature is not enabled. Throws E_STATE_FILE for a damaged or newer file. */

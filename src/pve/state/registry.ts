@@ -18,6 +18,7 @@ import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { migrationState } from "./migration.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
+import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
 import { RESTORES_STATE } from "./restores.ts";
 import { SNIPPETS_STATE } from "./snippets.ts";
@@ -218,6 +219,26 @@ export const FILES: readonly Installed[] = [
     createdBy: "`bandwidth apply`",
     removedBy: "`bandwidth undo`",
     undo: "step",
+  },
+  {
+    names: ["/var/lib/tailmox/network.json", "/var/lib/tailmox/network-routes.json"],
+    purpose: "A copy of the last valid network table, and the routes that this node advertises for guests",
+    createdBy: "`tailmox-network.service`",
+    removedBy: "`network disable`",
+    leave: "step",
+    undo: "step",
+    state: ROUTES_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/run/tailmox-network"],
+    purpose: "The status and the runtime files of the network service",
+    createdBy: "`tailmox-network.service`",
+    removedBy: "`network disable`, or a reboot",
+    leave: "step",
+    undo: "step",
+    state: NETWORK_STATUS,
+    isShareable: true,
   },
   {
     names: ["/var/lib/tailmox/web"],

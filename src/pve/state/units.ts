@@ -40,6 +40,15 @@ export const PERMANENT_UNITS: readonly Installed[] = [
     undo: "step",
   },
   {
+    names: ["tailmox-network.service"],
+    purpose:
+      "Keeps the isolated bridges, gateways, proxies and routes with which guests keep their addresses at other sites. It starts before the guests.",
+    createdBy: "`network enable`, on all nodes",
+    removedBy: "`network disable`",
+    leave: "step",
+    undo: "step",
+  },
+  {
     names: ["tailmox-monitor.service"],
     purpose: "Serves the dashboard and sends alerts, as an unprivileged user.",
     createdBy: "`monitor on`",

@@ -1,3 +1,4 @@
+import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { disksOn, TASKS, THIN_POOL } from "./guests.ts";
@@ -121,6 +122,7 @@ async function restore({ world, node, args, sleep }: Call, volid: string, id: st
   );
   if (optionOf(args, "live-restore")) {
     node.write(path, `lock: create\n${config}`);
+    node.plugged.set(id, portsFor(node, id));
     node.running.set(id, disksOn(node, id));
   }
   // An interrupted pct restore leaves its volumes mounted.

@@ -1,4 +1,5 @@
 import { setting } from "../../../src/pve/files/section-file.ts";
+import { portsFor } from "../cards.ts";
 import { Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import {
   datasetsOf,
@@ -73,6 +74,7 @@ export function startGuest(node: SimNode, id: string): void {
     throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
   if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
+  node.plugged.set(id, portsFor(node, id));
   node.running.set(id, disksOn(node, id));
   recordTask(node, "qmstart", id, node.world.seconds);
 }
@@ -112,6 +114,8 @@ export async function migrateGuest(
     try {
       // A migration runs the job even if it is disabled.
       if (job) await runJob(source, job);
+      // The target starts its process first, with the cards that the configuration names at that moment.
+      if (isRunning) target.plugged.set(id, portsFor(target, id));
       await pause(source, 2_000);
       assertConnected();
       configOn(source, id);

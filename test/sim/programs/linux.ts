@@ -2,6 +2,7 @@ import { textOf } from "../../../src/host/bytes.ts";
 import { NotSimulated } from "../transport.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { isLocked } from "./replication.ts";
+import { routesOf } from "./routes.ts";
 
 /* The ordinary programs of a node, and tailmox's small scripts. */
 
@@ -130,6 +131,7 @@ function tailscaleStatus({ world, node }: Call): string {
     TailscaleIPs: [one.address],
     Tags: ["tag:tailmox"],
     Online: node.reaches(one),
+    PrimaryRoutes: routesOf(world).primaryRoutesOf(one),
     CurAddr: `${one.lanAddress}:41641`,
   });
   const peers = world.nodes.filter((one) => one !== node).map((one) => [one.name, device(one)]);

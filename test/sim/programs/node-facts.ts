@@ -22,6 +22,7 @@ function hardware(node: SimNode): string {
   const available = /MemAvailable: +(\d+)/.exec(node.read("/proc/meminfo") ?? "")?.[1];
   const bridges = node
     .list("/sys/class/net")
+    .filter((name) => !/^(?:tap|veth)/.test(name))
     .map((name) => `bridge ${name} ${Number(node.read(`/sys/class/net/${name}/mtu`) ?? 1500)} trunks\n`);
   return `${node.read(HARDWARE) ?? ""}\ncpus ${cpus}\navailable ${available}\n${bridges.join("")}${DEFAULTS}`;
 }

@@ -1,5 +1,6 @@
 import { compareHolds } from "../../../src/guests/failover/holds.ts";
 import { serveFailovers } from "../../../src/guests/failover/service.ts";
+import { serveNetwork } from "../../../src/guests/network/service.ts";
 import { runSyncService } from "../../../src/guests/replication/service.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
 import { VERSION } from "../../../src/version.ts";
@@ -12,6 +13,7 @@ const SERVICES = new Map([
   ["takeover --service", serveFailovers],
   ["takeover --compare", compareHolds],
   ["copy --service", runSyncService],
+  ["network --service", serveNetwork],
 ]);
 
 export const programs: Record<string, Program> = {

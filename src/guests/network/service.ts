@@ -1,0 +1,62 @@
+/**
+ * The network service of a node. watch.ts follows the cluster, derive-layout.ts decides what this node has to do, and
+ * rounds.ts does it. It may be killed at any moment: bridges, gateways and routes outlive it, so guests do not notice.
+ */
+
+import { reasonOf } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Host } from "../../host/host.ts";
+import { usableState } from "../../host/state-file.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { NETWORK_STATE, withoutService } from "../../pve/state/network.ts";
+import { NETWORK_STATUS } from "../../pve/state/network-status.ts";
+import { Rounds } from "./rounds.ts";
+import { withdrawRoutes } from "./routes.ts";
+import { removeOwnUnit, removeRoutesAndLayout } from "./unit.ts";
+import { Upkeep } from "./upkeep.ts";
+import { ClusterWatcher, type Observation } from "./watch.ts";
+
+/** This delay is part of the pause that a guest's clients see in a live migration. */
+const WATCH_MS = 400;
+/** A node that returns has quorum a moment before its /etc/pve is current, so one look is not enough to uninstall. */
+const DISMISSAL_MS = 10_000;
+
+/** Returns only after it has uninstalled itself, because the feature was disabled while this node was offline. */
+export async function serveNetwork(cluster: Cluster): Promise<void> {
+  const { here } = cluster;
+  const before = await here.text(NETWORK_STATUS.path);
+  const isBoot = before === undefined;
+  // tailscaled remembers the routes, but their guests may have been failed over. The first round reports a failure.
+  if (isBoot) await withdrawRoutes(here).catch(() => undefined);
+  const watcher = new ClusterWatcher(here, isBoot);
+  const rounds = new Rounds(here, watcher, usableState(NETWORK_STATUS, before));
+  const upkeep = new Upkeep(cluster, isBoot);
+  let neededMs = clock.monotonic();
+  for (;;) {
+    const observation = await watcher.observe();
+    if (!isDismissed(observation, here.name)) neededMs = clock.monotonic();
+    else if (clock.monotonic() - neededMs >= DISMISSAL_MS) break;
+    await rounds.follow(observation);
+    const { view, problem } = observation;
+    if (view?.isQuorate && problem === undefined && !isDismissed(observation, here.name))
+      upkeep.startIfDue(view, rounds.address);
+    await clock.sleep(WATCH_MS);
+  }
+  await upkeep.running;
+  await removeRoutesAndLayout(here);
+  const change = { what: `remove ${here.name} from the network table`, undo: "tailmox network enable" };
+  await cluster.state(NETWORK_STATE).update(change, (table) => withoutService(table, here.name));
+  await removeOwnUnit(here);
+}
+
+function isDismissed({ view, problem }: Observation, node: string): boolean {
+  if (!view?.isQuorate || problem !== undefined) return false;
+  return view.table.disabled === true || !Object.hasOwn(view.table.nodes, node);
+}
+
+/** A node that shuts down withdraws its routes, which it could not do once it is off. A mere restart keeps them. */
+export async function afterServiceStop(here: Host): Promise<void> {
+  const { stdout } = await here.run(["systemctl", "is-system-running"], { timeoutMs: 5_000 });
+  if (stdout.trim() !== "stopping") return;
+  await withdrawRoutes(here).catch((error: unknown) => console.error(reasonOf(error)));
+}

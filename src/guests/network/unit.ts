@@ -1,0 +1,77 @@
+/** Installs and removes the network service of a node. */
+
+import type { Host, Reader } from "../../host/host.ts";
+import { PROGRAM } from "../../host/programs.ts";
+import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
+import { NETWORK_COPY } from "../../pve/state/network.ts";
+import { NETWORK_STATUS, NETWORK_UNIT } from "../../pve/state/network-status.ts";
+import { stopListening } from "./addresses.ts";
+import { removeLayout } from "./kernel/apply.ts";
+import { withdrawRoutes } from "./routes.ts";
+
+/**
+ * Guests need their bridges, so they wait for the first status, but only for 45 s and even if the service fails. It does
+ * not wait for the internet or for quorum. At shutdown, it stops after the guests and before tailscaled.
+ */
+const UNIT = unitFile(
+  NETWORK_UNIT,
+  `# Written by tailmox. See: tailmox help guest-network
+[Unit]
+Description=tailmox: keeps the addresses of guests at other sites
+After=network.target pve-cluster.service tailscaled.service
+Before=pve-guests.service pve-ha-lrm.service
+ConditionPathExists=${PROGRAM}
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+ExecStart=${PROGRAM} network --service
+ExecStartPost=-/usr/bin/timeout 45 /bin/sh -c 'until [ -e ${NETWORK_STATUS.path} ]; do sleep 0.2; done'
+ExecStopPost=-${PROGRAM} network --stopped
+Environment=HOME=/root
+TimeoutStartSec=60
+TimeoutStopSec=10
+Restart=always
+RestartPreventExitStatus=0
+RestartSec=2
+
+[Install]
+WantedBy=multi-user.target
+`,
+);
+
+/** Whether this release's unit is installed and running. */
+export async function hasService(node: Reader): Promise<boolean> {
+  return (await hasFiles(node, [UNIT])) && isActive(node, NETWORK_UNIT);
+}
+
+/** The node must be in the table already, and have tailmox and the packages. A running service is restarted. */
+export async function installService(node: Host): Promise<void> {
+  await node.change({ what: `install ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
+    installUnit(writer, { files: [UNIT], enable: [UNIT], restart: [NETWORK_UNIT] }),
+  );
+}
+
+/** Removes all that the service has made on a node. It needs neither /etc/pve nor quorum, and is safe to repeat. */
+export async function uninstallNetwork(node: Host): Promise<void> {
+  await node.change({ what: `stop ${NETWORK_UNIT}`, undo: `systemctl start ${NETWORK_UNIT}` }, (writer) =>
+    stopUnit(writer, NETWORK_UNIT, 40_000),
+  );
+  await removeRoutesAndLayout(node);
+  await removeOwnUnit(node);
+}
+
+/** The routes go first, because they would lead to the node's own LAN once the firewall rules are gone. */
+export async function removeRoutesAndLayout(node: Host): Promise<void> {
+  await withdrawRoutes(node);
+  await removeLayout(node);
+  await stopListening(node);
+}
+
+/** It does not stop the service, which may be the caller. */
+export async function removeOwnUnit(node: Host): Promise<void> {
+  const files = [NETWORK_STATUS.path, NETWORK_COPY, UNIT.path];
+  await node.change({ what: `remove ${NETWORK_UNIT}`, undo: "tailmox network enable" }, (writer) =>
+    removeUnit(writer, { disable: [NETWORK_UNIT], keepRunning: true, files }),
+  );
+}
