@@ -8,6 +8,7 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
+  "cluster/guest-network/learn": 40,
   "cluster/tune/tune": 430,
   "lab/lans": 92,
   "lab/machines/zfs": 100,

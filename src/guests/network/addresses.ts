@@ -89,7 +89,7 @@ function withObservation(table: NetworkTable, node: string, seen: Observation): 
   if (record && seen.bridge === isolatedBridge({ id: record.lan }))
     return record.mac === seen.mac ? table : withCard(table, { ...record, mac: seen.mac });
   const same = record?.mac === seen.mac ? record : undefined;
-  if (same && (same.offsite || isDisplaced(table, same, node))) return table;
+  if (same && (same.offsite || same.mappedOn || isDisplaced(table, same, node))) return table;
   const lan = table.lans.find(({ id }) => id === seen.lan);
   if (!lan) return { ...table, cards: table.cards.filter((card) => card !== record) };
   return withCard(table, decideCard(table, lan, same?.lan === lan.id ? same : undefined, seen));
