@@ -10,6 +10,8 @@ probe() {
     often) set -- @OFTEN_PROBES@ ;;
     seldom) set -- @SELDOM_PROBES@ ;;
   esac
+  # With tailmox network, a guest on the wrong LAN must not wait for the seldom round.
+  [ ! -e @NETWORK_UNIT@ ] || set -- "$@" @NETWORK_PROBES@
   # Ping the nodes that corosync.conf lists now.
   [ "$part" = now ] || while read -r key address; do
     case "$key $address" in

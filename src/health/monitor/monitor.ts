@@ -16,6 +16,7 @@ import { isToBeat, openHeartbeat } from "./heartbeat.ts";
 import { openHistory } from "./history.ts";
 import { openListeners } from "./listeners.ts";
 import { metricsOf } from "./metrics.ts";
+import { networkFindingsOf } from "./network.ts";
 import { type Channel, mailToRoot, type News, openOutbox, webhook } from "./notify.ts";
 import { askMonitor, MONITOR_PORT, type PeerReport, reportText, STALE_MS, withIds } from "./peers.ts";
 import { watchProtection } from "./protection.ts";
@@ -149,7 +150,8 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const state = stateOf(facts);
     if (state !== changed.state) changed = { state, ms: clock.monotonic() };
     const guests = verdicts(facts, answers, nowMs);
-    const findings = diagnose(facts, [...CHECKS, () => guests.findings], ages(facts, clock.monotonic()));
+    const network = networkFindingsOf(facts, own.answers);
+    const findings = diagnose(facts, [...CHECKS, () => guests.findings, () => network], ages(facts, clock.monotonic()));
     const view = viewOf(facts, findings, answers);
     const nowS = Math.floor(nowMs / 1000);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;

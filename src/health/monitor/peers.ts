@@ -62,6 +62,8 @@ const PASSED_ON: Readonly<
   Record<string, (text: string, addresses: readonly string[]) => string | undefined>
 > = {
   guestConfigs: () => undefined,
+  networkGuests: () => undefined,
+  networkTable: () => undefined,
   nodeSnapshots: (text) => text.match(/^.+@__replicate_.+\n/gm)?.join("") ?? "",
   tailnet: membersOnly,
   // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.

@@ -13,6 +13,7 @@ import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";
 import { replicasOf } from "./guests.ts";
+import { reachView } from "./network.ts";
 import type { Report } from "./peers.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -72,6 +73,7 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
       text: formatVerdict(assessment, nowMs),
       // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
       fixes: failovers.some((one) => one.guest === guest.id && isOpen(one)) ? [] : fixesOf(assessment),
+      reach: reachView(assessment),
     }));
     return { findings, protection: { asOf: Math.floor(assessed.readMs / 1000), guests } };
   };

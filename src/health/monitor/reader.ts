@@ -1,13 +1,15 @@
 import { statSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { type Answer, type Gathered, gatherArgv, readGathered } from "../../host/gather.ts";
+import { type Answer, type Gathered, gatherArgv, type Probe, readGathered } from "../../host/gather.ts";
 import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
 import { CONFIG_PROBES } from "../../pve/guests/guest-configs.ts";
 import { NODE_PROBES } from "../../pve/guests/node-facts.ts";
 import { probesFor } from "../../pve/node-probes.ts";
+import { unitPath } from "../../host/unit.ts";
+import { NETWORK_UNIT } from "../../pve/state/network-status.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 
@@ -39,7 +41,7 @@ const OFTEN = [
   "moves",
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "takeoverUnit"],
-  ...["protectUnits", "holds", "holdErrors"],
+  ...["protectUnits", "holds", "holdErrors", "networkTable"],
 ];
 
 function partOf(probe: string): Part {
@@ -67,8 +69,8 @@ export function readerProgram({
     ...NODE_PROBES,
   });
   const gather = gatherArgv({}, "").slice(0, -1);
-  const argsOf = (part: Part) => {
-    const chosen = probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
+  const probesOf = (part: Part) => probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
+  const argsOf = (chosen: readonly (readonly [string, Probe])[]) => {
     const limited = chosen.map(([name, { argv, seconds }]) => [
       name,
       { argv, seconds: Math.min(seconds, LONGEST_S) },
@@ -84,9 +86,14 @@ export function readerProgram({
     ADDRESS: quote(address),
     GATHER: gather.map(quote).join(" "),
     EVENTS: quote(EVENTS),
-    NOW_PROBES: argsOf("now"),
-    OFTEN_PROBES: argsOf("often"),
-    SELDOM_PROBES: argsOf("seldom"),
+    NOW_PROBES: argsOf(probesOf("now")),
+    OFTEN_PROBES: argsOf(probesOf("often")),
+    SELDOM_PROBES: argsOf(probesOf("seldom")),
+    NETWORK_UNIT: quote(unitPath(NETWORK_UNIT)),
+    NETWORK_PROBES: argsOf([
+      ...probes.filter(([name]) => name === "networkTable" || name === "networkStatus"),
+      ["networkGuests", CONFIG_PROBES.guestConfigs],
+    ]),
   });
 }
 

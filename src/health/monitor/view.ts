@@ -116,6 +116,8 @@ export const clusterView = z.object({
           source: z.enum(["replica", "shared", "backup", "none"]),
           text: line,
           fixes: z.array(line),
+          /** Whether it can be reached under its addresses afterwards. It is absent if that is not known. */
+          reach: z.object({ isReachable: z.boolean(), text: line, fixes: z.array(line) }).optional(),
         }),
       ),
     })

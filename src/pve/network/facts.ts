@@ -61,7 +61,7 @@ export function networkFactsOf(
     upMs: member.upMs,
     service: serviceOf(member),
   }));
-  if (table === "missing" && !nodes.some(({ service }) => service?.status)) return undefined;
+  if (table === "missing" && !nodes.some(hasService)) return undefined;
   return {
     table: table === "missing" ? undefined : table,
     nodes,
@@ -70,6 +70,11 @@ export function networkFactsOf(
     loginServer: own.prefs?.loginServer || undefined,
     release: Number.parseInt(own.packages.get("pve-manager") ?? "", 10) || undefined,
   };
+}
+
+/** Whether the node has the service, and it has run since the node booted. */
+export function hasService({ service }: NetworkNode): boolean {
+  return service?.status !== undefined && service.state !== "not-found";
 }
 
 function serviceOf({ network, units }: InspectedNode): NetworkService | undefined {

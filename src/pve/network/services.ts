@@ -5,10 +5,10 @@ import { isStarting } from "../node-facts.ts";
 import { NETWORK_COPY, NETWORK_FILE, type NetworkTable } from "../state/network.ts";
 import { NETWORK_UNIT } from "../state/network-status.ts";
 import { currentStatus, type NetworkProblem } from "./context.ts";
-import type { NetworkFacts, NetworkNode } from "./facts.ts";
+import { hasService, type NetworkFacts, type NetworkNode } from "./facts.ts";
 
 export function deletedTable({ nodes }: NetworkFacts): NetworkProblem {
-  const holder = nodes.find(({ service }) => service?.status)?.name;
+  const holder = nodes.find(hasService)?.name;
   return {
     id: "network-table-missing",
     level: "danger",

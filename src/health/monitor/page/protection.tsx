@@ -3,10 +3,10 @@ import { Ago, Fold, type Level, Section, Sign } from "./parts.tsx";
 
 type Verdicts = NonNullable<ClusterView["protection"]>;
 
-function levelOf({ verdict, fixes }: Verdicts["guests"][number]): Level {
+function levelOf({ verdict, fixes, reach }: Verdicts["guests"][number]): Level {
   if (verdict === "blocked") return "danger";
   if (verdict === "unknown") return "unknown";
-  return verdict === "unprotected" || fixes.length > 0 ? "advice" : "good";
+  return verdict === "unprotected" || fixes.length > 0 || reach?.isReachable === false ? "advice" : "good";
 }
 
 const ORDER: readonly Level[] = ["danger", "advice", "unknown", "good"];
@@ -23,7 +23,8 @@ export function Protection({ verdicts: { guests, asOf }, now }: { verdicts: Verd
         </th>
         <td>
           <Sign level={levelOf(one)} /> {one.text}
-          {one.fixes.map((fix) => (
+          {one.reach && `; ${one.reach.text}`}
+          {[...one.fixes, ...(one.reach?.fixes ?? [])].map((fix) => (
             <p key={fix} class="quiet">
               Fix: {fix}
             </p>

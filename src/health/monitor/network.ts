@@ -1,0 +1,34 @@
+/** The monitor's part of `tailmox network`. */
+
+import type { Answer } from "../../host/gather.ts";
+import { type Assessment, verdictOf } from "../../pve/guests/assessment.ts";
+import { parseGuestConfigs } from "../../pve/guests/guest-configs.ts";
+import { isReachable } from "../../pve/guests/reach.ts";
+import { hasService, networkFactsOf } from "../../pve/network/facts.ts";
+import type { InspectedCluster } from "../../pve/node-facts.ts";
+import { networkFindings } from "../checks/network.ts";
+import type { Finding } from "../finding.ts";
+import { survives } from "../guest-protection.ts";
+
+/** The reader renews the answer "networkGuests" only while this node has the service. Otherwise it may be old. */
+export function networkFindingsOf(facts: InspectedCluster, own: ReadonlyMap<string, Answer>): Finding[] {
+  const plain = networkFactsOf(facts, undefined);
+  const here = facts.members.find((member) => member.here)?.name;
+  const answer = own.get("networkGuests");
+  if (!answer || !plain?.nodes.some((node) => node.name === here && hasService(node))) return networkFindings(plain);
+  return networkFindings(networkFactsOf(facts, parseGuestConfigs(new Map([["guestConfigs", answer]]))));
+}
+
+/** Continues the verdict on the dashboard. It is undefined for a guest that would not start, or whose reach is unknown. */
+export function reachView(assessment: Assessment) {
+  const { cards } = assessment;
+  const reachable = isReachable(cards);
+  if (reachable === undefined || !survives(verdictOf(assessment))) return undefined;
+  const kept = cards.flatMap(({ kind, address }) => (kind === "offsite" && address) || []);
+  const text = !reachable
+    ? `NOT REACHABLE: ${cards.flatMap(({ why }) => why ?? []).join("; ")}`
+    : kept.length > 0
+      ? `reachable at ${kept.join(", ")}`
+      : "stays on its LAN";
+  return { isReachable: reachable, text, fixes: cards.flatMap(({ fix }) => fix ?? []) };
+}
