@@ -86,6 +86,43 @@ function start(channel: { send(message: Message): Promise<void> } = { send: asyn
 }
 
 describe("the monitor", () => {
+  test("alerts about a guest on another site's LAN without waiting for the seldom round", async () => {
+    const sent: Message[] = [];
+    const monitor = start({ send: async (message) => void sent.push(message) });
+    const mac = "bc:24:11:00:01:00";
+    const lan = { id: 1, subnet: "192.168.1.0/24", gateway: "192.168.1.1", gatewayMac: "02:00:00:00:00:01" };
+    const networkTable = JSON.stringify({
+      schemaVersion: 1,
+      nodes: { pve1: "100.64.0.1", pve2: "100.64.0.2", pve3: "100.64.0.3" },
+      lans: [{ ...lan, bridges: { pve1: "vmbr0" } }],
+      cards: [{ guest: "100", key: "net0", mac, lan: 1, address: "192.168.1.50" }],
+    });
+    const lists = { bridges: [], routes: [], seenRoutes: [], proxied: [], conflicts: [] };
+    const read = (node: string) =>
+      write("now", {
+        conf: confOf(5),
+        quorum: quorum([1, 2, 3]),
+        units: "Id=tailmox-network.service\nActiveState=active\nLoadState=loaded\n",
+        networkTable,
+        networkStatus: JSON.stringify({ schemaVersion: 1, atMs: Date.now(), ...lists }),
+        networkGuests: `/etc/pve/nodes/${node}/qemu-server/100.conf\n>net0: virtio=${mac},bridge=vmbr0\n`,
+      });
+    try {
+      await writeAll([1, 2, 3]);
+      await read("pve1");
+      await monitor.round();
+      expect(monitor.served?.view.text).not.toContain("guest-wrong-lan");
+      await read("pve2");
+      await monitor.round();
+      await Bun.sleep(80);
+      await monitor.round();
+      expect(JSON.stringify(sent)).toContain("guest 100 is plugged into the LAN of pve2");
+      expect(monitor.served?.facts.text).not.toContain(mac);
+    } finally {
+      monitor.close();
+    }
+  });
+
   test("shows what this node sees, and leaves out what it cannot know", async () => {
     const monitor = start();
     await monitor.round();

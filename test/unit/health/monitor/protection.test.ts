@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
 import { watchFindings } from "../../../../src/health/monitor/alerts.ts";
+import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
+import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { readReport, reportText } from "../../../../src/health/monitor/peers.ts";
 import { watchProtection } from "../../../../src/health/monitor/protection.ts";
 import { factsOf } from "../../../../src/pve/node-facts.ts";
@@ -97,4 +99,40 @@ test("the other monitors get no configurations, only replication snapshots, and 
   const report = readReport(text, NOW, { aheadMs: 0, accuracyMs: 0 });
   expect(report?.answers).toEqual(answersOf({ nodeSnapshots: `tank/a@${SYNCED}\n` }));
   expect(report?.seldomMs).toBe(5);
+});
+
+test("with the guest network, the dashboard and the metrics say which guests stay reachable", () => {
+  const all = reports(2, [1, 1]);
+  const macOf = (id: string) => `bc:24:11:00:01:${id.slice(1)}`;
+  const table = {
+    schemaVersion: 1,
+    nodes: { pve1: "100.64.0.1", pve2: "100.64.0.2" },
+    lans: [{ id: 1, subnet: "192.168.1.0/24", gateway: "192.168.1.1", gatewayMac: "02:00:00:00:00:01", bridges: { pve1: "vmbr0" } }],
+    cards: [{ guest: "100", key: "net0", mac: macOf("100"), lan: 1, address: "192.168.1.50" }],
+  };
+  const append = (node: string, name: string, edit: (text: string) => string) => {
+    const answers = all.get(node)?.answers;
+    answers?.set(name, { exitCode: 0, stdout: edit(answers.get(name)?.stdout ?? "") });
+  };
+  const shown = () => {
+    const { protection } = watchProtection()(facts, all, NOW);
+    const view = { ...viewOf(facts, [], new Map()), time: 0, heartbeat: null, events: [], protection };
+    const metrics = metricsOf(facts, { ...view, verdict: { ...view.verdict, since: 0 } });
+    return { reach: protection?.guests.map(({ reach }) => reach?.text), metrics: metrics.match(/^tailmox_guest_reach.*/gm) };
+  };
+  append("pve1", "guestConfigs", (text) =>
+    text.replace(/(\d+)\.conf\n/g, (line, id: string) => `${line}>net0: virtio=${macOf(id)},bridge=vmbr0\n`),
+  );
+  append("pve2", "nodeHardware", (text) => `${text}BRIDGES`);
+  append("pve2", "nodeNetwork", () => "active\n");
+  expect(shown()).toEqual({ reach: [undefined, undefined, undefined], metrics: null });
+
+  append("pve1", "guestConfigs", (text) => `${text}/etc/pve/tailmox-network.json\n>${JSON.stringify(table)}\n`);
+  expect(shown()).toEqual({
+    reach: ["reachable at 192.168.1.50", "NOT REACHABLE: the address of net0 is not known", undefined],
+    metrics: [
+      'tailmox_guest_reachable_after_failover{guest="100",node="pve1"} 1',
+      'tailmox_guest_reachable_after_failover{guest="101",node="pve1"} 0',
+    ],
+  });
 });

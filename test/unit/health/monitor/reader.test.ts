@@ -20,7 +20,8 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     await writeFile(join(folder, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
   const program = readerProgram({ node: "pve1", address: "127.0.0.1" })
     .replaceAll(FACTS_DIR, folder)
-    .replaceAll("/etc/corosync/corosync.conf", conf);
+    .replaceAll("/etc/corosync/corosync.conf", conf)
+    .replaceAll("/etc/systemd/system/tailmox-network.service", join(folder, "unit"));
   const reader = Bun.spawn(["sh", "-c", program], {
     env: { PATH: `${folder}:${process.env.PATH}`, NEWS: news },
     stdout: "ignore",
@@ -35,6 +36,8 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     for (const address of ["127.0.0.2", "127.0.0.3"])
       expect(first?.answers.get(`echo-${address}`)?.stdout).toContain("6 packets transmitted, 6 received");
     expect(first?.answers.has("echo-127.0.0.1")).toBe(false);
+    expect(first?.answers.has("networkGuests")).toBe(false);
+    await writeFile(join(folder, "unit"), "");
     await Bun.sleep(1_000);
     const before = writtenMs(folder);
     await writeFile(news, "");
@@ -44,6 +47,8 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     });
     expect(later?.answers.get("masterConf")?.exitCode).toBe(1);
     expect(writtenMs(folder)).toBeGreaterThan(before);
+    // With the network service, even the shortest round reads the guests.
+    expect(await Bun.file(join(folder, "now")).text()).toMatch(/ networkGuests \d/);
   } finally {
     process.kill(-reader.pid, "SIGKILL");
     await reader.exited;
