@@ -11,6 +11,8 @@ export interface FirewallFile {
   readonly management: readonly Prefix[];
   /** The entries that the set excludes with a leading "!". */
   readonly excepted: readonly Prefix[];
+  /** The single ports that an enabled rule accepts. Its other conditions are not evaluated. */
+  readonly acceptedPorts: readonly number[];
 }
 
 /** Parses cluster.fw or host.fw. A line that is not understood allows nothing. */
@@ -39,6 +41,9 @@ export function parseFirewall(text: string): FirewallFile {
       ...entries.flatMap(({ excepts, prefix }) => (excepts ? [] : prefix)),
     ],
     excepted: entries.flatMap(({ excepts, prefix }) => (excepts ? prefix : [])),
+    acceptedPorts: (sections.get("rules") ?? [])
+      .flatMap((rule) => /^IN ACCEPT .*-dport (\d+)(?: |$)/.exec(rule)?.[1] ?? [])
+      .map(Number),
   };
 }
 
@@ -93,19 +98,25 @@ interface Firewall {
  * Returns the sessions that the firewall would block. Proxmox automatically allows the network of the node's address,
  * but a tailnet address has no such network, so only the set `management` counts (docs/facts/proxmox.md#firewall).
  */
-export function lockedOut(
-  { cluster, host, tailscaleFirst }: Firewall,
-  sessions: readonly AdminSession[],
-): AdminSession[] {
-  const drops = (cluster.policyIn ?? "DROP") !== "ACCEPT";
-  if (cluster.enabled !== true || host.enabled === false || !drops) return [];
-  const tunnelIsOpen = tailscaleFirst && !host.nftables;
+export function lockedOut(firewall: Firewall, sessions: readonly AdminSession[]): AdminSession[] {
+  const { cluster } = firewall;
+  if (!dropsByDefault(firewall)) return [];
+  const tunnelIsOpen = !filtersTailnet(firewall);
   return sessions.filter(({ from }) => {
     const wanted = parsePrefix(from);
     if (!wanted) return false;
     if (tunnelIsOpen && inTailnetRange(from.split("/")[0] ?? "")) return false;
     return !letsIn(cluster, wanted);
   });
+}
+
+/** Whether a packet from the tailnet is dropped unless one of Proxmox's rules accepts it. */
+export function filtersTailnet(firewall: Firewall): boolean {
+  return dropsByDefault(firewall) && (!firewall.tailscaleFirst || firewall.host.nftables);
+}
+
+function dropsByDefault({ cluster, host }: Firewall): boolean {
+  return cluster.enabled === true && host.enabled !== false && cluster.policyIn !== "ACCEPT";
 }
 
 function letsIn({ management, excepted }: FirewallFile, wanted: Prefix): boolean {

@@ -96,7 +96,10 @@ export function metricsOf(facts: InspectedCluster, view: ClusterView): string {
     metric(
       "tailmox_guest_reachable_after_failover",
       "Whether the guest could be reached under its addresses after a failover. It needs `tailmox network enable`.",
-      (view.protection?.guests ?? []).map(({ guest, node, reach }) => [{ guest, node }, reach && Number(reach.isReachable)]),
+      (view.protection?.guests ?? []).map(({ guest, node, reach }) => [
+        { guest, node },
+        reach && Number(reach.isReachable),
+      ]),
     ),
     metric("tailmox_monitor_info", "The node and cluster that serve these metrics.", [
       [{ node, cluster: facts.name }, 1],

@@ -151,7 +151,11 @@ export function startMonitor(options: MonitorOptions): Monitor {
     if (state !== changed.state) changed = { state, ms: clock.monotonic() };
     const guests = verdicts(facts, answers, nowMs);
     const network = networkFindingsOf(facts, own.answers);
-    const findings = diagnose(facts, [...CHECKS, () => guests.findings, () => network], ages(facts, clock.monotonic()));
+    const findings = diagnose(
+      facts,
+      [...CHECKS, () => guests.findings, () => network],
+      ages(facts, clock.monotonic()),
+    );
     const view = viewOf(facts, findings, answers);
     const nowS = Math.floor(nowMs / 1000);
     const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;

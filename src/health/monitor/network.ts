@@ -15,7 +15,8 @@ export function networkFindingsOf(facts: InspectedCluster, own: ReadonlyMap<stri
   const plain = networkFactsOf(facts, undefined);
   const here = facts.members.find((member) => member.here)?.name;
   const answer = own.get("networkGuests");
-  if (!answer || !plain?.nodes.some((node) => node.name === here && hasService(node))) return networkFindings(plain);
+  if (!answer || !plain?.nodes.some((node) => node.name === here && hasService(node)))
+    return networkFindings(plain);
   return networkFindings(networkFactsOf(facts, parseGuestConfigs(new Map([["guestConfigs", answer]]))));
 }
 

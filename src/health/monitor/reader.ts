@@ -5,10 +5,10 @@ import { type Answer, type Gathered, gatherArgv, type Probe, readGathered } from
 import { undefinedIfMissing } from "../../host/local.ts";
 import { fillIn } from "../../host/script.ts";
 import { quote } from "../../host/ssh.ts";
+import { unitPath } from "../../host/unit.ts";
 import { CONFIG_PROBES } from "../../pve/guests/guest-configs.ts";
 import { NODE_PROBES } from "../../pve/guests/node-facts.ts";
 import { probesFor } from "../../pve/node-probes.ts";
-import { unitPath } from "../../host/unit.ts";
 import { NETWORK_UNIT } from "../../pve/state/network-status.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
@@ -69,7 +69,8 @@ export function readerProgram({
     ...NODE_PROBES,
   });
   const gather = gatherArgv({}, "").slice(0, -1);
-  const probesOf = (part: Part) => probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
+  const probesOf = (part: Part) =>
+    probes.filter(([name]) => PARTS.indexOf(partOf(name)) <= PARTS.indexOf(part));
   const argsOf = (chosen: readonly (readonly [string, Probe])[]) => {
     const limited = chosen.map(([name, { argv, seconds }]) => [
       name,

@@ -44,7 +44,8 @@ function misplaced(context: Context, guest: GuestSetup, cards: readonly GuestCar
   const unrecorded = cards.find(({ isOffsite, address, entry }) => isOffsite && address && !entry?.offsite);
   if (unrecorded && all.length === 0) {
     const what = `${unrecorded.key} of ${title} is on ${bridgeOf(unrecorded.value)}, but is not recorded as offsite`;
-    const why = "A restored backup or an edited configuration does that. The guest gets neither a gateway nor a route.";
+    const why =
+      "A restored backup or an edited configuration does that. The guest gets neither a gateway nor a route.";
     return [{ ...about, ...repair, id: "guest-wrong-bridge", what, why, fix: rewire }];
   }
   return all.slice(0, 1).map(({ key, value, lan }) => ({

@@ -4,9 +4,10 @@ import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import type { TailnetNode } from "../../tailnet/cli/tailnet.ts";
 import type { Cluster } from "../cluster.ts";
+import { filtersTailnet } from "../firewall.ts";
 import { CONFIG_PROBES, type GuestConfigs, parseGuestConfigs } from "../guests/guest-configs.ts";
 import type { InspectedCluster, InspectedNode } from "../node-facts.ts";
-import type { NetworkTable } from "../state/network.ts";
+import { type NetworkTable, TUNNEL_PORT } from "../state/network.ts";
 import { NETWORK_UNIT, type NetworkStatus } from "../state/network-status.ts";
 import { votesOf } from "../votes.ts";
 
@@ -28,6 +29,8 @@ export interface NetworkNode {
   readonly name: string;
   readonly isOnline: boolean;
   readonly upMs: number | undefined;
+  /** Whether Proxmox's firewall drops the tunnels' packets. */
+  readonly dropsTunnel: boolean;
   /** It is undefined if the node did not answer. */
   readonly service: NetworkService | undefined;
 }
@@ -59,6 +62,7 @@ export function networkFactsOf(
     name: member.name,
     isOnline: present.includes(member.id),
     upMs: member.upMs,
+    dropsTunnel: dropsTunnel(member),
     service: serviceOf(member),
   }));
   if (table === "missing" && !nodes.some(hasService)) return undefined;
@@ -75,6 +79,13 @@ export function networkFactsOf(
 /** Whether the node has the service, and it has run since the node booted. */
 export function hasService({ service }: NetworkNode): boolean {
   return service?.status !== undefined && service.state !== "not-found";
+}
+
+function dropsTunnel({ firewall, prefs }: InspectedNode): boolean {
+  const hasRule = [firewall.cluster, firewall.host].some(({ acceptedPorts }) =>
+    acceptedPorts.includes(TUNNEL_PORT),
+  );
+  return !hasRule && filtersTailnet({ ...firewall, tailscaleFirst: prefs?.filtersPackets ?? true });
 }
 
 function serviceOf({ network, units }: InspectedNode): NetworkService | undefined {

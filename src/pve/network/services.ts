@@ -2,7 +2,7 @@
 
 import { longTime } from "../../format.ts";
 import { isStarting } from "../node-facts.ts";
-import { NETWORK_COPY, NETWORK_FILE, type NetworkTable } from "../state/network.ts";
+import { NETWORK_COPY, NETWORK_FILE, type NetworkTable, TUNNEL_PORT } from "../state/network.ts";
 import { NETWORK_UNIT } from "../state/network-status.ts";
 import { currentStatus, type NetworkProblem } from "./context.ts";
 import { hasService, type NetworkFacts, type NetworkNode } from "./facts.ts";
@@ -21,7 +21,7 @@ export function deletedTable({ nodes }: NetworkFacts): NetworkProblem {
 
 export function serviceProblems({ nodes }: NetworkFacts, table: NetworkTable): NetworkProblem[] {
   return nodes.flatMap((node) =>
-    Object.hasOwn(table.nodes, node.name) ? checkService(node) : leftOut(node),
+    Object.hasOwn(table.nodes, node.name) ? [...checkService(node), ...checkFirewall(node)] : leftOut(node),
   );
 }
 
@@ -34,6 +34,20 @@ function leftOut({ name, isOnline }: NetworkNode): NetworkProblem {
     why: "No guest keeps its address when it moves to or from that node.",
     fix: `${isOnline ? "" : `when ${name} is online: `}tailmox network enable`,
   };
+}
+
+function checkFirewall({ name, dropsTunnel }: NetworkNode): NetworkProblem[] {
+  if (!dropsTunnel) return [];
+  return [
+    {
+      id: "tunnel-blocked",
+      level: "danger",
+      members: [name],
+      what: `the Proxmox firewall of ${name} drops UDP ${TUNNEL_PORT}`,
+      why: "Offsite guests and their home LAN reach each other through that port.",
+      fix: `pvesh create /cluster/firewall/rules --type in --action ACCEPT --proto udp --dport ${TUNNEL_PORT} --source 100.64.0.0/10 --enable 1`,
+    },
+  ];
 }
 
 function checkService(node: NetworkNode): NetworkProblem[] {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { watchFindings } from "../../../../src/health/monitor/alerts.ts";
 import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
-import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { readReport, reportText } from "../../../../src/health/monitor/peers.ts";
 import { watchProtection } from "../../../../src/health/monitor/protection.ts";
+import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { factsOf } from "../../../../src/pve/node-facts.ts";
 
 const NOW = 1_800_000_000_000;
@@ -107,7 +107,15 @@ test("with the guest network, the dashboard and the metrics say which guests sta
   const table = {
     schemaVersion: 1,
     nodes: { pve1: "100.64.0.1", pve2: "100.64.0.2" },
-    lans: [{ id: 1, subnet: "192.168.1.0/24", gateway: "192.168.1.1", gatewayMac: "02:00:00:00:00:01", bridges: { pve1: "vmbr0" } }],
+    lans: [
+      {
+        id: 1,
+        subnet: "192.168.1.0/24",
+        gateway: "192.168.1.1",
+        gatewayMac: "02:00:00:00:00:01",
+        bridges: { pve1: "vmbr0" },
+      },
+    ],
     cards: [{ guest: "100", key: "net0", mac: macOf("100"), lan: 1, address: "192.168.1.50" }],
   };
   const append = (node: string, name: string, edit: (text: string) => string) => {
@@ -118,16 +126,23 @@ test("with the guest network, the dashboard and the metrics say which guests sta
     const { protection } = watchProtection()(facts, all, NOW);
     const view = { ...viewOf(facts, [], new Map()), time: 0, heartbeat: null, events: [], protection };
     const metrics = metricsOf(facts, { ...view, verdict: { ...view.verdict, since: 0 } });
-    return { reach: protection?.guests.map(({ reach }) => reach?.text), metrics: metrics.match(/^tailmox_guest_reach.*/gm) };
+    return {
+      reach: protection?.guests.map(({ reach }) => reach?.text),
+      metrics: metrics.match(/^tailmox_guest_reach.*/gm),
+    };
   };
   append("pve1", "guestConfigs", (text) =>
     text.replace(/(\d+)\.conf\n/g, (line, id: string) => `${line}>net0: virtio=${macOf(id)},bridge=vmbr0\n`),
   );
-  append("pve2", "nodeHardware", (text) => `${text}BRIDGES`);
+  append("pve2", "nodeHardware", (text) => `${text}bridge vmbr0 1500 tags\nbridge tmx1 1500 none\n`);
   append("pve2", "nodeNetwork", () => "active\n");
   expect(shown()).toEqual({ reach: [undefined, undefined, undefined], metrics: null });
 
-  append("pve1", "guestConfigs", (text) => `${text}/etc/pve/tailmox-network.json\n>${JSON.stringify(table)}\n`);
+  append(
+    "pve1",
+    "guestConfigs",
+    (text) => `${text}/etc/pve/tailmox-network.json\n>${JSON.stringify(table)}\n`,
+  );
   expect(shown()).toEqual({
     reach: ["reachable at 192.168.1.50", "NOT REACHABLE: the address of net0 is not known", undefined],
     metrics: [

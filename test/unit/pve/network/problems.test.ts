@@ -46,7 +46,15 @@ const offsite = (on: Name, card: Partial<Card> = {}): Guest => ({
   card: { offsite: { original: "virtio,bridge=vmbr0" }, ...card },
 });
 const OFFLINE = { isOnline: false, service: undefined };
-const IDLE = { schemaVersion: 1 as const, atMs: NOW, bridges: [], routes: [], seenRoutes: [], proxied: [], conflicts: [] };
+const IDLE = {
+  schemaVersion: 1 as const,
+  atMs: NOW,
+  bridges: [],
+  routes: [],
+  seenRoutes: [],
+  proxied: [],
+  conflicts: [],
+};
 const advertising = (ageS: number, state: "active" | "unconfirmed" = "unconfirmed") => ({
   routes: [{ address: ADDRESS, lan: 1, state, sinceMs: NOW - ageS * 1000 }],
 });
@@ -62,7 +70,12 @@ function problems({ guests = [{ on: "pve1" }], statuses, nodes, files = {}, tabl
   });
   const setups = guests.map(({ on, bridge = "vmbr0", more = "" }, index) => {
     const id = String(100 + index);
-    const known = { id, home: on, tool: "qm" as const, ha: requestedState(files["ha/resources.cfg"] ?? "", id) };
+    const known = {
+      id,
+      home: on,
+      tool: "qm" as const,
+      ha: requestedState(files["ha/resources.cfg"] ?? "", id),
+    };
     return setupOf(known, `net0: virtio=${macOf(index)},bridge=${bridge}\n${more}`, []);
   });
   return findNetworkProblems({
@@ -95,11 +108,18 @@ describe("the route of an offsite guest", () => {
     ["that only another node sees", { statuses: { pve2: advertising(600), pve3: seeing(NODES.pve2) } }, []],
     ["that nobody sees", { statuses: { pve2: advertising(600) } }, ["route-unapproved broken"]],
     ["that is new", { statuses: { pve2: advertising(20) } }, []],
-    ["without a witness", { statuses: { pve2: advertising(600) }, nodes: alone }, ["route-unconfirmed advice"]],
+    [
+      "without a witness",
+      { statuses: { pve2: advertising(600) }, nodes: alone },
+      ["route-unconfirmed advice"],
+    ],
     ["that is new and has no witness", { statuses: { pve2: advertising(20) }, nodes: alone }, []],
     [
       "whose witness last looked too early",
-      { statuses: { pve2: advertising(40), pve3: { atMs: NOW - 25_000 } }, nodes: { pve1: OFFLINE, pve4: OFFLINE } },
+      {
+        statuses: { pve2: advertising(40), pve3: { atMs: NOW - 25_000 } },
+        nodes: { pve1: OFFLINE, pve4: OFFLINE },
+      },
       [],
     ],
     [
@@ -112,11 +132,16 @@ describe("the route of an offsite guest", () => {
       { statuses: { pve2: advertising(600), pve1: seeing(NODES.pve3) }, nodes: { pve3: OFFLINE } },
       ["route-stale broken"],
     ],
-    ["that another device holds", { statuses: { pve2: advertising(600), pve1: seeing("100.64.0.9") } }, ["route-stale broken"]],
+    [
+      "that another device holds",
+      { statuses: { pve2: advertising(600), pve1: seeing("100.64.0.9") } },
+      ["route-stale broken"],
+    ],
   ])("%s", (_, situation, expected) => expect(found({ guests, ...situation })).toEqual(expected));
 
   test("the steps that approve it fit the control server, and keep the node's other routes", () => {
-    const fix = (facts: Partial<NetworkFacts>) => problems({ guests, statuses: { pve2: advertising(600) }, facts })[0]?.fix;
+    const fix = (facts: Partial<NetworkFacts>) =>
+      problems({ guests, statuses: { pve2: advertising(600) }, facts })[0]?.fix;
     expect(fix({ devices: [device(2, ["10.1.0.0/24", '"; reboot'])] })).toContain(
       `headscale nodes approve-routes --identifier 2 --routes "10.1.0.0/24,${ADDRESS}/32"`,
     );
@@ -132,12 +157,32 @@ describe("a route that is left over", () => {
 
   test.each<[string, Situation, string[]]>([
     ["on a failed node", { nodes, statuses: { pve3: seen } }, ["route-stale broken"]],
-    ["that the home node is taking over", { nodes, statuses: { pve1: { ...advertising(10), ...seen }, pve3: seen } }, []],
-    ["that the home node could not take over", { nodes, statuses: { pve1: advertising(90), pve3: seen } }, ["route-stale broken"]],
-    ["that the home node has taken over", { nodes, statuses: { pve1: advertising(90), pve3: seeing(NODES.pve1) } }, []],
+    [
+      "that the home node is taking over",
+      { nodes, statuses: { pve1: { ...advertising(10), ...seen }, pve3: seen } },
+      [],
+    ],
+    [
+      "that the home node could not take over",
+      { nodes, statuses: { pve1: advertising(90), pve3: seen } },
+      ["route-stale broken"],
+    ],
+    [
+      "that the home node has taken over",
+      { nodes, statuses: { pve1: advertising(90), pve3: seeing(NODES.pve1) } },
+      [],
+    ],
     ["on a node that is about to withdraw it", { statuses: { pve3: seen } }, []],
-    ["on a failed node that still has the guest", { nodes, guests: [offsite("pve2")], statuses: { pve3: seen } }, []],
-    ["on the user's own router", { statuses: { pve3: seeing("100.64.0.9") }, facts: { devices: [device(9)] } }, []],
+    [
+      "on a failed node that still has the guest",
+      { nodes, guests: [offsite("pve2")], statuses: { pve3: seen } },
+      [],
+    ],
+    [
+      "on the user's own router",
+      { statuses: { pve3: seeing("100.64.0.9") }, facts: { devices: [device(9)] } },
+      [],
+    ],
     [
       "on a node that was removed",
       { statuses: { pve3: seeing("100.64.0.9") }, facts: { devices: [device(9, [], false)] } },
@@ -147,7 +192,9 @@ describe("a route that is left over", () => {
 
   test("the steps withdraw only that route", () => {
     const facts = { devices: [device(2, [`${ADDRESS}/32`, "10.1.0.0/24"], false)] };
-    expect(problems({ nodes, statuses: { pve3: seen }, facts })[0]?.fix).toContain('--identifier 2 --routes "10.1.0.0/24"');
+    expect(problems({ nodes, statuses: { pve3: seen }, facts })[0]?.fix).toContain(
+      '--identifier 2 --routes "10.1.0.0/24"',
+    );
   });
 });
 
@@ -170,7 +217,9 @@ describe("an address that is used twice", () => {
       { id: "address-conflict", what: expect.stringContaining("the device 02:00:00:00:00:99") },
     ]);
     expect(problems({ guests, statuses: conflict(macOf(0)) })[0]?.fix).toStartWith("stop the instance");
-    expect(found({ guests: [...guests, { on: "pve1" }], statuses: conflict(macOf(1)) })).toEqual(["address-twice broken"]);
+    expect(found({ guests: [...guests, { on: "pve1" }], statuses: conflict(macOf(1)) })).toEqual([
+      "address-twice broken",
+    ]);
   });
 });
 
@@ -206,12 +255,21 @@ describe("a guest's bridge", () => {
 
   test("HA is reported until a strict rule or group keeps the guest at its site", () => {
     const ha = { "ha/resources.cfg": "vm: 100\n\tstate started\n" };
-    const rule = (more: string) => ({ ...ha, "ha/rules.cfg": `node-affinity: web\n\tresources vm:100\n${more}` });
+    const rule = (more: string) => ({
+      ...ha,
+      "ha/rules.cfg": `node-affinity: web\n\tresources vm:100\n${more}`,
+    });
     expect(found({ files: ha })).toEqual(["ha-other-site advice"]);
     expect(found({ files: { ...ha, ...replicated("pve2") } })).toEqual(["ha-other-site danger"]);
-    expect(problems({ files: ha })[0]?.fix).toContain("rules add node-affinity site-100 --resources vm:100 --nodes pve1,pve4 --strict 1");
-    expect(problems({ files: ha, facts: { release: 8 } })[0]?.fix).toContain("groupadd site-100 --nodes pve1,pve4 --restricted 1");
-    expect(problems({ files: rule("\tnodes pve1:2,pve2\n") })[0]?.fix).toContain("rules set node-affinity web --nodes pve1:2,pve4 --strict 1");
+    expect(problems({ files: ha })[0]?.fix).toContain(
+      "rules add node-affinity site-100 --resources vm:100 --nodes pve1,pve4 --strict 1",
+    );
+    expect(problems({ files: ha, facts: { release: 8 } })[0]?.fix).toContain(
+      "groupadd site-100 --nodes pve1,pve4 --restricted 1",
+    );
+    expect(problems({ files: rule("\tnodes pve1:2,pve2\n") })[0]?.fix).toContain(
+      "rules set node-affinity web --nodes pve1:2,pve4 --strict 1",
+    );
     expect(found({ files: rule("\tnodes pve1:2,pve4\n") })).toEqual(["ha-other-site advice"]);
     expect(found({ files: rule("\tnodes pve1:2,pve4\n\tstrict 1\n") })).toEqual([]);
     expect(found({ files: { "ha/resources.cfg": "vm: 100\n\tstate ignored\n" } })).toEqual([]);
@@ -225,7 +283,11 @@ describe("a node's service", () => {
 
   test.each<[string, Partial<NetworkNode>, string[]]>([
     ["that has stopped", service("inactive", {}), ["network-service-down danger"]],
-    ["that has failed while it has routes", service("failed", advertising(600)), ["network-service-down broken"]],
+    [
+      "that has failed while it has routes",
+      service("failed", advertising(600)),
+      ["network-service-down broken"],
+    ],
     ["that is silent", service("active", { atMs: NOW - 180_000 }), ["network-service-down danger"]],
     ["that is starting at boot", { ...service("activating"), upMs: 20_000 }, []],
     ["that has failed at boot", { ...service("failed"), upMs: 20_000 }, ["network-service-down danger"]],
@@ -236,7 +298,10 @@ describe("a node's service", () => {
 
   test("that enable has not installed", () => {
     const table = { nodes: { pve1: NODES.pve1, pve2: NODES.pve2 } };
-    expect(found({ table, nodes: { pve3: OFFLINE } })).toEqual(["network-node-missing danger", "network-node-missing advice"]);
+    expect(found({ table, nodes: { pve3: OFFLINE } })).toEqual([
+      "network-node-missing danger",
+      "network-node-missing advice",
+    ]);
     expect(problems({ nodes: { pve2: service("not-found") } })[0]?.fix).toBe("tailmox network enable");
   });
 });
