@@ -90,7 +90,9 @@ export const programs: Record<string, Program> = {
   ip({ node, args }) {
     const line = args.join(" ");
     if (line === "-json -details address show") return JSON.stringify(devicesOf(node));
-    if (line === "-json route show default")
+    // Tests without sites or cards give a node its routes through `lan`.
+    const hasLans = node.world.addresses.size > 0 || node.world.nodes.some(({ site }) => site.id !== 1);
+    if (line === "-json route show default" && hasLans)
       return JSON.stringify([{ dst: "default", dev: "vmbr0", gateway: `${node.site.prefix}.1` }]);
     const [, name, bridge] = /^link set dev ((?:tap|veth)\d+i\d+) master (\S+)$/.exec(line) ?? [];
     if (bridge === undefined) return undefined;

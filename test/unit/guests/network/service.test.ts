@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { afterServiceStop } from "../../../../src/guests/network/service.ts";
 import { uninstallNetwork } from "../../../../src/guests/network/unit.ts";
 import { untilPrepared, untilRouted } from "../../../../src/guests/network/wait.ts";
 import { NETWORK_COPY, NETWORK_FILE, type NetworkTable } from "../../../../src/pve/state/network.ts";
@@ -215,3 +216,15 @@ test("the services uninstall themselves when the table is disabled", () =>
     expect(sim.nodes.filter((node) => isActive(node, NETWORK_UNIT))).toEqual([]);
     expect(sim.node("pve1").read(NETWORK_FILE)).toBeUndefined();
   }));
+
+test.each([
+  ["running", ["pve2"]],
+  ["stopping", []],
+])("after the service has stopped on a system that is %s, the route is advertised by %p", (stdout, nodes) =>
+  offsite(async (sim) => {
+    sim.interceptors.push((line) => (line.endsWith("is-system-running") ? { stdout } : undefined));
+    stopUnit(sim.node("pve2"), NETWORK_UNIT);
+    await sim.run("pve2", ({ here }) => afterServiceStop(here));
+    expect(advertisersOf(sim, ADDRESS)).toEqual(nodes);
+  }),
+);
