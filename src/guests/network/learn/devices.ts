@@ -16,7 +16,6 @@ export interface Device {
   readonly master: string | undefined;
   /** The spanning tree keeps it from forwarding. */
   readonly isBlocked: boolean;
-  readonly isVlanAware: boolean;
   /** For a VLAN device, the device below it and the tag. */
   readonly parent: string | undefined;
   readonly vlan: number | undefined;
@@ -45,7 +44,6 @@ export async function readDevices(node: Reader): Promise<Device[]> {
     mac: address,
     master,
     isBlocked: linkinfo?.info_slave_data?.state === "blocking",
-    isVlanAware: Boolean(linkinfo?.info_data?.vlan_filtering),
     parent: link ?? undefined,
     vlan: linkinfo?.info_kind === "vlan" ? linkinfo.info_data?.id : undefined,
     addresses: addr_info.flatMap(({ local, prefixlen }) =>
@@ -79,10 +77,7 @@ const deviceJson = z.object({
   linkinfo: z
     .object({
       info_kind: z.string().optional(),
-      info_data: z
-        .object({ id: z.number().optional(), vlan_filtering: z.unknown().optional() })
-        .optional()
-        .catch(undefined),
+      info_data: z.object({ id: z.number().optional() }).optional().catch(undefined),
       info_slave_data: z.object({ state: z.unknown().optional() }).optional(),
     })
     .optional(),

@@ -126,7 +126,7 @@ function targetsOf(
     .filter(({ port, mac, address }) => port === plug.port && mac === plug.mac && isHostOf(subnet, address))
     .toSorted((one, other) => one.ageS - other.ageS);
   const expectedAgeS = notes.find(({ address }) => address === expected)?.ageS ?? Number.POSITIVE_INFINITY;
-  // The first answer of a guest with several addresses makes the expected one the newest again, so it is rarely asked.
+  // An address that the guest used before the expected one is no news.
   const news = notes.filter(
     ({ address, ageS }) => address !== expected && ageS <= expectedAgeS && (probe || ageS < RECENT_S),
   );
