@@ -18,6 +18,7 @@ import { latencyCommand } from "./commands/latency.ts";
 import { leaveCommand } from "./commands/leave.ts";
 import { migrateCommand } from "./commands/migrate.ts";
 import { monitorCommands } from "./commands/monitor.ts";
+import { networkCommands } from "./commands/network.ts";
 import { policyCommands } from "./commands/policy.ts";
 import { qdeviceCommands } from "./commands/qdevice.ts";
 import { recoverCommand } from "./commands/recover.ts";
@@ -49,7 +50,7 @@ Examples:
 /** All commands, as `tailmox --help` groups them. */
 export const COMMANDS: Readonly<Record<string, readonly (Command | CommandGroup)[]>> = {
   "Set up a cluster:": [upCommand, tailnetCommands, checkCommand, admitCommand, qdeviceCommands],
-  "Replicate, fail over and migrate:": [replicateCommand, failoverCommand, migrateCommand],
+  "Replicate, fail over and migrate:": [replicateCommand, networkCommands, failoverCommand, migrateCommand],
   "Monitor and maintain:": [statusCommand, monitorCommands, upgradeCommand, awayCommand, backCommand],
   "Measure and tune the links:": [latencyCommand, forecastCommand, tuneCommand, bandwidthCommands],
   "Troubleshoot:": [doctorCommand, recoverCommand, attachCommand, supportCommand, helpCommand],

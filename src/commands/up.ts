@@ -14,6 +14,7 @@ import { PEER_WAIT_MS } from "../links/discovery/find.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
 import type { Mesh } from "../links/forecast/mesh.ts";
 import { checkTimeouts, timeoutsStep } from "../links/tune/after-join.ts";
+import { networkAdvice } from "../membership/guest-network.ts";
 import { moveBackToLan, type ToLanResult } from "../membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
 import { upFromController } from "../membership/remote/controller.ts";
@@ -178,13 +179,14 @@ Examples:
         cluster && result.outcome === "joined"
           ? await slowLinkAdvice(ownCluster, { node: result.node, status: cluster }, ui)
           : [];
+      const network = result.cluster && !flags.dryRun ? await networkAdvice(here, result.node) : [];
       return {
         outcome: result.outcome,
         result: {
           ...result,
           ...(timers && { timers: { outcome: timers.outcome, changes: timers.changes } }),
         },
-        lines: closing(result, [...(timers?.lines ?? []), ...bandwidth], journal, Boolean(moved)),
+        lines: closing(result, [...(timers?.lines ?? []), ...bandwidth, ...network], journal, Boolean(moved)),
       };
     });
   },

@@ -21,6 +21,7 @@ import { readMigrationRevert } from "../../pve/state/clean-up.ts";
 import { LEAVE_STATE, type Leaving } from "../../pve/state/leave.ts";
 import { noteCluster } from "../../pve/state/left-cluster.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
+import { planServiceRemoval, planTableRemoval } from "../guest-network.ts";
 import { forgetHa } from "../remove/forget-ha.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
 import {
@@ -55,6 +56,7 @@ export async function planLeaving(
   const shared = await sharedStorages(here, node);
   const migration = await readMigrationRevert(here);
   const there = contact && (await planForgetting(here, contact, leaving, { staying, reached, hasLeft }));
+  const network = await planServiceRemoval(here, node, hasLeft || contact === undefined);
   const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
   const usesHa = hasHaResources(await contact?.host.text(HA_RESOURCES), new Set(guests));
   const owned = guests.length === 0 ? "" : `; its ${formatGuests(guests)} will not be interrupted`;
@@ -64,6 +66,7 @@ export async function planLeaving(
     steps: [
       recordAndBackUp(leaving),
       ...(there?.before ?? []),
+      ...network.steps,
       standalone(leaving, contact, reached, owned),
       ownKeys(node),
       ...(there?.after ?? []),
@@ -86,6 +89,8 @@ export async function planLeaving(
           ]),
       ...(migration.kind === "revert" ? [`On ${node} only, this will also ${migration.title}.`] : []),
       ...(migration.kind === "unknown" ? [migration.warning] : []),
+      ...network.warnings,
+      ...(there?.warnings ?? []),
       ...fencingWarnings(usesHa, staying),
     ],
   };
@@ -100,10 +105,10 @@ async function planForgetting(
   contact: Contact,
   { node, guests, copies, rootKeys }: Leaving,
   { staying, reached, hasLeft }: { staying: ClusterNode[]; reached: RemainingNode[]; hasLeft: boolean },
-): Promise<{ before: Step[]; after: Step[] }> {
+): Promise<{ before: Step[]; after: Step[]; warnings: readonly string[] }> {
   const gone = new Set(guests);
   const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone };
-  const [ha, replicated, jobs, rights, haNote, knownBy, ownKey] = await Promise.all([
+  const [ha, replicated, jobs, rights, haNote, knownBy, ownKey, network] = await Promise.all([
     namedEntries(contact.host, HA_FILES, parting),
     replicationJobs(contact.host, parting),
     namedEntries(contact.host, JOB_FILES, parting),
@@ -111,6 +116,7 @@ async function planForgetting(
     contact.host.text(HA_NOTE),
     whoKnows(node, reached),
     readRootKey(here),
+    planTableRemoval(contact.host, parting),
   ]);
   // Replication has a step of its own.
   const others = jobs.filter((entry) => !entry.startsWith("replication"));
@@ -127,12 +133,14 @@ async function planForgetting(
     ],
     after: [
       ...rights.map(on),
+      ...network.steps.map(on),
       ...(others.length > 0 ? [on(forgetEntries("jobs and storages", JOB_FILES, parting, others))] : []),
       on(forgetDirectory(node, copies)),
       ...(knownBy.length > 0 ? [on(forgetName(node, staying, knownBy))] : []),
       ...(haNote === undefined ? [] : [on(ARM_HA)]),
       on(forgetKey({ node, key: ownKey, names: staying.map(({ name }) => name), keys: rootKeys })),
     ],
+    warnings: network.warnings,
   };
 }
 

@@ -7,6 +7,7 @@ import type { StrandedGuest } from "../../pve/guests/stranded.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
+import type { NetworkPlan } from "../guest-network.ts";
 import { removeQdevice } from "../qdevice/steps.ts";
 import type { GoingRoot } from "../root-keys.ts";
 import { backupStep } from "../shared-steps.ts";
@@ -43,6 +44,7 @@ export interface RemovalFacts {
   readonly jobs: readonly string[];
   /** The step that removes permissions, if there are any. */
   readonly rights: readonly Step[];
+  readonly network: NetworkPlan;
   readonly going: GoingRoot;
   /** The text of the cluster's authorized_keys. */
   readonly keys: string;
@@ -86,6 +88,7 @@ export function planRemoval(
       // The replication jobs must outlast this step, because they tell a second run where the replicas are.
       ...(moving.length > 0 ? [moveGuests(node, moving)] : []),
       ...facts.rights,
+      ...facts.network.steps,
       ...(jobs.length > 0 ? [forgetEntries("jobs and storages", JOB_FILES, parting, jobs)] : []),
       forgetKey(going),
       ...(device && plane ? [forgetDevice(plane, device)] : []),
@@ -134,6 +137,7 @@ export function planRemoval(
             `HA will no longer manage ${outOfHa.map((entry) => entry.replace("HA resource ", "")).join(", ")}. To add a guest to HA again, use ha-manager add.`,
           ]
         : []),
+      ...facts.network.warnings,
       ...keyWarnings(keys, going),
     ],
   };

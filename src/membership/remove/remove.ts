@@ -15,6 +15,7 @@ import { withShownLock } from "../../pve/shown-lock.ts";
 import { failoversWith, isOpen } from "../../pve/state/failovers.ts";
 import { sameName } from "../../pve/types.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
+import { planTableRemoval } from "../guest-network.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
 import { formatVotes, type Votes, votersWithout, votesNow, votesOfVoters } from "../votes.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
@@ -141,7 +142,7 @@ async function readFacts(
     status.quorate ? takenWithoutDisks(here, hosts) : [],
   ]);
   const going = { node, names: staying.map(({ name }) => name), keys: rootKeys };
-  const nodes = { status, node, listed, staying, reached };
+  const nodes = { status, node, listed, staying, reached, network: await planTableRemoval(here, parting) };
   return { ...nodes, guests, parting, ha, jobs, takenByHa, diskless, rights, going, keys, knownBy, device };
 }
 

@@ -32,6 +32,7 @@ import {
 import { hasProtection, removeProtection } from "../../pve/zfs/protection.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
+import { planServiceRemoval } from "../guest-network.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { askOwnServices, withdrawService } from "../steps/offer-service.ts";
@@ -69,7 +70,9 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
   }
   const where = membership.kind === "member" ? "in a LAN cluster" : "not in a cluster";
   const records = await planStateUndo(host, { isInCluster: membership.kind === "member" });
-  const steps = await planUndo(host, node, await readTailnet(host), records.steps, options);
+  const network = await planServiceRemoval(host, node.name, membership.kind !== "member");
+  const tailnet = await readTailnet(host);
+  const steps = await planUndo(host, node, tailnet, [...network.steps, ...records.steps], options);
   phase.ok(`${node.name}, ${where}; ${counted(steps.length, "change")} to revert`);
   const about = { node: node.name, uninstall: await uninstallCommand(host) };
   const titles = steps.map(({ title }) => title);
@@ -77,15 +80,20 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
     for (const warning of records.warnings) progress.note(warning);
     return { ...about, outcome: "nothing to do", steps: [] };
   }
-  const plan = { command: "undo", title: `Plan for ${node.name}`, steps, losses: records.warnings };
+  const plan = {
+    command: "undo",
+    title: `Plan for ${node.name}`,
+    steps,
+    losses: [...network.warnings, ...records.warnings],
+  };
   if (!(await agreed(plan, options, ui))) return { ...about, outcome: "dry run", steps: titles };
   await applySteps(host, steps, progress);
   return { ...about, outcome: "undone", steps: titles };
 }
 
 /**
- * `recordSteps` delete the files that the registry marks with `undo: "delete"` (src/pve/state/registry.ts). Every entry
- * that it marks with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
+ * `recordSteps` remove the network service, and the files that the registry marks with `undo: "delete"`
+ * (src/pve/state/registry.ts). Every other entry with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
  */
 async function planUndo(
   host: Host,

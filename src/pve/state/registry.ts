@@ -17,6 +17,7 @@ import { LAN_STATE } from "./lan-move.ts";
 import { LEAVE_STATE } from "./leave.ts";
 import { LEFT_CLUSTER_STATE } from "./left-cluster.ts";
 import { migrationState } from "./migration.ts";
+import { NETWORK_STATE } from "./network.ts";
 import { KERNEL_STATE } from "./network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "./network-status.ts";
 import { PLANNED_ABSENCE_STATE } from "./planned-absence.ts";
@@ -120,6 +121,16 @@ export const FILES: readonly Installed[] = [
     removedBy: "`migrate`, when the last of these guests has failed back",
     leave: "delete",
     state: ADJUSTMENTS_STATE,
+  },
+  {
+    names: ["/etc/pve/tailmox-network.json"],
+    purpose: "Each site's LANs, and the addresses that guests [keep at other sites](guest-network.md)",
+    createdBy: "`network enable`",
+    removedBy: "`network disable`, once every node has removed its service",
+    leave: "delete",
+    undo: "delete",
+    state: NETWORK_STATE,
+    isShareable: true,
   },
   {
     names: ["/etc/pve/tailmox-snippets.json"],

@@ -1,0 +1,212 @@
+import { isIPv4 } from "node:net";
+import { z } from "zod";
+import { typedCommand } from "../cli/argv.ts";
+import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
+import { printResult } from "../cli/report-error.ts";
+import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
+import { UserError } from "../errors.ts";
+import { wrap } from "../format.ts";
+import { type DisableResult, disableNetwork, uninstallHere } from "../guests/network/disable.ts";
+import { type EnableResult, enableNetwork } from "../guests/network/enable.ts";
+import { parseGivenLan } from "../guests/network/lans.ts";
+import { listNetwork } from "../guests/network/list.ts";
+import { networkLines } from "../guests/network/list-lines.ts";
+import { afterServiceStop, serveNetwork } from "../guests/network/service.ts";
+import { setAddress, setHome } from "../guests/network/set.ts";
+import { closedGate, openGate } from "../host/gate.ts";
+import { ownHost } from "../host/local.ts";
+import { noJournal } from "../host/log.ts";
+import { serviceJournal } from "../host/service.ts";
+import { type Cluster, openCluster } from "../pve/cluster.ts";
+
+const DRY_RUN = "Dry run: nothing was changed.";
+
+const listCommand = defineCommand({
+  name: "list",
+  summary: "List each guest's address, its home, and from where it is reachable.",
+  flags: {
+    ...readOnlyFlags,
+    // The unit runs the first two. `leave`, `undo` and the package run the third, while they hold the run lock or none.
+    service: ["--service", ""],
+    stopped: ["--stopped", ""],
+    uninstall: ["--uninstall", ""],
+  },
+  help: `Run this on any node. It reports what the nodes' services see, and does not
+connect to the guests.
+
+Examples:
+  tailmox network
+  tailmox network --json`,
+  async run(flags) {
+    assertRoot();
+    if (flags.service || flags.stopped || flags.uninstall) {
+      const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
+      if (flags.service) await serveNetwork(cluster);
+      else await (flags.stopped ? afterServiceStop(cluster.here) : uninstallHere(cluster));
+      return 0;
+    }
+    const list = await listNetwork(openCluster(await ownHost(closedGate, readOnlyJournal(flags))));
+    printResult(flags.json, list, networkLines(list));
+    return 0;
+  },
+});
+
+const enableCommand = defineCommand({
+  name: "enable",
+  summary: "Let guests keep their address when they fail over or migrate.",
+  flags: {
+    lan: [
+      "--lan <LAN...>",
+      "a LAN that cannot be discovered, as NODE:BRIDGE[.VLAN]=GATEWAY/BITS",
+      z.array(z.string()).default([]),
+    ],
+    ...changeFlags,
+  },
+  help: `Run this once on any node, while the guests are running at their own sites. It
+records each site's LANs and the guests' addresses, and starts a service on all
+nodes. No guest is changed or interrupted. Run it again after you add a node, a
+bridge or a VLAN. New guests are included automatically.
+
+Examples:
+  tailmox network enable --dry-run
+  tailmox network enable
+  tailmox network enable --lan pve1:vmbr0.20=192.168.20.1/24
+      VLAN 20 of pve1's bridge vmbr0 has the gateway 192.168.20.1`,
+  async run(flags) {
+    const lans = flags.lan.map(parseGivenLan);
+    assertRoot();
+    return changeHere("tailmox network enable", flags, async (context) =>
+      enabled(await enableNetwork(await clusterOf(context), { ...flags, lans }, context)),
+    );
+  },
+});
+
+const setCommand = defineCommand({
+  name: "set",
+  summary: "Give a guest's address by hand, or make its present site its home.",
+  args: "<VMID>",
+  flags: {
+    address: [
+      "--address <ADDRESS>",
+      'its IPv4 address on its home LAN, or "auto" to learn it again',
+      z
+        .string()
+        .refine((text) => text === "auto" || isIPv4(text), 'expected an IPv4 address or "auto"')
+        .optional(),
+    ],
+    card: [
+      "--card <CARD>",
+      "the network card, if the guest has several",
+      z
+        .string()
+        .regex(/^net\d{1,2}$/, "expected a name such as net1")
+        .optional(),
+    ],
+    home: ["--home", "make the LAN of the guest's present node its home"],
+    bridge: [
+      "--bridge <BRIDGE>",
+      "with --home: the LAN, such as vmbr0 or vmbr0.20 for a VLAN, if the node has several",
+      z.string().optional(),
+    ],
+    ...changeFlags,
+  },
+  help: `--address only tells tailmox which address the guest uses. It changes nothing
+inside the guest.
+
+With --home, the guest stops keeping its old address, and is connected to the
+LAN of its present node. It needs an address of that LAN afterwards.
+
+Examples:
+  tailmox network set 104 --address 192.168.1.61
+  tailmox network set 104 --card net1 --address auto
+  tailmox network set 104 --home`,
+  async run(flags, [guest = ""]) {
+    const { address, bridge, home } = flags;
+    if (home === (address !== undefined)) throw usage("give either --address or --home");
+    if (!home && bridge !== undefined) throw usage("--bridge needs --home");
+    assertRoot();
+    return changeHere("tailmox network set", flags, async (context) => {
+      const cluster = await clusterOf(context);
+      const options = { ...flags, guest, command: typedCommand() };
+      const result = await (home
+        ? setHome(cluster, options, context)
+        : setAddress(cluster, { ...options, address: address === "auto" ? undefined : address }, context));
+      const line = { "dry run": DRY_RUN, "nothing to do": "Nothing to do.", set: "Next: tailmox network" };
+      return { outcome: result.outcome, result, lines: ["", line[result.outcome]] };
+    });
+  },
+});
+
+const disableCommand = defineCommand({
+  name: "disable",
+  summary: "Remove the service, bridges and routes from all nodes.",
+  flags: changeFlags,
+  help: `Run this on any node, after all guests have returned to their home site. A node
+that is offline removes its part when it is back.
+
+Examples:
+  tailmox network disable --dry-run
+  tailmox network disable`,
+  async run(flags) {
+    assertRoot();
+    return changeHere("tailmox network disable", flags, async (context) =>
+      disabled(await disableNetwork(await clusterOf(context), flags, context)),
+    );
+  },
+});
+
+export const networkCommands: CommandGroup = {
+  name: "network",
+  summary: "Let guests keep their IP address at other sites.",
+  commands: [listCommand, enableCommand, setCommand, disableCommand],
+  usual: "list",
+  help: `A guest that fails over or migrates to another site keeps its address and its
+gateway, without any change inside the guest. Tailnet devices reach it under
+that address, and so does its home LAN while a node there is running. It is
+isolated from the other site's LAN. More: tailmox help guest-network
+
+Examples:
+  tailmox network enable
+  tailmox tailnet policy apply --credentials token
+  tailmox network`,
+};
+
+async function clusterOf({ gate, journal }: CommandContext): Promise<Cluster> {
+  return openCluster(await ownHost(gate, journal));
+}
+
+function enabled(result: EnableResult): Done {
+  const { outcome, warnings } = result;
+  const policy = [
+    "If you have not done so yet, add the tailnet policy's rules for the guests:",
+    "  tailmox tailnet policy apply --credentials FILE",
+    "Next: tailmox network     To undo: tailmox network disable",
+  ];
+  const lines = {
+    "dry run": [DRY_RUN],
+    "nothing to do": [...warningLines(warnings), "Nothing to do: the guest network is already enabled."],
+    enabled: ["The guest network is enabled.", ...policy],
+  }[outcome];
+  return { outcome, result, lines: ["", ...lines] };
+}
+
+function disabled(result: DisableResult): Done {
+  const { outcome, warnings } = result;
+  const lines = {
+    "dry run": [DRY_RUN],
+    "nothing to do": [...warningLines(warnings), "Nothing to do."],
+    disabled: ["The guest network is disabled.", "To undo: tailmox network enable"],
+  }[outcome];
+  return { outcome, result, lines: ["", ...lines] };
+}
+
+function warningLines(warnings: readonly string[]): string[] {
+  return warnings.flatMap((warning) => [...wrap(warning, "!! ", "   "), ""]);
+}
+
+function usage(what: string): UserError {
+  return new UserError("E_USAGE", what, {
+    likely: "the usual form is: tailmox network set 104 --address 192.168.1.61",
+    fix: "tailmox network set --help",
+  });
+}

@@ -1,0 +1,62 @@
+/** The paragraphs below the plan of `tailmox network enable`. */
+
+import { formatGuests } from "../../format.ts";
+import { type Card, type Lan, type NetworkTable, TUNNEL_PORT } from "../../pve/state/network.ts";
+import type { EnableFacts } from "./enable-facts.ts";
+
+/** Such as "192.168.20.0/24 (VLAN 20)". */
+export function lanTitle({ subnet, vlan }: Pick<Lan, "subnet" | "vlan">): string {
+  return vlan === undefined ? subnet : `${subnet} (VLAN ${vlan})`;
+}
+
+export function describeLans({ lans, cards }: NetworkTable): string[] {
+  const lines = lans.map((lan) => {
+    const nodes = Object.keys(lan.bridges).join(", ") || "no node";
+    const kept = guestsOf(cards.filter((card) => card.lan === lan.id && card.address && !card.refusal));
+    return `  ${lanTitle(lan)} on ${nodes}, gateway ${lan.gateway}${kept && `: ${kept}`}`;
+  });
+  return ["LANs, and the guests that will keep their address:", ...lines];
+}
+
+export function describeReach({ lans }: NetworkTable): string[] {
+  const subnets = [...new Set(lans.map(({ subnet }) => subnet))].join(", ");
+  return [
+    `While a guest is offsite, its address is advertised on the tailnet. Every device that the tailnet policy allows to reach that address can then connect to the guest, which sees it as its own gateway. No other address of ${subnets} is advertised.`,
+  ];
+}
+
+export function warningsOf({ status, nodes, table, discovery, policy }: EnableFacts): string[] {
+  const { cards } = table;
+  const usable = cards.filter(({ refusal }) => refusal === undefined);
+  const unknown = guestsOf(usable.filter(({ address }) => address === undefined));
+  const servers = guestsOf(usable.filter(({ isDhcpServer }) => isDhcpServer));
+  const several = guestsOf(usable.filter(({ hasMoreAddresses }) => hasMoreAddresses));
+  const filtering = nodes.flatMap(({ name, blocksTunnel }) => (blocksTunnel ? name : [])).join(", ");
+  const offline = status.members.filter(({ name, online }) => !online && !Object.hasOwn(table.nodes, name));
+  return [
+    ...cards.flatMap(({ guest, key, refusal }) =>
+      refusal === undefined ? [] : `Guest ${guest} cannot keep the address of ${key}: ${refusal}.`,
+    ),
+    ...discovery.skipped.map(({ node, name, guests, why, fix }) => {
+      const affected = guests.length === 0 ? "" : `, and with it ${formatGuests(guests)}`;
+      return `${name} on ${node} is left out${affected}: ${why}. Fix: ${fix}`;
+    }),
+    unknown &&
+      `No address is known yet for ${unknown}. It is learned while a guest runs, or you can give it: tailmox network set VMID --address ADDRESS`,
+    several && `Only one address of each network card is kept, and more were seen for ${several}.`,
+    servers &&
+      `The home LAN gets no DHCP service from ${servers} while offsite, because broadcasts stay at their site.`,
+    ...offline.map(
+      ({ name }) => `${name} is offline and is left out. When it is back, run tailmox network enable again.`,
+    ),
+    filtering &&
+      `The Proxmox firewall of ${filtering} drops UDP ${TUNNEL_PORT}, so an offsite guest would be cut off from its home LAN. Fix: pvesh create /cluster/firewall/rules --type in --action ACCEPT --proto udp --dport ${TUNNEL_PORT} --source 100.64.0.0/10 --enable 1`,
+    ...policy.warnings,
+  ].filter((warning) => warning !== "");
+}
+
+/** Such as "guests 100, 104", or "" without cards. */
+function guestsOf(cards: readonly Card[]): string {
+  const ids = [...new Set(cards.map(({ guest }) => guest))].sort((a, b) => Number(a) - Number(b));
+  return ids.length === 0 ? "" : formatGuests(ids);
+}

@@ -1,0 +1,131 @@
+/** What `up`, `leave`, `remove` and `undo` do about the guest network. */
+
+import { UserError } from "../errors.ts";
+import { formatGuests } from "../format.ts";
+import type { Host, Reader } from "../host/host.ts";
+import { PROGRAM } from "../host/programs.ts";
+import { runOrThrow } from "../host/run.ts";
+import { usableState } from "../host/state-file.ts";
+import type { Step } from "../host/step.ts";
+import { unitPath } from "../host/unit.ts";
+import { readGuestNumbers } from "../pve/files/pve-files.ts";
+import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../pve/network/isolated.ts";
+import { openState } from "../pve/state/access.ts";
+import {
+  isOnLan,
+  NETWORK_FILE,
+  NETWORK_STATE,
+  type NetworkTable,
+  withoutService,
+} from "../pve/state/network.ts";
+import { NETWORK_UNIT } from "../pve/state/network-status.ts";
+import type { Parting } from "./remove/references.ts";
+
+export interface NetworkPlan {
+  readonly steps: readonly Step[];
+  readonly warnings: readonly string[];
+}
+
+/** A join does not install the service, because that needs packages and a look at the new site's LAN. */
+export async function networkAdvice(here: Reader, node: string): Promise<string[]> {
+  const table = await readTable(here);
+  if (!table || table.disabled || Object.hasOwn(table.nodes, node)) return [];
+  return [`To let guests keep their address on ${node} too: tailmox network enable`];
+}
+
+/**
+ * Plans the removal of this host's network service. Throws E_NETWORK_REFUSED if one of its guests needs it, unless
+ * `isCutOff` says that the host has no cluster any more, in which the guest could be moved or reconnected.
+ */
+export async function planServiceRemoval(
+  here: Reader,
+  node: string,
+  isCutOff: boolean,
+): Promise<NetworkPlan> {
+  if ((await here.text(unitPath(NETWORK_UNIT))) === undefined) return { steps: [], warnings: [] };
+  const guests = await readIsolatedGuests(here, [node]);
+  const offsite = guests.filter(({ isCurrent }) => isCurrent);
+  if (offsite.length > 0 && !isCutOff) {
+    const table = await readTable(here);
+    const ids = formatGuests(offsite.map(({ id }) => id));
+    throw new UserError("E_NETWORK_REFUSED", `${ids} on ${node} would have no network any more`, {
+      likely:
+        "an offsite guest is connected to an isolated bridge, which only tailmox's network service provides",
+      fix: offsite.map((guest) => homewardAdvice(table, guest)).join("\n"),
+    });
+  }
+  const losses = offsite.map(
+    ({ title }) =>
+      `!! The isolated bridge of ${title} is removed, so the guest has no network until you choose another bridge for it.`,
+  );
+  return { steps: [REMOVE_SERVICE], warnings: [...losses, ...snapshotWarnings(guests)] };
+}
+
+/** The service belongs to a feature that this one may not import, so the binary that runs the service removes it. */
+const REMOVE_SERVICE: Step = {
+  name: "network service",
+  title: "remove the service that keeps guests' addresses, with its bridges and tailnet routes",
+  usually: "usually 3 s",
+  do: async (host) => {
+    const failure = (_: string, likely: string) =>
+      new UserError("E_NETWORK", `${NETWORK_UNIT} could not be removed`, {
+        likely,
+        fix: `check that ${PROGRAM} is installed and that tailscaled runs, then run the same command again`,
+      });
+    await host.change({ what: `remove ${NETWORK_UNIT}`, undo: "tailmox network enable" }, (writer) =>
+      runOrThrow(writer, [PROGRAM, "network", "--uninstall"], failure, { timeoutMs: 300_000 }),
+    );
+    return "removed";
+  },
+};
+
+/** Plans the removal of a node, and of the guests that go with it, from the network table. `reader` is a remaining node. */
+export async function planTableRemoval(reader: Reader, parting: Parting): Promise<NetworkPlan> {
+  const table = await readTable(reader);
+  if (!table || Bun.deepEquals(withoutNode(table, parting), table)) return { steps: [], warnings: [] };
+  const title = `remove ${parting.node} from the guest network's table`;
+  const step: Step = {
+    name: "network table",
+    title,
+    usually: "usually 1 s",
+    do: async (host: Host) => {
+      const change = { what: title, undo: "tailmox network enable" };
+      await openState(host, NETWORK_STATE).update(change, (now) => now && withoutNode(now, parting));
+      return "removed";
+    },
+  };
+  const owners = new Map([...(await readGuestNumbers(reader)), ...parting.homes]);
+  return { steps: [step], warnings: homeWarnings(table, parting, owners) };
+}
+
+/** A damaged table must not keep a node in the cluster. `doctor` reports it. */
+async function readTable(reader: Reader): Promise<NetworkTable | undefined> {
+  return usableState(NETWORK_STATE, await reader.text(NETWORK_FILE));
+}
+
+/** A LAN without nodes stays while it is the home of a guest, because the guest's gateway is imitated from it. */
+function withoutNode(table: NetworkTable, { node, gone }: Parting): NetworkTable | undefined {
+  const cards = table.cards.filter(({ guest }) => !gone.has(guest));
+  const lans = table.lans
+    .map((lan) => ({
+      ...lan,
+      bridges: Object.fromEntries(Object.entries(lan.bridges).filter(([name]) => name !== node)),
+    }))
+    .filter(({ id, bridges }) => Object.keys(bridges).length > 0 || cards.some(({ lan }) => lan === id));
+  return withoutService({ ...table, lans, cards }, node);
+}
+
+function homeWarnings(
+  { lans, cards }: NetworkTable,
+  { node, gone }: Parting,
+  owners: ReadonlyMap<string, string>,
+): string[] {
+  return lans
+    .filter((lan) => isOnLan(lan, node) && Object.keys(lan.bridges).length === 1)
+    .flatMap(({ id, subnet }) => {
+      const staying = cards.filter(({ lan, guest }) => lan === id && !gone.has(guest) && owners.has(guest));
+      const ids = [...new Set(staying.map(({ guest }) => guest))];
+      if (ids.length === 0) return [];
+      return `!! ${node} is the last node on ${subnet}, the home LAN of ${formatGuests(ids)}. Afterwards, only tailnet devices can reach such a guest at its address. To connect one to the LAN of its node instead, run: tailmox network set VMID --home`;
+    });
+}
