@@ -8,7 +8,7 @@ import { guestTitle, networkCardsOf, parseGuestConfig } from "../guests/config.t
 import { readConfigFiles } from "../guests/guest.ts";
 import { isOnLan, type NetworkTable } from "../state/network.ts";
 
-export interface IsolatedGuest {
+interface IsolatedGuest {
   readonly id: string;
   /** Such as "guest 104 (photos)". */
   readonly title: string;

@@ -47,6 +47,7 @@ export const PERMANENT_UNITS: readonly Installed[] = [
     removedBy: "`network disable`",
     leave: "step",
     undo: "step",
+    apt: "remove",
   },
   {
     names: ["tailmox-monitor.service"],

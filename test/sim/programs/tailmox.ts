@@ -1,5 +1,6 @@
 import { compareHolds } from "../../../src/guests/failover/holds.ts";
 import { serveFailovers } from "../../../src/guests/failover/service.ts";
+import { uninstallHere } from "../../../src/guests/network/disable.ts";
 import { serveNetwork } from "../../../src/guests/network/service.ts";
 import { runSyncService } from "../../../src/guests/replication/service.ts";
 import { openCluster } from "../../../src/pve/cluster.ts";
@@ -14,6 +15,7 @@ const SERVICES = new Map([
   ["takeover --compare", compareHolds],
   ["copy --service", runSyncService],
   ["network --service", serveNetwork],
+  ["network --uninstall", uninstallHere],
 ]);
 
 export const programs: Record<string, Program> = {

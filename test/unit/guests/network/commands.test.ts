@@ -108,7 +108,7 @@ describe("enable", () => {
   test("does not replace a deleted table while a guest is offsite", () =>
     simulate(SITES, async (sim) => {
       await goOffsite(sim);
-      sim.node("pve1").remove(NETWORK_FILE);
+      sim.node("pve1").write(NETWORK_FILE, undefined);
       const error = await sim.run("pve1", enable).catch((thrown: unknown) => thrown);
       expect(error).toMatchObject({ fix: expect.stringContaining("cp /var/lib/tailmox/network.json") });
     }));
