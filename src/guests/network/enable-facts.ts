@@ -155,10 +155,11 @@ async function checkNode(
 async function isTunnelFiltered(host: Reader, name: string, tailscaleFirst: boolean): Promise<boolean> {
   const paths = ["/etc/pve/firewall/cluster.fw", `/etc/pve/nodes/${name}/host.fw`];
   const [cluster = "", own = ""] = await Promise.all(paths.map((path) => host.text(path)));
-  const hasRule = new RegExp(`^IN ACCEPT .*-dport ${TUNNEL_PORT}\\b`, "m").test(`${cluster}\n${own}`);
-  return (
-    !hasRule && filtersTailnet({ cluster: parseFirewall(cluster), host: parseFirewall(own), tailscaleFirst })
+  const firewall = { cluster: parseFirewall(cluster), host: parseFirewall(own), tailscaleFirst };
+  const hasRule = [firewall.cluster, firewall.host].some(({ acceptedPorts }) =>
+    acceptedPorts.includes(TUNNEL_PORT),
   );
+  return !hasRule && filtersTailnet(firewall);
 }
 
 function asObstacle(error: unknown): Obstacle {

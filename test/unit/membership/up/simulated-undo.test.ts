@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
+import { ROUTES_STATE } from "../../../../src/pve/state/network-status.ts";
 import { FILES, type Installed } from "../../../../src/pve/state/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../../../src/pve/state/units.ts";
 import { CERTIFICATE } from "../../../../src/pve/web-certificate.ts";
@@ -31,6 +32,8 @@ function install(sim: Simulator, paths: readonly string[]): void {
   prepareHosts(sim);
   for (const path of paths)
     sim.node("pve1").write(path, path.endsWith(".json") ? "{}\n" : "# Written by tailmox.\n");
+  // A damaged list of routes stops the removal, because it alone tells tailmox's routes from the owner's.
+  if (paths.includes(ROUTES_STATE.path)) sim.node("pve1").write(ROUTES_STATE.path, '{"addresses":[]}\n');
   sim.interceptors.push((line) => (line.includes("tailscale serve status") ? { stdout: "{}" } : undefined));
 }
 
