@@ -125,7 +125,9 @@ describe("docs/host-changes.md", async () => {
 test("packaging/postrm deletes exactly the files that the registry gives to apt purge", async () => {
   const root = await mkdtemp(join(tmpdir(), "postrm-"));
   try {
-    const paths = FILES.flatMap(({ names }) => names);
+    const declared = FILES.flatMap(({ names }) => names);
+    // A directory is represented by the declared files in it.
+    const paths = declared.filter((path) => !declared.some((other) => other.startsWith(`${path}/`)));
     for (const path of paths) await Bun.write(join(root, path), "");
     for (const action of ["remove", "purge"])
       await runOk(["sh", join(projectDir, "packaging/postrm"), action], { env: { DPKG_ROOT: root } });

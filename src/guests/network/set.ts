@@ -212,7 +212,7 @@ function replugStep(cluster: Cluster, guest: GuestSetup, cards: readonly KnownCa
 function noCard({ title }: GuestSetup, key: string | undefined): UserError {
   return new UserError("E_NETWORK_REFUSED", `${title} has no card ${key ? `${key} ` : ""}on a recorded LAN`, {
     likely: "the card does not exist, or its bridge leads to no site's LAN",
-    fix: "tailmox network lists the cards of all guests",
+    fix: "to list the cards of all guests, run tailmox network",
   });
 }
 

@@ -1,7 +1,9 @@
 import { expect, test } from "bun:test";
+import { dirname } from "node:path";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
-import { ROUTES_STATE } from "../../../../src/pve/state/network-status.ts";
+import { KERNEL_STATE } from "../../../../src/pve/state/network-kernel.ts";
+import { NETWORK_STATUS, ROUTES_STATE } from "../../../../src/pve/state/network-status.ts";
 import { FILES, type Installed } from "../../../../src/pve/state/registry.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../../../src/pve/state/units.ts";
 import { CERTIFICATE } from "../../../../src/pve/web-certificate.ts";
@@ -18,6 +20,7 @@ function pathsOf(entries: readonly Installed[]): string[] {
     .flatMap(({ names }) => names)
     .flatMap((name) => {
       if (name === CERTIFICATE.folder) return [CERTIFICATE.cert, CERTIFICATE.key, CERTIFICATE.set];
+      if (name === dirname(NETWORK_STATUS.path)) return NETWORK_STATUS.path;
       return name.startsWith("/") ? name : unitPath(name);
     });
 }
@@ -34,6 +37,11 @@ function install(sim: Simulator, paths: readonly string[]): void {
     sim.node("pve1").write(path, path.endsWith(".json") ? "{}\n" : "# Written by tailmox.\n");
   // A damaged list of routes stops the removal, because it alone tells tailmox's routes from the owner's.
   if (paths.includes(ROUTES_STATE.path)) sim.node("pve1").write(ROUTES_STATE.path, '{"addresses":[]}\n');
+  if (paths.includes(KERNEL_STATE.path))
+    sim.node("pve1").write(KERNEL_STATE.path, '{"proxied":[],"conflicts":[]}\n');
+  sim.interceptors.unshift((line) =>
+    / ip -json (?:-details link|-4 netconf|rule) show/.test(line) ? { stdout: "[]" } : undefined,
+  );
   sim.interceptors.push((line) => (line.includes("tailscale serve status") ? { stdout: "{}" } : undefined));
 }
 
