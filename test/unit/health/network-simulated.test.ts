@@ -26,14 +26,20 @@ async function problems(sim: Simulator): Promise<string[]> {
 
 async function run(sim: Simulator, node: string, ...argv: [string, ...string[]]): Promise<void> {
   const { stderr, exitCode } = await sim.run(node, ({ here }) =>
-    here.change({ what: argv.join(" "), undo: "nothing" }, (writer) => writer.run(argv, { timeoutMs: 600_000 })),
+    here.change({ what: argv.join(" "), undo: "nothing" }, (writer) =>
+      writer.run(argv, { timeoutMs: 600_000 }),
+    ),
   );
   expect({ exitCode, stderr }).toMatchObject({ exitCode: 0 });
 }
 
 function fix(sim: Simulator) {
   return sim.run("pve3", (cluster, ui) =>
-    repairCluster(cluster, { withinMs: 8_000, yes: true, dryRun: false, repairCards: (id) => repairCards(cluster, id) }, ui),
+    repairCluster(
+      cluster,
+      { withinMs: 8_000, yes: true, dryRun: false, repairCards: (id) => repairCards(cluster, id) },
+      ui,
+    ),
   );
 }
 
@@ -63,7 +69,9 @@ test("status reports a guest that was migrated by hand, and doctor --fix gives i
     expect(await problems(sim)).toEqual([]);
     await migrateByHand(sim);
     const status = await sim.run("pve3", (cluster) => readStatus(cluster, 1_600));
-    expect(status.cluster?.findings.filter(({ id }) => id === "guest-wrong-lan")).toMatchObject([{ fixable: true }]);
+    expect(status.cluster?.findings.filter(({ id }) => id === "guest-wrong-lan")).toMatchObject([
+      { fixable: true },
+    ]);
     await fix(sim);
     await sim.wait(60_000);
     expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1"]);
