@@ -44,7 +44,7 @@ export interface NetworkService {
 }
 
 /** Whether this node has a network table that is in force. Only then are the guests' configurations needed. */
-export function usesNetwork({ members }: InspectedCluster): boolean {
+function usesNetwork({ members }: InspectedCluster): boolean {
   const table = members.find(({ here }) => here)?.network?.table;
   return typeof table === "object" && !table.disabled;
 }

@@ -12,14 +12,14 @@ import { parseStatus } from "../cli/tailnet.ts";
 import { TUNNEL_PORT } from "./needs.ts";
 import { formatRoutes, routesInto } from "./subnet-routers.ts";
 
-export interface PolicyNode {
+interface PolicyNode {
   readonly name: string;
   /** Its tailnet address. */
   readonly address: string;
   readonly reader: Pick<Reader, "run">;
 }
 
-export interface GuestPolicyCheck {
+interface GuestPolicyCheck {
   /** The directions in which the policy drops the tunnel's packets. */
   readonly blocked: readonly { readonly from: string; readonly to: string }[];
   /** Sentences for the plan about what is in order, and what a node cannot know. */
