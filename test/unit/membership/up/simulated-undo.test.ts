@@ -36,7 +36,8 @@ function install(sim: Simulator, paths: readonly string[]): void {
   for (const path of paths)
     sim.node("pve1").write(path, path.endsWith(".json") ? "{}\n" : "# Written by tailmox.\n");
   // A damaged list of routes stops the removal, because it alone tells tailmox's routes from the owner's.
-  if (paths.includes(ROUTES_STATE.path)) sim.node("pve1").write(ROUTES_STATE.path, '{"addresses":[]}\n');
+  if (paths.includes(ROUTES_STATE.path))
+    sim.node("pve1").write(ROUTES_STATE.path, '{"addresses":["192.168.1.50"]}\n');
   if (paths.includes(KERNEL_STATE.path))
     sim.node("pve1").write(KERNEL_STATE.path, '{"proxied":[],"conflicts":[]}\n');
   sim.interceptors.unshift((line) =>
