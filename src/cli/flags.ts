@@ -149,3 +149,11 @@ export async function readSecretFile(path: string): Promise<string> {
     });
   }
 }
+
+/** The values of --map-bridge, as the new bridge by the old one. */
+export const bridgePairs = z
+  .array(z.string().regex(/^[\w.-]+=[\w.-]+$/, "expected two bridges, such as vmbr1=vmbr0"))
+  .default([])
+  .transform((pairs) => pairs.map((pair) => pair.split("=")))
+  .refine((pairs) => new Set(pairs.map(([old]) => old)).size === pairs.length, "a bridge is mapped twice")
+  .transform((pairs) => new Map(pairs.map(([old = "", bridge = ""]) => [old, bridge])));

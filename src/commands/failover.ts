@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { duration, riskFlag } from "../cli/flags.ts";
+import { bridgePairs, duration, riskFlag } from "../cli/flags.ts";
 import { envelope } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
@@ -38,13 +38,8 @@ const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],
   bridgeMap: [
     "--map-bridge <OLD=NEW...>",
-    "use the bridge NEW on a node that lacks OLD",
-    z
-      .array(z.string().regex(/^[\w.-]+=[\w.-]+$/, "expected two bridges, such as vmbr1=vmbr0"))
-      .default([])
-      .transform((pairs) => pairs.map((pair) => pair.split("=")))
-      .refine((pairs) => new Set(pairs.map(([old]) => old)).size === pairs.length, "a bridge is mapped twice")
-      .transform((pairs) => new Map(pairs.map(([old = "", bridge = ""]) => [old, bridge]))),
+    "use the bridge NEW on a node that lacks OLD, or instead of isolating a card",
+    bridgePairs,
   ],
   changeHardware: [
     "--change-hardware",

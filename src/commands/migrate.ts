@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { parseVmids, typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
-import { riskFlag } from "../cli/flags.ts";
+import { bridgePairs, riskFlag } from "../cli/flags.ts";
 import { assertRoot, type CommandContext, changeHere, type Done } from "../cli/run.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
@@ -11,6 +11,7 @@ import { ownHost } from "../host/local.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 import { openCluster } from "../pve/cluster.ts";
+import { cardReport } from "../pve/guests/reach.ts";
 import { rateFlag } from "../pve/uplinks.ts";
 
 export const migrateCommand = defineCommand({
@@ -26,6 +27,11 @@ export const migrateCommand = defineCommand({
       "limit the rate for memory and initial syncs, such as 50mbit",
       rateFlag.optional(),
     ],
+    bridgeMap: [
+      "--map-bridge <OLD=NEW...>",
+      "plug the cards on OLD into the bridge NEW of another site, instead of isolating them",
+      bridgePairs,
+    ],
     acceptRisk: riskFlag({
       memory: "migrate although NODE has too little free memory",
     }),
@@ -40,6 +46,8 @@ that does not start there is migrated back.
 If a guest has failed over from NODE, the settings and disks that the failover
 left out are restored, which needs a restart. This also works for a guest that
 is on NODE already.
+
+With tailmox network enabled, a guest keeps its address at another site.
 
 After an interruption, run the same command again. More: tailmox help migrate
 
@@ -84,7 +92,12 @@ async function migrate(
   const plan = await planMigrations(cluster, migrations, request);
   const guests = migrations
     .filter((one) => !plan.later.includes(one))
-    .map(({ guest, way }) => ({ guest: guest.id, from: guest.home, way }));
+    .map(({ guest, way, cards = [] }) => ({
+      guest: guest.id,
+      from: guest.home,
+      way,
+      network: cards.map(cardReport),
+    }));
   const staying = [
     ...left,
     ...plan.later.map(({ guest }) => ({
@@ -94,7 +107,7 @@ async function migrate(
   ].map(({ guest, why }) => ({ guest: guest.id, why }));
   const done = (outcome: string, line: string) => ({
     outcome,
-    result: { outcome, target, guests, left: staying },
+    result: { outcome, target, guests, left: staying, unrouted: plan.unrouted },
     lines: ["", line],
   });
   if (

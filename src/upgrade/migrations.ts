@@ -98,6 +98,10 @@ export async function migrateBack(work: Work, node: string, id: string): Promise
 async function migrate({ cluster, onProgress }: Work, migration: Migration): Promise<void> {
   const { guest, target } = migration;
   for (const step of (await planMigrations(cluster, [migration], requestFor(guest.id, target.name))).steps) {
-    await step.do(cluster.here, (message) => onProgress(`${guest.title} to ${target.name}: ${message}`));
+    const report = (message: string) => onProgress(`${guest.title} to ${target.name}: ${message}`);
+    await step.do(cluster.here, report).catch((error: unknown) => {
+      if (step.optional === undefined || !(error instanceof UserError)) throw error;
+      report(reasonOf(error));
+    });
   }
 }

@@ -36,10 +36,12 @@ import {
   lanFallbackWarnings,
   probeMissingNodes,
 } from "../../pve/force-quorum.ts";
+import { type CardReport, cardReport, NOT_ENABLED } from "../../pve/guests/reach.ts";
 import type { Inspection } from "../../pve/inspect.ts";
 import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { type Partition, readPartitions } from "../../pve/partitions.ts";
 import { assertNotShutOut } from "../../pve/votes.ts";
+import { closingSteps } from "./cards.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection } from "./find.ts";
 import { dataRisks } from "./place.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
@@ -65,8 +67,11 @@ export interface FailoverResult {
     readonly backup: string | null;
     /** The settings that are left out or changed until the failback. */
     readonly adjustments: readonly { readonly key: string; readonly why: string }[];
+    readonly network: readonly CardReport[];
     readonly remarks: readonly string[];
   }[];
+  /** The addresses that the guests keep, but whose route was not confirmed. */
+  readonly unrouted: readonly string[];
   readonly byHa: readonly string[];
   readonly left: readonly { readonly guest: string; readonly why: string }[];
 }
@@ -89,17 +94,20 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   if (isBack && !hasWork) throw hasNotFailed(node, here.name);
   phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
   ui.progress.note(...formatCandidates(candidates, node));
+  const unrouted: string[] = [];
   const result = {
     node,
     alone: hasWork && !partition.quorate,
-    guests: placed.map(({ guest, node: on, copiedMs, restore, adjustments, remarks, unknowns }) => ({
+    guests: placed.map(({ guest, node: on, copiedMs, restore, adjustments, cards, remarks, unknowns }) => ({
       guest: guest.id,
       on,
       copied: copiedMs ? copiedMs / 1000 : null,
       backup: restore?.backup.volid ?? null,
       adjustments: adjustments.map(({ key, why }) => ({ key, why })),
+      network: cards.map(cardReport),
       remarks: [...remarks, ...unknowns],
     })),
+    unrouted,
     byHa: byHa.map(({ guest }) => guest.id),
     left: left.map(({ guest, why }) => ({ guest: guest.id, why })),
   };
@@ -120,6 +128,7 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
             `Those changes stay on ${node}, and tailmox saves them when it returns.`,
           `!! If ${node} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${node}.`,
+          ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
           ...qdeviceWarnings(inspection, partition),
           ...lanFallbackWarnings(
             partition.quorate
@@ -128,7 +137,8 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
           ),
         ];
   const title = `Plan: fail over the guests of ${node}`;
-  const all = [...steps, ...restores];
+  const closing = await closingSteps(cluster, node, candidates, unrouted);
+  const all = [...steps, ...restores, ...closing];
   const plan = { command: options.command, title, steps: all, losses, risks: dataRisks(placed, options) };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   let notStarted: UserError | undefined;
@@ -138,8 +148,9 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
     notStarted = error;
   });
   const failed = await applyFailover(here, restores, ui.progress, all);
-  if (notStarted) throw notStarted;
   const interruption = [...failed.values()].find(({ code }) => code === "E_INTERRUPTED");
+  if (!interruption) await applyFailover(here, closing, ui.progress, all);
+  if (notStarted) throw notStarted;
   if (interruption) throw interruption;
   return {
     outcome: "taken over",

@@ -7,6 +7,7 @@ import { assessOnNodes, type Left, placeGuests } from "../../pve/guests/assess.t
 import { formatAdjustments } from "../../pve/guests/assessment.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
+import { formatCards } from "../../pve/guests/reach.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
@@ -156,6 +157,12 @@ function startsAsItIs(survey: Survey, guest: GuestSetup, owner: string | undefin
   const [placed] = placeGuests(survey.facts, [guest], nodes, { overcommit: true }).placed;
   const replicas = placed && survey.replicas.get(placed.node);
   if (!replicas) return false;
+  // HA changes no bridge, and may choose any of the nodes.
+  const choices = assessOnNodes(survey.facts, guest, nodes, { overcommit: true });
+  if (
+    choices.some(({ obstacles, cards }) => obstacles.length === 0 && cards.some(({ isRewired }) => isRewired))
+  )
+    return false;
   const { changes, corrections } = complete(survey, placed);
   return changes.length + absentCloudInitDrives(guest, replicas).length === 0 && !hasCorrections(corrections);
 }
@@ -176,12 +183,15 @@ export function formatCandidates(
     lines.map((line) => `!! ${title}: ${line}`);
   const from = (ms: number | undefined) => (ms === undefined ? "and needs no replica" : `from ${age(ms)}`);
   return [
-    ...placed.flatMap(({ guest, node: target, copiedMs: ms, restore, adjustments, remarks, unknowns }) => [
-      `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : from(ms)}` +
-        (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
-      ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
-      ...warn(guest, [...remarks, ...unknowns]),
-    ]),
+    ...placed.flatMap(
+      ({ guest, node: target, copiedMs: ms, restore, adjustments, cards, remarks, unknowns }) => [
+        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : from(ms)}` +
+          (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
+        ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
+        ...formatCards(guest.title, target, cards),
+        ...warn(guest, [...remarks, ...unknowns]),
+      ],
+    ),
     ...byHa
       .filter(({ guest }) => !left.some((one) => one.guest.id === guest.id))
       .flatMap(({ guest, copiedMs: ms, corrections }) => [

@@ -25,8 +25,10 @@ import { type ClusterFacts, readClusterFacts } from "../../pve/guests/cluster-fa
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
+import { withChangedSettings } from "../../pve/guests/left-out.ts";
 import { type NodeFacts, readNodeFacts } from "../../pve/guests/node-facts.ts";
 import type { SettingChange } from "../../pve/state/adjustments.ts";
+import { leavesItsBridge, type Move, mappedBridges } from "../network/rewire.ts";
 import { haObstacle } from "./frozen.ts";
 import {
   adjustSections,
@@ -46,7 +48,7 @@ export interface Allowances {
   /** With --yes nobody reads the plan, so it cannot offer a risk that has not been accepted. */
   readonly yes: boolean;
   readonly changeHardware?: boolean;
-  /** The bridge to use instead of one that a node lacks, by the name of the missing one. */
+  /** The bridge to use instead of one that a node lacks or that leads to another LAN there, by the name of that one. */
   readonly bridgeMap?: ReadonlyMap<string, string>;
   /** The storage onto which backups are restored. */
   readonly restoreTo?: string | undefined;
@@ -59,6 +61,8 @@ export interface Planned extends Placed {
   /** What a failback restores: the adjustments, and the references to volumes that stay behind. */
   readonly changes: readonly (SettingChange & { readonly why: string })[];
   readonly corrections: Corrections;
+  /** It is undefined if its network cards need nothing from the network table. */
+  readonly move?: Move | undefined;
   /** The restore that has to precede its start. */
   readonly restore?: Restore | undefined;
 }
@@ -224,7 +228,15 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
       ),
   ];
   const changes = [...adjustments, ...inSections, ...absent];
-  return { ...placed, remarks, copiedMs: backup?.timeMs ?? copiedMs, changes, corrections };
+  const remaining = withChangedSettings(
+    guest,
+    adjustments.filter(({ value }) => value === undefined),
+  );
+  const move =
+    facts.network && leavesItsBridge(facts.network, guest, node)
+      ? { guest: remaining, node, mapped: mappedBridges(placed.cards) }
+      : undefined;
+  return { ...placed, remarks, copiedMs: backup?.timeMs ?? copiedMs, changes, corrections, move };
 }
 
 const MISSING_DATA = "missing-data";
@@ -262,7 +274,11 @@ const OVERRIDES: Readonly<Record<NonNullable<Obstacle["override"]>, string>> = {
 /** An obstacle's own fix is of use only if it works without the guest's node and without a new sync. */
 function withAdvice(left: Left): Left {
   const { guest, assessment } = left;
-  const reasons = assessment?.obstacles.map(({ why, fix, override }) => {
+  const reasons = assessment?.obstacles.map(({ why, fix, override, mapping }) => {
+    if (mapping !== undefined) {
+      const own = fix.includes(`on ${guest.home}`) ? "" : `${fix}; or, `;
+      return `${why} (${own}to plug the card into that site's LAN, add --map-bridge ${mapping}; to leave it out, add --change-hardware)`;
+    }
     if (override) return `${why} (${OVERRIDES[override]})`;
     return fix.includes(`on ${guest.home}`) || assessment.source.kind === "none" ? why : `${why} (${fix})`;
   });

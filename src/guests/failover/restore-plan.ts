@@ -10,6 +10,7 @@ import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests
 import { type Backup, backedUpDisks, type NodeBackups, readBackups } from "../../pve/guests/backups.ts";
 import { disksOf, isCloudInit, type Settings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import type { CardReach } from "../../pve/guests/reach.ts";
 import { listVolumes } from "../../pve/guests/storage.ts";
 import { RESTORES_STATE, type RestoreTiming } from "../../pve/state/restores.ts";
 
@@ -19,9 +20,10 @@ interface Wanted {
   readonly node: string;
   readonly backup: Backup;
   readonly adjustments: readonly Adjustment[];
+  readonly cards: readonly CardReach[];
 }
 
-export interface Restore extends Omit<Wanted, "adjustments"> {
+export interface Restore extends Omit<Wanted, "adjustments" | "cards"> {
   readonly storageId: string;
   /** The disks that come from the backup: the key that each has in the backup, by its present key. */
   readonly disks: ReadonlyMap<string, string>;
@@ -59,8 +61,8 @@ export async function planRestores(
   placed: readonly Placed[],
   { mayNotFit }: TargetOptions,
 ): Promise<{ readonly restores: Restore[]; readonly left: Left[] }> {
-  const wanted = placed.flatMap(({ guest, node, source, adjustments }) =>
-    source.kind === "backup" ? { guest, node, backup: source.backup, adjustments } : [],
+  const wanted = placed.flatMap(({ guest, node, source, adjustments, cards }) =>
+    source.kind === "backup" ? { guest, node, backup: source.backup, adjustments, cards } : [],
   );
   const timings = wanted.length > 0 ? (await cluster.state(RESTORES_STATE).read())?.timings : [];
   const taken = new Map<string, number>();
@@ -103,8 +105,9 @@ async function disksToRestore(host: Reader, { guest, node, backup, adjustments }
 }
 
 /** A live restore boots the VM with the configuration inside the backup, so that has to be the one that it should have. */
-function canRestoreLive({ guest, backup, adjustments }: Wanted, disks: Restore["disks"]): boolean {
+function canRestoreLive({ guest, backup, adjustments, cards }: Wanted, disks: Restore["disks"]): boolean {
   if (!backup.isPbs || guest.tool !== "qm" || guest.sections.has("PENDING")) return false;
+  if (cards.some(({ isRewired }) => isRewired)) return false;
   // If the restore failed, HA would start the VM on its incomplete disks.
   if (guest.ha !== undefined) return false;
   const saved = savedDisks(backup.config).map(({ slot }) => slot);

@@ -12,6 +12,7 @@ import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/g
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { applyAdjustments } from "../../pve/state/adjustments.ts";
+import { settleBeforeStart } from "./cards.ts";
 import { restoreHa } from "./frozen.ts";
 import {
   absentCloudInitDrives,
@@ -59,6 +60,7 @@ function adjustGuests(
           const node = await cluster.node(guest.home);
           if (toStart.includes(id)) {
             await applyAdjustments(node, guest);
+            await settleBeforeStart(cluster, node, guest);
             await finishRestore(cluster, guest, onProgress);
           }
           await correct(node, config, guest);

@@ -14,7 +14,10 @@ import { syncDisk } from "../../pve/publish-address.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { recordAdjustments, withChanges } from "../../pve/state/adjustments.ts";
 import { type Failover, isOpen } from "../../pve/state/failovers.ts";
+import { readNetwork } from "../../pve/state/network.ts";
 import { protectionSteps } from "../../pve/zfs/protection.ts";
+import { changesOf } from "../network/rewire.ts";
+import { prepareNetwork } from "./cards.ts";
 import type { Candidates } from "./find.ts";
 import { takeFromHa } from "./frozen.ts";
 import { hasCorrections } from "./outdated.ts";
@@ -47,7 +50,12 @@ export async function failoverSteps(
   const toAdjust = [
     ...unstarted,
     ...placed
-      .filter(({ changes, source }) => changes.length > 0 || source.kind === "backup")
+      .filter(
+        ({ guest, node: target, changes, source, move }) =>
+          changes.length > 0 ||
+          source.kind === "backup" ||
+          (move && candidates.owners.get(guest.id) === target),
+      )
       .map(({ guest }) => guest.id),
     ...[...placed, ...byHa].flatMap(({ guest, corrections }) =>
       corrections && hasCorrections(corrections) ? guest.id : [],
@@ -56,6 +64,7 @@ export async function failoverSteps(
   return [
     ...(await programSteps(cluster.here)),
     pauseReplication(cluster, remaining, node, candidates),
+    ...prepareNetwork(cluster, placed),
     ...(placed.length > 0 ? [reassignGuests(cluster, node, { ...candidates, placed })] : []),
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, node, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
@@ -171,7 +180,8 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
         placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
       );
       const targets = await cluster.nodes(byTarget.map(([name]) => name));
-      for (const { guest, node: name, changes } of placed) {
+      const table = placed.some(({ move }) => move) ? await readNetwork(here) : undefined;
+      for (const { guest, node: name, changes, move } of placed) {
         const [owner = node, target] = [owners.get(guest.id), targets.get(name)];
         if (!target || owner === name) continue;
         if (await cluster.isOnline(node)) {
@@ -184,10 +194,12 @@ function reassignGuests(cluster: Cluster, node: string, { placed, owners }: Cand
             },
           );
         }
-        // If the new node rebooted before a later step, it would start the guest with the failed node's PCI addresses.
-        await cluster.guests.reassign(target, { ...guest, home: owner }, (text) =>
-          withChanges(text, changes),
-        );
+        // If the new node rebooted before a later step, it would start the guest with the failed node's PCI addresses
+        // and bridges.
+        await cluster.guests.reassign(target, { ...guest, home: owner }, (text) => {
+          const adjusted = withChanges(text, changes);
+          return move ? withChanges(adjusted, changesOf(table, move, adjusted)) : adjusted;
+        });
       }
       await Promise.all(placed.map((one) => cluster.guests.hasArrived(one.guest.id, one.node)));
       return `${placed.length} reassigned`;

@@ -1,18 +1,25 @@
 import type { Cluster } from "../../pve/cluster.ts";
 import { assessGuest, withGuest } from "../../pve/guests/assess.ts";
+import type { Obstacle } from "../../pve/guests/assessment.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isCurrent, leftOutOn, withChangedSettings } from "../../pve/guests/left-out.ts";
 import { readNodeFacts } from "../../pve/guests/node-facts.ts";
+import { type CardReach, formatCards } from "../../pve/guests/reach.ts";
+import { bridgeOf, wiringOn } from "../../pve/guests/wiring.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { planSnippets } from "../../pve/replication/snippets.ts";
 import type { AdjustmentRecord } from "../../pve/state/adjustments.ts";
+import type { NetworkTable } from "../../pve/state/network.ts";
 import { type Failback, findFailback } from "./failback.ts";
+import { findWiring, returningCards, type Wiring } from "./plan-cards.ts";
 import { refusal } from "./refusals.ts";
 
 /** The node to which guests migrate, as the assessment of src/pve/guests/assess.ts sees it. */
 export interface Destination {
   readonly node: PveNode;
+  /** It is undefined unless `tailmox network` is enabled. */
+  readonly network: NetworkTable | undefined;
   /** Returns undefined if the guest has not failed over from this node. */
   failbackOf(guest: GuestSetup): Promise<Failback | undefined>;
   /** Returns what the plan has to say about the guest. Throws E_MOVE if it cannot migrate there, or would not start. */
@@ -20,7 +27,11 @@ export interface Destination {
     guest: GuestSetup,
     failback: Failback | undefined,
     options: { readonly staysOff: boolean; readonly overcommit: boolean },
-  ): Promise<string[]>;
+  ): Promise<{
+    readonly remarks: string[];
+    readonly cards: CardReach[];
+    readonly wiring: Wiring | undefined;
+  }>;
   /** Counts the guest's memory as used. */
   reserve(guest: GuestSetup): void;
 }
@@ -31,6 +42,7 @@ export async function readDestination(
   node: PveNode,
   guests: readonly GuestSetup[],
   records: readonly AdjustmentRecord[],
+  bridgeMap: ReadonlyMap<string, string> = new Map(),
 ): Promise<Destination> {
   const restored = guests.map((one) =>
     withChangedSettings(one, leftOutOn(records, one, node.name)?.changes ?? []),
@@ -39,14 +51,20 @@ export async function readDestination(
     readClusterFacts(cluster.here),
     readNodeFacts(node, [...guests, ...restored]),
   ]);
+  const { network } = clusterFacts;
   return {
     node,
-    failbackOf: (guest) =>
-      findFailback(config, records, guest, node, (changes) => {
+    network,
+    failbackOf(guest) {
+      // The cards get their bridges from the table, which needs no restart.
+      const returning = returningCards(network, records, guest, node.name);
+      const wired = withChangedSettings(guest, wiringOn(network, guest, node.name, returning));
+      return findFailback(config, records, wired, node, (changes) => {
         const options = { purpose: "migration", origin: node.name, overcommit: true } as const;
-        const { obstacles } = assessGuest(clusterFacts, withChangedSettings(guest, changes), facts, options);
+        const { obstacles } = assessGuest(clusterFacts, withChangedSettings(wired, changes), facts, options);
         return new Map(obstacles.map(({ key, why }) => [key, why]));
-      }),
+      });
+    },
     async check(guest, failback, { staysOff, overcommit }) {
       const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }], {
         keepCurrent: false,
@@ -54,8 +72,21 @@ export async function readDestination(
       const files = new Map(facts.files);
       for (const one of copied)
         files.set(one.slice(node.name.length + 1), { kind: "executable", digest: undefined });
-      const options = { purpose: "migration", staysOff, overcommit: overcommit || staysOff } as const;
-      const { obstacles, unknowns, remarks } = assessGuest(clusterFacts, guest, { ...facts, files }, options);
+      const returning = returningCards(network, records, guest, node.name);
+      const ownBridges = [...returning].map(
+        ([key, bridge]) => [bridgeOf(guest.settings.get(key) ?? "") ?? "", bridge] as const,
+      );
+      const { obstacles, cards, unknowns, remarks } = assessGuest(
+        clusterFacts,
+        guest,
+        { ...facts, files },
+        {
+          purpose: "migration",
+          staysOff,
+          overcommit: overcommit || staysOff,
+          bridgeMap: new Map([...ownBridges, ...bridgeMap]),
+        },
+      );
       // A setting that the failback replaces, such as a card on the other site's bridge, is never used on this node.
       const left = obstacles.filter(
         ({ key }) => !failback?.changes.some((one) => one.key === key && isCurrent(one)),
@@ -64,12 +95,29 @@ export async function readDestination(
         throw refusal(
           guest,
           left.map(({ why }) => why).join("; "),
-          [...new Set(left.map(({ fix }) => fix))].join(". "),
+          [...new Set(left.map(adviceFor))].join(". "),
         );
-      return [...unknowns, ...remarks].map((remark) => `!! ${guest.title}: ${remark}.`);
+      const shown = cards.map(
+        (card): CardReach => (returning.has(card.key) ? { ...card, kind: "home" } : card),
+      );
+      return {
+        remarks: [
+          ...formatCards(guest.title, node.name, shown),
+          ...[...unknowns, ...remarks].map((remark) => `!! ${guest.title}: ${remark}.`),
+        ],
+        cards: shown,
+        wiring: findWiring(network, guest, node.name, cards, [...returning.keys()]),
+      };
     },
     reserve(guest) {
       facts = withGuest(facts, guest);
     },
   };
+}
+
+function adviceFor({ fix, mapping }: Obstacle): string {
+  const [own, chosen] = mapping?.split("=") ?? [];
+  return mapping !== undefined && own === chosen
+    ? `${fix}; or, to plug the card into the LAN of that site, add --map-bridge ${mapping}`
+    : fix;
 }

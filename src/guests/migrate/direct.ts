@@ -2,11 +2,11 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { poll } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
 import { readReplica } from "../replication/facts.ts";
+import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration } from "./plan.ts";
@@ -42,7 +42,7 @@ export async function migrateDirectly(
       await untilUnlocked(cluster, leg, onProgress);
     });
     const home = (await guests.hasArrived(guest.id, leg.target.name)) ? leg.target : leg.source;
-    return home === target ? restoreAndStart() : start(cluster, home, guest, failures, onProgress);
+    return home === target ? restoreAndStart() : start(cluster, home, migration, failures, onProgress);
   };
   let outcome: Outcome;
   if (guest.home === target.name) {
@@ -51,9 +51,10 @@ export async function migrateDirectly(
     else await outlastShutdown(cluster, migration, onProgress);
     outcome = await restoreAndStart();
   } else if (way === "live") {
-    outcome = await migrateAndStart(migration, () =>
-      guests.migrateLive(source, guest, target.name, limitMbit),
-    );
+    outcome = await migrateAndStart(migration, async () => {
+      await rewireToLeave(cluster, migration, true);
+      await guests.migrateLive(source, guest, target.name, limitMbit);
+    });
   } else {
     await shutDown(cluster, migration, onProgress);
     outcome = await migrateAndStart(migration, () => migrateOffline(cluster, migration));
@@ -71,11 +72,12 @@ async function startOnTarget(
   failures: unknown[],
   onProgress: (message: string) => void,
 ): Promise<Outcome> {
-  const { guest, target, failback } = migration;
-  const startIt = () => start(cluster, target, guest, failures, onProgress);
+  const { target, failback } = migration;
+  const startIt = () => start(cluster, target, migration, failures, onProgress);
   if (!needsRestart(failback)) return startIt();
   onProgress("restoring its settings");
   try {
+    await settleOn(cluster, migration, target);
     const reverting = await restoreSettings(cluster, migration);
     const outcome = await startIt();
     if (outcome.state !== "off") return outcome;
@@ -88,13 +90,13 @@ async function startOnTarget(
 
 /** The guest's status decides, because `qm start` can time out although the VM starts. Adds to `failures`. */
 async function start(
-  { guests }: Cluster,
+  cluster: Cluster,
   host: PveNode,
-  guest: GuestSetup,
+  migration: Migration,
   failures: unknown[],
   onProgress: (message: string) => void,
 ): Promise<Outcome> {
-  const node = host.name;
+  const [{ guests }, { guest }, node] = [cluster, migration, host.name];
   let failure: unknown = new Error(`${guest.title} stopped right after its start on ${node}`);
   const readState = async () => {
     // The link between two sites may be down for a moment.
@@ -107,6 +109,8 @@ async function start(
     return runs === undefined ? "unknown" : runs ? "running" : "off";
   };
   let state: Outcome["state"] = await readState();
+  if (state !== "unknown")
+    await settleOn(cluster, migration, host).catch((error: unknown) => failures.push(error));
   if (state === "off") {
     onProgress(`starting it on ${node}`);
     await guests.start(host, guest).catch((error: unknown) => {
@@ -134,6 +138,7 @@ async function untilUnlocked(
 /** Migrates a guest that is off. */
 export async function migrateOffline(cluster: Cluster, migration: Migration): Promise<void> {
   const { guest, source, target } = migration;
+  await rewireToLeave(cluster, migration, false);
   if (isLinkedClone(guest)) await migrateLinkedClone(cluster, migration);
   else await cluster.guests.migrate(source, guest, target.name);
   await target.change({ what: "sync", undo: "nothing" }, syncDisk);

@@ -11,6 +11,9 @@
  *    start (failback.ts). HA would start it too early for that, so HA ignores such a guest from step 3 until now.
  * 5. The record is deleted, but only when the guest has been seen running.
  *
+ * With `tailmox network`, the target prepares the guest's gateway before step 2, and its cards change their bridges
+ * around step 3 (cards.ts). HA ignores such a guest during a restart too, because it would start it on the wrong bridge.
+ *
  * A run that finds a record therefore knows that the guest must run, even if it is off or on the target already, and
  * finishes what a failed or killed run began. A guest that was off and has no record is migrated, and stays off.
  */
@@ -23,6 +26,7 @@ import { poll } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { isCloudInit, volumesOf } from "../../pve/guests/config.ts";
+import { NOT_ENABLED } from "../../pve/guests/reach.ts";
 import { datasetOf, isShared, storageOf, volumeName } from "../../pve/guests/storage.ts";
 import { isSameReplica } from "../../pve/replication/jobs.ts";
 import { planSnippets } from "../../pve/replication/snippets.ts";
@@ -32,8 +36,10 @@ import { restoreHa, takeFromHa } from "../failover/frozen.ts";
 import { freeVolume } from "../failover/old-disks.ts";
 import { holdOrigins } from "../failover/pins.ts";
 import { readFailovers } from "../failover/records.ts";
+import { confirmRoutes } from "../network/confirm.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
+import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
 import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
 import { endFailback, formatFailback, hasVolume, needsRestart, restoreSettings } from "./failback.ts";
 import { isLinkedClone } from "./live.ts";
@@ -43,12 +49,15 @@ import { migrateThroughHa } from "./through-ha.ts";
 /** A longer initial sync is only started, so that no guest restarts at an unexpected time days later. */
 const LONGEST_WAIT_MS = 15 * 60_000;
 
-/** `later` are the migrations of which this plan only starts the initial sync. */
+/**
+ * `later` are the migrations of which this plan only starts the initial sync. Once the plan has been applied, `unrouted`
+ * has the addresses whose route was not confirmed.
+ */
 export async function planMigrations(
   cluster: Cluster,
   migrations: readonly Migration[],
   request: MigrationRequest,
-): Promise<Plan & { readonly later: readonly Migration[] }> {
+): Promise<Plan & { readonly later: readonly Migration[]; readonly unrouted: readonly string[] }> {
   const all = migrations.flatMap(({ initialSyncs = [] }) => initialSyncs);
   const planned = all.filter(
     (one, index) => all.findIndex(({ sync }) => isSameReplica(sync, one.sync)) === index,
@@ -61,12 +70,25 @@ export async function planMigrations(
   const moving = now.filter(({ guest }) => guest.home !== request.target);
   const targets = moving.map(({ guest }) => ({ guest, target: request.target }));
   const snippets = await planSnippets(cluster, await cluster.config(), targets, { keepCurrent: false });
+  const offsite = now.filter(
+    ({ way, cards }) => way !== "off" && cards?.some(({ kind }) => kind === "offsite"),
+  );
+  const unrouted: string[] = [];
   return {
     title: `Plan: migrate to ${request.target}`,
     steps: [
       ...syncs.steps,
       ...snippets.steps,
       ...now.map((migration) => migrationStep(cluster, migration, request)),
+      ...(offsite.length > 0
+        ? [
+            confirmRoutes(
+              cluster,
+              offsite.map(({ guest }) => guest.id),
+              unrouted,
+            ),
+          ]
+        : []),
     ],
     losses: [
       ...later.map(
@@ -77,18 +99,24 @@ export async function planMigrations(
       ...now.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
       ...now
         .filter(isTakenFromHa)
-        .map(({ guest }) => `HA ignores ${guest.title} until it runs again with its original settings.`),
+        .map(
+          ({ guest, failback }) =>
+            `HA ignores ${guest.title} until it runs again${needsRestart(failback) ? " with its original settings" : ""}.`,
+        ),
       ...now
         .filter(mayBeForcedOff)
         .map(({ guest }) => `HA powers ${guest.title} off if its shutdown takes longer than 60 s.`),
       ...(now.some(({ initialSyncs }) => initialSyncs)
         ? ["The old disks become replicas, which replication keeps up to date."]
         : []),
-      ...(now.every(({ failback }) => failback) && later.length === 0
-        ? []
-        : ["Guests keep their network settings, which may not work at another site."]),
+      ...(migrations.some(
+        ({ failback, cards }) => !failback && cards?.some(({ kind }) => kind === "disabled"),
+      )
+        ? [NOT_ENABLED]
+        : []),
     ],
     later,
+    unrouted,
   };
 }
 
@@ -99,57 +127,77 @@ function mayBeForcedOff(migration: Migration): boolean {
   return isRelocated && guest.tool === "qm" && guest.home !== target.name;
 }
 
-function isTakenFromHa({ guest, way, failback }: Migration): boolean {
-  return guest.ha !== undefined && way === "restart" && needsRestart(failback);
+function isTakenFromHa({ guest, target, way, failback, wiring }: Migration): boolean {
+  const isRewired = wiring !== undefined && guest.home !== target.name;
+  return guest.ha !== undefined && way === "restart" && (needsRestart(failback) || isRewired);
 }
 
 function migrationStep(cluster: Cluster, migration: Migration, { limitMbit }: MigrationRequest): Step {
-  const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
+  const { guest } = migration;
   return {
     name: `guest ${guest.id}`,
     title: `${guest.title} on ${guest.home}: ${migration.summary}`,
     usually: "usually 1 min",
-    do: async (_, onProgress) => {
-      for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
-      const isOnTarget = guest.home === target.name;
-      if (!isOnTarget) {
-        await holdOrigins(target, await readFailovers(cluster.here), guest.id);
-        await removeOldCloudInit(cluster, migration);
-      }
-      if (way === "off") {
-        if (!isOnTarget) await migrateStopped(cluster, migration, onProgress);
-        await restoreSettings(cluster, migration);
-        await endFailback(cluster, migration);
-        return isOnTarget
-          ? formatFailback(failback)
-            ? "its settings are restored"
-            : "nothing to restore"
-          : `migrated to ${target.name}`;
-      }
-      // For a guest that is off already, a separate sync would only prolong the downtime.
-      if (!isOnTarget && (!unfinished || (await cluster.guests.isRunning(source, guest)))) {
-        onProgress("sending the latest changes");
-        await catchUp(cluster, migration);
-      }
-      assertNotStopped();
-      const haState = isTakenFromHa(migration) ? guest.ha : unfinished?.haState;
-      if (!isOnTarget || needsRestart(failback)) {
-        const record = { from: source.name, to: target.name, way, startedMs: clock.now(), haState };
-        await writeMigrationRecord(cluster.here, guest.id, { schemaVersion: 1, ...record });
-      }
-      const beganMs = clock.monotonic();
-      const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
-      const tookMs = clock.monotonic() - beganMs;
-      if (outcome.state === "running" && outcome.node === target.name) {
-        if (!needsRestart(failback)) await restoreSettings(cluster, migration);
-        await endFailback(cluster, migration);
-      }
-      if (outcome.state === "running") await removeMigrationRecord(cluster.here, guest.id);
-      if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
-        throw notMigrated(migration, outcome);
-      return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
-    },
+    do: (_, onProgress) =>
+      migrateGuest(cluster, migration, limitMbit, onProgress).catch(async (error: unknown) => {
+        // The first error says what matters. If this fails too, the network service does it later.
+        await settleAnywhere(cluster, migration).catch(() => undefined);
+        throw error;
+      }),
   };
+}
+
+async function migrateGuest(
+  cluster: Cluster,
+  migration: Migration,
+  limitMbit: number | undefined,
+  onProgress: (message: string) => void,
+): Promise<string> {
+  const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
+  for (const one of initialSyncs ?? []) await untilSynced(one, onProgress);
+  const isOnTarget = guest.home === target.name;
+  const repaired =
+    migration.wiring && !failback ? "its cards are on the right bridges" : "nothing to restore";
+  if (!isOnTarget) {
+    await holdOrigins(target, await readFailovers(cluster.here), guest.id);
+    await removeOldCloudInit(cluster, migration);
+  }
+  if (way === "off") {
+    await prepareCards(cluster, migration, onProgress);
+    if (!isOnTarget) await migrateStopped(cluster, migration, onProgress);
+    await arrive(cluster, migration, true);
+    if (!isOnTarget) return `migrated to ${target.name}`;
+    return formatFailback(failback) ? "its settings are restored" : repaired;
+  }
+  // For a guest that is off already, a separate sync would only prolong the downtime.
+  if (!isOnTarget && (!unfinished || (await cluster.guests.isRunning(source, guest)))) {
+    onProgress("sending the latest changes");
+    await catchUp(cluster, migration);
+  }
+  await prepareCards(cluster, migration, onProgress);
+  assertNotStopped();
+  const haState = isTakenFromHa(migration) ? guest.ha : unfinished?.haState;
+  if (!isOnTarget || needsRestart(failback)) {
+    const record = { from: source.name, to: target.name, way, startedMs: clock.now(), haState };
+    await writeMigrationRecord(cluster.here, guest.id, { schemaVersion: 1, ...record });
+  }
+  const beganMs = clock.monotonic();
+  const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
+  const tookMs = clock.monotonic() - beganMs;
+  if (outcome.state === "running" && outcome.node === target.name)
+    await arrive(cluster, migration, !needsRestart(failback));
+  if (outcome.state === "running") await removeMigrationRecord(cluster.here, guest.id);
+  if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
+    throw notMigrated(migration, outcome);
+  return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
+}
+
+/** Ends the records of a guest that is on the target. Its cards come first, because the failback expects their bridges. */
+async function arrive(cluster: Cluster, migration: Migration, mustRestore: boolean): Promise<void> {
+  await settleOn(cluster, migration, migration.target);
+  if (mustRestore) await restoreSettings(cluster, migration);
+  await forgetReturned(cluster, migration);
+  await endFailback(cluster, migration);
 }
 
 /** `haState` is the state in which the guest is given back to HA afterwards, whatever has happened. */

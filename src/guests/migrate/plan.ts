@@ -2,9 +2,11 @@ import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import type { Left } from "../../pve/guests/assess.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { leftOutOn } from "../../pve/guests/left-out.ts";
+import type { CardReach } from "../../pve/guests/reach.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
 import { readAdjustments } from "../../pve/state/adjustments.ts";
 import { readUplinks } from "../../pve/state/bandwidth.ts";
@@ -18,6 +20,7 @@ import { readDestination } from "./assess.ts";
 import type { Failback } from "./failback.ts";
 import { formatFailback, needsRestart } from "./failback.ts";
 import { copyCommand, mustBeCopied, readMachine, whyNotLive } from "./live.ts";
+import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import { assertHasOrigins, assertHasUnusedDisks, assertMayMigrate, refusal } from "./refusals.ts";
 
 export interface MigrationRequest {
@@ -30,6 +33,8 @@ export interface MigrationRequest {
   readonly overcommit: boolean;
   /** Restore what failovers have changed, if the target is a node from which the guest failed over. */
   readonly restore?: boolean;
+  /** The bridge of the target into which to plug a card that would otherwise be isolated, by the card's own. */
+  readonly bridgeMap?: ReadonlyMap<string, string>;
 }
 
 export interface Migration {
@@ -48,6 +53,9 @@ export interface Migration {
   readonly failback?: Failback | undefined;
   /** What else the plan has to say about the guest. */
   readonly remarks?: readonly string[];
+  /** What becomes of its network cards. It is undefined if the guest is on the target already. */
+  readonly cards?: readonly CardReach[];
+  readonly wiring?: Wiring | undefined;
 }
 
 /**
@@ -69,15 +77,18 @@ export async function findMigrations(
     named.map(({ id }) => id),
   );
   const adjustments = request.restore ? await readAdjustments(cluster.here) : [];
+  const { network } = await readClusterFacts(cluster.here);
+  const isUnfinished = (guest: GuestSetup) =>
+    leftOutOn(adjustments, guest, guest.home) || (request.restore && needsRepair(network, guest));
   const wanted = named
     .filter((guest) => {
       const origin = guest.home === request.target ? records.get(guest.id)?.from : guest.home;
-      return origin === undefined ? leftOutOn(adjustments, guest, guest.home) : origin === (from ?? origin);
+      return origin === undefined ? isUnfinished(guest) : origin === (from ?? origin);
     })
     .filter((guest) => guests !== "all" || !isSet(guest, "template"))
     .sort(byBootOrder);
   const target = await cluster.node(request.target);
-  const destination = await readDestination(cluster, config, target, wanted, adjustments);
+  const destination = await readDestination(cluster, config, target, wanted, adjustments, request.bridgeMap);
   const migrations: Migration[] = [];
   const left: Left[] = [];
   for (const guest of wanted) {
@@ -120,7 +131,10 @@ async function findRestoration(
     cluster.guests.isRunning(node, guest),
   ]);
   const mustRestart = runs && needsRestart(failback);
-  if (isUnnamed && (mustRestart || !formatFailback(failback))) return undefined;
+  const repair = needsRepair(destination.network, guest)
+    ? "plug its cards into the right bridges"
+    : undefined;
+  if (isUnnamed && (mustRestart || !(formatFailback(failback) ?? repair))) return undefined;
   const lock = guest.settings.get("lock");
   if (lock !== undefined)
     throw refusal(
@@ -128,12 +142,15 @@ async function findRestoration(
       `it is locked (${lock})`,
       "wait for the task that holds the lock, or resume the guest if it is hibernated",
     );
-  const restore = formatFailback(failback) ?? "end its failover; there is no setting to restore";
+  const restore =
+    [formatFailback(failback) ?? [], repair ?? []].flat().join(" and ") ||
+    "end its failover; there is no setting to restore";
   const summary = mustRestart
     ? `shut it down, ${restore}, and start it again. Downtime: its shutdown and boot`
     : restore;
   const way = mustRestart ? "restart" : runs ? "live" : "off";
-  return { guest, source: node, target: node, way, summary, initialSyncs: undefined, failback };
+  const wiring = findWiring(destination.network, guest, node.name, []);
+  return { guest, source: node, target: node, way, summary, initialSyncs: undefined, failback, wiring };
 }
 
 /** Time has passed since the guest left its old node, so the way back must pass the same checks as any migration. */
@@ -161,7 +178,12 @@ async function findRestart(
       ? ""
       : `${needsRestart(failback) ? "shut it down if it runs, " : ""}${restore}, then `;
   const summary = `${first}start it if it is stopped, because it was running before an unfinished migration${back}`;
-  return { guest, source, target, way: "restart", summary, initialSyncs: undefined, unfinished, failback };
+  // The way back concerns the table even if the cards are right where the guest is now.
+  const wiring =
+    findWiring(destination.network, guest, target.name, []) ??
+    findWiring(destination.network, guest, source.name, []);
+  const migration = { guest, source, target, summary, initialSyncs: undefined, unfinished, failback, wiring };
+  return { ...migration, way: "restart" };
 }
 
 async function findMigration(
@@ -185,7 +207,7 @@ async function findMigration(
   const failback = await destination.failbackOf(guest);
   // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
   const assessed = unfinished ? { ...guest, ha: undefined } : guest;
-  const remarks = await destination.check(assessed, failback, { staysOff, overcommit });
+  const checked = await destination.check(assessed, failback, { staysOff, overcommit });
   if (failback && mustBeCopied(guest))
     throw refusal(
       guest,
@@ -226,7 +248,7 @@ async function findMigration(
   }, 0);
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
-  const migration = { guest, source, target, initialSyncs: found?.planned, unfinished, failback, remarks };
+  const migration = { guest, source, target, initialSyncs: found?.planned, unfinished, failback, ...checked };
   const restore = formatFailback(failback);
   const also = restore === undefined ? "" : ` and ${restore}`;
   if (staysOff) return { ...migration, way: "off", summary: `${first}migrate it${also}; it stays stopped` };
@@ -238,8 +260,14 @@ async function findMigration(
     };
   const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
   const restoring = needsRestart(failback) ? "that cannot be done while it runs" : undefined;
+  const recabling =
+    checked.wiring && hasPendingLan(destination.network, guest)
+      ? "a network card has a pending change"
+      : undefined;
   const notLive =
-    restoring ?? (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, mbit, from, to)));
+    restoring ??
+    recabling ??
+    (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, mbit, from, to)));
   if (notLive === undefined)
     return {
       ...migration,

@@ -2,6 +2,7 @@ import { clock } from "../../host/clock.ts";
 import { poll } from "../../host/run.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { MIGRATION_MS } from "../../pve/guests/guests.ts";
+import { rewireToLeave, settleAnywhere } from "./cards.ts";
 import type { Outcome } from "./direct.ts";
 import type { Migration } from "./plan.ts";
 
@@ -27,13 +28,16 @@ export async function migrateThroughHa(
       await attempt(ha.move(guest, on, "relocate"));
       await settle(cluster, migration, ({ node, state }) => node === on && state === "disabled");
     }
+    await attempt(settleAnywhere(cluster, migration));
     await attempt(ha.setState(guest, "started"));
     return settle(cluster, migration, ({ runs, state }) => runs || state === "error");
   };
 
   onProgress(`waiting for HA to migrate it to ${target.name}`);
-  if (guest.home !== target.name)
+  if (guest.home !== target.name) {
+    await rewireToLeave(cluster, migration, way === "live");
     await attempt(ha.move(guest, target.name, way === "live" ? "migrate" : "relocate"));
+  }
   const isRefused = failures.length > 0;
   let seen = await settle(
     cluster,

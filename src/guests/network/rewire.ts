@@ -17,7 +17,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { parseGuestConfig, propertiesOf } from "../../pve/guests/config.ts";
 import { configPath, type GuestId, readSetup } from "../../pve/guests/guest.ts";
-import type { CardReach } from "../../pve/guests/reach.ts";
+import { type CardReach, whyUnreachable } from "../../pve/guests/reach.ts";
 import {
   bridgeOf,
   isIsolated,
@@ -38,21 +38,29 @@ import {
   readNetwork,
 } from "../../pve/state/network.ts";
 
-/** A guest on its way from `guest.home` to `node`, with what the assessment has said about its cards there. */
+/** The bridges that cards get instead of those that follow from the table, by the card's key. */
+export type Mapped = ReadonlyMap<string, string>;
+
+/** A guest on its way from `guest.home` to `node`. */
 export interface Move {
-  readonly guest: GuestId & WiredGuest;
+  readonly guest: WiredGuest;
   readonly node: string;
-  readonly cards: readonly CardReach[];
+  readonly mapped: Mapped;
 }
 
-/** The bridges that the user has chosen, by the card's key. */
-function mappedBridges(cards: readonly CardReach[]): Map<string, string> {
+export function mappedBridges(cards: readonly CardReach[]): Mapped {
   return new Map(cards.flatMap(({ key, kind, bridge }) => (kind === "mapped" ? [[key, bridge]] : [])));
 }
 
+/** Whether a move to `node` concerns the table. One within a LAN does not, unless the bridge has another name there. */
+export function leavesItsBridge(table: NetworkTable, guest: WiredGuest, node: string): boolean {
+  const isOffsite = ({ lan, entry }: KnownCard) => !isOnLan(lan, node) || entry?.offsite || entry?.mappedOn;
+  return knownCards(table, guest).some(isOffsite) || wiringOn(table, guest, node).length > 0;
+}
+
 /** The changes that a move makes in the present text of the guest's configuration. */
-export function changesOf(table: NetworkTable | undefined, { guest, node, cards }: Move, text: string) {
-  return wiringOn(table, { ...guest, ...parseGuestConfig(text) }, node, mappedBridges(cards));
+export function changesOf(table: NetworkTable | undefined, { guest, node, mapped }: Move, text: string) {
+  return wiringOn(table, { ...guest, ...parseGuestConfig(text) }, node, mapped);
 }
 
 /** Records the moves in one change, and returns the table. Throws E_PVE_WRITE or E_STATE_FILE. */
@@ -63,26 +71,26 @@ export async function recordMoves(
   const movingMs = clock.now();
   const ids = moves.map(({ guest }) => guest.id).join(", ");
   await editTable(cluster, `record that the network cards of ${ids} move`, (table) =>
-    moves.reduce((next, { guest, node, cards }) => {
-      const mapped = mappedBridges(cards);
-      const moving = knownCards(table, guest).filter((card) => cards.some(({ key }) => key === card.key));
-      return withEntries(next, guest.id, moving, (card, entry) => {
-        const isStaying = isOnLan(card.lan, node) && valueOn(card, node) === card.value;
-        if (isStaying) return card.entry;
-        const offsite = { original: originalOf(card), movingMs };
-        const mappedOn = [...new Set([...(entry.mappedOn ?? []), node])];
-        return { ...entry, offsite, ...(mapped.has(card.key) && { mappedOn }) };
-      });
-    }, table),
+    moves.reduce(
+      (next, { guest, node, mapped }) =>
+        withEntries(next, guest.id, knownCards(table, guest), (card, entry) => {
+          if (isOnLan(card.lan, node) && valueOn(card, node) === card.value) return card.entry && entry;
+          const offsite = { original: originalOf(card), movingMs };
+          const mappedOn = [...new Set([...(entry.mappedOn ?? []), node])];
+          return { ...entry, offsite, ...(mapped.has(card.key) && { mappedOn }) };
+        }),
+      table,
+    ),
   );
   return readNetwork(cluster.here);
 }
 
 /** The table's entries of the cards that need a gateway on the target. */
-export function offsiteEntries(table: NetworkTable | undefined, { guest, cards }: Move): Card[] {
-  const keys = cards.filter(({ kind }) => kind === "offsite").map(({ key }) => key);
-  return (table ? knownCards(table, guest) : []).flatMap(({ key, entry }) =>
-    entry && keys.includes(key) ? entry : [],
+export function offsiteEntries(table: NetworkTable | undefined, { guest, node, mapped }: Move): Card[] {
+  return (table ? knownCards(table, guest) : []).flatMap(({ key, lan, entry }) =>
+    entry?.offsite && !isOnLan(lan, node) && !mapped.has(key) && !whyUnreachable(guest.id, key, entry)
+      ? entry
+      : [],
   );
 }
 
@@ -99,23 +107,29 @@ export function rewire(
  * Makes the guest's configuration and the table fit `owner`, which has the guest now, and so completes or reverts a move.
  * It does nothing while the feature is not enabled. Throws E_PVE_WRITE or E_STATE_FILE.
  */
-export async function settleCards(cluster: Cluster, owner: Host, guest: GuestId): Promise<void> {
+export async function settleCards(
+  cluster: Cluster,
+  owner: Host,
+  guest: GuestId,
+  chosen: Mapped = new Map(),
+): Promise<void> {
   const table = await readNetwork(cluster.here);
   const text = table && (await readPveFile(owner, configPath(guest, owner.name)));
   if (!table || text === undefined) return;
   const wired = (current: string) => ({ id: guest.id, home: owner.name, ...parseGuestConfig(current) });
   const cards = knownCards(table, wired(text));
-  const isMapped = (card: KnownCard) => isMappedOn(card, owner.name);
-  const isOffsite = (card: KnownCard) => !isOnLan(card.lan, owner.name) && !isMapped(card);
-  const settled = (card: KnownCard, { offsite: _offsite, mappedOn: _mappedOn, ...entry }: Card) => {
+  const kept = cards.filter((card) => isMappedOn(card, owner.name));
+  const mapped = new Map([...kept.map(({ key, value }) => [key, bridgeOf(value) ?? ""] as const), ...chosen]);
+  const isOffsite = (card: KnownCard) => !isOnLan(card.lan, owner.name) && !mapped.has(card.key);
+  const settled = (card: KnownCard, { offsite: _offsite, mappedOn, ...entry }: Card) => {
     if (isOffsite(card)) return { ...entry, offsite: { original: originalOf(card) } };
-    return card.entry && (isMapped(card) ? { ...entry, mappedOn: [owner.name] } : entry);
+    const isMapped = mapped.has(card.key) && mappedOn?.includes(owner.name);
+    return card.entry && (isMapped ? { ...entry, mappedOn: [owner.name] } : entry);
   };
   const what = `record where the network cards of guest ${guest.id} are`;
   // The original setting is on record before the file loses it, and until the file has it again.
   const unrecorded = cards.filter((card) => isOffsite(card) && !card.entry?.offsite);
   await editTable(cluster, what, (current) => withEntries(current, guest.id, unrecorded, settled));
-  const mapped = new Map(cards.filter(isMapped).map(({ key, value }) => [key, bridgeOf(value) ?? ""]));
   await rewire(owner, guest, (current) => wiringOn(table, wired(current), owner.name, mapped));
   await editTable(cluster, what, (current) => {
     const next = withEntries(current, guest.id, knownCards(current, wired(text)), settled);
@@ -123,6 +137,14 @@ export async function settleCards(cluster: Cluster, owner: Host, guest: GuestId)
     const isGone = (entry: Card) => entry.guest === guest.id && !cards.some(({ mac }) => mac === entry.mac);
     return { ...next, cards: next.cards.map((one) => (isGone(one) ? { ...one, offsite: undefined } : one)) };
   });
+}
+
+/** Deletes the table's entries of these cards. Throws E_PVE_WRITE or E_STATE_FILE. */
+export function forgetCards(cluster: Cluster, id: string, keys: readonly string[]): Promise<void> {
+  return editTable(cluster, `forget the addresses of guest ${id}`, (table) => ({
+    ...table,
+    cards: table.cards.filter(({ guest, key }) => guest !== id || !keys.includes(key)),
+  }));
 }
 
 function isMappedOn({ entry, value }: KnownCard, node: string): boolean {
@@ -142,14 +164,22 @@ export async function repairCards(cluster: Cluster, id: string): Promise<boolean
   const isBusy = /^(?:migrate|rollback|snapshot|create)$/.test(guest.settings.get("lock") ?? "");
   if (isBusy || haState === "migrate" || haState === "relocate") return false;
   const owner = await cluster.node(guest.home);
-  const isRunning = (await listRunning(owner)).includes(id);
-  const plugs = knownCards(table, { ...guest, sections: new Map() }).flatMap((card) => {
+  const wrong = knownCards(table, { ...guest, sections: new Map() }).flatMap((card) => {
     const wanted = valueOn(card, owner.name);
     // A guest cannot have started at home with the setting for its target, so such a card has not left its port.
     const hasStayed = card.entry?.offsite?.movingMs !== undefined && !isIsolated(wanted);
     const isRight = hasStayed || isMappedOn(card, owner.name) || bridgeOf(wanted) === bridgeOf(card.value);
-    return isRunning && !isRight ? { key: card.key, wanted } : [];
+    return isRight ? [] : { key: card.key, wanted };
   });
+  const present = await owner.list("/sys/class/net");
+  const absent = wrong.map(({ wanted }) => bridgeOf(wanted) ?? "").find((name) => !present.includes(name));
+  if (absent !== undefined) {
+    throw new UserError("E_NETWORK", `${guest.title} needs the bridge ${absent}, which ${owner.name} lacks`, {
+      likely: `the network service is not running on ${owner.name}, or the node's bridges have changed`,
+      fix: "tailmox network enable",
+    });
+  }
+  const plugs = (await listRunning(owner)).includes(id) ? wrong : [];
   const tagged = plugs.filter(({ wanted }) => propertiesOf(wanted).has("tag"));
   // This comes first, because afterwards nothing would tell a second run that the card is still on the wrong bridge.
   for (const plug of plugs) if (!tagged.includes(plug)) await replug(owner, guest, plug.key, plug.wanted);

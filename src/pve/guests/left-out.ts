@@ -4,6 +4,7 @@ import type { ClusterConfig } from "../nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../state/adjustments.ts";
 import { volumesOf } from "./config.ts";
 import { type GuestSetup, readSetup } from "./guest.ts";
+import { isIsolated } from "./wiring.ts";
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "home" | "settings" | "sections">;
 type Adjustment = AdjustmentRecord["adjustments"][number];
@@ -205,7 +206,14 @@ function isSameSlot(one: SettingChange, other: SettingChange): boolean {
   return one.key === other.key && one.section === other.section;
 }
 
-/** Proxmox may write the options of a setting in another order. */
+/** Proxmox may write the options of a setting in another order. An isolated bridge stands for the card's own. */
 function isSameValue(one: string | undefined, other: string | undefined): boolean {
-  return one?.split(",").sort().join() === other?.split(",").sort().join();
+  const isOffsite = isIsolated(one) || isIsolated(other);
+  const partsOf = (value: string | undefined) =>
+    value
+      ?.split(",")
+      .filter((part) => !(isOffsite && /^(?:bridge|tag)=/.test(part)))
+      .sort()
+      .join();
+  return partsOf(one) === partsOf(other);
 }

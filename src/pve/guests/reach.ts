@@ -25,6 +25,18 @@ export interface CardReach {
   readonly fix?: string;
 }
 
+/** A card as --json shows it. */
+export interface CardReport extends Pick<CardReach, "kind" | "bridge"> {
+  readonly card: string;
+  readonly address: string | null;
+  readonly why: string | null;
+  readonly fix: string | null;
+}
+
+export function cardReport({ key, kind, bridge, address, why, fix }: CardReach): CardReport {
+  return { card: key, kind, bridge, address: address ?? null, why: why ?? null, fix: fix ?? null };
+}
+
 /** From the worst to the best. */
 const KINDS: readonly ReachKind[] = ["unreachable", "mapped", "disabled", "offsite", "home", "unmanaged"];
 

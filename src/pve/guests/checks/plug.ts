@@ -1,10 +1,19 @@
 /** Chooses the bridge of a network card on a node, so that it never ends up on another site's LAN unasked. */
 
+import { isRecoveredByHa } from "../../ha/rules.ts";
 import { isOnLan, isolatedBridge, type NetworkTable } from "../../state/network.ts";
 import { NETWORK_UNIT } from "../../state/network-status.ts";
 import { propertiesOf } from "../config.ts";
 import { type CardReach, type ReachKind, routedBy, whyUnreachable } from "../reach.ts";
-import { bridgeOf, findCard, type KnownCard, mappedValue, originalOf, valueOn } from "../wiring.ts";
+import {
+  bridgeOf,
+  findCard,
+  isIsolated,
+  type KnownCard,
+  mappedValue,
+  originalOf,
+  valueOn,
+} from "../wiring.ts";
 import type { Context } from "./context.ts";
 
 interface Refusal {
@@ -26,7 +35,7 @@ export function choosePlug(context: Context, key: string, value: string, own: st
     value: plugged,
   });
   if (options.purpose === "restart") return plug("unmanaged", value);
-  const card = table && findCard(table, { id: guest.id, home: guest.home }, key, value);
+  const card = table && findCard(table, { id: guest.id, home: context.origin }, key, value);
   if (card && isOnLan(card.lan, node.name))
     return plug("home", valueOn(card, node.name), { address: card.entry?.address });
 
@@ -54,6 +63,12 @@ export function choosePlug(context: Context, key: string, value: string, own: st
     context.remarks.add(
       `it is a DHCP server, and the devices in ${lan.subnet} get no addresses from it while it is offsite`,
     );
+  if (entry?.hasMoreAddresses)
+    context.remarks.add(`${key} has several addresses, and keeps only ${entry.address} while it is offsite`);
+  if (!context.isPlanned && !isIsolated(value) && isRecoveredByHa(cluster.ha, guest.id))
+    context.remarks.add(
+      `HA alone would plug ${key} into the LAN of another site. It keeps its address once you run: tailmox failover ${guest.home}`,
+    );
   const problem = whyUnreachable(guest.id, key, entry);
   return plug(problem ? "unreachable" : "offsite", valueOn(card, node.name), {
     address: entry?.address,
@@ -68,12 +83,12 @@ function whyNotIsolated({ node, guest }: Context, table: NetworkTable, card: Kno
   if (routed)
     return {
       why: `it is the router of ${routed.subnet}, and ${name} is not on that LAN`,
-      fix: `keep guest ${guest.id} on the nodes of its own site`,
+      fix: `keep it on ${guest.home}, or on another node of that LAN`,
     };
   if (propertiesOf(value).has("trunks"))
     return {
       why: `${key} has VLAN trunks, which cannot follow it to the site of ${name}`,
-      fix: "give the guest one network card for each VLAN",
+      fix: `on ${guest.home}: give the guest one network card for each VLAN`,
     };
   if (!Object.hasOwn(table.nodes, name)) return notIncluded(name);
   const fix = `on ${name}: systemctl restart ${NETWORK_UNIT}`;
@@ -95,7 +110,7 @@ function whyNotKept(context: Context, table: NetworkTable, key: string, own: str
   if (excluded !== undefined) return notIncluded(excluded);
   return {
     why: `the LAN of ${key} is not known, and ${own} on ${node.name} may lead to another one`,
-    fix: `record that LAN while ${guest.home} is online: tailmox network enable`,
+    fix: `on ${guest.home}: tailmox network enable, which records that LAN or says why it cannot`,
   };
 }
 

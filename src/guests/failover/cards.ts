@@ -1,0 +1,99 @@
+/** What a failover does about the guests' network cards (../network/rewire.ts). None of it may keep a guest from starting. */
+
+import { reasonOf } from "../../errors.ts";
+import { formatGuests } from "../../format.ts";
+import type { Host } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
+import { type GuestId, readSetup } from "../../pve/guests/guest.ts";
+import { misplacedCards } from "../../pve/guests/wiring.ts";
+import { confirmRoutes } from "../network/confirm.ts";
+import { offsiteEntries, recordMoves, repairCards, settleCards } from "../network/rewire.ts";
+import { untilPrepared } from "../network/wait.ts";
+import type { Candidates } from "./find.ts";
+import type { Planned } from "./place.ts";
+
+/** It precedes the reassignment, which changes the bridges. */
+export function prepareNetwork(cluster: Cluster, placed: readonly Planned[]): Step[] {
+  const moves = placed.flatMap(({ move }) => move ?? []);
+  if (moves.length === 0) return [];
+  const step: Step = {
+    name: "network",
+    title: `prepare the network of ${formatGuests(moves.map(({ guest }) => guest.id))}`,
+    usually: "usually 3 s",
+    do: async () => {
+      const table = await recordMoves(cluster, moves);
+      // A guest also starts on a bridge whose gateway is late, and is reachable as soon as that appears.
+      const waits = [...Map.groupBy(moves, ({ node }) => node)].map(([name, own]) =>
+        cluster
+          .node(name)
+          .then((node) =>
+            untilPrepared(
+              node,
+              own.flatMap((move) => offsiteEntries(table, move)),
+            ),
+          )
+          .then(
+            () => [],
+            (error: unknown) => [reasonOf(error)],
+          ),
+      );
+      const late = (await Promise.all(waits)).flat();
+      return late.length === 0 ? "prepared" : `NOT prepared, but the guests start anyway: ${late.join("; ")}`;
+    },
+  };
+  return [step];
+}
+
+/**
+ * For a guest that has not changed its bridges on its way to `node`, because HA or an interrupted run has moved it. With
+ * a damaged table it does nothing, because the plan then has only guests whose cards need no table.
+ */
+export async function settleBeforeStart(cluster: Cluster, node: Host, guest: GuestId): Promise<void> {
+  if ((await readClusterFacts(cluster.here)).network) await settleCards(cluster, node, guest);
+}
+
+/** The steps that follow all starts. They only warn. `unrouted` gets the addresses whose route is not confirmed. */
+export async function closingSteps(
+  cluster: Cluster,
+  node: string,
+  { placed, byHa, earlier }: Candidates,
+  unrouted: string[],
+): Promise<Step[]> {
+  const { network } = await readClusterFacts(cluster.here);
+  if (!network) return [];
+  const exposed = byHa
+    .map(({ guest }) => guest)
+    .filter((guest) => guest.home !== node && misplacedCards(network, guest).length > 0);
+  const resumed = earlier.filter(({ guest }) =>
+    network.cards.some((one) => one.guest === guest && one.offsite),
+  );
+  const moved = [
+    ...new Set([...placed.flatMap(({ move }) => move?.guest.id ?? []), ...resumed.map(({ guest }) => guest)]),
+  ];
+  const repairs = exposed.map(
+    ({ id, title }): Step => ({
+      name: `cards of ${id}`,
+      title: `plug the cards of ${title}, which HA has moved, into the right bridges`,
+      usually: "usually 2 s",
+      optional: `cards of ${id}`,
+      do: async () =>
+        (await repairCards(cluster, id))
+          ? "plugged in"
+          : "NOT changed, because the guest is busy. Later, run: tailmox doctor --fix",
+    }),
+  );
+  const ids = [...moved, ...exposed.map(({ id }) => id)];
+  if (ids.length === 0) return [];
+  const confirm = confirmRoutes(cluster, ids, unrouted);
+  const settleAndConfirm: Step["do"] = async (here, onProgress) => {
+    const config = await cluster.config();
+    for (const id of moved.filter((one) => config.homes.has(one))) {
+      const guest = await readSetup(config, id);
+      if (guest.home !== node) await settleCards(cluster, await cluster.node(guest.home), guest);
+    }
+    return confirm.do(here, onProgress);
+  };
+  return [...repairs, { ...confirm, do: settleAndConfirm }];
+}

@@ -1,0 +1,43 @@
+import { UserError } from "../../errors.ts";
+import type { Step } from "../../host/step.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { whyUnreachable } from "../../pve/guests/reach.ts";
+import { listRunning } from "../../pve/membership.ts";
+import { readNetwork } from "../../pve/state/network.ts";
+import { untilRouted } from "./wait.ts";
+
+/**
+ * The last step of a failover or a migration, so that it delays no guest. It only warns, because the guests run either
+ * way. It adds the addresses whose route it has not seen to `unrouted`.
+ */
+export function confirmRoutes(cluster: Cluster, ids: readonly string[], unrouted: string[]): Step {
+  return {
+    name: "routes",
+    title: "check that the tailnet routes the guests' addresses to their new node",
+    usually: "usually 5 s",
+    optional: "routes",
+    do: async () => {
+      const [table, { homes }] = await Promise.all([readNetwork(cluster.here), cluster.config()]);
+      const offsite = (table?.cards ?? []).filter(
+        (card) => ids.includes(card.guest) && card.offsite && !whyUnreachable(card.guest, card.key, card),
+      );
+      const checks = [...Map.groupBy(offsite, ({ guest }) => homes.get(guest))].map(async ([node, own]) => {
+        if (node === undefined || !(await cluster.isOnline(node))) return { cards: [], missing: [] };
+        const running = await listRunning(await cluster.node(node));
+        const cards = own.filter(({ guest }) => running.includes(guest));
+        return { cards, missing: await untilRouted(cluster, node, cards) };
+      });
+      const results = await Promise.all(checks);
+      const addressesOf = (which: "cards" | "missing") =>
+        results.flatMap((one) => one[which].flatMap(({ address }) => address ?? []));
+      const [all, missing] = [addressesOf("cards"), addressesOf("missing")];
+      unrouted.push(...missing);
+      if (missing.length === 0)
+        return all.length > 0 ? `confirmed for ${all.join(", ")}` : "no route to check";
+      throw new UserError("E_NETWORK", `the route to ${missing.join(", ")} is not confirmed`, {
+        likely: "the tailnet has not approved it, so devices may not reach the guest although it runs",
+        fix: "tailmox doctor shows the cause, and tailmox tailnet policy apply adds the approval",
+      });
+    },
+  };
+}
