@@ -15,6 +15,7 @@ import type { ClusterFacts } from "../pve/guests/cluster-facts.ts";
 import { isSet } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { NodeFacts } from "../pve/guests/node-facts.ts";
+import { type CardReport, cardReport, isReachable } from "../pve/guests/reach.ts";
 
 export interface GuestProtection {
   readonly guest: GuestSetup;
@@ -107,10 +108,13 @@ export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks
   readonly obstacles: readonly Problem[];
   /** A `risky` one leaves out data or a script, which a failover does only with the user's explicit consent. */
   readonly adjustments: readonly (Problem & { readonly kind: string; readonly risky: boolean })[];
+  /** Whether it can be reached under its addresses there. It is null if tailmox cannot know, or if it does not start. */
+  readonly reachable: boolean | null;
+  readonly network: readonly CardReport[];
 }
 
 export function protectionReport(assessment: Assessment, nowMs: number): ProtectionReport {
-  const { node, source, obstacles, adjustments, unknowns, remarks } = assessment;
+  const { node, source, obstacles, adjustments, cards, unknowns, remarks } = assessment;
   const backup = source.kind === "backup" ? source.backup : undefined;
   const timeMs = source.kind === "replica" ? source.syncedMs : backup?.timeMs;
   const problemOf = ({ key, why, fix }: Problem) => ({ key, why, fix });
@@ -123,6 +127,8 @@ export function protectionReport(assessment: Assessment, nowMs: number): Protect
     backup: backup?.volid ?? null,
     obstacles: obstacles.map(problemOf),
     adjustments: adjustments.map((one) => ({ ...problemOf(one), kind: one.kind, risky: isRisky(one) })),
+    reachable: obstacles.length > 0 ? null : (isReachable(cards) ?? null),
+    network: cards.map(cardReport),
     unknowns,
     remarks,
   };

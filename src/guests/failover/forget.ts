@@ -4,6 +4,7 @@ import type { Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import { isCurrent, listLeftOut, readRecordedGuests } from "../../pve/guests/left-out.ts";
+import { isIsolated } from "../../pve/guests/wiring.ts";
 import { editAdjustments, readAdjustments } from "../../pve/state/adjustments.ts";
 import { isOpen } from "../../pve/state/failovers.ts";
 import { applyFailover } from "./failover.ts";
@@ -45,6 +46,14 @@ export async function forgetAdjustments(
       ),
     ...volumes.map((volid) => `${volid} stays on ${node}, and no guest refers to it.`),
   ]);
+  const offsite = guests
+    .flatMap(({ settings }) => [...settings])
+    .filter(([key, value]) => key.startsWith("net") && isIsolated(value));
+  const kept = offsite.map(
+    ([key]) =>
+      `${key} stays isolated and keeps its address, and returns to its LAN with the guest. ` +
+      `To make this site its home: tailmox network set ${id} --home`,
+  );
   const step: Step = {
     name: "forget",
     title: `delete the record of what guest ${id} had before its failover`,
@@ -60,7 +69,7 @@ export async function forgetAdjustments(
     command: options.command,
     title: `Plan: keep guest ${id} as it is now`,
     steps: [step],
-    losses,
+    losses: [...losses, ...kept],
   };
   if (!(await agreed(plan, options, ui))) return false;
   await applyFailover(here, [step], ui.progress);

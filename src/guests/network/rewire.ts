@@ -225,9 +225,7 @@ function withEntries(
   for (const card of cards) {
     const { key, mac, lan } = card;
     if (mac === undefined) continue;
-    const index = entries.findIndex(
-      (one) => one.guest === guest && one.mac === mac && one.key === (card.entry?.key ?? key),
-    );
+    const index = entries.findIndex((one) => one.guest === guest && one.key === (card.entry?.key ?? key));
     // The service may have learned an address since `card` was read.
     const entry = edit(card, (card.entry && entries[index]) ?? { guest, key, mac, lan: lan.id });
     if (entry) entries[index < 0 ? entries.length : index] = entry;

@@ -60,6 +60,11 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
   return [
     ...syncs.map(({ target, words }) => `${target}: initial sync, ${words}`),
     ...new Set(reasons.map(({ why }) => why)),
+    ...cardsOf(protection).flatMap(({ card, kind, address, why }) => {
+      if (kind === "unreachable") return `!! NOT REACHABLE there: ${why}`;
+      if (kind === "offsite") return `${card} stays reachable as ${address}`;
+      return kind === "home" ? `${card} stays on its LAN` : [];
+    }),
     ...replicas.flatMap(({ place, job, enabled, failed, paused }) => [
       ...(failed ? [`!! the last run of job ${job} to ${place} failed`] : []),
       ...(paused ? [`job ${job} is paused until the unreplicated changes on ${place} are saved`] : []),
@@ -75,17 +80,30 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
   ];
 }
 
+/** What becomes of the cards of a guest that starts. */
+function cardsOf(protection: GuestRow["protection"]) {
+  return protection?.obstacles.length === 0 ? protection.network : [];
+}
+
 function summary(rows: readonly GuestRow[]): string[] {
   const all = rows.flatMap(({ protection }) => protection ?? []);
   if (all.length === 0) return [];
   const safe = all.filter(({ verdict }) => survives(verdict));
   const partial = safe.filter(({ adjustments }) => adjustments.some(({ risky }) => risky)).length;
   const unknown = all.filter(({ verdict }) => verdict === "unknown").length;
+  const unreachable = safe.filter(({ reachable }) => reachable === false).length;
+  const isDisabled = safe.some(({ network }) => network.some(({ kind }) => kind === "disabled"));
   const verb = all.length === 1 ? "survives the loss of its node" : "survive the loss of their node";
   return [
     `${safe.length} of ${counted(all.length, "guest")} ${verb}.` +
       (unknown > 0 ? ` For ${unknown}, that is not known.` : ""),
     ...(partial > 0 ? [`Of these, ${partial} would start without a disk, a directory or a script.`] : []),
+    ...(unreachable > 0 ? [`Of these, ${unreachable} would not be reachable.`] : []),
+    ...(isDisabled
+      ? [
+          "At another site, guests may not be reachable. To let them keep their addresses: tailmox network enable",
+        ]
+      : []),
   ];
 }
 
@@ -98,7 +116,7 @@ function fixes(rows: readonly GuestRow[]): string[] {
       protection && answered && !isWaiting && !isPaused
         ? [...protection.obstacles, ...protection.adjustments.filter(({ risky }) => risky)]
         : [];
-    const texts = new Set([...syncs, ...problems].flatMap(({ fix }) => fix ?? []));
+    const texts = new Set([...syncs, ...problems, ...cardsOf(protection)].flatMap(({ fix }) => fix ?? []));
     return [...texts].map((fix) => ({
       guest,
       fix: fix.replace(/^tailmox replicate \d+ (?=\S+$)/, REPLICATE),

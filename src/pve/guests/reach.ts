@@ -62,11 +62,17 @@ export function whyUnreachable(
   return entry?.address === undefined ? { why: `the address of ${key} is not known`, fix } : undefined;
 }
 
-/** The LAN whose gateway this card is. */
-export function routedBy(lans: readonly Lan[], mac: string | undefined, entry: Card | undefined) {
-  return lans.find(
+/** Such as "it is the router of 192.168.1.0/24". It is undefined for any other card. */
+export function whyRouter(
+  lans: readonly Lan[],
+  mac: string | undefined,
+  entry: Card | undefined,
+): string | undefined {
+  const routed = lans.find(
     (lan) => lan.gatewayMac === mac || (lan.id === entry?.lan && lan.gateway === entry.address),
   );
+  if (routed) return `it is the router of ${routed.subnet}`;
+  return /^it .*\brouter\b/.test(entry?.refusal ?? "") ? entry?.refusal : undefined;
 }
 
 /** One line for each card that a plan has to mention. Those that the user may not expect begin with "!! ". */

@@ -4,7 +4,7 @@ import { isRecoveredByHa } from "../../ha/rules.ts";
 import { isOnLan, isolatedBridge, type NetworkTable } from "../../state/network.ts";
 import { NETWORK_UNIT } from "../../state/network-status.ts";
 import { propertiesOf } from "../config.ts";
-import { type CardReach, type ReachKind, routedBy, whyUnreachable } from "../reach.ts";
+import { type CardReach, type ReachKind, whyRouter, whyUnreachable } from "../reach.ts";
 import {
   bridgeOf,
   findCard,
@@ -79,10 +79,10 @@ export function choosePlug(context: Context, key: string, value: string, own: st
 function whyNotIsolated({ node, guest }: Context, table: NetworkTable, card: KnownCard): Refusal | undefined {
   const { key, value, mac, lan, entry } = card;
   const { name } = node;
-  const routed = routedBy(table.lans, mac, entry);
-  if (routed)
+  const router = whyRouter(table.lans, mac, entry);
+  if (router !== undefined)
     return {
-      why: `it is the router of ${routed.subnet}, and ${name} is not on that LAN`,
+      why: `${router}, and ${name} is at another site`,
       fix: `keep it on ${guest.home}, or on another node of that LAN`,
     };
   if (propertiesOf(value).has("trunks"))
