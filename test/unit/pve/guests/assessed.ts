@@ -62,6 +62,8 @@ export interface NodeSpec {
   readonly synced?: Readonly<Record<string, number>>;
   readonly key?: string;
   readonly volumes?: NodeFacts["volumes"];
+  /** The state of the network service. */
+  readonly unit?: string;
   /** The probes that did not answer. */
   readonly silent?: readonly string[];
 }
@@ -71,6 +73,7 @@ export function nodeOf(name: string, spec: NodeSpec = {}): NodeFacts {
   const outputs = {
     nodeHardware: `${spec.hardware ?? ""}\n${HARDWARE}${spec.hasKvm === false ? "" : "has kvm\n"}`,
     nodeRelease: `pve-manager\t${spec.release ?? 9}.1.0\n`,
+    nodeNetwork: spec.unit ?? "inactive",
     nodeFiles: Object.entries(spec.files ?? {})
       .map(([path, kind]) => `${kind.includes(" ") ? kind : `${kind} -`} ${path}\n`)
       .join(""),

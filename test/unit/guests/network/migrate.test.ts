@@ -1,0 +1,313 @@
+import { expect, test } from "bun:test";
+import { repairCards } from "../../../../src/guests/network/rewire.ts";
+import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
+import { NETWORK_STATUS, NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
+import { migrateBack } from "../../../../src/upgrade/migrations.ts";
+import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
+import { migrateGuest } from "../../../sim/programs/guests.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { before, errorOf, expectRefusal, failing } from "../failover/on-simulator.ts";
+import { planned } from "../migrate/failed-over.ts";
+import {
+  cannotStartOn,
+  editConfig,
+  migrate,
+  migration,
+  prepare,
+  shutsDownSlowly,
+  stateOf,
+} from "../migrate/simulated.ts";
+import {
+  ADDRESS,
+  configOf,
+  editTable,
+  entryOf,
+  expectAtHome,
+  expectOffsite,
+  prepareEnabled,
+  SITES,
+  scenario,
+  THREE_SITES,
+  watchExposure,
+} from "./moving.ts";
+
+const LIVE = { limitMbit: 100 };
+const HOME = { target: "pve1" };
+const WAYS = [
+  ["live", {}, LIVE],
+  ["with a restart", {}, {}],
+  ["as a container", { kind: "ct" }, {}],
+  ["live through HA", { ha: true }, LIVE],
+  ["with a restart although HA manages it", { ha: true }, {}],
+] as const;
+
+/** A job is reversed about a minute after its guest has moved. */
+const untilReversed = (sim: Simulator) => sim.wait(90_000);
+
+for (const [way, spec, request] of WAYS) {
+  scenario(`a guest migrates offsite and home ${way}`, spec, async (sim, original) => {
+    const exposure = watchExposure(sim);
+    expect((await migrate(sim, request)).at(-1)).toBe(`confirmed for ${ADDRESS}`);
+    await expectOffsite(sim, original);
+    await untilReversed(sim);
+    await migrate(sim, { ...request, ...HOME });
+    await expectAtHome(sim, original);
+    expect(exposure).toEqual([]);
+    expect(sim.logged(/: (qm|pct) set /)).toEqual([]);
+    expect(sim.logged(/ shutdown 100/).length).toBe(request === LIVE ? 0 : 2);
+  });
+
+  for (const isHomeward of [false, true])
+    test(`a second run finishes a migration ${isHomeward ? "home" : "offsite"} ${way}, wherever the first was killed`, async () => {
+      const given = { ...request, ...(isHomeward && HOME) };
+      const kills = await killAtEachChange(SITES, async (sim, interrupted) => {
+        const original = await prepareEnabled(sim, spec);
+        const exposure = watchExposure(sim);
+        if (isHomeward) await migrate(sim, request).then(() => untilReversed(sim));
+        await interrupted("pve3", (cluster) => migration(cluster, given));
+        await sim.wait(60_000);
+        await migrate(sim, given);
+        await (isHomeward ? expectAtHome : expectOffsite)(sim, original);
+        expect(exposure).toEqual([]);
+      });
+      expect(kills).toBeGreaterThan(5);
+    }, 600_000);
+}
+
+scenario(
+  "the target is prepared before the file changes, and that before Proxmox migrates",
+  {},
+  async (sim) => {
+    const seen: unknown[] = [];
+    const prepared = () =>
+      sim
+        .node("pve2")
+        .read(NETWORK_STATUS.path)
+        ?.includes(entryOf(sim)?.mac ?? "?");
+    sim.interceptors.push(() => {
+      if (seen.length === 0 && configOf(sim).includes("tmx1"))
+        seen.push(prepared(), entryOf(sim)?.offsite?.movingMs);
+      return undefined;
+    });
+    before(sim, /qm migrate/, () => seen.push(configOf(sim).includes("tmx1"), advertisersOf(sim, ADDRESS)));
+    await migrate(sim, LIVE);
+    expect(seen).toEqual([true, expect.any(Number), true, []]);
+  },
+);
+
+for (const ha of [false, true])
+  scenario(
+    `a stopped guest ${ha ? "of HA " : ""}gets its bridge, and stays off`,
+    { running: false, ha },
+    async (sim, original) => {
+      await migrate(sim);
+      expect([stateOf(sim), configOf(sim)]).toEqual(["off on pve2", original.replace("vmbr0", "tmx1")]);
+      await untilReversed(sim);
+      let leaving = "";
+      before(sim, /migrate|relocate/, () => (leaving = configOf(sim)));
+      await migrate(sim, HOME);
+      expect(leaving).toContain("tmx1");
+      expect([stateOf(sim), configOf(sim), entryOf(sim)?.offsite]).toEqual([
+        "off on pve1",
+        original,
+        undefined,
+      ]);
+    },
+  );
+
+for (const [way, request] of [
+  ["live", LIVE],
+  ["restart", {}],
+] as const)
+  scenario(`a failed ${way} migration is reverted at once, in both directions`, {}, async (sim, original) => {
+    const exposure = watchExposure(sim);
+    const mend = failing(sim, /qm migrate/);
+    expect(await errorOf(migrate(sim, request))).toMatchObject({ code: "E_GUEST_FAILED" });
+    await expectAtHome(sim, original);
+    mend();
+    await migrate(sim, request).then(() => untilReversed(sim));
+    failing(sim, /qm migrate/);
+    expect(await errorOf(migrate(sim, { ...request, ...HOME }))).toMatchObject({ code: "E_GUEST_FAILED" });
+    await expectOffsite(sim, original);
+    expect(exposure).toEqual([]);
+  });
+
+scenario(
+  "a guest that does not start on its target returns to the bridge that it had",
+  {},
+  async (sim, original) => {
+    const exposure = watchExposure(sim);
+    cannotStartOn(sim, "pve2");
+    await errorOf(migrate(sim));
+    await expectAtHome(sim, original);
+    cannotStartOn(sim, "pve1");
+    await untilReversed(sim).then(() => migrate(sim));
+    await untilReversed(sim).then(() => errorOf(migrate(sim, HOME)));
+    await expectOffsite(sim, original);
+    expect(exposure).toEqual([]);
+  },
+);
+
+scenario("a shutdown that outlasts the first record changes nothing", {}, async (sim, original) => {
+  shutsDownSlowly(sim, 400_000);
+  await migrate(sim);
+  await expectOffsite(sim, original);
+});
+
+scenario(
+  "a target that does not prepare the gateway leaves the guest untouched",
+  {},
+  async (sim, original) => {
+    before(sim, /pvesr run/, () => void sim.node("pve2").units.get(NETWORK_UNIT)?.process?.kill?.());
+    expect(await errorOf(migrate(sim))).toMatchObject({ code: "E_NETWORK" });
+    expect([stateOf(sim), sim.logged(/shutdown/)]).toEqual(["running on pve1", []]);
+    await expectAtHome(sim, original);
+  },
+);
+
+scenario(
+  "the service reverts a live migration that was killed before it began",
+  {},
+  async (sim, original) => {
+    sim.interceptors.push((line) => {
+      if (/qm migrate/.test(line)) for (const process of sim.node("pve3").processes) process.isAlive = false;
+      return /qm migrate/.test(line) ? { exitCode: 255 } : undefined;
+    });
+    await errorOf(migrate(sim, LIVE));
+    expect(configOf(sim)).toContain("tmx1");
+    await sim.wait(240_000);
+    await expectAtHome(sim, original);
+  },
+);
+
+scenario(
+  "a guest moves on to a third site, and from there to another node of its LAN",
+  { replicas: ["pve2", "pve3", "pve4"] },
+  async (sim, original) => {
+    const exposure = watchExposure(sim);
+    await migrate(sim, LIVE).then(() => untilReversed(sim));
+    await migrate(sim, { ...LIVE, target: "pve4" });
+    await expectOffsite(sim, original, "pve4");
+    await untilReversed(sim).then(() => migrate(sim, { ...LIVE, target: "pve3" }));
+    await expectAtHome(sim, original, "pve3");
+    expect(exposure).toEqual([]);
+  },
+  THREE_SITES,
+);
+
+scenario(
+  "within a LAN a guest follows the bridge's name, or the table is not touched",
+  { replicas: ["pve3"] },
+  async (sim, original) => {
+    await migrate(sim, { ...LIVE, target: "pve3" });
+    expect(sim.logged(/tailmox-network/)).toEqual([]);
+    sim.node("pve1").write("/sys/class/net/vmbr5/mtu", "1500\n");
+    editTable(sim, (table) => ({
+      ...table,
+      lans: table.lans.map((lan) =>
+        lan.id === 1 ? { ...lan, bridges: { ...lan.bridges, pve1: "vmbr5" } } : lan,
+      ),
+    }));
+    await untilReversed(sim).then(() => migrate(sim, { ...LIVE, ...HOME }));
+    expect([plugsOf(sim, "100"), configOf(sim)]).toEqual([
+      ["pve1:vmbr5"],
+      original.replace("vmbr0", "vmbr5"),
+    ]);
+    expect(entryOf(sim)?.offsite).toBeUndefined();
+  },
+);
+
+scenario(
+  "going home keeps the owner's edits, and leaves no isolated bridge in any section",
+  { config: "net1: virtio=BC:24:11:00:09:09,bridge=vmbr0,firewall=1\n" },
+  async (sim) => {
+    expect(await planned(sim, "pve2")).toContain(
+      "net1 has no network on pve2, because the address of net1 is not known",
+    );
+    await migrate(sim, LIVE).then(() => untilReversed(sim));
+    expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1", "pve2:tmx1"]);
+    editConfig(sim, (text) => {
+      const line = /^net0.*/m.exec(text)?.[0] ?? "";
+      return `${text.replace(line, `${line},rate=5`)}\n[PENDING]\n${line},rate=6\n\n[offsite]\n${line}\n`;
+    });
+    const edited = configOf(sim);
+    await migrate(sim, { ...LIVE, ...HOME });
+    expect(configOf(sim)).toBe(edited.replaceAll("tmx1", "vmbr0"));
+    expect([entryOf(sim, "net1")?.offsite, sim.logged(/shutdown/)]).toEqual([undefined, []]);
+  },
+);
+
+scenario("a pending change to another LAN needs a restart", {}, async (sim) => {
+  editConfig(sim, (text) => `${text}\n[PENDING]\ndelete: net0\n`);
+  await migrate(sim, LIVE);
+  expect(sim.logged(/shutdown 100/).length).toBe(1);
+});
+
+scenario("a stopped service is refused, and both kinds of advice work", {}, async (sim, original) => {
+  const systemctl = (verb: string) =>
+    sim.run("pve2", ({ here }) =>
+      here.change({ what: verb, undo: "" }, (writer) => writer.run(["systemctl", verb, NETWORK_UNIT])),
+    );
+  await systemctl("stop");
+  await expectRefusal(sim, "E_MOVE", "pve3", (cluster) => migration(cluster));
+  expect(await errorOf(migrate(sim))).toMatchObject({
+    fix: `on pve2: systemctl restart ${NETWORK_UNIT}; or, to plug the card into the LAN of that site, add --map-bridge vmbr0=vmbr0`,
+  });
+  await migrate(sim, { bridgeMap: new Map([["vmbr0", "vmbr0"]]) });
+  expect([plugsOf(sim, "100"), entryOf(sim)?.offsite]).toEqual([["pve2:vmbr0"], undefined]);
+  await systemctl("restart").then(() => untilReversed(sim));
+  await sim.run("pve3", (cluster) => repairCards(cluster, "100"));
+  expect([plugsOf(sim, "100"), advertisersOf(sim, ADDRESS)]).toEqual([["pve2:vmbr0"], []]);
+  await migrate(sim, HOME);
+  await expectAtHome(sim, original);
+  expect(entryOf(sim)?.mappedOn).toBeUndefined();
+  await untilReversed(sim).then(() => migrate(sim));
+  await expectOffsite(sim, original);
+});
+
+scenario("a damaged table is refused", {}, async (sim) => {
+  sim.node("pve3").write(NETWORK_FILE, "{");
+  await expectRefusal(sim, "E_MOVE", "pve3", (cluster) => migration(cluster));
+});
+
+for (const [how, repair] of [
+  ["a repair", (sim: Simulator) => sim.run("pve3", (cluster) => repairCards(cluster, "100"))],
+  ["a migration to its own node", (sim: Simulator) => migrate(sim)],
+] as const)
+  scenario(`${how} isolates a running guest that was migrated by hand`, {}, async (sim, original) => {
+    await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true);
+    await sim.wait(40_000);
+    expect(plugsOf(sim, "100")).toEqual(["pve2:vmbr0"]);
+    await repair(sim);
+    await expectOffsite(sim, original);
+    expect(sim.logged(/shutdown/)).toEqual([]);
+  });
+
+scenario("a repair replugs the firewall's port, and waits for a migration", {}, async (sim) => {
+  await migrateGuest(sim.node("pve1"), "100", sim.node("pve2"), true);
+  sim.node("pve2").write("/sys/class/net/fwpr100p0/mtu", "1500\n");
+  sim.interceptors.push((line) => (line.includes("dev fwpr100p0") ? { exitCode: 0 } : undefined));
+  editConfig(sim, (text) => `lock: migrate\n${text}`);
+  await sim.wait(2_000);
+  expect(await sim.run("pve3", (cluster) => repairCards(cluster, "100"))).toBe(false);
+  editConfig(sim, (text) => text.replace("lock: migrate\n", ""));
+  expect(await sim.run("pve3", (cluster) => repairCards(cluster, "100"))).toBe(true);
+  expect(sim.logged(/ip link set dev/)).toEqual(["pve2: ip link set dev fwpr100p0 master tmx1"]);
+});
+
+scenario("an upgrade moves a guest with its address", {}, async (sim, original) => {
+  const move = (node: string) =>
+    sim.run("pve3", (cluster) => migrateBack({ cluster, onProgress: () => undefined }, node, "100"));
+  await move("pve2");
+  await expectOffsite(sim, original);
+  await untilReversed(sim).then(() => move("pve1"));
+  await expectAtHome(sim, original);
+});
+
+test("without the feature a guest keeps its bridge, and the plan says so", () =>
+  simulate(SITES, async (sim) => {
+    await prepare(sim, { address: ADDRESS });
+    expect(await planned(sim, "pve2")).toMatch(/plugged into that site's LAN.*tailmox network enable/);
+    await migrate(sim);
+    expect([plugsOf(sim, "100"), sim.node("pve3").read(NETWORK_FILE)]).toEqual([["pve2:vmbr0"], undefined]);
+  }));
