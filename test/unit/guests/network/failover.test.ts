@@ -19,6 +19,7 @@ import {
   entryOf,
   expectAtHome,
   expectOffsite,
+  killService,
   prepareEnabled,
   SITES,
   scenario,
@@ -84,9 +85,7 @@ scenario("the gateway is prepared before the guest is reassigned", {}, async (si
 });
 
 scenario("a guest starts although its gateway is late, and the failover says so", {}, async (sim) => {
-  before(sim, /pvesr (disable|update)/, () => {
-    for (const { process } of sim.node("pve2").units.values()) if (process) process.isAlive = false;
-  });
+  before(sim, /pvesr (disable|update)/, () => killService(sim));
   const { unrouted } = await failOverFrom(sim);
   expect([plugsOf(sim, "100"), unrouted]).toEqual([["pve2:tmx1"], [ADDRESS]]);
   expect(said(sim)).toContain("NOT prepared, but the guests start anyway");

@@ -24,6 +24,7 @@ import {
   entryOf,
   expectAtHome,
   expectOffsite,
+  killService,
   prepareEnabled,
   SITES,
   scenario,
@@ -158,7 +159,7 @@ scenario(
   "a target that does not prepare the gateway leaves the guest untouched",
   {},
   async (sim, original) => {
-    before(sim, /pvesr run/, () => void sim.node("pve2").units.get(NETWORK_UNIT)?.process?.kill?.());
+    before(sim, /pvesr run/, () => killService(sim));
     expect(await errorOf(migrate(sim))).toMatchObject({ code: "E_NETWORK" });
     expect([stateOf(sim), sim.logged(/shutdown/)]).toEqual(["running on pve1", []]);
     await expectAtHome(sim, original);
@@ -297,7 +298,9 @@ scenario("a repair replugs the firewall's port, and waits for a migration", {}, 
 
 scenario("an upgrade moves a guest with its address", {}, async (sim, original) => {
   const move = (node: string) =>
-    sim.run("pve3", (cluster) => migrateBack({ cluster, onProgress: () => undefined }, node, "100"));
+    sim.run("pve3", (cluster) =>
+      migrateBack({ cluster, id: "run", waitMs: 0, accepted: [], onProgress: () => undefined }, node, "100"),
+    );
   await move("pve2");
   await expectOffsite(sim, original);
   await untilReversed(sim).then(() => move("pve1"));

@@ -6,6 +6,7 @@ import {
   NETWORK_STATE,
   type NetworkTable,
 } from "../../../../src/pve/state/network.ts";
+import { NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { prepare } from "../migrate/simulated.ts";
@@ -75,4 +76,10 @@ export function watchExposure(sim: Simulator): string[] {
   sim.interceptors.push(look);
   sim.clock.every(500, look);
   return seen;
+}
+
+/** The service of pve2 stops working, although systemd still reports it as active. */
+export function killService(sim: Simulator): void {
+  const process = sim.node("pve2").units.get(NETWORK_UNIT)?.process;
+  if (process) process.isAlive = false;
 }
