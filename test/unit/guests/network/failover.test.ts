@@ -85,7 +85,7 @@ scenario("the gateway is prepared before the guest is reassigned", {}, async (si
 });
 
 scenario("a guest starts although its gateway is late, and the failover says so", {}, async (sim) => {
-  before(sim, /pvesr (disable|update)/, () => killService(sim));
+  before(sim, /systemctl stop.*tailmox-takeover/, () => killService(sim));
   const { unrouted } = await failOverFrom(sim);
   expect([plugsOf(sim, "100"), unrouted]).toEqual([["pve2:tmx1"], [ADDRESS]]);
   expect(said(sim)).toContain("NOT prepared, but the guests start anyway");
@@ -259,7 +259,7 @@ test("the protection list says whether a guest will be reachable", () =>
       const text = listLines(rows, sim.clock.now()).join(" ").replace(/\s+/g, " ");
       return { text, reachable: rows.map(({ protection }) => protection?.reachable) };
     };
-    await prepare(sim, { address: ADDRESS, ha: true });
+    await prepare(sim, { address: ADDRESS });
     await sim.addGuest("101", { replicas: ["pve2"], config: cardLine("101", "vm") });
     await sim.addGuest("102", { replicas: ["pve3"], address: "192.168.1.52" });
     expect(await list()).toEqual({
@@ -271,7 +271,6 @@ test("the protection list says whether a guest will be reachable", () =>
     expect(reachable).toEqual([true, false, true]);
     for (const part of [
       `net0 stays reachable as ${ADDRESS}`,
-      "HA alone would plug net0 into the LAN of another site",
       "NOT REACHABLE there: the address of net0 is not known",
       "net0 stays on its LAN",
       "Of these, 1 would not be reachable.",

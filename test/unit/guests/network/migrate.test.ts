@@ -170,11 +170,10 @@ scenario(
   "the service reverts a live migration that was killed before it began",
   {},
   async (sim, original) => {
-    sim.interceptors.push((line) => {
-      if (/qm migrate/.test(line)) for (const process of sim.node("pve3").processes) process.isAlive = false;
-      return /qm migrate/.test(line) ? { exitCode: 255 } : undefined;
-    });
-    await errorOf(migrate(sim, LIVE));
+    // The command is killed as soon as it has changed the file.
+    for (let changes = 1; changes < 20 && !configOf(sim).includes("tmx1"); changes++)
+      await sim.runUntilKilled("pve3", changes, (cluster) => migration(cluster, LIVE));
+    expect(plugsOf(sim, "100")).toEqual(["pve1:vmbr0"]);
     expect(configOf(sim)).toContain("tmx1");
     await sim.wait(240_000);
     await expectAtHome(sim, original);
@@ -200,8 +199,10 @@ scenario(
   "within a LAN a guest follows the bridge's name, or the table is not touched",
   { replicas: ["pve3"] },
   async (sim, original) => {
+    const tables = new Set<string | undefined>();
+    sim.interceptors.push(() => void tables.add(sim.node("pve3").read(NETWORK_FILE)));
     await migrate(sim, { ...LIVE, target: "pve3" });
-    expect(sim.logged(/tailmox-network/)).toEqual([]);
+    expect(tables.size).toBe(1);
     sim.node("pve1").write("/sys/class/net/vmbr5/mtu", "1500\n");
     editTable(sim, (table) => ({
       ...table,

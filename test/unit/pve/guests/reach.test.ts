@@ -120,6 +120,12 @@ test("a DHCP server, and a service that could not be asked, are mentioned", () =
   expect(unknowns.join()).toContain("whether tailmox-network.service is running on b");
 });
 
+test("HA alone would not isolate a card, which is mentioned", () => {
+  const given = enabled();
+  const { remarks } = assess(NET0, { ...given, cluster: { ...given.cluster, haResources: "vm: 1\n" } });
+  expect(remarks.join()).toContain("HA alone would plug net0 into the LAN of another site");
+});
+
 test("of two equal replicas the one on the guest's own LAN is chosen, under its bridge's name there", () => {
   const nodes = [nodeOf("b", SERVED), nodeOf("c", { hardware: "bridge vmbr5 1500 tags" })];
   const [best] = assessOnNodes(clusterOf(enabled().cluster), guestOf(NET0), nodes);
