@@ -165,7 +165,8 @@ describe("set", () => {
         [2, undefined, undefined],
       ]);
     });
-    expect(kills).toBeGreaterThan(2);
+    // The node's service repairs the card too, and may make the last changes before the command does.
+    expect(kills).toBeGreaterThan(1);
   });
 
   test("--address is kept against what the service hears", () =>

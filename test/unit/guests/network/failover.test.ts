@@ -85,7 +85,7 @@ scenario("the gateway is prepared before the guest is reassigned", {}, async (si
 });
 
 scenario("a guest starts although its gateway is late, and the failover says so", {}, async (sim) => {
-  before(sim, /systemctl stop.*tailmox-takeover/, () => killService(sim));
+  before(sim, /systemctl start tailmox-takeover/, () => killService(sim));
   const { unrouted } = await failOverFrom(sim);
   expect([plugsOf(sim, "100"), unrouted]).toEqual([["pve2:tmx1"], [ADDRESS]]);
   expect(said(sim)).toContain("NOT prepared, but the guests start anyway");
