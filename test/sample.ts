@@ -9,6 +9,7 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  */
 const SECONDS: Readonly<Record<string, number>> = {
   "cluster/guest-network/learn": 40,
+  "cluster/guest-network/kernel": 100,
   "cluster/tune/tune": 430,
   "lab/lans": 92,
   "lab/machines/zfs": 100,
