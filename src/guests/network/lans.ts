@@ -28,7 +28,7 @@ import { survey } from "./learn/survey.ts";
 export type { GivenLan };
 
 /** A bridge or a VLAN that is in use, and could not be recorded as it is now. */
-export interface Skipped extends Obstacle {
+interface Skipped extends Obstacle {
   readonly node: string;
   /** Such as "vmbr0" or "vmbr0.20". */
   readonly name: string;

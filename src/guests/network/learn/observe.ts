@@ -35,7 +35,7 @@ interface Answered {
   readonly rival: string | undefined;
 }
 
-export interface Scene {
+interface Scene {
   readonly name: string;
   readonly table: NetworkTable;
   readonly guests: readonly Guest[];

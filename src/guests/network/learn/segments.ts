@@ -50,7 +50,7 @@ export interface Candidate extends Segment {
   readonly isUnfit: boolean;
 }
 
-export interface Sources {
+interface Sources {
   readonly known: readonly Lan[];
   readonly given: readonly GivenLan[];
   readonly vnets: readonly string[];
