@@ -12,7 +12,9 @@ import { recoverCluster } from "../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../src/membership/remove/remove.ts";
 import { isOn } from "../../src/pve/files/section-file.ts";
 import { upgradeCluster } from "../../src/upgrade/upgrade.ts";
+import { cardLine, macOf, portsFor } from "./cards.ts";
 import { Invariants } from "./invariants.ts";
+import { NetworkInvariants } from "./network-invariants.ts";
 import { addBackupStorage, addThinGuest, backUp } from "./programs/backups.ts";
 import { migrateGuest, moveConfig, startGuest } from "./programs/guests.ts";
 import { datasetsOf, ignoreExit, jobsOf } from "./programs/replication.ts";
@@ -118,24 +120,61 @@ const PATIENCE_MS = 6 * 60_000;
 /** How long the whole cluster gets in the end to save what is unreplicated. */
 const SETTLE_MS = 10 * 60_000;
 
-/** Plays a history, and throws if it breaks an invariant. Returns the commands that completed. */
-export function play({ nodes, qdevice, guests, events }: History): Promise<readonly string[]> {
-  return simulate({ nodes, qdevice: qdevice && nodes % 2 === 0 }, async (sim) => {
-    const ids = guests.map((_, index) => String(100 + index));
-    if (guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
-    for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
-    const player = new Player(sim, ids);
-    try {
-      for (const one of events.flat()) await player.play(one);
-      await player.finish();
-    } catch (cause) {
-      const log = sim.log.filter(
-        (line) => !/touch -c|holds\.json|pidwait|: sync |stop-stray|flush-volumes/.test(line),
-      );
-      throw new Error(`${cause}\n${log.slice(-120).join("\n")}`, { cause });
-    }
-    return player.completed;
-  });
+/** The first nodes share a site, and each other one has its own. */
+interface Sites {
+  readonly homeNodes: number;
+  readonly equalSubnets: boolean;
+}
+
+function layoutOf(nodes: number, { homeNodes, equalSubnets }: Sites) {
+  const names = Array.from({ length: nodes }, (_, index) => `pve${index + 1}`);
+  return {
+    sites: [names.slice(0, homeNodes), ...names.slice(homeNodes).map((name) => [name])],
+    equalSubnets,
+  };
+}
+
+/** Plays a history, and throws if it breaks an invariant. Returns the commands that completed. `sites` enables the network. */
+export function play({ nodes, qdevice, guests, events }: History, sites?: Sites): Promise<readonly string[]> {
+  return simulate(
+    { nodes, qdevice: qdevice && nodes % 2 === 0, ...(sites && layoutOf(nodes, sites)) },
+    async (sim) => {
+      const ids = guests.map((_, index) => String(100 + index));
+      if (guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
+      for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
+      const network = sites && (await enableNetwork(sim, ids));
+      const player = new Player(sim, ids);
+      try {
+        for (const one of events.flat()) await player.play(one);
+        await player.finish();
+        if (network) await sim.wait(30_000);
+        network?.check();
+        if (network?.assertReachable()) player.completed.push("an offsite guest");
+      } catch (cause) {
+        const log = sim.log.filter(
+          (line) =>
+            !/touch -c|holds\.json|pidwait|: sync |stop-stray|flush-volumes|: (?:ip|nft|bridge|sysctl) |write \/run\/tailmox-network/.test(
+              line,
+            ),
+        );
+        throw new Error(`${cause}\n${log.slice(-120).join("\n")}`, { cause });
+      }
+      return player.completed;
+    },
+  );
+}
+
+async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {
+  const node = sim.node("pve1");
+  for (const id of ids) {
+    const { path = "" } = node.db.guests.get(id) ?? {};
+    node.write(path, cardLine(id, path.includes("/lxc/") ? "ct" : "vm") + node.read(path));
+    node.plugged.set(id, portsFor(node, id));
+    sim.addresses.set(macOf(id), `192.168.1.${id}`);
+  }
+  const invariants = new NetworkInvariants(sim, ids);
+  await sim.enableNetwork();
+  return invariants;
 }
 
 async function addGuest(sim: Simulator, id: string, { kind, replicas }: History["guests"][number]) {
