@@ -213,7 +213,7 @@ export function factsOf(
     conf: text("conf"),
     masterConf: text("masterConf"),
     keyDigest: text("key")?.split(" ")[0],
-    units: parseUnits(text("units") ?? ""),
+    units: parseUnits([text("units"), text("networkUnit")].join("\n\n")),
     // The exit status is ignored, because it is 2 without quorum.
     quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
     group: groupText === undefined ? undefined : parseGroup(groupText),

@@ -51,7 +51,6 @@ const PROBES = {
       "pve-cluster",
       "pveproxy",
       "pvescheduler",
-      NETWORK_UNIT,
     ],
     seconds: 6,
   },
@@ -92,6 +91,10 @@ const PROBES = {
   lanRecord: file(LAN_RECORD),
   moves: { argv: PRINT_MIGRATION_RECORDS, seconds: 5 },
   tuneRecord: file(TUNE_RECORD),
+  networkUnit: {
+    argv: ["systemctl", "show", "--property=Id,ActiveState,LoadState", NETWORK_UNIT],
+    seconds: 6,
+  },
   networkTable: file(NETWORK_FILE),
   networkStatus: file(NETWORK_STATUS.path),
   guestList: file(GUEST_LIST),

@@ -92,7 +92,7 @@ export function readerProgram({
     SELDOM_PROBES: argsOf(probesOf("seldom")),
     NETWORK_UNIT: quote(unitPath(NETWORK_UNIT)),
     NETWORK_PROBES: argsOf([
-      ...probes.filter(([name]) => name === "networkTable" || name === "networkStatus"),
+      ...probes.filter(([name]) => ["networkTable", "networkStatus", "networkUnit"].includes(name)),
       ["networkGuests", CONFIG_PROBES.guestConfigs],
     ]),
   });

@@ -102,7 +102,7 @@ describe("the monitor", () => {
       write("now", {
         conf: confOf(5),
         quorum: quorum([1, 2, 3]),
-        units: "Id=tailmox-network.service\nActiveState=active\nLoadState=loaded\n",
+        networkUnit: "Id=tailmox-network.service\nActiveState=active\nLoadState=loaded\n",
         networkTable,
         networkStatus: JSON.stringify({ schemaVersion: 1, atMs: Date.now(), ...lists }),
         networkGuests: `/etc/pve/nodes/${node}/qemu-server/100.conf\n>net0: virtio=${mac},bridge=vmbr0\n`,
