@@ -130,8 +130,14 @@ export function untilReaches(from: Place, address: string, name: string, timeout
 }
 
 export async function canConnect(from: Place, address: string, port: number): Promise<boolean> {
-  const connect = ["timeout", "2", "bash", "-c", ': <"/dev/tcp/$0/$1"', address, String(port)];
-  return (await runAt(from, connect)).exitCode === 0;
+  const { stdout, stderr } = await runAt(from, [
+    (await machinePrograms()).device,
+    "connect",
+    `${address}:${port}`,
+  ]);
+  // A probe that did not run must not count as isolation.
+  if (stdout === "") throw new Error(`no probe ran at ${from.name}: ${stderr}`);
+  return stdout === "open\n";
 }
 
 export async function resolveAt(from: Place, server: string, name: string): Promise<string | undefined> {

@@ -4,6 +4,7 @@
 //	device guest -name NAME -socket FILE ...    does so in a network namespace of its own (guest.go)
 //	device lease [-renew ADDRESS -server ADDRESS]   asks for a DHCP lease on eth0, and prints it
 //	device resolve SERVER NAME                  prints the IPv4 address of a name
+//	device connect ADDRESS:PORT                 prints whether a TCP port is "open" or "closed"
 //	device converse ADDRESS                     talks to an echo port until standard input ends
 package main
 
@@ -54,6 +55,13 @@ func dispatch(command string, args []string) error {
 		return json.NewEncoder(os.Stdout).Encode(got)
 	case command == "resolve" && len(args) == 2:
 		return resolve(args[0], args[1])
+	case command == "connect" && len(args) == 1:
+		if _, err := net.DialTimeout("tcp", args[0], 2*time.Second); err != nil {
+			fmt.Println("closed")
+		} else {
+			fmt.Println("open")
+		}
+		return nil
 	case command == "converse" && len(args) == 1:
 		return converse(args[0])
 	}
