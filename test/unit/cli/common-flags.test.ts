@@ -18,6 +18,7 @@ const CHANGING = [
   "replicate",
   "migrate",
   "failover",
+  ...["enable", "set", "disable"].map((name) => `network ${name}`),
   "leave",
   "recover",
   "doctor",
