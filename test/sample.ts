@@ -30,6 +30,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/faults-in-join": 2400,
   "scenarios/faults-on-member": 1500,
   "scenarios/foreign-clusters": 160,
+  "scenarios/guest-network": 330,
   "scenarios/guest-network-failover": 390,
   "scenarios/heartbeat": 500,
   "scenarios/join-again": 200,
