@@ -6,6 +6,7 @@ import { printResult } from "../cli/report-error.ts";
 import { assertRoot, type CommandContext, changeHere, type Done, readOnlyJournal } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
+import { settleAtBoot } from "../guests/network/boot.ts";
 import { type DisableResult, disableNetwork, uninstallHere } from "../guests/network/disable.ts";
 import { type EnableResult, enableNetwork } from "../guests/network/enable.ts";
 import { parseGivenLan } from "../guests/network/lans.ts";
@@ -26,8 +27,9 @@ const listCommand = defineCommand({
   summary: "List each guest's address, its home, and from where it is reachable.",
   flags: {
     ...readOnlyFlags,
-    // The unit runs the first two. `leave`, `undo` and the package run the third, while they hold the run lock or none.
+    // The units run the first three. `leave`, `undo` and the package run the last, while they hold the run lock or none.
     service: ["--service", ""],
+    boot: ["--boot", ""],
     stopped: ["--stopped", ""],
     uninstall: ["--uninstall", ""],
   },
@@ -39,9 +41,10 @@ Examples:
   tailmox network --json`,
   async run(flags) {
     assertRoot();
-    if (flags.service || flags.stopped || flags.uninstall) {
+    if (flags.service || flags.boot || flags.stopped || flags.uninstall) {
       const cluster = openCluster(await ownHost(openGate(serviceJournal), noJournal));
       if (flags.service) await serveNetwork(cluster);
+      else if (flags.boot) await settleAtBoot(cluster);
       else await (flags.stopped ? afterServiceStop(cluster.here) : uninstallHere(cluster));
       return 0;
     }

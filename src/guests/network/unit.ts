@@ -6,6 +6,7 @@ import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from 
 import { NETWORK_COPY } from "../../pve/state/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "../../pve/state/network-status.ts";
 import { stopListening } from "./addresses.ts";
+import { BOOT_UNIT } from "./boot.ts";
 import { removeLayout } from "./kernel/apply.ts";
 import { withdrawRoutes } from "./routes.ts";
 
@@ -42,13 +43,13 @@ WantedBy=multi-user.target
 
 /** Whether this release's unit is installed and running. */
 export async function hasService(node: Reader): Promise<boolean> {
-  return (await hasFiles(node, [UNIT])) && isActive(node, NETWORK_UNIT);
+  return (await hasFiles(node, [UNIT, BOOT_UNIT])) && isActive(node, NETWORK_UNIT);
 }
 
 /** The node must be in the table already, and have tailmox and the packages. A running service is restarted. */
 export async function installService(node: Host): Promise<void> {
   await node.change({ what: `install ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
-    installUnit(writer, { files: [UNIT], enable: [UNIT], restart: [NETWORK_UNIT] }),
+    installUnit(writer, { files: [UNIT, BOOT_UNIT], enable: [UNIT, BOOT_UNIT], restart: [NETWORK_UNIT] }),
   );
 }
 
@@ -70,8 +71,8 @@ export async function removeRoutesAndLayout(node: Host): Promise<void> {
 
 /** It does not stop the service, which may be the caller. */
 export async function removeOwnUnit(node: Host): Promise<void> {
-  const files = [NETWORK_STATUS.path, NETWORK_COPY, UNIT.path];
+  const files = [NETWORK_STATUS.path, NETWORK_COPY, BOOT_UNIT.path, UNIT.path];
   await node.change({ what: `remove ${NETWORK_UNIT}`, undo: "tailmox network enable" }, (writer) =>
-    removeUnit(writer, { disable: [NETWORK_UNIT], keepRunning: true, files }),
+    removeUnit(writer, { disable: [BOOT_UNIT.name, NETWORK_UNIT], keepRunning: true, files }),
   );
 }

@@ -40,9 +40,9 @@ export const PERMANENT_UNITS: readonly Installed[] = [
     undo: "step",
   },
   {
-    names: ["tailmox-network.service"],
+    names: ["tailmox-network.service", "tailmox-network-boot.service"],
     purpose:
-      "Keeps the isolated bridges, gateways, proxies and routes with which guests keep their addresses at other sites. It starts before the guests.",
+      "Keeps the isolated bridges, gateways, proxies and routes with which guests keep their addresses at other sites. Both start before the guests. The second waits for quorum, and corrects the bridges of guests whose move was interrupted.",
     createdBy: "`network enable`, on all nodes",
     removedBy: "`network disable`",
     leave: "step",

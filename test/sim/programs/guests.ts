@@ -13,6 +13,7 @@ import {
   settingsOf,
   withGuestLock,
 } from "./replication.ts";
+import { isHeldBack } from "./systemd.ts";
 import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
 
 /* `qm` and `pct` (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
@@ -164,7 +165,7 @@ export function boot(node: SimNode): void {
 /** pve-guests waits for quorum, and then starts the guests that have "Start at boot" set and are not managed by HA. */
 export function tick(node: SimNode): void {
   const state = node.remember(bootState);
-  if (!state.mustStartGuests || !node.canWrite) return;
+  if (!state.mustStartGuests || !node.canWrite || isHeldBack(node, "pve-guests.service")) return;
   state.mustStartGuests = false;
   for (const [id, { node: owner, path }] of node.db.guests) {
     if (owner !== node.name || isManaged(node, id) || !/^onboot: 1/m.test(node.read(path) ?? "")) continue;

@@ -16,6 +16,14 @@ export function isActive(node: SimNode, name: string): boolean {
   return node.units.get(fullName(name))?.process?.isAlive === true;
 }
 
+/** Whether a unit has to wait for a oneshot unit that is ordered before it. */
+export function isHeldBack(node: SimNode, name: string): boolean {
+  return [...node.units.keys()].some((other) => {
+    const lines = node.read(`${UNITS}/${other}`)?.split("\n") ?? [];
+    return isActive(node, other) && lines.includes("Type=oneshot") && lines.includes(`Before=${name}`);
+  });
+}
+
 export function startUnit(node: SimNode, name: string, transient?: Unit["transient"]): void {
   if (isActive(node, name)) return;
   const text = node.read(`${UNITS}/${name}`);

@@ -1,5 +1,6 @@
 import { compareHolds } from "../../../src/guests/failover/holds.ts";
 import { serveFailovers } from "../../../src/guests/failover/service.ts";
+import { settleAtBoot } from "../../../src/guests/network/boot.ts";
 import { uninstallHere } from "../../../src/guests/network/disable.ts";
 import { serveNetwork } from "../../../src/guests/network/service.ts";
 import { runSyncService } from "../../../src/guests/replication/service.ts";
@@ -15,6 +16,7 @@ const SERVICES = new Map([
   ["takeover --compare", compareHolds],
   ["copy --service", runSyncService],
   ["network --service", serveNetwork],
+  ["network --boot", settleAtBoot],
   ["network --uninstall", uninstallHere],
 ]);
 

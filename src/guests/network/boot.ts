@@ -1,0 +1,57 @@
+/**
+ * During a move, a guest's configuration names the bridges of another node (rewire.ts). If its node boots in that state,
+ * the guest would not start, or would start on another site's LAN. `pve-guests` therefore waits for this unit.
+ */
+
+import { reasonOf } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import { PROGRAM } from "../../host/programs.ts";
+import { unitFile } from "../../host/unit.ts";
+import type { Cluster } from "../../pve/cluster.ts";
+import { readConfigFiles } from "../../pve/guests/guest.ts";
+import { listRunning, parseMembers } from "../../pve/membership.ts";
+import { readNetwork } from "../../pve/state/network.ts";
+import { settleCards } from "./rewire.ts";
+
+/** It has no timeout, because `pve-guests` waits for quorum too. If it fails, the guests start anyway. */
+export const BOOT_UNIT = unitFile(
+  "tailmox-network-boot.service",
+  `# Written by tailmox. See: tailmox help guest-network
+[Unit]
+Description=tailmox: corrects the bridges of guests whose move was interrupted
+After=pve-cluster.service
+Before=pve-guests.service
+ConditionPathExists=${PROGRAM}
+
+[Service]
+Type=oneshot
+ExecStart=${PROGRAM} network --boot
+Environment=HOME=/root
+
+[Install]
+WantedBy=multi-user.target
+`,
+);
+
+/** A node that returns has quorum a moment before its /etc/pve is current. */
+const CATCH_UP_MS = 2_000;
+
+/** It ignores a guest's lock, because no task has survived the boot, and the user will unlock the guest and start it. */
+export async function settleAtBoot(cluster: Cluster): Promise<void> {
+  const { here } = cluster;
+  while (await lacksQuorum(here)) await clock.sleep(500);
+  await clock.sleep(CATCH_UP_MS);
+  const offsite = (await readNetwork(here))?.cards.filter((card) => card.offsite) ?? [];
+  for (const guest of await readConfigFiles(here, here.name)) {
+    // A guest that HA has started already must be replugged, which the service does.
+    if (!offsite.some((card) => card.guest === guest.id) || (await listRunning(here)).includes(guest.id))
+      continue;
+    await settleCards(cluster, here, guest).catch((error: unknown) => console.error(reasonOf(error)));
+  }
+}
+
+/** It is false in any doubt, so that this unit never holds back a guest that Proxmox would start. */
+async function lacksQuorum(here: Reader): Promise<boolean> {
+  return parseMembers((await here.text("/etc/pve/.members")) ?? "")?.cluster?.quorate === false;
+}
