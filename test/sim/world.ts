@@ -409,6 +409,8 @@ export class World {
   readonly shared = new Map<string, Volume>();
   /** The address that each guest's card uses, by its MAC address. */
   readonly addresses = new Map<string, string>();
+  /** The devices on the LANs that are neither routers, nodes nor guests. */
+  readonly devices: { readonly site: number; readonly mac: string; address: string }[] = [];
   /** Each command that tailmox ran inside a change, and what Proxmox did by itself, as "NODE: ARGV". */
   readonly log: string[] = [];
   /** Each sees every command of tailmox as "NODE: ARGV" before it runs. The first result replaces the command. */

@@ -2,6 +2,7 @@ import { covers, inTailnetRange, parsePrefix } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
 import type { InspectedCluster, InspectedNode } from "../../pve/node-facts.ts";
 import { isStarting } from "../../pve/node-facts.ts";
+import { isOnLan } from "../../pve/state/network.ts";
 import { votesOf } from "../../pve/votes.ts";
 import { hurtfulSettings } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
@@ -146,12 +147,13 @@ function unfitForGuests({ members }: InspectedCluster): Finding[] {
 
 /** With --accept-routes, an advertised subnet takes precedence over the node's own network. */
 function coveredLan({ members }: InspectedCluster): Finding[] {
-  return members.flatMap(({ name, tailnet, prefs, lans }) => {
+  return members.flatMap((node) => {
+    const { name, tailnet, prefs, lans } = node;
     if (!prefs?.acceptRoutes) return [];
     const found = (tailnet?.peers ?? []).flatMap((peer) =>
-      peer.routes.flatMap((route) =>
-        lans.filter((lan) => overlaps(route, lan)).map((lan) => ({ peer, route, lan })),
-      ),
+      peer.routes
+        .filter((route) => !isGuestRoute(node, peer.address, route))
+        .flatMap((route) => lans.filter((lan) => overlaps(route, lan)).map((lan) => ({ peer, route, lan }))),
     );
     const [first] = found;
     if (!first) return [];
@@ -166,6 +168,17 @@ function coveredLan({ members }: InspectedCluster): Finding[] {
       },
     ];
   });
+}
+
+/** The route of an offsite guest hides a single address, which matters only if that is the node's gateway. */
+function isGuestRoute({ name, network }: InspectedNode, via: string | undefined, route: string): boolean {
+  if (typeof network?.table !== "object") return false;
+  const { nodes, cards, lans } = network.table;
+  return (
+    Object.values(nodes).includes(via ?? "") &&
+    cards.some(({ address }) => route === `${address}/32`) &&
+    !lans.some((lan) => isOnLan(lan, name) && route === `${lan.gateway}/32`)
+  );
 }
 
 /**

@@ -11,6 +11,7 @@ export function devicesOnLan({ world, site }: SimNode): (readonly [address: stri
   return [
     [`${site.prefix}.1`, site.gatewayMac],
     ...nodes.map((node) => [node.lanAddress, macOfNode(node)] as const),
+    ...world.devices.filter((one) => one.site === site.id).map(({ address, mac }) => [address, mac] as const),
     ...ports.map(({ mac }) => [world.addresses.get(mac) ?? "", mac] as const),
   ];
 }

@@ -132,6 +132,28 @@ test("a route over the own network counts only where routes are accepted", () =>
   expect(find({ pve1: { ...member, prefs: prefs(true), lans: ["10.0.0.0/8"] } })).toEqual([]);
 });
 
+test("a guest's route does not cover a node's LAN, unless it hides the gateway there", () => {
+  const mac = "bc:24:11:00:01:00";
+  const idsWith = (via: string, gateway: string) => {
+    const table = {
+      schemaVersion: 1 as const,
+      nodes: { pve2: "100.64.0.9" },
+      lans: [{ id: 1, subnet: "192.168.1.0/24", gateway, gatewayMac: mac, bridges: { pve1: "vmbr0" } }],
+      cards: [{ guest: "100", key: "net0", mac, lan: 2, address: "192.168.1.50" }],
+    };
+    const pve1 = {
+      tailnet: tailnet(1, {}, { Peer: { a: { TailscaleIPs: [via], PrimaryRoutes: ["192.168.1.50/32"] } } }),
+      lans: ["192.168.1.0/24"],
+      prefs: parsePrefs('{"RouteAll":true}'),
+      network: { table, service: undefined },
+    };
+    return find({ pve1 }).map(({ id }) => id);
+  };
+  expect(idsWith("100.64.0.9", "192.168.1.1")).toEqual([]);
+  expect(idsWith("100.64.0.8", "192.168.1.1")).toEqual(["covered-lan"]);
+  expect(idsWith("100.64.0.9", "192.168.1.50")).toEqual(["covered-lan"]);
+});
+
 test("a firewall that lets nobody of the LAN in is named, one of several networks that is closed is not", () => {
   const firewall = (set: string) => ({
     cluster: parseFirewall(`[OPTIONS]\nenable: 1\n[IPSET management]\n${set}\n`),

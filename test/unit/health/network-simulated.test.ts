@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
+import { enableNetwork } from "../../../src/guests/network/enable.ts";
 import { repairCards } from "../../../src/guests/network/rewire.ts";
+import { setAddress, setHome } from "../../../src/guests/network/set.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { readStatus } from "../../../src/health/overview.ts";
 import { formatState } from "../../../src/host/state-file.ts";
@@ -7,11 +9,14 @@ import { readNetworkFacts } from "../../../src/pve/network/facts.ts";
 import { findNetworkProblems } from "../../../src/pve/network/problems.ts";
 import { NETWORK_COPY, NETWORK_FILE } from "../../../src/pve/state/network.ts";
 import { NETWORK_UNIT, ROUTES_STATE } from "../../../src/pve/state/network-status.ts";
-import { advertisersOf, plugsOf } from "../../sim/guest-network.ts";
+import { cardLine, macOf } from "../../sim/cards.ts";
+import { advertisersOf, plugsOf, proxiesOf } from "../../sim/guest-network.ts";
 import { routesOf } from "../../sim/programs/routes.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { migrate } from "../guests/migrate/simulated.ts";
 
 const SITES = { sites: [["pve1"], ["pve2"], ["pve3"]] };
+const YES = { yes: true, dryRun: false, command: "" };
 const ADDRESS = "192.168.1.50";
 
 async function enable(sim: Simulator): Promise<void> {
@@ -22,6 +27,18 @@ async function enable(sim: Simulator): Promise<void> {
 async function problems(sim: Simulator): Promise<string[]> {
   const facts = await sim.run("pve3", (cluster) => readNetworkFacts(cluster));
   return facts ? findNetworkProblems(facts).map(({ id }) => id) : [];
+}
+
+/** Expects that doctor's only finding about the network is this one, and that its fix has this text. */
+async function expectAdvice(sim: Simulator, id: string, text: string): Promise<void> {
+  expect(await problems(sim)).toEqual([id]);
+  const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+  expect(findings.find((one) => one.id === id)?.fix).toContain(text);
+}
+
+async function expectSolved(sim: Simulator, plug: string): Promise<void> {
+  await sim.wait(70_000);
+  expect([await problems(sim), plugsOf(sim, "100")]).toEqual([[], [plug]]);
 }
 
 async function run(sim: Simulator, node: string, ...argv: [string, ...string[]]): Promise<void> {
@@ -165,4 +182,98 @@ test("a firewall that filters the tailnet is reported until it has a rule for th
     const rule = "IN ACCEPT -source 100.64.0.0/10 -p udp -dport 8473 -log nolog";
     node.write("/etc/pve/firewall/cluster.fw", `${options}\n[RULES]\n${rule}\n`);
     expect(await problems(sim)).toEqual([]);
+  }));
+
+test("an address conflict ends when the other device gets another address", () =>
+  simulate(SITES, async (sim) => {
+    await enable(sim);
+    const device = { site: 1, mac: "02:00:00:00:09:09", address: ADDRESS };
+    sim.devices.push(device);
+    await migrate(sim).then(() => sim.wait(40_000));
+    await expectAdvice(sim, "address-conflict", "give that device another address");
+    expect(proxiesOf(sim, ADDRESS)).toEqual([]);
+    device.address = "192.168.1.51";
+    await expectSolved(sim, "pve2:tmx1");
+    expect(proxiesOf(sim, ADDRESS)).toEqual(["pve1"]);
+  }));
+
+test("of two offsite guests with one address, one gets its route when the other has moved home", () =>
+  simulate({ ...SITES, equalSubnets: true }, async (sim) => {
+    await sim.addGuest("101", { on: "pve3", address: ADDRESS, replicas: ["pve2"] });
+    await enable(sim);
+    await migrate(sim);
+    await migrate(sim, { guests: ["101"] }).catch((error: unknown) =>
+      expect(error).toMatchObject({ code: "E_NETWORK" }),
+    );
+    await sim.wait(90_000);
+    expect(advertisersOf(sim, ADDRESS)).toEqual([]);
+    await expectAdvice(sim, "address-twice", "tailmox migrate 100 pve1");
+    await migrate(sim, { target: "pve1" }).then(() => sim.wait(40_000));
+    expect(advertisersOf(sim, ADDRESS)).toEqual(["pve2"]);
+    await expectAdvice(sim, "address-twice", "tailmox migrate 101 pve3");
+    await migrate(sim, { guests: ["101"], target: "pve3" });
+    await expectSolved(sim, "pve1:vmbr0");
+  }));
+
+test("doctor --fix lets a guest start that has the isolated bridge at home", () =>
+  simulate(SITES, async (sim) => {
+    await enable(sim);
+    await run(sim, "pve1", "qm", "stop", "100");
+    // A backup that was taken offsite has this setting.
+    await run(sim, "pve1", "qm", "set", "100", "--net0", `virtio=${macOf("100")},bridge=tmx1`);
+    await expectAdvice(sim, "guest-wrong-bridge", "tailmox doctor --fix");
+    await fix(sim);
+    await run(sim, "pve1", "qm", "start", "100");
+    await expectSolved(sim, "pve1:vmbr0");
+  }));
+
+test("doctor --fix gives a route to a guest that was put on the isolated bridge by hand", () =>
+  simulate(SITES, async (sim) => {
+    await enable(sim);
+    await run(sim, "pve1", "qm", "set", "100", "--net0", `virtio=${macOf("100")},bridge=tmx1`);
+    await migrateByHand(sim);
+    await expectAdvice(sim, "guest-wrong-bridge", "tailmox doctor --fix");
+    await fix(sim);
+    await expectSolved(sim, "pve2:tmx1");
+    expect(advertisersOf(sim, ADDRESS)).toEqual(["pve2"]);
+  }));
+
+test("a guest on the wrong LAN can stay there", () =>
+  simulate(SITES, async (sim) => {
+    await enable(sim);
+    await migrateByHand(sim);
+    await expectAdvice(sim, "guest-wrong-lan", "tailmox network set 100 --home");
+    await sim.run("pve3", (cluster, ui) => setHome(cluster, { ...YES, guest: "100" }, ui));
+    sim.addresses.set(macOf("100"), "192.168.2.50");
+    await expectSolved(sim, "pve2:vmbr0");
+  }));
+
+test("a guest on the wrong LAN whose address is unknown moves back, and is given its address", () =>
+  simulate(SITES, async (sim) => {
+    await sim.addGuest("100", { config: cardLine("100", "vm"), replicas: ["pve2"] });
+    await sim.enableNetwork().then(() => sim.wait(40_000));
+    await migrateByHand(sim).then(() => sim.wait(90_000));
+    await expectAdvice(sim, "guest-wrong-lan", "tailmox migrate 100 pve1");
+    await migrate(sim, { target: "pve1" });
+    await expectAdvice(sim, "guest-address-unknown", "tailmox network set 100 --card net0 --address");
+    await sim.run("pve3", (cluster, ui) =>
+      setAddress(cluster, { ...YES, guest: "100", card: "net0", address: ADDRESS }, ui),
+    );
+    await expectSolved(sim, "pve1:vmbr0");
+  }));
+
+test("a node that was offline is reported until the feature is enabled again, and can then take a guest", () =>
+  simulate(SITES, async (sim) => {
+    sim.interceptors.push((line) =>
+      /dpkg-query .*(?:nftables|dnsmasq-base)$/.test(line) ? { stdout: "installed" } : undefined,
+    );
+    const runEnable = () => sim.run("pve3", (cluster, ui) => enableNetwork(cluster, YES, ui));
+    await sim.addGuest("100", { address: ADDRESS, replicas: ["pve2"] });
+    await sim.crash("pve2");
+    await runEnable();
+    await expectAdvice(sim, "network-node-missing", "when pve2 is online: tailmox network enable");
+    await sim.boot("pve2").then(() => sim.wait(60_000));
+    await runEnable();
+    await migrate(sim);
+    await expectSolved(sim, "pve2:tmx1");
   }));
