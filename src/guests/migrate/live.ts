@@ -44,7 +44,8 @@ export function whyNotLive(
     return "the nodes have different CPUs";
   if (to.release.localeCompare(from.release, "en", { numeric: true }) < 0)
     return "the target runs an older Proxmox VE";
-  if (mbit === undefined) return "the link speed is unknown (set it with --rate)";
+  if (mbit === undefined)
+    return "the link speed is unknown (a live migration needs tailmox bandwidth measure, or --rate)";
   const ms = sendingMs(memoryBytes, mbit);
   return ms > LONGEST_LIVE_MS
     ? `sending its memory would take ${longTime(ms)} at ${formatRate(mbit)}`

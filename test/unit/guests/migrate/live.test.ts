@@ -15,7 +15,12 @@ const HOST = { cpuModel: "Xeon", release: "9.2" };
 test.each([
   [vm("1"), 50, HOST, undefined],
   [vm("1"), 10, HOST, "sending its memory would take 14 min at 10 Mbit/s"],
-  [vm("1"), undefined, HOST, "the link speed is unknown (set it with --rate)"],
+  [
+    vm("1"),
+    undefined,
+    HOST,
+    "the link speed is unknown (a live migration needs tailmox bandwidth measure, or --rate)",
+  ],
   [vm("1", "", "pct"), 50, HOST, "containers cannot migrate live"],
   [vm("1", "scsi1: zfs:base-9-disk-0/vm-1-disk-1"), 50, HOST, "Proxmox cannot migrate a linked clone live"],
   [vm("1", "cpu: host"), 50, { ...HOST, cpuModel: "Ryzen" }, "the nodes have different CPUs"],
