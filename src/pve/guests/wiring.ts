@@ -55,10 +55,13 @@ export function findCard(
   const isMapped = entry?.mappedOn?.some((node) => isMoving || node === home);
   // Two sites usually give their bridges the same name, so the name alone does not tell that the card has left its LAN.
   const isElsewhere = recorded && (!isOnLan(recorded, home) || isMoving);
+  const replaced = lans.find((one) => isolatedBridge(one) === bridge);
+  // A snapshot of a guest that has come home may be in another VLAN than the recorded one.
+  const hasReturned = replaced && isOnLan(replaced, home);
   // The user has made the present site the home of an offsite card.
   const hasNewHome = entry?.offsite && recorded && isOnLan(recorded, home) && isIsolated(value);
   const lan =
-    (hasNewHome ? recorded : lans.find((one) => isolatedBridge(one) === bridge)) ??
+    (hasNewHome && !hasReturned ? recorded : replaced) ??
     (isElsewhere && (fits || isMapped) ? recorded : undefined) ??
     lans.find((one) => one.bridges[home] === bridge && hasTag(one)) ??
     (fits ? recorded : undefined);

@@ -173,3 +173,11 @@ test.each([
     expect(misplacedCards(tableWith(card), guest).map(({ problem }): string => problem)).toEqual(problems);
   },
 );
+
+test("a snapshot in another VLAN returns to that VLAN when the guest has arrived at home", () => {
+  const original = `${NET0}\n\n[old]\n${NET0},tag=20\n`;
+  const table = tableWith({ offsite: { original: NET0.slice("net0: ".length), movingMs: 1 } });
+  const wire = (text: string, node: string) =>
+    withChanges(text, wiringOn(table, { id: "1", home: "a", ...parseGuestConfig(text) }, node));
+  expect(wire(wire(original, "b"), "a")).toBe(original);
+});
