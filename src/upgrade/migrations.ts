@@ -38,7 +38,7 @@ export async function planEvacuation(
 }
 
 /**
- * Chooses the first of `targets` that can take the guest at once, without an initial sync.
+ * Chooses the first of `targets` that can take the guest at once, without an initial sync. Its home LAN comes first.
  * A router migrates only live, because its site may lose quorum while it is off, and could then not start it again.
  */
 async function findEvacuation(
@@ -48,18 +48,23 @@ async function findEvacuation(
   isRouter: boolean,
 ): Promise<Migration> {
   const reasons: string[] = [];
+  let offsite: Migration | undefined;
   for (const target of targets) {
     try {
       const [migration] = (await findMigrations(cluster, requestFor(id, target))).migrations;
+      const cutOff = migration?.cards?.find(({ kind }) => kind === "unreachable");
       if (!migration || migration.initialSyncs?.length) reasons.push(`${target} has no replica of it`);
       else if (isRouter && migration.way !== "live")
         reasons.push(`it is a router, and cannot migrate live to ${target}`);
+      else if (cutOff) reasons.push(`${target} is at another site, and ${cutOff.why} (${cutOff.fix})`);
+      else if (migration.cards?.some(({ kind }) => kind === "offsite")) offsite ??= migration;
       else return migration;
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
       reasons.push(`${target}: ${reasonOf(error)}`);
     }
   }
+  if (offsite) return offsite;
   throw new UserError("E_UPGRADE_REFUSED", `no other node is ready to run guest ${id}`, {
     likely: reasons.join("\n") || "no other node is online",
     fix: isRouter

@@ -8,6 +8,7 @@ import type { Cluster } from "../../pve/cluster.ts";
 import { readClusterFacts } from "../../pve/guests/cluster-facts.ts";
 import { type GuestId, readSetup } from "../../pve/guests/guest.ts";
 import { misplacedCards } from "../../pve/guests/wiring.ts";
+import { listRunning } from "../../pve/membership.ts";
 import { confirmRoutes } from "../network/confirm.ts";
 import { offsiteEntries, recordMoves, repairCards, settleCards } from "../network/rewire.ts";
 import { untilPrepared } from "../network/wait.ts";
@@ -51,7 +52,10 @@ export function prepareNetwork(cluster: Cluster, placed: readonly Planned[]): St
  * a damaged table it does nothing, because the plan then has only guests whose cards need no table.
  */
 export async function settleBeforeStart(cluster: Cluster, node: Host, guest: GuestId): Promise<void> {
-  if ((await readClusterFacts(cluster.here)).network) await settleCards(cluster, node, guest);
+  if (!(await readClusterFacts(cluster.here)).network) return;
+  // HA may have started it since the plan. Changing only its file would hide that it is on the wrong LAN.
+  if ((await listRunning(node)).includes(guest.id)) await repairCards(cluster, guest.id);
+  else await settleCards(cluster, node, guest);
 }
 
 /** The steps that follow all starts. They only warn. `unrouted` gets the addresses whose route is not confirmed. */

@@ -22,8 +22,12 @@ export function confirmRoutes(cluster: Cluster, ids: readonly string[], unrouted
         (card) => ids.includes(card.guest) && card.offsite && !whyUnreachable(card.guest, card.key, card),
       );
       const checks = [...Map.groupBy(offsite, ({ guest }) => homes.get(guest))].map(async ([node, own]) => {
-        if (node === undefined || !(await cluster.isOnline(node))) return { cards: [], missing: [] };
-        const running = await listRunning(await cluster.node(node));
+        if (node === undefined) return { cards: [], missing: [] };
+        const running = await cluster
+          .node(node)
+          .then(listRunning)
+          .catch(() => undefined);
+        if (!running) return { cards: own, missing: own };
         const cards = own.filter(({ guest }) => running.includes(guest));
         return { cards, missing: await untilRouted(cluster, node, cards) };
       });
@@ -35,7 +39,8 @@ export function confirmRoutes(cluster: Cluster, ids: readonly string[], unrouted
       if (missing.length === 0)
         return all.length > 0 ? `confirmed for ${all.join(", ")}` : "no route to check";
       throw new UserError("E_NETWORK", `the route to ${missing.join(", ")} is not confirmed`, {
-        likely: "the tailnet has not approved it, so devices may not reach the guest although it runs",
+        likely:
+          "the tailnet has not approved it, or the guest's node does not answer, so devices may not reach the guest",
         fix: "tailmox doctor shows the cause, and tailmox tailnet policy apply adds the approval",
       });
     },

@@ -18,6 +18,8 @@ export interface ClusterFacts {
   readonly vnets: readonly Section[];
   /** It is undefined if `tailmox network` is not enabled, or if there is a `networkError`. */
   readonly network: NetworkTable | undefined;
+  /** It is also true for a disabled table. */
+  readonly hasNetworkFile: boolean;
   /** Why the network table cannot be used. */
   readonly networkError: UserError | undefined;
 }
@@ -55,6 +57,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     cpuModels: sections("cpuModels"),
     vnets: sections("vnets"),
     network: network?.disabled ? undefined : network,
+    hasNetworkFile: textOf(NETWORK_FILE) !== undefined,
     networkError: stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

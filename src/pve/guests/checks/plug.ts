@@ -1,7 +1,13 @@
 /** Chooses the bridge of a network card on a node, so that it never ends up on another site's LAN unasked. */
 
 import { isRecoveredByHa } from "../../ha/rules.ts";
-import { isOnLan, isolatedBridge, type NetworkTable } from "../../state/network.ts";
+import {
+  isOnLan,
+  isolatedBridge,
+  NETWORK_COPY,
+  NETWORK_FILE,
+  type NetworkTable,
+} from "../../state/network.ts";
 import { NETWORK_UNIT } from "../../state/network-status.ts";
 import { propertiesOf } from "../config.ts";
 import { type CardReach, type ReachKind, whyRouter, whyUnreachable } from "../reach.ts";
@@ -29,7 +35,7 @@ type Plug =
 /** `own` is the bridge that the setting names. */
 export function choosePlug(context: Context, key: string, value: string, own: string): Plug {
   const { cluster, guest, node, options } = context;
-  const { network: table, networkError } = cluster;
+  const table = cluster.network;
   const plug = (kind: ReachKind, plugged: string, more: Partial<CardReach> = {}): Plug => ({
     reach: { key, kind, bridge: bridgeOf(plugged) ?? own, isRewired: plugged !== value, ...more },
     value: plugged,
@@ -42,9 +48,9 @@ export function choosePlug(context: Context, key: string, value: string, own: st
   // The user may know an offsite card by the bridge that it has at home.
   const named = (card && bridgeOf(originalOf(card))) ?? own;
   const chosen = options.bridgeMap?.get(own) ?? options.bridgeMap?.get(named);
-  const refusal = networkError
-    ? { why: networkError.message, fix: networkError.fix }
-    : table && (card ? whyNotIsolated(context, table, card) : whyNotKept(context, table, key, own));
+  const refusal =
+    whyNoTable(context) ??
+    (table && (card ? whyNotIsolated(context, table, card) : whyNotKept(context, table, key, own)));
   const isMissing = node.hardware?.bridges.has(own) === false;
   // Only the table lets a migration that was interrupted find the original bridge again.
   const mayMap = card !== undefined || ((refusal || isMissing) && (!context.isPlanned || chosen === own));
@@ -74,6 +80,16 @@ export function choosePlug(context: Context, key: string, value: string, own: st
     address: entry?.address,
     ...problem,
   });
+}
+
+/** `tailmox network disable` deletes the table last, so a service without a table means an accident. */
+function whyNoTable({ cluster: { networkError, hasNetworkFile }, node }: Context): Refusal | undefined {
+  if (networkError) return { why: networkError.message, fix: networkError.fix };
+  if (hasNetworkFile || !node.servesNetwork) return undefined;
+  return {
+    why: `${NETWORK_FILE} has been deleted`,
+    fix: `on ${node.name}: cp ${NETWORK_COPY} ${NETWORK_FILE}`,
+  };
 }
 
 function whyNotIsolated({ node, guest }: Context, table: NetworkTable, card: KnownCard): Refusal | undefined {

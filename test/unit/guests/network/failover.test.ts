@@ -6,12 +6,13 @@ import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
 import { NETWORK_STATUS } from "../../../../src/pve/state/network-status.ts";
 import { cardLine, macOf } from "../../../sim/cards.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
+import { startGuest } from "../../../sim/programs/guests.ts";
 import { routesOf } from "../../../sim/programs/routes.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { backedUp, KINDS, rehearse, said } from "../failover/backed-up.ts";
 import { before, failover, OPTIONS } from "../failover/on-simulator.ts";
 import { bringBack, hasRecords, planned } from "../migrate/failed-over.ts";
-import { editConfig, migrate, prepare } from "../migrate/simulated.ts";
+import { cannotStartOn, editConfig, migrate, prepare } from "../migrate/simulated.ts";
 import {
   ADDRESS,
   configOf,
@@ -132,6 +133,22 @@ scenario(
   },
 );
 
+scenario(
+  "a guest that HA starts while the plan is waiting is isolated too",
+  { ha: true },
+  async (sim, original) => {
+    cannotStartOn(sim, "pve2");
+    await sim.crash("pve1");
+    while (sim.node("pve3").db.guests.get("100")?.node !== "pve2") await sim.wait(500);
+    before(sim, /systemctl start tailmox-takeover/, () => {
+      cannotStartOn(sim);
+      startGuest(sim.node("pve2"), "100");
+    });
+    await sim.run("pve3", failover());
+    await expectOffsite(sim, original);
+  },
+);
+
 const OBSTACLES = [
   [
     "it is the router of",
@@ -141,6 +158,7 @@ const OBSTACLES = [
         lans: table.lans.map((lan) => ({ ...lan, gatewayMac: macOf("100") })),
       })),
   ],
+  ["has been deleted", (sim: Simulator) => sim.node("pve3").write(NETWORK_FILE, undefined)],
   ["is damaged", (sim: Simulator) => sim.node("pve3").write(NETWORK_FILE, "{")],
   [
     "is not enabled on pve2",

@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
+import { confirmRoutes } from "../../../../src/guests/network/confirm.ts";
 import { repairCards } from "../../../../src/guests/network/rewire.ts";
-import { NETWORK_FILE } from "../../../../src/pve/state/network.ts";
+import { NETWORK_COPY, NETWORK_FILE } from "../../../../src/pve/state/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
-import { migrateBack } from "../../../../src/upgrade/migrations.ts";
+import { migrateBack, planEvacuation } from "../../../../src/upgrade/migrations.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import { migrateGuest } from "../../../sim/programs/guests.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -122,10 +123,10 @@ for (const [way, request] of [
 ] as const)
   scenario(`a failed ${way} migration is reverted at once, in both directions`, {}, async (sim, original) => {
     const exposure = watchExposure(sim);
-    const mend = failing(sim, /qm migrate/);
+    const restore = failing(sim, /qm migrate/);
     expect(await errorOf(migrate(sim, request))).toMatchObject({ code: "E_GUEST_FAILED" });
     await expectAtHome(sim, original);
-    mend();
+    restore();
     await migrate(sim, request).then(() => untilReversed(sim));
     failing(sim, /qm migrate/);
     expect(await errorOf(migrate(sim, { ...request, ...HOME }))).toMatchObject({ code: "E_GUEST_FAILED" });
@@ -272,6 +273,26 @@ scenario("a damaged table is refused", {}, async (sim) => {
   await expectRefusal(sim, "E_MOVE", "pve3", (cluster) => migration(cluster));
 });
 
+scenario("a deleted table is refused until it is restored", {}, async (sim, original) => {
+  const pve3 = sim.node("pve3");
+  pve3.write(NETWORK_FILE, undefined);
+  await expectRefusal(sim, "E_MOVE", "pve3", (cluster) => migration(cluster));
+  expect(await errorOf(migrate(sim))).toMatchObject({ fix: expect.stringContaining(`cp ${NETWORK_COPY}`) });
+  pve3.write(NETWORK_FILE, sim.node("pve2").read(NETWORK_COPY));
+  await migrate(sim);
+  await expectOffsite(sim, original);
+});
+
+scenario("the route to a node that has just failed counts as not confirmed", {}, async (sim) => {
+  await migrate(sim);
+  await sim.crash("pve2");
+  const unrouted: string[] = [];
+  const confirming = sim.run("pve3", (cluster) =>
+    confirmRoutes(cluster, ["100"], unrouted).do(cluster.here, () => undefined),
+  );
+  expect([await errorOf(confirming), unrouted]).toMatchObject([{ code: "E_NETWORK" }, [ADDRESS]]);
+});
+
 for (const [how, repair] of [
   ["a repair", (sim: Simulator) => sim.run("pve3", (cluster) => repairCards(cluster, "100"))],
   ["a migration to its own node", (sim: Simulator) => migrate(sim)],
@@ -307,6 +328,32 @@ scenario("an upgrade moves a guest with its address", {}, async (sim, original) 
   await untilReversed(sim).then(() => move("pve1"));
   await expectAtHome(sim, original);
 });
+
+function evacuationTarget(sim: Simulator): Promise<string | undefined> {
+  return sim.run("pve1", async (cluster) => {
+    const inspection = await cluster.inspect({ withinMs: 8_000 });
+    return (
+      inspection && (await planEvacuation(cluster, cluster.here, inspection.facts, ["100"]))[0]?.target.name
+    );
+  });
+}
+
+scenario("an upgrade keeps a guest on its LAN if it can", { replicas: ["pve2", "pve3"] }, async (sim) => {
+  expect(await evacuationTarget(sim)).toBe("pve3");
+  await sim.crash("pve3");
+  expect(await evacuationTarget(sim)).toBe("pve2");
+});
+
+scenario(
+  "an upgrade moves no guest to a node where it would have no network",
+  { config: "net1: virtio=BC:24:11:00:09:09,bridge=vmbr0\n" },
+  async (sim) => {
+    expect(await errorOf(evacuationTarget(sim))).toMatchObject({
+      code: "E_UPGRADE_REFUSED",
+      likely: expect.stringContaining("tailmox network set 100 --card net1"),
+    });
+  },
+);
 
 test("without the feature a guest keeps its bridge, and the plan says so", () =>
   simulate(SITES, async (sim) => {
