@@ -148,7 +148,7 @@ function findCard({ cards }: NetworkTable, guest: string, key: string | undefine
 
 /**
  * Makes the LANs into which a guest is plugged now its home. It forgets the cards that are on another site's LAN, and
- * `learnCards` then records them anew. A card on an isolated bridge stays as it is.
+ * `learnCards` then records them again. A card on an isolated bridge stays as it is.
  */
 export function withNewHome(table: NetworkTable, guest: Guest & { readonly home: string }): NetworkTable {
   const isPluggedIn = (card: Card) =>

@@ -20,7 +20,7 @@ export const PASS_ON = 100;
 /** Otherwise the mark would select routes on the host, for the tunnel's own packets. */
 export const CLEAR_MARK = "meta mark set 0";
 
-/** Everything that is set up once. If any of it changes, the namespace is built anew. */
+/** Everything that is set up once. If any of it changes, the namespace is rebuilt. */
 export interface Blueprint {
   readonly namespace: string;
   readonly settings: Lines;

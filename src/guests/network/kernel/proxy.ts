@@ -63,7 +63,7 @@ async function readClaims(host: Writer, id: number): Promise<string[]> {
   return nftables.flatMap((entry) => entry.set?.elem ?? []);
 }
 
-/** A proxy that was unplugged is built anew, because other devices may have taken its addresses in the meantime. */
+/** A proxy that was unplugged is rebuilt, because other devices may have taken its addresses in the meantime. */
 export async function updateProxy(
   writer: Writer,
   devices: Devices,
