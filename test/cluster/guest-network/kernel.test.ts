@@ -192,6 +192,27 @@ describeLab("the guest network in the kernel", () => {
     expect(await forwards(w.pve1)).toBe(false);
   });
 
+  test("the host stays reachable if its rule for local addresses comes last, and the user's rules stay", async () => {
+    const own = "pref 5187 to 192.0.2.7 iif tailscale0 prohibit";
+    await w.pve3.ip("rule add pref 32765 lookup local", "rule del pref 0", `rule add ${own}`);
+    await apply(w.pve3, PVE3);
+    expect(await get(w.neighbour, "203.0.113.10")).toStartWith("pve3 ");
+    expect(await get(w.laptop, PVE3)).toStartWith("pve3 ");
+    expect(await get(w.pve3, SERVER)).toStartWith("internet ");
+    await w.pve3.ip("rule add pref 0 lookup local protocol kernel", "rule del pref 32765", `rule del ${own}`);
+  });
+
+  test.each([1, 2])("hosts and guests are reachable with rp_filter=%d", async (mode) => {
+    for (const [node] of nodes) await node.sysctl(`net.ipv4.conf.all.rp_filter=${mode}`);
+    expect(await get(w.laptop, PVE2)).toStartWith("pve2 ");
+    expect(await get(w.neighbour, "203.0.113.10")).toStartWith("pve3 ");
+    expect(await get(w.laptop, mail.address)).toStartWith("mail ");
+    expect(await get(w.mail, SERVER)).toStartWith("internet ");
+    expect(await get(w.mail, PRINTER)).toStartWith("printer ");
+    expect(await w.mail.peer("resolve", "192.0.2.53")).toBe(ANSWERS.other);
+    for (const [node] of nodes) await node.sysctl("net.ipv4.conf.all.rp_filter=0");
+  });
+
   test("only nodes may use the tunnel", async () => {
     await w.laptop.ip(
       `link add far type vxlan id 1 remote ${PVE2} dstport 8473`,
@@ -268,6 +289,8 @@ describeLab("the guest network in the kernel", () => {
     await expectIsolation();
     expect(await reached(w.rented, rented.address, SERVER)).toEqual([]);
     expect(await reached(w.laptop, LAPTOP, mail.address)).toEqual([]);
+    expect(await reached(w.neighbour, "203.0.113.20", LAPTOP, "240.1.1.52", SERVER)).toEqual([]);
+    expect(await reached(w.laptop, LAPTOP, "203.0.113.20")).toEqual([]);
     expect(await isIntact(w.pve2.host, layoutOf(PVE2))).toBe(false);
     await applyAll();
     expect(await get(w.laptop, mail.address)).toStartWith("mail ");

@@ -11,17 +11,7 @@ import { KERNEL_STATE, type KernelRecord } from "../../../pve/state/network-kern
 import type { Applied, Layout } from "../layout.ts";
 import { stackOf } from "./commands.ts";
 import { isDhcpRunning, lansWithDhcp, serveDhcp } from "./dhcp.ts";
-import {
-  type Devices,
-  GUARD_PRIORITY,
-  isLoopback,
-  isUp,
-  readDevices,
-  readGuarded,
-  readSite,
-  readTables,
-  type Site,
-} from "./facts.ts";
+import { type Devices, isLoopback, isUp, readDevices, readSite, readTables, type Site } from "./facts.ts";
 import { borrowForwarding, readForwarding, returnForwarding, startForwarding } from "./forwarding.ts";
 import {
   addBridges,
@@ -35,9 +25,10 @@ import {
 } from "./gateway.ts";
 import { guestsOn } from "./gateway-rules.ts";
 import { HOST_TABLES, hostRules, localGuests } from "./host-rules.ts";
-import { gatewayNames, innerSubnet, stampOf, TAILNET_DEVICE } from "./names.ts";
+import { gatewayNames, innerSubnet, stampOf } from "./names.ts";
 import { type Lines, withoutTable } from "./nft.ts";
 import { isProxyPlugged, lansWithProxy, removeProxy, updateProxy } from "./proxy.ts";
+import { applyRoutingRules } from "./routing-rules.ts";
 
 export function applyLayout(host: Host, layout: Layout): Promise<Applied> {
   const change = { what: "write the guests' network into the kernel", undo: "tailmox network disable" };
@@ -89,14 +80,19 @@ function partsOf(layout: Layout, devices: Devices) {
   return { gateways, proxies, routed, bridges, needsRules };
 }
 
-function rulesFor(layout: Layout, devices: Devices, site: Site, { forwarding }: KernelRecord): Lines {
+function rulesFor(layout: Layout, devices: Devices, site: Site, record: KernelRecord): Lines {
   const macs = new Map(site.routed.map((name) => [name, devices.links.get(name)?.address]));
-  const isBorrowed = forwarding !== undefined && !forwarding.isShared;
+  const except = forwardersOf(record);
   return hostRules(layout, {
     site,
     bridges: partsOf(layout, devices).bridges,
-    ...(isBorrowed && { notRouter: { except: forwarding.devices, macs } }),
+    ...(except && { notRouter: { except, macs } }),
   });
+}
+
+/** The devices that forwarded before, or undefined unless forwarding is on only for the guests. */
+function forwardersOf({ forwarding }: KernelRecord): Lines | undefined {
+  return forwarding?.isShared ? undefined : forwarding?.devices;
 }
 
 /** The order keeps the host closed at every moment: forwarding is on only while the rules for it are in place. */
@@ -137,7 +133,7 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
     const tables = await readTables(writer);
     await stackOf(writer).nft(HOST_TABLES.filter((table) => tables.includes(table)).flatMap(withoutTable));
   }
-  await guardAddresses(writer, layout);
+  await applyRoutingRules(writer, layout, forwardersOf(record));
   if (routed.length > 0 && !forwarding.includes("all")) await startForwarding(writer);
 
   // One LAN's failure here must not keep the guests of the others from being reachable.
@@ -164,18 +160,4 @@ async function removeUnwanted(writer: Writer, devices: Devices, layout: Layout):
     await removeGateway(writer, devices, id);
   const unused = lansWithBridge(devices).filter((id) => !bridges.includes(id));
   await stackOf(writer).ip(unused.map((id) => `link del ${gatewayNames(id).bridge}`));
-}
-
-/**
- * If the host's rules are flushed, packets from the tailnet are no longer translated. These routing rules keep them
- * from reaching the device that has a guest's address at this site.
- */
-async function guardAddresses(writer: Writer, layout: Layout): Promise<void> {
-  const guarded = await readGuarded(writer);
-  const wanted = [...new Set(localGuests(layout).map(({ address }) => address))];
-  const rule = (address: string) => `pref ${GUARD_PRIORITY} iif ${TAILNET_DEVICE} to ${address} prohibit`;
-  await stackOf(writer).ip([
-    ...wanted.filter((address) => !guarded.includes(address)).map((address) => `rule add ${rule(address)}`),
-    ...guarded.filter((address) => !wanted.includes(address)).map((address) => `rule del ${rule(address)}`),
-  ]);
 }

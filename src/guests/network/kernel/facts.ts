@@ -52,18 +52,6 @@ export async function readTables(host: Reader): Promise<string[]> {
   return [...result.stdout.matchAll(/^table (\S+ \S+)/gm)].flatMap(([, name]) => name ?? []);
 }
 
-/** The priority of the routing rules for guests. It comes before Tailscale's rules, which start at 5210. */
-export const GUARD_PRIORITY = 5187;
-
-/** The addresses that the host refuses to route from the tailnet unless they have been translated. */
-export async function readGuarded(host: Reader): Promise<string[]> {
-  const rule = z.object({ priority: z.number(), dst: z.string().optional(), iif: z.string().optional() });
-  const rules = await readJson(host, ["ip", "-json", "rule", "show"], z.array(rule));
-  return rules.flatMap(({ priority, dst = "", iif }) =>
-    priority === GUARD_PRIORITY && iif === TAILNET_DEVICE && isIPv4(dst) ? [dst] : [],
-  );
-}
-
 /** The host's own networks, from which the guests are kept away. */
 export interface Site {
   /** The devices with a default route. */

@@ -105,6 +105,8 @@ export function gatewayRules(remote: RemoteLan, self: string, siteNetworks: Line
       hooked("forward", "filter hook forward priority 0", [
         'iifname != "lan" oifname != "lan" drop',
         'iifname "lan" oifname "lan" drop',
+        // The host ensures this too, but not after its rules were flushed.
+        'iifname "out" ip saddr != 100.64.0.0/10 ct state != { established, related } drop',
         'oifname "out" jump to_host',
         `iifname "far" ${CLAMP_MSS}`,
         `oifname "far" ${CLAMP_MSS}`,
