@@ -42,6 +42,11 @@ export function isPrivate(address: string): boolean {
   return isIPv4(address) && PRIVATE.check(address);
 }
 
+/** The distinct IPv4 addresses that are not private, in ascending order. */
+export function publicAmong(addresses: readonly string[]): string[] {
+  return [...new Set(addresses)].filter((one) => isIPv4(one) && !isPrivate(one)).sort(compareAddresses);
+}
+
 const PRIVATE = new BlockList();
 PRIVATE.addSubnet("127.0.0.0", 8);
 PRIVATE.addSubnet("10.0.0.0", 8);

@@ -87,7 +87,7 @@ export function deriveLayout(
   node: string,
   oldInstances: readonly string[] = [],
 ): Layout | undefined {
-  const { lans, nodes } = view.table;
+  const { lans, nodes, publicAddresses = {} } = view.table;
   const self = new Map(Object.entries(nodes)).get(node);
   if (self === undefined) return undefined;
   const marked = placeCards(view).filter(
@@ -97,6 +97,7 @@ export function deriveLayout(
   return {
     self,
     nodes: Object.values(nodes),
+    closed: Object.entries(publicAddresses).flatMap(([name, own]) => (Object.hasOwn(nodes, name) ? own : [])),
     remote: lans
       .filter((lan) => !isOnLan(lan, node))
       .map((lan) => ({

@@ -110,8 +110,14 @@ export async function readEnableFacts(
 /** Of a disabled table, only the nodes that have not yet removed their service are left, and they keep it. */
 export function withFacts(current: NetworkTable | undefined, findings: Findings): NetworkTable {
   const addresses = Object.fromEntries(findings.nodes.map(({ name, address }) => [name, address]));
-  const { lans = [], cards = [], nodes = {} } = current ?? {};
-  const table: NetworkTable = { schemaVersion: 1, nodes: { ...nodes, ...addresses }, lans, cards };
+  const { lans = [], cards = [], nodes = {}, publicAddresses } = current ?? {};
+  const table: NetworkTable = {
+    schemaVersion: 1,
+    nodes: { ...nodes, ...addresses },
+    ...(publicAddresses && { publicAddresses }),
+    lans,
+    cards,
+  };
   return findings.learned.reduce(withLearned, withLans(table, findings.discovery.lans));
 }
 

@@ -7,6 +7,8 @@ export interface Layout {
   readonly self: string;
   /** The tailnet addresses of all nodes, including this one. Only they may use the tunnels. */
   readonly nodes: readonly string[];
+  /** The public addresses of all nodes and of this site's router, which do not count as the internet. */
+  readonly closed?: readonly string[];
   /** The LANs to which this node is not connected. Each has its isolated bridge, and a gateway while it has guests. */
   readonly remote: readonly RemoteLan[];
   /** The LANs on which this node answers for offsite guests. One node of each LAN does. */

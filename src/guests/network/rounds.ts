@@ -3,6 +3,7 @@
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { publicAmong } from "../../ip.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { writeState } from "../../pve/state/access.ts";
@@ -99,7 +100,12 @@ export class Rounds {
     return {
       view,
       routing,
-      layout: { ...layout, forwarded: replacing.map(({ address, bridge }) => ({ address, bridge })) },
+      layout: {
+        ...layout,
+        // A router takes a connection to its public address for one from its LAN, and may offer its settings there.
+        closed: [...(layout.closed ?? []), ...(this.status.siteAddresses ?? [])],
+        forwarded: replacing.map(({ address, bridge }) => ({ address, bridge })),
+      },
       routes: [
         ...routing.hosted.map(({ address, lan }) => ({ address, lan: lan.id })),
         ...replacing.map(({ address, lan, replaces }) => ({ address, lan, replaces })),
@@ -163,6 +169,9 @@ export class Rounds {
       routes.map(({ address }) => address),
     );
     this.address = tailnet.self.address;
+    const outside = publicAmong((tailnet.endpoints ?? []).map((one) => one.replace(/:\d+$/, "")));
+    // A tailscaled that has just started does not know them yet.
+    if (outside.length > 0) status.siteAddresses = outside;
     status.seenRoutes = seenRoutes(view, tailnet);
     status.routes = routes.map((route) => ({
       ...route,

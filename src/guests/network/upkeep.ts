@@ -2,6 +2,7 @@
 
 import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
+import { publicAmong } from "../../ip.ts";
 import type { Cluster } from "../../pve/cluster.ts";
 import {
   type Card,
@@ -12,6 +13,7 @@ import {
 } from "../../pve/state/network.ts";
 import { learnCards, withLearned } from "./addresses.ts";
 import type { ClusterView } from "./derive-layout.ts";
+import { readDevices } from "./learn/devices.ts";
 import { repairCards } from "./rewire.ts";
 
 const LEARN_MS = 30_000;
@@ -44,7 +46,7 @@ export class Upkeep {
     if (isDue) this.nextLearnMs = clock.monotonic() + LEARN_MS;
     const repairs = this.guestsToRepair(view).map((guest) => () => repairCards(this.cluster, guest));
     const regular = isDue
-      ? [() => this.learn(view.table), () => this.publishAddress(view.table, address)]
+      ? [() => this.publishAddresses(view.table, address), () => this.learn(view.table)]
       : [];
     if (repairs.length + regular.length === 0) return;
     this.running = this.run([...repairs, ...regular]).finally(() => {
@@ -83,13 +85,20 @@ export class Upkeep {
     await this.edit("the guests' addresses", (current) => withLearned(current, learned));
   }
 
-  private async publishAddress({ nodes }: NetworkTable, address: string | undefined): Promise<void> {
+  private async publishAddresses(known: NetworkTable, address: string | undefined): Promise<void> {
     const { name } = this.cluster.here;
-    if (address === undefined || nodes[name] === address) return;
-    await this.edit("this node's tailnet address", (table) => ({
-      ...table,
-      nodes: { ...table.nodes, [name]: address },
-    }));
+    if (address !== undefined && known.nodes[name] !== address)
+      await this.edit("this node's tailnet address", (table) => ({
+        ...table,
+        nodes: { ...table.nodes, [name]: address },
+      }));
+    const devices = await readDevices(this.cluster.here);
+    const own = publicAmong(devices.flatMap(({ addresses }) => addresses.map((one) => one.address)));
+    if (!Bun.deepEquals(own, known.publicAddresses?.[name] ?? []))
+      await this.edit("this node's public addresses", (table) => ({
+        ...table,
+        publicAddresses: { ...table.publicAddresses, [name]: own },
+      }));
   }
 
   /** Writes only if something changes, and never to a table that this node has left meanwhile. */

@@ -35,6 +35,8 @@ const statusJson = z.object({
   conflicts: z.array(z.object({ address: line, lan: z.number(), mac: line })),
   /** The addresses that several offsite guests have, one of them on this node. They are not advertised. */
   duplicates: z.array(z.object({ address: line, guests: z.array(line) })).optional(),
+  /** The addresses under which this node last appeared on the internet. */
+  siteAddresses: z.array(z.string().refine((text) => isIPv4(text))).optional(),
   /** Why the last round failed. */
   error: line.optional(),
 });

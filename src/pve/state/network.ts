@@ -87,6 +87,8 @@ const networkJson = z.object({
   disabled: z.literal(true).optional(),
   /** The nodes that run the network service, each with its tailnet address. */
   nodes: z.record(nodeName, address),
+  /** The public addresses on each node's own devices. Offsite guests may not connect to them. */
+  publicAddresses: z.record(nodeName, z.array(address)).optional(),
   lans: z.array(lanJson),
   cards: z.array(cardJson),
 });

@@ -39,6 +39,8 @@ export interface TailnetStatus {
   readonly state: string;
   readonly authUrl: string;
   readonly self: TailnetNode;
+  /** Where peers may reach this host, as ADDRESS:PORT. Behind NAT, one of them has the address of the router. */
+  readonly endpoints?: readonly string[];
   /**
    * The names for which this host can get a certificate. There are none if the tailnet has HTTPS disabled
    * (docs/facts/tailscale.md#status).
@@ -73,6 +75,7 @@ export function parseStatus(text: string): TailnetStatus | undefined {
     state: data.BackendState,
     authUrl: data.AuthURL,
     self: node(data.Self),
+    ...(data.Self.Addrs && { endpoints: data.Self.Addrs }),
     certifiable:
       "https" in (data.Self.CapMap ?? {}) ? (data.CertDomains ?? []).filter((name) => name !== "") : [],
     capabilities: data.Self.CapMap ?? {},
@@ -120,7 +123,10 @@ const statusJson = z.object({
   TUN: z.boolean().default(false),
   BackendState: line,
   AuthURL: loginUrl.default(""),
-  Self: peerStatus.extend({ CapMap: z.record(z.string(), z.unknown()).nullish() }),
+  Self: peerStatus.extend({
+    Addrs: z.array(z.string()).nullish(),
+    CapMap: z.record(z.string(), z.unknown()).nullish(),
+  }),
   CertDomains: z.array(dnsName).nullish(),
   Peer: z.record(z.string(), peerStatus).nullish(),
   Health: z.array(line).nullish(),

@@ -173,6 +173,15 @@ describeLab("the guest network in the kernel", () => {
     expect(stdout).toContain("2 packets transmitted, 0 received");
   });
 
+  test("a guest reaches neither another node nor its site's router under a public address", async () => {
+    const closed = ["203.0.113.10", "198.51.100.20"];
+    expect(await reached(w.web, web.address, ...closed)).toEqual(["other", "pve3"]);
+    await applyLayout(w.pve2.host, { ...layoutOf(PVE2), closed });
+    expect(await reached(w.web, web.address, ...closed, SERVER)).toEqual(["internet"]);
+    expect(await get(w.pve2, "203.0.113.10")).toStartWith("pve3 ");
+    await apply(w.pve2, PVE2);
+  });
+
   test("a guest cannot send from another address", async () => {
     expect(await reached(w.web, web.address, SERVER, PRINTER)).toEqual(["internet", "printer"]);
     for (const address of [mail.address, "192.168.1.77", "198.51.100.77"]) {

@@ -16,6 +16,8 @@ class Stack {
   readonly tables = new Set<string>();
   /** The addresses for which an ARP probe was sent. */
   readonly probed = new Set<string>();
+  /** The text that nft has loaded last. */
+  rules = "";
   isForwarding = false;
 }
 
@@ -90,6 +92,7 @@ export const programs: Record<string, Program> = {
     const { tables } = stackOn(node);
     if (args.join(" ") === "list tables") return [...tables].map((table) => `table ${table}\n`).join("");
     if (args[0] !== "-f" || input.includes("tailmox_learn")) return undefined;
+    stackOn(node).rules = input;
     for (const [, isDeleted, table = ""] of input.matchAll(/^(delete )?table (\S+ \S+)/gm))
       if (isDeleted) tables.delete(table);
       else tables.add(table);

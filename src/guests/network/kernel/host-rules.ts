@@ -83,7 +83,7 @@ export function hostRules(layout: Layout, facts: HostFacts): Lines {
         "ct state invalid drop",
         "ct direction reply accept",
         `${isQuery} accept`,
-        ...[...CLOSED, ...site.networks].map(
+        ...[...CLOSED, ...site.networks, ...(layout.closed ?? [])].map(
           (network) => `ip daddr ${network} reject with icmp type admin-prohibited`,
         ),
         ...forAny(site.uplinks.map(quoted), (set) => `oifname ${set} accept`),

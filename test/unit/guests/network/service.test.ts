@@ -190,6 +190,26 @@ test.each([["{"], [undefined]])(
     }),
 );
 
+test("the public addresses of the nodes and of the site are closed, also while they cannot be read", () =>
+  offsite(async (sim) => {
+    const devices = [{ ifname: "eno2", addr_info: [{ local: "203.0.113.10" }] }];
+    const Self = { Addrs: ["198.51.100.20:41641", "192.168.2.10:41641", "[2001:db8::1]:41641", "; accept"] };
+    const answers = new Map<string, unknown>([
+      ["pve3: ip -json -details address show", devices],
+      ["pve2: tailscale status --json", { Version: "1.102.3", BackendState: "Running", Self }],
+    ]);
+    sim.interceptors.push((line) =>
+      answers.has(line) ? { stdout: JSON.stringify(answers.get(line)) } : undefined,
+    );
+    const closed = () => [...(stackOn(sim.node("pve2")).rules.match(/(?<=daddr )[^/\n]+(?= reject)/g) ?? [])];
+    await sim.wait(60_000);
+    expect(closed()).toEqual(["203.0.113.10", "198.51.100.20"]);
+    answers.set("pve3: ip -json -details address show", "unreadable");
+    Self.Addrs = [];
+    await sim.wait(60_000);
+    expect(closed()).toEqual(["203.0.113.10", "198.51.100.20"]);
+  }));
+
 test("flushed firewall rules are restored within seconds", () =>
   offsite(async (sim) => {
     await sim.wait(70_000);
