@@ -34,6 +34,7 @@ export const FOR_LABS: Packages = {
 export const FOR_TESTS: Packages = {
   ...FOR_LABS,
   chromium: "opens the monitoring dashboard in tests",
+  conntrack: "deletes tracked connections in the tests of the guest network",
   iptables: "imitates the firewalls of Tailscale and Proxmox in tests",
   lintian: "checks the tailmox package",
   "man-db": "checks the man page",

@@ -12,8 +12,8 @@ import { CODENAMES } from "./vendor-repository.ts";
 /** What tailmox installs from Debian; all that these depend on is in the hosts' images. */
 const PACKAGES = ["corosync-qdevice", "corosync-qnetd"] as const;
 
-/** These come with all that they depend on. tailmox installs the first two, and the last has `ifreload`. */
-const WITH_DEPENDENCIES = ["nftables", "dnsmasq-base", "ifupdown2"] as const;
+/** These come with all that they depend on. tailmox installs the first three, and the last has `ifreload`. */
+const WITH_DEPENDENCIES = ["nftables", "dnsmasq-base", "conntrack", "ifupdown2"] as const;
 
 /**
  * A part of Debian's archive, in its layout and signed by the lab's key: gives the directory that the lab serves under

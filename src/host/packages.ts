@@ -13,7 +13,7 @@ export async function packageSteps(wanted: Packages, code: ErrorCode): Promise<S
   const found = [...wanted].map(async ([host, names]) => [host, await missingOn(host, names)] as const);
   const missing = (await Promise.all(found)).filter(([, names]) => names.length > 0);
   if (missing.length === 0) return [];
-  const groups = [...Map.groupBy(missing, ([, names]) => names.join(" and "))];
+  const groups = [...Map.groupBy(missing, ([, names]) => inWords(names))];
   const listed = groups.map(([names, hosts]) => `${names} on ${hosts.map(([{ name }]) => name).join(", ")}`);
   const step: Step = {
     name: "packages",
@@ -26,6 +26,10 @@ export async function packageSteps(wanted: Packages, code: ErrorCode): Promise<S
     },
   };
   return [step];
+}
+
+function inWords(names: readonly string[]): string {
+  return new Intl.ListFormat("en-GB").format(names);
 }
 
 async function missingOn(host: Reader, names: readonly string[]): Promise<string[]> {
@@ -57,7 +61,7 @@ async function install(host: Host, names: readonly string[], code: ErrorCode): P
     const { exitCode, stdout, stderr } = done;
     if (exitCode === 0) return;
     const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
-    throw new UserError(code, `${names.join(" and ")} could not be installed on ${host.name}`, {
+    throw new UserError(code, `${inWords(names)} could not be installed on ${host.name}`, {
       likely: lastLines(reasons.join("\n") || stderr, 3) || "no error message was printed",
       fix: `on ${host.name}, run apt-get install ${list}, then run the same command again`,
     });

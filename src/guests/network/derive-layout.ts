@@ -78,6 +78,18 @@ export function proxiedCards(view: ClusterView, node: string): PlacedCard[] {
   return placeCards(view).filter((one) => isOffsite(one) && proxyOf(view, one.lan)?.[0] === node);
 }
 
+/** The addresses of moving or offsite guests whose packets passed through this node before, and no longer do. */
+export function departedAddresses(before: ClusterView, now: ClusterView, node: string): string[] {
+  const carried = (view: ClusterView) => [
+    ...placeCards(view).filter(({ owner }) => owner === node),
+    ...proxiedCards(view, node),
+  ];
+  const staying = new Set(carried(now).map(({ address }) => address));
+  return carried(before).flatMap(({ card, address }) =>
+    card.offsite && !staying.has(address) ? address : [],
+  );
+}
+
 /**
  * Returns undefined for a node that is not in the table. `oldInstances` are the VMIDs of guests that still run on this
  * node although they have been failed over. They answer for their addresses themselves until they are stopped.

@@ -75,7 +75,8 @@ export async function disableNetwork(cluster: Cluster, options: Consent, ui: Ui)
 
 const AFTERWARDS =
   "Afterwards, a guest that moves to another site is connected to that site's LAN, where its address may not work.";
-const STAYS = "The packages nftables and dnsmasq-base, and the rules in the tailnet policy, are not removed.";
+const STAYS =
+  "The packages nftables, dnsmasq-base and conntrack, and the rules in the tailnet policy, are not removed.";
 
 /** `tailmox network --uninstall` removes this node's service for `leave`, `undo` and apt. It needs no quorum. */
 export async function uninstallHere(cluster: Cluster): Promise<void> {

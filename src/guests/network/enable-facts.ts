@@ -29,7 +29,7 @@ import { hasService } from "./unit.ts";
  * dnsmasq-base has no unit, and installing nftables neither enables nor starts nftables.service, which would flush the
  * ruleset (docs/facts/guest-network.md#packages).
  */
-const PACKAGES = ["nftables", "dnsmasq-base"];
+const PACKAGES = ["nftables", "dnsmasq-base", "conntrack"];
 
 interface ReadyNode {
   readonly name: string;

@@ -10,12 +10,14 @@ import { writeState } from "../../pve/state/access.ts";
 import { NETWORK_STATUS, type NetworkStatus } from "../../pve/state/network-status.ts";
 import {
   type ClusterView,
+  departedAddresses,
   deriveLayout,
   deriveRouting,
   proxiedCards,
   type Routing,
 } from "./derive-layout.ts";
 import { applyLayout, isIntact } from "./kernel/apply.ts";
+import { forgetConnections } from "./kernel/connections.ts";
 import type { Layout } from "./layout.ts";
 import { advertiseRoutes, findStaleRoutes, isRoutedTo, seenRoutes, withdrawRoutes } from "./routes.ts";
 import type { ClusterWatcher, Observation } from "./watch.ts";
@@ -73,6 +75,8 @@ export class Rounds {
     this.observation = observation;
     const goal = observation.view && (await this.goalOf(observation.view));
     const isChanged = !Bun.deepEquals([goal?.layout, goal?.routing], [this.goal?.layout, this.goal?.routing]);
+    const departed =
+      isNew && this.goal && goal ? departedAddresses(this.goal.view, goal.view, this.here.name) : [];
     this.goal = goal;
     if (!isChanged && this.applied && clock.monotonic() >= this.nextCheckMs) {
       if (!(await isIntact(this.here, this.applied.layout).catch(() => false))) this.applied = undefined;
@@ -82,6 +86,7 @@ export class Rounds {
     if (isChanged) this.pauseMs = FIRST_PAUSE_MS;
     if (!isNew && !isChanged && clock.monotonic() < this.nextRoundMs) return;
     await this.run(observation, goal);
+    await forgetConnections(this.here, departed).catch((error: unknown) => console.error(reasonOf(error)));
     this.nextRoundMs = clock.monotonic() + this.pauseMs;
     this.pauseMs = Math.min(2 * this.pauseMs, this.brokenSinceMs === undefined ? LAST_PAUSE_MS : CHECK_MS);
   }

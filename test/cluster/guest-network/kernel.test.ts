@@ -2,6 +2,7 @@
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { applyLayout, isIntact, removeLayout } from "../../../src/guests/network/kernel/apply.ts";
+import { forgetConnections } from "../../../src/guests/network/kernel/connections.ts";
 import type { Argv } from "../../../src/host/host.ts";
 import { waitFor } from "../../../src/host/run.ts";
 import { describeLab } from "../../lab-only.ts";
@@ -356,9 +357,7 @@ describeLab("the guest network in the kernel", () => {
   });
 
   test("a connection with the home LAN survives a migration home and back", async () => {
-    // pve3 still tracks the connection when the guest returns, and would take it for invalid (docs/facts/guest-network.md#kernel).
-    await w.pve3.must("iptables-legacy", ..."-D FORWARD -m conntrack --ctstate INVALID -j DROP".split(" "));
-    const connection = w.printer.startPeer("get", rented.address, "3000", "40");
+    const connection = w.printer.startPeer("get", rented.address, "3000", "/run/done");
     await waitFor(5_000, 20, async () => connection.lines().includes("open"));
     const move = async (from: Node, to: Node, bridge: string) => {
       await from.ip(`link set tap152i0 netns ${to.pid}`);
@@ -367,6 +366,7 @@ describeLab("the guest network in the kernel", () => {
     };
     await move(w.pve3, w.pve1, "vmbr0");
     await applyAll({ guests: [web, mail, camera] });
+    await forgetConnections(w.pve3.host, [rented.address]);
     expect(await get(w.printer, rented.address)).toStartWith("rented ");
     expect(await get(w.web, rented.address)).toBe(`rented ${web.address}`);
     expect(await forwards(w.pve3)).toBe(false);
@@ -383,8 +383,15 @@ describeLab("the guest network in the kernel", () => {
     await move(w.pve1, w.pve3, "tmx1");
     await applyAll();
     expect(connection.isRunning()).toBe(true);
+    await w.printer.must("touch", "/run/done");
     await connection.ended;
     expect(connection.lines()).toEqual(["open", `rented ${PRINTER}`]);
+  });
+
+  test("a node keeps tracking its own connections when a guest with its address leaves", async () => {
+    await get(w.pve2, "203.0.113.20");
+    await forgetConnections(w.pve2.host, [web.address]);
+    expect(await w.pve2.must("conntrack", "--dump", "--orig-src", web.address)).toContain("203.0.113.20");
   });
 
   test("Proxmox is asked for the bridge of a VLAN, and a missing bridge does not affect other LANs", async () => {

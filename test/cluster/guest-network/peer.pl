@@ -37,16 +37,17 @@ if ($command eq "serve") {
     }
   }
 } elsif ($command eq "get") {
-  # Arguments: the address, the bytes to have echoed, and for how many tenths of a second.
-  my ($address, $bytes, $rounds) = @args;
-  alarm 20;
+  # Arguments: the address, the bytes to have echoed, and a file. With that, it repeats until the file exists, and once more.
+  my ($address, $bytes, $until) = @args;
+  alarm($until ? 50 : 20);
   my $socket = IO::Socket::INET->new(PeerAddr => $address, PeerPort => 80, Timeout => 1.5) or exit;
   my $greeting = <$socket>;
-  print "open\n" if $rounds;
-  for (0 .. $rounds // 0) {
+  print "open\n" if $until;
+  for (my $isLast; !$isLast;) {
+    $isLast = !$until || -e $until;
     print $socket "x" x ($bytes // 1);
     read($socket, my $echo, $bytes // 1) == ($bytes // 1) or exit;
-    select undef, undef, undef, 0.1 if $rounds;
+    select undef, undef, undef, 0.1 if $until;
   }
   print $greeting;
 } elsif ($command eq "send") {

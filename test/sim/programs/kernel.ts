@@ -82,6 +82,7 @@ export const programs: Record<string, Program> = {
     const rows = show(node, namespace, rest.slice(1).join(" "));
     return rows && JSON.stringify(rows);
   },
+  conntrack: () => "",
   bridge: () => "",
   sysctl({ node, args }) {
     const value = args.find((arg) => arg.startsWith("net.ipv4.ip_forward="));

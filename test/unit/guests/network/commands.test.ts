@@ -35,8 +35,8 @@ async function prepare(sim: Simulator): Promise<void> {
     const [node = ""] = line.split(":");
     if (/apt-get .*install/.test(line)) installed.add(node);
     if (line.includes("apt-get")) return {};
-    if (!/dpkg-query .*(?:nftables|dnsmasq-base)$/.test(line)) return undefined;
-    return { stdout: line.endsWith("nftables") || installed.has(node) ? "installed" : "" };
+    if (!/dpkg-query .*(?:nftables|dnsmasq-base|conntrack)$/.test(line)) return undefined;
+    return { stdout: !line.endsWith("dnsmasq-base") || installed.has(node) ? "installed" : "" };
   });
   await sim.addGuest("100", { address: "192.168.1.50", disks: ["shared"] });
 }

@@ -80,6 +80,16 @@ test("route and proxy follow within a second of the configuration's move, and no
     expect(await confirm(sim)).toEqual([]);
   }));
 
+test("only a node that no longer carries a guest's packets forgets its connections", () =>
+  offsite(async (sim) => {
+    expect(sim.logged(/conntrack/)).toEqual([]);
+    await migrateGuest(sim.node("pve2"), "100", sim.node("pve3"), true);
+    await sim.wait(60_000);
+    expect(sim.logged(/conntrack/)).toEqual(
+      ["src", "dst"].map((side) => `pve2: conntrack --delete --proto tcp --orig-${side} ${ADDRESS}`),
+    );
+  }));
+
 test("a route that is not approved stays unconfirmed", () =>
   enabled(async (sim) => {
     routesOf(sim).isApproved = () => false;
