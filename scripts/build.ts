@@ -63,7 +63,8 @@ let underWay: Promise<string> | undefined;
 
 async function compileIfStale(): Promise<string> {
   const system = process.arch === "arm64" ? "linux-arm64" : "linux-x64";
-  const stamp = join(cache, `built-${system}`);
+  // Several checkouts may share the cache, but each has its own executable.
+  const stamp = join(cache, `built-${system}-${Bun.hash(dist).toString(16)}`);
   const digest = await sourcesDigest();
   const built = await readFile(stamp, "utf8").catch(() => "");
   if (built !== digest || !(await Bun.file(target(system)).exists())) {
