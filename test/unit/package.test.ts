@@ -80,6 +80,18 @@ describe("apt purge", () => {
   });
 });
 
+test.each([
+  ["etc/pve/local/lxc/104.conf", "the offsite guest 104"],
+  ["sys/class/net/tmx1/brif/fwpr104p0", "an isolated bridge by fwpr104p0"],
+])("the package is not removed while %s shows an offsite guest", async (evidence, reason) => {
+  const root = await mkdtemp(join(folder, "root-"));
+  await Bun.write(join(root, "etc/systemd/system/tailmox-network.service"), "");
+  await Bun.write(join(root, evidence), "net0: name=eth0,bridge=tmx1\n");
+  const prerm = join(import.meta.dir, "../../packaging/prerm");
+  const { exitCode, stderr } = await run(["sh", prerm, "remove"], { env: { DPKG_ROOT: root } });
+  expect([exitCode, stderr]).toEqual([1, expect.stringContaining(reason)]);
+});
+
 test("the man page says that background services do not write to tailmox.log", () => {
   expect(manPage("1.2.3", new Date())).toMatch(
     /tailmox\.log\\fR\n.*Background services log to the systemd journal/,
