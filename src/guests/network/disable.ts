@@ -113,6 +113,8 @@ async function assertNoneOffsite(
   { members }: ClusterStatus,
   table: NetworkTable | undefined,
 ): Promise<string[]> {
+  // A guest on its way home still runs on the isolated bridge, although its configuration no longer says so.
+  if (table?.cards.some(({ offsite }) => offsite?.movingMs !== undefined)) throw isMoving();
   const guests = await readIsolatedGuests(
     here,
     members.map(({ name }) => name),
@@ -183,8 +185,8 @@ function noQuorum({ name, presentVotes, expectedVotes }: ClusterStatus): UserErr
 }
 
 function isMoving(): UserError {
-  return new UserError("E_NETWORK_REFUSED", "a guest has begun to move since the plan was made", {
-    likely: "a migration or a failover is running",
-    fix: "wait until it has finished, then run the same command again",
+  return new UserError("E_NETWORK_REFUSED", "a guest is moving to another node", {
+    likely: "a migration or a failover is running, or was interrupted",
+    fix: "wait until it has finished, then run the same command again. The guest's node cleans up an interrupted move after 3 minutes.",
   });
 }

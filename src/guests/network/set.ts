@@ -17,6 +17,8 @@ import {
   readNetwork,
 } from "../../pve/state/network.ts";
 import { learnCards, withLearned, withNewHome, withUserAddress } from "./addresses.ts";
+import { objectionTo } from "./learn/decide.ts";
+import { isHostOf } from "./learn/subnet.ts";
 import { repairCards } from "./rewire.ts";
 
 interface SetOptions extends Consent {
@@ -84,6 +86,7 @@ export async function setHome(cluster: Cluster, options: HomeOptions, ui: Ui): P
   const isolated = foreign
     .filter(({ value }) => isIsolated(value))
     .map((card) => ({ card, lan: chooseLan(table, guest, card, options.bridge) }));
+  for (const { card, lan } of isolated) assertHarmless(guest, card, lan);
   const edit: Edit = (current) => {
     const isOther = (one: Card) => one.guest !== guest.id || !foreign.some((card) => card.key === one.key);
     const { cards: kept } = withNewHome(current, guest);
@@ -163,6 +166,17 @@ function chooseLan(
   throw new UserError("E_USAGE", `choose the LAN for ${card.key} of ${guest.title}`, {
     likely: `${guest.home} has ${local.map((one) => `${nameOf(one)} (${one.subnet})`).join(", ")}`,
     fix: `tailmox network set ${guest.id} --home --card ${card.key} --bridge ${nameOf(first)}`,
+  });
+}
+
+/** Both sites may use the same subnet. A guest that brings the address of a node or the router would cut the node off. */
+function assertHarmless({ id, title, home }: GuestSetup, { key, entry }: KnownCard, lan: Lan): void {
+  const address = entry?.address;
+  const objection = address && isHostOf(lan.subnet, address) && objectionTo(address, lan);
+  if (!objection) return;
+  throw new UserError("E_NETWORK_REFUSED", `${title} cannot be connected to the LAN of ${home}`, {
+    likely: `on that LAN, its address ${address} ${objection}, which would become unreachable`,
+    fix: `choose an address that is free at both sites, and record it:\ntailmox network set ${id} --card ${key} --address ADDRESS\nThen set it inside the guest or renew its DHCP lease, and run the same command again.`,
   });
 }
 

@@ -1,5 +1,6 @@
 /** Installs and removes the network service of a node. */
 
+import { dirname } from "node:path";
 import type { Host, Reader } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
@@ -71,8 +72,14 @@ export async function removeRoutesAndLayout(node: Host): Promise<void> {
 
 /** It does not stop the service, which may be the caller. */
 export async function removeOwnUnit(node: Host): Promise<void> {
-  const files = [NETWORK_STATUS.path, NETWORK_COPY, BOOT_UNIT.path, UNIT.path];
+  const files = [NETWORK_COPY, BOOT_UNIT.path, UNIT.path];
   await node.change({ what: `remove ${NETWORK_UNIT}`, undo: "tailmox network enable" }, (writer) =>
-    removeUnit(writer, { disable: [BOOT_UNIT.name, NETWORK_UNIT], keepRunning: true, files }),
+    removeUnit(writer, {
+      disable: [BOOT_UNIT.name, NETWORK_UNIT],
+      keepRunning: true,
+      // A service that was stopped during a write has left a temporary file there.
+      cleanUp: () => writer.run(["rm", "-rf", dirname(NETWORK_STATUS.path)], { timeoutMs: 10_000 }),
+      files,
+    }),
   );
 }

@@ -14,6 +14,7 @@ import { NETWORK_UNIT } from "../../../../src/pve/state/network-status.ts";
 import { plugsOf } from "../../../sim/guest-network.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
 import { addKeysAndNames } from "../../membership/simulated.ts";
+import { editTable } from "./moving.ts";
 
 const SITES = { sites: [["pve1"], ["pve2", "pve3"]] };
 const YES = { yes: true, dryRun: false };
@@ -129,6 +130,27 @@ describe("disable", () => {
     expect(kills).toBeGreaterThan(10);
   });
 
+  test("removes the service's directory with whatever is in it", () =>
+    simulate(SITES, async (sim) => {
+      await sim.enableNetwork();
+      sim.node("pve2").write("/run/tailmox-network/half-written", "");
+      await sim.run("pve1", disable);
+      expect(sim.node("pve2").list("/run")).not.toContain("tailmox-network");
+    }));
+
+  test("refuses during a move, although no configuration names an isolated bridge", () =>
+    simulate(SITES, async (sim) => {
+      await prepare(sim);
+      await sim.enableNetwork();
+      const offsite = { original: "bridge=vmbr0", movingMs: sim.clock.now() };
+      editTable(sim, (table) => ({ ...table, cards: table.cards.map((card) => ({ ...card, offsite })) }));
+      expect(await sim.run("pve1", disable).catch((thrown: unknown) => thrown)).toMatchObject({
+        code: "E_NETWORK_REFUSED",
+      });
+      await sim.wait(240_000);
+      expect((await sim.run("pve1", disable)).outcome).toBe("disabled");
+    }));
+
   test("leaves an offline node to remove its service, and with it the table", () =>
     simulate(SITES, async (sim) => {
       await sim.enableNetwork();
@@ -168,6 +190,24 @@ describe("set", () => {
     // The node's service repairs the card too, and may make the last changes before the command does.
     expect(kills).toBeGreaterThan(1);
   });
+
+  test.each([{ nodeAddresses: { pve2: ["192.168.1.50"] } }, { gateway: "192.168.1.50" }])(
+    "--home refuses a guest whose address the new LAN needs: %j",
+    (taken) =>
+      simulate(SITES, async (sim) => {
+        await goOffsite(sim);
+        editTable(sim, (table) => ({
+          ...table,
+          lans: table.lans.map((lan) =>
+            lan.id === 2 ? { ...lan, subnet: "192.168.1.0/24", ...taken } : lan,
+          ),
+        }));
+        expect(await sim.run("pve1", makeHome).catch((thrown: unknown) => thrown)).toMatchObject({
+          likely: expect.stringContaining("192.168.1.50 belongs to"),
+        });
+        expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1"]);
+      }),
+  );
 
   test("--address is kept against what the service hears", () =>
     simulate(SITES, async (sim) => {
