@@ -88,7 +88,7 @@ export class Rounds {
     await this.run(observation, goal);
     await forgetConnections(this.here, departed).catch((error: unknown) => console.error(reasonOf(error)));
     this.nextRoundMs = clock.monotonic() + this.pauseMs;
-    this.pauseMs = Math.min(2 * this.pauseMs, this.brokenSinceMs === undefined ? LAST_PAUSE_MS : CHECK_MS);
+    this.pauseMs = Math.min(2 * this.pauseMs, this.status.error === undefined ? LAST_PAUSE_MS : CHECK_MS);
   }
 
   private async goalOf(view: ClusterView): Promise<Goal | undefined> {

@@ -11,6 +11,8 @@ const kernelJson = z.object({
     .object({
       /** The devices that forwarded before. */
       devices: z.array(z.string().regex(/^[\w.-]+$/)),
+      /** The host ignored ICMP redirects before. */
+      refusesRedirects: z.boolean().optional(),
       /** The guests that it has served. Their routes on the tailnet are not the user's. */
       addresses: z.array(z.string()),
       /** The user has come to need it too, so it is neither restricted nor turned off. */

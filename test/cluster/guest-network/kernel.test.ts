@@ -133,6 +133,16 @@ describeLab("the guest network in the kernel", () => {
     expect(await w.web.peer("lease", "bc:24:11:99:99:99")).toBe("");
   });
 
+  test("DHCP learns of a guest that arrived while systemd did not answer", async () => {
+    await apply(w.pve2, PVE2, { guests: [mail, camera] });
+    w.pve2.control.hanging = "systemctl";
+    expect((await apply(w.pve2, PVE2)).error).toBeDefined();
+    w.pve2.control.hanging = "";
+    await apply(w.pve2, PVE2);
+    const isOffered = async () => (await w.web.peer("lease", web.mac)).startsWith(web.address);
+    expect(await waitFor(5_000, 100, isOffered)).toBe(true);
+  });
+
   async function expectIsolation() {
     const closed = ["192.168.1.99", PVE1, PVE2, PVE3, LAPTOP, "240.0.0.1", "240.2.1.50", "240.1.1.50"];
     expect(await reached(w.web, web.address, ...closed, camera.address, "10.20.0.20")).toEqual([]);
@@ -394,6 +404,17 @@ describeLab("the guest network in the kernel", () => {
     expect(await w.pve2.must("conntrack", "--dump", "--orig-src", web.address)).toContain("203.0.113.20");
   });
 
+  test("a router with a multicast MAC address can be imitated", async () => {
+    const layout = layoutOf(PVE3);
+    const remote = layout.remote.map((one) => ({
+      ...one,
+      lan: { ...one.lan, gatewayMac: "03:bf:c0:a8:01:01" },
+    }));
+    await applyLayout(w.pve3.host, { ...layout, remote });
+    expect(await get(w.rented, SERVER)).toStartWith("internet ");
+    await apply(w.pve3, PVE3);
+  });
+
   test("Proxmox is asked for the bridge of a VLAN, and a missing bridge does not affect other LANs", async () => {
     await w.pve1.ip("link del vmbr0v20");
     const failed = await apply(w.pve1, PVE1);
@@ -405,6 +426,26 @@ describeLab("the guest network in the kernel", () => {
     await w.pve1.write("/PVE/Network.pm", `sub PVE::Network::activate_bridge_vlan { ${commands} } 1;`);
     expect((await apply(w.pve1, PVE1)).proxied).toHaveLength(4);
     expect(await get(w.recorder, camera.address)).toStartWith("camera ");
+  });
+
+  test("the user's refusal of ICMP redirects outlasts forwarding", async () => {
+    const key = "net.ipv4.conf.all.accept_redirects";
+    await apply(w.pve3, PVE3, { guests: [] });
+    for (const value of ["0", "1"]) {
+      await w.pve3.sysctl(`${key}=${value}`);
+      for (const guests of [[rented], [rented], []]) await apply(w.pve3, PVE3, { guests });
+      expect((await w.pve3.must("sysctl", "-n", key)).trim()).toBe(value);
+    }
+  });
+
+  test("forwarding stays on for a user whose configuration cannot be read at the moment", async () => {
+    await w.pve3.write("/etc/sysctl.d/own.conf", "net.ipv4.ip_forward=1\n");
+    await apply(w.pve3, PVE3);
+    w.pve3.control.hanging = "grep";
+    await apply(w.pve3, PVE3, { guests: [] });
+    w.pve3.control.hanging = "";
+    await w.pve3.write("/etc/sysctl.d/own.conf", "");
+    expect(await forwards(w.pve3)).toBe(true);
   });
 
   test("forwarding is left to a user who has come to need it", async () => {

@@ -95,6 +95,8 @@ export function asNode(machine: Machine) {
   const control = {
     /** What `tailscale debug prefs` reports. Without it, tailscaled is down. */
     advertised: [] as string[] | undefined,
+    /** The program whose runs time out without any effect. */
+    hanging: "",
     /** The number of commands and file changes after which all further ones fail, as if the process had been killed. */
     stepsLeft: Number.POSITIVE_INFINITY,
   };
@@ -108,6 +110,7 @@ export function asNode(machine: Machine) {
     };
     const value = (prefix: string) => argv.find((arg) => arg.startsWith(prefix))?.slice(prefix.length) ?? "";
     const [program, verb, unit = ""] = argv;
+    if (program === control.hanging) return { ...result(false), exitCode: null, timedOut: true };
     if (program === "tailscale")
       return result(true, control.advertised && JSON.stringify({ AdvertiseRoutes: control.advertised }));
     if (program === "grep")

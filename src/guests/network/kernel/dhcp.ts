@@ -1,7 +1,6 @@
 /** The DHCP server of a gateway. It gives each guest the address that it had at home, and nobody else any. */
 
 import type { Reader, Writer } from "../../../host/host.ts";
-import { runOrThrow } from "../../../host/run.ts";
 import { runTransient } from "../../../host/transient.ts";
 import { networkOf, parsePrefix } from "../../../ip.ts";
 import type { Lan } from "../../../pve/state/network.ts";
@@ -58,10 +57,14 @@ export async function serveDhcp(writer: Writer, lan: Lan, guests: readonly Offsi
   });
 }
 
+/** The exit status of `systemctl stop` for a transient unit that has ended. */
+const NOT_LOADED = 5;
+
 export async function stopDhcp(writer: Writer, id: number): Promise<void> {
   if ((await writer.text(pathOf(id))) === undefined) return;
-  if (await isDhcpRunning(writer, id))
-    await runOrThrow(writer, ["systemctl", "stop", unitOf(id)], failure(writer), TIMEOUT);
+  const result = await writer.run(["systemctl", "stop", unitOf(id)], TIMEOUT);
+  if (result.exitCode !== 0 && result.exitCode !== NOT_LOADED)
+    throw failure(writer)(result.argv.join(" "), result.stderr.trim() || "systemd does not answer", result);
   await writer.remove(pathOf(id));
 }
 

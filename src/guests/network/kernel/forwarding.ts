@@ -2,9 +2,10 @@
 
 import { z } from "zod";
 import type { Reader, Writer } from "../../../host/host.ts";
+import { runOrThrow } from "../../../host/run.ts";
 import type { KernelRecord } from "../../../pve/state/network-kernel.ts";
 import { parsePrefs } from "../../../tailnet/cli/tailnet.ts";
-import { readJson, stackOf, TIMEOUT } from "./commands.ts";
+import { failure, readJson, stackOf, TIMEOUT } from "./commands.ts";
 import type { Devices } from "./facts.ts";
 import type { Lines } from "./nft.ts";
 
@@ -37,11 +38,19 @@ export async function borrowForwarding(
   ]);
   const hasContainers = [...devices.links.keys()].some((name) => ROUTING_SOFTWARE.test(name));
   return {
-    devices: (isOn || addresses.length === 0) && previous ? previous.devices : forwarding.filter(isPlainName),
+    ...((isOn || addresses.length === 0) && previous
+      ? previous
+      : { devices: forwarding.filter(isPlainName), refusesRedirects: await refusesRedirects(host) }),
     addresses: known,
-    // While tailscaled does not answer, the last answer stands.
-    isShared: isConfigured || hasContainers || (isAdvertising ?? previous?.isShared ?? false),
+    // While something cannot be read, the last answer stands.
+    isShared: hasContainers || [isConfigured, isAdvertising].some((answer) => answer ?? previous?.isShared),
   };
+}
+
+const REDIRECTS = "net.ipv4.conf.all.accept_redirects";
+
+async function refusesRedirects(host: Reader): Promise<boolean> {
+  return (await runOrThrow(host, ["sysctl", "-n", REDIRECTS], failure(host), TIMEOUT)).stdout.trim() === "0";
 }
 
 /** The bridges of programs that turn forwarding on when they start, and find it on already if tailmox came first. */
@@ -58,27 +67,27 @@ async function advertises(host: Reader, guests: Lines): Promise<boolean | undefi
   return parsePrefs(stdout)?.advertisedRoutes.some(isOwn);
 }
 
-/** Whether the user's own configuration turns forwarding on. They may have added that since tailmox did. */
-async function isForwardingConfigured(host: Reader): Promise<boolean> {
+/** Whether the user's own configuration turns forwarding on by now. Returns undefined if that is unknown. */
+async function isForwardingConfigured(host: Reader): Promise<boolean | undefined> {
   const setting = "(ip_forward|ipv4[./]conf[./]all[./]forwarding) *= *1";
   const command = "echo +.?1.? *> */proc/sys/net/ipv4/ip_forward";
   const files = ["/etc/sysctl.conf", "/etc/sysctl.d", "/etc/network/interfaces", "/etc/network/interfaces.d"];
   const pattern = `^[^#;]*(${setting}|${command})`;
   // With -q, a match counts even if one of the files is missing.
-  return (
-    (await host.run(["grep", "-E", "-rqs", pattern, ...files, "/etc/wireguard"], TIMEOUT)).exitCode === 0
-  );
+  const { exitCode } = await host.run(["grep", "-E", "-rqs", pattern, ...files, "/etc/wireguard"], TIMEOUT);
+  return exitCode === null ? undefined : exitCode === 0;
 }
 
 export async function startForwarding(writer: Writer): Promise<void> {
   await stackOf(writer).sysctl(["net.ipv4.ip_forward=1"]);
 }
 
-/** The switch overwrites the setting of each device, so those are restored after it. */
-export async function returnForwarding(writer: Writer, { devices, isShared }: Borrowed): Promise<void> {
-  if (isShared) return;
+/** The switch overwrites the setting of each device and that for redirects, so those are restored after it. */
+export async function returnForwarding(writer: Writer, borrowed: Borrowed): Promise<void> {
+  if (borrowed.isShared) return;
   await stackOf(writer).sysctl([
     "net.ipv4.ip_forward=0",
-    ...devices.map((device) => `net/ipv4/conf/${device}/forwarding=1`),
+    ...(borrowed.refusesRedirects ? [`${REDIRECTS}=0`] : []),
+    ...borrowed.devices.map((device) => `net/ipv4/conf/${device}/forwarding=1`),
   ]);
 }

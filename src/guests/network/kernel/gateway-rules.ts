@@ -31,12 +31,14 @@ export function guestsOn(node: string, { guests }: RemoteLan): OffsiteGuest[] {
 export function gatewayBlueprint({ id, gateway, gatewayMac }: Lan, self: string): Blueprint {
   const { namespace, port, uplink } = gatewayNames(id);
   const uplinkMac = deviceMac(id, "uplink");
+  // Some clustered routers answer ARP with a multicast address, which no device can have.
+  const mac = Number.parseInt(gatewayMac.slice(0, 2), 16) % 2 === 0 ? gatewayMac : uplinkMac;
   return withTunnel(id, self, {
     namespace,
     settings: ["net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.default.arp_ignore=0"],
     // No device of the host gets an address, because tailscaled would rebind its sockets for each one.
     outside: [
-      `link add ${port} address ${deviceMac(id, "port")} type veth peer name lan netns ${namespace} address ${gatewayMac}`,
+      `link add ${port} address ${deviceMac(id, "port")} type veth peer name lan netns ${namespace} address ${mac}`,
       `link add ${uplink} address ${uplinkMac} type veth peer name out netns ${namespace} address ${uplinkMac}`,
     ],
     inside: [`address add ${gateway}/32 dev lan`, "link set lan up", "link set out arp off up"],

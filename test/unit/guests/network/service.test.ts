@@ -142,6 +142,23 @@ test("a node withdraws without quorum, and has its bridges after a boot without 
     expect(statusOf(sim.node("pve2"))?.bridges).toEqual([1, 3]);
   }));
 
+test.each([60_000, 70_000, 80_000])(
+  "a route that could not be withdrawn for %d ms goes soon after tailscaled answers",
+  (ms) =>
+    offsite(async (sim) => {
+      let isDown = true;
+      sim.interceptors.push((line) =>
+        isDown && line.startsWith("pve2: tailscale") ? { exitCode: 1 } : undefined,
+      );
+      await sim.partition("pve2");
+      await sim.wait(ms);
+      expect(advertisersOf(sim, ADDRESS)).toEqual(["pve2"]);
+      isDown = false;
+      await sim.wait(6_000);
+      expect(advertisersOf(sim, ADDRESS)).toEqual([]);
+    }),
+);
+
 test("the home node takes over the route of a dead node until that node returns", () =>
   offsite(async (sim) => {
     await sim.crash("pve2");
