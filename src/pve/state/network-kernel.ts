@@ -19,8 +19,6 @@ const kernelJson = z.object({
       isShared: z.boolean(),
     })
     .optional(),
-  proxied: z.array(z.object({ address: z.string(), lan: z.number() })),
-  conflicts: z.array(z.object({ address: z.string(), lan: z.number(), mac: z.string() })),
 });
 export type KernelRecord = z.output<typeof kernelJson>;
 

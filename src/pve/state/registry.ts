@@ -86,8 +86,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/run/tailmox-network/kernel.json"],
-    purpose:
-      "Whether the network service has turned IPv4 forwarding on, and the addresses for which it answers",
+    purpose: "Whether the network service has turned IPv4 forwarding on",
     createdBy: "The network service",
     removedBy: "`network disable`, or a reboot",
     leave: "step",

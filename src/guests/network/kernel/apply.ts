@@ -108,11 +108,7 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
 
   const borrowed = await borrowForwarding(writer, devices, forwarding, previous?.forwarding, routed);
   if (borrowed && routed.length === 0) await returnForwarding(writer, borrowed);
-  const record: KernelRecord = {
-    proxied: previous?.proxied ?? [],
-    conflicts: previous?.conflicts ?? [],
-    ...(borrowed && routed.length > 0 && { forwarding: borrowed }),
-  };
+  const record: KernelRecord = borrowed && routed.length > 0 ? { forwarding: borrowed } : {};
   await save(record);
 
   await removeUnwanted(writer, devices, layout);
@@ -147,8 +143,9 @@ async function converge(writer: Writer, layout: Layout): Promise<Applied> {
     conflicts: found.flatMap(({ conflicts }) => conflicts),
   };
   const failed = results.find((result) => result.status === "rejected");
-  await save({ ...record, ...applied, ...(!failed && { applied: stampOf([layout, rules]) }) });
-  return failed ? { ...applied, error: reasonOf(failed.reason) } : applied;
+  if (failed) return { ...applied, error: reasonOf(failed.reason) };
+  await save({ ...record, applied: stampOf([layout, rules]) });
+  return applied;
 }
 
 async function removeUnwanted(writer: Writer, devices: Devices, layout: Layout): Promise<void> {
