@@ -265,7 +265,7 @@ test("a guest on the wrong LAN whose address is unknown moves back, and is given
 test("a node that was offline is reported until the feature is enabled again, and can then take a guest", () =>
   simulate(SITES, async (sim) => {
     sim.interceptors.push((line) =>
-      /dpkg-query .*(?:nftables|dnsmasq-base)$/.test(line) ? { stdout: "installed" } : undefined,
+      /dpkg-query .*(?:nftables|dnsmasq-base|conntrack)$/.test(line) ? { stdout: "installed" } : undefined,
     );
     const runEnable = () => sim.run("pve3", (cluster, ui) => enableNetwork(cluster, YES, ui));
     await sim.addGuest("100", { address: ADDRESS, replicas: ["pve2"] });
