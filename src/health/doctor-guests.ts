@@ -19,6 +19,7 @@ import { guestFindings } from "./checks/guests.ts";
 import { findingOf } from "./checks/state.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
+import { readUnattachedDisks } from "./unattached-disks.ts";
 
 /** Asks the nodes once more, for at most `withinMs`, unless there are no replication jobs. */
 export async function readGuestFindings(
@@ -46,7 +47,11 @@ export async function readGuestFindings(
     return canCopy ? withSnippetRepair(cluster, finding, found.guest, found.assessment.node) : finding;
   });
   const late = nodes.flatMap(({ name, hardware }) => (shells.has(name) && !hardware ? name : []));
-  return [...(await Promise.all(findings)), ...(late.length > 0 ? [unchecked(late)] : [])];
+  return [
+    ...(await Promise.all(findings)),
+    ...(await readUnattachedDisks(cluster, configs, nodes)),
+    ...(late.length > 0 ? [unchecked(late)] : []),
+  ];
 }
 
 /** The records may contain secrets, so the monitor does not read them. Call this only if /etc/pve responds. */

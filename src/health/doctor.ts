@@ -46,14 +46,18 @@ export async function diagnoseCluster(
   }
   const { facts } = inspection;
   const configs = parseGuestConfigs(gathered?.answers);
-  const guests = configs
+  const [found = [], leftOut = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
         readLeftOutFindings(cluster, facts),
       ])
     : [];
+  // The failback attaches a disk that was left out.
+  const isLeftOut = ({ id, guest, members }: Finding) =>
+    id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
+  const guests = [...found.filter((one) => !isLeftOut(one)), ...leftOut];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
-  const findings = diagnose(facts, [...CHECKS, () => local, () => guests.flat(), () => network]);
+  const findings = diagnose(facts, [...CHECKS, () => local, () => guests, () => network]);
   return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
 }
 

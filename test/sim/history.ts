@@ -255,9 +255,24 @@ class Player {
     await this.runJobs();
     for (let waitedMs = 0; waitedMs < SETTLE_MS && invariants.unsaved().length > 0; waitedMs += 10_000)
       await sim.wait(10_000);
+    if (invariants.unsaved().length > 0) await this.rescanAsAdvised();
     await this.runJobs();
     invariants.check();
     invariants.assertSaved();
+  }
+
+  /** tailmox only reports a disk that Proxmox has dropped from a configuration, because the guest may have it open. */
+  private async rescanAsAdvised(): Promise<void> {
+    const { sim } = this;
+    const here = sim.nodes.find(({ isQuorate }) => isQuorate);
+    const diagnosis = here && (await sim.run(here.name, (cluster) => diagnoseCluster(cluster, 8_000)));
+    for (const { fix } of diagnosis?.findings ?? []) {
+      const [, name, command] = /^on (\w+): (\w+ rescan --vmid \d+)/.exec(fix) ?? [];
+      if (!name || !command) continue;
+      sim.log.push(`-- doctor advises: ${fix}`);
+      await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
+      this.completed.push("rescan");
+    }
   }
 
   private async runJobs(): Promise<void> {

@@ -186,7 +186,20 @@ async function createCloudInitDrive(node: SimNode, id: string, sleep: (ms: numbe
   node.volumes.set(`${POOL}/${name}`, { data: ["empty"], snapshots: [] });
 }
 
+/** Adds the guest's volumes that its configuration does not name as unused disks. */
+function rescan(node: SimNode, id: string): string {
+  assertUnlocked(node, id);
+  for (const name of node.volumes.keys()) {
+    const { text } = configOn(node, id);
+    const volid = name.replace(`${POOL}/`, "local-zfs:");
+    if (/^local-zfs:(?:vm|subvol)-(\d+)-disk/.exec(volid)?.[1] === id && !text.includes(volid))
+      setOption(node, id, `unused${text.match(/^unused/gm)?.length ?? 0}`, volid);
+  }
+  return "";
+}
+
 const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id = "", ...args] }) => {
+  if (verb === "rescan" && id === "--vmid") return rescan(node, args[0] ?? "");
   if (verb === "guest" || verb === "exec") {
     if (!node.running.has(verb === "exec" ? id : (args[0] ?? "")))
       throw new Exit("the guest is not running", 255);

@@ -1,0 +1,48 @@
+/**
+ * When two sides of a cluster meet again, Proxmox keeps the /etc/pve of only one (docs/facts/proxmox.md#after-a-split).
+ * A disk that was added on the other side then still has its data, but no configuration names it.
+ */
+
+import { dirname } from "node:path/posix";
+import type { Cluster } from "../pve/cluster.ts";
+import { setting } from "../pve/files/section-file.ts";
+import { readAttachedDatasets } from "../pve/guests/attached.ts";
+import type { GuestConfigs } from "../pve/guests/guest-configs.ts";
+import type { NodeFacts } from "../pve/guests/node-facts.ts";
+import type { Finding } from "./finding.ts";
+
+/** Finds such disks on the guest's own node. On any other node, the failover service saves them. */
+export async function readUnattachedDisks(
+  cluster: Cluster,
+  configs: GuestConfigs,
+  nodes: readonly NodeFacts[],
+): Promise<Finding[]> {
+  const pools = configs.cluster.storages.map((storage) => setting(storage, "pool"));
+  const findings: Finding[] = [];
+  // A task that has locked its guest may be creating a disk.
+  for (const { id, title, tool, home, disks } of configs.guests.filter(
+    ({ settings }) => !settings.has("lock"),
+  )) {
+    const suspects = [...(nodes.find(({ name }) => name === home)?.datasets ?? [])]
+      // An old replica must not be attached, because the disk that a failover has left out is newer.
+      .flatMap(([name, { syncedMs }]) => (syncedMs === 0 && DISK.exec(name)?.[1] === id ? name : []))
+      .filter((name) => pools.includes(dirname(name)) && !disks.some(({ dataset }) => dataset === name));
+    if (suspects.length === 0) continue;
+    // A snapshot or another guest may name it. If that cannot be read, the advice still does no harm.
+    const attached = await readAttachedDatasets(await cluster.config(), id).catch(() => undefined);
+    const names = suspects.filter((name) => !attached?.has(name));
+    if (names.length === 0) continue;
+    findings.push({
+      id: "disk-unattached",
+      level: "advice",
+      guest: id,
+      members: [home],
+      what: `the configuration of ${title} does not name ${names.join(", ")} on ${home}`,
+      why: "Proxmox may forget a disk that was added while the cluster was split. Such a disk is neither replicated nor backed up, and the guest starts without it.",
+      fix: `on ${home}: ${tool} rescan --vmid ${id}, which adds it as an unused disk. Attach that in the web interface if the guest needs it`,
+    });
+  }
+  return findings;
+}
+
+const DISK = /\/(?:vm|subvol)-(\d+)-disk-\d+$/;

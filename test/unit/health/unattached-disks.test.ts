@@ -1,0 +1,55 @@
+import { expect, test } from "bun:test";
+import { diagnoseCluster } from "../../../src/health/doctor.ts";
+import { play } from "../../sim/history.ts";
+import { migrateGuest } from "../../sim/programs/guests.ts";
+import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { addEquipped, bringBack, failOverFrom, LEFT_DISK, VM } from "../guests/migrate/failed-over.ts";
+import { editConfig, scenario } from "../guests/migrate/simulated.ts";
+
+async function diskFindings(sim: Simulator): Promise<string[]> {
+  const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+  return findings.map(({ id }) => id).filter((id) => id === "disk-unattached" || id === "left-out");
+}
+
+test("doctor's advice brings back a disk that was added while two nodes ran in turn", async () => {
+  const kinds = [
+    "crash",
+    "heal",
+    "heal",
+    "heal",
+    "heal",
+    "heal",
+    "heal",
+    "heal",
+    "crash",
+    "boot",
+    "add a disk",
+  ] as const;
+  const events = kinds.map((kind) => [
+    { kind, node: 0, other: 0, guest: 0, seconds: 12, run: "wait" } as const,
+  ]);
+  expect(await play({ nodes: 2, qdevice: true, guests: [{ kind: "vm", replicas: 1 }], events })).toContain(
+    "rescan",
+  );
+});
+
+for (const [when, edit] of [
+  ["it is an unused disk", (text: string) => `${text}unused0: local-zfs:vm-100-disk-1\n`],
+  ["a snapshot names it", (text: string) => `${text}\n[old]\nscsi1: local-zfs:vm-100-disk-1\n`],
+  ["its guest is locked", (text: string) => `lock: create\n${text}`],
+] as const)
+  scenario(`a volume is not reported if ${when}`, {}, async (sim) => {
+    sim.node("pve1").volumes.set(LEFT_DISK, { data: ["empty"], snapshots: [] });
+    expect(await diskFindings(sim)).toEqual(["disk-unattached"]);
+    editConfig(sim, edit);
+    expect(await diskFindings(sim)).toEqual([]);
+  });
+
+test("a disk that waits for its failback is reported only as left out", () =>
+  simulate({}, async (sim) => {
+    await addEquipped(sim, VM);
+    await failOverFrom(sim);
+    await bringBack(sim);
+    await migrateGuest(sim.node("pve2"), "100", sim.node("pve1"), true);
+    expect(await diskFindings(sim)).toEqual(["left-out"]);
+  }));
